@@ -44,22 +44,42 @@ pub(crate) struct Conformance {
 }
 
 fn address(text: &str) -> Result<Address, &'static str> {
-    let parse = |(host, port): (&str, &str)| Some(Address { host: host.trim_matches(['[', ']']).to_owned(), port: port.parse().ok()? });
+    let parse = |(host, port): (&str, &str)| {
+        Some(Address { host: host.trim_matches(['[', ']']).to_owned(), port: port.parse().ok()? })
+    };
     text.rsplit_once(':').and_then(parse).ok_or("expected HOST:PORT, such as localhost:9092")
 }
 
 fn seeds(text: &str) -> Result<Range<u64>, &'static str> {
-    let range = text.split_once("..").and_then(|(start, end)| Some(start.parse().ok()?..end.parse().ok()?));
-    range.filter(|range: &Range<u64>| !range.is_empty()).ok_or("expected START..END with START below END, such as 0..200")
+    let range =
+        text.split_once("..").and_then(|(start, end)| Some(start.parse().ok()?..end.parse().ok()?));
+    range
+        .filter(|range: &Range<u64>| !range.is_empty())
+        .ok_or("expected START..END with START below END, such as 0..200")
 }
 
 impl Conformance {
     pub(crate) fn run(&self) -> Result<ExitCode, String> {
-        let connector = self.command_config.as_deref().map(Connector::from_file).transpose()?.unwrap_or_default();
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|e| format!("cannot start: {e}"))?;
+        let connector = self
+            .command_config
+            .as_deref()
+            .map(Connector::from_file)
+            .transpose()?
+            .unwrap_or_default();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .map_err(|e| format!("cannot start: {e}"))?;
         runtime.block_on(async {
-            [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()].into_iter().try_for_each(watch)?;
-            let brokers = Brokers { bootstrap: self.bootstrap_server.clone(), connector, clock: Clock::new(), idle: RefCell::default() };
+            [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()]
+                .into_iter()
+                .try_for_each(watch)?;
+            let brokers = Brokers {
+                bootstrap: self.bootstrap_server.clone(),
+                connector,
+                clock: Clock::new(),
+                idle: RefCell::default(),
+            };
             Ok(Box::pin(self.sweep(&brokers)).await.into())
         })
     }
@@ -80,12 +100,17 @@ impl Conformance {
             }
             print(summary.add(seed, &report, self.verbose));
             // If the setup failed, it would fail for every seed.
-            if matches!(report.failure(), Some(Failure::Undecided(_))) && report.steps().is_empty() {
+            if matches!(report.failure(), Some(Failure::Undecided(_))) && report.steps().is_empty()
+            {
                 break;
             }
         }
         print(if self.verbose { format!("{summary:#}\n") } else { format!("{summary}\n") });
-        if summary.exit_code() == 0 && INTERRUPTED.load(Ordering::Relaxed) { super::UNDECIDED } else { summary.exit_code() }
+        if summary.exit_code() == 0 && INTERRUPTED.load(Ordering::Relaxed) {
+            super::UNDECIDED
+        } else {
+            summary.exit_code()
+        }
     }
 }
 
@@ -97,7 +122,10 @@ fn watch(kind: SignalKind) -> Result<(), String> {
             if INTERRUPTED.swap(true, Ordering::Relaxed) && kind != SignalKind::hangup() {
                 std::process::exit(super::UNDECIDED.into());
             }
-            drop(writeln!(io::stderr(), "stopping after the current sequence; interrupt again to exit without cleaning up"));
+            drop(writeln!(
+                io::stderr(),
+                "stopping after the current sequence; interrupt again to exit without cleaning up"
+            ));
         }
     });
     Ok(())
@@ -124,12 +152,21 @@ impl Transport for Brokers {
         Box::pin(tokio::time::sleep(duration))
     }
 
-    fn call(&self, to: Option<Endpoint>, version: i16, request: Request) -> LocalFuture<'_, Result<Response, String>> {
+    fn call(
+        &self,
+        to: Option<Endpoint>,
+        version: i16,
+        request: Request,
+    ) -> LocalFuture<'_, Result<Response, String>> {
         Box::pin(async move {
             let idle = self.idle.borrow_mut().pop();
-            let mut admin = idle.unwrap_or_else(|| Admin::new(self.bootstrap.clone()).with_connector(self.connector.clone()));
+            let mut admin = idle.unwrap_or_else(|| {
+                Admin::new(self.bootstrap.clone()).with_connector(self.connector.clone())
+            });
             let response = match to {
-                Some((host, port)) => admin.send_to(&Address { host, port }, request, version).await,
+                Some((host, port)) => {
+                    admin.send_to(&Address { host, port }, request, version).await
+                }
                 None => admin.send(request, version).await,
             };
             self.idle.borrow_mut().push(admin);

@@ -1,5 +1,5 @@
-//! `klamm-jepsen`: runs tests on real processes (`run`), and judges histories. Decides only what to print and how to exit; the judgement is the
-//! library's.
+//! `klamm-jepsen`: runs tests on real processes (`run`), and judges histories. Decides only what to
+//! print and how to exit; the judgement is the library's.
 #![deny(unsafe_code)]
 
 mod conformance;
@@ -26,11 +26,14 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Check a history. Exits with 0 if it is valid, 1 if it is invalid, 2 if the result is undecided.
+    /// Check a history. Exits with 0 if it is valid, 1 if it is invalid, 2 if the result is
+    /// undecided.
     Check(Check),
-    /// Test a cluster of real processes under faults. Exits with 0 if valid, 1 if invalid, 2 if undecided, 3 if the test could not run.
+    /// Test a cluster of real processes under faults. Exits with 0 if valid, 1 if invalid, 2 if
+    /// undecided, 3 if the test could not run.
     Run(run::Run),
-    /// Check a running cluster's responses against a model of Kafka. Exits with 0 if all are allowed, 1 if not, 2 if undecided.
+    /// Check a running cluster's responses against a model of Kafka. Exits with 0 if all are
+    /// allowed, 1 if not, 2 if undecided.
     Conformance(conformance::Conformance),
 }
 
@@ -47,7 +50,8 @@ struct Check {
     /// Report process-order cycles separately from real-time cycles.
     #[arg(long)]
     process_edges: bool,
-    /// The history records every assignment change, so subscribed consumers can be checked across polls.
+    /// The history records every assignment change, so subscribed consumers can be checked across
+    /// polls.
     #[arg(long)]
     rebalances_logged: bool,
     /// Run only the checks of Jepsen's own checker, with the same verdicts.
@@ -71,12 +75,16 @@ enum SubVia {
 
 /// What a caller that only wants the exit code must be able to tell from "invalid".
 const UNDECIDED: u8 = 2;
-/// A test did not get as far as a verdict: a program is missing, the cluster did not start, or it was interrupted.
+/// A test did not get as far as a verdict: a program is missing, the cluster did not start, or it
+/// was interrupted.
 const NOT_RUN: u8 = 3;
 
 fn main() -> ExitCode {
     let (verdict, failure) = match Arguments::parse().command {
-        Command::Check(arguments) => (judge(&arguments).map_err(|why| format!("{}: {why}", arguments.file.display())), UNDECIDED),
+        Command::Check(arguments) => (
+            judge(&arguments).map_err(|why| format!("{}: {why}", arguments.file.display())),
+            UNDECIDED,
+        ),
         Command::Run(arguments) => (arguments.run(), NOT_RUN),
         Command::Conformance(arguments) => match arguments.run() {
             Ok(code) => return code,
@@ -98,7 +106,11 @@ fn judge(arguments: &Check) -> Result<Verdict, String> {
     let text = read(&arguments.file).map_err(|e| e.to_string())?;
     let history = history(&text)?;
     let report = check(&history, &options(arguments));
-    let text = if arguments.json { serde_json::to_string_pretty(&report).expect("a report is plain data") } else { report.to_string() };
+    let text = if arguments.json {
+        serde_json::to_string_pretty(&report).expect("a report is plain data")
+    } else {
+        report.to_string()
+    };
     // Whoever reads it may have seen enough and gone: the verdict stands.
     let _ = io::Write::write_fmt(&mut io::stdout(), format_args!("{text}\n"));
     Ok(report.verdict)
@@ -110,8 +122,13 @@ fn read(file: &Path) -> io::Result<String> {
 
 /// A JSON line begins with `{` and a quoted name; no EDN operation does.
 fn history(text: &str) -> Result<History, String> {
-    let json = text.trim_start_matches('\u{feff}').trim_start().strip_prefix('{').is_some_and(|rest| rest.trim_start().starts_with('"'));
-    let ops: Result<Vec<Op>, _> = if json { JsonLines::new(text.as_bytes()).collect() } else { EdnOps::new(text).collect() };
+    let json = text
+        .trim_start_matches('\u{feff}')
+        .trim_start()
+        .strip_prefix('{')
+        .is_some_and(|rest| rest.trim_start().starts_with('"'));
+    let ops: Result<Vec<Op>, _> =
+        if json { JsonLines::new(text.as_bytes()).collect() } else { EdnOps::new(text).collect() };
     History::new(ops.map_err(|e| e.to_string())?).map_err(|e| e.to_string())
 }
 

@@ -5,14 +5,17 @@
 //! klamm consume shouted --from-beginning --read-committed
 //! ```
 //!
-//! Each transaction holds the output of one poll and the offsets of its input. Start more instances with other transactional ids to share
-//! the input partitions. If one fails or is killed, start it again with the same id: no record is lost or copied twice.
+//! Each transaction holds the output of one poll and the offsets of its input. Start more instances
+//! with other transactional ids to share the input partitions. If one fails or is killed, start it
+//! again with the same id: no record is lost or copied twice.
 
 use klamm::client::driver::Client;
 use klamm::clock::Clock;
 use klamm_core::client::consumer::{self, Consumer, GroupConfig, Isolation, Reset};
 use klamm_core::client::io::{Address, Common};
-use klamm_core::client::producer::transactional::{self, Command, Event, TransactionError, TransactionalProducer};
+use klamm_core::client::producer::transactional::{
+    self, Command, Event, TransactionError, TransactionalProducer,
+};
 use klamm_core::client::producer::{self, NewRecord, Token};
 use klamm_core::wire::record::Payload;
 use std::error::Error;
@@ -36,8 +39,11 @@ async fn main() -> Result<(), Box<dyn Error>> {
     }
 
     // Only transactions commit offsets.
-    let group =
-        GroupConfig { auto_commit: None, session_timeout: Duration::from_secs(10), ..GroupConfig::new(format!("{input}-to-{output}")) };
+    let group = GroupConfig {
+        auto_commit: None,
+        session_timeout: Duration::from_secs(10),
+        ..GroupConfig::new(format!("{input}-to-{output}"))
+    };
     let config = consumer::Config {
         group: Some(group),
         reset: Reset::Earliest,
@@ -53,15 +59,19 @@ async fn main() -> Result<(), Box<dyn Error>> {
             let event = consumer.event().await;
             if let consumer::Event::Records { records } = event {
                 break records;
-            } else if let consumer::Event::Refused { .. } | consumer::Event::Corrupt { .. } = event {
+            } else if let consumer::Event::Refused { .. } | consumer::Event::Corrupt { .. } = event
+            {
                 return Err(format!("cannot consume {input}: {event:?}").into());
             }
         };
-        // Take the offsets at once. They name the group generation, so the commit fails if the partitions move to another member.
+        // Take the offsets at once. They name the group generation, so the commit fails if the
+        // partitions move to another member.
         let Some(offsets) = consumer.machine().group_offsets() else { continue };
         for record in polled.iter().flat_map(|(_, records)| records) {
-            let payload =
-                Payload { value: record.payload.value.as_ref().map(|value| value.to_ascii_uppercase().into()), ..record.payload.clone() };
+            let payload = Payload {
+                value: record.payload.value.as_ref().map(|value| value.to_ascii_uppercase().into()),
+                ..record.payload.clone()
+            };
             producer.tell(Command::Send(NewRecord {
                 token: Token(0),
                 topic: output.as_str().into(),
@@ -70,7 +80,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
                 payload,
             }));
         }
-        // A record that was rejected, for example because the buffer is full, is not part of the transaction.
+        // A record that was rejected, for example because the buffer is full, is not part of the
+        // transaction.
         while let Some(event) = producer.take_event() {
             if let Event::Records(producer::Event::Rejected { why, .. }) = event {
                 return Err(TransactionError::Aborted(why).into());
@@ -78,15 +89,20 @@ async fn main() -> Result<(), Box<dyn Error>> {
         }
         producer.tell(Command::Commit(Some(offsets)));
         let outcome = loop {
-            // A client works only while it is awaited, and the consumer must keep sending heartbeats.
+            // A client works only while it is awaited, and the consumer must keep sending
+            // heartbeats.
             tokio::select! {
                 biased;
                 event = producer.event() => if let Event::Ended(outcome) = event { break outcome },
                 () = consumer.turn() => {}
             }
         };
-        // After an abort, the input must be read again from the committed offsets. A restart does that.
+        // After an abort, the input must be read again from the committed offsets. A restart does
+        // that.
         outcome?;
-        println!("copied {} record(s)", polled.iter().map(|(_, records)| records.len()).sum::<usize>());
+        println!(
+            "copied {} record(s)",
+            polled.iter().map(|(_, records)| records.len()).sum::<usize>()
+        );
     }
 }

@@ -1,6 +1,8 @@
-//! Measures the store on the real disk: `cargo run --release -p klamm --example store_bench -- FOLDER [GIGABYTES]`.
+//! Measures the store on the real disk: `cargo run --release -p klamm --example store_bench --
+//! FOLDER [GIGABYTES]`.
 //!
-//! Prints one line per figure. The folder is emptied first, and left with what was written, so that Kafka's tools can look at it.
+//! Prints one line per figure. The folder is emptied first, and left with what was written, so that
+//! Kafka's tools can look at it.
 
 use bytes::Bytes;
 use klamm_log::store::op::{Outcome, StoreOp, Stored};
@@ -48,12 +50,21 @@ impl Bench {
     async fn create(&mut self, name: &str) -> LogId {
         self.logs += 1;
         let log = LogId(1_000_000 + self.logs);
-        self.ask(StoreOp::Create { log, dir: DIR, name: name.into(), topic: Uuid([1; 16]) }).await.expect("a new log");
+        self.ask(StoreOp::Create { log, dir: DIR, name: name.into(), topic: Uuid([1; 16]) })
+            .await
+            .expect("a new log");
         log
     }
 
-    /// Keeps `DEPTH` appends under way until `bytes` were written, rolling a little above 1 GiB; with a sync behind each if asked. The time, and how many appends.
-    async fn append(&mut self, log: LogId, batch: &Batch, bytes: u64, sync: bool) -> (Duration, u64) {
+    /// Keeps `DEPTH` appends under way until `bytes` were written, rolling a little above 1 GiB;
+    /// with a sync behind each if asked. The time, and how many appends.
+    async fn append(
+        &mut self,
+        log: LogId,
+        batch: &Batch,
+        bytes: u64,
+        sync: bool,
+    ) -> (Duration, u64) {
         let size = u64::from(batch.header().bytes);
         let records = batch.header().next_offset().since(batch.header().base_offset);
         let (mut at, mut written, mut segment, mut appends) = (0, 0, 0, 0);
@@ -63,11 +74,16 @@ impl Bench {
                 self.submit(StoreOp::Roll { log, at: Offset(at) });
                 segment = 0;
             }
-            self.submit(StoreOp::Append { log, at: Offset(at), batches: vec![batch.stamp(Offset(at), LeaderEpoch(1))] });
+            self.submit(StoreOp::Append {
+                log,
+                at: Offset(at),
+                batches: vec![batch.stamp(Offset(at), LeaderEpoch(1))],
+            });
             if sync {
                 self.submit(StoreOp::Sync { log });
             }
-            (at, written, segment, appends) = (at + records, written + size, segment + size, appends + 1);
+            (at, written, segment, appends) =
+                (at + records, written + size, segment + size, appends + 1);
             while self.flying > DEPTH {
                 self.take().await.expect("written");
             }
@@ -87,7 +103,11 @@ async fn start(folder: &Path) -> (Bench, u64) {
     let disk = Disk::new(folder).expect("a folder");
     let opened = open(vec![(DIR, disk)], &owner(), Options::default()).await;
     let found = opened.dirs.into_iter().next().expect("one folder").1.expect("it opens");
-    let ends = found.logs.iter().map(|log| u64::try_from(log.state.as_ref().expect("whole").end.0).expect("not negative")).sum();
+    let ends = found
+        .logs
+        .iter()
+        .map(|log| u64::try_from(log.state.as_ref().expect("whole").end.0).expect("not negative"))
+        .sum();
     (Bench { store: opened.store, tickets: 0, logs: 0, flying: 0 }, ends)
 }
 
@@ -108,17 +128,26 @@ async fn writes(bench: &mut Bench, gigabytes: u64) {
     );
     let log = bench.create("synced-0").await;
     let (time, appends) = bench.append(log, &small, 1 << 20, true).await;
-    println!("append {} B batches, each synced, {DEPTH} outstanding: {:.0}/s", small.header().bytes, per_second(appends, time));
+    println!(
+        "append {} B batches, each synced, {DEPTH} outstanding: {:.0}/s",
+        small.header().bytes,
+        per_second(appends, time)
+    );
     for partition in 0..gigabytes {
         let log = bench.create(&format!("large-{partition}")).await;
         let (time, _) = bench.append(log, &large, 1 << 30, false).await;
-        println!("append {} B batches, page cache: {:.0} MB/s", large.header().bytes, per_second(1024, time));
+        println!(
+            "append {} B batches, page cache: {:.0} MB/s",
+            large.header().bytes,
+            per_second(1024, time)
+        );
     }
 }
 
 async fn reads(bench: &mut Bench, log: LogId, what: &str) {
-    let Ok(Stored::Located(Some(last))) =
-        bench.ask(StoreOp::Locate { log, from: Offset(0), until: Offset(i64::MAX), max_bytes: u32::MAX }).await
+    let Ok(Stored::Located(Some(last))) = bench
+        .ask(StoreOp::Locate { log, from: Offset(0), until: Offset(i64::MAX), max_bytes: u32::MAX })
+        .await
     else {
         panic!("nothing there")
     };
@@ -127,9 +156,15 @@ async fn reads(bench: &mut Bench, log: LogId, what: &str) {
         let count = 20_000;
         for n in 0..count {
             let from = Offset((n * 7_919_i64 * 104_729) % last.next.0);
-            bench.ask(StoreOp::Locate { log, from, until: Offset(i64::MAX), max_bytes }).await.expect("located");
+            bench
+                .ask(StoreOp::Locate { log, from, until: Offset(i64::MAX), max_bytes })
+                .await
+                .expect("located");
         }
-        println!("locate {max_bytes} B at random in {what}: {:.1} us", begun.elapsed().as_secs_f64() * 1e6 / count as f64);
+        println!(
+            "locate {max_bytes} B at random in {what}: {:.1} us",
+            begun.elapsed().as_secs_f64() * 1e6 / count as f64
+        );
     }
 }
 
@@ -140,8 +175,14 @@ async fn run(folder: &Path, gigabytes: u64) {
     let (mut bench, _) = start(folder).await;
     writes(&mut bench, gigabytes).await;
     reads(&mut bench, LogId(1_000_001), "an active segment").await;
-    let Ok(Stored::Located(Some(all))) =
-        bench.ask(StoreOp::Locate { log: LogId(1_000_001), from: Offset(0), until: Offset(i64::MAX), max_bytes: u32::MAX }).await
+    let Ok(Stored::Located(Some(all))) = bench
+        .ask(StoreOp::Locate {
+            log: LogId(1_000_001),
+            from: Offset(0),
+            until: Offset(i64::MAX),
+            max_bytes: u32::MAX,
+        })
+        .await
     else {
         panic!("nothing there")
     };
@@ -150,7 +191,10 @@ async fn run(folder: &Path, gigabytes: u64) {
     drop(bench);
     let begun = now();
     let (bench, ends) = start(folder).await;
-    println!("start after a kill, {gigabytes} GiB in active segments: {:.2} s, {ends} records", begun.elapsed().as_secs_f64());
+    println!(
+        "start after a kill, {gigabytes} GiB in active segments: {:.2} s, {ends} records",
+        begun.elapsed().as_secs_f64()
+    );
     let begun = now();
     bench.store.close(Bytes::from_static(b"{\"version\":0,\"brokerEpoch\":-1}")).await;
     println!("clean close: {:.2} s", begun.elapsed().as_secs_f64());
@@ -166,5 +210,8 @@ fn main() {
     let gigabytes = arguments.next().map_or(4, |text| text.parse().expect("a number of gigabytes"));
     let folder = Path::new(&folder);
     let _ = std::fs::remove_dir_all(folder);
-    tokio::runtime::Builder::new_current_thread().build().expect("a runtime").block_on(run(folder, gigabytes));
+    tokio::runtime::Builder::new_current_thread()
+        .build()
+        .expect("a runtime")
+        .block_on(run(folder, gigabytes));
 }

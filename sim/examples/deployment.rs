@@ -1,5 +1,7 @@
-//! What a deployment costs those who wait for records: each member of a group is stopped in order and started anew a second later, one after the other, while
-//! records come all the time. Measured in simulated time, by the ways in which a group can come to terms. `docs/OPERATIONS.md` has the table.
+//! What a deployment costs those who wait for records: each member of a group is stopped in order
+//! and started anew a second later, one after the other, while records come all the time. Measured
+//! in simulated time, by the ways in which a group can come to terms. `docs/OPERATIONS.md` has the
+//! table.
 
 use klamm_core::client::assign::Assignor;
 use klamm_core::client::consumer::{Command, Event, GroupConfig, Protocol};
@@ -48,8 +50,17 @@ struct Cost {
 impl How {
     fn group(self, member: u32) -> GroupConfig {
         let instance = self.is_static.then(|| format!("member-{member}"));
-        let protocol = if self.assignor.is_some() { Protocol::Classic } else { Protocol::Consumer { assignor: None } };
-        GroupConfig { protocol, instance, assignors: vec![self.assignor.unwrap_or(Assignor::Range)], ..GroupConfig::new("group") }
+        let protocol = if self.assignor.is_some() {
+            Protocol::Classic
+        } else {
+            Protocol::Consumer { assignor: None }
+        };
+        GroupConfig {
+            protocol,
+            instance,
+            assignors: vec![self.assignor.unwrap_or(Assignor::Range)],
+            ..GroupConfig::new("group")
+        }
     }
 }
 
@@ -57,7 +68,10 @@ async fn write(it: Process) {
     let producer = it.producer();
     loop {
         for key in 0..KEYS {
-            producer.send("topic", Some(&key.to_string()), "").await.expect("nothing goes wrong here");
+            producer
+                .send("topic", Some(&key.to_string()), "")
+                .await
+                .expect("nothing goes wrong here");
         }
         it.sleep(PAUSE).await;
     }
@@ -65,7 +79,10 @@ async fn write(it: Process) {
 
 async fn read(it: &Process, consumer: &mut Consumer, seen: &Seen) {
     for record in consumer.poll().await.expect("all can be read") {
-        seen.borrow_mut().entry((record.part.partition, record.record.offset)).or_default().push(it.elapsed());
+        seen.borrow_mut()
+            .entry((record.part.partition, record.record.offset))
+            .or_default()
+            .push(it.elapsed());
     }
 }
 
@@ -92,12 +109,16 @@ async fn member(it: Process, number: u32, how: How, seen: Seen) {
 fn deploy(how: How) -> Cost {
     let seen = Seen::default();
     let end = FIRST + APART * MEMBERS;
-    let mut world = World::new(1).without_faults().topic("topic", PARTITIONS as u32).process("writer", write);
+    let mut world =
+        World::new(1).without_faults().topic("topic", PARTITIONS as u32).process("writer", write);
     for number in 0..MEMBERS {
         let seen = seen.clone();
-        world = world.process(&format!("member {number}"), move |it| member(it, number, how, seen.clone()));
+        world = world
+            .process(&format!("member {number}"), move |it| member(it, number, how, seen.clone()));
     }
-    world.run_until(|| seen.borrow().values().last().is_some_and(|at| at[0] > end)).expect("nothing goes wrong here");
+    world
+        .run_until(|| seen.borrow().values().last().is_some_and(|at| at[0] > end))
+        .expect("nothing goes wrong here");
     cost(&seen.borrow())
 }
 
@@ -106,14 +127,18 @@ fn cost(seen: &BTreeMap<(PartitionIndex, Offset), Vec<Duration>>) -> Cost {
     let mut parts = BTreeSet::new();
     let records: Vec<_> = seen.iter().collect();
     for pair in records.windows(2) {
-        let [((part, offset), before), ((next_part, next), after)] = pair else { unreachable!("windows of two") };
+        let [((part, offset), before), ((next_part, next), after)] = pair else {
+            unreachable!("windows of two")
+        };
         if part != next_part {
             continue;
         }
         assert_eq!(next.0, offset.0 + 1, "the group skipped a record");
         parts.insert(*part);
         // Before the first deployment the group gathers.
-        rests.extend(after[0].checked_sub(before[0]).filter(|rest| after[0] > FIRST && *rest > A_REST));
+        rests.extend(
+            after[0].checked_sub(before[0]).filter(|rest| after[0] > FIRST && *rest > A_REST),
+        );
     }
     assert_eq!(parts.len(), PARTITIONS);
     Cost {
@@ -134,6 +159,11 @@ fn main() {
     ];
     for way in ways {
         let Cost { longest, in_all, again } = deploy(way);
-        println!("{:36} longest pause {:5} ms, total {:6} ms, {again} redelivered", way.name, longest.as_millis(), in_all.as_millis());
+        println!(
+            "{:36} longest pause {:5} ms, total {:6} ms, {again} redelivered",
+            way.name,
+            longest.as_millis(),
+            in_all.as_millis()
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! The methods of `rand::RngExt`, not inlined. A plan makes hundreds of draws, and each inlined one is about a kilobyte of code.
+//! The methods of `rand::RngExt`, not inlined. A plan makes hundreds of draws, and each inlined one
+//! is about a kilobyte of code.
 
 use rand::RngExt;
 use rand::distr::uniform::{SampleRange, SampleUniform};

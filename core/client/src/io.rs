@@ -34,15 +34,22 @@ impl Common {
             client_id: "klamm".into(),
             request_timeout: Duration::from_secs(30),
             connect_timeout: Duration::from_secs(10),
-            reconnect_backoff: Backoff { first: Duration::from_millis(50), most: Duration::from_secs(1) },
-            retry_backoff: Backoff { first: Duration::from_millis(100), most: Duration::from_secs(1) },
+            reconnect_backoff: Backoff {
+                first: Duration::from_millis(50),
+                most: Duration::from_secs(1),
+            },
+            retry_backoff: Backoff {
+                first: Duration::from_millis(100),
+                most: Duration::from_secs(1),
+            },
             metadata_max_age: Duration::from_secs(300),
             auto_create_topics: true,
         }
     }
 }
 
-/// Waits that double from `first` to `most`, each shortened or lengthened by up to a fifth by chance (KIP-580).
+/// Waits that double from `first` to `most`, each shortened or lengthened by up to a fifth by
+/// chance (KIP-580).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Backoff {
     /// After the first failure.

@@ -1,7 +1,8 @@
-//! The client side of the protocol as sans-IO state machines: the producer, the consumer and the share consumer, and the rules that
-//! evaluate consumer lag.
+//! The client side of the protocol as sans-IO state machines: the producer, the consumer and the
+//! share consumer, and the rules that evaluate consumer lag.
 //!
-//! It never uses a socket, clock or task, so the same code runs in the commands, the simulator and the consistency tests.
+//! It never uses a socket, clock or task, so the same code runs in the commands, the simulator and
+//! the consistency tests.
 #![forbid(unsafe_code)]
 
 use std::collections::BTreeMap;
@@ -35,7 +36,8 @@ pub struct GroupOffsets {
     pub member: String,
     /// `group.instance.id`
     pub instance: Option<String>,
-    /// The generation or member epoch in which the records were read, or -1. The commit fails if another member may have read them since (KIP-447).
+    /// The generation or member epoch in which the records were read, or -1. The commit fails if
+    /// another member may have read them since (KIP-447).
     pub generation: i32,
     /// The next offset to read in each partition.
     pub offsets: BTreeMap<TopicPartition, Offset>,

@@ -1,7 +1,8 @@
-//! Connections to brokers: connecting, API version negotiation, matching responses to requests, and timeouts.
+//! Connections to brokers: connecting, API version negotiation, matching responses to requests, and
+//! timeouts.
 //!
-//! Connections are made on demand: the owner calls `ready` for each peer that it has a request for. `P` is the owner's context for a
-//! request, returned with its outcome.
+//! Connections are made on demand: the owner calls `ready` for each peer that it has a request for.
+//! `P` is the owner's context for a request, returned with its outcome.
 
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use std::collections::VecDeque;
@@ -22,8 +23,8 @@ pub(super) enum Peer {
     Bootstrap(usize),
     /// A broker, for metadata and records.
     Broker(BrokerId),
-    /// A broker as a coordinator: a connection of its own, since a broker answers in order, and a fetch that waits for records must not hold
-    /// up a heartbeat.
+    /// A broker as a coordinator: a connection of its own, since a broker answers in order, and a
+    /// fetch that waits for records must not hold up a heartbeat.
     Coordinator(BrokerId),
 }
 
@@ -39,7 +40,9 @@ impl LinkEffect {
     pub(super) fn into_effect<E>(self) -> Effect<E> {
         match self {
             Self::Connect { conn, to } => Effect::Connect { conn, to },
-            Self::Send { conn, call, version, request, answered } => Effect::Send { conn, call, version, request, answered },
+            Self::Send { conn, call, version, request, answered } => {
+                Effect::Send { conn, call, version, request, answered }
+            }
             Self::Close { conn, why } => Effect::Close { conn, why },
         }
     }
@@ -56,7 +59,8 @@ pub(super) enum Outcome<P> {
     Written {
         of: P,
     },
-    /// The connection went away, or the answer took too long: whether it was carried out is unknown.
+    /// The connection went away, or the answer took too long: whether it was carried out is
+    /// unknown.
     Lost {
         of: P,
     },
@@ -109,7 +113,12 @@ pub(super) struct Links<P> {
 
 impl<P> Links<P> {
     pub(super) fn new(common: Common, rng: Rng) -> Self {
-        let addresses = common.bootstrap.iter().enumerate().map(|(i, address)| (Peer::Bootstrap(i), address.clone())).collect();
+        let addresses = common
+            .bootstrap
+            .iter()
+            .enumerate()
+            .map(|(i, address)| (Peer::Bootstrap(i), address.clone()))
+            .collect();
         Self {
             common,
             rng,
@@ -146,16 +155,21 @@ impl<P> Links<P> {
         self.addresses.contains_key(&peer)
     }
 
-    /// The parent is about to look at everything it has to send: peers that it does not ask for are no longer wanted.
+    /// The parent is about to look at everything it has to send: peers that it does not ask for are
+    /// no longer wanted.
     pub(super) fn begin(&mut self) {
         self.wanted.clear();
     }
 
-    /// The versions of a peer that requests can be sent to now. Otherwise sees to it that there is a connection as soon as may be.
+    /// The versions of a peer that requests can be sent to now. Otherwise sees to it that there is
+    /// a connection as soon as may be.
     pub(super) fn ready(&mut self, now: Instant, peer: Peer) -> Option<&Versions> {
         let address = self.addresses.get(&peer)?;
         self.wanted.insert(peer);
-        let link = self.links.entry(peer).or_insert(Link::Down { failures: 0, retry_at: Instant::default() });
+        let link = self
+            .links
+            .entry(peer)
+            .or_insert(Link::Down { failures: 0, retry_at: Instant::default() });
         if let Link::Down { failures, retry_at } = link
             && *retry_at <= now
         {
@@ -163,7 +177,11 @@ impl<P> Links<P> {
             self.next += 1;
             self.effects.push_back(LinkEffect::Connect { conn, to: address.clone() });
             self.conns.insert(conn, peer);
-            *link = Link::Connecting { conn, failures: *failures, until: now.after(self.common.connect_timeout) };
+            *link = Link::Connecting {
+                conn,
+                failures: *failures,
+                until: now.after(self.common.connect_timeout),
+            };
         }
         match link {
             Link::Up { versions, .. } => Some(versions),
@@ -180,7 +198,10 @@ impl<P> Links<P> {
     pub(super) fn resting_until(&self, now: Instant, peer: Peer) -> Option<Instant> {
         match self.links.get(&peer) {
             Some(Link::Down { retry_at, .. }) if *retry_at > now => Some(*retry_at),
-            Some(Link::Down { .. } | Link::Connecting { .. } | Link::Asking { .. } | Link::Up { .. }) | None => None,
+            Some(
+                Link::Down { .. } | Link::Connecting { .. } | Link::Asking { .. } | Link::Up { .. },
+            )
+            | None => None,
         }
     }
 
@@ -204,8 +225,17 @@ impl<P> Links<P> {
     ///
     /// # Panics
     /// If the peer is not ready.
-    pub(super) fn send(&mut self, peer: Peer, version: i16, request: Request, until: Instant, of: P) {
-        let Some(Link::Up { conn, calls, .. }) = self.links.get_mut(&peer) else { panic!("{peer:?} is not ready") };
+    pub(super) fn send(
+        &mut self,
+        peer: Peer,
+        version: i16,
+        request: Request,
+        until: Instant,
+        of: P,
+    ) {
+        let Some(Link::Up { conn, calls, .. }) = self.links.get_mut(&peer) else {
+            panic!("{peer:?} is not ready")
+        };
         *calls += 1;
         let conn = *conn;
         self.call(peer, conn, version, request, until, Some(of));
@@ -215,17 +245,40 @@ impl<P> Links<P> {
     ///
     /// # Panics
     /// If the peer is not ready.
-    pub(super) fn send_unanswered(&mut self, peer: Peer, version: i16, request: Request, until: Instant, of: P) {
+    pub(super) fn send_unanswered(
+        &mut self,
+        peer: Peer,
+        version: i16,
+        request: Request,
+        until: Instant,
+        of: P,
+    ) {
         self.send(peer, version, request, until, of);
-        let Some(LinkEffect::Send { answered, .. }) = self.effects.back_mut() else { unreachable!("it was just sent") };
+        let Some(LinkEffect::Send { answered, .. }) = self.effects.back_mut() else {
+            unreachable!("it was just sent")
+        };
         *answered = false;
     }
 
-    fn call(&mut self, peer: Peer, conn: ConnId, version: i16, request: Request, until: Instant, of: Option<P>) {
+    fn call(
+        &mut self,
+        peer: Peer,
+        conn: ConnId,
+        version: i16,
+        request: Request,
+        until: Instant,
+        of: Option<P>,
+    ) {
         let call = CallId(self.next);
         self.next += 1;
         self.calls.insert(call, Call { peer, conn, until, of });
-        self.effects.push_back(LinkEffect::Send { conn, call, version, request: Box::new(request), answered: true });
+        self.effects.push_back(LinkEffect::Send {
+            conn,
+            call,
+            version,
+            request: Box::new(request),
+            answered: true,
+        });
     }
 
     /// A request that has no answer has left.
@@ -248,16 +301,29 @@ impl<P> Links<P> {
     pub(super) fn closed(&mut self, now: Instant, conn: ConnId) -> Vec<Outcome<P>> {
         let Some(peer) = self.conns.remove(&conn) else { return Vec::new() };
         let failures = match self.links.get(&peer) {
-            Some(Link::Connecting { failures, .. } | Link::Asking { failures, .. } | Link::Down { failures, .. }) => failures + 1,
+            Some(
+                Link::Connecting { failures, .. }
+                | Link::Asking { failures, .. }
+                | Link::Down { failures, .. },
+            ) => failures + 1,
             Some(Link::Up { .. }) | None => 1,
         };
         let retry_at = now.after(self.common.reconnect_backoff.after(failures, &mut self.rng));
         self.links.insert(peer, Link::Down { failures, retry_at });
-        let lost: Vec<CallId> = self.calls.iter().filter(|(_, call)| call.conn == conn).map(|(id, _)| *id).collect();
-        lost.into_iter().filter_map(|id| self.calls.remove(&id)?.of).map(|of| Outcome::Lost { of }).collect()
+        let lost: Vec<CallId> =
+            self.calls.iter().filter(|(_, call)| call.conn == conn).map(|(id, _)| *id).collect();
+        lost.into_iter()
+            .filter_map(|id| self.calls.remove(&id)?.of)
+            .map(|of| Outcome::Lost { of })
+            .collect()
     }
 
-    pub(super) fn answered(&mut self, now: Instant, call: CallId, response: Box<Response>) -> Vec<Outcome<P>> {
+    pub(super) fn answered(
+        &mut self,
+        now: Instant,
+        call: CallId,
+        response: Box<Response>,
+    ) -> Vec<Outcome<P>> {
         let Some(Call { peer, conn, of, .. }) = self.calls.remove(&call) else { return Vec::new() };
         match of {
             Some(of) => {
@@ -278,7 +344,8 @@ impl<P> Links<P> {
 
     /// Gives up on connections and answers that took too long.
     pub(super) fn tick(&mut self, now: Instant) -> Vec<Outcome<P>> {
-        let mut late: SortedSet<ConnId> = self.calls.values().filter(|call| call.until <= now).map(|call| call.conn).collect();
+        let mut late: SortedSet<ConnId> =
+            self.calls.values().filter(|call| call.until <= now).map(|call| call.conn).collect();
         for link in self.links.values() {
             if let Link::Connecting { conn, until, .. } = link
                 && *until <= now
@@ -296,7 +363,9 @@ impl<P> Links<P> {
 
     fn hang_up(&mut self, peer: Peer, why: &'static str) -> Vec<Outcome<P>> {
         let conn = match self.links.remove(&peer) {
-            Some(Link::Connecting { conn, .. } | Link::Asking { conn, .. } | Link::Up { conn, .. }) => conn,
+            Some(
+                Link::Connecting { conn, .. } | Link::Asking { conn, .. } | Link::Up { conn, .. },
+            ) => conn,
             Some(Link::Down { .. }) | None => return Vec::new(),
         };
         let lost = self.abandon(Instant::default(), conn, why);
@@ -307,7 +376,9 @@ impl<P> Links<P> {
     /// Closes everything.
     pub(super) fn close(&mut self) {
         let conns: Vec<ConnId> = std::mem::take(&mut self.conns).into_keys().collect();
-        self.effects.extend(conns.into_iter().map(|conn| LinkEffect::Close { conn, why: "the client is closed" }));
+        self.effects.extend(
+            conns.into_iter().map(|conn| LinkEffect::Close { conn, why: "the client is closed" }),
+        );
         self.links.clear();
         self.calls.clear();
         self.wanted.clear();
@@ -318,7 +389,9 @@ impl<P> Links<P> {
         let answers = self.calls.values().map(|call| (call.until, "an answer is late"));
         let links = self.links.iter().filter_map(|(peer, link)| match link {
             Link::Connecting { until, .. } => Some((*until, "a connection is late")),
-            Link::Down { retry_at, .. } if self.wanted.contains(peer) => Some((*retry_at, "connect again")),
+            Link::Down { retry_at, .. } if self.wanted.contains(peer) => {
+                Some((*retry_at, "connect again"))
+            }
             Link::Down { .. } | Link::Asking { .. } | Link::Up { .. } => None,
         });
         answers.chain(links).min()

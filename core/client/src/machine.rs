@@ -1,7 +1,9 @@
-//! The inputs and effects exchanged between a client state machine (producer or consumer) and its driver.
+//! The inputs and effects exchanged between a client state machine (producer or consumer) and its
+//! driver.
 //!
-//! The driver holds only sockets and a clock. It turns each effect into I/O and each completion into an input. The state machines own all
-//! timeouts and retries. `C` is the application's command type and `E` its event type.
+//! The driver holds only sockets and a clock. It turns each effect into I/O and each completion
+//! into an input. The state machines own all timeouts and retries. `C` is the application's command
+//! type and `E` its event type.
 //!
 //! ```text
 //! loop { machine.handle_input(now, input);  while let Some(effect) = machine.poll_effect() { … }  wait for an input, or until machine.deadline() }
@@ -23,7 +25,8 @@ pub enum Input<C> {
         /// Which.
         conn: ConnId,
     },
-    /// A connection is gone, or was never made: refused, reset, ended by the peer, or its bytes were malformed.
+    /// A connection is gone, or was never made: refused, reset, ended by the peer, or its bytes
+    /// were malformed.
     Closed {
         /// Which.
         conn: ConnId,
@@ -56,13 +59,15 @@ pub enum Effect<E> {
     Send {
         /// On which connection: one that was `Connected`.
         conn: ConnId,
-        /// Its name from now on; never used twice by one machine. Its low 32 bits serve as the correlation id.
+        /// Its name from now on; never used twice by one machine. Its low 32 bits serve as the
+        /// correlation id.
         call: CallId,
         /// In which version to encode it, and to decode its response.
         version: i16,
         /// What to write.
         request: Box<Request>,
-        /// Whether a response will come. `Produce` with acks=0 has none, and the driver reports `Written` instead.
+        /// Whether a response will come. `Produce` with acks=0 has none, and the driver reports
+        /// `Written` instead.
         answered: bool,
     },
     /// Close a connection; nothing about it is wanted any more.

@@ -1,6 +1,7 @@
 //! A client's cluster metadata: brokers, topics, partition leaders and leader epochs.
 //!
-//! This module decides when to refresh; `cluster.rs` sends the request. A leader is never replaced by one with an older epoch (KIP-320).
+//! This module decides when to refresh; `cluster.rs` sends the request. A leader is never replaced
+//! by one with an older epoch (KIP-320).
 
 use klamm_protocol::collections::SortedMap;
 use std::collections::BTreeSet;
@@ -90,10 +91,23 @@ impl Metadata {
         self.brokers.insert(id, address);
     }
 
-    /// Who leads a partition by the word of a broker that does not. Whether that is news of a broker that is known.
-    pub(super) fn told(&mut self, part: &TopicPartition, (leader, epoch): (BrokerId, LeaderEpoch)) -> bool {
-        let (Some(topic), Ok(number)) = (self.topics.get_mut(&part.topic), usize::try_from(part.partition.0)) else { return false };
-        let Some(known) = topic.partitions.get_mut(number).filter(|known| epoch > known.epoch && self.brokers.contains_key(&leader)) else {
+    /// Who leads a partition by the word of a broker that does not. Whether that is news of a
+    /// broker that is known.
+    pub(super) fn told(
+        &mut self,
+        part: &TopicPartition,
+        (leader, epoch): (BrokerId, LeaderEpoch),
+    ) -> bool {
+        let (Some(topic), Ok(number)) =
+            (self.topics.get_mut(&part.topic), usize::try_from(part.partition.0))
+        else {
+            return false;
+        };
+        let Some(known) = topic
+            .partitions
+            .get_mut(number)
+            .filter(|known| epoch > known.epoch && self.brokers.contains_key(&leader))
+        else {
             return false;
         };
         *known = PartitionInfo { leader: Some(leader), epoch };
@@ -101,7 +115,8 @@ impl Metadata {
         true
     }
 
-    /// Why the last answer did not tell of a topic. `None` while there is an answer, or none was given yet.
+    /// Why the last answer did not tell of a topic. `None` while there is an answer, or none was
+    /// given yet.
     pub(super) fn trouble(&self, topic: &str) -> Option<ErrorCode> {
         self.wanted.get(topic).copied().flatten()
     }
@@ -145,16 +160,28 @@ impl Metadata {
     }
 
     /// Takes in an answer. Topics that were asked for and are not in it stay as they were.
-    pub(super) fn apply(&mut self, now: Instant, next: Instant, backoff: Backoff, rng: &mut Rng, response: &MetadataResponse) {
+    pub(super) fn apply(
+        &mut self,
+        now: Instant,
+        next: Instant,
+        backoff: Backoff,
+        rng: &mut Rng,
+        response: &MetadataResponse,
+    ) {
         if !response.brokers.is_empty() {
-            let address = |host: &str, port: i32| Address { host: host.to_owned(), port: u16::try_from(port).unwrap_or(0) };
-            self.brokers = response.brokers.iter().map(|b| (b.node_id, address(&b.host, b.port))).collect();
+            let address = |host: &str, port: i32| Address {
+                host: host.to_owned(),
+                port: u16::try_from(port).unwrap_or(0),
+            };
+            self.brokers =
+                response.brokers.iter().map(|b| (b.node_id, address(&b.host, b.port))).collect();
         }
         for topic in &response.topics {
             self.apply_topic(topic);
         }
         let leaderless = |topic: &TopicInfo| topic.available.len() < topic.partitions.len();
-        let incomplete = self.wanted.keys().any(|topic| self.topics.get(topic).is_none_or(leaderless));
+        let incomplete =
+            self.wanted.keys().any(|topic| self.topics.get(topic).is_none_or(leaderless));
         if incomplete || self.brokers.is_empty() {
             probe!("client: metadata is incomplete and asked for again");
             self.failed(now, backoff, rng);
@@ -167,7 +194,10 @@ impl Metadata {
 
     fn apply_topic(&mut self, heard: &MetadataResponseTopic) {
         let Some(name) = heard.name.as_deref() else { return };
-        let Some(topic) = self.wanted.get_key_value(name).map(|(topic, _)| Topic::clone(topic)) else { return };
+        let Some(topic) = self.wanted.get_key_value(name).map(|(topic, _)| Topic::clone(topic))
+        else {
+            return;
+        };
         let trouble = Some(heard.error_code).filter(|error| *error != ErrorCode::NONE);
         self.wanted.insert(Topic::clone(&topic), trouble);
         match trouble {
@@ -191,14 +221,19 @@ impl TopicInfo {
         }
         for partition in &heard.partitions {
             let Ok(number) = usize::try_from(partition.partition_index.0) else { continue };
-            // A broker's word does not make us allocate: partitions come in the response itself, so there are as many.
+            // A broker's word does not make us allocate: partitions come in the response itself, so
+            // there are as many.
             if number >= heard.partitions.len().max(self.partitions.len()) {
                 continue;
             }
             if number >= self.partitions.len() {
-                self.partitions.resize(number + 1, PartitionInfo { leader: None, epoch: LeaderEpoch(-1) });
+                self.partitions
+                    .resize(number + 1, PartitionInfo { leader: None, epoch: LeaderEpoch(-1) });
             }
-            let news = PartitionInfo { leader: Some(partition.leader_id).filter(|leader| leader.0 >= 0), epoch: partition.leader_epoch };
+            let news = PartitionInfo {
+                leader: Some(partition.leader_id).filter(|leader| leader.0 >= 0),
+                epoch: partition.leader_epoch,
+            };
             let known = &mut self.partitions[number];
             if news.epoch.0 < 0 || news.epoch >= known.epoch {
                 *known = news;
@@ -210,7 +245,11 @@ impl TopicInfo {
     }
 
     fn find_available(&mut self) {
-        self.available =
-            (0..).map(PartitionIndex).zip(&self.partitions).filter(|(_, info)| info.leader.is_some()).map(|(p, _)| p).collect();
+        self.available = (0..)
+            .map(PartitionIndex)
+            .zip(&self.partitions)
+            .filter(|(_, info)| info.leader.is_some())
+            .map(|(p, _)| p)
+            .collect();
     }
 }

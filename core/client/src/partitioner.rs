@@ -1,4 +1,5 @@
-//! Chooses the partition for a record, using the batch and load information that the producer reports.
+//! Chooses the partition for a record, using the batch and load information that the producer
+//! reports.
 //!
 //! There is one partitioner per topic. A record's partition is chosen once and kept across retries.
 
@@ -31,7 +32,8 @@ pub fn murmur2(key: &[u8]) -> u32 {
     h ^ (h >> 15)
 }
 
-/// The partition of a keyed record, the same in every client of the Java family. The sign bit is masked away, as Kafka does.
+/// The partition of a keyed record, the same in every client of the Java family. The sign bit is
+/// masked away, as Kafka does.
 ///
 /// # Panics
 /// If the topic has no partitions.
@@ -49,7 +51,8 @@ pub fn by_crc32(key: &[u8], partitions: u32) -> PartitionIndex {
     index(crc_fast::crc32_iso_hdlc(key) % partitions)
 }
 
-/// What a choice may look at: how many partitions the topic has, and which of them have a leader (ascending).
+/// What a choice may look at: how many partitions the topic has, and which of them have a leader
+/// (ascending).
 #[derive(Clone, Copy, Debug)]
 pub struct Partitions<'a> {
     /// All partitions, from 0; not zero.
@@ -59,7 +62,8 @@ pub struct Partitions<'a> {
 }
 
 impl Partitions<'_> {
-    /// The `n`-th available partition, counting round and round; of all partitions where none is available.
+    /// The `n`-th available partition, counting round and round; of all partitions where none is
+    /// available.
     fn nth(&self, n: u32) -> PartitionIndex {
         match u32::try_from(self.available.len()).expect("fewer than 2^32 partitions") {
             0 => index(n % self.count),
@@ -78,8 +82,8 @@ impl Partitions<'_> {
 
 /// Deals records to the available partitions in turn, whatever their keys.
 ///
-/// Java clients up to 3.x asked the partitioner again whenever a record opened a batch, and so skipped every second partition
-/// (KAFKA-9965). Here a record is asked about once, as in 4.x.
+/// Java clients up to 3.x asked the partitioner again whenever a record opened a batch, and so
+/// skipped every second partition (KAFKA-9965). Here a record is asked about once, as in 4.x.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct RoundRobin {
     next: u32,
@@ -94,7 +98,8 @@ impl RoundRobin {
     }
 }
 
-/// Stays with one partition until a new batch must be opened there, then moves to another (KIP-480).
+/// Stays with one partition until a new batch must be opened there, then moves to another
+/// (KIP-480).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct UniformSticky {
     current: Option<PartitionIndex>,
@@ -109,9 +114,14 @@ impl UniformSticky {
         }
     }
 
-    /// A new batch is about to be opened in `partition`: moves on, unless that has happened already, and answers the partition to
-    /// use instead. With one available partition it stays.
-    pub fn new_batch(&mut self, partition: PartitionIndex, partitions: Partitions<'_>, rng: &mut Rng) -> PartitionIndex {
+    /// A new batch is about to be opened in `partition`: moves on, unless that has happened
+    /// already, and answers the partition to use instead. With one available partition it stays.
+    pub fn new_batch(
+        &mut self,
+        partition: PartitionIndex,
+        partitions: Partitions<'_>,
+        rng: &mut Rng,
+    ) -> PartitionIndex {
         if let Some(current) = self.current.filter(|current| *current != partition) {
             return current;
         }
@@ -119,7 +129,8 @@ impl UniformSticky {
             [] => partitions.random(rng),
             [only] => *only,
             several => {
-                let others: Vec<PartitionIndex> = several.iter().copied().filter(|p| *p != partition).collect();
+                let others: Vec<PartitionIndex> =
+                    several.iter().copied().filter(|p| *p != partition).collect();
                 others[rng.random_range(0..others.len())]
             }
         };
@@ -127,8 +138,8 @@ impl UniformSticky {
     }
 }
 
-/// The built-in rule of Kafka 3.3 and newer (KIP-794): stays with one partition for about a batch's worth of bytes, then draws the next
-/// one, shorter queues being likelier.
+/// The built-in rule of Kafka 3.3 and newer (KIP-794): stays with one partition for about a batch's
+/// worth of bytes, then draws the next one, shorter queues being likelier.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct BuiltIn {
     batch_size: u32,
@@ -136,7 +147,8 @@ pub struct BuiltIn {
     load: Option<Load>,
 }
 
-/// Running sums of the weights: a draw below the last sum belongs to the first partition whose sum exceeds it.
+/// Running sums of the weights: a draw below the last sum belongs to the first partition whose sum
+/// exceeds it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Load {
     sums: Vec<(u32, PartitionIndex)>,
@@ -162,23 +174,27 @@ impl BuiltIn {
         next
     }
 
-    /// A record of `bytes` went to the current partition. It moves on once a batch's worth went there and the batch at hand is full
-    /// (`ready`), lest a split leave two small batches; at twice that it moves on in any case.
+    /// A record of `bytes` went to the current partition. It moves on once a batch's worth went
+    /// there and the batch at hand is full (`ready`), lest a split leave two small batches; at
+    /// twice that it moves on in any case.
     pub fn appended(&mut self, bytes: u32, ready: bool, partitions: Partitions<'_>, rng: &mut Rng) {
         let Some((_, sent)) = &mut self.current else { return };
         *sent = sent.saturating_add(bytes);
-        let enough = *sent >= self.batch_size && ready || *sent >= self.batch_size.saturating_mul(2);
+        let enough =
+            *sent >= self.batch_size && ready || *sent >= self.batch_size.saturating_mul(2);
         if enough {
             self.current = Some((self.draw(partitions, rng), 0));
         }
     }
 
-    /// How many batches wait for each partition that may be chosen. Partitions without a leader are never among `queues`, those of slow
-    /// brokers are left out as well (`partitioner.availability.timeout.ms`) and `excluded` says whether any was.
+    /// How many batches wait for each partition that may be chosen. Partitions without a leader are
+    /// never among `queues`, those of slow brokers are left out as well
+    /// (`partitioner.availability.timeout.ms`) and `excluded` says whether any was.
     pub fn observe(&mut self, queues: &[(PartitionIndex, u32)], excluded: bool) {
         let longest = queues.iter().map(|(_, queue)| *queue).max();
         let all_equal = queues.iter().all(|(_, queue)| Some(*queue) == longest);
-        let Some(longest) = longest.filter(|_| excluded || (queues.len() >= 2 && !all_equal)) else {
+        let Some(longest) = longest.filter(|_| excluded || (queues.len() >= 2 && !all_equal))
+        else {
             self.load = None;
             return;
         };
@@ -270,7 +286,8 @@ mod tests {
         let partitions = Partitions { count: 4, available: &available };
         let dealt: Vec<i32> = (0..6).map(|_| rule.next(partitions).0).collect();
         assert_eq!(dealt, [0, 2, 3, 0, 2, 3]);
-        let dealt: Vec<i32> = (0..4).map(|_| rule.next(Partitions { count: 4, available: &[] }).0).collect();
+        let dealt: Vec<i32> =
+            (0..4).map(|_| rule.next(Partitions { count: 4, available: &[] }).0).collect();
         assert_eq!(dealt, [2, 3, 0, 1], "with no leader at all it counts over all partitions");
     }
 
@@ -294,7 +311,11 @@ mod tests {
             assert_eq!(rule.current(partitions, &mut rng), before);
             let after = rule.new_batch(before, partitions, &mut rng);
             assert_ne!(after, before);
-            assert_eq!(rule.new_batch(before, partitions, &mut rng), after, "a second call about the old partition changes nothing");
+            assert_eq!(
+                rule.new_batch(before, partitions, &mut rng),
+                after,
+                "a second call about the old partition changes nothing"
+            );
             assert_eq!(rule.current(partitions, &mut rng), after);
             seen.insert(after);
         }
@@ -304,11 +325,15 @@ mod tests {
     #[test]
     fn a_topic_that_was_made_anew_with_fewer_partitions_is_not_written_beyond_them() {
         let mut rng = stream(1, "test");
-        let (mut sticky, mut built_in) = (UniformSticky { current: Some(PartitionIndex(5)) }, BuiltIn::new(100));
+        let (mut sticky, mut built_in) =
+            (UniformSticky { current: Some(PartitionIndex(5)) }, BuiltIn::new(100));
         built_in.observe(&[(PartitionIndex(4), 1), (PartitionIndex(5), 0)], true);
         built_in.current = Some((PartitionIndex(5), 10));
         let partitions = Partitions { count: 1, available: &ids(&[0]) };
-        assert_eq!((sticky.current(partitions, &mut rng).0, built_in.current(partitions, &mut rng).0), (0, 0));
+        assert_eq!(
+            (sticky.current(partitions, &mut rng).0, built_in.current(partitions, &mut rng).0),
+            (0, 0)
+        );
     }
 
     #[test]
@@ -336,10 +361,14 @@ mod tests {
         let available = ids(&[0, 1, 2]);
         let mut counts = SortedMap::new();
         for _ in 0..8000 {
-            *counts.entry(rule.draw(Partitions { count: 3, available: &available }, &mut rng).0).or_insert(0) += 1;
+            *counts
+                .entry(rule.draw(Partitions { count: 3, available: &available }, &mut rng).0)
+                .or_insert(0) += 1;
         }
         assert!(
-            (3700..4300).contains(&counts[&0]) && (800..1200).contains(&counts[&1]) && (2700..3300).contains(&counts[&2]),
+            (3700..4300).contains(&counts[&0])
+                && (800..1200).contains(&counts[&1])
+                && (2700..3300).contains(&counts[&2]),
             "{counts:?}"
         );
     }
@@ -356,7 +385,11 @@ mod tests {
         let available = ids(&[0, 1]);
         for seed in 0..20 {
             let mut rng = stream(seed, "test");
-            assert_eq!(rule.draw(Partitions { count: 2, available: &available }, &mut rng).0, 1, "the slow broker's partition is avoided");
+            assert_eq!(
+                rule.draw(Partitions { count: 2, available: &available }, &mut rng).0,
+                1,
+                "the slow broker's partition is avoided"
+            );
         }
         rule.observe(&[], true);
         assert_eq!(rule.load, None, "with every partition excluded the choice is uniform again");
@@ -379,6 +412,10 @@ mod tests {
         rule.appended(150, false, partitions, &mut rng);
         assert_eq!(rule.current(partitions, &mut rng), second);
         rule.appended(50, false, partitions, &mut rng);
-        assert_ne!(rule.current(partitions, &mut rng), second, "twice the size moves it in any case");
+        assert_ne!(
+            rule.current(partitions, &mut rng),
+            second,
+            "twice the size moves it in any case"
+        );
     }
 }

@@ -41,7 +41,8 @@ impl Versions {
     pub(super) const HEARTBEAT: Api = api(ApiKey::Heartbeat as i16, 0, 4);
     pub(super) const LEAVE_GROUP: Api = api(ApiKey::LeaveGroup as i16, 0, 5);
     pub(super) const SYNC_GROUP: Api = api(ApiKey::SyncGroup as i16, 0, 5);
-    pub(super) const CONSUMER_GROUP_HEARTBEAT: Api = api(ApiKey::ConsumerGroupHeartbeat as i16, 0, 1);
+    pub(super) const CONSUMER_GROUP_HEARTBEAT: Api =
+        api(ApiKey::ConsumerGroupHeartbeat as i16, 0, 1);
     pub(super) const SHARE_GROUP_HEARTBEAT: Api = api(ApiKey::ShareGroupHeartbeat as i16, 1, 1);
     pub(super) const SHARE_FETCH: Api = api(ApiKey::ShareFetch as i16, 1, 2);
     pub(super) const SHARE_ACKNOWLEDGE: Api = api(ApiKey::ShareAcknowledge as i16, 1, 2);
@@ -58,10 +59,13 @@ impl Versions {
     /// Succeeds if a new producer may use them.
     pub(super) const TRANSACTIONS_V2: Api = Api { transaction_version: 2, ..Self::END_TXN_V2 };
 
-    /// The question that opens every connection, in a version that every broker since 2.4 can answer.
+    /// The question that opens every connection, in a version that every broker since 2.4 can
+    /// answer.
     pub(super) fn question() -> (i16, Request) {
-        let request =
-            ApiVersionsRequest { client_software_name: "klamm".into(), client_software_version: env!("CARGO_PKG_VERSION").into() };
+        let request = ApiVersionsRequest {
+            client_software_name: "klamm".into(),
+            client_software_version: env!("CARGO_PKG_VERSION").into(),
+        };
         (3, Request::ApiVersions(request))
     }
 
@@ -71,16 +75,24 @@ impl Versions {
         if response.error_code != ErrorCode::NONE {
             return None;
         }
-        let feature = response.finalized_features.iter().find(|feature| feature.name == TRANSACTION_FEATURE);
+        let feature =
+            response.finalized_features.iter().find(|feature| feature.name == TRANSACTION_FEATURE);
         Some(Self {
-            ranges: response.api_keys.iter().map(|api| (api.api_key, (api.min_version, api.max_version))).collect(),
+            ranges: response
+                .api_keys
+                .iter()
+                .map(|api| (api.api_key, (api.min_version, api.max_version)))
+                .collect(),
             transaction_version: feature.map_or(0, |feature| feature.max_version_level),
         })
     }
 
     /// The newest version of a request that both sides know; `None` if there is none.
     pub(super) fn pick(&self, api: Api) -> Option<i16> {
-        let (min, max) = self.ranges.get(&api.key).filter(|_| self.transaction_version >= api.transaction_version)?;
+        let (min, max) = self
+            .ranges
+            .get(&api.key)
+            .filter(|_| self.transaction_version >= api.transaction_version)?;
         let version = api.max.min(*max);
         (version >= api.min && version >= *min).then_some(version)
     }

@@ -14,7 +14,8 @@ pub(super) struct Bounded {
 }
 
 impl Bounded {
-    /// For the key `<type>.<rest>`, whose bounds are `group.<type>.min.<rest>` and `group.<type>.max.<rest>`.
+    /// For the key `<type>.<rest>`, whose bounds are `group.<type>.min.<rest>` and
+    /// `group.<type>.max.<rest>`.
     pub(super) fn new(fixed: &Properties, name: &'static str) -> Self {
         let get = |bound: &str| int(fixed, &format!("group.{}", name.replacen('.', bound, 1)));
         Self { name, default: get("."), min: get(".min."), max: get(".max.") }
@@ -28,7 +29,8 @@ impl Bounded {
         own.get(self.name)?.trim().parse().ok()
     }
 
-    /// The value for a group with the configs `own`. The bounds may have changed since the group set it.
+    /// The value for a group with the configs `own`. The bounds may have changed since the group
+    /// set it.
     pub(super) fn of(self, own: &Properties) -> i32 {
         self.set_in(own).map_or(self.default, |value| value.max(self.min).min(self.max))
     }
@@ -44,7 +46,10 @@ impl Bounded {
 
     pub(super) fn validate(self, own: &Properties) -> Result<(), String> {
         match self.set_in(own).filter(|value| *value < self.min || *value > self.max) {
-            Some(_) => Err(format!("{} must be in the range {} to {} inclusive.", self.name, self.min, self.max)),
+            Some(_) => Err(format!(
+                "{} must be in the range {} to {} inclusive.",
+                self.name, self.min, self.max
+            )),
             None => Ok(()),
         }
     }

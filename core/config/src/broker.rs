@@ -20,9 +20,11 @@ pub fn keys() -> &'static [Key] {
     KEYS
 }
 
-/// An entry of [`BrokerConfig::fixed`] that lists, separated by commas, the properties whose values DescribeConfigs must hide.
+/// An entry of [`BrokerConfig::fixed`] that lists, separated by commas, the properties whose values
+/// DescribeConfigs must hide.
 pub const HIDDEN_PROPERTIES: &str = "klamm.hidden.properties";
-/// An entry of [`BrokerConfig::fixed`] that is present if the last of [`BrokerConfig::dirs`] holds only the metadata log.
+/// An entry of [`BrokerConfig::fixed`] that is present if the last of [`BrokerConfig::dirs`] holds
+/// only the metadata log.
 pub const SEPARATE_METADATA_DIR: &str = "klamm.separate.metadata.dir";
 
 /// Where clients find a listener.
@@ -60,7 +62,8 @@ pub enum Durability {
     PageCache,
 }
 
-/// What a broker is told at its start. What may change while it runs is in the controller's image, over this.
+/// What a broker is told at its start. What may change while it runs is in the controller's image,
+/// over this.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct BrokerConfig {
     /// `node.id`
@@ -73,17 +76,21 @@ pub struct BrokerConfig {
     pub endpoints: Vec<Endpoint>,
     /// Names in `endpoints` that nobody is told (`advertised.listeners` leaves them out).
     pub unadvertised: BTreeSet<String>,
-    /// Where the metadata quorum comes in; their `ListenerId`s follow those of `endpoints`. Empty if the node is no controller, or the only one.
+    /// Where the metadata quorum comes in; their `ListenerId`s follow those of `endpoints`. Empty
+    /// if the node is no controller, or the only one.
     pub controllers: Vec<Endpoint>,
-    /// The listener that brokers use among themselves, by its name in `endpoints` (`inter.broker.listener.name`).
+    /// The listener that brokers use among themselves, by its name in `endpoints`
+    /// (`inter.broker.listener.name`).
     pub inter_broker: String,
     /// By `DirId`.
     pub dirs: Vec<LogDir>,
     /// `log.durability`
     pub durability: Durability,
-    /// The properties that were set in the file, on the command line or in the environment, with Kafka's names; defaults are not in it.
+    /// The properties that were set in the file, on the command line or in the environment, with
+    /// Kafka's names; defaults are not in it.
     pub fixed: Properties,
-    /// While other nodes have more protective settings: this node's dynamic configs, with those settings on top.
+    /// While other nodes have more protective settings: this node's dynamic configs, with those
+    /// settings on top.
     pub overrides: Option<Properties>,
     /// `num.partitions`
     pub num_partitions: i32,
@@ -158,7 +165,13 @@ impl BrokerConfig {
     ///
     /// # Errors
     /// What is wrong with a property, in Kafka's words: it names key and value.
-    pub fn new(id: BrokerId, cluster: &str, endpoints: Vec<Endpoint>, dirs: Vec<LogDir>, fixed: Properties) -> Result<Self, String> {
+    pub fn new(
+        id: BrokerId,
+        cluster: &str,
+        endpoints: Vec<Endpoint>,
+        dirs: Vec<LogDir>,
+        fixed: Properties,
+    ) -> Result<Self, String> {
         for (name, text) in &fixed {
             if let Some(key) = key(name) {
                 key.parse(text)?;
@@ -167,8 +180,12 @@ impl BrokerConfig {
         let long = |name: &str| number(&fixed, name);
         let int = |name: &str| i32::try_from(long(name)).expect("the table makes it an INT");
         let short = |name: &str| {
-            i16::try_from(long(name))
-                .map_err(|_| format!("Invalid value {} for configuration {name}: Value must be no more than 32767", long(name)))
+            i16::try_from(long(name)).map_err(|_| {
+                format!(
+                    "Invalid value {} for configuration {name}: Value must be no more than 32767",
+                    long(name)
+                )
+            })
         };
         let config = Self {
             id,
@@ -176,10 +193,16 @@ impl BrokerConfig {
             rack: fixed.get("broker.rack").cloned(),
             unadvertised: BTreeSet::new(),
             controllers: Vec::new(),
-            inter_broker: endpoints.first().map_or_else(|| "PLAINTEXT".to_owned(), |endpoint| endpoint.name.clone()),
+            inter_broker: endpoints
+                .first()
+                .map_or_else(|| "PLAINTEXT".to_owned(), |endpoint| endpoint.name.clone()),
             endpoints,
             dirs,
-            durability: if text(&fixed, "log.durability") == "page-cache" { Durability::PageCache } else { Durability::Fsync },
+            durability: if text(&fixed, "log.durability") == "page-cache" {
+                Durability::PageCache
+            } else {
+                Durability::Fsync
+            },
             overrides: None,
             num_partitions: int("num.partitions"),
             replication_factor: short("default.replication.factor")?,
@@ -204,46 +227,62 @@ impl BrokerConfig {
             session_timeout_ms: int("broker.session.timeout.ms"),
             controlled_shutdown: text(&fixed, "controlled.shutdown.enable") == "true",
             registration_timeout_ms: int("initial.broker.registration.timeout.ms"),
-            leader_imbalance_check_ms: long("leader.imbalance.check.interval.seconds").saturating_mul(1000),
+            leader_imbalance_check_ms: long("leader.imbalance.check.interval.seconds")
+                .saturating_mul(1000),
             unclean_election_interval_ms: long("unclean.leader.election.interval.ms"),
             replica_lag_max_ms: long("replica.lag.time.max.ms"),
             replica_fetch_max_bytes: int("replica.fetch.max.bytes"),
             replica_fetch_min_bytes: int("replica.fetch.min.bytes"),
             replica_fetch_response_max_bytes: int("replica.fetch.response.max.bytes"),
             replica_fetch_wait_max_ms: int("replica.fetch.wait.max.ms"),
-            is_rack_aware: fixed.get("replica.selector.class").is_some_and(|class| class.trim() == RACK_AWARE),
+            is_rack_aware: fixed
+                .get("replica.selector.class")
+                .is_some_and(|class| class.trim() == RACK_AWARE),
             scrub_bytes_per_second: long("log.scrub.max.bytes.per.second"),
             high_watermark_checkpoint_ms: long("replica.high.watermark.checkpoint.interval.ms"),
             fixed,
         };
         if i64::from(config.replica_fetch_wait_max_ms) > config.replica_lag_max_ms {
-            let words = "replica.fetch.wait.max.ms should always be <= replica.lag.time.max.ms to prevent frequent changes in ISR";
+            let words = "replica.fetch.wait.max.ms should always be <= replica.lag.time.max.ms to \
+                         prevent frequent changes in ISR";
             return Err(words.to_owned());
         }
         let none = Properties::new();
         let layers = Layers { broker: &none, cluster: &none, fixed: &config.fixed };
         super::topic::validate(&none, layers)?;
-        let retention = super::topic::key("retention.ms").expect("a name of our own table").effective(&none, layers).0;
+        let retention = super::topic::key("retention.ms")
+            .expect("a name of our own table")
+            .effective(&none, layers)
+            .0;
         super::topic::judge_retention(retention.map(|ms| ms.to_string()).as_deref())?;
         Ok(config)
     }
 
     /// The name of a listener. It is empty for a controller listener that `controllers` leaves out.
     pub fn listener_name(&self, listener: ListenerId) -> &str {
-        self.endpoints.iter().chain(&self.controllers).nth(usize::from(listener.0)).map_or("", |endpoint| &endpoint.name)
+        self.endpoints
+            .iter()
+            .chain(&self.controllers)
+            .nth(usize::from(listener.0))
+            .map_or("", |endpoint| &endpoint.name)
     }
 
     /// `log.journal.bytes`, or 0 if partitions are not synced.
     #[must_use]
     pub fn journal_bytes(&self) -> u64 {
-        if self.durability == Durability::Fsync { u64::try_from(number(&self.fixed, "log.journal.bytes")).unwrap_or(0) } else { 0 }
+        if self.durability == Durability::Fsync {
+            u64::try_from(number(&self.fixed, "log.journal.bytes")).unwrap_or(0)
+        } else {
+            0
+        }
     }
 
     /// The endpoint that is advertised to the clients of `listener`.
     #[must_use]
     pub fn endpoint(&self, listener: ListenerId) -> &Endpoint {
         let mut all = self.endpoints.iter().chain(&self.controllers);
-        all.nth(usize::from(listener.0)).expect("connections come in by listeners that the configuration names")
+        all.nth(usize::from(listener.0))
+            .expect("connections come in by listeners that the configuration names")
     }
 
     /// Where clients and brokers are told to come in.
@@ -259,12 +298,18 @@ impl BrokerConfig {
 
     /// The log directories and their numbers.
     pub fn dirs(&self) -> impl Iterator<Item = (DirId, &LogDir)> {
-        self.dirs.iter().enumerate().map(|(at, dir)| (DirId(u16::try_from(at).expect("fewer than 2^16 folders")), dir))
+        self.dirs
+            .iter()
+            .enumerate()
+            .map(|(at, dir)| (DirId(u16::try_from(at).expect("fewer than 2^16 folders")), dir))
     }
 
-    /// The directories that hold partitions: all but a `metadata.log.dir` that is not one of `log.dirs`, which comes last.
+    /// The directories that hold partitions: all but a `metadata.log.dir` that is not one of
+    /// `log.dirs`, which comes last.
     pub fn data_dirs(&self) -> impl Iterator<Item = (DirId, &LogDir)> {
-        self.dirs().take(self.dirs.len().saturating_sub(self.fixed.contains_key(SEPARATE_METADATA_DIR).into()))
+        self.dirs().take(
+            self.dirs.len().saturating_sub(self.fixed.contains_key(SEPARATE_METADATA_DIR).into()),
+        )
     }
 
     /// What holds for a topic that sets nothing, before anything was changed while running.
@@ -284,7 +329,9 @@ fn value(fixed: &Properties, name: &str) -> Value {
 pub fn number(fixed: &Properties, name: &str) -> i64 {
     match value(fixed, name) {
         Value::Number(number) => number,
-        other @ (Value::Flag(_) | Value::Ratio(_) | Value::Text(_) | Value::List(_)) => panic!("{name} is no number: {other}"),
+        other @ (Value::Flag(_) | Value::Ratio(_) | Value::Text(_) | Value::List(_)) => {
+            panic!("{name} is no number: {other}")
+        }
     }
 }
 
@@ -298,7 +345,8 @@ mod tests {
     use crate::known::{Class, class};
 
     fn config(fixed: &[(&str, &str)]) -> Result<BrokerConfig, String> {
-        let fixed = fixed.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+        let fixed =
+            fixed.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         BrokerConfig::new(BrokerId(1), "c", vec![], vec![], fixed)
     }
 
@@ -315,9 +363,16 @@ mod tests {
 
     #[test]
     fn properties_become_fields() {
-        let config =
-            config(&[("num.partitions", "3"), ("offsets.retention.minutes", "2"), ("log.durability", "page-cache")]).expect("valid");
-        assert_eq!((config.num_partitions, config.offsets_retention_ms, config.durability), (3, 120_000, Durability::PageCache));
+        let config = config(&[
+            ("num.partitions", "3"),
+            ("offsets.retention.minutes", "2"),
+            ("log.durability", "page-cache"),
+        ])
+        .expect("valid");
+        assert_eq!(
+            (config.num_partitions, config.offsets_retention_ms, config.durability),
+            (3, 120_000, Durability::PageCache)
+        );
         assert_eq!(config.offsets_partitions, 50);
         assert_eq!(config.topic_defaults().max_message_bytes, 1_048_588);
         assert_eq!((config.session_timeout_ms, config.leader_imbalance_check_ms), (9000, 300_000));
@@ -325,10 +380,20 @@ mod tests {
 
     #[test]
     fn the_listeners_of_the_quorum_follow_those_of_clients() {
-        let endpoint = |name: &str| Endpoint { name: name.to_owned(), host: "h".to_owned(), port: 1, security: 0 };
-        let config =
-            BrokerConfig { endpoints: vec![endpoint("A"), endpoint("B")], controllers: vec![endpoint("C")], ..config(&[]).expect("valid") };
-        let told = [0, 1, 2].map(ListenerId).map(|id| (config.endpoint(id).name.as_str(), config.is_controller(id)));
+        let endpoint = |name: &str| Endpoint {
+            name: name.to_owned(),
+            host: "h".to_owned(),
+            port: 1,
+            security: 0,
+        };
+        let config = BrokerConfig {
+            endpoints: vec![endpoint("A"), endpoint("B")],
+            controllers: vec![endpoint("C")],
+            ..config(&[]).expect("valid")
+        };
+        let told = [0, 1, 2]
+            .map(ListenerId)
+            .map(|id| (config.endpoint(id).name.as_str(), config.is_controller(id)));
         assert_eq!(told, [("A", false), ("B", false), ("C", true)]);
     }
 
@@ -340,10 +405,18 @@ mod tests {
         );
         assert_eq!(
             config(&[("log.durability", "maybe")]).expect_err("no such word"),
-            "Invalid value maybe for configuration log.durability: String must be one of: fsync, page-cache"
+            "Invalid value maybe for configuration log.durability: String must be one of: fsync, \
+             page-cache"
         );
-        let lagging = config(&[("replica.lag.time.max.ms", "400")]).expect_err("a fetch waits for longer");
+        let lagging =
+            config(&[("replica.lag.time.max.ms", "400")]).expect_err("a fetch waits for longer");
         assert!(lagging.starts_with("replica.fetch.wait.max.ms should always be <="), "{lagging}");
-        assert!(config(&[("log.cleaner.min.compaction.lag.ms", "9"), ("log.cleaner.max.compaction.lag.ms", "5")]).is_err());
+        assert!(
+            config(&[
+                ("log.cleaner.min.compaction.lag.ms", "9"),
+                ("log.cleaner.max.compaction.lag.ms", "5")
+            ])
+            .is_err()
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! The broker properties that klamm uses, with the names, types, defaults and valid values of Kafka 4.3.
+//! The broker properties that klamm uses, with the names, types, defaults and valid values of Kafka
+//! 4.3.
 //!
 //! Kafka's other properties are listed in `known.rs`.
 
@@ -48,7 +49,13 @@ pub(super) const KEYS: &[Key] = &[
         valid: Valid::Any,
         doc: "The interval between broker heartbeats to the controller.",
     },
-    Key { name: "broker.id", kind: Kind::Int, default: Some("-1"), valid: Valid::Any, doc: "The old name of `node.id`." },
+    Key {
+        name: "broker.id",
+        kind: Kind::Int,
+        default: Some("-1"),
+        valid: Valid::Any,
+        doc: "The old name of `node.id`.",
+    },
     Key {
         name: "broker.rack",
         kind: Kind::String,
@@ -577,7 +584,9 @@ pub(super) const KEYS: &[Key] = &[
     Key {
         name: "listener.security.protocol.map",
         kind: Kind::String,
-        default: Some("SASL_SSL:SASL_SSL,PLAINTEXT:PLAINTEXT,SSL:SSL,SASL_PLAINTEXT:SASL_PLAINTEXT"),
+        default: Some(
+            "SASL_SSL:SASL_SSL,PLAINTEXT:PLAINTEXT,SSL:SSL,SASL_PLAINTEXT:SASL_PLAINTEXT",
+        ),
         valid: Valid::Any,
         doc: "The security protocol of each listener.",
     },
@@ -609,7 +618,13 @@ pub(super) const KEYS: &[Key] = &[
         valid: Valid::AtLeast(0),
         doc: "How long tombstones are retained in a compacted topic.",
     },
-    Key { name: "log.cleaner.enable", kind: Kind::Boolean, default: Some("true"), valid: Valid::Any, doc: "Whether the log cleaner runs." },
+    Key {
+        name: "log.cleaner.enable",
+        kind: Kind::Boolean,
+        default: Some("true"),
+        valid: Valid::Any,
+        doc: "Whether the log cleaner runs.",
+    },
     Key {
         name: "log.cleaner.io.max.bytes.per.second",
         kind: Kind::Double,
@@ -687,7 +702,13 @@ pub(super) const KEYS: &[Key] = &[
         valid: Valid::AtLeast(500),
         doc: "A log directory is stalled if its writes or its syncs make no progress for this long.",
     },
-    Key { name: "log.dirs", kind: Kind::List, default: None, valid: Valid::Any, doc: "The log directories." },
+    Key {
+        name: "log.dirs",
+        kind: Kind::List,
+        default: None,
+        valid: Valid::Any,
+        doc: "The log directories.",
+    },
     Key {
         name: "log.durability",
         kind: Kind::String,
@@ -982,7 +1003,13 @@ pub(super) const KEYS: &[Key] = &[
         valid: Valid::AtLeast(1),
         doc: "The minimum number of in-sync replicas required for a write with acks=all. If unset, a new topic in a cluster of three or more brokers needs a majority of its replicas.",
     },
-    Key { name: "node.id", kind: Kind::Int, default: None, valid: Valid::AtLeast(0), doc: "The id of this node." },
+    Key {
+        name: "node.id",
+        kind: Kind::Int,
+        default: None,
+        valid: Valid::AtLeast(0),
+        doc: "The id of this node.",
+    },
     Key {
         name: "node.memory.bytes",
         kind: Kind::Long,
@@ -1539,7 +1566,13 @@ pub(super) const KEYS: &[Key] = &[
         valid: Valid::Any,
         doc: "The file with the node's private key and certificate chain. It is reloaded when it changes.",
     },
-    Key { name: "ssl.keystore.password", kind: Kind::Password, default: None, valid: Valid::Any, doc: "The password of the key store." },
+    Key {
+        name: "ssl.keystore.password",
+        kind: Kind::Password,
+        default: None,
+        valid: Valid::Any,
+        doc: "The password of the key store.",
+    },
     Key {
         name: "ssl.keystore.type",
         kind: Kind::String,

@@ -32,12 +32,24 @@ pub static KEYS: [Key; 3] = [
         valid: Valid::Any,
         doc: "Conditions of the form `client_id=REGEX`, all of which a client must meet.",
     },
-    Key { name: METRICS, kind: Kind::List, default: Some(""), valid: Valid::Any, doc: "Prefixes of metric names, or `*` for all metrics." },
+    Key {
+        name: METRICS,
+        kind: Kind::List,
+        default: Some(""),
+        valid: Valid::Any,
+        doc: "Prefixes of metric names, or `*` for all metrics.",
+    },
 ];
 
 /// What a condition can test.
-pub const SELECTORS: [&str; 6] =
-    ["client_instance_id", "client_id", "client_software_name", "client_software_version", "client_source_address", "client_source_port"];
+pub const SELECTORS: [&str; 6] = [
+    "client_instance_id",
+    "client_id",
+    "client_software_name",
+    "client_software_version",
+    "client_source_address",
+    "client_source_port",
+];
 
 #[derive(Clone, Debug)]
 pub struct Subscription {
@@ -54,38 +66,75 @@ impl Subscription {
     /// The code with which Kafka rejects these configs, and the reason.
     pub fn parse(configs: &Properties) -> Result<Self, Invalid> {
         if let Some(name) = configs.keys().find(|name| KEYS.iter().all(|key| key.name != *name)) {
-            return Err((ErrorCode::INVALID_REQUEST, format!("Unknown client metrics configuration: {name}")));
+            return Err((
+                ErrorCode::INVALID_REQUEST,
+                format!("Unknown client metrics configuration: {name}"),
+            ));
         }
         if configs.values().map(String::len).sum::<usize>() > TEXT_BYTES_MAX {
-            return Err((ErrorCode::INVALID_CONFIG, format!("A client metrics subscription can have at most {TEXT_BYTES_MAX} bytes.")));
+            return Err((
+                ErrorCode::INVALID_CONFIG,
+                format!("A client metrics subscription can have at most {TEXT_BYTES_MAX} bytes."),
+            ));
         }
-        let interval = configs.get(INTERVAL).map_or(Ok(INTERVAL_MS_DEFAULT), |text| text.trim().parse());
-        let interval_ms = interval.map_err(|_| (ErrorCode::INVALID_CONFIG, format!("{INTERVAL} must be a number of milliseconds.")))?;
+        let interval =
+            configs.get(INTERVAL).map_or(Ok(INTERVAL_MS_DEFAULT), |text| text.trim().parse());
+        let interval_ms = interval.map_err(|_| {
+            (ErrorCode::INVALID_CONFIG, format!("{INTERVAL} must be a number of milliseconds."))
+        })?;
         let (prefixes, conditions) = (list(configs, METRICS)?, list(configs, MATCH)?);
         if !INTERVALS_MS.contains(&interval_ms) {
-            return Err((ErrorCode::INVALID_REQUEST, format!("{INTERVAL} is {interval_ms}, but must be from 100 to 3600000.")));
+            return Err((
+                ErrorCode::INVALID_REQUEST,
+                format!("{INTERVAL} is {interval_ms}, but must be from 100 to 3600000."),
+            ));
         }
-        let invalid = |text: &str, why: String| (ErrorCode::INVALID_CONFIG, format!("Invalid condition `{text}` in {MATCH}: {why}"));
-        let conditions = conditions.into_iter().map(|text| condition(text).map_err(|why| invalid(text, why))).collect::<Result<_, _>>()?;
-        Ok(Self { prefixes: prefixes.into_iter().map(str::to_owned).collect(), interval_ms, conditions })
+        let invalid = |text: &str, why: String| {
+            (ErrorCode::INVALID_CONFIG, format!("Invalid condition `{text}` in {MATCH}: {why}"))
+        };
+        let conditions = conditions
+            .into_iter()
+            .map(|text| condition(text).map_err(|why| invalid(text, why)))
+            .collect::<Result<_, _>>()?;
+        Ok(Self {
+            prefixes: prefixes.into_iter().map(str::to_owned).collect(),
+            interval_ms,
+            conditions,
+        })
     }
 
     /// `client` has the values of `SELECTORS`.
     pub fn matches(&mut self, client: &[&str; SELECTORS.len()]) -> bool {
-        self.conditions.iter_mut().all(|(selector, matcher)| matcher.is_text_match(client[*selector]) == Some(true))
+        self.conditions
+            .iter_mut()
+            .all(|(selector, matcher)| matcher.is_text_match(client[*selector]) == Some(true))
     }
 }
 
 fn list<'a>(configs: &'a Properties, name: &str) -> Result<Vec<&'a str>, Invalid> {
     let text = configs.get(name).map(|text| text.trim()).filter(|text| !text.is_empty());
     let mut seen = SortedSet::new();
-    let items: Vec<&str> = text.into_iter().flat_map(|text| text.split(',')).map(str::trim).filter(|item| seen.insert(*item)).collect();
-    if items.contains(&"") { Err((ErrorCode::INVALID_CONFIG, format!("{name} has an empty item."))) } else { Ok(items) }
+    let items: Vec<&str> = text
+        .into_iter()
+        .flat_map(|text| text.split(','))
+        .map(str::trim)
+        .filter(|item| seen.insert(*item))
+        .collect();
+    if items.contains(&"") {
+        Err((ErrorCode::INVALID_CONFIG, format!("{name} has an empty item.")))
+    } else {
+        Ok(items)
+    }
 }
 
 fn condition(text: &str) -> Result<(usize, Matcher), String> {
-    let parts = text.split_once('=').filter(|(_, expression)| !expression.is_empty() && !expression.contains('='));
+    let parts = text
+        .split_once('=')
+        .filter(|(_, expression)| !expression.is_empty() && !expression.contains('='));
     let (name, expression) = parts.ok_or("expected NAME=REGEX, with one `=`")?;
-    let selector = SELECTORS.iter().position(|it| *it == name.trim()).ok_or_else(|| format!("expected one of {}", SELECTORS.join(", ")))?;
+    let selector = SELECTORS
+        .iter()
+        .position(|it| *it == name.trim())
+        .ok_or_else(|| format!("expected one of {}", SELECTORS.join(", ")))?;
     Ok((selector, Matcher::reusable(expression.trim())?))
 }

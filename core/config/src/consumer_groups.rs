@@ -1,4 +1,5 @@
-//! Broker settings for consumer groups (KIP-848), whose timeouts are set by the coordinator. Names and validation follow Kafka.
+//! Broker settings for consumer groups (KIP-848), whose timeouts are set by the coordinator. Names
+//! and validation follow Kafka.
 
 use super::Properties;
 use super::broker::{number, text};
@@ -26,7 +27,9 @@ impl Migration {
     pub const BOTH: Self = Self { upgrades: true, downgrades: true };
 
     fn named(policy: &str) -> Self {
-        let is = |word: &str| policy.eq_ignore_ascii_case(word) || policy.eq_ignore_ascii_case("bidirectional");
+        let is = |word: &str| {
+            policy.eq_ignore_ascii_case(word) || policy.eq_ignore_ascii_case("bidirectional")
+        };
         Self { upgrades: is("upgrade"), downgrades: is("downgrade") }
     }
 }
@@ -57,10 +60,17 @@ impl ConsumerGroups {
         let session_ms = bounded(fixed, "session.timeout.ms")?;
         let heartbeat_ms = bounded(fixed, "heartbeat.interval.ms")?;
         if heartbeat_ms >= session_ms {
-            return Err(format!("{} must be less than {}", full("heartbeat.interval.ms"), full("session.timeout.ms")));
+            return Err(format!(
+                "{} must be less than {}",
+                full("heartbeat.interval.ms"),
+                full("session.timeout.ms")
+            ));
         }
-        let assignors: Vec<String> =
-            text(fixed, &full("assignors")).split(',').map(str::to_owned).filter(|name| !name.is_empty()).collect();
+        let assignors: Vec<String> = text(fixed, &full("assignors"))
+            .split(',')
+            .map(str::to_owned)
+            .filter(|name| !name.is_empty())
+            .collect();
         if assignors.is_empty() {
             return Err(format!("{} must not be empty", full("assignors")));
         }
@@ -91,7 +101,9 @@ fn int(fixed: &Properties, name: &str) -> i32 {
 fn bounded(fixed: &Properties, name: &str) -> Result<i32, String> {
     let (min, max) = (format!("min.{name}"), format!("max.{name}"));
     let (value, least, most) = (int(fixed, name), int(fixed, &min), int(fixed, &max));
-    let must = |name: &str, relation: &str, other: &str| Err(format!("{} must be {relation} {}", full(name), full(other)));
+    let must = |name: &str, relation: &str, other: &str| {
+        Err(format!("{} must be {relation} {}", full(name), full(other)))
+    };
     if most < least {
         return must(&max, "greater than or equal to", &min);
     }
@@ -109,7 +121,9 @@ mod tests {
     use super::*;
 
     fn read(set: &[(&str, &str)]) -> Result<ConsumerGroups, String> {
-        ConsumerGroups::new(&set.iter().map(|(name, value)| (full(name), (*value).to_owned())).collect())
+        ConsumerGroups::new(
+            &set.iter().map(|(name, value)| (full(name), (*value).to_owned())).collect(),
+        )
     }
 
     #[test]
@@ -118,21 +132,40 @@ mod tests {
         let groups = read(&[]).expect("they fit together");
         assert_eq!(groups.pace, Pace { session_ms: 45_000, heartbeat_ms: 5_000 });
         assert_eq!(groups.most, Pace { session_ms: 60_000, heartbeat_ms: 15_000 });
-        assert_eq!((groups.least, groups.max_size, groups.assignors), (groups.pace, i32::MAX, assignors));
+        assert_eq!(
+            (groups.least, groups.max_size, groups.assignors),
+            (groups.pace, i32::MAX, assignors)
+        );
     }
 
     #[test]
     fn what_does_not_fit_together_is_refused() {
         let words = |set: &[(&str, &str)]| read(set).expect_err("it does not fit");
         let too_short = words(&[("session.timeout.ms", "44999")]);
-        assert_eq!(too_short, "group.consumer.session.timeout.ms must be greater than or equal to group.consumer.min.session.timeout.ms");
+        assert_eq!(
+            too_short,
+            "group.consumer.session.timeout.ms must be greater than or equal to \
+             group.consumer.min.session.timeout.ms"
+        );
         let too_long = words(&[("session.timeout.ms", "60001")]);
-        assert_eq!(too_long, "group.consumer.session.timeout.ms must be less than or equal to group.consumer.max.session.timeout.ms");
-        assert!(words(&[("min.session.timeout.ms", "70000")]).contains("max.session.timeout.ms must be greater"));
+        assert_eq!(
+            too_long,
+            "group.consumer.session.timeout.ms must be less than or equal to \
+             group.consumer.max.session.timeout.ms"
+        );
+        assert!(
+            words(&[("min.session.timeout.ms", "70000")])
+                .contains("max.session.timeout.ms must be greater")
+        );
         let short = [("min.session.timeout.ms", "1"), ("session.timeout.ms", "5000")];
         assert!(words(&short).contains("heartbeat.interval.ms must be less than"));
         assert!(words(&[("assignors", "")]).contains("must not be empty"));
-        let other = read(&[("assignors", "range"), ("min.session.timeout.ms", "6000"), ("session.timeout.ms", "6000")]).expect("it fits");
+        let other = read(&[
+            ("assignors", "range"),
+            ("min.session.timeout.ms", "6000"),
+            ("session.timeout.ms", "6000"),
+        ])
+        .expect("it fits");
         assert_eq!((other.assignors, other.pace.session_ms), (vec!["range".to_owned()], 6_000));
     }
 }

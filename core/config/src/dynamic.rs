@@ -1,12 +1,14 @@
 //! Which broker properties can be changed at runtime, and the errors for the others.
 //!
-//! Source: Kafka's `DynamicBrokerConfig` (KIP-226), without the properties that klamm reads only at startup.
+//! Source: Kafka's `DynamicBrokerConfig` (KIP-226), without the properties that klamm reads only at
+//! startup.
 
 use super::known::{self, Class};
 use super::topic::keys;
 use super::{Key, Kind, Properties, Valid, broker, connections, security};
 
-/// What else than the defaults of topics is read anew each time. The throttles are no properties of a file in Kafka; here they may be.
+/// What else than the defaults of topics is read anew each time. The throttles are no properties of
+/// a file in Kafka; here they may be.
 const OTHERS: &[&str] = &[
     "follower.replication.throttled.rate",
     "internal.topic.protection.enable",
@@ -31,8 +33,8 @@ const OTHERS: &[&str] = &[
     "replica.alter.log.dirs.io.max.bytes.per.second",
 ];
 
-/// Dynamic in Kafka and unused by klamm. They are stored and described, because tools set them together with properties that matter.
-/// `cordoned.log.dirs=*` does have an effect.
+/// Dynamic in Kafka and unused by klamm. They are stored and described, because tools set them
+/// together with properties that matter. `cordoned.log.dirs=*` does have an effect.
 const WITHOUT_EFFECT: &[&str] = &[
     "background.threads",
     "cordoned.log.dirs",
@@ -58,37 +60,50 @@ const WITHOUT_EFFECT: &[&str] = &[
     "transaction.partition.verification.enable",
 ];
 
-/// The number of properties that klamm does not use which one broker, or the cluster default, may store.
+/// The number of properties that klamm does not use which one broker, or the cluster default, may
+/// store.
 const UNUSED_MAX: usize = 256;
 /// The longest name of such a property.
 const NAME_BYTES_MAX: usize = 255;
 
 /// The one list among the properties without effect that tools append to.
-pub const METRIC_REPORTERS: Key =
-    Key { name: "metric.reporters", kind: Kind::List, default: None, valid: Valid::Any, doc: "Has no effect: klamm loads no classes." };
+pub const METRIC_REPORTERS: Key = Key {
+    name: "metric.reporters",
+    kind: Kind::List,
+    default: None,
+    valid: Valid::Any,
+    doc: "Has no effect: klamm loads no classes.",
+};
 
-/// Whether the known property `name` may be set while the broker runs: the broker-wide defaults of topics, what else klamm rereads,
-/// and what is dynamic in Kafka but unused here.
+/// Whether the known property `name` may be set while the broker runs: the broker-wide defaults of
+/// topics, what else klamm rereads, and what is dynamic in Kafka but unused here.
 #[must_use]
 pub fn is_dynamic(name: &str) -> bool {
-    let is_topic_default = keys().iter().any(|k| k.server.first().is_some_and(|(first, _)| *first == name));
-    let is_used = (is_topic_default || OTHERS.contains(&name) || super::limits::is_key(name)) && broker::key(name).is_some();
+    let is_topic_default =
+        keys().iter().any(|k| k.server.first().is_some_and(|(first, _)| *first == name));
+    let is_used = (is_topic_default || OTHERS.contains(&name) || super::limits::is_key(name))
+        && broker::key(name).is_some();
     let is_of_listener = known::without_listener(name) != name;
     is_used
         || security::is_tls_setting(name)
         || security::is_unused_tuning(name)
-        || ((WITHOUT_EFFECT.contains(&name) || is_of_listener) && known::class(name) == Some(Class::Ignored))
+        || ((WITHOUT_EFFECT.contains(&name) || is_of_listener)
+            && known::class(name) == Some(Class::Ignored))
 }
 
-/// Validates the dynamic properties that a broker, or all brokers, would have. As in Kafka, unknown names are accepted.
+/// Validates the dynamic properties that a broker, or all brokers, would have. As in Kafka, unknown
+/// names are accepted.
 ///
 /// # Errors
 /// What is wrong, in Kafka's words; answered as INVALID_REQUEST, as Kafka does (KAFKA-13609).
 pub fn validate(properties: &Properties) -> Result<(), String> {
     check_size(properties)?;
     let names = properties.keys().map(String::as_str);
-    let fixed: Vec<&str> =
-        names.filter(|name| known::class(name).is_some() && !is_dynamic(name) && !security::is_left_to_node(name)).collect();
+    let fixed: Vec<&str> = names
+        .filter(|name| {
+            known::class(name).is_some() && !is_dynamic(name) && !security::is_left_to_node(name)
+        })
+        .collect();
     if !fixed.is_empty() {
         return Err(format!("Cannot update these configs dynamically: [{}]", fixed.join(", ")));
     }
@@ -101,8 +116,13 @@ pub fn validate(properties: &Properties) -> Result<(), String> {
     Ok(())
 }
 
-/// Validates a change of the properties of one broker, or of all. A config that it keeps, such as one from Kafka, does not block it.
-pub fn validate_change(before: &Properties, after: &Properties, is_per_broker: bool) -> Result<(), String> {
+/// Validates a change of the properties of one broker, or of all. A config that it keeps, such as
+/// one from Kafka, does not block it.
+pub fn validate_change(
+    before: &Properties,
+    after: &Properties,
+    is_per_broker: bool,
+) -> Result<(), String> {
     let checked = super::changed(before, after);
     if checked.keys().any(|name| broker::key(name).is_none() && !before.contains_key(name)) {
         check_size(after)?;
@@ -113,7 +133,10 @@ pub fn validate_change(before: &Properties, after: &Properties, is_per_broker: b
 fn check_size(properties: &Properties) -> Result<(), String> {
     let unused = || properties.keys().filter(|name| broker::key(name).is_none());
     if unused().count() > UNUSED_MAX || unused().any(|name| name.len() > NAME_BYTES_MAX) {
-        return Err(format!("At most {UNUSED_MAX} configs that klamm does not use are stored, with names of up to {NAME_BYTES_MAX} bytes"));
+        return Err(format!(
+            "At most {UNUSED_MAX} configs that klamm does not use are stored, with names of up to \
+             {NAME_BYTES_MAX} bytes"
+        ));
     }
     Ok(())
 }
@@ -121,10 +144,13 @@ fn check_size(properties: &Properties) -> Result<(), String> {
 /// A property that klamm does not use must have the type of its default.
 fn check_type(name: &str, text: &str) -> Result<(), String> {
     let is_number = |text: &str| text.trim().parse::<f64>().is_ok();
-    let is_flag = |text: &str| ["true", "false"].iter().any(|flag| text.trim().eq_ignore_ascii_case(flag));
+    let is_flag =
+        |text: &str| ["true", "false"].iter().any(|flag| text.trim().eq_ignore_ascii_case(flag));
     let why = match known::default_of(name) {
         Some(default) if is_number(default) && !is_number(text) => "Not a number",
-        Some(default) if is_flag(default) && !is_flag(text) => "Expected value to be either true or false",
+        Some(default) if is_flag(default) && !is_flag(text) => {
+            "Expected value to be either true or false"
+        }
         Some(_) | None => return Ok(()),
     };
     Err(format!("Invalid value {text} for configuration {name}: {why}"))
@@ -136,15 +162,27 @@ mod tests {
 
     #[test]
     fn topic_defaults_are_dynamic_in_their_finest_unit() {
-        assert!(is_dynamic("log.retention.ms") && is_dynamic("message.max.bytes") && is_dynamic("producer.id.expiration.ms"));
+        assert!(
+            is_dynamic("log.retention.ms")
+                && is_dynamic("message.max.bytes")
+                && is_dynamic("producer.id.expiration.ms")
+        );
         assert!(is_dynamic("leader.replication.throttled.rate"));
-        assert!(!is_dynamic("log.retention.hours") && !is_dynamic("num.partitions") && !is_dynamic("foo"));
+        assert!(
+            !is_dynamic("log.retention.hours")
+                && !is_dynamic("num.partitions")
+                && !is_dynamic("foo")
+        );
     }
 
     #[test]
     fn what_has_no_effect_may_be_set_beside_what_has() {
-        assert!(WITHOUT_EFFECT.iter().all(|name| known::class(name) == Some(Class::Ignored)), "what is acted on is told so");
-        let both = [("num.io.threads", "16"), ("log.retention.ms", "1000")].map(|(name, value)| (name.to_owned(), value.to_owned()));
+        assert!(
+            WITHOUT_EFFECT.iter().all(|name| known::class(name) == Some(Class::Ignored)),
+            "what is acted on is told so"
+        );
+        let both = [("num.io.threads", "16"), ("log.retention.ms", "1000")]
+            .map(|(name, value)| (name.to_owned(), value.to_owned()));
         assert_eq!(validate(&Properties::from(both)), Ok(()));
         let word = [("num.io.threads".to_owned(), "many".to_owned())];
         assert_eq!(
@@ -155,16 +193,31 @@ mod tests {
 
     #[test]
     fn unknown_properties_are_stored_up_to_a_limit() {
-        let unknown = |count: usize| (0..count).map(|n| (format!("vendor.key.{n}"), "text".to_owned())).collect::<Properties>();
+        let unknown = |count: usize| {
+            (0..count)
+                .map(|n| (format!("vendor.key.{n}"), "text".to_owned()))
+                .collect::<Properties>()
+        };
         assert_eq!(validate(&unknown(UNUSED_MAX)), Ok(()));
-        assert!(validate(&unknown(UNUSED_MAX + 1)).expect_err("too many").starts_with("At most 256 configs"));
-        assert!(validate(&Properties::from([("k".repeat(NAME_BYTES_MAX + 1), String::new())])).is_err());
+        assert!(
+            validate(&unknown(UNUSED_MAX + 1))
+                .expect_err("too many")
+                .starts_with("At most 256 configs")
+        );
+        assert!(
+            validate(&Properties::from([("k".repeat(NAME_BYTES_MAX + 1), String::new())])).is_err()
+        );
     }
 
     #[test]
     fn refusals_are_kafkas() {
-        let one = |name: &str, value: &str| validate(&Properties::from([(name.to_owned(), value.to_owned())]));
-        assert_eq!(one("num.partitions", "3").expect_err("fixed"), "Cannot update these configs dynamically: [num.partitions]");
+        let one = |name: &str, value: &str| {
+            validate(&Properties::from([(name.to_owned(), value.to_owned())]))
+        };
+        assert_eq!(
+            one("num.partitions", "3").expect_err("fixed"),
+            "Cannot update these configs dynamically: [num.partitions]"
+        );
         assert_eq!(
             one("log.segment.bytes", "10").expect_err("too small"),
             "Invalid value 10 for configuration log.segment.bytes: Value must be at least 1048576"

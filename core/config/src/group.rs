@@ -20,14 +20,16 @@ static KEYS: [Key; 15] = [
         kind: Kind::Int,
         default: Some("45000"),
         valid: Valid::AtLeast(1),
-        doc: "How long the coordinator waits for a heartbeat before it removes a member of this consumer group.",
+        doc: "How long the coordinator waits for a heartbeat before it removes a member of this \
+              consumer group.",
     },
     Key {
         name: "share.auto.offset.reset",
         kind: Kind::String,
         default: Some("latest"),
         valid: Valid::Any,
-        doc: "Where a share group starts in a new partition: `latest`, `earliest`, or `by_duration:` and an ISO 8601 duration such as `PT1H`.",
+        doc: "Where a share group starts in a new partition: `latest`, `earliest`, or \
+              `by_duration:` and an ISO 8601 duration such as `PT1H`.",
     },
     Key {
         name: "share.delivery.count.limit",
@@ -48,7 +50,8 @@ static KEYS: [Key; 15] = [
         kind: Kind::String,
         default: Some("read_uncommitted"),
         valid: Valid::Words(&["read_committed", "read_uncommitted"]),
-        doc: "With `read_committed`, a share group gets no records of open or aborted transactions.",
+        doc: "With `read_committed`, a share group gets no records of open or aborted \
+              transactions.",
     },
     Key {
         name: "share.partition.max.record.locks",
@@ -76,14 +79,16 @@ static KEYS: [Key; 15] = [
         kind: Kind::Int,
         default: Some("45000"),
         valid: Valid::AtLeast(1),
-        doc: "How long the coordinator waits for a heartbeat before it removes a member of a share group.",
+        doc: "How long the coordinator waits for a heartbeat before it removes a member of a \
+              share group.",
     },
     Key {
         name: "streams.assignment.interval.ms",
         kind: Kind::Int,
         default: Some("1000"),
         valid: Valid::AtLeast(0),
-        doc: "The least time between two assignments of a streams group with more than 100 members. At most 15000.",
+        doc: "The least time between two assignments of a streams group with more than 100 \
+              members. At most 15000.",
     },
     Key {
         name: "streams.heartbeat.interval.ms",
@@ -97,7 +102,8 @@ static KEYS: [Key; 15] = [
         kind: Kind::Int,
         default: Some("3000"),
         valid: Valid::AtLeast(0),
-        doc: "How long the coordinator waits for more members before it assigns the tasks of a streams group that was empty.",
+        doc: "How long the coordinator waits for more members before it assigns the tasks of a \
+              streams group that was empty.",
     },
     Key {
         name: "streams.num.standby.replicas",
@@ -111,7 +117,8 @@ static KEYS: [Key; 15] = [
         kind: Kind::Int,
         default: Some("45000"),
         valid: Valid::AtLeast(1),
-        doc: "How long the coordinator waits for a heartbeat before it removes a member of a streams group.",
+        doc: "How long the coordinator waits for a heartbeat before it removes a member of a \
+              streams group.",
     },
 ];
 
@@ -121,13 +128,16 @@ pub fn keys() -> &'static [Key] {
     &KEYS
 }
 
-/// The configs that a change must be validated with: those that it sets, and the session timeout or heartbeat interval that goes with one.
+/// The configs that a change must be validated with: those that it sets, and the session timeout or
+/// heartbeat interval that goes with one.
 pub fn affected(before: &Properties, after: &Properties) -> Properties {
     let mut affected = super::changed(before, after);
     for kind in ["consumer", "share", "streams"] {
         let pair = [format!("{kind}.session.timeout.ms"), format!("{kind}.heartbeat.interval.ms")];
         if pair.iter().any(|name| before.get(name) != after.get(name)) {
-            affected.extend(pair.iter().filter_map(|name| Some((name.clone(), after.get(name)?.clone()))));
+            affected.extend(
+                pair.iter().filter_map(|name| Some((name.clone(), after.get(name)?.clone()))),
+            );
         }
     }
     affected
@@ -139,7 +149,10 @@ pub fn affected(before: &Properties, after: &Properties) -> Properties {
 /// Why not.
 pub fn validate(own: &Properties, groups: &ConsumerGroups) -> Result<(), String> {
     for (name, text) in own {
-        let key = KEYS.iter().find(|key| key.name == name).ok_or_else(|| format!("Unknown group config name: {name}"))?;
+        let key = KEYS
+            .iter()
+            .find(|key| key.name == name)
+            .ok_or_else(|| format!("Unknown group config name: {name}"))?;
         let value = key.parse(text)?;
         if !name.starts_with("consumer.") {
             continue;
@@ -149,23 +162,31 @@ pub fn validate(own: &Properties, groups: &ConsumerGroups) -> Result<(), String>
         } else {
             (groups.least.heartbeat_ms, groups.most.heartbeat_ms)
         };
-        if !matches!(value, Value::Number(value) if (i64::from(least)..=i64::from(most)).contains(&value)) {
+        if !matches!(value, Value::Number(value) if (i64::from(least)..=i64::from(most)).contains(&value))
+        {
             return Err(format!("{name} must be in the range {least} to {most} inclusive."));
         }
     }
     let pace = pace(own, groups.pace, groups.least, groups.most);
-    if pace.session_ms > pace.heartbeat_ms { Ok(()) } else { Err(format!("{SESSION} must be greater than {HEARTBEAT}")) }
+    if pace.session_ms > pace.heartbeat_ms {
+        Ok(())
+    } else {
+        Err(format!("{SESSION} must be greater than {HEARTBEAT}"))
+    }
 }
 
-/// The pace of a group with these settings: its own, else the broker's; within bounds that may have changed since it was set.
+/// The pace of a group with these settings: its own, else the broker's; within bounds that may have
+/// changed since it was set.
 #[must_use]
 pub fn pace(own: &Properties, broker: Pace, least: Pace, most: Pace) -> Pace {
     let set = |name: &str| own.get(name).and_then(|text| text.trim().parse::<i32>().ok());
     // Bounds that contradict each other were refused at the start.
     let within = |value: i32, least: i32, most: i32| value.max(least).min(most);
     Pace {
-        session_ms: set(SESSION).map_or(broker.session_ms, |ms| within(ms, least.session_ms, most.session_ms)),
-        heartbeat_ms: set(HEARTBEAT).map_or(broker.heartbeat_ms, |ms| within(ms, least.heartbeat_ms, most.heartbeat_ms)),
+        session_ms: set(SESSION)
+            .map_or(broker.session_ms, |ms| within(ms, least.session_ms, most.session_ms)),
+        heartbeat_ms: set(HEARTBEAT)
+            .map_or(broker.heartbeat_ms, |ms| within(ms, least.heartbeat_ms, most.heartbeat_ms)),
     }
 }
 
@@ -174,15 +195,22 @@ mod tests {
     use super::*;
 
     fn judge(set: &[(&str, &str)]) -> Result<(), String> {
-        let own = set.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+        let own =
+            set.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         validate(&own, &ConsumerGroups::new(&Properties::new()).expect("defaults"))
     }
 
     #[test]
     fn what_a_group_may_have_is_bounded_by_its_broker() {
         assert_eq!(judge(&[(SESSION, "50000"), (HEARTBEAT, "15000")]), Ok(()));
-        assert_eq!(judge(&[(SESSION, "44999")]), Err(format!("{SESSION} must be in the range 45000 to 60000 inclusive.")));
-        assert_eq!(judge(&[(HEARTBEAT, "1")]), Err(format!("{HEARTBEAT} must be in the range 5000 to 15000 inclusive.")));
+        assert_eq!(
+            judge(&[(SESSION, "44999")]),
+            Err(format!("{SESSION} must be in the range 45000 to 60000 inclusive."))
+        );
+        assert_eq!(
+            judge(&[(HEARTBEAT, "1")]),
+            Err(format!("{HEARTBEAT} must be in the range 5000 to 15000 inclusive."))
+        );
         assert_eq!(judge(&[("nope", "1")]), Err("Unknown group config name: nope".to_owned()));
         assert!(judge(&[(SESSION, "soon")]).is_err());
     }
@@ -191,6 +219,9 @@ mod tests {
     fn what_was_set_is_kept_within_the_bounds_of_now() {
         let groups = ConsumerGroups::new(&Properties::new()).expect("defaults");
         let own = Properties::from([(SESSION.to_owned(), "90000".to_owned())]);
-        assert_eq!(pace(&own, groups.pace, groups.least, groups.most), Pace { session_ms: 60_000, heartbeat_ms: 5_000 });
+        assert_eq!(
+            pace(&own, groups.pace, groups.least, groups.most),
+            Pace { session_ms: 60_000, heartbeat_ms: 5_000 }
+        );
     }
 }

@@ -146,7 +146,9 @@ impl Key {
         match self.kind {
             Kind::Boolean if trimmed.eq_ignore_ascii_case("true") => Ok(Value::Flag(true)),
             Kind::Boolean if trimmed.eq_ignore_ascii_case("false") => Ok(Value::Flag(false)),
-            Kind::Boolean => Err(self.refusal(trimmed, "Expected value to be either true or false")),
+            Kind::Boolean => {
+                Err(self.refusal(trimmed, "Expected value to be either true or false"))
+            }
             Kind::Int => self.number::<i32>(trimmed, "INT"),
             Kind::Short => self.number::<i16>(trimmed, "SHORT"),
             Kind::Long => self.number::<i64>(trimmed, "LONG"),
@@ -160,8 +162,14 @@ impl Key {
         }
     }
 
-    fn number<T: std::str::FromStr + Into<i64>>(&self, text: &str, kind: &str) -> Result<Value, String> {
-        text.parse::<T>().map(|n| Value::Number(n.into())).map_err(|_| self.refusal(text, &format!("Not a number of type {kind}")))
+    fn number<T: std::str::FromStr + Into<i64>>(
+        &self,
+        text: &str,
+        kind: &str,
+    ) -> Result<Value, String> {
+        text.parse::<T>()
+            .map(|n| Value::Number(n.into()))
+            .map_err(|_| self.refusal(text, &format!("Not a number of type {kind}")))
     }
 
     fn list(&self, text: &str) -> Result<Value, String> {
@@ -177,20 +185,38 @@ impl Key {
 
     fn check(&self, value: &Value) -> Result<(), String> {
         match (self.valid, value) {
-            (Valid::AtLeast(low), Value::Number(n)) if *n < low => Err(self.refusal(value, &format!("Value must be at least {low}"))),
-            (Valid::Between(low, _), Value::Number(n)) if *n < low => Err(self.refusal(value, &format!("Value must be at least {low}"))),
-            (Valid::Between(low, _), Value::Ratio(n)) if *n < low as f64 => Err(self.refusal(value, &format!("Value must be at least {low}"))),
-            (Valid::Between(_, high), Value::Number(n)) if *n > high => Err(self.refusal(value, &format!("Value must be no more than {high}"))),
-            (Valid::Between(_, high), Value::Ratio(n)) if *n > high as f64 => Err(self.refusal(value, &format!("Value must be no more than {high}"))),
-            (Valid::BetweenOr(low, high, other), Value::Number(n)) if (*n < low || *n > high) && *n != other => {
-                Err(self.refusal(value, &format!("Value must be between {low} and {high} or equal to {other}")))
+            (Valid::AtLeast(low), Value::Number(n)) if *n < low => {
+                Err(self.refusal(value, &format!("Value must be at least {low}")))
+            }
+            (Valid::Between(low, _), Value::Number(n)) if *n < low => {
+                Err(self.refusal(value, &format!("Value must be at least {low}")))
+            }
+            (Valid::Between(low, _), Value::Ratio(n)) if *n < low as f64 => {
+                Err(self.refusal(value, &format!("Value must be at least {low}")))
+            }
+            (Valid::Between(_, high), Value::Number(n)) if *n > high => {
+                Err(self.refusal(value, &format!("Value must be no more than {high}")))
+            }
+            (Valid::Between(_, high), Value::Ratio(n)) if *n > high as f64 => {
+                Err(self.refusal(value, &format!("Value must be no more than {high}")))
+            }
+            (Valid::BetweenOr(low, high, other), Value::Number(n))
+                if (*n < low || *n > high) && *n != other =>
+            {
+                Err(self.refusal(
+                    value,
+                    &format!("Value must be between {low} and {high} or equal to {other}"),
+                ))
             }
             (Valid::Words(words), Value::Text(text)) => self.word(words, text),
-            (Valid::Words(words), Value::List(items)) => items.iter().try_for_each(|item| self.word(words, item)),
+            (Valid::Words(words), Value::List(items)) => {
+                items.iter().try_for_each(|item| self.word(words, item))
+            }
             (Valid::Throttled, Value::List(items)) if !is_throttled(items) => Err(self.refusal(
                 format!("[{}]", items.join(", ")),
                 &format!(
-                    "{} must be the literal '*' or a list of replicas in the following format: [partitionId]:[brokerId],[partitionId]:[brokerId],...",
+                    "{} must be the literal '*' or a list of replicas in the following format: \
+                     [partitionId]:[brokerId],[partitionId]:[brokerId],...",
                     self.name
                 ),
             )),
@@ -225,10 +251,13 @@ fn java_double(text: &str) -> Option<f64> {
 fn is_throttled(items: &[String]) -> bool {
     let is_pair = |item: &String| {
         let mut parts = item.split(':');
-        let is_number = |part: Option<&str>| part.is_some_and(|p| !p.is_empty() && p.bytes().all(|b| b.is_ascii_digit()));
+        let is_number = |part: Option<&str>| {
+            part.is_some_and(|p| !p.is_empty() && p.bytes().all(|b| b.is_ascii_digit()))
+        };
         is_number(parts.next()) && is_number(parts.next()) && parts.next().is_none()
     };
-    matches!(items, [only] if only == "*") || items.iter().all(|item| item.is_empty() || is_pair(item))
+    matches!(items, [only] if only == "*")
+        || items.iter().all(|item| item.is_empty() || is_pair(item))
 }
 
 #[cfg(test)]
@@ -243,24 +272,44 @@ mod tests {
     fn numbers_are_read_as_java_does() {
         let int = key(Kind::Int, Valid::AtLeast(5));
         assert_eq!(int.parse(" +7 "), Ok(Value::Number(7)));
-        assert_eq!(int.parse("+4").expect_err("below"), "Invalid value 4 for configuration k: Value must be at least 5");
+        assert_eq!(
+            int.parse("+4").expect_err("below"),
+            "Invalid value 4 for configuration k: Value must be at least 5"
+        );
         for bad in ["abc", "", "1.5", "0x10", "1_000", "9223372036854775807"] {
-            assert_eq!(int.parse(bad).expect_err("no int"), format!("Invalid value {bad} for configuration k: Not a number of type INT"));
+            assert_eq!(
+                int.parse(bad).expect_err("no int"),
+                format!("Invalid value {bad} for configuration k: Not a number of type INT")
+            );
         }
         let ratio = key(Kind::Double, Valid::Between(0, 1));
-        for (text, shown) in [("0.5f", "0.5"), ("1d", "1.0"), ("1e-1", "0.1"), ("0", "0.0"), ("NaN", "NaN")] {
+        for (text, shown) in
+            [("0.5f", "0.5"), ("1d", "1.0"), ("1e-1", "0.1"), ("0", "0.0"), ("NaN", "NaN")]
+        {
             assert_eq!(ratio.parse(text).expect("a ratio").to_string(), shown);
         }
-        assert_eq!(ratio.parse("2").expect_err("above"), "Invalid value 2.0 for configuration k: Value must be no more than 1");
-        assert_eq!(ratio.parse("inf").expect_err("no Java word"), "Invalid value inf for configuration k: Not a number of type DOUBLE");
+        assert_eq!(
+            ratio.parse("2").expect_err("above"),
+            "Invalid value 2.0 for configuration k: Value must be no more than 1"
+        );
+        assert_eq!(
+            ratio.parse("inf").expect_err("no Java word"),
+            "Invalid value inf for configuration k: Not a number of type DOUBLE"
+        );
     }
 
     #[test]
     fn lists_trim_their_items_and_refuse_empty_words() {
         let list = key(Kind::List, Valid::Words(&["compact", "delete"]));
-        assert_eq!(list.parse(" compact, delete").expect("two words").to_string(), "compact,delete");
+        assert_eq!(
+            list.parse(" compact, delete").expect("two words").to_string(),
+            "compact,delete"
+        );
         assert_eq!(list.parse(""), Ok(Value::List(vec![])));
-        assert_eq!(list.parse("compact,").expect_err("an empty word"), "Configuration 'k' values must not be empty.");
+        assert_eq!(
+            list.parse("compact,").expect_err("an empty word"),
+            "Configuration 'k' values must not be empty."
+        );
         assert_eq!(
             list.parse("foo").expect_err("no such word"),
             "Invalid value foo for configuration k: String must be one of: compact, delete"
@@ -277,7 +326,10 @@ mod tests {
             assert!(throttled.parse(bad).is_err(), "{bad}");
         }
         assert!(
-            throttled.parse("*,0:1").expect_err("a star among pairs").starts_with("Invalid value [*, 0:1] for configuration k: k must be")
+            throttled
+                .parse("*,0:1")
+                .expect_err("a star among pairs")
+                .starts_with("Invalid value [*, 0:1] for configuration k: k must be")
         );
     }
 

@@ -9,32 +9,47 @@ pub enum Class {
     Used,
     /// Accepts it and needs it not: said once in the log.
     Ignored,
-    /// Belongs to a safety or security feature that klamm lacks. A value that asks for the feature is refused, and none is ignored silently.
+    /// Belongs to a safety or security feature that klamm lacks. A value that asks for the feature
+    /// is refused, and none is ignored silently.
     Refused,
 }
 
 /// What klamm does about the property `name`; `None` where nobody knows it.
 ///
-/// `listener.name.<listener>.<property>` is judged by its property. Only TLS and SASL settings take effect in that form.
+/// `listener.name.<listener>.<property>` is judged by its property. Only TLS and SASL settings take
+/// effect in that form.
 #[must_use]
 pub fn class(name: &str) -> Option<Class> {
     let property = without_listener(name);
     let (_, class, _) = find(property)?;
-    Some(if *class == Class::Used && property != name && !is_tls_or_sasl(name) { Class::Ignored } else { *class })
+    Some(if *class == Class::Used && property != name && !is_tls_or_sasl(name) {
+        Class::Ignored
+    } else {
+        *class
+    })
 }
 
 /// Whether `name` is a setting of TLS or SASL, with or without the prefix of a listener.
 #[must_use]
 pub fn is_tls_or_sasl(name: &str) -> bool {
-    ["ssl.", "sasl.", "connections.max.reauth.ms"].iter().any(|start| without_listener(name).starts_with(start))
+    ["ssl.", "sasl.", "connections.max.reauth.ms"]
+        .iter()
+        .any(|start| without_listener(name).starts_with(start))
 }
 
 /// The property that `listener.name.<listener>.<property>` overrides; any other name unchanged.
 #[must_use]
 pub fn without_listener(name: &str) -> &str {
-    let Some((_, property)) = name.strip_prefix("listener.name.").and_then(|rest| rest.split_once('.')) else { return name };
+    let Some((_, property)) =
+        name.strip_prefix("listener.name.").and_then(|rest| rest.split_once('.'))
+    else {
+        return name;
+    };
     // These may have a SASL mechanism between the listener and the property.
-    ["sasl.", "connections.max.reauth.ms"].iter().find_map(|start| property.find(start)).map_or(property, |at| &property[at..])
+    ["sasl.", "connections.max.reauth.ms"]
+        .iter()
+        .find_map(|start| property.find(start))
+        .map_or(property, |at| &property[at..])
 }
 
 /// Kafka's default for the property `name`.
@@ -42,11 +57,14 @@ pub(super) fn default_of(name: &str) -> Option<&'static str> {
     find(without_listener(name)).and_then(|(_, _, default)| *default)
 }
 
-/// Whether `value` asks for nothing that klamm lacks: `name` is not of a refused class, or the value is empty or Kafka's default.
+/// Whether `value` asks for nothing that klamm lacks: `name` is not of a refused class, or the
+/// value is empty or Kafka's default.
 #[must_use]
 pub fn is_allowed(name: &str, value: &str) -> bool {
     let value = value.trim();
-    class(name) != Some(Class::Refused) || value.is_empty() || default_of(name).is_some_and(|default| default.eq_ignore_ascii_case(value))
+    class(name) != Some(Class::Refused)
+        || value.is_empty()
+        || default_of(name).is_some_and(|default| default.eq_ignore_ascii_case(value))
 }
 
 /// All names, in order: to find the nearest one to a misspelt one.

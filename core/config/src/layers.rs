@@ -1,4 +1,5 @@
-//! Configuration precedence: topic config, dynamic broker config, dynamic cluster default, static broker config, then Kafka's default.
+//! Configuration precedence: topic config, dynamic broker config, dynamic cluster default, static
+//! broker config, then Kafka's default.
 //!
 //! Source: KIP-226; Kafka's `KafkaConfigSchema` and `ConfigHelper`.
 
@@ -62,10 +63,16 @@ pub struct Layers<'a> {
 impl<'a> Layers<'a> {
     /// The layers and what they are, the strongest first.
     pub fn each(&self) -> impl Iterator<Item = (Source, &'a Properties)> + use<'a> {
-        [(Source::Broker, self.broker), (Source::Cluster, self.cluster), (Source::Static, self.fixed)].into_iter()
+        [
+            (Source::Broker, self.broker),
+            (Source::Cluster, self.cluster),
+            (Source::Static, self.fixed),
+        ]
+        .into_iter()
     }
 
-    /// The value of a broker property and where it comes from. What does not parse any more is passed over.
+    /// The value of a broker property and where it comes from. What does not parse any more is
+    /// passed over.
     #[must_use]
     pub fn of(&self, key: &Key) -> (Option<String>, Source) {
         for (source, properties) in self.each() {
@@ -73,11 +80,15 @@ impl<'a> Layers<'a> {
                 return (Some(value.to_string()), source);
             }
         }
-        (limits::default_of(key, *self).or_else(|| key.default_value().map(|value| value.to_string())), Source::Default)
+        (
+            limits::default_of(key, *self)
+                .or_else(|| key.default_value().map(|value| value.to_string())),
+            Source::Default,
+        )
     }
 
-    /// What bears on the broker property `name`, as Kafka lists it: `family` are the names that mean the same in other units, the strongest first;
-    /// the list begins at `name`.
+    /// What bears on the broker property `name`, as Kafka lists it: `family` are the names that
+    /// mean the same in other units, the strongest first; the list begins at `name`.
     #[must_use]
     pub fn synonyms(&self, name: &str, family: &[&Key]) -> Vec<Synonym> {
         let mut found = Vec::new();
@@ -89,11 +100,14 @@ impl<'a> Layers<'a> {
             }
         }
         for key in family {
-            if let Some(value) = limits::default_of(key, *self).or_else(|| key.default.map(str::to_owned)) {
+            if let Some(value) =
+                limits::default_of(key, *self).or_else(|| key.default.map(str::to_owned))
+            {
                 found.push(synonym(key, Some(value), Source::Default));
             }
         }
-        // Kafka drops what stands before the asked name, so that a broker that sets only hours shows no synonym of the milliseconds.
+        // Kafka drops what stands before the asked name, so that a broker that sets only hours
+        // shows no synonym of the milliseconds.
         let first = found.iter().position(|s| s.name == name).unwrap_or(found.len());
         found.split_off(first)
     }

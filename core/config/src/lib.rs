@@ -1,6 +1,7 @@
 //! Configuration keys under Kafka's names, their validation, and their precedence.
 //!
-//! It never reads a file or the environment: the node does, and passes the broker a [`BrokerConfig`].
+//! It never reads a file or the environment: the node does, and passes the broker a
+//! [`BrokerConfig`].
 #![forbid(unsafe_code)]
 
 mod bounded;
@@ -36,7 +37,8 @@ pub use topic::TopicConfig;
 /// The properties of one resource that somebody set, by name.
 pub type Properties = std::collections::BTreeMap<String, String>;
 
-/// The entries of `after` that are new or have another value. Only these are validated: another release or other defaults may have allowed the rest.
+/// The entries of `after` that are new or have another value. Only these are validated: another
+/// release or other defaults may have allowed the rest.
 pub fn changed(before: &Properties, after: &Properties) -> Properties {
     let changed = after.iter().filter(|(name, value)| before.get(*name) != Some(value));
     changed.map(|(name, value)| (name.clone(), value.clone())).collect()

@@ -1,13 +1,15 @@
 //! Limits on the state that clients can make a node hold. Kafka has no keys for these.
 //!
-//! The table of keys has the defaults of a node with 1 GiB, of which half is for buffers and half for this state. A larger node needs no more buffers,
-//! so the defaults grow in proportion to the rest of its memory.
+//! The table of keys has the defaults of a node with 1 GiB, of which half is for buffers and half
+//! for this state. A larger node needs no more buffers, so the defaults grow in proportion to the
+//! rest of its memory.
 
 use super::{Key, Layers, Properties, Value, broker};
 
 /// The key with which an operator states the node's memory.
 pub const MEMORY: &str = "node.memory.bytes";
-/// An entry of [`BrokerConfig::fixed`](super::BrokerConfig::fixed) with the memory that is available to the process. It is the default of [`MEMORY`].
+/// An entry of [`BrokerConfig::fixed`](super::BrokerConfig::fixed) with the memory that is
+/// available to the process. It is the default of [`MEMORY`].
 pub const DETECTED_MEMORY: &str = "klamm.detected.memory.bytes";
 
 /// The memory that the table of keys assumes.
@@ -15,7 +17,8 @@ const BASE_MEMORY: i64 = 1 << 30;
 /// For requests, responses, recent batches and the cleaner.
 const BUFFER_MEMORY: i64 = 512 << 20;
 
-/// A limit on the state of clients. It prevents only growth: state above it is still loaded and served.
+/// A limit on the state of clients. It prevents only growth: state above it is still loaded and
+/// served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Limit {
     /// Estimated memory of all groups.
@@ -76,10 +79,15 @@ impl Limit {
             // A classic group is one record, and one response.
             Self::GroupBytes => (base, 4 * base),
             Self::GroupCoordinatorBytes | Self::TransactionCoordinatorBytes => (1, i64::MAX),
-            Self::Groups | Self::BrokerProducers | Self::PartitionProducers | Self::AbortedTransactions => (1, i32::MAX.into()),
+            Self::Groups
+            | Self::BrokerProducers
+            | Self::PartitionProducers
+            | Self::AbortedTransactions => (1, i32::MAX.into()),
         };
         let for_state = |memory: i64| i128::from(memory - BUFFER_MEMORY.min(memory / 2));
-        i64::try_from(i128::from(base) * for_state(memory) / for_state(BASE_MEMORY)).unwrap_or(max).clamp(min, max)
+        i64::try_from(i128::from(base) * for_state(memory) / for_state(BASE_MEMORY))
+            .unwrap_or(max)
+            .clamp(min, max)
     }
 }
 
@@ -140,12 +148,18 @@ impl Limits {
     /// Relates an amount to a limit.
     #[must_use]
     pub fn usage(&self, limit: Limit, used: usize) -> Usage {
-        let is_shared = matches!(limit, Limit::GroupCoordinatorBytes | Limit::TransactionCoordinatorBytes);
-        Usage { limit, used, capacity: if is_shared { share_of_new(self.get(limit)) } else { self.get(limit) } }
+        let is_shared =
+            matches!(limit, Limit::GroupCoordinatorBytes | Limit::TransactionCoordinatorBytes);
+        Usage {
+            limit,
+            used,
+            capacity: if is_shared { share_of_new(self.get(limit)) } else { self.get(limit) },
+        }
     }
 }
 
-/// New groups and transactional ids leave a quarter of a coordinator's memory for the existing ones to grow.
+/// New groups and transactional ids leave a quarter of a coordinator's memory for the existing ones
+/// to grow.
 pub fn share_of_new(bytes: usize) -> usize {
     bytes - bytes / 4
 }
@@ -161,10 +175,14 @@ pub(super) fn default_of(key: &Key, layers: Layers<'_>) -> Option<String> {
         let detected = layers.fixed.get(DETECTED_MEMORY).and_then(|text| text.parse().ok());
         return Some(detected.unwrap_or(BASE_MEMORY).max(1).to_string());
     }
-    let (limit, Value::Number(base)) = (Limit::of_key(key.name)?, key.default_value()?) else { return None };
+    let (limit, Value::Number(base)) = (Limit::of_key(key.name)?, key.default_value()?) else {
+        return None;
+    };
     Some(limit.scale(base, number(layers, MEMORY)).to_string())
 }
 
 fn number(layers: Layers<'_>, name: &str) -> i64 {
-    broker::key(name).and_then(|key| layers.of(key).0?.parse().ok()).expect("the key is a number with a default")
+    broker::key(name)
+        .and_then(|key| layers.of(key).0?.parse().ok())
+        .expect("the key is a number with a default")
 }

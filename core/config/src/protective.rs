@@ -1,6 +1,8 @@
-//! The broker settings that delete data, and which of two values of each keeps more (docs/adr/0029).
+//! The broker settings that delete data, and which of two values of each keeps more
+//! (docs/adr/0029).
 //!
-//! A value is the canonical text in the setting's finest unit, so two values mean the same exactly if they are equal.
+//! A value is the canonical text in the setting's finest unit, so two values mean the same exactly
+//! if they are equal.
 
 use super::topic::{self, TopicKey};
 use super::{Layers, Properties, Source, Value, broker};
@@ -75,7 +77,8 @@ impl Setting {
         Self { name, order, is_used_by_controller: true }
     }
 
-    /// Whether a dedicated controller that does not set it stands for the default. Its file usually omits what concerns brokers.
+    /// Whether a dedicated controller that does not set it stands for the default. Its file usually
+    /// omits what concerns brokers.
     pub fn has_default_on_controller(&self) -> bool {
         self.is_used_by_controller && self.name != MIN_ISR
     }
@@ -86,17 +89,22 @@ impl Setting {
             return None;
         }
         let Some(key) = self.topic_key() else {
-            return Some(self.canonical(broker::key(self.name)?.parse(properties.get(self.name)?).ok()?));
+            return Some(
+                self.canonical(broker::key(self.name)?.parse(properties.get(self.name)?).ok()?),
+            );
         };
         let none = Properties::new();
-        let (value, source) = key.effective(&none, Layers { broker: &none, cluster: &none, fixed: properties });
+        let (value, source) =
+            key.effective(&none, Layers { broker: &none, cluster: &none, fixed: properties });
         value.filter(|_| source != Source::Default).map(|value| self.canonical(value))
     }
 
     /// The value of a node that does not set it.
     pub fn default_value(&self) -> String {
         let key = self.topic_key().map(|it| &it.key).or(broker::key(self.name));
-        self.canonical(key.and_then(super::Key::default_value).expect("each of these settings has a default"))
+        self.canonical(
+            key.and_then(super::Key::default_value).expect("each of these settings has a default"),
+        )
     }
 
     /// A value that deletes only what both would delete.
@@ -108,24 +116,32 @@ impl Setting {
             (Order::Larger | Order::Policies, number) => (false, number),
         };
         if self.order == Order::Policies {
-            let common: Vec<&str> = one.split(',').filter(|policy| other.split(',').any(|it| it == *policy)).collect();
+            let common: Vec<&str> =
+                one.split(',').filter(|policy| other.split(',').any(|it| it == *policy)).collect();
             return common.join(",");
         }
         if rank(&one) >= rank(&other) { one } else { other }
     }
 
     fn topic_key(&self) -> Option<&'static TopicKey> {
-        topic::keys().iter().find(|key| key.server.first().is_some_and(|(first, _)| *first == self.name))
+        topic::keys()
+            .iter()
+            .find(|key| key.server.first().is_some_and(|(first, _)| *first == self.name))
     }
 
     fn canonical(&self, value: Value) -> String {
         match value {
             Value::Number(..0) if self.order == Order::Limit => "-1".to_owned(),
             Value::List(policies) => {
-                let listed: Vec<&str> = ["compact", "delete"].into_iter().filter(|name| policies.iter().any(|it| it == name)).collect();
+                let listed: Vec<&str> = ["compact", "delete"]
+                    .into_iter()
+                    .filter(|name| policies.iter().any(|it| it == name))
+                    .collect();
                 listed.join(",")
             }
-            Value::Flag(_) | Value::Number(_) | Value::Ratio(_) | Value::Text(_) => value.to_string(),
+            Value::Flag(_) | Value::Number(_) | Value::Ratio(_) | Value::Text(_) => {
+                value.to_string()
+            }
         }
     }
 }
@@ -157,7 +173,13 @@ mod tests {
             ("log.cleanup.policy", "log.cleanup.policy", "delete, compact", "compact,delete"),
             ("delete.topic.enable", "delete.topic.enable", "FALSE", "false"),
         ] {
-            assert_eq!(setting(name).value_in(&Properties::from([(key.to_owned(), text.to_owned())])).as_deref(), Some(value), "{key}");
+            assert_eq!(
+                setting(name)
+                    .value_in(&Properties::from([(key.to_owned(), text.to_owned())]))
+                    .as_deref(),
+                Some(value),
+                "{key}"
+            );
         }
     }
 
@@ -174,7 +196,11 @@ mod tests {
             ("min.insync.replicas", "1", "3", "3"),
         ] {
             for (first, second) in [(one, other), (other, one)] {
-                assert_eq!(setting(name).most_protective(first.to_owned(), second.to_owned()), winner, "{name}: {first}, {second}");
+                assert_eq!(
+                    setting(name).most_protective(first.to_owned(), second.to_owned()),
+                    winner,
+                    "{name}: {first}, {second}"
+                );
             }
         }
     }

@@ -1,6 +1,8 @@
-//! The static configuration of the metadata quorum: roles, initial voters, bootstrap servers and timeouts.
+//! The static configuration of the metadata quorum: roles, initial voters, bootstrap servers and
+//! timeouts.
 //!
-//! The voter set in the metadata log takes precedence. Source: Kafka's `QuorumConfig` and `KRaftConfigs`.
+//! The voter set in the metadata log takes precedence. Source: Kafka's `QuorumConfig` and
+//! `KRaftConfigs`.
 
 use super::broker::number;
 use super::{Endpoint, Properties};
@@ -15,7 +17,8 @@ pub const METADATA_FOLDER: &str = "__cluster_metadata-0";
 /// A hidden cluster default: the offsets of the metadata log that repairs have skipped.
 pub const SKIPPED_OFFSETS: &str = "klamm.metadata.skipped.offsets";
 /// The quorum's feature levels that klamm speaks: fixed voters, and voters that change (KIP-853).
-pub const KRAFT_VERSIONS: KRaftVersionFeature = KRaftVersionFeature { min_supported_version: 0, max_supported_version: 1 };
+pub const KRAFT_VERSIONS: KRaftVersionFeature =
+    KRaftVersionFeature { min_supported_version: 0, max_supported_version: 1 };
 
 /// `process.roles`
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -30,7 +33,8 @@ impl Roles {
     /// As the property says; both where it is not set.
     #[must_use]
     pub fn of(fixed: &Properties) -> Self {
-        let Some(roles) = fixed.get("process.roles").filter(|roles| !roles.trim().is_empty()) else {
+        let Some(roles) = fixed.get("process.roles").filter(|roles| !roles.trim().is_empty())
+        else {
             return Self { broker: true, controller: true };
         };
         let has = |role| roles.split(',').any(|part| part.trim() == role);
@@ -47,11 +51,14 @@ pub struct QuorumConfig {
     pub dir: DirId,
     /// Its `directory.id`: with the node's id it names a voter.
     pub directory: Uuid,
-    /// Who voted when the newest snapshot was made, or is to vote at first. No voters: this node does not know them, and asks `bootstrap`.
+    /// Who voted when the newest snapshot was made, or is to vote at first. No voters: this node
+    /// does not know them, and asks `bootstrap`.
     pub initial: QuorumOf,
-    /// Whom to ask for the leader: `controller.quorum.bootstrap.servers`, or the addresses in `controller.quorum.voters`.
+    /// Whom to ask for the leader: `controller.quorum.bootstrap.servers`, or the addresses in
+    /// `controller.quorum.voters`.
     pub bootstrap: Vec<Address>,
-    /// `controller.listener.names`: of a voter's endpoints the one with the first of these names is dialled.
+    /// `controller.listener.names`: of a voter's endpoints the one with the first of these names is
+    /// dialled.
     pub listeners: Vec<String>,
     /// `controller.quorum.election.timeout.ms`
     pub election_timeout: Duration,
@@ -80,7 +87,8 @@ pub struct MetadataLog {
     pub retention_bytes: Option<u64>,
     /// `metadata.max.retention.ms`; `None` is for ever.
     pub retention_ms: Option<i64>,
-    /// `metadata.log.segment.bytes`; Kafka's `internal.metadata.log.segment.bytes`, for tests, takes its place and may be smaller.
+    /// `metadata.log.segment.bytes`; Kafka's `internal.metadata.log.segment.bytes`, for tests,
+    /// takes its place and may be smaller.
     pub segment_bytes: u32,
     /// `metadata.log.segment.ms`
     pub segment_ms: i64,
@@ -88,11 +96,19 @@ pub struct MetadataLog {
 
 impl MetadataLog {
     pub fn new(fixed: &Properties) -> Self {
-        let for_tests = fixed.get("internal.metadata.log.segment.bytes").and_then(|text| text.trim().parse().ok());
-        let usual = u32::try_from(number(fixed, "metadata.log.segment.bytes")).expect("the table bounds it");
-        let interval = u64::try_from(number(fixed, "metadata.log.max.snapshot.interval.ms")).expect("the table bounds it");
+        let for_tests = fixed
+            .get("internal.metadata.log.segment.bytes")
+            .and_then(|text| text.trim().parse().ok());
+        let usual = u32::try_from(number(fixed, "metadata.log.segment.bytes"))
+            .expect("the table bounds it");
+        let interval = u64::try_from(number(fixed, "metadata.log.max.snapshot.interval.ms"))
+            .expect("the table bounds it");
         Self {
-            snapshot_bytes: u64::try_from(number(fixed, "metadata.log.max.record.bytes.between.snapshots")).expect("the table bounds it"),
+            snapshot_bytes: u64::try_from(number(
+                fixed,
+                "metadata.log.max.record.bytes.between.snapshots",
+            ))
+            .expect("the table bounds it"),
             snapshot_interval: (interval > 0).then(|| Duration::from_millis(interval)),
             retention_bytes: u64::try_from(number(fixed, "metadata.max.retention.bytes")).ok(),
             retention_ms: Some(number(fixed, "metadata.max.retention.ms")).filter(|ms| *ms >= 0),
@@ -105,7 +121,8 @@ impl MetadataLog {
 /// A voter as a `VotersRecord` names it.
 #[must_use]
 pub fn voter(id: BrokerId, directory: Uuid, endpoints: &[Endpoint]) -> VotersRecordVoter {
-    let endpoint = |e: &Endpoint| raft::Endpoint { name: e.name.clone(), host: e.host.clone(), port: e.port };
+    let endpoint =
+        |e: &Endpoint| raft::Endpoint { name: e.name.clone(), host: e.host.clone(), port: e.port };
     VotersRecordVoter {
         voter_id: id,
         voter_directory_id: directory,
@@ -114,11 +131,16 @@ pub fn voter(id: BrokerId, directory: Uuid, endpoints: &[Endpoint]) -> VotersRec
     }
 }
 
-/// `controller.listener.names`, in capitals as all names of listeners; `CONTROLLER` where it is not set.
+/// `controller.listener.names`, in capitals as all names of listeners; `CONTROLLER` where it is not
+/// set.
 #[must_use]
 pub fn listener_names(fixed: &Properties) -> Vec<String> {
     let names = fixed.get("controller.listener.names").map_or("CONTROLLER", String::as_str);
-    names.split(',').map(|name| name.trim().to_ascii_uppercase()).filter(|name| !name.is_empty()).collect()
+    names
+        .split(',')
+        .map(|name| name.trim().to_ascii_uppercase())
+        .filter(|name| !name.is_empty())
+        .collect()
 }
 
 /// Reads `controller.quorum.voters`: `id@host:port,...`
@@ -132,7 +154,8 @@ pub fn voters(list: &str) -> Result<Vec<(BrokerId, Address)>, String> {
             let (id, rest) = part.split_once('@')?;
             Some((BrokerId(id.parse().ok().filter(|id| *id >= 0)?), address(rest)?))
         };
-        let (id, address) = read().ok_or_else(|| format!("`{part}` is not ID@HOST:PORT, such as `1@localhost:9093`"))?;
+        let (id, address) = read()
+            .ok_or_else(|| format!("`{part}` is not ID@HOST:PORT, such as `1@localhost:9093`"))?;
         if voters.iter().any(|(other, _)| *other == id) {
             return Err(format!("`{part}`: node {id} is listed twice"));
         }
@@ -146,7 +169,12 @@ pub fn voters(list: &str) -> Result<Vec<(BrokerId, Address)>, String> {
 /// # Errors
 /// One line, which names the part that is wrong.
 pub fn addresses(list: &str) -> Result<Vec<Address>, String> {
-    parts(list).map(|part| address(part).ok_or_else(|| format!("`{part}` is not HOST:PORT, such as `localhost:9093`"))).collect()
+    parts(list)
+        .map(|part| {
+            address(part)
+                .ok_or_else(|| format!("`{part}` is not HOST:PORT, such as `localhost:9093`"))
+        })
+        .collect()
 }
 
 fn parts(list: &str) -> impl Iterator<Item = &str> {

@@ -1,4 +1,5 @@
-//! The settings of tiered storage (KIP-405, KIP-950), and the hidden configs in which the controller records where a topic is in the bucket.
+//! The settings of tiered storage (KIP-405, KIP-950), and the hidden configs in which the
+//! controller records where a topic is in the bucket.
 
 use super::broker::number;
 use super::topic::{flag_of, has_policy, number_of};
@@ -11,14 +12,18 @@ use std::time::Duration;
 pub const URL: &str = "remote.log.storage.url";
 /// The topic config that enables tiering.
 pub const ENABLE: &str = "remote.storage.enable";
-/// A hidden topic config: its [`RemoteTopicId`]. A topic is tiered exactly if it has one. As a cluster default, the last one that was issued.
+/// A hidden topic config: its [`RemoteTopicId`]. A topic is tiered exactly if it has one. As a
+/// cluster default, the last one that was issued.
 pub const ID: &str = "klamm.remote.id";
-/// A hidden topic config: its [`Origin`]. A request that creates a topic may set it to [`Origin::Restored`].
+/// A hidden topic config: its [`Origin`]. A request that creates a topic may set it to
+/// [`Origin::Restored`].
 pub const ORIGIN: &str = "klamm.remote.origin";
-/// The value of [`ORIGIN`] in a request that restores a topic which is not tiered. It is not stored.
+/// The value of [`ORIGIN`] in a request that restores a topic which is not tiered. It is not
+/// stored.
 pub const RESTORED_UNTIERED: &str = "restored";
 
-/// A hidden cluster default: the generations that the bucket has. An operator may set it to [`TAKE_OVER`].
+/// A hidden cluster default: the generations that the bucket has. An operator may set it to
+/// [`TAKE_OVER`].
 pub const GENERATIONS: &str = "klamm.remote.generations";
 /// The value of [`GENERATIONS`] in a request that takes the bucket over. It is not stored.
 pub const TAKE_OVER: &str = "take-over";
@@ -26,16 +31,21 @@ pub const TAKE_OVER: &str = "take-over";
 /// A hidden config of each broker: the [`checksum`] of its [`URL`], which is itself not shown.
 pub const URL_CHECKSUM: &str = "klamm.remote.url.checksum";
 
-/// The prefix of a hidden cluster default for each closed series. Its value is the last number issued in that series.
+/// The prefix of a hidden cluster default for each closed series. Its value is the last number
+/// issued in that series.
 const CLOSED: &str = "klamm.remote.closed.";
 
 /// Kafka's message, for a cluster without a bucket.
-pub const DISABLED: &str = "Tiered Storage functionality is disabled in the broker. Topic cannot be configured with remote log storage.";
+pub const DISABLED: &str = "Tiered Storage functionality is disabled in the broker. Topic cannot \
+                            be configured with remote log storage.";
 
-/// Whether only the controller sets this config. `DescribeConfigs` shows it only to a request that names it.
+/// Whether only the controller sets this config. `DescribeConfigs` shows it only to a request that
+/// names it.
 #[must_use]
 pub fn is_hidden(name: &str) -> bool {
-    [ID, ORIGIN, GENERATIONS, URL_CHECKSUM].contains(&name) || name.starts_with(CLOSED) || name == super::quorum::SKIPPED_OFFSETS
+    [ID, ORIGIN, GENERATIONS, URL_CHECKSUM].contains(&name)
+        || name.starts_with(CLOSED)
+        || name == super::quorum::SKIPPED_OFFSETS
 }
 
 /// Identifies a bucket without revealing its URL.
@@ -68,7 +78,8 @@ pub struct RemoteTopicId {
     pub owner: Owner,
     /// Rises within a cluster.
     pub number: u64,
-    /// Drawn by each active controller. It keeps ids distinct even if the metadata log is rolled back.
+    /// Drawn by each active controller. It keeps ids distinct even if the metadata log is rolled
+    /// back.
     pub series: u32,
 }
 
@@ -78,7 +89,11 @@ impl RemoteTopicId {
     pub fn parse(text: &str) -> Option<Self> {
         let (owner, rest) = text.split_once("/topics/")?;
         let (number, series) = rest.split_once('-')?;
-        let id = Self { owner: Owner::parse(owner)?, number: number.parse().ok()?, series: u32::from_str_radix(series, 16).ok()? };
+        let id = Self {
+            owner: Owner::parse(owner)?,
+            number: number.parse().ok()?,
+            series: u32::from_str_radix(series, 16).ok()?,
+        };
         Some(id).filter(|id| id.to_string() == text)
     }
 
@@ -119,7 +134,8 @@ pub enum Origin {
     Created,
     /// It existed before, so its log may start above 0 without a manifest.
     Altered {
-        /// The checksum of the bucket's URL at that time. In any other bucket, a missing manifest means that the URL is wrong.
+        /// The checksum of the bucket's URL at that time. In any other bucket, a missing manifest
+        /// means that the URL is wrong.
         bucket: u32,
     },
     /// Its first `partitions` have no leader until their manifests are copied from `source`.
@@ -139,12 +155,16 @@ impl Origin {
     pub fn parse(text: &str) -> Option<Self> {
         match text.split(',').collect::<Vec<_>>()[..] {
             ["created"] => Some(Self::Created),
-            ["altered", bucket] => Some(Self::Altered { bucket: u32::from_str_radix(bucket, 16).ok()? }),
+            ["altered", bucket] => {
+                Some(Self::Altered { bucket: u32::from_str_radix(bucket, 16).ok()? })
+            }
             ["restored", source, partitions, epoch] => Some(Self::Restored {
                 source: RemoteTopicId::parse(source)?,
                 partitions: partitions.parse().ok()?,
                 // The epochs must have room to rise.
-                leader_epoch: LeaderEpoch(epoch.parse().ok().filter(|epoch| (0..i32::MAX / 2).contains(epoch))?),
+                leader_epoch: LeaderEpoch(
+                    epoch.parse().ok().filter(|epoch| (0..i32::MAX / 2).contains(epoch))?,
+                ),
             }),
             _ => None,
         }
@@ -156,7 +176,9 @@ impl fmt::Display for Origin {
         match self {
             Self::Created => f.write_str("created"),
             Self::Altered { bucket } => write!(f, "altered,{bucket:08x}"),
-            Self::Restored { source, partitions, leader_epoch } => write!(f, "restored,{source},{partitions},{leader_epoch}"),
+            Self::Restored { source, partitions, leader_epoch } => {
+                write!(f, "restored,{source},{partitions},{leader_epoch}")
+            }
         }
     }
 }
@@ -177,14 +199,16 @@ pub struct TieredTopic {
 impl TieredTopic {
     /// `None` unless the topic with the configs `own` is tiered.
     pub fn new(own: &Properties, layers: Layers<'_>) -> Option<Self> {
-        let local = |(local, total)| Some(local_limit(local, total, own, layers)).filter(|limit| *limit >= 0);
+        let local = |(local, total)| {
+            Some(local_limit(local, total, own, layers)).filter(|limit| *limit >= 0)
+        };
         Some(Self {
             id: RemoteTopicId::of(own)?,
             origin: own.get(ORIGIN).and_then(|text| Origin::parse(text)).unwrap_or(Origin::Created),
             is_copy_disabled: flag_of(COPY_DISABLE, own, layers),
-            keeps_all_locally: [BY_SIZE, BY_TIME]
-                .iter()
-                .all(|(local, total)| local_limit(local, total, own, layers) == number_of(total, own, layers)),
+            keeps_all_locally: [BY_SIZE, BY_TIME].iter().all(|(local, total)| {
+                local_limit(local, total, own, layers) == number_of(total, own, layers)
+            }),
             local_retention_ms: local(BY_TIME),
             local_retention_bytes: local(BY_SIZE).map(i64::unsigned_abs),
         })
@@ -198,7 +222,9 @@ const BY_SIZE: (&str, &str) = ("local.retention.bytes", "retention.bytes");
 const INHERITED: i64 = -2;
 
 fn local_limit(local: &str, total: &str, own: &Properties, layers: Layers<'_>) -> i64 {
-    Some(number_of(local, own, layers)).filter(|limit| *limit != INHERITED).unwrap_or_else(|| number_of(total, own, layers))
+    Some(number_of(local, own, layers))
+        .filter(|limit| *limit != INHERITED)
+        .unwrap_or_else(|| number_of(total, own, layers))
 }
 
 /// Whether a topic with these configs asks for tiering.
@@ -206,33 +232,49 @@ pub fn is_enabled(own: &Properties, layers: Layers<'_>) -> bool {
     flag_of(ENABLE, own, layers)
 }
 
-/// Checks how the tiering configs of a topic fit its others. The rules are those of Kafka's `LogConfig`.
+/// Checks how the tiering configs of a topic fit its others. The rules are those of Kafka's
+/// `LogConfig`.
 ///
-/// `stored` are the configs that the topic has been tiered with. A rule does not apply if its configs are still the same.
-pub fn validate(was_tiered: bool, stored: Option<&Properties>, own: &Properties, layers: Layers<'_>) -> Result<(), String> {
+/// `stored` are the configs that the topic has been tiered with. A rule does not apply if its
+/// configs are still the same.
+pub fn validate(
+    was_tiered: bool,
+    stored: Option<&Properties>,
+    own: &Properties,
+    layers: Layers<'_>,
+) -> Result<(), String> {
     let is_changed = |name: &str| stored.is_none_or(|stored| stored.get(name) != own.get(name));
     if !is_enabled(own, layers) {
         if was_tiered && !flag_of("remote.log.delete.on.disable", own, layers) {
-            return Err(
-                "It is invalid to disable remote storage without deleting remote data. To keep that data readable and only stop uploads, \
-                        set remote.log.copy.disable=true. To delete it, also set remote.log.delete.on.disable=true."
-                    .to_owned(),
-            );
+            return Err("It is invalid to disable remote storage without deleting remote data. \
+                        To keep that data readable and only stop uploads, set \
+                        remote.log.copy.disable=true. To delete it, also set \
+                        remote.log.delete.on.disable=true."
+                .to_owned());
         }
         return Ok(());
     }
     if is_changed("cleanup.policy") && has_policy("compact", own, layers) {
-        return Err("A compacted topic cannot be tiered: cleanup.policy must be delete, or empty.".to_owned());
+        return Err("A compacted topic cannot be tiered: cleanup.policy must be delete, or empty."
+            .to_owned());
     }
     for (name, total_name) in [BY_SIZE, BY_TIME] {
-        let (local, total) = (local_limit(name, total_name, own, layers), number_of(total_name, own, layers));
+        let (local, total) =
+            (local_limit(name, total_name, own, layers), number_of(total_name, own, layers));
         let is_limit_changed = is_changed(name) || is_changed(total_name);
         if is_limit_changed && total >= 0 && !(0..=total).contains(&local) {
-            return Err(format!("Invalid value {local} for configuration {name}: Value must not exceed {total_name} ({total})"));
-        }
-        if (is_limit_changed || is_changed(COPY_DISABLE)) && local != total && flag_of(COPY_DISABLE, own, layers) {
             return Err(format!(
-                "With {COPY_DISABLE}=true, {name} must be -2 or equal to {total_name}, because no more records are uploaded."
+                "Invalid value {local} for configuration {name}: Value must not exceed \
+                 {total_name} ({total})"
+            ));
+        }
+        if (is_limit_changed || is_changed(COPY_DISABLE))
+            && local != total
+            && flag_of(COPY_DISABLE, own, layers)
+        {
+            return Err(format!(
+                "With {COPY_DISABLE}=true, {name} must be -2 or equal to {total_name}, because no \
+                 more records are uploaded."
             ));
         }
     }
@@ -273,7 +315,8 @@ impl RemoteConfig {
         self.upload_buffer_bytes.max(self.segment_bytes)
     }
 
-    /// At most a consumer's default `max.partition.fetch.bytes`, so that one fetch takes a whole block.
+    /// At most a consumer's default `max.partition.fetch.bytes`, so that one fetch takes a whole
+    /// block.
     pub fn block_bytes(&self) -> u64 {
         (self.segment_bytes / 8).min(1 << 20)
     }

@@ -1,4 +1,5 @@
-//! The settings of share groups (KIP-932). A group's own configs override the broker's, within the broker's bounds.
+//! The settings of share groups (KIP-932). A group's own configs override the broker's, within the
+//! broker's bounds.
 
 use super::Properties;
 use super::bounded::Bounded;
@@ -62,14 +63,18 @@ impl ShareConfig {
 
     /// The settings of a group with the configs `own`.
     pub fn of(&self, own: &Properties) -> ShareSettings {
-        let is = |name, value| own.get(name).is_some_and(|text| text.trim().eq_ignore_ascii_case(value));
+        let is =
+            |name, value| own.get(name).is_some_and(|text| text.trim().eq_ignore_ascii_case(value));
         ShareSettings {
             session: self.session_ms.duration_of(own),
             heartbeat_ms: self.heartbeat_ms.of(own),
             lock_ms: self.lock_ms.of(own),
             deliveries_max: self.deliveries_max.of(own).try_into().unwrap_or(u8::MAX),
             locks_max: self.locks_max.of(own).try_into().unwrap_or(0),
-            reset: own.get(RESET).and_then(|text| OffsetReset::parse(text)).unwrap_or(OffsetReset::Latest),
+            reset: own
+                .get(RESET)
+                .and_then(|text| OffsetReset::parse(text))
+                .unwrap_or(OffsetReset::Latest),
             is_read_committed: is("share.isolation.level", "read_committed"),
             may_renew: !is("share.renew.acknowledge.enable", "false"),
         }
@@ -82,11 +87,14 @@ impl ShareConfig {
 
     /// Checks what the table of group keys cannot express.
     pub fn validate(&self, own: &Properties) -> Result<(), String> {
-        for key in [self.session_ms, self.heartbeat_ms, self.lock_ms, self.deliveries_max, self.locks_max] {
+        for key in
+            [self.session_ms, self.heartbeat_ms, self.lock_ms, self.deliveries_max, self.locks_max]
+        {
             key.validate(own)?;
         }
         if let Some(text) = own.get(RESET).filter(|text| OffsetReset::parse(text).is_none()) {
-            let expected = "The value must be either 'earliest', 'latest' or of the format 'by_duration:<PnDTnHnMn.nS.>'.";
+            let expected = "The value must be either 'earliest', 'latest' or of the format \
+                            'by_duration:<PnDTnHnMn.nS.>'.";
             return Err(format!("Invalid value {text} for configuration {RESET}: {expected}"));
         }
         self.session_ms.validate_above(self.heartbeat_ms, own)
@@ -98,7 +106,8 @@ impl OffsetReset {
         match text.trim() {
             "latest" => Some(Self::Latest),
             "earliest" => Some(Self::Earliest),
-            other => duration_ms(&other.strip_prefix("by_duration:")?.to_ascii_uppercase()).map(Self::ByDuration),
+            other => duration_ms(&other.strip_prefix("by_duration:")?.to_ascii_uppercase())
+                .map(Self::ByDuration),
         }
     }
 }
@@ -108,10 +117,13 @@ fn duration_ms(text: &str) -> Option<i64> {
     let text = text.strip_prefix('P').filter(|rest| !rest.is_empty() && !rest.ends_with('T'))?;
     let (date, time) = text.split_once('T').unwrap_or((text, ""));
     let mut total = 0.0;
-    for (mut rest, units) in [(date, &[('D', 86_400.0)][..]), (time, &[('H', 3600.0), ('M', 60.0), ('S', 1.0)])] {
+    for (mut rest, units) in
+        [(date, &[('D', 86_400.0)][..]), (time, &[('H', 3600.0), ('M', 60.0), ('S', 1.0)])]
+    {
         for (unit, seconds) in units {
             let Some((amount, after)) = rest.split_once(*unit) else { continue };
-            let is_number = amount.bytes().all(|byte| byte.is_ascii_digit() || (byte == b'.' && *unit == 'S'));
+            let is_number =
+                amount.bytes().all(|byte| byte.is_ascii_digit() || (byte == b'.' && *unit == 'S'));
             total += amount.parse::<f64>().ok().filter(|_| is_number)? * seconds;
             rest = after;
         }
@@ -128,10 +140,18 @@ mod tests {
 
     #[test]
     fn durations_are_read_as_java_reads_them() {
-        for (text, ms) in [("PT1H", 3_600_000), ("p2d", 172_800_000), ("P1DT1M0.5S", 86_460_500), ("PT0S", 0)] {
-            assert_eq!(OffsetReset::parse(&format!("by_duration:{text}")), Some(OffsetReset::ByDuration(ms)), "{text}");
+        for (text, ms) in
+            [("PT1H", 3_600_000), ("p2d", 172_800_000), ("P1DT1M0.5S", 86_460_500), ("PT0S", 0)]
+        {
+            assert_eq!(
+                OffsetReset::parse(&format!("by_duration:{text}")),
+                Some(OffsetReset::ByDuration(ms)),
+                "{text}"
+            );
         }
-        for text in ["", "P", "PT", "1h", "-PT1H", "PT-1H", "P1H", "PT1M1H", "PT1.5H", "P1W", "PT1E3S"] {
+        for text in
+            ["", "P", "PT", "1h", "-PT1H", "PT-1H", "P1H", "PT1M1H", "PT1.5H", "P1W", "PT1E3S"]
+        {
             assert_eq!(OffsetReset::parse(&format!("by_duration:{text}")), None, "{text}");
         }
     }
@@ -139,9 +159,17 @@ mod tests {
     #[test]
     fn a_group_overrides_its_broker_within_bounds() {
         let config = ShareConfig::new(&Properties::new());
-        let own = |value: &str| Properties::from([("share.delivery.count.limit".to_owned(), value.to_owned())]);
-        assert_eq!([Properties::new(), own("7"), own("20")].map(|own| config.of(&own).deliveries_max), [5, 7, 10]);
+        let own = |value: &str| {
+            Properties::from([("share.delivery.count.limit".to_owned(), value.to_owned())])
+        };
+        assert_eq!(
+            [Properties::new(), own("7"), own("20")].map(|own| config.of(&own).deliveries_max),
+            [5, 7, 10]
+        );
         assert_eq!(config.validate(&own("10")), Ok(()));
-        assert_eq!(config.validate(&own("11")), Err("share.delivery.count.limit must be in the range 2 to 10 inclusive.".to_owned()));
+        assert_eq!(
+            config.validate(&own("11")),
+            Err("share.delivery.count.limit must be in the range 2 to 10 inclusive.".to_owned())
+        );
     }
 }

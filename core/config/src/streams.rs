@@ -1,4 +1,5 @@
-//! The settings of streams groups (KIP-1071). A group's own configs override the broker's, within the broker's bounds.
+//! The settings of streams groups (KIP-1071). A group's own configs override the broker's, within
+//! the broker's bounds.
 
 use super::Properties;
 use super::bounded::{Bounded, int};
@@ -32,9 +33,21 @@ impl StreamsConfig {
         Self {
             session_ms: Bounded::new(fixed, "streams.session.timeout.ms"),
             heartbeat_ms: Bounded::new(fixed, "streams.heartbeat.interval.ms"),
-            standby_replicas: Bounded::from_zero("streams.num.standby.replicas", get("num.standby.replicas"), get("max.standby.replicas")),
-            initial_delay_ms: Bounded::from_zero("streams.initial.rebalance.delay.ms", get("initial.rebalance.delay.ms"), i32::MAX),
-            assignment_interval_ms: Bounded::from_zero("streams.assignment.interval.ms", 1_000, 15_000),
+            standby_replicas: Bounded::from_zero(
+                "streams.num.standby.replicas",
+                get("num.standby.replicas"),
+                get("max.standby.replicas"),
+            ),
+            initial_delay_ms: Bounded::from_zero(
+                "streams.initial.rebalance.delay.ms",
+                get("initial.rebalance.delay.ms"),
+                i32::MAX,
+            ),
+            assignment_interval_ms: Bounded::from_zero(
+                "streams.assignment.interval.ms",
+                1_000,
+                15_000,
+            ),
             members_max: get("max.size"),
         }
     }
@@ -53,7 +66,12 @@ impl StreamsConfig {
 
     /// Checks what the table of group keys cannot express.
     pub fn validate(&self, own: &Properties) -> Result<(), String> {
-        let keys = [self.session_ms, self.heartbeat_ms, self.standby_replicas, self.assignment_interval_ms];
+        let keys = [
+            self.session_ms,
+            self.heartbeat_ms,
+            self.standby_replicas,
+            self.assignment_interval_ms,
+        ];
         keys.into_iter().try_for_each(|key| key.validate(own))?;
         self.session_ms.validate_above(self.heartbeat_ms, own)
     }

@@ -1,4 +1,5 @@
-//! The effective configuration of a topic (its overrides on top of the broker's defaults), and validation of changes.
+//! The effective configuration of a topic (its overrides on top of the broker's defaults), and
+//! validation of changes.
 //!
 //! Source: Kafka's `LogConfig`. The table of keys is in `topic_keys.rs`.
 
@@ -53,7 +54,9 @@ impl TopicKey {
         }
         for (source, properties) in layers.each() {
             for (name, unit) in self.server {
-                if let Some(value) = properties.get(*name).and_then(|text| self.convert(text, *unit)) {
+                if let Some(value) =
+                    properties.get(*name).and_then(|text| self.convert(text, *unit))
+                {
                     return (Some(value), source);
                 }
             }
@@ -66,10 +69,16 @@ impl TopicKey {
     pub fn synonyms(&self, own: &Properties, layers: Layers<'_>) -> Vec<Synonym> {
         let mut all = Vec::new();
         if let Some(text) = own.get(self.key.name) {
-            let shown = self.key.parse(text).map_or_else(|_| text.clone(), |value| value.to_string());
-            all.push(Synonym { name: self.key.name.to_owned(), value: Some(shown), source: Source::Topic });
+            let shown =
+                self.key.parse(text).map_or_else(|_| text.clone(), |value| value.to_string());
+            all.push(Synonym {
+                name: self.key.name.to_owned(),
+                value: Some(shown),
+                source: Source::Topic,
+            });
         }
-        let family: Vec<&Key> = self.server.iter().filter_map(|(name, _)| broker::key(name)).collect();
+        let family: Vec<&Key> =
+            self.server.iter().filter_map(|(name, _)| broker::key(name)).collect();
         if let Some((first, _)) = self.server.first() {
             all.extend(layers.synonyms(first, &family));
         }
@@ -79,7 +88,10 @@ impl TopicKey {
     fn convert(&self, text: &str, unit: Unit) -> Option<Value> {
         let by = match unit {
             // Of brokers any negative retention is "for ever", too.
-            Unit::Same if self.key.name == RETENTION && text.trim().parse::<i64>().is_ok_and(|ms| ms < 0) => {
+            Unit::Same
+                if self.key.name == RETENTION
+                    && text.trim().parse::<i64>().is_ok_and(|ms| ms < 0) =>
+            {
                 return Some(Value::Number(-1));
             }
             Unit::Same => return self.key.parse(text).ok(),
@@ -126,13 +138,19 @@ pub fn validate_keys(own: &Properties) -> Result<(), String> {
 
 /// The minimum and the maximum compaction lag.
 pub fn lags(own: &Properties, layers: Layers<'_>) -> (i64, i64) {
-    (number_of("min.compaction.lag.ms", own, layers), number_of("max.compaction.lag.ms", own, layers))
+    (
+        number_of("min.compaction.lag.ms", own, layers),
+        number_of("max.compaction.lag.ms", own, layers),
+    )
 }
 
 pub fn validate_lags(own: &Properties, layers: Layers<'_>) -> Result<(), String> {
     let (min, max) = lags(own, layers);
     if min > max {
-        return Err(format!("conflict topic config setting min.compaction.lag.ms ({min}) > max.compaction.lag.ms ({max})"));
+        return Err(format!(
+            "conflict topic config setting min.compaction.lag.ms ({min}) > max.compaction.lag.ms \
+             ({max})"
+        ));
     }
     Ok(())
 }
@@ -140,10 +158,13 @@ pub fn validate_lags(own: &Properties, layers: Layers<'_>) -> Result<(), String>
 /// Judges for how long a broker is to keep the records of all topics that do not say so themselves.
 ///
 /// # Errors
-/// Not at all, which a topic may ask for itself: said of all of them, it is more likely meant as "without limit". In Kafka's words.
+/// Not at all, which a topic may ask for itself: said of all of them, it is more likely meant as
+/// "without limit". In Kafka's words.
 pub fn judge_retention(ms: Option<&str>) -> Result<(), String> {
     if ms.is_some_and(|ms| ms.trim().parse() == Ok(0_i64)) {
-        return Err("log.retention.ms must be unlimited (-1) or, equal or greater than 1".to_owned());
+        return Err(
+            "log.retention.ms must be unlimited (-1) or, equal or greater than 1".to_owned()
+        );
     }
     Ok(())
 }
@@ -234,7 +255,8 @@ pub struct TopicConfig {
     pub max_message_bytes: u32,
     /// How far a record's time may lie ahead of the clock, in ms.
     pub timestamp_after_max_ms: i64,
-    /// Its limits are `local.retention.*`. They delete no record, so a timestamp in the future does not delay them.
+    /// Its limits are `local.retention.*`. They delete no record, so a timestamp in the future does
+    /// not delay them.
     pub is_local_tier: bool,
     /// How far a record's time may lie behind the clock, in ms.
     pub timestamp_before_max_ms: i64,
@@ -272,7 +294,9 @@ impl TopicConfig {
     pub fn new(own: &Properties, layers: Layers<'_>) -> Self {
         let long = |name| number_of(name, own, layers);
         let int = |name| i32::try_from(long(name)).expect("the table makes it an INT");
-        let size = |name| u32::try_from(long(name)).expect("the table makes it an INT that is not negative");
+        let size = |name| {
+            u32::try_from(long(name)).expect("the table makes it an INT that is not negative")
+        };
         let flag = |name| flag_of(name, own, layers);
         let limit = |name| Some(long(name)).filter(|n| *n >= 0);
         let internal = key("internal.segment.bytes").and_then(|k| k.effective(own, layers).0);
@@ -308,7 +332,8 @@ impl TopicConfig {
             segment_index_bytes: size("segment.index.bytes"),
             segment_jitter_ms: long("segment.jitter.ms"),
             segment_ms: match long("max.compaction.lag.ms") {
-                // What is to be compacted in time must be in a sealed segment by then (Kafka's `LogConfig.maxSegmentMs`).
+                // What is to be compacted in time must be in a sealed segment by then (Kafka's
+                // `LogConfig.maxSegmentMs`).
                 lag if lag > 0 && cleanup(own, layers).compact => long("segment.ms").min(lag),
                 _ => long("segment.ms"),
             },
@@ -325,7 +350,9 @@ fn value_of(name: &str, own: &Properties, layers: Layers<'_>) -> Value {
 pub(super) fn number_of(name: &str, own: &Properties, layers: Layers<'_>) -> i64 {
     match value_of(name, own, layers) {
         Value::Number(number) => number,
-        other @ (Value::Flag(_) | Value::Ratio(_) | Value::Text(_) | Value::List(_)) => panic!("{name} is no number: {other}"),
+        other @ (Value::Flag(_) | Value::Ratio(_) | Value::Text(_) | Value::List(_)) => {
+            panic!("{name} is no number: {other}")
+        }
     }
 }
 
@@ -371,7 +398,9 @@ fn dirty_ppm(own: &Properties, layers: Layers<'_>) -> u32 {
     // The table bounds it to 0..=1, but Kafka takes NaN too: then nothing is ever dirty enough.
     match value_of("min.cleanable.dirty.ratio", own, layers) {
         Value::Ratio(ratio) if ratio.is_finite() => (ratio * 1_000_000.0) as u32,
-        Value::Ratio(_) | Value::Flag(_) | Value::Number(_) | Value::Text(_) | Value::List(_) => 1_000_000,
+        Value::Ratio(_) | Value::Flag(_) | Value::Number(_) | Value::Text(_) | Value::List(_) => {
+            1_000_000
+        }
     }
 }
 
@@ -415,16 +444,30 @@ mod tests {
     #[test]
     fn the_strongest_layer_and_the_finest_unit_decide() {
         let topic_key = key("retention.ms").expect("a key");
-        let retention = |own: &[(&str, &str)], fixed: &[(&str, &str)]| with(fixed, |layers| topic_key.effective(&properties(own), layers));
-        assert_eq!(retention(&[], &[("log.retention.hours", "2")]), (Some(Value::Number(7_200_000)), Source::Static));
+        let retention = |own: &[(&str, &str)], fixed: &[(&str, &str)]| {
+            with(fixed, |layers| topic_key.effective(&properties(own), layers))
+        };
+        assert_eq!(
+            retention(&[], &[("log.retention.hours", "2")]),
+            (Some(Value::Number(7_200_000)), Source::Static)
+        );
         assert_eq!(
             retention(&[], &[("log.retention.hours", "2"), ("log.retention.minutes", "3")]),
             (Some(Value::Number(180_000)), Source::Static)
         );
-        assert_eq!(retention(&[], &[("log.retention.hours", "-1")]), (Some(Value::Number(-1)), Source::Static));
-        assert_eq!(retention(&[("retention.ms", "5")], &[("log.retention.ms", "6")]), (Some(Value::Number(5)), Source::Topic));
-        let (cluster, broker, none) =
-            (properties(&[("log.retention.ms", "7")]), properties(&[("log.retention.ms", "8")]), Properties::new());
+        assert_eq!(
+            retention(&[], &[("log.retention.hours", "-1")]),
+            (Some(Value::Number(-1)), Source::Static)
+        );
+        assert_eq!(
+            retention(&[("retention.ms", "5")], &[("log.retention.ms", "6")]),
+            (Some(Value::Number(5)), Source::Topic)
+        );
+        let (cluster, broker, none) = (
+            properties(&[("log.retention.ms", "7")]),
+            properties(&[("log.retention.ms", "8")]),
+            Properties::new(),
+        );
         let layers = Layers { broker: &broker, cluster: &cluster, fixed: &none };
         assert_eq!(topic_key.effective(&none, layers), (Some(Value::Number(8)), Source::Broker));
     }
@@ -433,9 +476,17 @@ mod tests {
     fn synonyms_begin_at_the_strongest_name_as_kafka_shows_them() {
         let own = properties(&[("retention.ms", "5")]);
         // Confirmed on Kafka 4.3: hours in the file are no synonym of the milliseconds.
-        assert_eq!(with(&[("log.retention.hours", "2")], |l| key("retention.ms").expect("a key").synonyms(&Properties::new(), l)), vec![]);
-        let shown = with(&[("log.retention.ms", "6")], |l| key("retention.ms").expect("a key").synonyms(&own, l));
-        let named: Vec<_> = shown.iter().map(|s| (s.name.as_str(), s.value.as_deref(), s.source)).collect();
+        assert_eq!(
+            with(&[("log.retention.hours", "2")], |l| key("retention.ms")
+                .expect("a key")
+                .synonyms(&Properties::new(), l)),
+            vec![]
+        );
+        let shown = with(&[("log.retention.ms", "6")], |l| {
+            key("retention.ms").expect("a key").synonyms(&own, l)
+        });
+        let named: Vec<_> =
+            shown.iter().map(|s| (s.name.as_str(), s.value.as_deref(), s.source)).collect();
         assert_eq!(
             named,
             [
@@ -448,14 +499,22 @@ mod tests {
 
     #[test]
     fn bad_settings_are_refused_in_kafkas_words() {
-        let refuse = |own: &[(&str, &str)]| with(&[], |layers| validate(&properties(own), layers).expect_err("refused"));
+        let refuse = |own: &[(&str, &str)]| {
+            with(&[], |layers| validate(&properties(own), layers).expect_err("refused"))
+        };
         assert_eq!(refuse(&[("nope", "1")]), "Unknown topic config name: nope");
-        assert_eq!(refuse(&[("retention.ms", "x")]), "Invalid value x for configuration retention.ms: Not a number of type LONG");
+        assert_eq!(
+            refuse(&[("retention.ms", "x")]),
+            "Invalid value x for configuration retention.ms: Not a number of type LONG"
+        );
         assert_eq!(
             refuse(&[("min.compaction.lag.ms", "10"), ("max.compaction.lag.ms", "5")]),
             "conflict topic config setting min.compaction.lag.ms (10) > max.compaction.lag.ms (5)"
         );
         assert!(refuse(&[("remote.storage.enable", "true")]).starts_with("Tiered Storage"));
-        assert_eq!(with(&[], |layers| validate(&properties(&[("cleanup.policy", "")]), layers)), Ok(()));
+        assert_eq!(
+            with(&[], |layers| validate(&properties(&[("cleanup.policy", "")]), layers)),
+            Ok(())
+        );
     }
 }

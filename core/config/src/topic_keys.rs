@@ -1,6 +1,8 @@
-//! Every topic configuration key of Kafka 4.3, with the types, defaults and valid values that Kafka reports.
+//! Every topic configuration key of Kafka 4.3, with the types, defaults and valid values that Kafka
+//! reports.
 //!
-//! `server` lists the broker properties that apply if the topic sets no value, in order of precedence.
+//! `server` lists the broker properties that apply if the topic sets no value, in order of
+//! precedence.
 
 use super::key::{Key, Kind, Valid};
 use super::topic::{TopicKey, Unit};
@@ -13,7 +15,8 @@ pub(super) const KEYS: &[TopicKey] = &[
             kind: Kind::List,
             default: Some("delete"),
             valid: Valid::Words(&["compact", "delete"]),
-            doc: "The cleanup policy for old segments: `delete`, `compact` (keep the latest record of each key), both, or empty for neither.",
+            doc: "The cleanup policy for old segments: `delete`, `compact` (keep the latest \
+                  record of each key), both, or empty for neither.",
         },
         server: &[("log.cleanup.policy", Unit::Same)],
         is_internal: false,
@@ -46,7 +49,8 @@ pub(super) const KEYS: &[TopicKey] = &[
             kind: Kind::String,
             default: Some("producer"),
             valid: Valid::Words(&["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"]),
-            doc: "The compression codec of stored batches; `producer` keeps the codec that the producer used.",
+            doc: "The compression codec of stored batches; `producer` keeps the codec that the \
+                  producer used.",
         },
         server: &[("compression.type", Unit::Same)],
         is_internal: false,
@@ -90,7 +94,8 @@ pub(super) const KEYS: &[TopicKey] = &[
             kind: Kind::Long,
             default: Some("9223372036854775807"),
             valid: Valid::AtLeast(1),
-            doc: "Has no effect: klamm syncs every append with `log.durability=fsync` and none with `page-cache`.",
+            doc: "Has no effect: klamm syncs every append with `log.durability=fsync` and none \
+                  with `page-cache`.",
         },
         server: &[("log.flush.interval.messages", Unit::Same)],
         is_internal: false,
@@ -101,9 +106,13 @@ pub(super) const KEYS: &[TopicKey] = &[
             kind: Kind::Long,
             default: Some("9223372036854775807"),
             valid: Valid::AtLeast(0),
-            doc: "Has no effect: klamm syncs every append with `log.durability=fsync` and none with `page-cache`.",
+            doc: "Has no effect: klamm syncs every append with `log.durability=fsync` and none \
+                  with `page-cache`.",
         },
-        server: &[("log.flush.interval.ms", Unit::Same), ("log.flush.scheduler.interval.ms", Unit::Same)],
+        server: &[
+            ("log.flush.interval.ms", Unit::Same),
+            ("log.flush.scheduler.interval.ms", Unit::Same),
+        ],
         is_internal: false,
     },
     TopicKey {
@@ -112,7 +121,8 @@ pub(super) const KEYS: &[TopicKey] = &[
             kind: Kind::List,
             default: Some(""),
             valid: Valid::Throttled,
-            doc: "Followers whose replication is throttled: `partition:broker` pairs, or `*` for all.",
+            doc: "Followers whose replication is throttled: `partition:broker` pairs, or `*` for \
+                  all.",
         },
         server: &[],
         is_internal: false,
@@ -123,7 +133,8 @@ pub(super) const KEYS: &[TopicKey] = &[
             kind: Kind::Int,
             default: Some("4096"),
             valid: Valid::AtLeast(0),
-            doc: "Only affects when a segment rolls: klamm writes an index entry about every 4096 bytes.",
+            doc: "Only affects when a segment rolls: klamm writes an index entry about every 4096 \
+                  bytes.",
         },
         server: &[("log.index.interval.bytes", Unit::Same)],
         is_internal: false,
@@ -145,7 +156,8 @@ pub(super) const KEYS: &[TopicKey] = &[
             kind: Kind::List,
             default: Some(""),
             valid: Valid::Throttled,
-            doc: "Leaders whose replication is throttled: `partition:broker` pairs, or `*` for all.",
+            doc: "Leaders whose replication is throttled: `partition:broker` pairs, or `*` for \
+                  all.",
         },
         server: &[],
         is_internal: false,
@@ -156,7 +168,8 @@ pub(super) const KEYS: &[TopicKey] = &[
             kind: Kind::Long,
             default: Some("-2"),
             valid: Valid::AtLeast(-2),
-            doc: "How much of a tiered partition stays on the brokers' disks; -2 is `retention.bytes`.",
+            doc: "How much of a tiered partition stays on the brokers' disks; -2 is \
+                  `retention.bytes`.",
         },
         server: &[("log.local.retention.bytes", Unit::Same)],
         is_internal: false,
@@ -167,7 +180,8 @@ pub(super) const KEYS: &[TopicKey] = &[
             kind: Kind::Long,
             default: Some("-2"),
             valid: Valid::AtLeast(-2),
-            doc: "How long records of a tiered topic stay on the brokers' disks; -2 is `retention.ms`.",
+            doc: "How long records of a tiered topic stay on the brokers' disks; -2 is \
+                  `retention.ms`.",
         },
         server: &[("log.local.retention.ms", Unit::Same)],
         is_internal: false,
@@ -299,7 +313,8 @@ pub(super) const KEYS: &[TopicKey] = &[
             kind: Kind::Boolean,
             default: Some("false"),
             valid: Valid::Any,
-            doc: "Whether the topic uses tiered storage. The brokers need `remote.log.storage.url`.",
+            doc: "Whether the topic uses tiered storage. The brokers need \
+                  `remote.log.storage.url`.",
         },
         server: &[],
         is_internal: false,
@@ -310,7 +325,8 @@ pub(super) const KEYS: &[TopicKey] = &[
             kind: Kind::Long,
             default: Some("-1"),
             valid: Valid::Any,
-            doc: "The maximum size of a partition before its oldest segments are deleted; -1 means no limit.",
+            doc: "The maximum size of a partition before its oldest segments are deleted; -1 \
+                  means no limit.",
         },
         server: &[("log.retention.bytes", Unit::Same)],
         is_internal: false,
@@ -321,9 +337,14 @@ pub(super) const KEYS: &[TopicKey] = &[
             kind: Kind::Long,
             default: Some("604800000"),
             valid: Valid::AtLeast(-1),
-            doc: "How long records are retained before their segments are deleted; -1 means no limit.",
+            doc: "How long records are retained before their segments are deleted; -1 means no \
+                  limit.",
         },
-        server: &[("log.retention.ms", Unit::Same), ("log.retention.minutes", Unit::Minutes), ("log.retention.hours", Unit::Hours)],
+        server: &[
+            ("log.retention.ms", Unit::Same),
+            ("log.retention.minutes", Unit::Minutes),
+            ("log.retention.hours", Unit::Hours),
+        ],
         is_internal: false,
     },
     TopicKey {
@@ -354,7 +375,8 @@ pub(super) const KEYS: &[TopicKey] = &[
             kind: Kind::Long,
             default: Some("0"),
             valid: Valid::AtLeast(0),
-            doc: "The maximum jitter subtracted from `segment.ms`, so that segments do not all roll at once.",
+            doc: "The maximum jitter subtracted from `segment.ms`, so that segments do not all \
+                  roll at once.",
         },
         server: &[("log.roll.jitter.ms", Unit::Same), ("log.roll.jitter.hours", Unit::Hours)],
         is_internal: false,
@@ -376,7 +398,8 @@ pub(super) const KEYS: &[TopicKey] = &[
             kind: Kind::Boolean,
             default: Some("false"),
             valid: Valid::Any,
-            doc: "Whether a replica outside the ISR may be elected leader as a last resort, which can lose records.",
+            doc: "Whether a replica outside the ISR may be elected leader as a last resort, which \
+                  can lose records.",
         },
         server: &[("unclean.leader.election.enable", Unit::Same)],
         is_internal: false,

@@ -1,4 +1,5 @@
-//! The group, transaction and share coordinators. Each plans records for a request, replays them, and responds once they are committed.
+//! The group, transaction and share coordinators. Each plans records for a request, replays them,
+//! and responds once they are committed.
 //!
 //! It never appends to a log itself, and never responds from state that could be lost.
 #![forbid(unsafe_code)]

@@ -1,6 +1,7 @@
 //! Invariants that span several nodes. Each check returns a description of the violation.
 //!
-//! Invariants of a single broker are in `Broker::check`. Sources: Kafka's KRaft simulation and its TLA+ models of replication.
+//! Invariants of a single broker are in `Broker::check`. Sources: Kafka's KRaft simulation and its
+//! TLA+ models of replication.
 
 use crate::controller::directory;
 use crate::controller::image::Partition;
@@ -30,11 +31,20 @@ fn voter_list(voters: &BTreeSet<Replica>) -> String {
 fn describe(p: &Partition) -> String {
     let leader = p.leader.map_or_else(|| "none".to_owned(), |id| id.to_string());
     let recovering = if p.is_recovering { " (recovering)" } else { "" };
-    let optional = [("ELR", &p.elr), ("last known ELR", &p.last_known_elr), ("adding", &p.adding), ("removing", &p.removing)];
-    let optional: String =
-        optional.iter().filter(|(_, ids)| !ids.is_empty()).map(|(name, ids)| format!(", {name} {}", list(*ids))).collect();
+    let optional = [
+        ("ELR", &p.elr),
+        ("last known ELR", &p.last_known_elr),
+        ("adding", &p.adding),
+        ("removing", &p.removing),
+    ];
+    let optional: String = optional
+        .iter()
+        .filter(|(_, ids)| !ids.is_empty())
+        .map(|(name, ids)| format!(", {name} {}", list(*ids)))
+        .collect();
     format!(
-        "leader {leader}{recovering}, leader epoch {}, partition epoch {}, replicas {}, ISR {}{optional}, directories {}",
+        "leader {leader}{recovering}, leader epoch {}, partition epoch {}, replicas {}, ISR \
+         {}{optional}, directories {}",
         p.leader_epoch,
         p.partition_epoch,
         list(&p.replicas),
@@ -43,7 +53,8 @@ fn describe(p: &Partition) -> String {
     )
 }
 
-/// To whom each thing was given: leaders by epoch, votes by voter and epoch, producer ids. What was given once is never given to another.
+/// To whom each thing was given: leaders by epoch, votes by voter and epoch, producer ids. What was
+/// given once is never given to another.
 #[derive(Clone, Debug, Hash)]
 pub struct Given<K, V> {
     what: &'static str,
@@ -63,7 +74,9 @@ impl<K: Ord + Debug, V: PartialEq + Debug> Given<K, V> {
     /// It was given to another one before.
     pub fn give(&mut self, key: K, to: V) -> Verdict {
         match self.all.get(&key) {
-            Some(before) if *before != to => Err(format!("{} {key:?} was assigned to {before:?}, then to {to:?}", self.what)),
+            Some(before) if *before != to => {
+                Err(format!("{} {key:?} was assigned to {before:?}, then to {to:?}", self.what))
+            }
             Some(_) => Ok(()),
             None => {
                 self.all.insert(key, to);
@@ -89,7 +102,10 @@ impl<K: Ord + Debug, V: PartialEq + Debug> Given<K, V> {
     /// It was given before, to whomever.
     pub fn give_once(&mut self, key: K, to: V) -> Verdict {
         match self.all.get(&key) {
-            Some(before) => Err(format!("{} {key:?} was assigned twice: to {before:?}, then to {to:?}", self.what)),
+            Some(before) => Err(format!(
+                "{} {key:?} was assigned twice: to {before:?}, then to {to:?}",
+                self.what
+            )),
             None => self.give(key, to),
         }
     }
@@ -132,25 +148,46 @@ impl<K: Ord + Debug, V: PartialOrd + Debug> Rising<K, V> {
     }
 }
 
-/// One partition of committed metadata by itself. `min` is its topic's `min.insync.replicas`, `None` where that does not bind the ELR; `may_lead`
-/// says who is neither fenced nor on its way down.
+/// One partition of committed metadata by itself. `min` is its topic's `min.insync.replicas`,
+/// `None` where that does not bind the ELR; `may_lead` says who is neither fenced nor on its way
+/// down.
 ///
 /// # Errors
 /// What is wrong with it.
-pub fn partition(p: &Partition, min: Option<usize>, may_lead: impl Fn(BrokerId) -> bool) -> Verdict {
+pub fn partition(
+    p: &Partition,
+    min: Option<usize>,
+    may_lead: impl Fn(BrokerId) -> bool,
+) -> Verdict {
     let is_within = |all: &[BrokerId]| all.iter().all(|id| p.replicas.contains(id));
-    ensure(is_within(&p.isr), || format!("the ISR contains a broker that is not a replica: {}", describe(p)))?;
+    ensure(is_within(&p.isr), || {
+        format!("the ISR contains a broker that is not a replica: {}", describe(p))
+    })?;
     ensure(is_within(&p.elr) && is_within(&p.last_known_elr), || {
         format!("the ELR contains a broker that is not a replica: {}", describe(p))
     })?;
-    ensure(is_within(&p.adding) && is_within(&p.removing), || format!("an adding or removing broker is not a replica: {}", describe(p)))?;
-    ensure(!p.isr.iter().any(|id| p.elr.contains(id)), || format!("a broker is in both the ISR and the ELR: {}", describe(p)))?;
-    ensure(p.leader.is_none_or(|leader| p.isr.contains(&leader)), || format!("the leader is not in the ISR: {}", describe(p)))?;
-    ensure(p.leader.is_some() || p.isr.is_empty(), || format!("there is no leader, but the ISR is not empty: {}", describe(p)))?;
-    ensure(p.isr.iter().all(|id| may_lead(*id)), || format!("the ISR contains a broker that is fenced or shutting down: {}", describe(p)))?;
+    ensure(is_within(&p.adding) && is_within(&p.removing), || {
+        format!("an adding or removing broker is not a replica: {}", describe(p))
+    })?;
+    ensure(!p.isr.iter().any(|id| p.elr.contains(id)), || {
+        format!("a broker is in both the ISR and the ELR: {}", describe(p))
+    })?;
+    ensure(p.leader.is_none_or(|leader| p.isr.contains(&leader)), || {
+        format!("the leader is not in the ISR: {}", describe(p))
+    })?;
+    ensure(p.leader.is_some() || p.isr.is_empty(), || {
+        format!("there is no leader, but the ISR is not empty: {}", describe(p))
+    })?;
+    ensure(p.isr.iter().all(|id| may_lead(*id)), || {
+        format!("the ISR contains a broker that is fenced or shutting down: {}", describe(p))
+    })?;
     let is_full = min.is_some_and(|min| p.isr.len() >= p.min_isr(min));
     ensure(!is_full || p.elr.is_empty(), || {
-        format!("the ELR is not empty, although the ISR has reached min.insync.replicas ({}): {}", p.min_isr(min.unwrap_or(0)), describe(p))
+        format!(
+            "the ELR is not empty, although the ISR has reached min.insync.replicas ({}): {}",
+            p.min_isr(min.unwrap_or(0)),
+            describe(p)
+        )
     })
 }
 
@@ -160,7 +197,9 @@ pub fn partition(p: &Partition, min: Option<usize>, may_lead: impl Fn(BrokerId) 
 /// It is counted on for records, and the controller could not tell if they were lost with a disk.
 pub fn placed(p: &Partition, member: BrokerId, high: Offset) -> Verdict {
     let is_told = p.directory(member) != Some(directory::UNASSIGNED);
-    ensure(is_told || high == Offset::ZERO, || format!("the replica has no assigned log directory, but the high watermark is {high}"))
+    ensure(is_told || high == Offset::ZERO, || {
+        format!("the replica has no assigned log directory, but the high watermark is {high}")
+    })
 }
 
 /// One partition of committed metadata, and what a later one says of it.
@@ -168,8 +207,11 @@ pub fn placed(p: &Partition, member: BrokerId, high: Offset) -> Verdict {
 /// # Errors
 /// An epoch went back, or did not move with what it counts.
 pub fn succession(before: &Partition, after: &Partition) -> Verdict {
-    let words = |what: &str| format!("{what}: from ({}) to ({})", describe(before), describe(after));
-    ensure(before.partition_epoch <= after.partition_epoch, || words("the partition epoch decreased"))?;
+    let words =
+        |what: &str| format!("{what}: from ({}) to ({})", describe(before), describe(after));
+    ensure(before.partition_epoch <= after.partition_epoch, || {
+        words("the partition epoch decreased")
+    })?;
     ensure(before.leader_epoch <= after.leader_epoch, || words("the leader epoch decreased"))?;
     ensure(before == after || before.partition_epoch < after.partition_epoch, || {
         words("the partition changed without a partition epoch bump")
@@ -177,77 +219,124 @@ pub fn succession(before: &Partition, after: &Partition) -> Verdict {
     ensure(before.leader == after.leader || before.leader_epoch < after.leader_epoch, || {
         words("the leader changed without a leader epoch bump")
     })?;
-    // KIP-455: whoever is a replica for good is in sync, or was one before. Several changes in one step are not told apart.
+    // KIP-455: whoever is a replica for good is in sync, or was one before. Several changes in one
+    // step are not told apart.
     let was_one = |id: &BrokerId| before.replicas.contains(id) && !before.adding.contains(id);
     let moves = |id: &BrokerId| after.adding.contains(id) || after.removing.contains(id);
     let is_half = |id: &BrokerId| !after.isr.contains(id) && !moves(id) && !was_one(id);
     let is_next = after.partition_epoch == before.partition_epoch + 1;
-    ensure(!is_next || !after.replicas.iter().any(is_half), || words("a reassignment completed before all adding replicas were in sync"))
+    ensure(!is_next || !after.replicas.iter().any(is_half), || {
+        words("a reassignment completed before all adding replicas were in sync")
+    })
 }
 
-/// A leader counts everything below `high` as committed: so all who count have it durable. `ends` are their durable ends.
+/// A leader counts everything below `high` as committed: so all who count have it durable. `ends`
+/// are their durable ends.
 ///
 /// # Errors
 /// One of them has not.
-pub fn committed_by_all(high: Offset, ends: impl IntoIterator<Item = (BrokerId, Offset)>) -> Verdict {
+pub fn committed_by_all(
+    high: Offset,
+    ends: impl IntoIterator<Item = (BrokerId, Offset)>,
+) -> Verdict {
     for (id, end) in ends {
-        ensure(high <= end, || format!("the high watermark is {high}, but in-sync replica {id} is durable only up to offset {end}"))?;
+        ensure(high <= end, || {
+            format!(
+                "the high watermark is {high}, but in-sync replica {id} is durable only up to \
+                 offset {end}"
+            )
+        })?;
     }
     Ok(())
 }
 
-/// Whoever the controller has in the ISR of a partition counts for its leader too, who proposed it; the controller alone only takes members out
-/// (KIP-497).
+/// Whoever the controller has in the ISR of a partition counts for its leader too, who proposed it;
+/// the controller alone only takes members out (KIP-497).
 ///
 /// # Errors
 /// Somebody is in sync whom the leader does not wait for.
 pub fn counts_for_leader(isr: &[BrokerId], counts: &BTreeSet<BrokerId>) -> Verdict {
     let unknown = isr.iter().find(|member| !counts.contains(member));
-    ensure(unknown.is_none(), || format!("the controller's ISR is {}, but the leader waits only for {}", list(isr), list(counts)))
+    ensure(unknown.is_none(), || {
+        format!(
+            "the controller's ISR is {}, but the leader waits only for {}",
+            list(isr),
+            list(counts)
+        )
+    })
 }
 
-/// A leader of the metadata quorum whose epoch begins at `start` has come to count everything below `high` as committed: with it a record of its own
-/// epoch, since what a majority has of older ones may still be replaced (KIP-595; Raft 5.4.2).
+/// A leader of the metadata quorum whose epoch begins at `start` has come to count everything below
+/// `high` as committed: with it a record of its own epoch, since what a majority has of older ones
+/// may still be replaced (KIP-595; Raft 5.4.2).
 ///
 /// # Errors
 /// It is of older epochs only.
 pub fn committed_in_own_epoch(high: Offset, start: Offset) -> Verdict {
     ensure(high > start, || {
-        format!("the metadata high watermark advanced to {high} without a record of the leader's epoch, which starts at offset {start}")
+        format!(
+            "the metadata high watermark advanced to {high} without a record of the leader's \
+             epoch, which starts at offset {start}"
+        )
     })
 }
 
-/// Everything below `high` counts as committed in the metadata quorum: so a majority of `voters` has it durable.
+/// Everything below `high` counts as committed in the metadata quorum: so a majority of `voters`
+/// has it durable.
 ///
 /// # Errors
 /// None has.
-pub fn committed_by_majority(high: Offset, voters: usize, ends: impl IntoIterator<Item = Offset>) -> Verdict {
+pub fn committed_by_majority(
+    high: Offset,
+    voters: usize,
+    ends: impl IntoIterator<Item = Offset>,
+) -> Verdict {
     let holders = ends.into_iter().filter(|end| high <= *end).count();
     ensure(holders > voters / 2, || {
-        format!("the metadata high watermark is {high}, but it is durable on only {holders} of {voters} voters")
+        format!(
+            "the metadata high watermark is {high}, but it is durable on only {holders} of \
+             {voters} voters"
+        )
     })
 }
 
-/// One set of voters, and the next one in the same log: at most one voter comes or goes, so that any two majorities of both have a voter in common
-/// (Ongaro's dissertation, 4.1). A node on another disk is another voter.
+/// One set of voters, and the next one in the same log: at most one voter comes or goes, so that
+/// any two majorities of both have a voter in common (Ongaro's dissertation, 4.1). A node on
+/// another disk is another voter.
 ///
 /// # Errors
 /// Several do, or none are left.
 pub fn voter_change(before: &BTreeSet<Replica>, after: &BTreeSet<Replica>) -> Verdict {
-    ensure(!after.is_empty(), || format!("the voter set became empty; it was {}", voter_list(before)))?;
+    ensure(!after.is_empty(), || {
+        format!("the voter set became empty; it was {}", voter_list(before))
+    })?;
     let changed = before.symmetric_difference(after).count();
-    ensure(changed <= 1, || format!("{changed} voters were added or removed at once: from {} to {}", voter_list(before), voter_list(after)))
+    ensure(changed <= 1, || {
+        format!(
+            "{changed} voters were added or removed at once: from {} to {}",
+            voter_list(before),
+            voter_list(after)
+        )
+    })
 }
 
-/// Who leads the quorum was elected: a majority of the voters gave it their votes. `votes` says for whom each of them voted in that epoch, as far as
-/// its disk has it.
+/// Who leads the quorum was elected: a majority of the voters gave it their votes. `votes` says for
+/// whom each of them voted in that epoch, as far as its disk has it.
 ///
 /// # Errors
 /// No majority did.
-pub fn elected(leader: Replica, voters: &BTreeSet<Replica>, votes: impl Fn(&Replica) -> Option<Replica>) -> Verdict {
+pub fn elected(
+    leader: Replica,
+    voters: &BTreeSet<Replica>,
+    votes: impl Fn(&Replica) -> Option<Replica>,
+) -> Verdict {
     let granted = voters.iter().filter(|voter| votes(voter) == Some(leader)).count();
     ensure(granted > voters.len() / 2, || {
-        format!("node {} is the leader with only {granted} vote(s) from the voters {}", leader.0, voter_list(voters))
+        format!(
+            "node {} is the leader with only {granted} vote(s) from the voters {}",
+            leader.0,
+            voter_list(voters)
+        )
     })
 }
 
@@ -288,7 +377,10 @@ mod tests {
 
     #[test]
     fn who_is_counted_on_for_records_is_known_to_lie_somewhere() {
-        let p = Partition { directories: vec![Uuid([7; 16]), directory::UNASSIGNED, directory::UNASSIGNED], ..good() };
+        let p = Partition {
+            directories: vec![Uuid([7; 16]), directory::UNASSIGNED, directory::UNASSIGNED],
+            ..good()
+        };
         placed(&p, BrokerId(1), Offset(1)).unwrap();
         placed(&p, BrokerId(2), Offset::ZERO).unwrap();
         placed(&p, BrokerId(2), Offset(1)).unwrap_err();
@@ -323,10 +415,15 @@ mod tests {
         succession(&good(), &good()).unwrap();
         succession(&good(), &next).unwrap();
         succession(&next, &good()).unwrap_err();
-        succession(&good(), &Partition { leader_epoch: LeaderEpoch(3), ..next.clone() }).unwrap_err();
+        succession(&good(), &Partition { leader_epoch: LeaderEpoch(3), ..next.clone() })
+            .unwrap_err();
         succession(&good(), &Partition { isr: ids(&[1]), ..good() }).unwrap_err();
         succession(&good(), &Partition { leader: Some(BrokerId(2)), ..next.clone() }).unwrap_err();
-        succession(&good(), &Partition { leader: Some(BrokerId(2)), leader_epoch: LeaderEpoch(5), ..next }).unwrap();
+        succession(
+            &good(),
+            &Partition { leader: Some(BrokerId(2)), leader_epoch: LeaderEpoch(5), ..next },
+        )
+        .unwrap();
     }
 
     #[test]
@@ -351,7 +448,11 @@ mod tests {
 
     #[test]
     fn one_voter_comes_or_goes_at_a_time() {
-        let set = |all: &[(i32, u8)]| all.iter().map(|(id, disk)| (BrokerId(*id), Uuid([*disk; 16]))).collect::<BTreeSet<Replica>>();
+        let set = |all: &[(i32, u8)]| {
+            all.iter()
+                .map(|(id, disk)| (BrokerId(*id), Uuid([*disk; 16])))
+                .collect::<BTreeSet<Replica>>()
+        };
         let three = set(&[(1, 1), (2, 2), (3, 3)]);
         voter_change(&three, &three).unwrap();
         voter_change(&three, &set(&[(1, 1), (2, 2)])).unwrap();
@@ -366,7 +467,9 @@ mod tests {
         let voter = |id: i32, disk: u8| (BrokerId(id), Uuid([disk; 16]));
         let voters = [voter(1, 1), voter(2, 2), voter(3, 3)].into();
         let by = |granting: Vec<Replica>| {
-            elected(voter(1, 1), &voters, |voter| granting.contains(voter).then_some((BrokerId(1), Uuid([1; 16]))))
+            elected(voter(1, 1), &voters, |voter| {
+                granting.contains(voter).then_some((BrokerId(1), Uuid([1; 16])))
+            })
         };
         by(vec![voter(1, 1), voter(2, 2)]).unwrap();
         by(vec![voter(1, 1), voter(2, 9)]).unwrap_err();
@@ -392,6 +495,9 @@ mod tests {
         let ended = Partition { partition_epoch: 8, ..good() };
         succession(&moving, &Partition { isr: ids(&[1, 2, 3]), ..ended.clone() }).unwrap();
         let what = succession(&moving, &ended).unwrap_err();
-        assert!(what.starts_with("a reassignment completed before all adding replicas were in sync"), "{what}");
+        assert!(
+            what.starts_with("a reassignment completed before all adding replicas were in sync"),
+            "{what}"
+        );
     }
 }

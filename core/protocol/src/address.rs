@@ -1,4 +1,5 @@
-//! Addresses and connections of other nodes, shared by the client, the configuration, the quorum and the broker.
+//! Addresses and connections of other nodes, shared by the client, the configuration, the quorum
+//! and the broker.
 
 use crate::id::BrokerId;
 use std::fmt;
@@ -14,7 +15,11 @@ pub struct Address {
 
 impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.host.contains(':') { write!(f, "[{}]:{}", self.host, self.port) } else { write!(f, "{}:{}", self.host, self.port) }
+        if self.host.contains(':') {
+            write!(f, "[{}]:{}", self.host, self.port)
+        } else {
+            write!(f, "{}:{}", self.host, self.port)
+        }
     }
 }
 
@@ -29,18 +34,21 @@ pub struct Peer {
     pub lane: Lane,
 }
 
-/// One of the connections to a peer. Each kind of traffic has its own, so that a long poll does not delay an urgent request.
+/// One of the connections to a peer. Each kind of traffic has its own, so that a long poll does not
+/// delay an urgent request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Lane {
     /// Votes and leader announcements of the metadata quorum.
     Quorum,
     /// Fetches of the metadata log.
     Metadata,
-    /// A broker's requests to the active controller: registration, heartbeats, ISR changes. To another broker: checks of transactions, and of compaction.
+    /// A broker's requests to the active controller: registration, heartbeats, ISR changes. To
+    /// another broker: checks of transactions, and of compaction.
     Control,
     /// Replica fetches.
     Replica,
-    /// Requests forwarded for clients to the controller. To another broker: transaction markers, and the state of share partitions.
+    /// Requests forwarded for clients to the controller. To another broker: transaction markers,
+    /// and the state of share partitions.
     Forward,
 }
 

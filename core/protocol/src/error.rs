@@ -1,4 +1,5 @@
-//! The error codes of the Kafka protocol. They report rejected requests; bugs panic, and malformed frames close the connection.
+//! The error codes of the Kafka protocol. They report rejected requests; bugs panic, and malformed
+//! frames close the connection.
 
 /// A result code. 0 is success. Codes that this table does not name survive decoding and encoding.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -38,7 +39,8 @@ macro_rules! errors {
     };
 }
 
-// Numbers, names and which are retriable: `org.apache.kafka.common.protocol.Errors` of Kafka 4.3 and the classes of its exceptions.
+// Numbers, names and which are retriable: `org.apache.kafka.common.protocol.Errors` of Kafka 4.3
+// and the classes of its exceptions.
 errors! {
     -1 UNKNOWN_SERVER_ERROR fatal "the broker hit an unexpected error",
     0 NONE fatal "no error",
@@ -238,7 +240,10 @@ mod tests {
         assert!(ErrorCode(3).is_retriable());
         assert!(!ErrorCode::INVALID_TOPIC_EXCEPTION.is_retriable());
         assert_eq!(ErrorCode(6).to_string(), "NOT_LEADER_OR_FOLLOWER");
-        assert_eq!((ErrorCode(999).to_string().as_str(), ErrorCode(999).name()), ("ERROR_CODE_999", "UNKNOWN_ERROR_CODE"));
+        assert_eq!(
+            (ErrorCode(999).to_string().as_str(), ErrorCode(999).name()),
+            ("ERROR_CODE_999", "UNKNOWN_ERROR_CODE")
+        );
         assert!(!ErrorCode(999).is_retriable());
     }
 }

@@ -30,15 +30,18 @@ ids! {
     ProducerId(i64),
     /// One incarnation of a producer id; a higher one fences the lower. −1 where there is none.
     ProducerEpoch(i16),
-    /// A record's number within one producer, epoch and partition. Wraps from `i32::MAX` to 0. −1 where there is none.
+    /// A record's number within one producer, epoch and partition. Wraps from `i32::MAX` to 0. −1
+    /// where there is none.
     Sequence(i32),
-    /// One client connection of a broker, from its opening to its close; never used twice by one process.
+    /// One client connection of a broker, from its opening to its close; never used twice by one
+    /// process.
     ConnId(u64),
     /// Which listener a connection came in by.
     ListenerId(u16),
     /// A request's number within its connection, as its client chose it.
     CorrelationId(i32),
-    /// One incarnation of one log: a topic that is deleted and created again gets a new one. Never used twice by one process.
+    /// One incarnation of one log: a topic that is deleted and created again gets a new one. Never
+    /// used twice by one process.
     LogId(u64),
     /// One of the folders of `log.dirs`, in their order, from 0.
     DirId(u16),
@@ -76,16 +79,21 @@ impl Sequence {
     /// The sequence `records` further on, with Kafka's wrap from `i32::MAX` to 0.
     #[must_use]
     pub fn plus(self, records: i32) -> Self {
-        Self(i32::try_from((i64::from(self.0) + i64::from(records)) % (i64::from(i32::MAX) + 1)).expect("a remainder below 2^31"))
+        Self(
+            i32::try_from((i64::from(self.0) + i64::from(records)) % (i64::from(i32::MAX) + 1))
+                .expect("a remainder below 2^31"),
+        )
     }
 }
 
-/// A 16-byte identity: topic, cluster or directory. Written as Kafka does: URL-safe base64 without padding.
+/// A 16-byte identity: topic, cluster or directory. Written as Kafka does: URL-safe base64 without
+/// padding.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub struct Uuid(pub [u8; 16]);
 
 impl Ord for Uuid {
-    // As the bytes are ordered, in two comparisons of words: partitions are looked up by it a hundred thousand times a second in a large cluster.
+    // As the bytes are ordered, in two comparisons of words: partitions are looked up by it a
+    // hundred thousand times a second in a large cluster.
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
         u128::from_be_bytes(self.0).cmp(&u128::from_be_bytes(other.0))
@@ -102,7 +110,8 @@ impl Uuid {
     /// All zero: no id.
     pub const ZERO: Self = Self([0; 16]);
 
-    /// The identity that Kafka's text form names: 22 characters of URL-safe base64. `None` for anything else.
+    /// The identity that Kafka's text form names: 22 characters of URL-safe base64. `None` for
+    /// anything else.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         if text.len() != 22 {
@@ -137,7 +146,8 @@ impl fmt::Debug for Uuid {
     }
 }
 
-/// Identifies a partition by topic id, so the partitions of a deleted and recreated topic are distinct.
+/// Identifies a partition by topic id, so the partitions of a deleted and recreated topic are
+/// distinct.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PartitionId {
     /// The topic id.

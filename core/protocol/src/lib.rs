@@ -1,7 +1,8 @@
-//! Kafka's wire protocol and record format, and the vocabulary of all other crates: ids, error codes, time, ordered collections,
-//! assignors, probes and mutants.
+//! Kafka's wire protocol and record format, and the vocabulary of all other crates: ids, error
+//! codes, time, ordered collections, assignors, probes and mutants.
 //!
-//! It never holds the state of a broker or a client, and never trusts a length or a count that it reads.
+//! It never holds the state of a broker or a client, and never trusts a length or a count that it
+//! reads.
 #![forbid(unsafe_code)]
 
 pub mod address;
@@ -21,4 +22,6 @@ pub mod topic;
 pub mod wire;
 
 pub use wire::apis::{ApiKey, Request, Response};
-pub use wire::message::{Refused, RequestHeader, decode_request, decode_response, encode_request, encode_response};
+pub use wire::message::{
+    Refused, RequestHeader, decode_request, decode_response, encode_request, encode_response,
+};

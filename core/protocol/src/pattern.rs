@@ -1,17 +1,21 @@
-//! The regular expressions that clients send: for topics, transactional ids and client metrics subscriptions.
+//! The regular expressions that clients send: for topics, transactional ids and client metrics
+//! subscriptions.
 //!
-//! The syntax is that of RE2, without Unicode classes. A lazy DFA of bounded size matches them, so a name takes one step per character.
+//! The syntax is that of RE2, without Unicode classes. A lazy DFA of bounded size matches them, so
+//! a name takes one step per character.
 
 use regex_automata::hybrid::dfa::{Cache, DFA};
 use regex_automata::nfa::thompson::{self, WhichCaptures};
 use regex_automata::{Anchored, Input};
 use regex_syntax::hir::{Hir, Look};
 
-/// Bytes of DFA states that a set of expressions shares equally. Building states is all the work that is not linear in the names.
+/// Bytes of DFA states that a set of expressions shares equally. Building states is all the work
+/// that is not linear in the names.
 const STATE_BYTES: usize = 4 << 20;
 /// No expression gets a smaller share than one of this many.
 pub const SHARES_MAX: usize = 64;
-pub const TOO_COMPLEX: &str = "it is too complex, alone or together with the other expressions of the group";
+pub const TOO_COMPLEX: &str =
+    "it is too complex, alone or together with the other expressions of the group";
 
 /// A compiled expression for whole names.
 #[derive(Clone, Debug)]
@@ -27,27 +31,53 @@ impl Matcher {
         Self::compile(expression, STATE_BYTES / count.clamp(1, SHARES_MAX), Some(0))
     }
 
-    /// Compiles an expression that is kept, and matched against few and short texts. It never runs out of states.
+    /// Compiles an expression that is kept, and matched against few and short texts. It never runs
+    /// out of states.
     pub fn reusable(expression: &str) -> Result<Self, String> {
-        Self::compile(expression, STATE_BYTES / SHARES_MAX, None).map_err(|why| why.replace(TOO_COMPLEX, "it is too complex"))
+        Self::compile(expression, STATE_BYTES / SHARES_MAX, None)
+            .map_err(|why| why.replace(TOO_COMPLEX, "it is too complex"))
     }
 
-    fn compile(expression: &str, share: usize, cache_clears: Option<usize>) -> Result<Self, String> {
-        // No topic name has a character beyond ASCII, or DEL; without Unicode the parser accepts only the latter in a class.
+    fn compile(
+        expression: &str,
+        share: usize,
+        cache_clears: Option<usize>,
+    ) -> Result<Self, String> {
+        // No topic name has a character beyond ASCII, or DEL; without Unicode the parser accepts
+        // only the latter in a class.
         let ascii = unquoted(expression).replace(|c: char| !c.is_ascii(), "\x7f");
-        let parsed = regex_syntax::ParserBuilder::new().unicode(false).utf8(false).build().parse(&ascii);
+        let parsed =
+            regex_syntax::ParserBuilder::new().unicode(false).utf8(false).build().parse(&ascii);
         // The last line has the reason; those before it repeat the expression.
-        let hir = parsed.map_err(|bad| bad.to_string().lines().last().unwrap_or_default().trim_start_matches("error: ").to_owned())?;
-        let config = thompson::Config::new().utf8(false).which_captures(WhichCaptures::None).nfa_size_limit(Some(share));
-        let nfa = thompson::Compiler::new().configure(config).build_from_hir(&Hir::concat(vec![hir, Hir::look(Look::End)]));
+        let hir = parsed.map_err(|bad| {
+            bad.to_string()
+                .lines()
+                .last()
+                .unwrap_or_default()
+                .trim_start_matches("error: ")
+                .to_owned()
+        })?;
+        let config = thompson::Config::new()
+            .utf8(false)
+            .which_captures(WhichCaptures::None)
+            .nfa_size_limit(Some(share));
+        let nfa = thompson::Compiler::new()
+            .configure(config)
+            .build_from_hir(&Hir::concat(vec![hir, Hir::look(Look::End)]));
         let config = DFA::config().cache_capacity(share).minimum_cache_clear_count(cache_clears);
-        let dfa = nfa.ok().and_then(|nfa| DFA::builder().configure(config).build_from_nfa(nfa).ok()).ok_or(TOO_COMPLEX)?;
+        let dfa = nfa
+            .ok()
+            .and_then(|nfa| DFA::builder().configure(config).build_from_nfa(nfa).ok())
+            .ok_or(TOO_COMPLEX)?;
         Ok(Self { cache: dfa.create_cache(), dfa })
     }
 
     /// `None` if the expression needs more states than its share.
     pub fn is_match(&mut self, name: &str) -> Option<bool> {
-        self.dfa.try_search_fwd(&mut self.cache, &Input::new(name).anchored(Anchored::Yes)).ok().map(|found| found.is_some())
+        self.dfa
+            .try_search_fwd(&mut self.cache, &Input::new(name).anchored(Anchored::Yes))
+            .ok()
+            .map(|found| found.is_some())
     }
 
     /// Like `is_match`, for any text. All characters beyond ASCII count as the same one.
@@ -94,7 +124,9 @@ mod tests {
         for good in ["a{1000}", "(?i)a", "(?P<n>a)", "[[:alpha:]]+", r"\z", r"\bx\w\d", "[^ä]+"] {
             assert!(compile(good).is_ok(), "{good}");
         }
-        for bad in ["*", "(?=a)", r"(a)\1", r"\p{Foo}", r"\p{L}+", r"\C", r"\Z", "((a{1000}){1000}){1000}"] {
+        for bad in
+            ["*", "(?=a)", r"(a)\1", r"\p{Foo}", r"\p{L}+", r"\C", r"\Z", "((a{1000}){1000}){1000}"]
+        {
             assert!(compile(bad).is_err(), "{bad}");
         }
         assert!(is_match("a|ab", "ab") && is_match("^a.*?$", "abc") && is_match("[^ä]+", "ab"));
@@ -109,7 +141,8 @@ mod tests {
 
     #[test]
     fn a_reusable_expression_keeps_matching_when_its_cache_is_full() {
-        let names = (0..300_u64).map(|n| format!("{:064b}1{:020}", n.wrapping_mul(0x9e37_79b9_7f4a_7c15), 0));
+        let names = (0..300_u64)
+            .map(|n| format!("{:064b}1{:020}", n.wrapping_mul(0x9e37_79b9_7f4a_7c15), 0));
         let mut matcher = Matcher::reusable(".*1.{20}").expect("it is one");
         assert!(names.into_iter().all(|name| matcher.is_match(&name) == Some(true)));
     }

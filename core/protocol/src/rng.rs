@@ -1,4 +1,5 @@
-//! Seeded randomness whose output is the same in every release. It is the only source of randomness in this crate.
+//! Seeded randomness whose output is the same in every release. It is the only source of randomness
+//! in this crate.
 
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::SeedableRng;
@@ -6,11 +7,14 @@ use rand_chacha::rand_core::SeedableRng;
 /// The generator handed to everything that needs chance. Bring `rand::RngExt` into scope to draw.
 pub type Rng = ChaCha8Rng;
 
-/// The stream named `concern` of the run that `seed` names: a new concern does not shift the draws of the others.
+/// The stream named `concern` of the run that `seed` names: a new concern does not shift the draws
+/// of the others.
 #[must_use]
 pub fn stream(seed: u64, concern: &str) -> Rng {
     // FNV-1a, for a stable number of the name.
-    let hash = concern.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |h, b| (h ^ u64::from(b)).wrapping_mul(0x0100_0000_01b3));
+    let hash = concern
+        .bytes()
+        .fold(0xcbf2_9ce4_8422_2325_u64, |h, b| (h ^ u64::from(b)).wrapping_mul(0x0100_0000_01b3));
     let mut rng = Rng::seed_from_u64(seed);
     rng.set_stream(hash);
     rng

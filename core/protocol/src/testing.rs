@@ -8,7 +8,10 @@ use crate::wire::batch::{Batch, BatchHeader, build};
 #[track_caller]
 pub fn panics(words: &str, check: impl FnOnce()) {
     let panic = std::panic::catch_unwind(std::panic::AssertUnwindSafe(check)).expect_err(words);
-    let what = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref::<&str>().copied());
+    let what = panic
+        .downcast_ref::<String>()
+        .map(String::as_str)
+        .or_else(|| panic.downcast_ref::<&str>().copied());
     assert!(what.is_some_and(|what| what.contains(words)), "{what:?} does not say {words:?}");
 }
 

@@ -1,5 +1,5 @@
-//! Time types, always passed in as arguments. `Instant` is monotonic and orders events. `Timestamp` is wall-clock time, used only in
-//! records and for retention.
+//! Time types, always passed in as arguments. `Instant` is monotonic and orders events. `Timestamp`
+//! is wall-clock time, used only in records and for retention.
 
 use std::time::Duration;
 
@@ -26,7 +26,8 @@ impl Instant {
     }
 }
 
-/// Wall-clock milliseconds since the Unix epoch. −1 where there is none. May jump; never used to order events.
+/// Wall-clock milliseconds since the Unix epoch. −1 where there is none. May jump; never used to
+/// order events.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Timestamp(pub i64);
 
@@ -40,7 +41,8 @@ impl Timestamp {
 pub struct Now {
     /// For time-outs and delays.
     pub at: Instant,
-    /// For record times and retention only. A driver passes its own clock, and a broker passes the cluster's time to its components.
+    /// For record times and retention only. A driver passes its own clock, and a broker passes the
+    /// cluster's time to its components.
     pub wall: Timestamp,
 }
 

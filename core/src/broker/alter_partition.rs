@@ -1,5 +1,5 @@
-//! `AlterPartitionManager`: sends the ISR changes that local leaders propose to the controller, one request at a time (KIP-497), and periodically has
-//! the leaders look for lagging followers.
+//! `AlterPartitionManager`: sends the ISR changes that local leaders propose to the controller, one
+//! request at a time (KIP-497), and periodically has the leaders look for lagging followers.
 
 use super::config::period;
 use super::context::{CallOutcome, Calls, Context, Deadline, TimerKind, Timers};
@@ -13,7 +13,9 @@ use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{BrokerId, CallId, Uuid};
 use klamm_protocol::mutant;
-use klamm_protocol::wire::api::alter_partition::{AlterPartitionRequest, BrokerState, PartitionData, TopicData};
+use klamm_protocol::wire::api::alter_partition::{
+    AlterPartitionRequest, BrokerState, PartitionData, TopicData,
+};
 use std::time::Duration;
 
 const RETRY: Duration = Duration::from_millis(50);
@@ -38,7 +40,8 @@ pub(crate) struct AlterPartitionManager {
     queued: SortedSet<PartitionId>,
     /// Each with the partition epoch of its proposal.
     in_flight: SortedMap<PartitionId, i32>,
-    /// Proposals that were sent before with an unknown outcome. The earlier copy may still be accepted.
+    /// Proposals that were sent before with an unknown outcome. The earlier copy may still be
+    /// accepted.
     repeated: SortedSet<PartitionId>,
     calls: Calls<()>,
     timers: Timers<Timer>,
@@ -49,7 +52,13 @@ impl AlterPartitionManager {
         self.timers.set(cx, period(cx.config().replica_lag_max_ms) / 2, Timer::ShrinkIsrs);
     }
 
-    pub(crate) fn on_proposed(&mut self, cx: &mut Context, replicas: &ReplicaManager, id: PartitionId, is_repeat: bool) {
+    pub(crate) fn on_proposed(
+        &mut self,
+        cx: &mut Context,
+        replicas: &ReplicaManager,
+        id: PartitionId,
+        is_repeat: bool,
+    ) {
         if is_repeat {
             self.repeated.insert(id);
         }
@@ -59,10 +68,15 @@ impl AlterPartitionManager {
 
     /// Sends the queued proposals, unless a request is in flight or the broker is not registered.
     pub(crate) fn send(&mut self, cx: &mut Context, replicas: &ReplicaManager) {
-        let Some(broker_epoch) = cx.status().broker_epoch().filter(|_| self.calls.is_empty()) else { return };
+        let Some(broker_epoch) = cx.status().broker_epoch().filter(|_| self.calls.is_empty())
+        else {
+            return;
+        };
         let mut topics: SortedMap<Uuid, Vec<PartitionData>> = SortedMap::new();
         for id in std::mem::take(&mut self.queued) {
-            if let Some(proposal) = replicas.leader(id).and_then(|leader| proposal(cx, id, leader, broker_epoch)) {
+            if let Some(proposal) =
+                replicas.leader(id).and_then(|leader| proposal(cx, id, leader, broker_epoch))
+            {
                 self.in_flight.insert(id, proposal.partition_epoch);
                 topics.entry(id.topic).or_default().push(proposal);
             }
@@ -70,8 +84,16 @@ impl AlterPartitionManager {
         if topics.is_empty() {
             return;
         }
-        let topics = topics.into_iter().map(|(topic_id, partitions)| TopicData { topic_id, partitions }).collect();
-        if !self.calls.send_to_controller(cx, Lane::Control, AlterPartitionRequest { broker_id: cx.me(), broker_epoch, topics }, ()) {
+        let topics = topics
+            .into_iter()
+            .map(|(topic_id, partitions)| TopicData { topic_id, partitions })
+            .collect();
+        if !self.calls.send_to_controller(
+            cx,
+            Lane::Control,
+            AlterPartitionRequest { broker_id: cx.me(), broker_epoch, topics },
+            (),
+        ) {
             self.retry_later(cx);
         }
     }
@@ -96,7 +118,9 @@ impl AlterPartitionManager {
     ) {
         self.calls.take(call);
         let response = match outcome {
-            Ok(Response::AlterPartition(response)) if response.error_code == ErrorCode::NONE => response,
+            Ok(Response::AlterPartition(response)) if response.error_code == ErrorCode::NONE => {
+                response
+            }
             // The outcome is unknown, so the leaders keep counting both ISRs.
             Ok(_) | Err(_) => return self.retry_later(cx),
         };
@@ -109,7 +133,8 @@ impl AlterPartitionManager {
                     self.repeated.remove(&id);
                     replicas.on_isr_unchanged(cx, id, &result);
                 } else if replicas.leader(id).is_some()
-                    && replicas.on_isr_result(cx, image, id, &result, self.repeated.remove(&id)) == IsrResult::SendAgain
+                    && replicas.on_isr_result(cx, image, id, &result, self.repeated.remove(&id))
+                        == IsrResult::SendAgain
                 {
                     self.in_flight.insert(id, epoch);
                 }
@@ -123,7 +148,12 @@ impl AlterPartitionManager {
         self.timers.deadline()
     }
 
-    pub(crate) fn on_timer(&mut self, cx: &mut Context, image: &Image, replicas: &mut ReplicaManager) {
+    pub(crate) fn on_timer(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        replicas: &mut ReplicaManager,
+    ) {
         match self.timers.pop_expired(cx) {
             Some(Timer::Retry) => self.send(cx, replicas),
             Some(Timer::ShrinkIsrs) => {
@@ -141,10 +171,17 @@ impl AlterPartitionManager {
     }
 }
 
-fn proposal(cx: &Context, id: PartitionId, leader: &Leader, broker_epoch: i64) -> Option<PartitionData> {
+fn proposal(
+    cx: &Context,
+    id: PartitionId,
+    leader: &Leader,
+    broker_epoch: i64,
+) -> Option<PartitionData> {
     let isr = leader.isr()?;
-    let member =
-        |id: &BrokerId| BrokerState { broker_id: *id, broker_epoch: if *id == cx.me() { broker_epoch } else { isr.proposed_epoch(*id) } };
+    let member = |id: &BrokerId| BrokerState {
+        broker_id: *id,
+        broker_epoch: if *id == cx.me() { broker_epoch } else { isr.proposed_epoch(*id) },
+    };
     Some(PartitionData {
         partition_index: id.index,
         leader_epoch: leader.epoch,

@@ -27,7 +27,8 @@ pub struct Config {
 }
 
 impl Config {
-    /// Builds the configuration from the properties and the recovered directories. A new metadata log is created in `dir`.
+    /// Builds the configuration from the properties and the recovered directories. A new metadata
+    /// log is created in `dir`.
     ///
     /// # Errors
     /// A quorum property is invalid, or the newest metadata snapshot is corrupt.
@@ -43,7 +44,8 @@ impl Config {
     #[must_use]
     pub fn new(broker: BrokerConfig) -> Self {
         Self {
-            quorum: startup::configure(&broker, DirId(0), &[]).expect("the quorum properties were validated"),
+            quorum: startup::configure(&broker, DirId(0), &[])
+                .expect("the quorum properties were validated"),
             broker,
             tail_bytes_max: TAIL_BYTES_DEFAULT,
             reserve_bytes: RESERVE_BYTES_DEFAULT,
@@ -56,7 +58,8 @@ impl Config {
 pub struct RecoveredNode {
     /// The log directories that were opened.
     pub dirs: Vec<FoundDir>,
-    /// The directories that could not be opened, with the reason. The directory of the metadata log is never among them.
+    /// The directories that could not be opened, with the reason. The directory of the metadata log
+    /// is never among them.
     pub offline: Vec<(DirId, String)>,
 }
 
@@ -68,7 +71,8 @@ pub(crate) fn ms(ms: i64) -> Duration {
     Duration::from_millis(u64::try_from(ms).unwrap_or(0))
 }
 
-/// Converts the interval of a periodic task. It is at least 1 ms, because a timer that is reset to the current instant would fire forever.
+/// Converts the interval of a periodic task. It is at least 1 ms, because a timer that is reset to
+/// the current instant would fire forever.
 pub(crate) fn period(every: i64) -> Duration {
     ms(every.max(1))
 }

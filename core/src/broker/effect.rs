@@ -1,7 +1,8 @@
 //! What the broker asks its driver to do.
 //!
-//! No effect depends on the completion of another: the broker holds a dependent effect back until the `Stored` input arrives. A driver may
-//! therefore start each effect as soon as it is polled, in order per connection and per log.
+//! No effect depends on the completion of another: the broker holds a dependent effect back until
+//! the `Stored` input arrives. A driver may therefore start each effect as soon as it is polled, in
+//! order per connection and per log.
 
 use super::io::{Halt, Lane, Level, Peer};
 use klamm_log::remote::RemoteOp;
@@ -40,18 +41,21 @@ pub enum Effect {
         /// The connection.
         conn: ConnId,
     },
-    /// Sends a request to another node. The core handles the timeout. Calls to one peer are delivered and completed in order.
+    /// Sends a request to another node. The core handles the timeout. Calls to one peer are
+    /// delivered and completed in order.
     Call {
         /// Identifies the call in `Input::Answer`.
         call: CallId,
         /// The target node, and which connection to it to use.
         to: Peer,
-        /// The API version: the highest in `ApiKey::versions`, unless the peer is known to be older.
+        /// The API version: the highest in `ApiKey::versions`, unless the peer is known to be
+        /// older.
         version: i16,
         /// The request body.
         body: Request,
     },
-    /// Abandons a call by closing its connection. Other calls in flight on that connection fail as lost.
+    /// Abandons a call by closing its connection. Other calls in flight on that connection fail as
+    /// lost.
     HangUp {
         /// The call.
         call: CallId,
@@ -82,7 +86,8 @@ pub enum Effect {
         /// The reason.
         why: Halt,
     },
-    /// Performs an operation on the bucket. Only a driver that has called [`enable_bucket`](super::Broker::enable_bucket) gets it.
+    /// Performs an operation on the bucket. Only a driver that has called
+    /// [`enable_bucket`](super::Broker::enable_bucket) gets it.
     Remote {
         /// Identifies the operation in `Input::Remote`.
         ticket: Ticket,
@@ -91,7 +96,8 @@ pub enum Effect {
     },
 }
 
-/// Whether a call goes to a controller listener. Other calls go to the inter-broker listener, whose security protocol may differ.
+/// Whether a call goes to a controller listener. Other calls go to the inter-broker listener, whose
+/// security protocol may differ.
 #[must_use]
 pub fn is_for_controller(lane: Lane, api: ApiKey) -> bool {
     match lane {
@@ -100,7 +106,13 @@ pub fn is_for_controller(lane: Lane, api: ApiKey) -> bool {
         // Brokers get the requests of transactions and share groups, and the controller's probes.
         Lane::Control | Lane::Forward => {
             !api.is_share_state()
-                && !matches!(api, ApiKey::AddPartitionsToTxn | ApiKey::WriteTxnMarkers | ApiKey::ListOffsets | ApiKey::ApiVersions)
+                && !matches!(
+                    api,
+                    ApiKey::AddPartitionsToTxn
+                        | ApiKey::WriteTxnMarkers
+                        | ApiKey::ListOffsets
+                        | ApiKey::ApiVersions
+                )
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Delivers the events of the components to the layers above them, and completed requests to their connections.
+//! Delivers the events of the components to the layers above them, and completed requests to their
+//! connections.
 
 use super::Broker;
 use super::api::cluster::ClusterView;
@@ -22,7 +23,8 @@ use klamm_protocol::mutant;
 use klamm_protocol::topic::name::TRANSACTIONS_TOPIC;
 
 impl Broker {
-    /// Runs until no event is left. Lower layers go first, so a handler never sees a layer below it with undelivered events from an earlier step.
+    /// Runs until no event is left. Lower layers go first, so a handler never sees a layer below it
+    /// with undelivered events from an earlier step.
     pub(super) fn deliver_events(&mut self) {
         loop {
             if let Some(event) = self.replicas.poll_event() {
@@ -37,7 +39,9 @@ impl Broker {
                 self.on_transaction_event(event);
             } else if let Some((shard, id)) = self.markers.poll_written() {
                 let Self { cx, replicas, metadata, transactions, .. } = self;
-                transactions.run(cx, metadata.image(), replicas, |coordinator, now| coordinator.on_markers_written(now, shard, &id));
+                transactions.run(cx, metadata.image(), replicas, |coordinator, now| {
+                    coordinator.on_markers_written(now, shard, &id)
+                });
             } else if let Some((group, task)) = self.groups.poll_share_task() {
                 self.persister.submit_task(&self.cx, self.metadata.image(), group, task);
             } else if let Some((requester, results)) = self.persister.poll_completed() {
@@ -74,30 +78,45 @@ impl Broker {
                     api.producer_ids.prefetch(cx);
                 }
             }
-            ReplicaEvent::StartedFollowing { id, leader } => self.fetchers.add_partition(cx, replicas, id, leader),
-            ReplicaEvent::StoppedFollowing { id, leader } => self.fetchers.remove_partition(cx, id, leader),
+            ReplicaEvent::StartedFollowing { id, leader } => {
+                self.fetchers.add_partition(cx, replicas, id, leader)
+            }
+            ReplicaEvent::StoppedFollowing { id, leader } => {
+                self.fetchers.remove_partition(cx, id, leader)
+            }
             ReplicaEvent::FollowerFlushed { id, leader } => self.fetchers.on_flushed(id, leader),
-            ReplicaEvent::IsrProposed { id, is_repeat } => self.alter_partition.on_proposed(cx, replicas, id, is_repeat),
+            ReplicaEvent::IsrProposed { id, is_repeat } => {
+                self.alter_partition.on_proposed(cx, replicas, id, is_repeat)
+            }
             ReplicaEvent::CreationFinished(id) => self.controller.on_log_created(cx, id),
             ReplicaEvent::TopicDeleted { name, id } => {
-                self.groups.run(cx, metadata.image(), replicas, |groups, now| groups.topic_deleted(now, &name, id))
+                self.groups.run(cx, metadata.image(), replicas, |groups, now| {
+                    groups.topic_deleted(now, &name, id)
+                })
             }
             ReplicaEvent::DiskSpaceRecovered => self.lifecycle.on_disk_space_recovered(cx),
             ReplicaEvent::TieredStartRequested => self.lifecycle.heartbeat_now(cx),
             ReplicaEvent::MetadataLog(event) => metadata.on_log_event(cx, replicas, event),
-            ReplicaEvent::TimeFound { ticket, outcome } => self.route_stored(ticket, outcome.map(Stored::Found)),
+            ReplicaEvent::TimeFound { ticket, outcome } => {
+                self.route_stored(ticket, outcome.map(Stored::Found))
+            }
         }
     }
 
-    /// Gives the components the limits of the current image. Broker configs change them, and so do snapshots.
+    /// Gives the components the limits of the current image. Broker configs change them, and so do
+    /// snapshots.
     fn refresh_limits(&mut self) {
         let (cx, image) = (&mut self.cx, self.metadata.image());
         let limits = Limits::new(image.layers(cx.config()));
         if limits != self.replicas.limits() && !mutant!(LimitsReadOnce) {
             self.replicas.set_limits(limits);
             self.groups.run(cx, image, &mut self.replicas, |groups, _| groups.set_limits(limits));
-            self.transactions.run(cx, image, &mut self.replicas, |transactions, _| transactions.set_limits(limits));
-            self.share_state.run(cx, image, &mut self.replicas, |share_state, _| share_state.set_limits(limits));
+            self.transactions.run(cx, image, &mut self.replicas, |transactions, _| {
+                transactions.set_limits(limits)
+            });
+            self.share_state.run(cx, image, &mut self.replicas, |share_state, _| {
+                share_state.set_limits(limits)
+            });
         }
     }
 
@@ -110,7 +129,8 @@ impl Broker {
 
     fn on_metadata_event(&mut self, event: MetadataEvent) {
         let is_broker_config = |change: &Change| matches!(change, Change::Configured { resource } if resource.kind == ResourceKind::Broker);
-        if !matches!(&event, MetadataEvent::Committed { changes, .. } if !changes.iter().any(is_broker_config)) {
+        if !matches!(&event, MetadataEvent::Committed { changes, .. } if !changes.iter().any(is_broker_config))
+        {
             self.refresh_limits();
             self.refresh_expirations();
         }
@@ -141,18 +161,25 @@ impl Broker {
                 api.topic_metadata.recheck(cx, metadata.image(), &self.fetchers);
                 api.auto_create.on_metadata_changed(metadata.image());
             }
-            MetadataEvent::ProposalsLost(proposals) => self.controller.on_proposals_lost(&proposals),
+            MetadataEvent::ProposalsLost(proposals) => {
+                self.controller.on_proposals_lost(&proposals)
+            }
             MetadataEvent::ReadyToActivate => self.controller.activate(cx, metadata, replicas),
             MetadataEvent::Following { has_leader } => {
                 self.controller.deactivate(cx, metadata);
-                // A controller notices a broker's death by the connection of its heartbeats, so the new one needs a heartbeat at once.
+                // A controller notices a broker's death by the connection of its heartbeats, so the
+                // new one needs a heartbeat at once.
                 if has_leader {
                     self.lifecycle.heartbeat_now(cx);
                 }
             }
         }
         // Last, so that the response to a change of credentials precedes the end of their sessions.
-        self.api.authentication.on_metadata_changed(&mut self.cx, self.metadata.image().security(), &self.api.connections);
+        self.api.authentication.on_metadata_changed(
+            &mut self.cx,
+            self.metadata.image().security(),
+            &self.api.connections,
+        );
     }
 
     fn on_controller_event(&mut self, event: ControllerEvent) {
@@ -161,7 +188,9 @@ impl Broker {
                 self.lifecycle.heartbeat_now(&self.cx);
                 self.api.forwarder.on_activated(&mut self.cx);
             }
-            ControllerEvent::Abandoned { token, api } => self.api.forwarder.redirect(&mut self.cx, token, api),
+            ControllerEvent::Abandoned { token, api } => {
+                self.api.forwarder.redirect(&mut self.cx, token, api)
+            }
         }
     }
 
@@ -185,11 +214,14 @@ impl Broker {
     fn on_transaction_event(&mut self, event: transaction::Event) {
         let Self { cx, replicas, metadata, markers, api, .. } = self;
         match event {
-            transaction::Event::Completed(part, outcome) => api.transactions.on_completed(cx, metadata.image(), part, outcome),
+            transaction::Event::Completed(part, outcome) => {
+                api.transactions.on_completed(cx, metadata.image(), part, outcome)
+            }
             transaction::Event::WriteMarkers(decided) => {
                 // Without a leader, `Unloaded` follows.
-                if let Some(leader) =
-                    replicas.resolve(metadata.image(), TRANSACTIONS_TOPIC, decided.shard).and_then(|id| replicas.leader(id))
+                if let Some(leader) = replicas
+                    .resolve(metadata.image(), TRANSACTIONS_TOPIC, decided.shard)
+                    .and_then(|id| replicas.leader(id))
                 {
                     markers.add(cx, metadata.image(), decided, leader.epoch);
                 }
@@ -203,13 +235,22 @@ impl Broker {
         let image = metadata.image();
         match requester {
             Requester::Group(group) => {
-                let results: Vec<_> = results.into_iter().map(|(id, result)| (id, result.map(drop))).collect();
-                self.groups.run(cx, image, replicas, |groups, now| groups.on_share_results(now, &group, &results, image));
+                let results: Vec<_> =
+                    results.into_iter().map(|(id, result)| (id, result.map(drop))).collect();
+                self.groups.run(cx, image, replicas, |groups, now| {
+                    groups.on_share_results(now, &group, &results, image)
+                });
             }
-            Requester::Partition(key) => api.share.on_state_results(&mut Components { cx, metadata, replicas, persister }, &key, results),
-            Requester::Describe(token) => {
-                api.share_offsets.on_results(&mut Components { cx, metadata, replicas, persister }, token, results)
-            }
+            Requester::Partition(key) => api.share.on_state_results(
+                &mut Components { cx, metadata, replicas, persister },
+                &key,
+                results,
+            ),
+            Requester::Describe(token) => api.share_offsets.on_results(
+                &mut Components { cx, metadata, replicas, persister },
+                token,
+                results,
+            ),
         }
     }
 
@@ -217,12 +258,25 @@ impl Broker {
         let Self { cx, api, .. } = self;
         match completion {
             Completion::Response(token, mut body) => {
-                if matches!(body, Response::Produce(_) | Response::Fetch(_) | Response::ShareFetch(_) | Response::ShareAcknowledge(_)) {
-                    let cluster =
-                        ClusterView::new(cx, self.metadata.image(), &self.replicas, &self.fetchers, api.connections.listener(token.conn));
+                if matches!(
+                    body,
+                    Response::Produce(_)
+                        | Response::Fetch(_)
+                        | Response::ShareFetch(_)
+                        | Response::ShareAcknowledge(_)
+                ) {
+                    let cluster = ClusterView::new(
+                        cx,
+                        self.metadata.image(),
+                        &self.replicas,
+                        &self.fetchers,
+                        api.connections.listener(token.conn),
+                    );
                     leader_hints::add(&cluster, &mut body);
                 }
-                if let Some(until) = api.admission.on_completed(cx, &self.metadata, token, Some(&mut body)) {
+                if let Some(until) =
+                    api.admission.on_completed(cx, &self.metadata, token, Some(&mut body))
+                {
                     api.connections.throttle(cx, token.conn, until);
                 }
                 if matches!(body, Response::AlterUserScramCredentials(_)) {

@@ -1,6 +1,8 @@
-//! The shared fixture of the component tests: the lowest layers of broker 1, with an in-memory store and a recording outbox.
+//! The shared fixture of the component tests: the lowest layers of broker 1, with an in-memory
+//! store and a recording outbox.
 //!
-//! Nothing happens by itself. A test completes store operations, delivers events and advances the clock.
+//! Nothing happens by itself. A test completes store operations, delivers events and advances the
+//! clock.
 
 use super::config::{Config, RecoveredNode, SmallFiles};
 use super::context::{Completion, Context, Phase, StoreOutcome};
@@ -18,12 +20,16 @@ use klamm_metadata::controller::{Image, Record};
 use klamm_protocol::address::Address;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::PartitionId;
-use klamm_protocol::id::{BrokerId, CallId, ConnId, DirId, LeaderEpoch, LogId, Offset, PartitionIndex, Ticket, Uuid};
+use klamm_protocol::id::{
+    BrokerId, CallId, ConnId, DirId, LeaderEpoch, LogId, Offset, PartitionIndex, Ticket, Uuid,
+};
 use klamm_protocol::request::Token;
 use klamm_protocol::time::{Instant, Now, Timestamp};
 use klamm_protocol::wire::batch::{Batch, Compression};
 use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload};
-use klamm_protocol::wire::records::metadata::{BrokerEndpoint, ConfigRecord, PartitionRecord, RegisterBrokerRecord, TopicRecord};
+use klamm_protocol::wire::records::metadata::{
+    BrokerEndpoint, ConfigRecord, PartitionRecord, RegisterBrokerRecord, TopicRecord,
+};
 use klamm_protocol::{Request, Response};
 use std::time::Duration;
 
@@ -43,9 +49,16 @@ pub(crate) fn config(properties: &[(&str, &str)]) -> Config {
 }
 
 pub(crate) fn config_with_dirs(dirs: u16, properties: &[(&str, &str)]) -> Config {
-    let endpoint = Endpoint { name: "PLAINTEXT".to_owned(), host: "localhost".to_owned(), port: 9092, security: 0 };
-    let dirs = (0..dirs).map(|dir| LogDir { path: format!("/data{dir}"), id: dir_id(dir) }).collect();
-    let properties = properties.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+    let endpoint = Endpoint {
+        name: "PLAINTEXT".to_owned(),
+        host: "localhost".to_owned(),
+        port: 9092,
+        security: 0,
+    };
+    let dirs =
+        (0..dirs).map(|dir| LogDir { path: format!("/data{dir}"), id: dir_id(dir) }).collect();
+    let properties =
+        properties.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
     Config::new(BrokerConfig::new(ME, "c", vec![endpoint], dirs, properties).unwrap())
 }
 
@@ -55,8 +68,12 @@ pub(crate) fn dir_id(dir: u16) -> Uuid {
 
 /// What the store recovers from a first directory that was not shut down cleanly.
 pub(crate) fn recovered(logs: Vec<FoundLog>, files: &[(&str, &[u8])]) -> RecoveredNode {
-    let saved = files.iter().map(|(name, bytes)| ((*name).to_owned(), bytes.to_vec().into())).collect();
-    RecoveredNode { dirs: vec![FoundDir { dir: DirId(0), id: dir_id(0), clean: None, logs, saved }], offline: Vec::new() }
+    let saved =
+        files.iter().map(|(name, bytes)| ((*name).to_owned(), bytes.to_vec().into())).collect();
+    RecoveredNode {
+        dirs: vec![FoundDir { dir: DirId(0), id: dir_id(0), clean: None, logs, saved }],
+        offline: Vec::new(),
+    }
 }
 
 /// A recovered log of `TOPIC`.
@@ -79,7 +96,8 @@ pub(crate) fn reopened(log: Recovered) -> StoreOutcome {
 /// A batch of one record, as the leader of `epoch` wrote it.
 pub(crate) fn batch(base: i64, epoch: i32) -> Batch {
     let mut builder = BatchBuilder::new(Compression::None, None);
-    builder.push(Timestamp(1), &Payload { key: None, value: Some("x".into()), headers: Vec::new() });
+    builder
+        .push(Timestamp(1), &Payload { key: None, value: Some("x".into()), headers: Vec::new() });
     builder.finish(Identity::NONE).stamp(Offset(base), LeaderEpoch(epoch))
 }
 
@@ -103,7 +121,12 @@ pub(crate) fn registration(broker_id: BrokerId, incarnation_id: Uuid) -> Record 
         broker_id,
         incarnation_id,
         broker_epoch: BROKER_EPOCH,
-        end_points: vec![BrokerEndpoint { name: "PLAINTEXT".to_owned(), host, port, security_protocol: 0 }],
+        end_points: vec![BrokerEndpoint {
+            name: "PLAINTEXT".to_owned(),
+            host,
+            port,
+            security_protocol: 0,
+        }],
         fenced: false,
         log_dirs: vec![dir_id(0)],
         ..Default::default()
@@ -115,11 +138,22 @@ pub(crate) fn topic(name: &str) -> Record {
 }
 
 pub(crate) fn topic_config(topic: &str, name: &str, value: &str) -> Record {
-    Record::Config(ConfigRecord { resource_type: 2, resource_name: topic.to_owned(), name: name.to_owned(), value: Some(value.to_owned()) })
+    Record::Config(ConfigRecord {
+        resource_type: 2,
+        resource_name: topic.to_owned(),
+        name: name.to_owned(),
+        value: Some(value.to_owned()),
+    })
 }
 
-/// The whole state of a partition, whose leader is the first member of `isr`. `epoch` is both its leader epoch and its partition epoch.
-pub(crate) fn partition(id: PartitionId, replicas: &[BrokerId], isr: &[BrokerId], epoch: i32) -> Record {
+/// The whole state of a partition, whose leader is the first member of `isr`. `epoch` is both its
+/// leader epoch and its partition epoch.
+pub(crate) fn partition(
+    id: PartitionId,
+    replicas: &[BrokerId],
+    isr: &[BrokerId],
+    epoch: i32,
+) -> Record {
     Record::Partition(PartitionRecord {
         topic_id: id.topic,
         partition_id: id.index,
@@ -162,7 +196,14 @@ impl Fixture {
         let mut cx = Context::new(config, 7);
         let storage = LogManager::new(&mut cx, recovered, &files);
         let replicas = ReplicaManager::new(&cx, storage, tail_bytes_max);
-        Self { cx, replicas, image: Image::default(), files, effects: Vec::new(), logs: SortedMap::new() }
+        Self {
+            cx,
+            replicas,
+            image: Image::default(),
+            files,
+            effects: Vec::new(),
+            logs: SortedMap::new(),
+        }
     }
 
     /// A node in `Phase::Loading`, with the default configuration and an empty directory.
@@ -190,7 +231,8 @@ impl Fixture {
 
     /// Commits metadata records.
     pub(crate) fn apply(&mut self, records: impl IntoIterator<Item = Record>) {
-        let changes: Vec<_> = records.into_iter().map(|record| self.image.replay(&record).unwrap()).collect();
+        let changes: Vec<_> =
+            records.into_iter().map(|record| self.image.replay(&record).unwrap()).collect();
         self.replicas.apply_changes(&mut self.cx, &self.image, &changes);
     }
 
@@ -213,7 +255,13 @@ impl Fixture {
 
     /// `PEER` fetches `t-0` at `offset`.
     pub(crate) fn peer_fetches(&mut self, offset: i64) {
-        self.replicas.on_follower_fetch(&mut self.cx, &self.image, T0, (PEER, BROKER_EPOCH), Offset::ZERO..Offset(offset));
+        self.replicas.on_follower_fetch(
+            &mut self.cx,
+            &self.image,
+            T0,
+            (PEER, BROKER_EPOCH),
+            Offset::ZERO..Offset(offset),
+        );
     }
 
     pub(crate) fn check(&self) {
@@ -230,7 +278,9 @@ impl Fixture {
 
     /// Takes the log lines.
     pub(crate) fn notes(&mut self) -> Vec<String> {
-        self.take(|effect| if let Effect::Note { text, .. } = effect { Some(text.clone()) } else { None })
+        self.take(
+            |effect| if let Effect::Note { text, .. } = effect { Some(text.clone()) } else { None },
+        )
     }
 
     pub(crate) fn halts(&mut self) -> Vec<Halt> {
@@ -239,12 +289,24 @@ impl Fixture {
 
     /// Takes the requests to other nodes.
     pub(crate) fn calls(&mut self) -> Vec<(CallId, Request)> {
-        self.take(|effect| if let Effect::Call { call, body, .. } = effect { Some((*call, body.clone())) } else { None })
+        self.take(|effect| {
+            if let Effect::Call { call, body, .. } = effect {
+                Some((*call, body.clone()))
+            } else {
+                None
+            }
+        })
     }
 
     /// Takes the responses to clients.
     pub(crate) fn responses(&mut self) -> Vec<(Token, Response)> {
-        let response = |completion| if let Completion::Response(token, body) = completion { Some((token, body)) } else { None };
+        let response = |completion| {
+            if let Completion::Response(token, body) = completion {
+                Some((token, body))
+            } else {
+                None
+            }
+        };
         std::iter::from_fn(|| self.cx.poll_completion()).filter_map(response).collect()
     }
 
@@ -257,15 +319,21 @@ impl Fixture {
         self.next_op(|_, _, op| is_wanted(op))
     }
 
-    fn next_op(&mut self, is_wanted: impl Fn(&ReplicaManager, Ticket, &StoreOp) -> bool) -> Option<(Ticket, StoreOp)> {
+    fn next_op(
+        &mut self,
+        is_wanted: impl Fn(&ReplicaManager, Ticket, &StoreOp) -> bool,
+    ) -> Option<(Ticket, StoreOp)> {
         self.effects.extend(std::iter::from_fn(|| self.cx.poll_effect()));
         let is_match = |effect: &Effect| matches!(effect, Effect::Store { ticket, op } if is_wanted(&self.replicas, *ticket, op));
         let at = self.effects.iter().position(is_match)?;
-        let Effect::Store { ticket, op } = self.effects.remove(at) else { unreachable!("matched above") };
+        let Effect::Store { ticket, op } = self.effects.remove(at) else {
+            unreachable!("matched above")
+        };
         Some((ticket, op))
     }
 
-    /// Completes the oldest store operation that `is_wanted`, which must be one of the `ReplicaManager`.
+    /// Completes the oldest store operation that `is_wanted`, which must be one of the
+    /// `ReplicaManager`.
     #[track_caller]
     pub(crate) fn complete(&mut self, is_wanted: impl Fn(&StoreOp) -> bool, outcome: StoreOutcome) {
         let (ticket, op) = self.op(is_wanted).expect("the operation was submitted");
@@ -277,14 +345,22 @@ impl Fixture {
     /// Carries out a store operation successfully.
     pub(crate) fn execute(&mut self, ticket: Ticket, op: StoreOp) -> StoreOutcome {
         self.cx.complete_ticket(ticket);
-        let end = |batches: &[Batch]| batches.last().map_or(Offset::ZERO, |batch| batch.header().next_offset());
+        let end = |batches: &[Batch]| {
+            batches.last().map_or(Offset::ZERO, |batch| batch.header().next_offset())
+        };
         Ok(if let StoreOp::Append { log, batches, .. } = op {
             self.logs.entry(log).or_default().extend(batches);
             Stored::Appended { end: end(&self.logs[&log]) }
         } else if let StoreOp::Sync { log } = op {
             Stored::Synced { end: end(self.logs.entry(log).or_default()) }
         } else if let StoreOp::Load { log, from, until, .. } = op {
-            Stored::Loaded(self.logs[&log].iter().filter(|batch| (from..until).contains(&batch.header().base_offset)).cloned().collect())
+            Stored::Loaded(
+                self.logs[&log]
+                    .iter()
+                    .filter(|batch| (from..until).contains(&batch.header().base_offset))
+                    .cloned()
+                    .collect(),
+            )
         } else if let StoreOp::Save { dir: DirId(0), name, bytes } = op {
             self.files.insert(name, bytes);
             Stored::Done
@@ -298,11 +374,21 @@ impl Fixture {
         self.logs[&self.replicas.table()[&id].log].clone()
     }
 
-    /// Completes one operation of the `ReplicaManager`, and returns whether there was one. Those that reopen a log are left to the test.
+    /// Completes one operation of the `ReplicaManager`, and returns whether there was one. Those
+    /// that reopen a log are left to the test.
     pub(crate) fn flush_one(&mut self) -> bool {
         self.replicas.flush_checkpoints(&mut self.cx);
-        let reopens = |op: &StoreOp| matches!(op, StoreOp::Truncate { .. } | StoreOp::Restart { .. } | StoreOp::Reopen { .. });
-        let Some((ticket, op)) = self.next_op(|replicas, ticket, op| replicas.awaits(ticket) && !reopens(op)) else { return false };
+        let reopens = |op: &StoreOp| {
+            matches!(
+                op,
+                StoreOp::Truncate { .. } | StoreOp::Restart { .. } | StoreOp::Reopen { .. }
+            )
+        };
+        let Some((ticket, op)) =
+            self.next_op(|replicas, ticket, op| replicas.awaits(ticket) && !reopens(op))
+        else {
+            return false;
+        };
         let outcome = self.execute(ticket, op);
         self.replicas.on_stored(&mut self.cx, &self.image, ticket, outcome);
         true
@@ -321,7 +407,10 @@ impl Fixture {
         while self.replicas.deadline().is_some_and(|(at, _)| at <= self.cx.now()) {
             self.replicas.on_timer(&mut self.cx, &self.image);
         }
-        self.complete(|op| matches!(op, StoreOp::Space { .. }), Ok(Stored::Space { total: 1 << 40, free }));
+        self.complete(
+            |op| matches!(op, StoreOp::Space { .. }),
+            Ok(Stored::Space { total: 1 << 40, free }),
+        );
     }
 
     /// Starts to open the metadata log, of which this node is the only voter.
@@ -329,7 +418,8 @@ impl Fixture {
         MetadataManager::new(&mut self.cx, &mut self.replicas, &self.files)
     }
 
-    /// Runs the metadata log and its quorum until they are idle, and returns their events. `image` then is the committed one.
+    /// Runs the metadata log and its quorum until they are idle, and returns their events. `image`
+    /// then is the committed one.
     pub(crate) fn run_metadata(&mut self, metadata: &mut MetadataManager) -> Vec<MetadataEvent> {
         let mut events = Vec::new();
         loop {
@@ -344,7 +434,8 @@ impl Fixture {
                     self.cx.status_mut().set_phase(Phase::Joining);
                 }
                 events.push(event);
-            } else if let Some((ticket, op)) = self.next_op(|_, ticket, _| metadata.awaits(ticket)) {
+            } else if let Some((ticket, op)) = self.next_op(|_, ticket, _| metadata.awaits(ticket))
+            {
                 let outcome = self.execute(ticket, op);
                 metadata.on_stored(&mut self.cx, &mut self.replicas, ticket, outcome);
             } else if !metadata.step_quorum(&mut self.cx, &mut self.replicas) && !self.flush_one() {
@@ -353,7 +444,8 @@ impl Fixture {
         }
     }
 
-    /// Opens the metadata log and wins the election. The node is in `Phase::Joining`, and is not the active controller yet.
+    /// Opens the metadata log and wins the election. The node is in `Phase::Joining`, and is not
+    /// the active controller yet.
     pub(crate) fn lead_metadata(&mut self) -> MetadataManager {
         let mut metadata = self.open_metadata();
         let events = self.run_metadata(&mut metadata);

@@ -28,7 +28,8 @@ pub enum Input {
         /// The client's address.
         peer: SocketAddr,
     },
-    /// A decoded request. The requests of one connection arrive in the order in which they were received.
+    /// A decoded request. The requests of one connection arrive in the order in which they were
+    /// received.
     Request {
         /// The connection.
         conn: ConnId,
@@ -36,7 +37,8 @@ pub enum Input {
         header: RequestHeader,
         /// The request body.
         body: Request,
-        /// For `Produce`, the batch of each partition in request order, with its checksum verified. Empty for other APIs.
+        /// For `Produce`, the batch of each partition in request order, with its checksum verified.
+        /// Empty for other APIs.
         batches: Vec<Result<Batch, BadBatch>>,
     },
     /// A connection was closed. No more responses are sent on it.
@@ -50,7 +52,8 @@ pub enum Input {
         call: CallId,
         /// The response, or why there is none.
         outcome: Result<Response, Unreachable>,
-        /// For `Fetch`, the complete batches of each partition in response order, with their checksums verified. Empty for other APIs.
+        /// For `Fetch`, the complete batches of each partition in response order, with their
+        /// checksums verified. Empty for other APIs.
         batches: Fetched,
     },
     /// A store operation completed.
@@ -60,10 +63,12 @@ pub enum Input {
         /// Its result.
         outcome: Result<Stored, StoreFault>,
     },
-    /// A shutdown was requested. The broker finishes outstanding work and then emits `Halt::Stopped`.
+    /// A shutdown was requested. The broker finishes outstanding work and then emits
+    /// `Halt::Stopped`.
     Stop,
-    /// As `Request` for a produce request, except that the broker never reads or compresses its records: it asks the driver to, through
-    /// [`poll_produce`](super::Broker::poll_produce). All produce requests of a connection must come in the same way.
+    /// As `Request` for a produce request, except that the broker never reads or compresses its
+    /// records: it asks the driver to, through [`poll_produce`](super::Broker::poll_produce). All
+    /// produce requests of a connection must come in the same way.
     Produce {
         /// The connection.
         conn: ConnId,
@@ -102,16 +107,19 @@ pub enum Input {
         /// Its result.
         outcome: RemoteOutcome,
     },
-    /// More of a long response has arrived on the connection of a call, whose timeout therefore starts again.
+    /// More of a long response has arrived on the connection of a call, whose timeout therefore
+    /// starts again.
     Receiving {
         /// The call.
         call: CallId,
     },
 }
 
-/// Validates the batches of a request before the broker handles it. Returns one result per partition for `Produce`, and none for other APIs.
+/// Validates the batches of a request before the broker handles it. Returns one result per
+/// partition for `Produce`, and none for other APIs.
 ///
-/// Decompresses every batch, which can be slow. A driver that serves many clients uses [`ProduceBatches`] instead.
+/// Decompresses every batch, which can be slow. A driver that serves many clients uses
+/// [`ProduceBatches`] instead.
 #[must_use]
 pub fn batches_of(body: &Request) -> Vec<Result<Batch, BadBatch>> {
     if let Request::Produce(body) = body { produced_batches(body) } else { Vec::new() }
@@ -123,11 +131,17 @@ fn produced_batches(produce: &ProduceRequest) -> Vec<Result<Batch, BadBatch>> {
         // KIP-98: a produce request holds exactly one batch for each partition.
         Some(_) | None => Err(BadBatch::NotOne),
     };
-    produce.topic_data.iter().flat_map(|topic| &topic.partition_data).map(|partition| checked(&partition.records)).collect()
+    produce
+        .topic_data
+        .iter()
+        .flat_map(|topic| &topic.partition_data)
+        .map(|partition| checked(&partition.records))
+        .collect()
 }
 
-/// Extracts the complete batches of a `Fetch` response and verifies their checksums before the broker handles it. A partial batch at the end
-/// is dropped, since a byte limit may truncate the last one.
+/// Extracts the complete batches of a `Fetch` response and verifies their checksums before the
+/// broker handles it. A partial batch at the end is dropped, since a byte limit may truncate the
+/// last one.
 ///
 /// # Panics
 /// If the records are file regions. A received response always has its records in memory.
@@ -141,7 +155,12 @@ fn fetched_batches(fetch: &FetchResponse) -> Fetched {
         Some(records) => Batch::all(&records.bytes().expect("a received response is in memory")),
         None => Ok(Vec::new()),
     };
-    fetch.responses.iter().flat_map(|topic| &topic.partitions).map(|partition| checked(&partition.records)).collect()
+    fetch
+        .responses
+        .iter()
+        .flat_map(|topic| &topic.partitions)
+        .map(|partition| checked(&partition.records))
+        .collect()
 }
 
 #[cfg(test)]
@@ -156,7 +175,10 @@ mod tests {
 
     fn batch(value: &'static str) -> Batch {
         let mut builder = BatchBuilder::new(Compression::None, None);
-        builder.push(Timestamp(1), &Payload { value: Some(Bytes::from_static(value.as_bytes())), ..Payload::default() });
+        builder.push(
+            Timestamp(1),
+            &Payload { value: Some(Bytes::from_static(value.as_bytes())), ..Payload::default() },
+        );
         builder.finish(Identity::NONE)
     }
 
@@ -165,8 +187,14 @@ mod tests {
     }
 
     fn topic(partitions: Vec<Option<Vec<u8>>>) -> FetchableTopicResponse {
-        let data = |records: Option<Vec<u8>>| PartitionData { records: records.map(|r| Bytes::from(r).into()), ..PartitionData::default() };
-        FetchableTopicResponse { partitions: partitions.into_iter().map(data).collect(), ..FetchableTopicResponse::default() }
+        let data = |records: Option<Vec<u8>>| PartitionData {
+            records: records.map(|r| Bytes::from(r).into()),
+            ..PartitionData::default()
+        };
+        FetchableTopicResponse {
+            partitions: partitions.into_iter().map(data).collect(),
+            ..FetchableTopicResponse::default()
+        }
     }
 
     #[test]
@@ -176,9 +204,15 @@ mod tests {
         partial.truncate(partial.len() - 1);
         let mut corrupt = bytes(&[&a, &b]);
         *corrupt.last_mut().expect("not empty") ^= 1;
-        let topics = vec![topic(vec![Some(bytes(&[&a, &b])), None]), topic(vec![Some(corrupt), Some(partial), Some(vec![])])];
-        let fetched = fetched_of(&FetchResponse { responses: topics, ..FetchResponse::default() }.into());
-        let [complete, null, corrupt, partial, empty] = &fetched[..] else { panic!("five partitions: {fetched:?}") };
+        let topics = vec![
+            topic(vec![Some(bytes(&[&a, &b])), None]),
+            topic(vec![Some(corrupt), Some(partial), Some(vec![])]),
+        ];
+        let fetched =
+            fetched_of(&FetchResponse { responses: topics, ..FetchResponse::default() }.into());
+        let [complete, null, corrupt, partial, empty] = &fetched[..] else {
+            panic!("five partitions: {fetched:?}")
+        };
         assert_eq!(complete, &Ok(vec![a.clone(), b]));
         assert_eq!((null, empty), (&Ok(vec![]), &Ok(vec![])));
         assert!(matches!(corrupt, Err(BadBatch::Crc { .. })), "{corrupt:?}");

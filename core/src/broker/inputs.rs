@@ -1,4 +1,5 @@
-//! Routes timers, responses and store completions to the components that wait for them, and runs the work that an input leaves behind.
+//! Routes timers, responses and store completions to the components that wait for them, and runs
+//! the work that an input leaves behind.
 
 use super::Broker;
 use super::api::connections::QueuedRequest;
@@ -38,7 +39,8 @@ pub(super) enum TimerOwner {
 }
 
 impl Broker {
-    /// Runs what is due, and returns whether that may have made more work. Events are delivered after each unit of work.
+    /// Runs what is due, and returns whether that may have made more work. Events are delivered
+    /// after each unit of work.
     pub(super) fn run_pending_work(&mut self) -> bool {
         let mut has_run = self.drain(Self::fire_timer);
         self.groups.tick(&mut self.cx, self.metadata.image(), &mut self.replicas);
@@ -47,18 +49,33 @@ impl Broker {
         self.metadata.tick_quorum(&mut self.cx, &self.replicas);
         self.api.delete_records.resume(&mut self.cx, self.metadata.image(), &self.replicas);
         self.deliver_events();
-        has_run |= self.drain(|broker| broker.metadata.step_quorum(&mut broker.cx, &mut broker.replicas));
+        has_run |=
+            self.drain(|broker| broker.metadata.step_quorum(&mut broker.cx, &mut broker.replicas));
         self.metadata.fetch_if_idle(&mut self.cx, &self.replicas);
         has_run |= self.drain(Self::run_local_call);
-        has_run |= self.lifecycle.stop_without_authorizer(&mut self.cx, &mut self.metadata, &mut self.replicas);
-        has_run |=
-            self.drain(|Self { cx, metadata, replicas, api, .. }| api.fetch.resume_next(cx, metadata, replicas, &api.admission.throttling));
-        self.api.log_gate.release(&self.cx, self.metadata.image(), &self.replicas, &mut self.api.connections);
+        has_run |= self.lifecycle.stop_without_authorizer(
+            &mut self.cx,
+            &mut self.metadata,
+            &mut self.replicas,
+        );
+        has_run |= self.drain(|Self { cx, metadata, replicas, api, .. }| {
+            api.fetch.resume_next(cx, metadata, replicas, &api.admission.throttling)
+        });
+        self.api.log_gate.release(
+            &self.cx,
+            self.metadata.image(),
+            &self.replicas,
+            &mut self.api.connections,
+        );
         if !(mutant!(RemoteSearchBlocks) && self.replicas.has_remote_searches()) {
             has_run |= self.drain(Self::handle_next_request);
         }
         has_run |= self.run_share_work();
-        has_run |= self.api.verifier.send_ready(&mut self.cx, self.metadata.image(), &mut self.api.connections);
+        has_run |= self.api.verifier.send_ready(
+            &mut self.cx,
+            self.metadata.image(),
+            &mut self.api.connections,
+        );
         has_run |= self.markers.send_ready(&mut self.cx, self.metadata.image());
         self.fetchers.send_ready(&mut self.cx, self.metadata.image(), &self.replicas);
         has_run |= self.drain(|Self { cx, metadata, replicas, tiering, groups, .. }| {
@@ -67,17 +84,24 @@ impl Broker {
         has_run
     }
 
-    /// Requests are resumed first, so that one request to a share coordinator carries all their changes.
+    /// Requests are resumed first, so that one request to a share coordinator carries all their
+    /// changes.
     fn run_share_work(&mut self) -> bool {
         let has_resumed = self.drain(|broker| {
             let (api, mut with) = broker.sharing();
             api.share.resume_next(&mut with, &api.admission.throttling)
         });
-        let has_pruned =
-            self.drain(|Self { cx, metadata, replicas, share_state, .. }| share_state.prune_next(cx, metadata.image(), replicas));
+        let has_pruned = self.drain(|Self { cx, metadata, replicas, share_state, .. }| {
+            share_state.prune_next(cx, metadata.image(), replicas)
+        });
         let needs_topic = self.persister.take_needs_topic();
         if needs_topic {
-            self.api.auto_create.create(&mut self.cx, &mut self.metadata, &mut self.replicas, &[SHARE_STATE_TOPIC.to_owned()]);
+            self.api.auto_create.create(
+                &mut self.cx,
+                &mut self.metadata,
+                &mut self.replicas,
+                &[SHARE_STATE_TOPIC.to_owned()],
+            );
             self.deliver_events();
         }
         self.drain(|Self { cx, metadata, persister, .. }| persister.send_next(cx, metadata.image()))
@@ -127,13 +151,19 @@ impl Broker {
 
     /// Fires the earliest timer if it has expired.
     fn fire_timer(&mut self) -> bool {
-        let Some((owner, _)) = self.next_timer().filter(|(_, (at, _))| *at <= self.cx.now()) else { return false };
+        let Some((owner, _)) = self.next_timer().filter(|(_, (at, _))| *at <= self.cx.now()) else {
+            return false;
+        };
         let Self { cx, replicas, metadata, .. } = self;
         match owner {
             TimerOwner::Api => self.api.on_timer(cx, metadata, replicas),
-            TimerOwner::Maintenance => self.maintenance.on_timer(cx, metadata.image(), replicas, |partition| {
-                self.groups.is_loading(partition) || self.transactions.is_loading(partition) || self.share_state.is_loading(partition)
-            }),
+            TimerOwner::Maintenance => {
+                self.maintenance.on_timer(cx, metadata.image(), replicas, |partition| {
+                    self.groups.is_loading(partition)
+                        || self.transactions.is_loading(partition)
+                        || self.share_state.is_loading(partition)
+                })
+            }
             TimerOwner::Calls => {
                 if let Some(call) = cx.pop_expired_call() {
                     self.route_response(call, Err(Unreachable::TimedOut), Vec::new());
@@ -142,7 +172,9 @@ impl Broker {
             TimerOwner::Fetchers => self.fetchers.on_timer(cx),
             TimerOwner::Lifecycle => self.lifecycle.on_timer(cx, metadata, replicas),
             TimerOwner::Controller => self.controller.on_timer(cx, metadata, replicas),
-            TimerOwner::AlterPartition => self.alter_partition.on_timer(cx, metadata.image(), replicas),
+            TimerOwner::AlterPartition => {
+                self.alter_partition.on_timer(cx, metadata.image(), replicas)
+            }
             TimerOwner::Replicas => replicas.on_timer(cx, metadata.image()),
             TimerOwner::Metadata => metadata.on_timer(cx, replicas),
             TimerOwner::Groups => self.groups.on_timer(cx, metadata.image(), replicas),
@@ -150,7 +182,12 @@ impl Broker {
             TimerOwner::Markers => self.markers.on_timer(cx, metadata.image()),
             TimerOwner::ShareState => self.share_state.on_timer(cx, metadata.image(), replicas),
             TimerOwner::Persister => self.persister.on_timer(cx, metadata.image()),
-            TimerOwner::ShareFetches => self.api.share.on_timer(&mut Components { cx, metadata, replicas, persister: &mut self.persister }),
+            TimerOwner::ShareFetches => self.api.share.on_timer(&mut Components {
+                cx,
+                metadata,
+                replicas,
+                persister: &mut self.persister,
+            }),
             TimerOwner::Tiering => self.tiering.on_timer(cx, metadata.image(), replicas),
             TimerOwner::DirHealth => {
                 self.dir_health.on_timer(cx, metadata, replicas, self.fetchers.unreachable());
@@ -159,7 +196,12 @@ impl Broker {
                 self.controller.on_health_checked(cx);
                 self.api.connections.on_health_checked(cx);
                 self.fetchers.on_health_checked(cx, replicas);
-                self.api.fetch.on_health_checked(cx, metadata, replicas, &self.api.admission.throttling);
+                self.api.fetch.on_health_checked(
+                    cx,
+                    metadata,
+                    replicas,
+                    &self.api.admission.throttling,
+                );
             }
         }
         true
@@ -168,8 +210,16 @@ impl Broker {
     /// Handles a request that this node has sent to itself, or the response to one.
     fn run_local_call(&mut self) -> bool {
         if let Some((call, version, body)) = self.cx.poll_local_request() {
-            let header = RequestHeader { api: body.api(), version, correlation: CorrelationId(0), client_id: None };
-            self.handle_request(Token { conn: LOCAL, seq: call.0 }, QueuedRequest::new(&self.cx, header, body, Vec::new()));
+            let header = RequestHeader {
+                api: body.api(),
+                version,
+                correlation: CorrelationId(0),
+                client_id: None,
+            };
+            self.handle_request(
+                Token { conn: LOCAL, seq: call.0 },
+                QueuedRequest::new(&self.cx, header, body, Vec::new()),
+            );
         } else if let Some((call, body)) = self.cx.poll_local_response() {
             self.on_response(call, Ok(body), Vec::new());
         } else {
@@ -210,9 +260,17 @@ impl Broker {
         } else if self.dir_health.awaits_call(call) {
             self.dir_health.on_response(cx, metadata.image(), replicas, call, outcome);
         } else if self.maintenance.awaits_call(call) {
-            self.maintenance.on_response(cx, metadata.image(), replicas, (call, outcome), |partition| {
-                self.groups.is_loading(partition) || self.transactions.is_loading(partition) || self.share_state.is_loading(partition)
-            });
+            self.maintenance.on_response(
+                cx,
+                metadata.image(),
+                replicas,
+                (call, outcome),
+                |partition| {
+                    self.groups.is_loading(partition)
+                        || self.transactions.is_loading(partition)
+                        || self.share_state.is_loading(partition)
+                },
+            );
         } else if self.markers.awaits_call(call) {
             self.markers.on_response(cx, call, outcome);
         } else if self.persister.awaits_call(call) {
@@ -260,7 +318,11 @@ impl Broker {
         } else if self.share_state.awaits(ticket) {
             self.share_state.on_stored(cx, metadata.image(), replicas, ticket, outcome);
         } else if api.share.awaits(ticket) {
-            api.share.on_stored(&mut Components { cx, metadata, replicas, persister: &mut self.persister }, ticket, outcome);
+            api.share.on_stored(
+                &mut Components { cx, metadata, replicas, persister: &mut self.persister },
+                ticket,
+                outcome,
+            );
         } else if self.lifecycle.awaits(ticket) {
             self.lifecycle.on_stored(cx, replicas, &outcome);
         } else if self.tiering.awaits(ticket) {
@@ -273,7 +335,13 @@ impl Broker {
             self.replicas.on_remote(&mut self.cx, ticket, outcome);
         } else if self.cx.phase() != Phase::Stopping {
             let written = self.cx.written_generation();
-            self.tiering.on_remote(&mut self.cx, self.metadata.image(), &mut self.replicas, ticket, outcome);
+            self.tiering.on_remote(
+                &mut self.cx,
+                self.metadata.image(),
+                &mut self.replicas,
+                ticket,
+                outcome,
+            );
             if self.cx.written_generation() != written {
                 self.lifecycle.heartbeat_now(&self.cx);
             }

@@ -4,7 +4,8 @@ use klamm_protocol::wire::batch::{BadBatch, Batch};
 
 pub use klamm_protocol::address::{Lane, Peer, Unreachable};
 
-/// The batches of a `Fetch` response, per partition in response order. A corrupt batch fails only its own partition.
+/// The batches of a `Fetch` response, per partition in response order. A corrupt batch fails only
+/// its own partition.
 pub type Fetched = Vec<Result<Vec<Batch>, BadBatch>>;
 
 /// The severity of a log line.
@@ -21,14 +22,16 @@ pub enum Level {
 /// Why a broker stops itself.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Halt {
-    /// A requested shutdown is complete and all data is on disk. The store may write the clean shutdown marker.
+    /// A requested shutdown is complete and all data is on disk. The store may write the clean
+    /// shutdown marker.
     Stopped,
     /// Registration timed out. All data is on disk, as with `Stopped`.
     Unregistered {
         /// The cause, and what the operator can do.
         why: String,
     },
-    /// The node must not serve this cluster with its configuration. All data is on disk, as with `Stopped`.
+    /// The node must not serve this cluster with its configuration. All data is on disk, as with
+    /// `Stopped`.
     Misconfigured {
         /// The cause, and what the operator can do.
         why: String,

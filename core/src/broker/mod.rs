@@ -1,6 +1,8 @@
-//! The broker: one sans-IO state machine. `handle_input` takes an input, `poll_effect` drains the effects, and `deadline` says when to tick.
+//! The broker: one sans-IO state machine. `handle_input` takes an input, `poll_effect` drains the
+//! effects, and `deadline` says when to tick.
 //!
-//! `Broker` only routes. Its components have private state and their own timers, store operations and calls. They are layered:
+//! `Broker` only routes. Its components have private state and their own timers, store operations
+//! and calls. They are layered:
 //!
 //! ```text
 //!   6  Broker, view, metrics                      routes inputs (`inputs`), requests (`requests`) and events (`events`)
@@ -14,8 +16,9 @@
 //!      health_reports
 //! ```
 //!
-//! A component calls only lower layers, which it gets as parameters. It reports upwards by queueing events, which `Broker` delivers in one loop.
-//! docs/ARCHITECTURE.md follows a produce, a fetch and a leader change through them.
+//! A component calls only lower layers, which it gets as parameters. It reports upwards by queueing
+//! events, which `Broker` delivers in one loop. docs/ARCHITECTURE.md follows a produce, a fetch and
+//! a leader change through them.
 
 mod alter_partition;
 mod api;
@@ -53,7 +56,8 @@ pub use health_reports::HEALTH_TOPIC;
 pub use input::{Input, batches_of, fetched_of};
 pub use maintenance::ScrubGauges;
 pub use metrics::{
-    ClusterGauges, DirGauges, Gauges, LeaderGauges, QuorumGauges, ReplicaGauges, TieringGauges, TransactionGauges, UsageCounter,
+    ClusterGauges, DirGauges, Gauges, LeaderGauges, QuorumGauges, ReplicaGauges, TieringGauges,
+    TransactionGauges, UsageCounter,
 };
 pub use replica::Traffic;
 pub use view::View;
@@ -107,7 +111,12 @@ impl Broker {
     /// Starts a broker on what the store has recovered. All its randomness derives from `seed`.
     #[must_use]
     pub fn new(mut config: Config, seed: u64, recovered: RecoveredNode) -> Self {
-        let files = recovered.dirs.iter().find(|dir| dir.dir == config.quorum.dir).map(|dir| dir.saved.clone()).unwrap_or_default();
+        let files = recovered
+            .dirs
+            .iter()
+            .find(|dir| dir.dir == config.quorum.dir)
+            .map(|dir| dir.saved.clone())
+            .unwrap_or_default();
         restore_dir_ids(&mut config.broker.dirs, files.get(DIR_IDS_FILE).map_or(&[], |file| file));
         let tail_bytes_max = config.tail_bytes_max;
         let mut cx = Context::new(config, seed);
@@ -142,54 +151,76 @@ impl Broker {
         broker
     }
 
-    /// Supplies the modification times of the recovered segments, by log and base offset. Call it before the first input. Without them, segments are
-    /// retained as if they had been written at the first retention check.
+    /// Supplies the modification times of the recovered segments, by log and base offset. Call it
+    /// before the first input. Without them, segments are retained as if they had been written at
+    /// the first retention check.
     pub fn set_write_times(&mut self, times: impl IntoIterator<Item = (LogId, Offset, Timestamp)>) {
         self.replicas.set_write_times(times);
     }
 
-    /// Supplies the SASL settings. Call it before the first input. Without them, a SASL listener accepts nobody.
+    /// Supplies the SASL settings. Call it before the first input. Without them, a SASL listener
+    /// accepts nobody.
     pub fn set_sasl(&mut self, config: SaslConfig) {
         self.api.authentication.configure(config);
     }
 
-    /// Declares that the driver handles [`SecurityEvent::ValidateConfigs`], and applies this node's dynamic TLS configs. Without it, requests to change
-    /// them are refused.
+    /// Declares that the driver handles [`SecurityEvent::ValidateConfigs`], and applies this node's
+    /// dynamic TLS configs. Without it, requests to change them are refused.
     pub fn enable_security_configs(&mut self) {
         self.api.admission.security_configs.enable();
     }
 
-    /// Declares that the driver performs [`Effect::Remote`] on the bucket that `remote.log.storage.url` names. Call it before the first input. Without
-    /// it, the cluster can have no tiered topics.
+    /// Declares that the driver performs [`Effect::Remote`] on the bucket that
+    /// `remote.log.storage.url` names. Call it before the first input. Without it, the cluster can
+    /// have no tiered topics.
     pub fn enable_bucket(&mut self) {
         self.cx.enable_bucket();
     }
 
-    /// Names the user of a connection after its client certificate. Call it between `Input::Opened` and the first request.
+    /// Names the user of a connection after its client certificate. Call it between `Input::Opened`
+    /// and the first request.
     pub fn set_certificate_name(&mut self, conn: ConnId, name: &str) {
         self.api.authentication.set_certificate_name(conn, name);
     }
 
-    /// Processes one input and everything that follows from it. It cannot fail: a bad request gets a response, and a bad disk causes an effect.
+    /// Processes one input and everything that follows from it. It cannot fail: a bad request gets
+    /// a response, and a bad disk causes an effect.
     pub fn handle_input(&mut self, now: Now, input: Input) {
         self.cx.set_clock(now);
         match input {
             Input::Tick => {}
-            Input::Opened { conn, listener, peer } => self.api.on_opened(&self.cx, conn, listener, peer),
+            Input::Opened { conn, listener, peer } => {
+                self.api.on_opened(&self.cx, conn, listener, peer)
+            }
             Input::Request { conn, header, body, batches } => {
-                let request = QueuedRequest::new(&self.cx, header, body, batches.into_iter().map(checked_before).collect());
+                let request = QueuedRequest::new(
+                    &self.cx,
+                    header,
+                    body,
+                    batches.into_iter().map(checked_before).collect(),
+                );
                 self.api.connections.enqueue(conn, request);
             }
             Input::Produce { conn, header, body, batches } => {
-                if self.api.connections.enqueue(conn, QueuedRequest::new(&self.cx, header, body.into(), batches.0)) {
+                if self
+                    .api
+                    .connections
+                    .enqueue(conn, QueuedRequest::new(&self.cx, header, body.into(), batches.0))
+                {
                     self.api.produce.gate.offload_checks(conn);
                 }
             }
-            Input::RecordsChecked { conn, check } => self.api.produce.gate.on_checked(&mut self.api.connections, conn, *check),
-            Input::TokenVerified { conn, outcome } => self.api.authentication.on_verified(&mut self.cx, conn, outcome),
+            Input::RecordsChecked { conn, check } => {
+                self.api.produce.gate.on_checked(&mut self.api.connections, conn, *check)
+            }
+            Input::TokenVerified { conn, outcome } => {
+                self.api.authentication.on_verified(&mut self.cx, conn, outcome)
+            }
             Input::ConfigsValidated { conn, outcome } => {
                 let validated = self.api.admission.security_configs.on_validated(conn, outcome);
-                if let Some((token, request)) = validated.filter(|_| self.cx.phase() != Phase::Stopping) {
+                if let Some((token, request)) =
+                    validated.filter(|_| self.cx.phase() != Phase::Stopping)
+                {
                     self.handle_request(token, request);
                 }
             }
@@ -198,7 +229,11 @@ impl Broker {
             Input::Receiving { call } => self.on_receiving(call),
             Input::Stored { ticket, outcome } => self.on_stored(ticket, outcome),
             Input::Remote { ticket, outcome } => self.on_remote(ticket, outcome),
-            Input::Stop => self.lifecycle.request_shutdown(&mut self.cx, &mut self.metadata, &mut self.replicas),
+            Input::Stop => self.lifecycle.request_shutdown(
+                &mut self.cx,
+                &mut self.metadata,
+                &mut self.replicas,
+            ),
         }
         self.deliver_events();
         self.metadata.review_clocks(&mut self.cx, &mut self.replicas);
@@ -214,12 +249,14 @@ impl Broker {
         (api, Components { cx, metadata, replicas, persister })
     }
 
-    /// Charges the time that a connection's last request took to its `request_percentage` quota, if it has one.
+    /// Charges the time that a connection's last request took to its `request_percentage` quota, if
+    /// it has one.
     pub fn charge_request_time(&mut self, conn: ConnId, took: Duration) {
         self.api.admission.throttling.charge_time(&self.cx, conn, took);
     }
 
-    /// The next event about authentication and authorization. Drain to `None` after each input, before the effects.
+    /// The next event about authentication and authorization. Drain to `None` after each input,
+    /// before the effects.
     pub fn poll_security(&mut self) -> Option<SecurityEvent> {
         self.cx.poll_security()
     }
@@ -229,7 +266,8 @@ impl Broker {
         self.api.log_level.set_current(level);
     }
 
-    /// The log level that a client has set since the last call: `TRACE`, `DEBUG`, `INFO`, `WARN`, `ERROR` or `FATAL`.
+    /// The log level that a client has set since the last call: `TRACE`, `DEBUG`, `INFO`, `WARN`,
+    /// `ERROR` or `FATAL`.
     pub fn poll_log_level(&mut self) -> Option<&'static str> {
         self.api.log_level.take_requested()
     }
@@ -256,18 +294,21 @@ impl Broker {
         ])
     }
 
-    /// While set, fetch responses refer to segment files even for batches that are in memory, so that unsent responses keep none alive.
+    /// While set, fetch responses refer to segment files even for batches that are in memory, so
+    /// that unsent responses keep none alive.
     pub fn fetch_from_files(&mut self, is_set: bool) {
         self.replicas.bypass_tails(is_set);
     }
 
-    /// Replaces the random number generators. Exhaustive exploration needs equal states to have equal futures.
+    /// Replaces the random number generators. Exhaustive exploration needs equal states to have
+    /// equal futures.
     pub fn reseed(&mut self, rng: Rng) {
         self.metadata.reseed(rng.clone());
         *self.cx.rng() = rng;
     }
 
-    /// Shares the memory of all topics that are equal in `other`. Nothing else changes. Hundreds of brokers then fit into one simulation.
+    /// Shares the memory of all topics that are equal in `other`. Nothing else changes. Hundreds of
+    /// brokers then fit into one simulation.
     pub fn share_metadata(&mut self, other: &Image) {
         self.metadata.share_topics(other);
     }
@@ -278,13 +319,15 @@ impl Broker {
         View::new(self)
     }
 
-    /// The committed metadata, and the offset up to which it is applied. Nodes with the same offset have the same image.
+    /// The committed metadata, and the offset up to which it is applied. Nodes with the same offset
+    /// have the same image.
     #[must_use]
     pub fn committed_metadata(&self) -> (Offset, &Image) {
         (self.metadata.applied(), self.metadata.image())
     }
 
-    /// The brokers that have all committed records of the log in `folder`: its ISR and ELR, without replicas that a reassignment is removing.
+    /// The brokers that have all committed records of the log in `folder`: its ISR and ELR, without
+    /// replicas that a reassignment is removing.
     #[must_use]
     pub fn holders(&self, folder: &str) -> Vec<BrokerId> {
         self.view().holders(folder).unwrap_or_default()
@@ -296,7 +339,8 @@ impl Broker {
         metrics::summary(self.view())
     }
 
-    /// Asserts the invariants that hold after every input, for everything that may have changed since `forget_touched`.
+    /// Asserts the invariants that hold after every input, for everything that may have changed
+    /// since `forget_touched`.
     pub fn check(&self) {
         self.metadata.check(&self.cx, &self.replicas);
         self.replicas.check(&self.cx, self.metadata.image());

@@ -1,4 +1,5 @@
-//! Routes each request through admission to its handler, with the components that the handler needs.
+//! Routes each request through admission to its handler, with the components that the handler
+//! needs.
 
 use super::api::Origin;
 use super::api::admission::{Ruling, recognize_node};
@@ -16,8 +17,8 @@ use super::controller::PlannedChange;
 use super::coordination::caller;
 use super::{Broker, health_reports, log_ends};
 use crate::broker::api::{
-    describe_cluster, describe_configs, describe_topic_partitions, find_coordinator, list_offsets, log_dirs, log_level, producer_snapshots,
-    security, topic_metadata, versions,
+    describe_cluster, describe_configs, describe_topic_partitions, find_coordinator, list_offsets,
+    log_dirs, log_level, producer_snapshots, security, topic_metadata, versions,
 };
 use klamm_metadata::controller::security::{Planned, credentials, quotas};
 use klamm_metadata::controller::{Plan, Planner, features, lists};
@@ -37,21 +38,29 @@ impl Broker {
             self.describe_topics(origin, restricted.as_ref(), &body);
             return true;
         }
-        let next = self
-            .api
-            .forwarder
-            .poll_taken_back()
-            .or_else(|| self.api.next_request(&mut self.cx, &self.metadata, &self.replicas, &self.groups));
+        let next = self.api.forwarder.poll_taken_back().or_else(|| {
+            self.api.next_request(&mut self.cx, &self.metadata, &self.replicas, &self.groups)
+        });
         next.map(|(token, request)| self.handle_request(token, request)).is_some()
     }
 
     pub(super) fn handle_request(&mut self, token: Token, mut request: QueuedRequest) {
         let Self { cx, metadata, api, .. } = self;
-        let origin = Origin { token, version: request.header.version, listener: api.connections.listener(token.conn) };
+        let origin = Origin {
+            token,
+            version: request.header.version,
+            listener: api.connections.listener(token.conn),
+        };
         api.authentication.on_request(cx, token.conn, &mut request.body);
         let sender = match &request.forwarded_for {
             Some(client) => Sender::Client(client.clone()),
-            None => recognize_node(cx, metadata, origin, api.authentication.sender(cx, token.conn), request.header.api),
+            None => recognize_node(
+                cx,
+                metadata,
+                origin,
+                api.authentication.sender(cx, token.conn),
+                request.header.api,
+            ),
         };
         let ruling = api.admission.check(cx, metadata, origin, &sender, &mut request);
         if let Some(until) = api.admission.throttling.muted_until(cx, token) {
@@ -60,7 +69,9 @@ impl Broker {
         match ruling {
             Ruling::Handle => self.dispatch(origin, sender.restricted(&self.cx), request),
             Ruling::Forward => api.forwarder.forward(cx, token, sender, request),
-            Ruling::Validate(configs) => api.admission.security_configs.validate(cx, token, request, &configs),
+            Ruling::Validate(configs) => {
+                api.admission.security_configs.validate(cx, token, request, &configs)
+            }
             Ruling::Reject(response) => {
                 // A verification that ran before the rejection must not count for the next request.
                 api.verifier.on_handled(token.conn);
@@ -72,27 +83,56 @@ impl Broker {
     }
 
     /// `restricted` is the sender, if ACLs apply to it.
-    fn dispatch(&mut self, origin: Origin, restricted: Option<&Identity>, QueuedRequest { header, body, batches, .. }: QueuedRequest) {
+    fn dispatch(
+        &mut self,
+        origin: Origin,
+        restricted: Option<&Identity>,
+        QueuedRequest { header, body, batches, .. }: QueuedRequest,
+    ) {
         let Self { cx, replicas, metadata, controller, api, .. } = self;
         let Origin { token, version, listener } = origin;
         match body {
             // Records and offsets.
-            Request::Produce(body) => api.produce.handle(cx, metadata.image(), replicas, &mut api.verifier, origin, (&body, batches)),
+            Request::Produce(body) => api.produce.handle(
+                cx,
+                metadata.image(),
+                replicas,
+                &mut api.verifier,
+                origin,
+                (&body, batches),
+            ),
             Request::Fetch(body) => {
-                api.fetch.handle(cx, metadata, replicas, &api.admission.throttling, (origin, restricted), body);
+                api.fetch.handle(
+                    cx,
+                    metadata,
+                    replicas,
+                    &api.admission.throttling,
+                    (origin, restricted),
+                    body,
+                );
                 api.delete_records.wake();
             }
-            Request::ListOffsets(body) => api.list_offsets.handle(cx, metadata.image(), replicas, origin, &body),
-            Request::OffsetForLeaderEpoch(body) => {
-                cx.reply(token, list_offsets::offset_for_leader_epoch(metadata.image(), replicas, &body))
+            Request::ListOffsets(body) => {
+                api.list_offsets.handle(cx, metadata.image(), replicas, origin, &body)
             }
+            Request::OffsetForLeaderEpoch(body) => cx.reply(
+                token,
+                list_offsets::offset_for_leader_epoch(metadata.image(), replicas, &body),
+            ),
             Request::FetchSnapshot(body) if !origin.is_controller_listener(cx) => {
                 cx.reply(token, producer_snapshots::fetch(metadata.image(), replicas, &body))
             }
-            Request::DeleteRecords(body) => api.delete_records.handle(cx, metadata.image(), replicas, token, &body),
-            Request::InitProducerId(body) if body.transactional_id.is_some() => self.coordinate(origin, CoordinatorRequest::Init(body)),
+            Request::DeleteRecords(body) => {
+                api.delete_records.handle(cx, metadata.image(), replicas, token, &body)
+            }
+            Request::InitProducerId(body) if body.transactional_id.is_some() => {
+                self.coordinate(origin, CoordinatorRequest::Init(body))
+            }
             Request::InitProducerId(body) => api.producer_ids.handle(cx, token, &body),
-            Request::DescribeLogDirs(body) => cx.reply(token, log_dirs::describe(cx, metadata.image(), replicas, &self.dir_health, &body)),
+            Request::DescribeLogDirs(body) => cx.reply(
+                token,
+                log_dirs::describe(cx, metadata.image(), replicas, &self.dir_health, &body),
+            ),
             Request::AlterReplicaLogDirs(body) => {
                 let response = log_dirs::alter(cx, metadata.image(), replicas, body);
                 cx.reply(token, response);
@@ -103,42 +143,67 @@ impl Broker {
                 api.client_metrics.on_api_versions(token.conn, &body);
                 cx.reply(token, versions::describe(cx, metadata, origin, &body));
             }
-            Request::Metadata(body) => api.topic_metadata.submit(cx, metadata.image(), &self.fetchers, (origin, restricted), body),
+            Request::Metadata(body) => api.topic_metadata.submit(
+                cx,
+                metadata.image(),
+                &self.fetchers,
+                (origin, restricted),
+                body,
+            ),
             Request::DescribeCluster(body) => {
                 let advertised = advertised_controller(cx, metadata.image(), listener);
-                let response = describe_cluster::describe(&self.cluster(origin), advertised, origin, &body);
+                let response =
+                    describe_cluster::describe(&self.cluster(origin), advertised, origin, &body);
                 self.cx.reply(token, response);
             }
             Request::DescribeTopicPartitions(body) => {
-                let response = describe_topic_partitions::describe(&self.cluster(origin), restricted, &body);
+                let response =
+                    describe_topic_partitions::describe(&self.cluster(origin), restricted, &body);
                 self.cx.reply(token, response);
             }
-            Request::DescribeConfigs(body) => {
-                cx.reply(token, describe_configs::describe(cx.config(), metadata.image(), &api.log_level, &body))
-            }
+            Request::DescribeConfigs(body) => cx.reply(
+                token,
+                describe_configs::describe(cx.config(), metadata.image(), &api.log_level, &body),
+            ),
             Request::IncrementalAlterConfigs(body) if log_level::is_requested(&body) => {
                 cx.reply(token, api.log_level.alter(cx.me(), &body))
             }
-            Request::ListConfigResources(body) => cx.reply(token, lists::config_resources(metadata.image(), version, &body)),
-            Request::ListPartitionReassignments(body) => cx.reply(token, lists::reassignments(metadata.image(), &body)),
+            Request::ListConfigResources(body) => {
+                cx.reply(token, lists::config_resources(metadata.image(), version, &body))
+            }
+            Request::ListPartitionReassignments(body) => {
+                cx.reply(token, lists::reassignments(metadata.image(), &body))
+            }
 
             // Client metrics.
             Request::GetTelemetrySubscriptions(body) => {
-                let response =
-                    api.client_metrics.get_subscriptions(cx, metadata.image(), Client::of(&api.connections, token, &header), &body);
+                let response = api.client_metrics.get_subscriptions(
+                    cx,
+                    metadata.image(),
+                    Client::of(&api.connections, token, &header),
+                    &body,
+                );
                 cx.reply(token, response);
             }
             Request::PushTelemetry(body) => {
-                let response = api.client_metrics.push(cx, metadata.image(), Client::of(&api.connections, token, &header), &body);
+                let response = api.client_metrics.push(
+                    cx,
+                    metadata.image(),
+                    Client::of(&api.connections, token, &header),
+                    &body,
+                );
                 cx.reply(token, response);
             }
 
             // Groups.
             Request::FindCoordinator(body) => {
-                if let Some(topic) = find_coordinator::needed_topic(metadata.image(), version, &body) {
+                if let Some(topic) =
+                    find_coordinator::needed_topic(metadata.image(), version, &body)
+                {
                     api.auto_create.create(cx, metadata, replicas, &[topic.to_owned()]);
                 }
-                let cluster = ClusterView::new(cx, metadata.image(), replicas, &self.fetchers, listener);
+                let cluster =
+                    ClusterView::new(cx, metadata.image(), replicas, &self.fetchers, listener);
                 let response = find_coordinator::find(&cluster, &mut self.groups, version, body);
                 cx.reply(token, response);
             }
@@ -158,53 +223,106 @@ impl Broker {
             | Request::ShareGroupDescribe(_)
             | Request::StreamsGroupDescribe(_)
             | Request::AlterShareGroupOffsets(_)
-            | Request::DeleteShareGroupOffsets(_) => {
-                self.groups.handle(cx, metadata.image(), replicas, (token, api.connections.peer_ip(token.conn), restricted), header, body)
+            | Request::DeleteShareGroupOffsets(_) => self.groups.handle(
+                cx,
+                metadata.image(),
+                replicas,
+                (token, api.connections.peer_ip(token.conn), restricted),
+                header,
+                body,
+            ),
+            Request::StreamsGroupHeartbeat(body) => {
+                self.streams_heartbeat(token, restricted, header, *body)
             }
-            Request::StreamsGroupHeartbeat(body) => self.streams_heartbeat(token, restricted, header, *body),
 
             // Share partitions.
             Request::ShareFetch(body) => self.share(token, restricted, body.into()),
             Request::ShareAcknowledge(body) => self.share(token, restricted, body.into()),
             Request::DescribeShareGroupOffsets(body) => {
-                let with = &mut Components { cx, metadata, replicas, persister: &mut self.persister };
-                api.share_offsets.handle(with, self.groups.coordinator(), (token, restricted), body);
+                let with =
+                    &mut Components { cx, metadata, replicas, persister: &mut self.persister };
+                api.share_offsets.handle(
+                    with,
+                    self.groups.coordinator(),
+                    (token, restricted),
+                    body,
+                );
             }
             Request::InitializeShareGroupState(_)
             | Request::ReadShareGroupState(_)
             | Request::WriteShareGroupState(_)
             | Request::DeleteShareGroupState(_)
-            | Request::ReadShareGroupStateSummary(_) => self.share_state.handle(cx, metadata.image(), replicas, token, &body),
+            | Request::ReadShareGroupStateSummary(_) => {
+                self.share_state.handle(cx, metadata.image(), replicas, token, &body)
+            }
 
             // Transactions.
-            Request::AddPartitionsToTxn(body) => self.coordinate(origin, CoordinatorRequest::add_partitions(version, body)),
+            Request::AddPartitionsToTxn(body) => {
+                self.coordinate(origin, CoordinatorRequest::add_partitions(version, body))
+            }
             Request::AddOffsetsToTxn(body) => {
                 // A producer may commit offsets before any consumer has looked for its group.
                 api.auto_create.create(cx, metadata, replicas, &[OFFSETS_TOPIC.to_owned()]);
                 self.coordinate(origin, CoordinatorRequest::AddOffsets(body));
             }
             Request::EndTxn(body) => self.coordinate(origin, CoordinatorRequest::End(body)),
-            Request::DescribeTransactions(body) => self.coordinate(origin, CoordinatorRequest::describe(body)),
-            Request::TxnOffsetCommit(body) => {
-                offsets::commit(cx, metadata.image(), replicas, &mut self.groups, &mut api.verifier, origin, body)
+            Request::DescribeTransactions(body) => {
+                self.coordinate(origin, CoordinatorRequest::describe(body))
             }
+            Request::TxnOffsetCommit(body) => offsets::commit(
+                cx,
+                metadata.image(),
+                replicas,
+                &mut self.groups,
+                &mut api.verifier,
+                origin,
+                body,
+            ),
             Request::WriteTxnMarkers(body) => {
-                let targets = MarkerTargets { image: metadata.image(), replicas, groups: &mut self.groups, verifier: &mut api.verifier };
+                let targets = MarkerTargets {
+                    image: metadata.image(),
+                    replicas,
+                    groups: &mut self.groups,
+                    verifier: &mut api.verifier,
+                };
                 api.markers.handle(cx, targets, token, header.client_id, body);
             }
-            Request::ListTransactions(body) => cx.reply(token, inspect::list_transactions(cx, self.transactions.coordinator(), body)),
-            Request::DescribeProducers(body) => cx.reply(token, inspect::describe_producers(metadata.image(), replicas, &body)),
+            Request::ListTransactions(body) => cx.reply(
+                token,
+                inspect::list_transactions(cx, self.transactions.coordinator(), body),
+            ),
+            Request::DescribeProducers(body) => {
+                cx.reply(token, inspect::describe_producers(metadata.image(), replicas, &body))
+            }
 
             // Authentication, ACLs, users and quotas.
-            Request::SaslHandshake(body) => api.authentication.handle_handshake(cx, origin, &body.mechanism),
-            Request::SaslAuthenticate(body) => api.authentication.handle_message(cx, metadata, origin, &body.auth_bytes),
-            Request::DescribeAcls(body) => cx.reply(token, security::describe_acls(cx, metadata.image(), &body)),
-            Request::DescribeUserScramCredentials(body) => cx.reply(token, credentials::describe(metadata.image(), &body)),
-            Request::DescribeClientQuotas(body) => cx.reply(token, quotas::describe(metadata.image(), &body)),
-            Request::CreateAcls(ref acls) => self.alter_security(origin, &body, |planner| planner.create_acls(acls)),
-            Request::DeleteAcls(ref filters) => self.alter_security(origin, &body, |planner| planner.delete_acls(filters)),
-            Request::AlterUserScramCredentials(ref users) => self.alter_security(origin, &body, |planner| planner.alter_credentials(users)),
-            Request::AlterClientQuotas(ref quotas) => self.alter_security(origin, &body, |planner| planner.alter_quotas(quotas)),
+            Request::SaslHandshake(body) => {
+                api.authentication.handle_handshake(cx, origin, &body.mechanism)
+            }
+            Request::SaslAuthenticate(body) => {
+                api.authentication.handle_message(cx, metadata, origin, &body.auth_bytes)
+            }
+            Request::DescribeAcls(body) => {
+                cx.reply(token, security::describe_acls(cx, metadata.image(), &body))
+            }
+            Request::DescribeUserScramCredentials(body) => {
+                cx.reply(token, credentials::describe(metadata.image(), &body))
+            }
+            Request::DescribeClientQuotas(body) => {
+                cx.reply(token, quotas::describe(metadata.image(), &body))
+            }
+            Request::CreateAcls(ref acls) => {
+                self.alter_security(origin, &body, |planner| planner.create_acls(acls))
+            }
+            Request::DeleteAcls(ref filters) => {
+                self.alter_security(origin, &body, |planner| planner.delete_acls(filters))
+            }
+            Request::AlterUserScramCredentials(ref users) => {
+                self.alter_security(origin, &body, |planner| planner.alter_credentials(users))
+            }
+            Request::AlterClientQuotas(ref quotas) => {
+                self.alter_security(origin, &body, |planner| planner.alter_quotas(quotas))
+            }
 
             // The active controller.
             Request::Envelope(body) => {
@@ -212,33 +330,69 @@ impl Broker {
                     self.handle_request(token, inner);
                 }
             }
-            Request::BrokerRegistration(body) => controller.handle_registration(cx, metadata, replicas, token, &body),
-            Request::BrokerHeartbeat(body) => controller.handle_heartbeat(cx, metadata, replicas, token, &body),
+            Request::BrokerRegistration(body) => {
+                controller.handle_registration(cx, metadata, replicas, token, &body)
+            }
+            Request::BrokerHeartbeat(body) => {
+                controller.handle_heartbeat(cx, metadata, replicas, token, &body)
+            }
             Request::CreateTopics(body) => {
                 let brokers = metadata.cluster_size(cx);
                 self.plan(token, |planner| planner.create_topics_with(&body, brokers));
             }
-            Request::DeleteTopics(body) => self.plan(token, |planner| planner.delete_topics(version, &body)),
-            Request::CreatePartitions(body) => self.plan(token, |planner| planner.create_partitions(&body)),
-            Request::AlterConfigs(body) => self.plan(token, |planner| planner.alter_configs(&body)),
-            Request::IncrementalAlterConfigs(body) => self.plan(token, |planner| planner.incremental_alter_configs(&body)),
-            Request::ElectLeaders(body) => controller.change_leaders(cx, metadata, replicas, PlannedChange::Election(token, body)),
-            Request::AlterPartitionReassignments(body) => {
-                controller.change_leaders(cx, metadata, replicas, PlannedChange::Reassignment(token, body))
+            Request::DeleteTopics(body) => {
+                self.plan(token, |planner| planner.delete_topics(version, &body))
             }
+            Request::CreatePartitions(body) => {
+                self.plan(token, |planner| planner.create_partitions(&body))
+            }
+            Request::AlterConfigs(body) => self.plan(token, |planner| planner.alter_configs(&body)),
+            Request::IncrementalAlterConfigs(body) => {
+                self.plan(token, |planner| planner.incremental_alter_configs(&body))
+            }
+            Request::ElectLeaders(body) => controller.change_leaders(
+                cx,
+                metadata,
+                replicas,
+                PlannedChange::Election(token, body),
+            ),
+            Request::AlterPartitionReassignments(body) => controller.change_leaders(
+                cx,
+                metadata,
+                replicas,
+                PlannedChange::Reassignment(token, body),
+            ),
             Request::UpdateFeatures(body) => {
-                let (mut plan, upgrades_kraft) = features::plan_beside_kraft(&mut cx.planner(metadata.planned()), version, &body);
-                if upgrades_kraft && let Err(why) = metadata.upgrade_kraft_version(cx, replicas, body.validate_only) {
+                let (mut plan, upgrades_kraft) = features::plan_beside_kraft(
+                    &mut cx.planner(metadata.planned()),
+                    version,
+                    &body,
+                );
+                if upgrades_kraft
+                    && let Err(why) =
+                        metadata.upgrade_kraft_version(cx, replicas, body.validate_only)
+                {
                     plan = features::kraft_refusal(why);
                 }
-                // Even without records of its own, the response waits until those of the quorum are committed.
+                // Even without records of its own, the response waits until those of the quorum are
+                // committed.
                 self.plan(token, |_| plan);
             }
-            Request::UnregisterBroker(body) => self.plan(token, |planner| planner.unregister_broker(&body)),
-            Request::AlterPartition(body) => controller.handle_alter_partition(cx, metadata, replicas, token, &body),
-            Request::AllocateProducerIds(body) => self.plan(token, |planner| planner.allocate_producer_ids(&body)),
-            Request::ControllerRegistration(body) => self.plan(token, |planner| planner.register_controller(&body)),
-            Request::AssignReplicasToDirs(body) => self.plan(token, |planner| planner.assign_replicas_to_dirs(&body)),
+            Request::UnregisterBroker(body) => {
+                self.plan(token, |planner| planner.unregister_broker(&body))
+            }
+            Request::AlterPartition(body) => {
+                controller.handle_alter_partition(cx, metadata, replicas, token, &body)
+            }
+            Request::AllocateProducerIds(body) => {
+                self.plan(token, |planner| planner.allocate_producer_ids(&body))
+            }
+            Request::ControllerRegistration(body) => {
+                self.plan(token, |planner| planner.register_controller(&body))
+            }
+            Request::AssignReplicasToDirs(body) => {
+                self.plan(token, |planner| planner.assign_replicas_to_dirs(&body))
+            }
             Request::Vote(ref body) if let Some(report) = health_reports::decode(body) => {
                 controller.handle_health_report(cx, metadata, replicas, token, report)
             }
@@ -246,30 +400,48 @@ impl Broker {
                 controller.handle_log_ends(cx, metadata, replicas, token, &log_ends::decode(&body))
             }
 
-            // The metadata quorum. A vote that cannot be saved would hold up the winner's announcement, which follows on the same connection.
-            Request::Vote(_) if cx.is_metadata_stalled() => {
-                cx.reply(token, VoteResponse { error_code: ErrorCode::KAFKA_STORAGE_ERROR, ..Default::default() })
-            }
-            Request::Vote(body) => metadata.with_quorum(cx, replicas, |quorum, now, tail| quorum.vote(now.at, token, body, tail)),
+            // The metadata quorum. A vote that cannot be saved would hold up the winner's
+            // announcement, which follows on the same connection.
+            Request::Vote(_) if cx.is_metadata_stalled() => cx.reply(
+                token,
+                VoteResponse { error_code: ErrorCode::KAFKA_STORAGE_ERROR, ..Default::default() },
+            ),
+            Request::Vote(body) => metadata.with_quorum(cx, replicas, |quorum, now, tail| {
+                quorum.vote(now.at, token, body, tail)
+            }),
             Request::BeginQuorumEpoch(body) => {
-                metadata.with_quorum(cx, replicas, |quorum, now, tail| quorum.begin_epoch(now.at, token, body, tail))
+                metadata.with_quorum(cx, replicas, |quorum, now, tail| {
+                    quorum.begin_epoch(now.at, token, body, tail)
+                })
             }
             Request::EndQuorumEpoch(body) => {
-                metadata.with_quorum(cx, replicas, |quorum, now, tail| quorum.end_epoch(now.at, token, body, tail))
+                metadata.with_quorum(cx, replicas, |quorum, now, tail| {
+                    quorum.end_epoch(now.at, token, body, tail)
+                })
             }
             Request::DescribeQuorum(body) => {
-                metadata.with_quorum(cx, replicas, |quorum, now, tail| quorum.describe(now, token, body, tail))
+                metadata.with_quorum(cx, replicas, |quorum, now, tail| {
+                    quorum.describe(now, token, body, tail)
+                })
             }
             Request::AddRaftVoter(body) => {
-                metadata.with_quorum(cx, replicas, |quorum, now, tail| quorum.add_voter(now.at, token, body, tail))
+                metadata.with_quorum(cx, replicas, |quorum, now, tail| {
+                    quorum.add_voter(now.at, token, body, tail)
+                })
             }
             Request::RemoveRaftVoter(body) => {
-                metadata.with_quorum(cx, replicas, |quorum, now, tail| quorum.remove_voter(now.at, token, body, tail))
+                metadata.with_quorum(cx, replicas, |quorum, now, tail| {
+                    quorum.remove_voter(now.at, token, body, tail)
+                })
             }
             Request::UpdateRaftVoter(body) => {
-                metadata.with_quorum(cx, replicas, |quorum, now, tail| quorum.update_voter(now.at, token, body, tail))
+                metadata.with_quorum(cx, replicas, |quorum, now, tail| {
+                    quorum.update_voter(now.at, token, body, tail)
+                })
             }
-            Request::FetchSnapshot(body) => metadata.handle_fetch_snapshot(cx, replicas, token, &body),
+            Request::FetchSnapshot(body) => {
+                metadata.handle_fetch_snapshot(cx, replicas, token, &body)
+            }
         }
     }
 
@@ -281,10 +453,18 @@ impl Broker {
         body: StreamsGroupHeartbeatRequest,
     ) {
         let Self { cx, replicas, metadata, api, groups, .. } = self;
-        let (caller, group, authorizer) =
-            (caller(token, api.connections.peer_ip(token.conn), &header), body.group_id.clone(), cx.authorizer().clone());
-        let denial = |topics: &[_]| streams_topics::denial(&authorizer, metadata.image(), restricted, topics);
-        let (obstacle, mut missing) = (|topics: &[_]| denial(topics).or_else(|| api.streams_topics.failure(&group)), Vec::new());
+        let (caller, group, authorizer) = (
+            caller(token, api.connections.peer_ip(token.conn), &header),
+            body.group_id.clone(),
+            cx.authorizer().clone(),
+        );
+        let denial = |topics: &[_]| {
+            streams_topics::denial(&authorizer, metadata.image(), restricted, topics)
+        };
+        let (obstacle, mut missing) = (
+            |topics: &[_]| denial(topics).or_else(|| api.streams_topics.failure(&group)),
+            Vec::new(),
+        );
         groups.run(cx, metadata.image(), replicas, |groups, now| {
             missing = groups.streams_heartbeat(now, caller, body, &obstacle, metadata.image())
         });
@@ -307,26 +487,58 @@ impl Broker {
         api.transactions.handle(cx, metadata.image(), replicas, transactions, origin, request);
     }
 
-    fn plan<R: Into<Response>>(&mut self, token: Token, plan: impl FnOnce(&mut Planner<'_>) -> Plan<R>) {
+    fn plan<R: Into<Response>>(
+        &mut self,
+        token: Token,
+        plan: impl FnOnce(&mut Planner<'_>) -> Plan<R>,
+    ) {
         self.controller.handle(&mut self.cx, &mut self.metadata, &mut self.replicas, token, plan);
     }
 
-    fn alter_security(&mut self, origin: Origin, request: &Request, plan: impl FnOnce(&mut Planner<'_>) -> Planned) {
-        security::alter(&mut self.cx, (&mut self.controller, &mut self.metadata, &mut self.replicas), (origin, request), plan);
+    fn alter_security(
+        &mut self,
+        origin: Origin,
+        request: &Request,
+        plan: impl FnOnce(&mut Planner<'_>) -> Planned,
+    ) {
+        security::alter(
+            &mut self.cx,
+            (&mut self.controller, &mut self.metadata, &mut self.replicas),
+            (origin, request),
+            plan,
+        );
     }
 
-    fn describe_topics(&mut self, origin: Origin, restricted: Option<&Identity>, body: &MetadataRequest) {
-        let advertised = advertised_controller(&mut self.cx, self.metadata.image(), origin.listener);
-        let (mut response, mut to_create) = topic_metadata::describe(&self.cluster(origin), advertised, origin.version, body);
+    fn describe_topics(
+        &mut self,
+        origin: Origin,
+        restricted: Option<&Identity>,
+        body: &MetadataRequest,
+    ) {
+        let advertised =
+            advertised_controller(&mut self.cx, self.metadata.image(), origin.listener);
+        let (mut response, mut to_create) =
+            topic_metadata::describe(&self.cluster(origin), advertised, origin.version, body);
         if let Some(identity) = restricted {
             let access = &mut Access::new(&mut self.cx, &self.metadata, identity, "Metadata");
             redact_metadata(access, (origin.version, body), &mut response, &mut to_create);
         }
-        self.api.auto_create.create(&mut self.cx, &mut self.metadata, &mut self.replicas, &to_create);
+        self.api.auto_create.create(
+            &mut self.cx,
+            &mut self.metadata,
+            &mut self.replicas,
+            &to_create,
+        );
         self.cx.reply(origin.token, response);
     }
 
     fn cluster(&self, origin: Origin) -> ClusterView<'_> {
-        ClusterView::new(&self.cx, self.metadata.image(), &self.replicas, &self.fetchers, origin.listener)
+        ClusterView::new(
+            &self.cx,
+            self.metadata.image(),
+            &self.replicas,
+            &self.fetchers,
+            origin.listener,
+        )
     }
 }

@@ -1,4 +1,5 @@
-//! Tests of the components wired together. Each component has its own tests, which build no `Broker`.
+//! Tests of the components wired together. Each component has its own tests, which build no
+//! `Broker`.
 
 use super::context::Phase;
 use super::fixture::{at_ms, config, corrupt_at, found_metadata_log, recovered};
@@ -24,7 +25,9 @@ fn effects(broker: &mut Broker) -> Vec<Effect> {
 fn a_single_node_with_a_corrupt_metadata_log_halts_without_joining_the_quorum() {
     passes!("a node finds its metadata log corrupt");
     let mut broker = start(recovered(vec![found_metadata_log(Err(corrupt_at(0)))], &[]));
-    let Some(Effect::Halt { why: Halt::Metadata { why } }) = broker.poll_effect() else { panic!("the node did not halt") };
+    let Some(Effect::Halt { why: Halt::Metadata { why } }) = broker.poll_effect() else {
+        panic!("the node did not halt")
+    };
     assert_eq!(why, "__cluster_metadata-0 is offline: it is corrupt at offset 0: bad checksum");
     broker.handle_input(Now { at: at_ms(1 << 30), ..Now::default() }, Input::Tick);
     assert!(broker.poll_effect().is_none() && broker.deadline().is_none());
@@ -33,12 +36,16 @@ fn a_single_node_with_a_corrupt_metadata_log_halts_without_joining_the_quorum() 
 #[test]
 fn a_node_stopped_while_it_creates_its_metadata_log_does_not_join() {
     let mut broker = start(RecoveredNode::default());
-    let [Effect::Store { ticket, op: StoreOp::Create { .. } }] = effects(&mut broker)[..] else { panic!("no log is created") };
+    let [Effect::Store { ticket, op: StoreOp::Create { .. } }] = effects(&mut broker)[..] else {
+        panic!("no log is created")
+    };
     broker.handle_input(Now::default(), Input::Stop);
     broker.handle_input(Now::default(), Input::Stored { ticket, outcome: Ok(Stored::Done) });
     assert_eq!(broker.cx.phase(), Phase::Stopping);
     for effect in effects(&mut broker) {
-        let Effect::Store { ticket, op: StoreOp::Save { .. } } = effect else { panic!("{effect:?}") };
+        let Effect::Store { ticket, op: StoreOp::Save { .. } } = effect else {
+            panic!("{effect:?}")
+        };
         broker.handle_input(Now::default(), Input::Stored { ticket, outcome: Ok(Stored::Done) });
     }
     assert!(!broker.cx.status().has_caught_up());
@@ -55,7 +62,10 @@ fn log_recovery_does_not_count_towards_the_registration_timeout() {
 
 #[test]
 fn the_epoch_file_is_removed_after_a_crash_in_page_cache_mode() {
-    let mut broker = start(recovered(vec![found_metadata_log(Ok(Recovered::empty()))], &[(EPOCH_FILE, b"5 PageCache\n")]));
+    let mut broker = start(recovered(
+        vec![found_metadata_log(Ok(Recovered::empty()))],
+        &[(EPOCH_FILE, b"5 PageCache\n")],
+    ));
     let is_removal = |effect: &Effect| matches!(effect, Effect::Store { op: StoreOp::Remove { name, .. }, .. } if name == EPOCH_FILE);
     assert!(effects(&mut broker).iter().any(is_removal));
 }

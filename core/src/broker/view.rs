@@ -15,7 +15,9 @@ use klamm_metadata::controller::{DirCondition, Image};
 use klamm_metadata::quorum::{Quorum, Voters};
 use klamm_metadata::security::Authorizer;
 use klamm_protocol::id::PartitionId;
-use klamm_protocol::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, PartitionIndex, ProducerId, Ticket, Uuid};
+use klamm_protocol::id::{
+    BrokerId, DirId, LeaderEpoch, LogId, Offset, PartitionIndex, ProducerId, Ticket, Uuid,
+};
 use klamm_protocol::topic::name::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use std::time::Duration;
 
@@ -66,13 +68,17 @@ impl<'a> View<'a> {
         self.broker.replicas.table().get(&id)
     }
 
-    /// The replicas that may have changed since `Broker::forget_touched`, and those that are moving to another directory.
+    /// The replicas that may have changed since `Broker::forget_touched`, and those that are moving
+    /// to another directory.
     pub fn touched(&self) -> impl Iterator<Item = &'a Partition> + use<'a> {
         let table = self.broker.replicas.table();
-        table.touched().chain(self.broker.replicas.moving().filter(|partition| !table.is_touched(partition.id)))
+        table.touched().chain(
+            self.broker.replicas.moving().filter(|partition| !table.is_touched(partition.id)),
+        )
     }
 
-    /// Whether the replica has become leader since `Broker::forget_touched`, even if only for a moment.
+    /// Whether the replica has become leader since `Broker::forget_touched`, even if only for a
+    /// moment.
     #[must_use]
     pub fn was_elected(&self, id: PartitionId) -> bool {
         self.broker.replicas.table().was_elected(id)
@@ -90,8 +96,8 @@ impl<'a> View<'a> {
         self.broker.replicas.current_log(partition)
     }
 
-    /// The log start offset that clients of an online replica see. It is below the log's own if the bucket has earlier records, and `None` if only
-    /// the bucket knows it.
+    /// The log start offset that clients of an online replica see. It is below the log's own if the
+    /// bucket has earlier records, and `None` if only the bucket knows it.
     #[must_use]
     pub fn log_start(&self, partition: &'a Partition) -> Option<Offset> {
         self.broker.replicas.log_start(partition.id, self.log(partition)?)
@@ -142,7 +148,8 @@ impl<'a> View<'a> {
     /// Whether a shutdown has begun.
     #[must_use]
     pub fn is_on_its_way_down(&self) -> bool {
-        self.broker.cx.phase() == Phase::Stopping || self.broker.lifecycle.is_in_controlled_shutdown()
+        self.broker.cx.phase() == Phase::Stopping
+            || self.broker.lifecycle.is_in_controlled_shutdown()
     }
 
     /// The progress of the scrubber.
@@ -163,27 +170,36 @@ impl<'a> View<'a> {
         self.broker.cx.status().broker_epoch()
     }
 
-    /// The broker epoch for a clean shutdown marker: the current one, or else the last one since which no acknowledged record was lost.
+    /// The broker epoch for a clean shutdown marker: the current one, or else the last one since
+    /// which no acknowledged record was lost.
     #[doc(hidden)]
     #[must_use]
     pub fn intact_broker_epoch(&self) -> Option<i64> {
         self.broker_epoch().or(self.broker.lifecycle.previous_epoch())
     }
 
-    /// The ids of the offline log directories. One that failed to open has the id that it had before.
+    /// The ids of the offline log directories. One that failed to open has the id that it had
+    /// before.
     #[must_use]
     pub fn offline_directories(&self) -> Vec<Uuid> {
         self.broker.replicas.storage().offline_dir_ids(&self.broker.cx)
     }
 
-    /// The path and the condition of each log directory, and how long its writes have recently waited.
+    /// The path and the condition of each log directory, and how long its writes have recently
+    /// waited.
     #[must_use]
     pub fn dir_health(&self) -> Vec<(String, DirCondition, Duration)> {
         let Broker { cx, replicas, dir_health, .. } = self.broker;
         replicas
             .storage()
             .dirs()
-            .map(|dir| (cx.dir(dir).path.clone(), dir_health.report_of(dir).condition, dir_health.report_of(dir).wait))
+            .map(|dir| {
+                (
+                    cx.dir(dir).path.clone(),
+                    dir_health.report_of(dir).condition,
+                    dir_health.report_of(dir).wait,
+                )
+            })
             .collect()
     }
 
@@ -192,30 +208,38 @@ impl<'a> View<'a> {
     #[must_use]
     pub fn has_unwritable_dir(&self) -> bool {
         let Broker { cx, replicas, .. } = self.broker;
-        replicas.storage().dirs().any(|dir| replicas.storage().is_full(dir) || cx.disks().verdict(dir).are_appends_stalled)
+        replicas.storage().dirs().any(|dir| {
+            replicas.storage().is_full(dir) || cx.disks().verdict(dir).are_appends_stalled
+        })
     }
 
-    /// Whether a leader takes no records, because its move to another directory is ending or the bucket has a newer leader epoch.
+    /// Whether a leader takes no records, because its move to another directory is ending or the
+    /// bucket has a newer leader epoch.
     #[doc(hidden)]
     #[must_use]
     pub fn are_appends_paused(&self, partition: &Partition) -> bool {
         let (replicas, id) = (&self.broker.replicas, partition.id);
-        partition.leader().is_some_and(|leader| replicas.are_appends_paused(id) || replicas.is_fenced_by_bucket(id, leader.epoch))
+        partition.leader().is_some_and(|leader| {
+            replicas.are_appends_paused(id) || replicas.is_fenced_by_bucket(id, leader.epoch)
+        })
     }
 
     /// Whether the partition is tiered, and its manifest is not loaded.
     #[doc(hidden)]
     #[must_use]
     pub fn lacks_manifest(&self, id: PartitionId) -> bool {
-        self.broker.replicas.tiered_topic(id).is_some() && self.broker.replicas.manifest(id).is_none()
+        self.broker.replicas.tiered_topic(id).is_some()
+            && self.broker.replicas.manifest(id).is_none()
     }
 
-    /// The appends that wait for a stalled log directory. Produce requests for it are rejected meanwhile.
+    /// The appends that wait for a stalled log directory. Produce requests for it are rejected
+    /// meanwhile.
     pub fn stalled_appends(&self) -> impl Iterator<Item = Ticket> + use<'a> {
         self.broker.cx.disks().stalled_appends()
     }
 
-    /// Whether a successful outcome of this append need not wake the driver, because only the sync after it is awaited.
+    /// Whether a successful outcome of this append need not wake the driver, because only the sync
+    /// after it is awaited.
     #[doc(hidden)]
     #[must_use]
     pub fn awaits_only_sync(&self, append: Ticket) -> bool {
@@ -229,26 +253,39 @@ impl<'a> View<'a> {
         self.broker.cx.is_metadata_stalled()
     }
 
-    /// Whether a leader waits before it proposes a demoted replica again, or for the successors in a handover.
+    /// Whether a leader waits before it proposes a demoted replica again, or for the successors in
+    /// a handover.
     #[doc(hidden)]
     #[must_use]
     pub fn defers_isr_expansion(&self, id: PartitionId) -> bool {
-        let awaits_successors = self.broker.replicas.leader(id).is_some_and(|leader| leader.handover.is_some() && !leader.is_replaceable());
+        let awaits_successors = self
+            .broker
+            .replicas
+            .leader(id)
+            .is_some_and(|leader| leader.handover.is_some() && !leader.is_replaceable());
         awaits_successors || self.broker.replicas.defers_expansion(&self.broker.cx, id)
     }
 
-    /// Whether a replica has moved to this directory while the local metadata still assigns it to another one.
+    /// Whether a replica has moved to this directory while the local metadata still assigns it to
+    /// another one.
     #[must_use]
     pub fn has_moved_untold(&self, dir: DirId) -> bool {
         let cx = &self.broker.cx;
         let assigned = |id| self.image().partition(id).and_then(|state| state.directory(self.id()));
-        let is_other_dir = |assigned| cx.dir(dir).id != assigned && cx.config().dirs.iter().any(|known| known.id == assigned);
-        self.partitions().any(|p| p.dir == dir && p.open_log().is_some() && assigned(p.id).is_some_and(is_other_dir))
+        let is_other_dir = |assigned| {
+            cx.dir(dir).id != assigned && cx.config().dirs.iter().any(|known| known.id == assigned)
+        };
+        self.partitions().any(|p| {
+            p.dir == dir && p.open_log().is_some() && assigned(p.id).is_some_and(is_other_dir)
+        })
     }
 
     /// The replicas whose logs are in this directory, or may be after a restart.
     pub fn held_in(&self, dir: DirId) -> impl Iterator<Item = PartitionId> + use<'a> {
-        self.partitions().filter(move |p| p.dir == dir).map(|p| p.id).chain(self.broker.replicas.switching_to(dir))
+        self.partitions()
+            .filter(move |p| p.dir == dir)
+            .map(|p| p.id)
+            .chain(self.broker.replicas.switching_to(dir))
     }
 
     /// The voters of the metadata quorum, according to the local log.
@@ -257,7 +294,8 @@ impl<'a> View<'a> {
         self.broker.metadata.quorum().map(Quorum::voters)
     }
 
-    /// The end offset of the metadata log that it dropped as corrupt, until the log is re-replicated that far.
+    /// The end offset of the metadata log that it dropped as corrupt, until the log is
+    /// re-replicated that far.
     #[must_use]
     pub fn metadata_floor(&self) -> Option<Offset> {
         self.broker.metadata.recovery_floor()
@@ -275,24 +313,33 @@ impl<'a> View<'a> {
         self.broker.cx.now()
     }
 
-    /// The time of the last input by which tokens are valid: this node's clock, unless other nodes overrule it.
+    /// The time of the last input by which tokens are valid: this node's clock, unless other nodes
+    /// overrule it.
     #[must_use]
     pub fn time_for_tokens(&self) -> klamm_protocol::time::Timestamp {
         self.broker.cx.time().for_tokens()
     }
 
-    /// The cluster's time at the last input: the one by which things expire, and the one with which they are stamped.
+    /// The cluster's time at the last input: the one by which things expire, and the one with which
+    /// they are stamped.
     #[doc(hidden)]
     #[must_use]
-    pub fn cluster_time(&self) -> (klamm_protocol::time::Timestamp, klamm_protocol::time::Timestamp) {
+    pub fn cluster_time(
+        &self,
+    ) -> (klamm_protocol::time::Timestamp, klamm_protocol::time::Timestamp) {
         (self.broker.cx.time().earliest(), self.broker.cx.wall())
     }
 
-    /// The state of the coordinator that has loaded this partition, as one record per key. An offset in an open transaction comes with its
-    /// producer, and any other record with `ProducerId::NONE`. A classic group has no value while it rebalances, because that state is never written.
+    /// The state of the coordinator that has loaded this partition, as one record per key. An
+    /// offset in an open transaction comes with its producer, and any other record with
+    /// `ProducerId::NONE`. A classic group has no value while it rebalances, because that state is
+    /// never written.
     #[doc(hidden)]
     #[must_use]
-    pub fn coordinator_records(&self, partition: &Partition) -> Option<Vec<(ProducerId, klamm_protocol::wire::record::Payload)>> {
+    pub fn coordinator_records(
+        &self,
+        partition: &Partition,
+    ) -> Option<Vec<(ProducerId, klamm_protocol::wire::record::Payload)>> {
         match &*partition.topic {
             OFFSETS_TOPIC => self.broker.groups.coordinator().dump(partition.id.index),
             TRANSACTIONS_TOPIC => self.broker.transactions.coordinator().dump(partition.id.index),
@@ -313,7 +360,8 @@ impl<'a> View<'a> {
     pub fn outdated_broker_config(&self) -> Option<&'static str> {
         let replicas = &self.broker.replicas;
         let limits = (replicas.limits() != Limits::new(self.layers())).then_some("the limits");
-        limits.or((!replicas.has_current_quotas(&self.broker.cx, self.image())).then_some("the replication quotas"))
+        limits.or((!replicas.has_current_quotas(&self.broker.cx, self.image()))
+            .then_some("the replication quotas"))
     }
 
     /// Whether a replica and its ISR use this config.
@@ -321,7 +369,8 @@ impl<'a> View<'a> {
     #[must_use]
     pub fn uses_config(&self, partition: &Partition, config: &TopicConfig) -> bool {
         let min_isr = partition.leader().and_then(Leader::isr).map(Isr::min);
-        *partition.config == *config && min_isr.is_none_or(|min| min == config.min_insync_replicas as usize)
+        *partition.config == *config
+            && min_isr.is_none_or(|min| min == config.min_insync_replicas as usize)
     }
 
     /// The brokers that it reports as unreachable.
@@ -333,7 +382,16 @@ impl<'a> View<'a> {
 
     pub(super) fn holders(&self, folder: &str) -> Option<Vec<BrokerId>> {
         let (topic, index) = folder.rsplit_once('-')?;
-        let state = self.image().topic(topic)?.partitions.get(&PartitionIndex(index.parse().ok()?))?;
-        Some(state.isr.iter().chain(&state.elr).filter(|id| !state.removing.contains(id)).copied().collect())
+        let state =
+            self.image().topic(topic)?.partitions.get(&PartitionIndex(index.parse().ok()?))?;
+        Some(
+            state
+                .isr
+                .iter()
+                .chain(&state.elr)
+                .filter(|id| !state.removing.contains(id))
+                .copied()
+                .collect(),
+        )
     }
 }

@@ -1,4 +1,5 @@
-//! A model of how Kafka's Java consumer reads the records of a batch. It shares no framing or record code with the broker.
+//! A model of how Kafka's Java consumer reads the records of a batch. It shares no framing or
+//! record code with the broker.
 
 use klamm_protocol::wire::batch::{Batch, Compression};
 use std::io::Read;
@@ -23,7 +24,9 @@ pub(crate) fn read(batch: &Batch) -> Outcome<Vec<RecordShape>> {
         Compression::Gzip => read_all(flate2::bufread::MultiGzDecoder::new(&packed[..]))?,
         Compression::Snappy => snappy(&packed)?,
         Compression::Lz4 => lz4(&packed)?,
-        Compression::Zstd => read_all(zstd::stream::read::Decoder::new(&packed[..]).map_err(|_| CORRUPT)?)?,
+        Compression::Zstd => {
+            read_all(zstd::stream::read::Decoder::new(&packed[..]).map_err(|_| CORRUPT)?)?
+        }
     };
     let mut rest = &plain[..];
     let records = (0..batch.header().records).map(|_| record(&mut rest)).collect::<Outcome<_>>()?;
@@ -57,7 +60,8 @@ fn lz4(packed: &[u8]) -> Outcome<Vec<u8>> {
     const STORED: u32 = 1 << 31;
     let mut rest = packed.strip_prefix(b"\x04\x22\x4d\x18").ok_or("invalid LZ4 magic bytes")?;
     let [flags, descriptor] = array(&mut rest)?;
-    let [is_independent, has_block_checksums, has_content_size] = [0x20, 0x10, 0x08].map(|bit| flags & bit != 0);
+    let [is_independent, has_block_checksums, has_content_size] =
+        [0x20, 0x10, 0x08].map(|bit| flags & bit != 0);
     if !is_independent {
         return Err("dependent LZ4 blocks are unsupported");
     }
@@ -70,7 +74,8 @@ fn lz4(packed: &[u8]) -> Outcome<Vec<u8>> {
             return Ok(plain);
         }
         if size & STORED == 0 {
-            let length = lz4_flex::block::decompress_into(block, &mut buffer).map_err(|_| CORRUPT)?;
+            let length =
+                lz4_flex::block::decompress_into(block, &mut buffer).map_err(|_| CORRUPT)?;
             plain.extend_from_slice(&buffer[..length]);
         } else {
             plain.extend_from_slice(block);
@@ -83,8 +88,13 @@ fn lz4(packed: &[u8]) -> Outcome<Vec<u8>> {
 fn record(rest: &mut &[u8]) -> Outcome<RecordShape> {
     let size = length(rest)?.ok_or("negative record length")?;
     let body = &mut take(rest, size)?;
-    let (_attributes, _timestamp_delta, _offset_delta) = (take(body, 1)?, varint(body, 10)?, varint(body, 5)?);
-    let shape = RecordShape { key: field(body)?, value: field(body)?, headers: length(body)?.ok_or("negative header count")? };
+    let (_attributes, _timestamp_delta, _offset_delta) =
+        (take(body, 1)?, varint(body, 10)?, varint(body, 5)?);
+    let shape = RecordShape {
+        key: field(body)?,
+        value: field(body)?,
+        headers: length(body)?.ok_or("negative header count")?,
+    };
     for _ in 0..shape.headers {
         field(body)?.ok_or("null header name")?;
         field(body)?;

@@ -1,4 +1,5 @@
-//! Random requests of every API with long names, long lists, repeated entries and the largest numbers.
+//! Random requests of every API with long names, long lists, repeated entries and the largest
+//! numbers.
 
 use crate::batches::{Sample, pick};
 use crate::node::frame;
@@ -11,7 +12,8 @@ use klamm_protocol::wire::value::Float64;
 use klamm_protocol::{ApiKey, Request};
 use rand::RngExt as _;
 
-/// Entries and bytes of one request. Small enough for an unoptimized build; their product is a gigabyte and more.
+/// Entries and bytes of one request. Small enough for an unoptimized build; their product is a
+/// gigabyte and more.
 const ENTRIES: usize = 6_000;
 const BYTES: usize = 1 << 20;
 /// One in this many produce requests exceeds the limit on decompressed bytes, which is slow.
@@ -53,7 +55,8 @@ impl Generator {
 
     /// A request of `api` in one of its versions, as a frame.
     pub(crate) fn frame(&mut self, api: ApiKey) -> Bytes {
-        (self.entries, self.bytes, self.repeats, self.next) = (ENTRIES, BYTES, self.rng.random(), 0);
+        (self.entries, self.bytes, self.repeats, self.next) =
+            (ENTRIES, BYTES, self.rng.random(), 0);
         let version = self.rng.random_range(api.versions());
         let mut request = empty(api);
         self.fill_request(&mut request);
@@ -69,21 +72,33 @@ impl Generator {
     fn produce(&mut self, request: &mut ProduceRequest) {
         self.produce_requests += 1;
         let is_oversized = self.produce_requests.is_multiple_of(OVERSIZED_EVERY);
-        let sample = if is_oversized { Sample::oversized(&mut self.rng) } else { Sample::random(&mut self.rng) };
+        let sample = if is_oversized {
+            Sample::oversized(&mut self.rng)
+        } else {
+            Sample::random(&mut self.rng)
+        };
         let mut copies = std::iter::repeat_n(&sample.bytes, sample.copies);
-        (request.acks, request.timeout_ms, self.entries) = (self.pick(&[1, -1]), 1_000, self.pick(&[50, 50, 50, ENTRIES]));
+        (request.acks, request.timeout_ms, self.entries) =
+            (self.pick(&[1, -1]), 1_000, self.pick(&[50, 50, 50, ENTRIES]));
         self.list(&mut request.topic_data, |g, t| {
             let known = if g.rng.random() { "t" } else { g.pick(&CONFIGURED_TOPICS).0 };
-            (t.name, t.topic_id) = (if g.rng.random() { known.to_owned() } else { g.name(known) }, g.topic_id());
+            (t.name, t.topic_id) =
+                (if g.rng.random() { known.to_owned() } else { g.name(known) }, g.topic_id());
             g.entries += 1;
-            g.list(&mut t.partition_data, |g, p| (p.index, p.records) = (g.index(), copies.next().map(|bytes| bytes.clone().into())));
+            g.list(&mut t.partition_data, |g, p| {
+                (p.index, p.records) = (g.index(), copies.next().map(|bytes| bytes.clone().into()))
+            });
         });
         self.sample = Some(sample);
     }
 
     /// The producer of the transactional id `txn`, or an unknown one.
     fn producer(&mut self) -> (String, ProducerId, ProducerEpoch) {
-        (self.name("txn"), ProducerId(self.pick(&[0, 0, 0, -1, i64::MAX])), ProducerEpoch(self.pick(&[0, 0, 0, 1, -1, i16::MAX])))
+        (
+            self.name("txn"),
+            ProducerId(self.pick(&[0, 0, 0, -1, i64::MAX])),
+            ProducerEpoch(self.pick(&[0, 0, 0, 1, -1, i16::MAX])),
+        )
     }
 
     fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
@@ -107,7 +122,11 @@ impl Generator {
 
     /// `known`, or a name that nothing has.
     fn name(&mut self, known: &str) -> String {
-        if self.rng.random() { known.to_owned() } else { format!("{}{}", "x".repeat(self.length(32_000)), self.index().0 % 16) }
+        if self.rng.random() {
+            known.to_owned()
+        } else {
+            format!("{}{}", "x".repeat(self.length(32_000)), self.index().0 % 16)
+        }
     }
 
     fn filter(&mut self, known: &str) -> Option<String> {
@@ -121,7 +140,9 @@ impl Generator {
     /// Opaque bytes that also parse as a consumer's subscription to as many topics as fit.
     fn metadata(&mut self) -> Bytes {
         let count = u32::try_from(self.length(BYTES / 4) / 2).expect("small");
-        [&[0, 0][..], &count.to_be_bytes(), &vec![0; count as usize * 2], &[0xff; 4]].concat().into()
+        [&[0, 0][..], &count.to_be_bytes(), &vec![0; count as usize * 2], &[0xff; 4]]
+            .concat()
+            .into()
     }
 
     fn list<T: Default>(&mut self, list: &mut Vec<T>, mut fill: impl FnMut(&mut Self, &mut T)) {
@@ -140,7 +161,10 @@ impl Generator {
     }
 
     fn config(&mut self) -> (String, Option<String>) {
-        (self.name("leader.replication.throttled.replicas"), Some("0:1,".repeat(self.length(32_000) / 4) + "0:1"))
+        (
+            self.name("leader.replication.throttled.replicas"),
+            Some("0:1,".repeat(self.length(32_000) / 4) + "0:1"),
+        )
     }
 
     #[rustfmt::skip]

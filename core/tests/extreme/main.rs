@@ -1,4 +1,5 @@
-//! Well-formed but extreme requests through a whole broker, from frame to frame, with allocations counted per thread.
+//! Well-formed but extreme requests through a whole broker, from frame to frame, with allocations
+//! counted per thread.
 
 mod batches;
 #[allow(dead_code, reason = "shared with the `it` binary, which uses all of it")]

@@ -4,31 +4,53 @@ use crate::answer;
 use crate::bench::{Bench, CLIENT};
 use klamm_log::store::op::StoreOp;
 use klamm_protocol::error::ErrorCode as E;
-use klamm_protocol::id::{BrokerId, ConnId, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, Uuid};
+use klamm_protocol::id::{
+    BrokerId, ConnId, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, Uuid,
+};
 use klamm_protocol::passes;
 use klamm_protocol::wire::api::api_versions::ApiVersionsRequest;
-use klamm_protocol::wire::api::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
-use klamm_protocol::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest, CreateTopicsResponse};
-use klamm_protocol::wire::api::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
+use klamm_protocol::wire::api::create_partitions::{
+    CreatePartitionsRequest, CreatePartitionsTopic,
+};
+use klamm_protocol::wire::api::create_topics::{
+    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest, CreateTopicsResponse,
+};
+use klamm_protocol::wire::api::delete_records::{
+    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
+};
 use klamm_protocol::wire::api::delete_topics::DeleteTopicsRequest;
 use klamm_protocol::wire::api::describe_cluster::DescribeClusterRequest;
-use klamm_protocol::wire::api::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResult};
+use klamm_protocol::wire::api::describe_configs::{
+    DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResult,
+};
 use klamm_protocol::wire::api::describe_log_dirs::DescribeLogDirsRequest;
-use klamm_protocol::wire::api::describe_topic_partitions::{Cursor, DescribeTopicPartitionsRequest, TopicRequest};
-use klamm_protocol::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
+use klamm_protocol::wire::api::describe_topic_partitions::{
+    Cursor, DescribeTopicPartitionsRequest, TopicRequest,
+};
+use klamm_protocol::wire::api::incremental_alter_configs::{
+    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
+};
 use klamm_protocol::wire::api::init_producer_id::InitProducerIdRequest;
 use klamm_protocol::wire::api::list_config_resources::ListConfigResourcesRequest;
-use klamm_protocol::wire::api::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponse};
+use klamm_protocol::wire::api::metadata::{
+    MetadataRequest, MetadataRequestTopic, MetadataResponse,
+};
 use klamm_protocol::wire::record::Identity;
 use std::time::Duration;
 
 fn create_request(name: &str, partitions: i32) -> CreateTopicsRequest {
-    let topic = CreatableTopic { name: name.to_owned(), num_partitions: partitions, replication_factor: 1, ..Default::default() };
+    let topic = CreatableTopic {
+        name: name.to_owned(),
+        num_partitions: partitions,
+        replication_factor: 1,
+        ..Default::default()
+    };
     CreateTopicsRequest { topics: vec![topic], timeout_ms: 1000, validate_only: false }
 }
 
 fn create(bench: &mut Bench, name: &str, partitions: i32) -> Uuid {
-    let response: CreateTopicsResponse = answer!(CreateTopics, bench.ask(7, create_request(name, partitions)));
+    let response: CreateTopicsResponse =
+        answer!(CreateTopics, bench.ask(7, create_request(name, partitions)));
     assert_eq!(response.topics[0].error_code, E::NONE, "{response:?}");
     response.topics[0].topic_id
 }
@@ -38,8 +60,13 @@ fn delete_request(name: &str) -> DeleteTopicsRequest {
 }
 
 fn named(names: &[&str]) -> MetadataRequest {
-    let topic = |name: &&str| MetadataRequestTopic { name: Some((*name).to_owned()), ..Default::default() };
-    MetadataRequest { topics: Some(names.iter().map(topic).collect()), allow_auto_topic_creation: false, ..Default::default() }
+    let topic =
+        |name: &&str| MetadataRequestTopic { name: Some((*name).to_owned()), ..Default::default() };
+    MetadataRequest {
+        topics: Some(names.iter().map(topic).collect()),
+        allow_auto_topic_creation: false,
+        ..Default::default()
+    }
 }
 
 fn metadata(bench: &mut Bench, version: i16, request: MetadataRequest) -> MetadataResponse {
@@ -57,8 +84,14 @@ fn requests_wait_until_the_broker_is_registered() {
     assert!(bench.answer(early).is_none());
     bench.settle();
     let body = answer!(Metadata, bench.answer(early).expect("answered when booted"));
-    assert_eq!(body.brokers.iter().map(|b| (b.node_id, b.host.as_str(), b.port)).collect::<Vec<_>>(), [(BrokerId(1), "localhost", 9092)]);
-    assert_eq!((body.cluster_id.as_deref(), body.controller_id), (Some("the-cluster"), BrokerId(1)));
+    assert_eq!(
+        body.brokers.iter().map(|b| (b.node_id, b.host.as_str(), b.port)).collect::<Vec<_>>(),
+        [(BrokerId(1), "localhost", 9092)]
+    );
+    assert_eq!(
+        (body.cluster_id.as_deref(), body.controller_id),
+        (Some("the-cluster"), BrokerId(1))
+    );
     assert!(body.topics.is_empty(), "the metadata log is no topic");
     assert_eq!(bench.folders(), ["__cluster_metadata-0"]);
 }
@@ -70,7 +103,10 @@ fn a_topic_is_answered_when_its_logs_are_there_and_its_metadata_is_on_disk() {
     bench.settle_until(|op| matches!(op, StoreOp::Sync { .. }));
     bench.open(ConnId(2));
     let early = bench.send(ConnId(2), 12, all());
-    assert!(answer!(Metadata, bench.answer(early).expect("never waits")).topics.is_empty(), "nothing uncommitted is shown");
+    assert!(
+        answer!(Metadata, bench.answer(early).expect("never waits")).topics.is_empty(),
+        "nothing uncommitted is shown"
+    );
     bench.settle_until(|op| matches!(op, StoreOp::Create { name, .. } if name == "t-1"));
     assert!(bench.answer(asked).is_none(), "not all of its logs are there");
     bench.settle();
@@ -83,29 +119,67 @@ fn metadata_is_answered_as_each_version_wants_it() {
     let mut bench = Bench::new(&[]);
     let id = create(&mut bench, "t", 2);
     let none = MetadataRequest { topics: Some(vec![]), ..Default::default() };
-    assert_eq!(metadata(&mut bench, 0, none.clone()).topics.len(), 1, "in version 0 an empty list means all");
+    assert_eq!(
+        metadata(&mut bench, 0, none.clone()).topics.len(),
+        1,
+        "in version 0 an empty list means all"
+    );
     assert_eq!(metadata(&mut bench, 1, none).topics.len(), 0);
     assert_eq!(metadata(&mut bench, 1, all()).topics.len(), 1);
     let response = metadata(&mut bench, 12, named(&["t", "missing", "not valid", "t"]));
-    let told: Vec<_> = response.topics.iter().map(|t| (t.name.as_deref().unwrap_or_default(), t.error_code)).collect();
-    assert_eq!(told, [("t", E::NONE), ("missing", E::UNKNOWN_TOPIC_OR_PARTITION), ("not valid", E::INVALID_TOPIC_EXCEPTION)]);
+    let told: Vec<_> = response
+        .topics
+        .iter()
+        .map(|t| (t.name.as_deref().unwrap_or_default(), t.error_code))
+        .collect();
+    assert_eq!(
+        told,
+        [
+            ("t", E::NONE),
+            ("missing", E::UNKNOWN_TOPIC_OR_PARTITION),
+            ("not valid", E::INVALID_TOPIC_EXCEPTION)
+        ]
+    );
     let topic = &response.topics[0];
-    assert_eq!((topic.topic_id, topic.is_internal, topic.topic_authorized_operations), (id, false, i32::MIN));
+    assert_eq!(
+        (topic.topic_id, topic.is_internal, topic.topic_authorized_operations),
+        (id, false, i32::MIN)
+    );
     assert_eq!(response.cluster_authorized_operations, i32::MIN);
     let partition = &topic.partitions[1];
-    assert_eq!((partition.partition_index, partition.leader_id, partition.leader_epoch.0), (PartitionIndex(1), BrokerId(1), 0));
-    assert_eq!((partition.replica_nodes.as_slice(), partition.isr_nodes.as_slice()), (&[BrokerId(1)][..], &[BrokerId(1)][..]));
+    assert_eq!(
+        (partition.partition_index, partition.leader_id, partition.leader_epoch.0),
+        (PartitionIndex(1), BrokerId(1), 0)
+    );
+    assert_eq!(
+        (partition.replica_nodes.as_slice(), partition.isr_nodes.as_slice()),
+        (&[BrokerId(1)][..], &[BrokerId(1)][..])
+    );
     let by_id = |topic_id| MetadataRequestTopic { topic_id, name: None };
     let unknown = Uuid([9; 16]);
-    let request = MetadataRequest { topics: Some(vec![by_id(id), by_id(unknown)]), ..Default::default() };
-    let told: Vec<_> = metadata(&mut bench, 12, request.clone()).topics.into_iter().map(|t| (t.name, t.topic_id, t.error_code)).collect();
+    let request =
+        MetadataRequest { topics: Some(vec![by_id(id), by_id(unknown)]), ..Default::default() };
+    let told: Vec<_> = metadata(&mut bench, 12, request.clone())
+        .topics
+        .into_iter()
+        .map(|t| (t.name, t.topic_id, t.error_code))
+        .collect();
     assert!(told.contains(&(Some("t".to_owned()), id, E::NONE)), "{told:?}");
     assert!(told.contains(&(None, unknown, E::UNKNOWN_TOPIC_ID)), "{told:?}");
-    assert!(metadata(&mut bench, 11, request).topics.iter().all(|t| t.error_code == E::INVALID_REQUEST));
-    let asked = MetadataRequest { include_topic_authorized_operations: true, include_cluster_authorized_operations: true, ..named(&["t"]) };
+    assert!(
+        metadata(&mut bench, 11, request).topics.iter().all(|t| t.error_code == E::INVALID_REQUEST)
+    );
+    let asked = MetadataRequest {
+        include_topic_authorized_operations: true,
+        include_cluster_authorized_operations: true,
+        ..named(&["t"])
+    };
     let response = metadata(&mut bench, 9, asked);
     // Kafka 4.3.1 without an authorizer answers these.
-    assert_eq!((response.topics[0].topic_authorized_operations, response.cluster_authorized_operations), (3576, 8096));
+    assert_eq!(
+        (response.topics[0].topic_authorized_operations, response.cluster_authorized_operations),
+        (3576, 8096)
+    );
 }
 
 #[test]
@@ -120,13 +194,25 @@ fn a_topic_that_is_asked_for_is_created_and_told_next_time() {
     assert!(internal.topics[0].is_internal);
     let internal = metadata(&mut bench, 12, auto("__consumer_offsets"));
     assert_eq!((internal.topics[0].is_internal, internal.topics[0].partitions.len()), (true, 50));
-    assert_eq!(setting(&mut bench, "__consumer_offsets", "cleanup.policy"), ("compact".to_owned(), 1));
-    assert_eq!(setting(&mut bench, "__consumer_offsets", "segment.bytes"), ("104857600".to_owned(), 1));
-    assert_eq!(metadata(&mut bench, 12, auto("not valid")).topics[0].error_code, E::INVALID_TOPIC_EXCEPTION);
+    assert_eq!(
+        setting(&mut bench, "__consumer_offsets", "cleanup.policy"),
+        ("compact".to_owned(), 1)
+    );
+    assert_eq!(
+        setting(&mut bench, "__consumer_offsets", "segment.bytes"),
+        ("104857600".to_owned(), 1)
+    );
+    assert_eq!(
+        metadata(&mut bench, 12, auto("not valid")).topics[0].error_code,
+        E::INVALID_TOPIC_EXCEPTION
+    );
 
     let mut strict = Bench::new(&[("auto.create.topics.enable", "false")]);
     metadata(&mut strict, 12, auto("new"));
-    assert_eq!(metadata(&mut strict, 12, auto("new")).topics[0].error_code, E::UNKNOWN_TOPIC_OR_PARTITION);
+    assert_eq!(
+        metadata(&mut strict, 12, auto("new")).topics[0].error_code,
+        E::UNKNOWN_TOPIC_OR_PARTITION
+    );
 }
 
 #[test]
@@ -138,7 +224,11 @@ fn topics_survive_a_crash_once_they_were_answered() {
     bench.crash();
     let response = metadata(&mut bench, 12, all());
     assert_eq!(
-        response.topics.iter().map(|t| (t.name.as_deref(), t.topic_id, t.partitions.len())).collect::<Vec<_>>(),
+        response
+            .topics
+            .iter()
+            .map(|t| (t.name.as_deref(), t.topic_id, t.partitions.len()))
+            .collect::<Vec<_>>(),
         [(Some("t"), id, 2)]
     );
     assert_eq!(bench.folders(), ["__cluster_metadata-0", "t-0", "t-1"]);
@@ -187,7 +277,11 @@ fn a_new_topic_gets_the_folder_of_a_log_that_was_left_in_place() {
     bench.crash();
     bench.ask(5, delete_request("t"));
     create(&mut bench, "t", 1);
-    assert!(bench.notes.iter().any(|note| note.contains("a new replica needs its name")), "{:?}", bench.notes);
+    assert!(
+        bench.notes.iter().any(|note| note.contains("a new replica needs its name")),
+        "{:?}",
+        bench.notes
+    );
     assert_eq!(bench.produce("t", 0, 1), E::NONE);
 }
 
@@ -241,7 +335,10 @@ fn a_topic_that_grows_is_led_at_once() {
     let mut bench = Bench::new(&[]);
     create(&mut bench, "t", 1);
     let topics = vec![CreatePartitionsTopic { name: "t".to_owned(), count: 3, assignments: None }];
-    let response = answer!(CreatePartitions, bench.ask(3, CreatePartitionsRequest { topics, ..Default::default() }));
+    let response = answer!(
+        CreatePartitions,
+        bench.ask(3, CreatePartitionsRequest { topics, ..Default::default() })
+    );
     assert_eq!(response.results[0].error_code, E::NONE);
     assert_eq!(bench.folders(), ["__cluster_metadata-0", "t-0", "t-1", "t-2"]);
 }
@@ -260,18 +357,33 @@ fn producer_ids_never_repeat_whatever_happens() {
         bench.crash();
     }
     assert!(seen.contains(&ProducerId(0)));
-    let transactional = InitProducerIdRequest { transactional_id: Some("t".to_owned()), ..Default::default() };
-    assert_eq!(answer!(InitProducerId, bench.ask(4, transactional)).error_code, E::INVALID_TRANSACTION_TIMEOUT);
-    let half = InitProducerIdRequest { transactional_id: None, producer_id: ProducerId(5), ..Default::default() };
+    let transactional =
+        InitProducerIdRequest { transactional_id: Some("t".to_owned()), ..Default::default() };
+    assert_eq!(
+        answer!(InitProducerId, bench.ask(4, transactional)).error_code,
+        E::INVALID_TRANSACTION_TIMEOUT
+    );
+    let half = InitProducerIdRequest {
+        transactional_id: None,
+        producer_id: ProducerId(5),
+        ..Default::default()
+    };
     assert_eq!(answer!(InitProducerId, bench.ask(4, half.clone())).error_code, E::INVALID_REQUEST);
     let whole = InitProducerIdRequest { producer_epoch: ProducerEpoch(3), ..half };
-    assert!(seen.insert(answer!(InitProducerId, bench.ask(4, whole)).producer_id), "what was presented does not count");
+    assert!(
+        seen.insert(answer!(InitProducerId, bench.ask(4, whole)).producer_id),
+        "what was presented does not count"
+    );
 }
 
 #[test]
 fn a_producer_id_is_given_only_when_its_block_is_on_disk() {
     let mut bench = Bench::new(&[]);
-    let asked = bench.send(ConnId(1), 4, InitProducerIdRequest { transactional_id: None, ..Default::default() });
+    let asked = bench.send(
+        ConnId(1),
+        4,
+        InitProducerIdRequest { transactional_id: None, ..Default::default() },
+    );
     bench.settle_until(|op| matches!(op, StoreOp::Sync { .. }));
     assert!(bench.answer(asked).is_none());
     bench.settle();
@@ -279,39 +391,75 @@ fn a_producer_id_is_given_only_when_its_block_is_on_disk() {
 }
 
 fn describe(bench: &mut Bench, kind: i8, name: &str) -> DescribeConfigsResult {
-    let resource = DescribeConfigsResource { resource_type: kind, resource_name: name.to_owned(), configuration_keys: None };
-    let request = DescribeConfigsRequest { resources: vec![resource], include_synonyms: true, include_documentation: false };
+    let resource = DescribeConfigsResource {
+        resource_type: kind,
+        resource_name: name.to_owned(),
+        configuration_keys: None,
+    };
+    let request = DescribeConfigsRequest {
+        resources: vec![resource],
+        include_synonyms: true,
+        include_documentation: false,
+    };
     answer!(DescribeConfigs, bench.ask(4, request)).results.remove(0)
 }
 
 fn setting(bench: &mut Bench, topic: &str, name: &str) -> (String, i8) {
     let result = describe(bench, 2, topic);
-    let found = result.configs.into_iter().find(|c| c.name == name).expect("every setting is listed");
+    let found =
+        result.configs.into_iter().find(|c| c.name == name).expect("every setting is listed");
     (found.value.unwrap_or_default(), found.config_source)
 }
 
 fn alter(bench: &mut Bench, kind: i8, resource: &str, name: &str, value: &str) -> E {
-    let config = AlterableConfig { name: name.to_owned(), config_operation: 0, value: Some(value.to_owned()) };
-    let resource = AlterConfigsResource { resource_type: kind, resource_name: resource.to_owned(), configs: vec![config] };
-    let request = IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: false };
+    let config = AlterableConfig {
+        name: name.to_owned(),
+        config_operation: 0,
+        value: Some(value.to_owned()),
+    };
+    let resource = AlterConfigsResource {
+        resource_type: kind,
+        resource_name: resource.to_owned(),
+        configs: vec![config],
+    };
+    let request =
+        IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: false };
     answer!(IncrementalAlterConfigs, bench.ask(1, request)).responses[0].error_code
 }
 
 #[test]
 fn client_metrics_subscriptions_are_limited_also_within_one_request() {
     let mut bench = Bench::new(&[]);
-    let configs = vec![AlterableConfig { name: "metrics".to_owned(), config_operation: 0, value: Some("*".to_owned()) }];
-    let resource = |index| AlterConfigsResource { resource_type: 16, resource_name: format!("s{index}"), configs: configs.clone() };
-    let request = IncrementalAlterConfigsRequest { resources: (0..101).map(resource).collect(), validate_only: false };
+    let configs = vec![AlterableConfig {
+        name: "metrics".to_owned(),
+        config_operation: 0,
+        value: Some("*".to_owned()),
+    }];
+    let resource = |index| AlterConfigsResource {
+        resource_type: 16,
+        resource_name: format!("s{index}"),
+        configs: configs.clone(),
+    };
+    let request = IncrementalAlterConfigsRequest {
+        resources: (0..101).map(resource).collect(),
+        validate_only: false,
+    };
     let responses = answer!(IncrementalAlterConfigs, bench.ask(1, request)).responses;
     assert_eq!([99, 100].map(|index| responses[index].error_code), [E::NONE, E::POLICY_VIOLATION]);
-    assert_eq!(["s0", "new"].map(|name| alter(&mut bench, 16, name, "interval.ms", "100")), [E::NONE, E::POLICY_VIOLATION]);
+    assert_eq!(
+        ["s0", "new"].map(|name| alter(&mut bench, 16, name, "interval.ms", "100")),
+        [E::NONE, E::POLICY_VIOLATION]
+    );
     assert_eq!(alter(&mut bench, 16, "s0", "metrics", &"x".repeat(16 << 10)), E::INVALID_CONFIG);
 }
 
 #[test]
 fn settings_are_told_with_their_sources() {
-    let mut bench = Bench::new(&[("log.segment.bytes", "1073741824"), ("log.retention.hours", "168"), ("num.io.threads", "8")]);
+    let mut bench = Bench::new(&[
+        ("log.segment.bytes", "1073741824"),
+        ("log.retention.hours", "168"),
+        ("num.io.threads", "8"),
+    ]);
     create(&mut bench, "t", 1);
     assert_eq!(describe(&mut bench, 2, "t").configs.len(), 33);
     assert_eq!(setting(&mut bench, "t", "segment.bytes"), ("1073741824".to_owned(), 4));
@@ -325,8 +473,16 @@ fn settings_are_told_with_their_sources() {
     assert_eq!(setting(&mut bench, "t", "retention.ms"), ("9".to_owned(), 1));
     bench.crash();
     assert_eq!(setting(&mut bench, "t", "retention.ms"), ("9".to_owned(), 1));
-    let synonyms = describe(&mut bench, 2, "t").configs.into_iter().find(|c| c.name == "retention.ms").expect("listed").synonyms;
-    let told: Vec<_> = synonyms.iter().map(|s| (s.name.as_str(), s.value.as_deref().unwrap_or_default(), s.source)).collect();
+    let synonyms = describe(&mut bench, 2, "t")
+        .configs
+        .into_iter()
+        .find(|c| c.name == "retention.ms")
+        .expect("listed")
+        .synonyms;
+    let told: Vec<_> = synonyms
+        .iter()
+        .map(|s| (s.name.as_str(), s.value.as_deref().unwrap_or_default(), s.source))
+        .collect();
     assert_eq!(
         told,
         [
@@ -344,7 +500,11 @@ fn settings_are_told_with_their_sources() {
     );
     let broker = describe(&mut bench, 4, "1");
     let told = |name: &str| {
-        broker.configs.iter().find(|c| c.name == name).map(|c| (c.value.as_deref().unwrap_or_default(), c.config_source, c.read_only))
+        broker
+            .configs
+            .iter()
+            .find(|c| c.name == name)
+            .map(|c| (c.value.as_deref().unwrap_or_default(), c.config_source, c.read_only))
     };
     assert_eq!(told("log.retention.ms"), Some(("8", 2, false)));
     assert_eq!(told("num.partitions"), Some(("1", 5, true)));
@@ -352,7 +512,11 @@ fn settings_are_told_with_their_sources() {
     assert_eq!(told("node.id"), Some(("1", 5, true)));
     // What has no effect may be set all the same, and is told.
     assert_eq!(alter(&mut bench, 4, "1", "num.io.threads", "16"), E::NONE);
-    let threads = describe(&mut bench, 4, "1").configs.into_iter().find(|c| c.name == "num.io.threads").expect("it was set");
+    let threads = describe(&mut bench, 4, "1")
+        .configs
+        .into_iter()
+        .find(|c| c.name == "num.io.threads")
+        .expect("it was set");
     assert_eq!((threads.value.as_deref(), threads.config_source), (Some("16"), 2));
     assert_eq!(describe(&mut bench, 4, "2").error_code, E::INVALID_REQUEST);
     assert_eq!(describe(&mut bench, 2, "missing").error_code, E::UNKNOWN_TOPIC_OR_PARTITION);
@@ -364,8 +528,15 @@ fn what_can_be_configured_is_listed() {
     let mut bench = Bench::new(&[]);
     create(&mut bench, "t", 1);
     let mut list = |types: &[i8]| {
-        let response = answer!(ListConfigResources, bench.ask(1, ListConfigResourcesRequest { resource_types: types.to_vec() }));
-        response.config_resources.into_iter().map(|r| (r.resource_type, r.resource_name)).collect::<Vec<_>>()
+        let response = answer!(
+            ListConfigResources,
+            bench.ask(1, ListConfigResourcesRequest { resource_types: types.to_vec() })
+        );
+        response
+            .config_resources
+            .into_iter()
+            .map(|r| (r.resource_type, r.resource_name))
+            .collect::<Vec<_>>()
     };
     assert_eq!(list(&[2]), [(2, "t".to_owned())]);
     assert_eq!(list(&[]), [(2, "t".to_owned()), (4, "1".to_owned()), (8, "1".to_owned())]);
@@ -381,10 +552,16 @@ fn pages_of_partitions_go_on_where_the_last_one_ended() {
     let mut seen = Vec::new();
     let mut pages = 0;
     loop {
-        let request = DescribeTopicPartitionsRequest { topics: vec![], response_partition_limit: 2, cursor };
+        let request =
+            DescribeTopicPartitionsRequest { topics: vec![], response_partition_limit: 2, cursor };
         let response = answer!(DescribeTopicPartitions, bench.ask(0, request));
         for topic in &response.topics {
-            seen.extend(topic.partitions.iter().map(|p| (topic.name.clone().unwrap_or_default(), p.partition_index.0)));
+            seen.extend(
+                topic
+                    .partitions
+                    .iter()
+                    .map(|p| (topic.name.clone().unwrap_or_default(), p.partition_index.0)),
+            );
         }
         pages += 1;
         cursor = response.next_cursor;
@@ -397,33 +574,62 @@ fn pages_of_partitions_go_on_where_the_last_one_ended() {
     assert!(pages >= 3);
     let topics = vec![TopicRequest { name: "a".to_owned() }];
     let astray = Some(Cursor { topic_name: "b".to_owned(), partition_index: PartitionIndex(0) });
-    let request = DescribeTopicPartitionsRequest { topics, response_partition_limit: 2, cursor: astray };
-    assert_eq!(answer!(DescribeTopicPartitions, bench.ask(0, request)).topics[0].error_code, E::INVALID_REQUEST);
+    let request =
+        DescribeTopicPartitionsRequest { topics, response_partition_limit: 2, cursor: astray };
+    assert_eq!(
+        answer!(DescribeTopicPartitions, bench.ask(0, request)).topics[0].error_code,
+        E::INVALID_REQUEST
+    );
 }
 
 #[test]
 fn the_cluster_and_its_folders_are_described() {
     let mut bench = Bench::new(&[("broker.rack", "r1")]);
     create(&mut bench, "t", 2);
-    let cluster = answer!(DescribeCluster, bench.ask(2, DescribeClusterRequest { endpoint_type: 1, ..Default::default() }));
-    assert_eq!((cluster.error_code, cluster.cluster_id.as_str(), cluster.controller_id), (E::NONE, "the-cluster", BrokerId(1)));
+    let cluster = answer!(
+        DescribeCluster,
+        bench.ask(2, DescribeClusterRequest { endpoint_type: 1, ..Default::default() })
+    );
+    assert_eq!(
+        (cluster.error_code, cluster.cluster_id.as_str(), cluster.controller_id),
+        (E::NONE, "the-cluster", BrokerId(1))
+    );
     assert_eq!(cluster.brokers[0].rack.as_deref(), Some("r1"));
     assert_eq!(cluster.cluster_authorized_operations, i32::MIN);
-    let wrong = answer!(DescribeCluster, bench.ask(2, DescribeClusterRequest { endpoint_type: 2, ..Default::default() }));
+    let wrong = answer!(
+        DescribeCluster,
+        bench.ask(2, DescribeClusterRequest { endpoint_type: 2, ..Default::default() })
+    );
     assert_eq!(wrong.error_code, E::MISMATCHED_ENDPOINT_TYPE);
     let dirs = answer!(DescribeLogDirs, bench.ask(4, DescribeLogDirsRequest { topics: None }));
     assert_eq!(dirs.results[0].log_dir, "/data");
-    assert_eq!(dirs.results[0].topics.iter().map(|t| (t.name.as_str(), t.partitions.len())).collect::<Vec<_>>(), [("t", 2)]);
+    assert_eq!(
+        dirs.results[0]
+            .topics
+            .iter()
+            .map(|t| (t.name.as_str(), t.partitions.len()))
+            .collect::<Vec<_>>(),
+        [("t", 2)]
+    );
 }
 
 #[test]
 fn versions_and_features_are_advertised() {
     let mut bench = Bench::new(&[]);
-    let named = |name: &str| ApiVersionsRequest { client_software_name: name.to_owned(), client_software_version: "1.0".to_owned() };
+    let named = |name: &str| ApiVersionsRequest {
+        client_software_name: name.to_owned(),
+        client_software_version: "1.0".to_owned(),
+    };
     let response = answer!(ApiVersions, bench.ask(3, named("a-client")));
-    let range = |key| response.api_keys.iter().find(|k| k.api_key == key).map(|k| (k.min_version, k.max_version));
+    let range = |key| {
+        response.api_keys.iter().find(|k| k.api_key == key).map(|k| (k.min_version, k.max_version))
+    };
     assert_eq!((range(0), range(1), range(3)), (Some((0, 13)), Some((4, 18)), Some((0, 13))));
-    let features: Vec<_> = response.finalized_features.iter().map(|f| (f.name.as_str(), f.max_version_level)).collect();
+    let features: Vec<_> = response
+        .finalized_features
+        .iter()
+        .map(|f| (f.name.as_str(), f.max_version_level))
+        .collect();
     assert_eq!(
         features,
         [
@@ -437,13 +643,23 @@ fn versions_and_features_are_advertised() {
         ]
     );
     assert!(response.finalized_features_epoch >= 0);
-    assert_eq!(answer!(ApiVersions, bench.ask(3, named("not valid!"))).error_code, E::INVALID_REQUEST);
-    assert_eq!(answer!(ApiVersions, bench.ask(0, ApiVersionsRequest::default())).error_code, E::NONE);
+    assert_eq!(
+        answer!(ApiVersions, bench.ask(3, named("not valid!"))).error_code,
+        E::INVALID_REQUEST
+    );
+    assert_eq!(
+        answer!(ApiVersions, bench.ask(0, ApiVersionsRequest::default())).error_code,
+        E::NONE
+    );
 }
 
 #[test]
 fn metadata_outlives_every_retention() {
-    let mut bench = Bench::new(&[("log.retention.ms", "1"), ("log.roll.ms", "1"), ("log.retention.check.interval.ms", "10")]);
+    let mut bench = Bench::new(&[
+        ("log.retention.ms", "1"),
+        ("log.roll.ms", "1"),
+        ("log.retention.check.interval.ms", "10"),
+    ]);
     for name in ["a", "b", "c"] {
         create(&mut bench, name, 1);
         bench.later(Duration::from_secs(60));
@@ -458,7 +674,10 @@ fn records_are_deleted_up_to_the_high_watermark_and_no_further() {
     create(&mut bench, "t", 1);
     let compacted = CreateTopicsRequest {
         topics: vec![CreatableTopic {
-            configs: vec![CreatableTopicConfig { name: "cleanup.policy".to_owned(), value: Some("compact".to_owned()) }],
+            configs: vec![CreatableTopicConfig {
+                name: "cleanup.policy".to_owned(),
+                value: Some("compact".to_owned()),
+            }],
             ..create_request("compacted", 1).topics.remove(0)
         }],
         ..Default::default()
@@ -466,9 +685,13 @@ fn records_are_deleted_up_to_the_high_watermark_and_no_further() {
     bench.ask(7, compacted);
     assert_eq!(bench.produce("t", 0, 5), E::NONE);
     let mut delete = |topic: &str, index: i32, offset: i64| {
-        let partitions = vec![DeleteRecordsPartition { partition_index: PartitionIndex(index), offset: Offset(offset) }];
+        let partitions = vec![DeleteRecordsPartition {
+            partition_index: PartitionIndex(index),
+            offset: Offset(offset),
+        }];
         let topics = vec![DeleteRecordsTopic { name: topic.to_owned(), partitions }];
-        let body = answer!(DeleteRecords, bench.ask(2, DeleteRecordsRequest { topics, timeout_ms: 1000 }));
+        let body =
+            answer!(DeleteRecords, bench.ask(2, DeleteRecordsRequest { topics, timeout_ms: 1000 }));
         let partition = &body.topics[0].partitions[0];
         (partition.low_watermark.0, partition.error_code)
     };
@@ -485,7 +708,11 @@ fn records_are_deleted_up_to_the_high_watermark_and_no_further() {
 #[test]
 fn nobody_produces_to_what_is_not_theirs() {
     let mut bench = Bench::new(&[]);
-    metadata(&mut bench, 12, MetadataRequest { allow_auto_topic_creation: true, ..named(&["__consumer_offsets"]) });
+    metadata(
+        &mut bench,
+        12,
+        MetadataRequest { allow_auto_topic_creation: true, ..named(&["__consumer_offsets"]) },
+    );
     assert_eq!(bench.produce("__consumer_offsets", 0, 1), E::INVALID_TOPIC_EXCEPTION);
     assert_eq!(bench.produce("__cluster_metadata", 0, 1), E::UNKNOWN_TOPIC_OR_PARTITION);
 }
@@ -496,7 +723,10 @@ fn a_missing_transactional_id_is_reported_before_invalid_records() {
     bench.ask(7, create_request("t", 1));
     assert_eq!(bench.produce("t", 0, 1), E::INVALID_RECORD);
     let identity = Identity { id: ProducerId(1), epoch: ProducerEpoch(0), sequence: Sequence(0) };
-    assert_eq!(bench.produce_without_transactional_id("t", identity), E::TRANSACTIONAL_ID_AUTHORIZATION_FAILED);
+    assert_eq!(
+        bench.produce_without_transactional_id("t", identity),
+        E::TRANSACTIONAL_ID_AUTHORIZATION_FAILED
+    );
 }
 
 /// Else, after a crash, the new log would begin where the old one did, without the records below.
@@ -505,10 +735,13 @@ fn where_a_log_began_is_forgotten_before_a_new_one_has_its_name() {
     let mut bench = Bench::new(&[]);
     bench.ask(7, create_request("t", 1));
     assert_eq!(bench.produce("t", 0, 5), E::NONE);
-    let partitions = vec![DeleteRecordsPartition { partition_index: PartitionIndex(0), offset: Offset(3) }];
+    let partitions =
+        vec![DeleteRecordsPartition { partition_index: PartitionIndex(0), offset: Offset(3) }];
     let topics = vec![DeleteRecordsTopic { name: "t".to_owned(), partitions }];
     bench.ask(2, DeleteRecordsRequest { topics, timeout_ms: 1000 });
-    let starts = |bench: &Bench| String::from_utf8_lossy(bench.file("log-start-offset-checkpoint")).into_owned();
+    let starts = |bench: &Bench| {
+        String::from_utf8_lossy(bench.file("log-start-offset-checkpoint")).into_owned()
+    };
     assert!(starts(&bench).contains("t 0 3"), "{}", starts(&bench));
     bench.ask(5, delete_request("t"));
     bench.send(CLIENT, 7, create_request("t", 1));

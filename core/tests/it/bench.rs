@@ -1,4 +1,5 @@
-//! One broker over a store in memory that does what it is told, when it is told: what the core decides is seen effect by effect.
+//! One broker over a store in memory that does what it is told, when it is told: what the core
+//! decides is seen effect by effect.
 
 use bytes::Bytes;
 use klamm_config::{BrokerConfig, Endpoint, LogDir, Properties};
@@ -9,9 +10,13 @@ use klamm_log::log::{FoundDir, FoundLog, Recovered};
 use klamm_log::store::op::{StoreOp, Stored};
 use klamm_log::store::{Cleaned, FoundTime, StoreFault};
 use klamm_protocol::error::ErrorCode;
-use klamm_protocol::id::{BrokerId, ConnId, CorrelationId, DirId, ListenerId, LogId, Offset, PartitionIndex, Ticket, Uuid};
+use klamm_protocol::id::{
+    BrokerId, ConnId, CorrelationId, DirId, ListenerId, LogId, Offset, PartitionIndex, Ticket, Uuid,
+};
 use klamm_protocol::time::{Instant, Now, Timestamp};
-use klamm_protocol::wire::api::produce::{PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData};
+use klamm_protocol::wire::api::produce::{
+    PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData,
+};
 use klamm_protocol::wire::batch::{BadBatch, Batch, Compression};
 use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload};
 use klamm_protocol::wire::scan::find_time;
@@ -42,7 +47,11 @@ impl MemoryLog {
     }
 
     fn recovered(&self, snapshot: Option<(Offset, Producers)>) -> Recovered {
-        let mut found = Recovered { start: self.start, snapshot: snapshot.as_ref().map(|(at, _)| *at), ..Recovered::empty() };
+        let mut found = Recovered {
+            start: self.start,
+            snapshot: snapshot.as_ref().map(|(at, _)| *at),
+            ..Recovered::empty()
+        };
         let (known, producers) = snapshot.unwrap_or_default();
         found.producers = producers;
         found.segments[0].base = self.base();
@@ -112,7 +121,8 @@ impl Bench {
         Self::of(Config::new(config))
     }
 
-    /// A node that others join by its second listener, with two log directories, booted. `change` may alter what it is told.
+    /// A node that others join by its second listener, with two log directories, booted. `change`
+    /// may alter what it is told.
     pub(crate) fn among(fixed: &[(&str, &str)], change: impl FnOnce(&mut Config)) -> Self {
         let mut config = Self::config(fixed, &["/data", "/more"]);
         config.controllers = vec![endpoint("CONTROLLER", 9093)];
@@ -125,10 +135,18 @@ impl Bench {
     }
 
     fn config(fixed: &[(&str, &str)], dirs: &[&str]) -> BrokerConfig {
-        let fixed: Properties = fixed.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+        let fixed: Properties =
+            fixed.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         let dir = |(path, id): (&&str, u8)| LogDir { path: (*path).to_owned(), id: Uuid([id; 16]) };
         let dirs = dirs.iter().zip(7..).map(dir).collect();
-        BrokerConfig::new(BrokerId(1), "the-cluster", vec![endpoint("PLAINTEXT", 9092)], dirs, fixed).expect("a valid file")
+        BrokerConfig::new(
+            BrokerId(1),
+            "the-cluster",
+            vec![endpoint("PLAINTEXT", 9092)],
+            dirs,
+            fixed,
+        )
+        .expect("a valid file")
     }
 
     fn of(config: Config) -> Self {
@@ -158,24 +176,37 @@ impl Bench {
 
     /// Another node connects to the quorum's listener.
     fn node_comes_in(&mut self) {
-        self.input(Input::Opened { conn: NODE, listener: ListenerId(1), peer: ([127, 0, 0, 1], 6).into() });
+        self.input(Input::Opened {
+            conn: NODE,
+            listener: ListenerId(1),
+            peer: ([127, 0, 0, 1], 6).into(),
+        });
     }
 
     pub(crate) fn open(&mut self, conn: ConnId) {
-        self.input(Input::Opened { conn, listener: ListenerId(0), peer: ([127, 0, 0, 1], 5).into() });
+        self.input(Input::Opened {
+            conn,
+            listener: ListenerId(0),
+            peer: ([127, 0, 0, 1], 5).into(),
+        });
     }
 
     pub(crate) fn input(&mut self, input: Input) {
         self.broker.handle_input(self.now, input);
         while let Some(effect) = self.broker.poll_effect() {
             match effect {
-                Effect::Reply { conn, correlation, body, .. } => self.replies.push((conn, correlation, body)),
+                Effect::Reply { conn, correlation, body, .. } => {
+                    self.replies.push((conn, correlation, body))
+                }
                 Effect::Store { ticket, op } => self.ops.push_back((ticket, op)),
                 Effect::Note { text, .. } => self.notes.push(text),
                 Effect::Halt { why } => self.halted = Some(format!("{why:?}")),
                 Effect::Close { why, .. } => self.notes.push(format!("closed: {why}")),
                 Effect::Call { to, .. } => self.called.push(to),
-                Effect::Done { .. } | Effect::Mute { .. } | Effect::Unmute { .. } | Effect::HangUp { .. } => {}
+                Effect::Done { .. }
+                | Effect::Mute { .. }
+                | Effect::Unmute { .. }
+                | Effect::HangUp { .. } => {}
                 other @ Effect::Remote { .. } => panic!("unhandled effect {other:?}"),
             }
         }
@@ -202,7 +233,8 @@ impl Bench {
             Err(StoreFault::Offline { dir, why: "broken".to_owned() })
         } else if self.full == Some(dir) && matches!(op, StoreOp::Save { .. }) {
             Err(StoreFault::Full)
-        } else if matches!(&op, StoreOp::Append { log, .. } if Some(&self.logs[log].name) == self.refuses_append.as_ref()) {
+        } else if matches!(&op, StoreOp::Append { log, .. } if Some(&self.logs[log].name) == self.refuses_append.as_ref())
+        {
             self.refuses_append = None;
             Err(StoreFault::Full)
         } else if matches!(&op, StoreOp::Load { log, from, .. } if self.cannot_load(*log, *from)) {
@@ -243,7 +275,8 @@ impl Bench {
         assert!(!self.ops.is_empty(), "the store was never asked for that");
     }
 
-    /// Lets the store do everything but the first operation that `slow` names: that takes until it is let go.
+    /// Lets the store do everything but the first operation that `slow` names: that takes until it
+    /// is let go.
     pub(crate) fn hold(&mut self, slow: impl Fn(&StoreOp) -> bool) {
         self.settle_until(slow);
         self.held = self.ops.pop_front();
@@ -274,7 +307,10 @@ impl Bench {
 
     fn dir_of(&self, op: &StoreOp) -> DirId {
         match op {
-            StoreOp::Create { dir, .. } | StoreOp::Save { dir, .. } | StoreOp::Remove { dir, .. } | StoreOp::Read { dir, .. } => *dir,
+            StoreOp::Create { dir, .. }
+            | StoreOp::Save { dir, .. }
+            | StoreOp::Remove { dir, .. }
+            | StoreOp::Read { dir, .. } => *dir,
             StoreOp::Space { dir } => *dir,
             StoreOp::Append { log, .. }
             | StoreOp::Sync { log }
@@ -294,8 +330,21 @@ impl Bench {
     fn execute(&mut self, op: StoreOp) -> Stored {
         match op {
             StoreOp::Create { log, dir, name, topic } => {
-                assert!(self.logs.values().all(|l| (l.dir, &l.name) != (dir, &name)), "{name} is there already");
-                self.logs.insert(log, MemoryLog { dir, name, topic, batches: Vec::new(), synced: 0, start: Offset::ZERO });
+                assert!(
+                    self.logs.values().all(|l| (l.dir, &l.name) != (dir, &name)),
+                    "{name} is there already"
+                );
+                self.logs.insert(
+                    log,
+                    MemoryLog {
+                        dir,
+                        name,
+                        topic,
+                        batches: Vec::new(),
+                        synced: 0,
+                        start: Offset::ZERO,
+                    },
+                );
                 Stored::Done
             }
             StoreOp::Delete { log, .. } => {
@@ -314,13 +363,17 @@ impl Bench {
                 Stored::Synced { end: log.end() }
             }
             StoreOp::Load { log, from, until, .. } => {
-                let inside = |b: &&Batch| b.header().next_offset() > from && b.header().base_offset < until;
+                let inside =
+                    |b: &&Batch| b.header().next_offset() > from && b.header().base_offset < until;
                 // One at a time, so that whoever loads must go on.
-                Stored::Loaded(self.logs[&log].batches.iter().filter(inside).take(1).cloned().collect())
+                Stored::Loaded(
+                    self.logs[&log].batches.iter().filter(inside).take(1).cloned().collect(),
+                )
             }
             StoreOp::Discard { log, start, below } => {
                 let log = self.logs.get_mut(&log).expect("made before");
-                let gone = log.batches.iter().take_while(|b| b.header().next_offset() <= below).count();
+                let gone =
+                    log.batches.iter().take_while(|b| b.header().next_offset() <= below).count();
                 log.batches.drain(..gone);
                 log.synced = log.synced.saturating_sub(gone);
                 log.start = start;
@@ -338,7 +391,8 @@ impl Bench {
             }
             StoreOp::Read { dir, name, from, max_bytes } => {
                 let bytes = &self.saved[&(dir, name)];
-                let (size, from) = (bytes.len(), usize::try_from(from).expect("small").min(bytes.len()));
+                let (size, from) =
+                    (bytes.len(), usize::try_from(from).expect("small").min(bytes.len()));
                 let until = size.min(from + max_bytes as usize);
                 Stored::Read { size: size as u64, bytes: bytes.slice(from..until) }
             }
@@ -349,20 +403,41 @@ impl Bench {
             StoreOp::Roll { .. } => Stored::Done,
             StoreOp::Clean { dirty, .. } => {
                 let fault = Some(StoreFault::Gone);
-                Stored::Cleaned(Box::new(Cleaned { dirty, until: Offset::ZERO, segments: Vec::new(), has_gaps: false, bytes: 0, fault }))
+                Stored::Cleaned(Box::new(Cleaned {
+                    dirty,
+                    until: Offset::ZERO,
+                    segments: Vec::new(),
+                    has_gaps: false,
+                    bytes: 0,
+                    fault,
+                }))
             }
             StoreOp::Locate { .. } => Stored::Located(None),
-            StoreOp::FindTime { log, time, from, until } => Stored::Found(self.logs[&log].batches.iter().find_map(|batch| {
-                let (offset, time) = find_time(batch, time, from, &mut Work::unlimited()).ok()?.ok()??;
-                (offset < until).then_some(FoundTime { offset, time, epoch: batch.header().leader_epoch })
-            })),
+            StoreOp::FindTime { log, time, from, until } => {
+                Stored::Found(self.logs[&log].batches.iter().find_map(|batch| {
+                    let (offset, time) =
+                        find_time(batch, time, from, &mut Work::unlimited()).ok()?.ok()??;
+                    (offset < until).then_some(FoundTime {
+                        offset,
+                        time,
+                        epoch: batch.header().leader_epoch,
+                    })
+                }))
+            }
             StoreOp::Space { .. } => Stored::Space { total: 1 << 41, free: 1 << 40 },
-            StoreOp::Truncate { log, .. } | StoreOp::Reopen { log } => Stored::Reopened(Box::new(self.logs[&log].recovered(None))),
+            StoreOp::Truncate { log, .. } | StoreOp::Reopen { log } => {
+                Stored::Reopened(Box::new(self.logs[&log].recovered(None)))
+            }
         }
     }
 
     /// Sends a request; the store does nothing yet.
-    pub(crate) fn send(&mut self, conn: ConnId, version: i16, body: impl Into<Request>) -> CorrelationId {
+    pub(crate) fn send(
+        &mut self,
+        conn: ConnId,
+        version: i16,
+        body: impl Into<Request>,
+    ) -> CorrelationId {
         let body = body.into();
         self.next += 1;
         let correlation = CorrelationId(self.next);
@@ -377,10 +452,17 @@ impl Bench {
     }
 
     /// The same by another connection.
-    pub(crate) fn ask_by(&mut self, conn: ConnId, version: i16, body: impl Into<Request>) -> Response {
+    pub(crate) fn ask_by(
+        &mut self,
+        conn: ConnId,
+        version: i16,
+        body: impl Into<Request>,
+    ) -> Response {
         let correlation = self.send(conn, version, body);
         self.settle();
-        self.answer(correlation).unwrap_or_else(|| panic!("no answer; notes: {:?}, halted: {:?}", self.notes, self.halted))
+        self.answer(correlation).unwrap_or_else(|| {
+            panic!("no answer; notes: {:?}, halted: {:?}", self.notes, self.halted)
+        })
     }
 
     /// Moves only the wall clock.
@@ -390,7 +472,8 @@ impl Bench {
 
     /// Lets the wall clock and the other one go on, and the store do everything.
     pub(crate) fn later(&mut self, by: Duration) {
-        let wall = Timestamp(self.now.wall.0 + i64::try_from(by.as_millis()).expect("not that long"));
+        let wall =
+            Timestamp(self.now.wall.0 + i64::try_from(by.as_millis()).expect("not that long"));
         self.now = Now { at: self.now.at.after(by), wall };
         self.input(Input::Tick);
         self.settle();
@@ -403,10 +486,12 @@ impl Bench {
 
     /// Produces one record of a producer with acks=all; the error code.
     pub(crate) fn produce_as(&mut self, topic: &str, index: i32, identity: Identity) -> ErrorCode {
-        self.produce_by(identity, &[(topic, index, 1)]).responses[0].partition_responses[0].error_code
+        self.produce_by(identity, &[(topic, index, 1)]).responses[0].partition_responses[0]
+            .error_code
     }
 
-    /// Produces a batch for each topic, partition and number of records, with one request and acks=all.
+    /// Produces a batch for each topic, partition and number of records, with one request and
+    /// acks=all.
     pub(crate) fn produce_all(&mut self, named: &[(&str, i32, i32)]) -> ProduceResponse {
         self.produce_by(Identity::NONE, named)
     }
@@ -416,35 +501,64 @@ impl Bench {
         self.carried(9, request, batches)
     }
 
-    fn records(&self, identity: Identity, named: &[(&str, i32, i32)]) -> (ProduceRequest, Vec<Result<Batch, BadBatch>>) {
+    fn records(
+        &self,
+        identity: Identity,
+        named: &[(&str, i32, i32)],
+    ) -> (ProduceRequest, Vec<Result<Batch, BadBatch>>) {
         let mut request = ProduceRequest { acks: -1, timeout_ms: 1000, ..Default::default() };
         let mut batches = Vec::new();
         for (topic, index, records) in named {
             let mut builder = BatchBuilder::new(Compression::None, None);
-            (0..*records).for_each(|_| builder.push(self.now.wall, &Payload { key: None, value: Some("x".into()), headers: vec![] }));
+            (0..*records).for_each(|_| {
+                builder.push(
+                    self.now.wall,
+                    &Payload { key: None, value: Some("x".into()), headers: vec![] },
+                )
+            });
             batches.push(Ok(builder.finish(identity)));
-            let partition = PartitionProduceData { index: PartitionIndex(*index), ..Default::default() };
-            request.topic_data.push(TopicProduceData { name: (*topic).to_owned(), partition_data: vec![partition], ..Default::default() });
+            let partition =
+                PartitionProduceData { index: PartitionIndex(*index), ..Default::default() };
+            request.topic_data.push(TopicProduceData {
+                name: (*topic).to_owned(),
+                partition_data: vec![partition],
+                ..Default::default()
+            });
         }
         (request, batches)
     }
 
     /// Produces a transactional record without a key or a transactional id; the error code.
-    pub(crate) fn produce_without_transactional_id(&mut self, topic: &str, identity: Identity) -> ErrorCode {
+    pub(crate) fn produce_without_transactional_id(
+        &mut self,
+        topic: &str,
+        identity: Identity,
+    ) -> ErrorCode {
         let mut builder = BatchBuilder::new(Compression::None, None);
         builder.push(self.now.wall, &Payload::default());
         let request = self.records(identity, &[(topic, 0, 1)]).0;
-        self.carried(9, request, vec![Ok(builder.finish_transactional(identity))]).responses[0].partition_responses[0].error_code
+        self.carried(9, request, vec![Ok(builder.finish_transactional(identity))]).responses[0]
+            .partition_responses[0]
+            .error_code
     }
 
     /// Produces one record to a topic by its id, with acks=all; the error code.
     pub(crate) fn produce_to(&mut self, topic_id: Uuid, index: i32) -> ErrorCode {
         let mut builder = BatchBuilder::new(Compression::None, None);
-        builder.push(self.now.wall, &Payload { key: None, value: Some("x".into()), headers: vec![] });
+        builder
+            .push(self.now.wall, &Payload { key: None, value: Some("x".into()), headers: vec![] });
         let partition = PartitionProduceData { index: PartitionIndex(index), ..Default::default() };
-        let topic = TopicProduceData { topic_id, partition_data: vec![partition], ..Default::default() };
-        let request = ProduceRequest { acks: -1, timeout_ms: 1000, topic_data: vec![topic], ..Default::default() };
-        self.carried(13, request, vec![Ok(builder.finish(Identity::NONE))]).responses[0].partition_responses[0].error_code
+        let topic =
+            TopicProduceData { topic_id, partition_data: vec![partition], ..Default::default() };
+        let request = ProduceRequest {
+            acks: -1,
+            timeout_ms: 1000,
+            topic_data: vec![topic],
+            ..Default::default()
+        };
+        self.carried(13, request, vec![Ok(builder.finish(Identity::NONE))]).responses[0]
+            .partition_responses[0]
+            .error_code
     }
 
     /// Sends one record to a topic's first partition with acks=all, and leaves the store alone.
@@ -454,14 +568,27 @@ impl Bench {
     }
 
     /// Sends a batch with these timestamps to `t-0`, and leaves the store alone.
-    pub(crate) fn send_records(&mut self, conn: ConnId, acks: i16, timeout_ms: i32, times: &[i64]) -> CorrelationId {
+    pub(crate) fn send_records(
+        &mut self,
+        conn: ConnId,
+        acks: i16,
+        timeout_ms: i32,
+        times: &[i64],
+    ) -> CorrelationId {
         let mut builder = BatchBuilder::new(Compression::None, None);
         times.iter().for_each(|time| builder.push(Timestamp(*time), &Payload::default()));
-        let request = ProduceRequest { acks, timeout_ms, ..self.records(Identity::NONE, &[("t", 0, 1)]).0 };
+        let request =
+            ProduceRequest { acks, timeout_ms, ..self.records(Identity::NONE, &[("t", 0, 1)]).0 };
         self.carry(conn, 9, request, vec![Ok(builder.finish(Identity::NONE))])
     }
 
-    fn carry(&mut self, conn: ConnId, version: i16, request: ProduceRequest, batches: Vec<Result<Batch, BadBatch>>) -> CorrelationId {
+    fn carry(
+        &mut self,
+        conn: ConnId,
+        version: i16,
+        request: ProduceRequest,
+        batches: Vec<Result<Batch, BadBatch>>,
+    ) -> CorrelationId {
         self.next += 1;
         let (correlation, body) = (CorrelationId(self.next), Request::from(request));
         let header = RequestHeader::new(body.api(), version, correlation, None);
@@ -469,7 +596,12 @@ impl Bench {
         correlation
     }
 
-    fn carried(&mut self, version: i16, request: ProduceRequest, batches: Vec<Result<Batch, BadBatch>>) -> ProduceResponse {
+    fn carried(
+        &mut self,
+        version: i16,
+        request: ProduceRequest,
+        batches: Vec<Result<Batch, BadBatch>>,
+    ) -> ProduceResponse {
         let correlation = self.carry(CLIENT, version, request, batches);
         self.settle();
         match self.answer(correlation) {
@@ -501,13 +633,21 @@ impl Bench {
 
     /// A folder turns out to be of another topic.
     pub(crate) fn disown(&mut self, name: &str) {
-        self.logs.values_mut().find(|log| log.name == name).expect("its log").topic = Uuid([0xee; 16]);
+        self.logs.values_mut().find(|log| log.name == name).expect("its log").topic =
+            Uuid([0xee; 16]);
     }
 
     /// Somebody copies a log, without records, to another directory.
     pub(crate) fn double(&mut self, name: &str, dir: u16) {
         let topic = self.logs.values().find(|log| log.name == name).expect("its log").topic;
-        let copy = MemoryLog { dir: DirId(dir), name: name.to_owned(), topic, batches: Vec::new(), synced: 0, start: Offset(0) };
+        let copy = MemoryLog {
+            dir: DirId(dir),
+            name: name.to_owned(),
+            topic,
+            batches: Vec::new(),
+            synced: 0,
+            start: Offset(0),
+        };
         self.logs.insert(LogId(u64::MAX), copy);
     }
 
@@ -567,10 +707,20 @@ impl Bench {
 
     /// The newest producer snapshot that is not beyond the log's end.
     fn snapshot_of(&self, log: &MemoryLog) -> Option<(Offset, Producers)> {
-        let offset = |path: &str| path.strip_prefix(&format!("{}/", log.name))?.strip_suffix(".snapshot")?.parse().ok().map(Offset);
+        let offset = |path: &str| {
+            path.strip_prefix(&format!("{}/", log.name))?
+                .strip_suffix(".snapshot")?
+                .parse()
+                .ok()
+                .map(Offset)
+        };
         let saved = self.saved.iter().filter(|((dir, _), _)| *dir == log.dir);
-        let known = saved.filter_map(|((_, path), bytes)| Some((offset(path)?, bytes))).filter(|(at, _)| *at <= log.end());
-        known.max_by_key(|(at, _)| *at).map(|(at, bytes)| (at, Producers::decode(bytes.clone()).expect("whole")))
+        let known = saved
+            .filter_map(|((_, path), bytes)| Some((offset(path)?, bytes)))
+            .filter(|(at, _)| *at <= log.end());
+        known
+            .max_by_key(|(at, _)| *at)
+            .map(|(at, bytes)| (at, Producers::decode(bytes.clone()).expect("whole")))
     }
 
     /// Where a log begins.
@@ -583,7 +733,8 @@ impl Bench {
         self.named(folder).synced = batches;
     }
 
-    /// The process dies and starts again; what was not synced is gone, and operations under way never happen.
+    /// The process dies and starts again; what was not synced is gone, and operations under way
+    /// never happen.
     pub(crate) fn crash(&mut self) {
         self.ops.clear();
         self.replies.clear();
@@ -604,7 +755,12 @@ impl Bench {
             log.batches.truncate(log.synced);
             let snapshot = self.snapshot_of(&log);
             let id = LogId(u64::try_from(at).expect("few logs"));
-            let found = FoundLog { log: id, name: log.name.clone(), topic: log.topic, state: Ok(log.recovered(snapshot)) };
+            let found = FoundLog {
+                log: id,
+                name: log.name.clone(),
+                topic: log.topic,
+                state: Ok(log.recovered(snapshot)),
+            };
             dirs[usize::from(log.dir.0)].logs.push(found);
             self.homes.insert(id, log.dir);
             self.logs.insert(id, log);
@@ -612,7 +768,11 @@ impl Bench {
         self.seed += 1;
         dirs.retain(|dir| !self.broken.contains(&dir.dir));
         let offline = self.broken.iter().map(|dir| (*dir, "broken".to_owned())).collect();
-        self.broker = Broker::new(Config::new(self.config.clone()), self.seed, RecoveredNode { dirs, offline });
+        self.broker = Broker::new(
+            Config::new(self.config.clone()),
+            self.seed,
+            RecoveredNode { dirs, offline },
+        );
         self.open(CLIENT);
         self.settle();
     }

@@ -7,10 +7,14 @@ use klamm_config::limits::Limit;
 use klamm_core::broker::{Alert, Broker};
 use klamm_protocol::error::ErrorCode as E;
 use klamm_protocol::id::{ConnId, Offset};
-use klamm_protocol::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
+use klamm_protocol::wire::api::create_topics::{
+    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
+};
 use klamm_protocol::wire::api::find_coordinator::FindCoordinatorRequest;
 use klamm_protocol::wire::api::init_producer_id::InitProducerIdRequest;
-use klamm_protocol::wire::api::offset_commit::{OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic};
+use klamm_protocol::wire::api::offset_commit::{
+    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
 use klamm_protocol::{Request, Response};
 use std::time::Duration;
 
@@ -41,7 +45,14 @@ fn a_leader_whose_clock_is_days_ahead_deletes_nothing_and_is_named() {
             }
             trio.pass(6 * CHECKS);
             assert_eq!(topics.map(|topic| trio.ends(trio.leader(topic), topic)), [[0, 4, 4, 4]; 6]);
-            assert!(has_note(&trio, &format!("the clock of node {node} is 8 days ahead of the cluster's time")), "{:?}", trio.notes);
+            assert!(
+                has_note(
+                    &trio,
+                    &format!("the clock of node {node} is 8 days ahead of the cluster's time")
+                ),
+                "{:?}",
+                trio.notes
+            );
             assert_eq!(trio.broker(node).view().alerts(), [Alert::ClockSkew]);
 
             trio.set_clock_error(node, 0);
@@ -68,16 +79,34 @@ fn what_a_leader_stamps_while_its_clock_is_years_behind_lasts_for_the_retention(
 }
 
 fn create(bench: &mut Bench, retention_ms: &str) {
-    let configs = vec![CreatableTopicConfig { name: "retention.ms".to_owned(), value: Some(retention_ms.to_owned()) }];
-    let topic = CreatableTopic { name: "t".to_owned(), num_partitions: 1, replication_factor: 1, configs, ..Default::default() };
-    let created = answer!(CreateTopics, bench.ask(7, CreateTopicsRequest { topics: vec![topic], timeout_ms: 1000, ..Default::default() }));
+    let configs = vec![CreatableTopicConfig {
+        name: "retention.ms".to_owned(),
+        value: Some(retention_ms.to_owned()),
+    }];
+    let topic = CreatableTopic {
+        name: "t".to_owned(),
+        num_partitions: 1,
+        replication_factor: 1,
+        configs,
+        ..Default::default()
+    };
+    let created = answer!(
+        CreateTopics,
+        bench.ask(
+            7,
+            CreateTopicsRequest { topics: vec![topic], timeout_ms: 1000, ..Default::default() }
+        )
+    );
     assert_eq!(created.topics[0].error_code, E::NONE);
 }
 
 fn start(bench: &mut Bench) -> Offset {
     bench.pass(CHECKS);
     let view = bench.broker.view();
-    view.partitions().find(|partition| &*partition.topic == "t").and_then(|partition| view.log_start(partition)).expect("it is online")
+    view.partitions()
+        .find(|partition| &*partition.topic == "t")
+        .and_then(|partition| view.log_start(partition))
+        .expect("it is online")
 }
 
 #[test]
@@ -108,7 +137,12 @@ fn restarts_and_a_busy_metadata_log_do_not_prolong_a_probation() {
     bench.step_clock(30 * DAY_MS);
     bench.pass(CHECKS);
     for step in 1..=5 * 12 {
-        let topics = vec![CreatableTopic { name: format!("t{step}"), num_partitions: 1, replication_factor: 1, ..Default::default() }];
+        let topics = vec![CreatableTopic {
+            name: format!("t{step}"),
+            num_partitions: 1,
+            replication_factor: 1,
+            ..Default::default()
+        }];
         bench.ask(7, CreateTopicsRequest { topics, timeout_ms: 1000, ..Default::default() });
         bench.later(HOUR / 12);
         bench.later(Duration::from_secs(1));
@@ -148,22 +182,44 @@ const COORDINATORS: &[(&str, &str)] = &[
     ("transaction.remove.expired.transaction.cleanup.interval.ms", "1000"),
 ];
 
-/// Commits an offset and initializes a transactional id, with a few attempts. `ask` gets the coordinator's topic.
+/// Commits an offset and initializes a transactional id, with a few attempts. `ask` gets the
+/// coordinator's topic.
 fn use_coordinators(mut ask: impl FnMut(Option<&str>, i16, Request) -> Response) {
     let partitions = vec![OffsetCommitRequestPartition::default()];
-    let topics = vec![OffsetCommitRequestTopic { name: "t".to_owned(), partitions, ..Default::default() }];
-    let init = InitProducerIdRequest { transactional_id: Some("id".to_owned()), transaction_timeout_ms: 1000, ..Default::default() };
+    let topics =
+        vec![OffsetCommitRequestTopic { name: "t".to_owned(), partitions, ..Default::default() }];
+    let init = InitProducerIdRequest {
+        transactional_id: Some("id".to_owned()),
+        transaction_timeout_ms: 1000,
+        ..Default::default()
+    };
     for key_type in [0, 1] {
-        ask(None, 3, FindCoordinatorRequest { key: "any".to_owned(), key_type, ..Default::default() }.into());
+        ask(
+            None,
+            3,
+            FindCoordinatorRequest { key: "any".to_owned(), key_type, ..Default::default() }.into(),
+        );
     }
-    ask(Some("__consumer_offsets"), 9, OffsetCommitRequest { group_id: "g".to_owned(), topics, ..Default::default() }.into());
-    assert!((0..3).any(|_| answer!(InitProducerId, ask(Some("__transaction_state"), 4, init.clone().into())).error_code == E::NONE));
+    ask(
+        Some("__consumer_offsets"),
+        9,
+        OffsetCommitRequest { group_id: "g".to_owned(), topics, ..Default::default() }.into(),
+    );
+    assert!((0..3).any(|_| {
+        answer!(InitProducerId, ask(Some("__transaction_state"), 4, init.clone().into())).error_code
+            == E::NONE
+    }));
 }
 
 /// Its groups and transactional ids.
 fn coordinated(broker: &Broker) -> usize {
     let view = broker.view();
-    let groups: usize = view.limit_usage().iter().filter(|usage| usage.limit == Limit::Groups).map(|usage| usage.used).sum();
+    let groups: usize = view
+        .limit_usage()
+        .iter()
+        .filter(|usage| usage.limit == Limit::Groups)
+        .map(|usage| usage.used)
+        .sum();
     groups + view.transaction_gauges().ids
 }
 

@@ -6,27 +6,52 @@ use klamm_config::LogDir;
 use klamm_log::store::op::StoreOp;
 use klamm_metadata::controller::features::SUPPORTED;
 use klamm_protocol::error::ErrorCode as E;
-use klamm_protocol::id::{BrokerId, ConnId, LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, Uuid};
+use klamm_protocol::id::{
+    BrokerId, ConnId, LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence,
+    Uuid,
+};
 use klamm_protocol::passes;
 use klamm_protocol::time::Timestamp;
-use klamm_protocol::wire::api::alter_partition::{AlterPartitionRequest, BrokerState, PartitionData, TopicData};
-use klamm_protocol::wire::api::alter_replica_log_dirs::{AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest};
+use klamm_protocol::wire::api::alter_partition::{
+    AlterPartitionRequest, BrokerState, PartitionData, TopicData,
+};
+use klamm_protocol::wire::api::alter_replica_log_dirs::{
+    AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest,
+};
 use klamm_protocol::wire::api::api_versions::ApiVersionsRequest;
 use klamm_protocol::wire::api::broker_heartbeat::BrokerHeartbeatRequest;
-use klamm_protocol::wire::api::broker_registration::{BrokerRegistrationRequest, Feature, Listener};
-use klamm_protocol::wire::api::create_topics::{CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
-use klamm_protocol::wire::api::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
+use klamm_protocol::wire::api::broker_registration::{
+    BrokerRegistrationRequest, Feature, Listener,
+};
+use klamm_protocol::wire::api::create_topics::{
+    CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
+};
+use klamm_protocol::wire::api::delete_records::{
+    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
+};
 use klamm_protocol::wire::api::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
 use klamm_protocol::wire::api::describe_cluster::DescribeClusterRequest;
 use klamm_protocol::wire::api::describe_log_dirs::DescribeLogDirsRequest;
-use klamm_protocol::wire::api::describe_quorum::{DescribeQuorumRequest, PartitionData as QuorumPartition, TopicData as QuorumTopic};
-use klamm_protocol::wire::api::describe_topic_partitions::{DescribeTopicPartitionsRequest, TopicRequest};
+use klamm_protocol::wire::api::describe_quorum::{
+    DescribeQuorumRequest, PartitionData as QuorumPartition, TopicData as QuorumTopic,
+};
+use klamm_protocol::wire::api::describe_topic_partitions::{
+    DescribeTopicPartitionsRequest, TopicRequest,
+};
 use klamm_protocol::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic, ReplicaState};
 use klamm_protocol::wire::api::find_coordinator::FindCoordinatorRequest;
-use klamm_protocol::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
-use klamm_protocol::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
-use klamm_protocol::wire::api::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponsePartition};
-use klamm_protocol::wire::api::offset_for_leader_epoch::{OffsetForLeaderEpochRequest, OffsetForLeaderPartition, OffsetForLeaderTopic};
+use klamm_protocol::wire::api::incremental_alter_configs::{
+    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
+};
+use klamm_protocol::wire::api::list_offsets::{
+    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
+};
+use klamm_protocol::wire::api::metadata::{
+    MetadataRequest, MetadataRequestTopic, MetadataResponsePartition,
+};
+use klamm_protocol::wire::api::offset_for_leader_epoch::{
+    OffsetForLeaderEpochRequest, OffsetForLeaderPartition, OffsetForLeaderTopic,
+};
 use klamm_protocol::wire::api::vote::VoteRequest;
 use klamm_protocol::wire::record::Identity;
 use std::time::Duration;
@@ -49,8 +74,12 @@ impl Pair {
     }
 
     fn register(&mut self, listeners: &[(&str, u16)]) {
-        let listener =
-            |(name, port): &(&str, u16)| Listener { name: (*name).to_owned(), host: "b2".to_owned(), port: *port, security_protocol: 0 };
+        let listener = |(name, port): &(&str, u16)| Listener {
+            name: (*name).to_owned(),
+            host: "b2".to_owned(),
+            port: *port,
+            security_protocol: 0,
+        };
         let feature = |(name, min, max): &(&str, i16, i16)| Feature {
             name: (*name).to_owned(),
             min_supported_version: *min,
@@ -93,7 +122,10 @@ impl Pair {
             partition_index: PartitionIndex(0),
             broker_ids: replicas.iter().copied().map(BrokerId).collect(),
         }];
-        let config = |(name, value): &(&str, &str)| CreatableTopicConfig { name: (*name).to_owned(), value: Some((*value).to_owned()) };
+        let config = |(name, value): &(&str, &str)| CreatableTopicConfig {
+            name: (*name).to_owned(),
+            value: Some((*value).to_owned()),
+        };
         let topic = CreatableTopic {
             name: name.to_owned(),
             num_partitions: -1,
@@ -101,15 +133,20 @@ impl Pair {
             assignments,
             configs: configs.iter().map(config).collect(),
         };
-        let request = CreateTopicsRequest { topics: vec![topic], timeout_ms: 1000, ..Default::default() };
+        let request =
+            CreateTopicsRequest { topics: vec![topic], timeout_ms: 1000, ..Default::default() };
         let response = answer!(CreateTopics, self.bench.ask(7, request));
         assert_eq!(response.topics[0].error_code, E::NONE);
         response.topics[0].topic_id
     }
 
     fn partition(&mut self) -> MetadataResponsePartition {
-        let topics = Some(vec![MetadataRequestTopic { name: Some("t".to_owned()), ..Default::default() }]);
-        answer!(Metadata, self.bench.ask(12, MetadataRequest { topics, ..Default::default() })).topics[0].partitions[0].clone()
+        let topics =
+            Some(vec![MetadataRequestTopic { name: Some("t".to_owned()), ..Default::default() }]);
+        answer!(Metadata, self.bench.ask(12, MetadataRequest { topics, ..Default::default() }))
+            .topics[0]
+            .partitions[0]
+            .clone()
     }
 
     /// The other broker, in its part as leader, says who is in sync.
@@ -129,7 +166,8 @@ impl Pair {
             broker_epoch: self.epoch,
             topics: vec![TopicData { topic_id, partitions: vec![data] }],
         };
-        answer!(AlterPartition, self.bench.ask_by(NODE, 3, request)).topics[0].partitions[0].error_code
+        answer!(AlterPartition, self.bench.ask_by(NODE, 3, request)).topics[0].partitions[0]
+            .error_code
     }
 
     /// What the other broker fetches of `t` from an offset on, in bytes; at once.
@@ -144,19 +182,39 @@ impl Pair {
         let request = FetchRequest {
             replica_state: ReplicaState { replica_id: OTHER, replica_epoch: self.epoch },
             max_bytes: 1 << 20,
-            topics: vec![FetchTopic { topic_id, partitions: vec![partition], ..Default::default() }],
+            topics: vec![FetchTopic {
+                topic_id,
+                partitions: vec![partition],
+                ..Default::default()
+            }],
             ..Default::default()
         };
         let fetched = answer!(Fetch, self.bench.ask_by(by, 16, request));
         let partition = &fetched.responses[0].partitions[0];
-        if partition.error_code == E::NONE { Ok(partition.records.as_ref().map_or(0, |r| r.len())) } else { Err(partition.error_code) }
+        if partition.error_code == E::NONE {
+            Ok(partition.records.as_ref().map_or(0, |r| r.len()))
+        } else {
+            Err(partition.error_code)
+        }
     }
 
     fn set(&mut self, kind: i8, resource: &str, name: &str, value: &str) {
-        let config = AlterableConfig { name: name.to_owned(), config_operation: 0, value: Some(value.to_owned()) };
-        let resource = AlterConfigsResource { resource_type: kind, resource_name: resource.to_owned(), configs: vec![config] };
-        let request = IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: false };
-        assert_eq!(answer!(IncrementalAlterConfigs, self.bench.ask(1, request)).responses[0].error_code, E::NONE);
+        let config = AlterableConfig {
+            name: name.to_owned(),
+            config_operation: 0,
+            value: Some(value.to_owned()),
+        };
+        let resource = AlterConfigsResource {
+            resource_type: kind,
+            resource_name: resource.to_owned(),
+            configs: vec![config],
+        };
+        let request =
+            IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: false };
+        assert_eq!(
+            answer!(IncrementalAlterConfigs, self.bench.ask(1, request)).responses[0].error_code,
+            E::NONE
+        );
     }
 }
 
@@ -182,8 +240,13 @@ fn metadata_fetch(partition: FetchPartition) -> FetchRequest {
 fn a_node_of_another_cluster_gets_nothing_of_the_metadata_log() {
     passes!("a fetch comes from a node of another cluster");
     let mut pair = Pair::new(&[]);
-    let partition = FetchPartition { partition_max_bytes: 1 << 20, current_leader_epoch: LeaderEpoch(99), ..Default::default() };
-    let foreign = FetchRequest { cluster_id: Some("another".to_owned()), ..metadata_fetch(partition) };
+    let partition = FetchPartition {
+        partition_max_bytes: 1 << 20,
+        current_leader_epoch: LeaderEpoch(99),
+        ..Default::default()
+    };
+    let foreign =
+        FetchRequest { cluster_id: Some("another".to_owned()), ..metadata_fetch(partition) };
     let response = answer!(Fetch, pair.bench.ask_by(NODE, 17, foreign));
     assert_eq!((response.error_code, response.responses.len()), (E::INCONSISTENT_CLUSTER_ID, 0));
     pair.create(&[1], &[]);
@@ -191,17 +254,22 @@ fn a_node_of_another_cluster_gets_nothing_of_the_metadata_log() {
 
 #[test]
 fn brokers_find_each_other_by_the_listener_that_is_meant_for_it() {
-    let mut pair = Pair { bench: Bench::among(&[], |config| config.broker.inter_broker = "PLAINTEXT".to_owned()), epoch: -1 };
+    let mut pair = Pair {
+        bench: Bench::among(&[], |config| config.broker.inter_broker = "PLAINTEXT".to_owned()),
+        epoch: -1,
+    };
     pair.register(&[("EXTERNAL", 19092), ("PLAINTEXT", 9092)]);
     pair.create(&[2, 1], &[]);
-    let asked: Vec<u16> = pair.bench.called.iter().filter(|to| to.id == OTHER).map(|to| to.address.port).collect();
+    let asked: Vec<u16> =
+        pair.bench.called.iter().filter(|to| to.id == OTHER).map(|to| to.address.port).collect();
     assert!(!asked.is_empty() && asked.iter().all(|port| *port == 9092), "{asked:?}");
 }
 
 #[test]
 fn a_replica_of_the_metadata_log_is_told_who_leads_whatever_it_asks() {
     let mut pair = Pair::new(&[]);
-    let request = metadata_fetch(FetchPartition { partition_max_bytes: 1 << 20, ..Default::default() });
+    let request =
+        metadata_fetch(FetchPartition { partition_max_bytes: 1 << 20, ..Default::default() });
     let response = answer!(Fetch, pair.bench.ask_by(NODE, 17, request));
     let told = &response.responses[0].partitions[0];
     assert_eq!((told.error_code, told.current_leader.leader_id), (E::NONE, BrokerId(1)));
@@ -220,7 +288,10 @@ fn each_listener_serves_what_kafkas_serves() {
 #[test]
 fn each_listener_tells_what_it_serves() {
     let mut bench = Bench::among(&[], |_| ());
-    let named = || ApiVersionsRequest { client_software_name: "a".to_owned(), client_software_version: "1".to_owned() };
+    let named = || ApiVersionsRequest {
+        client_software_name: "a".to_owned(),
+        client_software_version: "1".to_owned(),
+    };
     let of_clients = answer!(ApiVersions, bench.ask(4, named()));
     let of_nodes = answer!(ApiVersions, bench.ask_by(NODE, 4, named()));
     let has = |response: &klamm_protocol::wire::api::api_versions::ApiVersionsResponse| {
@@ -229,7 +300,8 @@ fn each_listener_tells_what_it_serves() {
     };
     assert_eq!(has(&of_clients), [true, true, false, true, false, false]);
     assert_eq!(has(&of_nodes), [false, true, true, true, true, true]);
-    let features: Vec<&str> = of_clients.supported_features.iter().map(|f| f.name.as_str()).collect();
+    let features: Vec<&str> =
+        of_clients.supported_features.iter().map(|f| f.name.as_str()).collect();
     assert_eq!(
         features,
         [
@@ -242,7 +314,12 @@ fn each_listener_tells_what_it_serves() {
             "kraft.version"
         ]
     );
-    assert!(of_clients.finalized_features.iter().any(|f| f.name == "kraft.version" && f.max_version_level == 1));
+    assert!(
+        of_clients
+            .finalized_features
+            .iter()
+            .any(|f| f.name == "kraft.version" && f.max_version_level == 1)
+    );
 }
 
 #[test]
@@ -255,18 +332,34 @@ fn the_metadata_log_is_served_where_the_quorum_comes_in_and_nowhere_else() {
     assert_eq!(pair.fetch(topic, 0, NODE), Err(E::UNKNOWN_TOPIC_ID));
 }
 
-/// What is said of one partition by each request that may name its topic: Produce, Fetch, ListOffsets, OffsetForLeaderEpoch, DeleteRecords.
+/// What is said of one partition by each request that may name its topic: Produce, Fetch,
+/// ListOffsets, OffsetForLeaderEpoch, DeleteRecords.
 fn said_of(bench: &mut Bench, name: &str, index: i32) -> [E; 5] {
     let (topic, at) = (|| name.to_owned(), PartitionIndex(index));
-    let partitions = vec![FetchPartition { partition: at, partition_max_bytes: 1 << 20, ..Default::default() }];
+    let partitions =
+        vec![FetchPartition { partition: at, partition_max_bytes: 1 << 20, ..Default::default() }];
     let topics = vec![FetchTopic { topic: topic(), partitions, ..Default::default() }];
-    let fetch = FetchRequest { session_epoch: -1, max_bytes: 1 << 20, topics, ..Default::default() };
-    let partitions = vec![ListOffsetsPartition { partition_index: at, timestamp: Timestamp(-1), ..Default::default() }];
-    let list = ListOffsetsRequest { topics: vec![ListOffsetsTopic { name: topic(), partitions }], ..Default::default() };
+    let fetch =
+        FetchRequest { session_epoch: -1, max_bytes: 1 << 20, topics, ..Default::default() };
+    let partitions = vec![ListOffsetsPartition {
+        partition_index: at,
+        timestamp: Timestamp(-1),
+        ..Default::default()
+    }];
+    let list = ListOffsetsRequest {
+        topics: vec![ListOffsetsTopic { name: topic(), partitions }],
+        ..Default::default()
+    };
     let partitions = vec![OffsetForLeaderPartition { partition: at, ..Default::default() }];
-    let epoch = OffsetForLeaderEpochRequest { topics: vec![OffsetForLeaderTopic { topic: topic(), partitions }], ..Default::default() };
+    let epoch = OffsetForLeaderEpochRequest {
+        topics: vec![OffsetForLeaderTopic { topic: topic(), partitions }],
+        ..Default::default()
+    };
     let partitions = vec![DeleteRecordsPartition { partition_index: at, offset: Offset(0) }];
-    let delete = DeleteRecordsRequest { topics: vec![DeleteRecordsTopic { name: topic(), partitions }], timeout_ms: 1000 };
+    let delete = DeleteRecordsRequest {
+        topics: vec![DeleteRecordsTopic { name: topic(), partitions }],
+        timeout_ms: 1000,
+    };
     [
         bench.produce(name, index, 1),
         answer!(Fetch, bench.ask(12, fetch)).responses[0].partitions[0].error_code,
@@ -276,20 +369,34 @@ fn said_of(bench: &mut Bench, name: &str, index: i32) -> [E; 5] {
     ]
 }
 
-/// A client goes where the new metadata sends it; of what is unknown it may believe that it was deleted.
+/// A client goes where the new metadata sends it; of what is unknown it may believe that it was
+/// deleted.
 #[test]
 fn a_partition_that_lies_elsewhere_is_not_led_here_and_only_one_that_is_nowhere_is_unknown() {
     let mut pair = Pair::new(&[]);
     let topic = pair.create(&[2], &[]);
     let bench = &mut pair.bench;
     assert_eq!(said_of(bench, "t", 0), [E::NOT_LEADER_OR_FOLLOWER; 5]);
-    assert_eq!([said_of(bench, "t", 1), said_of(bench, "t", -1), said_of(bench, "u", 0)], [[E::UNKNOWN_TOPIC_OR_PARTITION; 5]; 3]);
-    let produced = [(topic, 0), (topic, 1), (Uuid([9; 16]), 0)].map(|(topic, index)| bench.produce_to(topic, index));
-    assert_eq!(produced, [E::NOT_LEADER_OR_FOLLOWER, E::UNKNOWN_TOPIC_OR_PARTITION, E::UNKNOWN_TOPIC_ID]);
+    assert_eq!(
+        [said_of(bench, "t", 1), said_of(bench, "t", -1), said_of(bench, "u", 0)],
+        [[E::UNKNOWN_TOPIC_OR_PARTITION; 5]; 3]
+    );
+    let produced = [(topic, 0), (topic, 1), (Uuid([9; 16]), 0)]
+        .map(|(topic, index)| bench.produce_to(topic, index));
+    assert_eq!(
+        produced,
+        [E::NOT_LEADER_OR_FOLLOWER, E::UNKNOWN_TOPIC_OR_PARTITION, E::UNKNOWN_TOPIC_ID]
+    );
     let mut fetched = |topic_id, index| {
-        let partition = FetchPartition { partition: PartitionIndex(index), partition_max_bytes: 1 << 20, ..Default::default() };
-        let topics = vec![FetchTopic { topic_id, partitions: vec![partition], ..Default::default() }];
-        let request = FetchRequest { session_epoch: -1, max_bytes: 1 << 20, topics, ..Default::default() };
+        let partition = FetchPartition {
+            partition: PartitionIndex(index),
+            partition_max_bytes: 1 << 20,
+            ..Default::default()
+        };
+        let topics =
+            vec![FetchTopic { topic_id, partitions: vec![partition], ..Default::default() }];
+        let request =
+            FetchRequest { session_epoch: -1, max_bytes: 1 << 20, topics, ..Default::default() };
         let partition = &answer!(Fetch, bench.ask(16, request)).responses[0].partitions[0];
         (partition.error_code, partition.current_leader.leader_id.0)
     };
@@ -313,11 +420,21 @@ fn a_controller_registers_and_is_described_where_controllers_are() {
     let controllers = || DescribeClusterRequest { endpoint_type: 2, ..Default::default() };
     let described = answer!(DescribeCluster, bench.ask_by(NODE, 2, controllers()));
     assert_eq!((described.error_code, described.controller_id), (E::NONE, BrokerId(1)));
-    let nodes: Vec<_> = described.brokers.iter().map(|node| (node.broker_id.0, node.host.as_str(), node.port)).collect();
+    let nodes: Vec<_> = described
+        .brokers
+        .iter()
+        .map(|node| (node.broker_id.0, node.host.as_str(), node.port))
+        .collect();
     assert_eq!(nodes, [(1, "localhost", 9093)]);
     let brokers = DescribeClusterRequest { endpoint_type: 1, ..Default::default() };
-    assert_eq!(answer!(DescribeCluster, bench.ask_by(NODE, 2, brokers)).error_code, E::MISMATCHED_ENDPOINT_TYPE);
-    assert_eq!(answer!(DescribeCluster, bench.ask(2, controllers())).error_code, E::MISMATCHED_ENDPOINT_TYPE);
+    assert_eq!(
+        answer!(DescribeCluster, bench.ask_by(NODE, 2, brokers)).error_code,
+        E::MISMATCHED_ENDPOINT_TYPE
+    );
+    assert_eq!(
+        answer!(DescribeCluster, bench.ask(2, controllers())).error_code,
+        E::MISMATCHED_ENDPOINT_TYPE
+    );
 }
 
 #[test]
@@ -325,7 +442,11 @@ fn fenced_brokers_are_described_to_who_asks_for_them() {
     let mut pair = Pair::new(&[]);
     pair.bench.pass(SESSION);
     let mut count = |include_fenced_brokers| {
-        let request = DescribeClusterRequest { endpoint_type: 1, include_fenced_brokers, ..Default::default() };
+        let request = DescribeClusterRequest {
+            endpoint_type: 1,
+            include_fenced_brokers,
+            ..Default::default()
+        };
         let brokers = answer!(DescribeCluster, pair.bench.ask(2, request)).brokers;
         brokers.iter().map(|b| (b.broker_id.0, b.is_fenced)).collect::<Vec<_>>()
     };
@@ -336,7 +457,8 @@ fn fenced_brokers_are_described_to_who_asks_for_them() {
 #[test]
 fn a_voter_that_has_moved_tells_where_it_is() {
     passes!("a voter's address has changed");
-    let mut bench = Bench::among(&[], |config| config.quorum.initial.voters[0].endpoints[0].port = 1);
+    let mut bench =
+        Bench::among(&[], |config| config.quorum.initial.voters[0].endpoints[0].port = 1);
     let ports = |bench: &mut Bench| {
         let partitions = vec![QuorumPartition { partition_index: PartitionIndex(0) }];
         let topics = vec![QuorumTopic { topic_name: "__cluster_metadata".to_owned(), partitions }];
@@ -354,7 +476,8 @@ fn a_broker_tells_in_which_directory_a_replica_lies() {
     pair.create(&[1], &[]);
     let summary = pair.bench.broker.summary();
     let of_t = summary.lines().find(|line| line.contains("t-0")).expect("it is here");
-    let lies = [7, 8].iter().filter(|id| of_t.contains(&format!("directories [{}]", Uuid([**id; 16]))));
+    let lies =
+        [7, 8].iter().filter(|id| of_t.contains(&format!("directories [{}]", Uuid([**id; 16]))));
     assert_eq!(lies.count(), 1, "{of_t}");
 }
 
@@ -362,8 +485,13 @@ fn a_broker_tells_in_which_directory_a_replica_lies() {
 #[test]
 fn the_size_of_a_directorys_file_system_is_told_and_what_is_free_of_it() {
     let mut pair = Pair::new(&[]);
-    let dirs = answer!(DescribeLogDirs, pair.bench.ask(4, DescribeLogDirsRequest { topics: None })).results;
-    assert!(!dirs.is_empty() && dirs.iter().all(|dir| (dir.total_bytes, dir.usable_bytes) == (1 << 41, 1 << 40)), "{dirs:?}");
+    let dirs = answer!(DescribeLogDirs, pair.bench.ask(4, DescribeLogDirsRequest { topics: None }))
+        .results;
+    assert!(
+        !dirs.is_empty()
+            && dirs.iter().all(|dir| (dir.total_bytes, dir.usable_bytes) == (1 << 41, 1 << 40)),
+        "{dirs:?}"
+    );
 }
 
 /// KAFKA-15221: the follower may have lost those records when it restarted.
@@ -375,7 +503,9 @@ fn a_fetch_with_an_outdated_broker_epoch_commits_nothing() {
     let partitions = vec![ListOffsetsPartition { timestamp: Timestamp(-1), ..Default::default() }];
     let topics = vec![ListOffsetsTopic { name: "t".to_owned(), partitions }];
     let latest = ListOffsetsRequest { replica_id: BrokerId(-1), topics, ..Default::default() };
-    let high_watermark = |pair: &mut Pair| answer!(ListOffsets, pair.bench.ask(7, latest.clone())).topics[0].partitions[0].offset;
+    let high_watermark = |pair: &mut Pair| {
+        answer!(ListOffsets, pair.bench.ask(7, latest.clone())).topics[0].partitions[0].offset
+    };
     pair.bench.send_records(CLIENT, 0, 1_000, &[1, 2, 3]);
     pair.epoch -= 1;
     assert_eq!(pair.fetch(topic, 3, CLIENT), Err(E::NOT_LEADER_OR_FOLLOWER));
@@ -392,8 +522,14 @@ fn the_size_of_a_replica_is_told_whatever_its_role() {
     pair.bench.pass(SESSION);
     assert_eq!(pair.bench.produce("t", 0, 3), E::NONE);
     let size = |pair: &mut Pair| {
-        let dirs = answer!(DescribeLogDirs, pair.bench.ask(4, DescribeLogDirsRequest { topics: None })).results;
-        dirs.iter().flat_map(|dir| &dir.topics).flat_map(|t| &t.partitions).map(|p| (p.partition_size, p.offset_lag)).collect::<Vec<_>>()
+        let dirs =
+            answer!(DescribeLogDirs, pair.bench.ask(4, DescribeLogDirsRequest { topics: None }))
+                .results;
+        dirs.iter()
+            .flat_map(|dir| &dir.topics)
+            .flat_map(|t| &t.partitions)
+            .map(|p| (p.partition_size, p.offset_lag))
+            .collect::<Vec<_>>()
     };
     let [(led, 0)] = size(&mut pair)[..] else { panic!("one replica") };
     assert!(led > 0);
@@ -401,12 +537,20 @@ fn the_size_of_a_replica_is_told_whatever_its_role() {
     assert_eq!(size(&mut pair), [(led, 0)]);
 }
 
-pub(crate) fn reassigned(replicas: &[i32]) -> klamm_protocol::wire::api::alter_partition_reassignments::AlterPartitionReassignmentsRequest {
+pub(crate) fn reassigned(
+    replicas: &[i32],
+) -> klamm_protocol::wire::api::alter_partition_reassignments::AlterPartitionReassignmentsRequest {
     use klamm_protocol::wire::api::alter_partition_reassignments as api;
-    let partition =
-        api::ReassignablePartition { partition_index: PartitionIndex(0), replicas: Some(replicas.iter().copied().map(BrokerId).collect()) };
+    let partition = api::ReassignablePartition {
+        partition_index: PartitionIndex(0),
+        replicas: Some(replicas.iter().copied().map(BrokerId).collect()),
+    };
     let topic = api::ReassignableTopic { name: "t".to_owned(), partitions: vec![partition] };
-    api::AlterPartitionReassignmentsRequest { timeout_ms: 1000, topics: vec![topic], ..Default::default() }
+    api::AlterPartitionReassignmentsRequest {
+        timeout_ms: 1000,
+        topics: vec![topic],
+        ..Default::default()
+    }
 }
 
 #[test]
@@ -418,7 +562,11 @@ fn leaders_move_back_to_the_preferred_replica_by_themselves() {
     assert_eq!(pair.partition().leader_id, BrokerId(1), "the other broker was silent");
     assert!(!pair.beat());
     assert_eq!(pair.fetch(topic, 0, CLIENT), Ok(0));
-    assert_eq!((pair.partition().leader_id, pair.partition().isr_nodes.len()), (BrokerId(1), 2), "it is in sync again, and does not lead");
+    assert_eq!(
+        (pair.partition().leader_id, pair.partition().isr_nodes.len()),
+        (BrokerId(1), 2),
+        "it is in sync again, and does not lead"
+    );
     for _ in 0..12 {
         pair.bench.pass(Duration::from_secs(5));
         pair.beat();
@@ -429,7 +577,10 @@ fn leaders_move_back_to_the_preferred_replica_by_themselves() {
 
 #[test]
 fn leaders_stay_where_they_are_if_nothing_is_to_balance_them() {
-    let mut pair = Pair::new(&[("leader.imbalance.check.interval.seconds", "60"), ("auto.leader.rebalance.enable", "false")]);
+    let mut pair = Pair::new(&[
+        ("leader.imbalance.check.interval.seconds", "60"),
+        ("auto.leader.rebalance.enable", "false"),
+    ]);
     let topic = pair.create(&[2, 1], &[]);
     pair.bench.pass(SESSION);
     pair.beat();
@@ -452,28 +603,43 @@ fn an_unclean_leader_is_elected_as_soon_as_its_topic_allows_it() {
     pair.set(TOPIC, "t", "unclean.leader.election.enable", "true");
     pair.bench.pass(Duration::ZERO);
     assert_eq!(pair.partition().leader_id, BrokerId(1));
-    let told = "t-0: became leader by an unclean election; any committed records at or above offset 0 are lost";
+    let told = "t-0: became leader by an unclean election; any committed records at or above \
+                offset 0 are lost";
     assert!(pair.bench.notes.iter().any(|note| note == told), "{:?}", pair.bench.notes);
 }
 
 #[test]
 fn a_client_is_told_of_a_coordinator_that_is_another_broker() {
-    let mut pair = Pair::new(&[("offsets.topic.num.partitions", "8"), ("offsets.topic.replication.factor", "1")]);
+    let mut pair = Pair::new(&[
+        ("offsets.topic.num.partitions", "8"),
+        ("offsets.topic.replication.factor", "1"),
+    ]);
     let mut find = |group: String| {
-        let request = FindCoordinatorRequest { key_type: 0, coordinator_keys: vec![group], ..Default::default() };
+        let request = FindCoordinatorRequest {
+            key_type: 0,
+            coordinator_keys: vec![group],
+            ..Default::default()
+        };
         let found = answer!(FindCoordinator, pair.bench.ask(4, request));
         (found.coordinators[0].error_code, found.coordinators[0].host.clone())
     };
     find("g".to_owned());
     let found: Vec<_> = (0..20).map(|number| find(format!("g{number}"))).collect();
     assert!(found.iter().all(|(error, _)| *error == E::NONE), "{found:?}");
-    assert!(found.iter().any(|(_, host)| host == "localhost") && found.iter().any(|(_, host)| host == "b2"), "{found:?}");
+    assert!(
+        found.iter().any(|(_, host)| host == "localhost")
+            && found.iter().any(|(_, host)| host == "b2"),
+        "{found:?}"
+    );
 }
 
 #[test]
 fn a_throttled_follower_gets_no_more_than_its_share_until_it_is_in_sync() {
     let mut pair = Pair::new(&[]);
-    let topic = pair.create(&[1, 2], &[("min.insync.replicas", "1"), ("leader.replication.throttled.replicas", "0:1")]);
+    let topic = pair.create(
+        &[1, 2],
+        &[("min.insync.replicas", "1"), ("leader.replication.throttled.replicas", "0:1")],
+    );
     pair.bench.pass(SESSION);
     pair.set(BROKER, "1", "leader.replication.throttled.rate", "50");
     for _ in 0..4 {
@@ -499,7 +665,8 @@ fn moved(bench: &mut Bench, to: u16) -> E {
 
 fn move_to(dir: u16) -> AlterReplicaLogDirsRequest {
     let path = ["/data", "/more", "/third"][usize::from(dir)].to_owned();
-    let topic = AlterReplicaLogDirTopic { name: "t".to_owned(), partitions: vec![PartitionIndex(0)] };
+    let topic =
+        AlterReplicaLogDirTopic { name: "t".to_owned(), partitions: vec![PartitionIndex(0)] };
     AlterReplicaLogDirsRequest { dirs: vec![AlterReplicaLogDir { path, topics: vec![topic] }] }
 }
 
@@ -524,7 +691,11 @@ fn a_replica_moves_to_another_directory_with_all_it_holds() {
     let summary = pair.bench.broker.summary();
     let of_t = summary.lines().find(|line| line.contains("t-0")).expect("it is here");
     assert!(
-        of_t.contains(", end 16;") && of_t.contains(&format!("directories [{}]", Uuid([7 + u8::try_from(to).expect("small"); 16]))),
+        of_t.contains(", end 16;")
+            && of_t.contains(&format!(
+                "directories [{}]",
+                Uuid([7 + u8::try_from(to).expect("small"); 16])
+            )),
         "{of_t}"
     );
     assert_eq!(moved(&mut pair.bench, to), E::NONE, "it lies there already");
@@ -546,8 +717,13 @@ fn a_log_that_never_rests_moves_all_the_same() {
         }
     }
     pair.bench.settle();
-    let code = |asked| answer!(Produce, pair.bench.answer(asked).expect("answered")).responses[0].partition_responses[0].error_code;
-    let (taken, refused): (Vec<E>, Vec<E>) = asked.into_iter().map(code).partition(|code| *code == E::NONE);
+    let code = |asked| {
+        answer!(Produce, pair.bench.answer(asked).expect("answered")).responses[0]
+            .partition_responses[0]
+            .error_code
+    };
+    let (taken, refused): (Vec<E>, Vec<E>) =
+        asked.into_iter().map(code).partition(|code| *code == E::NONE);
     assert!(refused.iter().all(|code| *code == E::NOT_LEADER_OR_FOLLOWER), "{refused:?}");
     assert_eq!(end_of_t(&pair.bench), 6 + taken.len() as i64);
 }
@@ -563,13 +739,19 @@ fn a_copy_that_is_not_whole_is_shown_as_such() {
     let id = pair.bench.send(CLIENT, 4, DescribeLogDirsRequest { topics: None });
     let dirs = answer!(DescribeLogDirs, pair.bench.answer(id).expect("told at once")).results;
     let shown = |dir: u16| {
-        let partition = &dirs[usize::from(dir)].topics.iter().find(|t| t.name == "t").expect("in both").partitions[0];
+        let partition = &dirs[usize::from(dir)]
+            .topics
+            .iter()
+            .find(|t| t.name == "t")
+            .expect("in both")
+            .partitions[0];
         (partition.is_future_key, partition.offset_lag > 0)
     };
     assert_eq!((shown(from), shown(to)), ((false, false), (true, true)));
 }
 
-/// The one replica of `t`, with six records, after so many steps of its move to the other directory; and whether that is done.
+/// The one replica of `t`, with six records, after so many steps of its move to the other
+/// directory; and whether that is done.
 fn moving(steps: usize) -> (Pair, bool) {
     let mut pair = Pair::new(&[]);
     pair.create(&[1], &[]);
@@ -585,10 +767,22 @@ fn a_crash_at_any_point_of_a_move_loses_nothing() {
     for steps in 0.. {
         let (mut pair, is_done) = moving(steps);
         pair.bench.crash();
-        assert_eq!(pair.bench.produce("t", 0, 1), E::NONE, "after {steps} steps; {:?}", pair.bench.notes);
+        assert_eq!(
+            pair.bench.produce("t", 0, 1),
+            E::NONE,
+            "after {steps} steps; {:?}",
+            pair.bench.notes
+        );
         pair.bench.crash();
         lies(&pair.bench);
-        let of_t = pair.bench.broker.summary().lines().find(|line| line.contains("t-0")).map(str::to_owned).expect("it is here");
+        let of_t = pair
+            .bench
+            .broker
+            .summary()
+            .lines()
+            .find(|line| line.contains("t-0"))
+            .map(str::to_owned)
+            .expect("it is here");
         assert!(of_t.contains(", end 7;"), "after {steps} steps: {of_t}");
         if is_done {
             assert!(steps > 10, "a move takes some steps");
@@ -629,7 +823,11 @@ fn a_directory_that_breaks_at_any_point_of_a_move_loses_nothing() {
             pair.bench.break_second(false);
             for _ in 0..2 {
                 pair.bench.crash();
-                assert_eq!(end_of_t(&pair.bench), acknowledged, "from {begins}, after {steps} steps");
+                assert_eq!(
+                    end_of_t(&pair.bench),
+                    acknowledged,
+                    "from {begins}, after {steps} steps"
+                );
             }
             if is_done {
                 break;
@@ -638,7 +836,8 @@ fn a_directory_that_breaks_at_any_point_of_a_move_loses_nothing() {
     }
 }
 
-/// A full disk keeps a replica where it is, or makes it wait; either way it plays on when there is room.
+/// A full disk keeps a replica where it is, or makes it wait; either way it plays on when there is
+/// room.
 #[test]
 fn a_disk_that_is_full_at_any_point_of_a_move_loses_nothing() {
     passes!("a move fails after its future log has caught up");
@@ -656,9 +855,17 @@ fn a_disk_that_is_full_at_any_point_of_a_move_loses_nothing() {
                 pair.bench.settle();
                 pair.bench.fill(None);
                 pair.bench.pass(SESSION);
-                assert_eq!(pair.bench.produce("t", 0, 1), E::NONE, "{full} full, from {begins}, after {steps} steps");
+                assert_eq!(
+                    pair.bench.produce("t", 0, 1),
+                    E::NONE,
+                    "{full} full, from {begins}, after {steps} steps"
+                );
                 pair.bench.crash();
-                assert_eq!(end_of_t(&pair.bench), 7, "{full} full, from {begins}, after {steps} steps");
+                assert_eq!(
+                    end_of_t(&pair.bench),
+                    7,
+                    "{full} full, from {begins}, after {steps} steps"
+                );
                 if is_done {
                     break;
                 }
@@ -667,7 +874,8 @@ fn a_disk_that_is_full_at_any_point_of_a_move_loses_nothing() {
     }
 }
 
-/// What a replica left behind in a directory that is offline is void once the replica comes back elsewhere: whenever the node crashes, one log is left.
+/// What a replica left behind in a directory that is offline is void once the replica comes back
+/// elsewhere: whenever the node crashes, one log is left.
 #[test]
 fn a_replica_that_comes_back_while_its_directory_is_offline_has_one_log() {
     passes!("a new log waits until the controller knows the replica's directory");
@@ -682,7 +890,11 @@ fn a_replica_that_comes_back_while_its_directory_is_offline_has_one_log() {
         pair.bench.send(CLIENT, 0, reassigned(&[2, 1]));
         let is_done = !(0..steps).all(|_| pair.bench.step());
         if is_done {
-            assert_eq!(pair.bench.dirs_with("t-0"), [1, 0], "the one that nobody could delete, and a new one");
+            assert_eq!(
+                pair.bench.dirs_with("t-0"),
+                [1, 0],
+                "the one that nobody could delete, and a new one"
+            );
         }
         pair.bench.break_second(false);
         pair.bench.crash();
@@ -698,8 +910,8 @@ fn a_replica_that_comes_back_while_its_directory_is_offline_has_one_log() {
     }
 }
 
-/// Where somebody has put back a second log of a replica, nothing tells which one counts: it is offline. If the replica moves away, both logs go, and it
-/// may come back.
+/// Where somebody has put back a second log of a replica, nothing tells which one counts: it is
+/// offline. If the replica moves away, both logs go, and it may come back.
 #[test]
 fn a_replica_with_two_logs_is_offline_until_it_moves_away() {
     passes!("two logs of one replica are found at the start");
@@ -716,7 +928,8 @@ fn a_replica_with_two_logs_is_offline_until_it_moves_away() {
     assert!(!pair.bench.broker.summary().contains("offline"));
 }
 
-/// A log that is opened anew is copied anew: the copy before goes, and the one in its place is void all the same.
+/// A log that is opened anew is copied anew: the copy before goes, and the one in its place is void
+/// all the same.
 #[test]
 fn a_log_that_is_opened_anew_in_the_midst_of_a_move_is_copied_anew() {
     passes!("a move restarts in the place of a deleted future log");
@@ -745,7 +958,8 @@ fn with_an_idle_copy() -> Pair {
     pair
 }
 
-/// Seed 51052: that the second copy was never made was taken to say that the first one was gone, and the next start found two logs.
+/// Seed 51052: that the second copy was never made was taken to say that the first one was gone,
+/// and the next start found two logs.
 #[test]
 fn a_copy_in_a_directory_that_has_failed_stays_void_when_another_one_cannot_be_made_there() {
     let mut pair = with_an_idle_copy();
@@ -754,7 +968,12 @@ fn a_copy_in_a_directory_that_has_failed_stays_void_when_another_one_cannot_be_m
     pair.bench.produce("t", 0, 1);
     pair.bench.break_second(false);
     pair.bench.crash();
-    assert_eq!((pair.bench.dirs_with("t-0"), pair.bench.produce("t", 0, 1)), (vec![0], E::NONE), "{:?}", pair.bench.notes);
+    assert_eq!(
+        (pair.bench.dirs_with("t-0"), pair.bench.produce("t", 0, 1)),
+        (vec![0], E::NONE),
+        "{:?}",
+        pair.bench.notes
+    );
 }
 
 #[test]
@@ -767,7 +986,12 @@ fn a_copy_that_is_still_being_deleted_stays_void_when_the_next_one_is_given_up()
     pair.bench.send(CLIENT, 2, move_to(0));
     pair.bench.hold(|op| matches!(op, StoreOp::Delete { .. }));
     pair.bench.crash();
-    assert_eq!((pair.bench.dirs_with("t-0"), pair.bench.produce("t", 0, 1)), (vec![0], E::NONE), "{:?}", pair.bench.notes);
+    assert_eq!(
+        (pair.bench.dirs_with("t-0"), pair.bench.produce("t", 0, 1)),
+        (vec![0], E::NONE),
+        "{:?}",
+        pair.bench.notes
+    );
 }
 
 /// What was deleted stays deleted, and is not copied; what is known of a producer comes along.
@@ -776,7 +1000,8 @@ fn a_log_whose_beginning_was_deleted_moves() {
     for steps in 0.. {
         let mut pair = Pair::new(&[]);
         pair.create(&[1], &[("segment.ms", "1")]);
-        let identity = Identity { id: ProducerId(0), epoch: ProducerEpoch(0), sequence: Sequence(0) };
+        let identity =
+            Identity { id: ProducerId(0), epoch: ProducerEpoch(0), sequence: Sequence(0) };
         assert_eq!(pair.bench.produce_as("t", 0, identity), E::NONE);
         for _ in 0..3 {
             pair.bench.pass(Duration::from_millis(10));
@@ -785,7 +1010,10 @@ fn a_log_whose_beginning_was_deleted_moves() {
         let request = DeleteRecordsRequest {
             topics: vec![DeleteRecordsTopic {
                 name: "t".to_owned(),
-                partitions: vec![DeleteRecordsPartition { partition_index: PartitionIndex(0), offset: Offset(4) }],
+                partitions: vec![DeleteRecordsPartition {
+                    partition_index: PartitionIndex(0),
+                    offset: Offset(4),
+                }],
             }],
             timeout_ms: 1000,
         };
@@ -798,7 +1026,11 @@ fn a_log_whose_beginning_was_deleted_moves() {
         }
         pair.bench.settle();
         assert_eq!(pair.bench.produce_as("t", 0, identity), E::NONE);
-        assert_eq!(end_of_t(&pair.bench), 7, "a batch that comes again is known, after {steps} steps");
+        assert_eq!(
+            end_of_t(&pair.bench),
+            7,
+            "a batch that comes again is known, after {steps} steps"
+        );
         pair.bench.crash();
         assert_eq!(end_of_t(&pair.bench), 7);
         assert_eq!(pair.bench.start_of("t-0"), Offset(4), "after {steps} steps");
@@ -813,9 +1045,16 @@ fn a_log_whose_beginning_was_deleted_moves() {
 fn what_cannot_move_is_refused() {
     let mut pair = Pair::new(&[]);
     assert_eq!(moved(&mut pair.bench, 1), E::UNKNOWN_TOPIC_OR_PARTITION);
-    let topic = AlterReplicaLogDirTopic { name: "t".to_owned(), partitions: vec![PartitionIndex(0)] };
-    let nowhere = AlterReplicaLogDirsRequest { dirs: vec![AlterReplicaLogDir { path: "/nowhere".to_owned(), topics: vec![topic] }] };
-    assert_eq!(answer!(AlterReplicaLogDirs, pair.bench.ask(2, nowhere)).results[0].partitions[0].error_code, E::LOG_DIR_NOT_FOUND);
+    let topic =
+        AlterReplicaLogDirTopic { name: "t".to_owned(), partitions: vec![PartitionIndex(0)] };
+    let nowhere = AlterReplicaLogDirsRequest {
+        dirs: vec![AlterReplicaLogDir { path: "/nowhere".to_owned(), topics: vec![topic] }],
+    };
+    assert_eq!(
+        answer!(AlterReplicaLogDirs, pair.bench.ask(2, nowhere)).results[0].partitions[0]
+            .error_code,
+        E::LOG_DIR_NOT_FOUND
+    );
     pair.create(&[2], &[]);
     assert_eq!(moved(&mut pair.bench, 0), E::REPLICA_NOT_AVAILABLE, "it is not here");
     pair.bench.ask(1, reassigned(&[2, 1]));
@@ -835,7 +1074,8 @@ fn a_topic_that_is_deleted_takes_its_copy_along() {
     assert_eq!(pair.bench.dirs_with("t-0"), [0; 0]);
 }
 
-/// Gives `t` six records in one directory, and moves it until all that is left to do is to write down that the copy counts: that is held.
+/// Gives `t` six records in one directory, and moves it until all that is left to do is to write
+/// down that the copy counts: that is held.
 fn hold_switch(pair: &mut Pair, from: u16, to: u16) {
     pair.create(&[1], &[]);
     assert_eq!(moved(&mut pair.bench, from), E::NONE);
@@ -870,25 +1110,30 @@ fn a_replica_stays_in_use_where_it_is_when_the_directory_of_its_copy_fails_at_th
     pair.bench.pass(Duration::from_secs(2));
     pair.bench.let_go();
     assert!(
-        pair.bench
-            .notes
-            .iter()
-            .any(|note| note.starts_with("t-0: the move to another log directory failed, and the replica stays where it is")),
+        pair.bench.notes.iter().any(|note| note.starts_with(
+            "t-0: the move to another log directory failed, and the replica stays where it is"
+        )),
         "{:?}",
         pair.bench.notes
     );
     assert_eq!(pair.bench.produce("t", 0, 1), E::NONE);
     pair.bench.break_second(false);
     pair.bench.crash();
-    assert_eq!((lies(&pair.bench).0, end_of_t(&pair.bench)), (0, 7), "the copy lacks the last record, and does not count");
+    assert_eq!(
+        (lies(&pair.bench).0, end_of_t(&pair.bench)),
+        (0, 7),
+        "the copy lacks the last record, and does not count"
+    );
 }
 
-/// Were the controller told of the old directory's failure before the move, it would take the log in the new one for empty, and nobody could lead.
+/// Were the controller told of the old directory's failure before the move, it would take the log
+/// in the new one for empty, and nobody could lead.
 #[test]
 fn a_replica_is_offline_until_its_new_directory_is_back_when_both_fail_at_the_last_moment() {
     passes!("a replica has moved to a directory that went offline meanwhile");
     let third = LogDir { path: "/third".to_owned(), id: Uuid([9; 16]) };
-    let mut pair = Pair { bench: Bench::among(&[], |config| config.broker.dirs.push(third)), epoch: -1 };
+    let mut pair =
+        Pair { bench: Bench::among(&[], |config| config.broker.dirs.push(third)), epoch: -1 };
     hold_switch(&mut pair, 2, 1);
     pair.bench.break_dirs(&[1, 2]);
     pair.bench.pass(Duration::from_secs(2));
@@ -896,7 +1141,11 @@ fn a_replica_is_offline_until_its_new_directory_is_back_when_both_fail_at_the_la
     assert_eq!(pair.bench.produce("t", 0, 1), E::KAFKA_STORAGE_ERROR);
     pair.bench.pass(Duration::from_secs(5));
     let (_, image) = pair.bench.broker.committed_metadata();
-    assert_eq!(image.brokers()[&BrokerId(1)].directories, [Uuid([7; 16])], "both failures are told in the end");
+    assert_eq!(
+        image.brokers()[&BrokerId(1)].directories,
+        [Uuid([7; 16])],
+        "both failures are told in the end"
+    );
     assert_eq!(pair.partition().leader_id, BrokerId(-1));
     pair.bench.break_dirs(&[]);
     pair.bench.crash();
@@ -917,7 +1166,10 @@ fn a_replica_that_comes_back_and_leaves_again_while_its_old_log_is_deleted_gets_
     pair.bench.ask(0, reassigned(&[2]));
     assert_eq!(pair.bench.answer(back), None, "it waits for the log");
     pair.bench.let_go();
-    let answered = answer!(AlterPartitionReassignments, pair.bench.answer(back).expect("there is nothing to wait for"));
+    let answered = answer!(
+        AlterPartitionReassignments,
+        pair.bench.answer(back).expect("there is nothing to wait for")
+    );
     assert_eq!(answered.responses[0].partitions[0].error_code, E::NONE);
     assert_eq!(pair.bench.dirs_with("t-0"), [0; 0]);
 }
@@ -934,8 +1186,15 @@ fn a_copy_begins_anew_when_what_it_was_about_to_read_is_deleted() {
     let (from, to) = lies(&pair.bench);
     pair.bench.send(CLIENT, 2, move_to(to));
     pair.bench.hold(|op| matches!(op, StoreOp::Load { .. }));
-    let partitions = vec![DeleteRecordsPartition { partition_index: PartitionIndex(0), offset: Offset(4) }];
-    pair.bench.ask(2, DeleteRecordsRequest { topics: vec![DeleteRecordsTopic { name: "t".to_owned(), partitions }], timeout_ms: 1000 });
+    let partitions =
+        vec![DeleteRecordsPartition { partition_index: PartitionIndex(0), offset: Offset(4) }];
+    pair.bench.ask(
+        2,
+        DeleteRecordsRequest {
+            topics: vec![DeleteRecordsTopic { name: "t".to_owned(), partitions }],
+            timeout_ms: 1000,
+        },
+    );
     pair.bench.let_go();
     assert_eq!(lies(&pair.bench), (to, from), "{:?}", pair.bench.notes);
     pair.bench.crash();
@@ -949,16 +1208,29 @@ fn a_leader_without_the_listener_of_who_asks_is_not_named() {
     pair.create(&[2, 1], &[]);
     assert_eq!((pair.partition().error_code, pair.partition().leader_id), (E::NONE, OTHER));
     pair.register(&[("INTERNAL", 9092)]);
-    for (version, code) in [(12, E::LISTENER_NOT_FOUND), (6, E::LISTENER_NOT_FOUND), (5, E::LEADER_NOT_AVAILABLE)] {
-        let topics = Some(vec![MetadataRequestTopic { name: Some("t".to_owned()), ..Default::default() }]);
-        let told = answer!(Metadata, pair.bench.ask(version, MetadataRequest { topics, ..Default::default() }));
+    for (version, code) in
+        [(12, E::LISTENER_NOT_FOUND), (6, E::LISTENER_NOT_FOUND), (5, E::LEADER_NOT_AVAILABLE)]
+    {
+        let topics =
+            Some(vec![MetadataRequestTopic { name: Some("t".to_owned()), ..Default::default() }]);
+        let told = answer!(
+            Metadata,
+            pair.bench.ask(version, MetadataRequest { topics, ..Default::default() })
+        );
         let partition = &told.topics[0].partitions[0];
-        assert_eq!((partition.error_code, partition.leader_id), (code, BrokerId(-1)), "version {version}");
+        assert_eq!(
+            (partition.error_code, partition.leader_id),
+            (code, BrokerId(-1)),
+            "version {version}"
+        );
         assert_eq!(partition.offline_replicas, [OTHER], "version {version}");
         assert!(told.brokers.iter().all(|broker| broker.node_id != OTHER), "version {version}");
     }
     let topics = vec![TopicRequest { name: "t".to_owned() }];
-    let request = DescribeTopicPartitionsRequest { topics, response_partition_limit: 10, cursor: None };
-    let partition = answer!(DescribeTopicPartitions, pair.bench.ask(0, request)).topics[0].partitions[0].clone();
+    let request =
+        DescribeTopicPartitionsRequest { topics, response_partition_limit: 10, cursor: None };
+    let partition = answer!(DescribeTopicPartitions, pair.bench.ask(0, request)).topics[0]
+        .partitions[0]
+        .clone();
     assert_eq!((partition.leader_id, partition.offline_replicas), (BrokerId(-1), vec![OTHER]));
 }

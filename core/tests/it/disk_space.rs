@@ -8,8 +8,19 @@ use klamm_protocol::wire::api::create_topics::{CreatableTopic, CreateTopicsReque
 use std::time::Duration;
 
 fn create_topic(bench: &mut Bench) {
-    let topic = CreatableTopic { name: "t".to_owned(), num_partitions: 1, replication_factor: 1, ..Default::default() };
-    let made = answer!(CreateTopics, bench.ask(7, CreateTopicsRequest { topics: vec![topic], timeout_ms: 1000, ..Default::default() }));
+    let topic = CreatableTopic {
+        name: "t".to_owned(),
+        num_partitions: 1,
+        replication_factor: 1,
+        ..Default::default()
+    };
+    let made = answer!(
+        CreateTopics,
+        bench.ask(
+            7,
+            CreateTopicsRequest { topics: vec![topic], timeout_ms: 1000, ..Default::default() }
+        )
+    );
     assert_eq!(made.topics[0].error_code, E::NONE);
 }
 
@@ -29,7 +40,10 @@ fn produce_stops_at_the_reserve_between_two_measurements() {
 #[test]
 fn only_retention_bytes_of_zero_deletes_the_active_segment() {
     for (bytes, start) in [("0", 3), ("1", 0)] {
-        let mut bench = Bench::new(&[("log.retention.bytes", bytes), ("log.retention.check.interval.ms", "1000")]);
+        let mut bench = Bench::new(&[
+            ("log.retention.bytes", bytes),
+            ("log.retention.check.interval.ms", "1000"),
+        ]);
         create_topic(&mut bench);
         assert_eq!(bench.produce("t", 0, 3), E::NONE);
         bench.pass(Duration::from_secs(2));

@@ -1,13 +1,17 @@
-//! What real clients and the real broker said to each other, recorded by `.ci/capture.py`: each frame is read, and written again to the same bytes.
+//! What real clients and the real broker said to each other, recorded by `.ci/capture.py`: each
+//! frame is read, and written again to the same bytes.
 //!
-//! A file per client holds one request and one response of each API and version it was seen to use, as `Api version request|response hex`.
+//! A file per client holds one request and one response of each API and version it was seen to use,
+//! as `Api version request|response hex`.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
 use bytes::Bytes;
-use klamm_protocol::{ApiKey, Refused, decode_request, decode_response, encode_request, encode_response};
+use klamm_protocol::{
+    ApiKey, Refused, decode_request, decode_response, encode_request, encode_response,
+};
 
 struct Captured {
     client: String,
@@ -21,11 +25,16 @@ fn unhex(text: &str) -> Bytes {
     let digits = text.as_bytes();
     assert_eq!(digits.len() % 2, 0);
     let nibble = |b: u8| char::from(b).to_digit(16).expect("a hex digit");
-    digits.chunks(2).map(|d| u8::try_from(nibble(d[0]) << 4 | nibble(d[1])).expect("two digits are a byte")).collect()
+    digits
+        .chunks(2)
+        .map(|d| u8::try_from(nibble(d[0]) << 4 | nibble(d[1])).expect("two digits are a byte"))
+        .collect()
 }
 
 fn parse(client: &str, line: &str) -> Captured {
-    let [api, version, direction, frame] = line.split(' ').collect::<Vec<_>>()[..] else { panic!("{client}: {line}") };
+    let [api, version, direction, frame] = line.split(' ').collect::<Vec<_>>()[..] else {
+        panic!("{client}: {line}")
+    };
     assert!(["request", "response"].contains(&direction), "{client}: {line}");
     Captured {
         client: client.to_owned(),
@@ -38,7 +47,10 @@ fn parse(client: &str, line: &str) -> Captured {
 
 fn captured() -> Vec<Captured> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/frames");
-    let files: BTreeSet<_> = fs::read_dir(folder).expect("the fixtures are there").map(|f| f.expect("readable").path()).collect();
+    let files: BTreeSet<_> = fs::read_dir(folder)
+        .expect("the fixtures are there")
+        .map(|f| f.expect("readable").path())
+        .collect();
     let read = |path: &std::path::PathBuf| {
         let client = path.file_stem().expect("a name").to_string_lossy().into_owned();
         let text = fs::read_to_string(path).expect("a text file");
@@ -49,26 +61,38 @@ fn captured() -> Vec<Captured> {
 
 /// The API and version of a captured message, if they are supported.
 fn spoken_as(c: &Captured) -> Option<(ApiKey, i16)> {
-    let api = ApiKey::ALL.iter().find(|api| api.name() == c.api && api.versions().contains(&c.version));
+    let api =
+        ApiKey::ALL.iter().find(|api| api.name() == c.api && api.versions().contains(&c.version));
     api.map(|api| (*api, c.version))
 }
 
 /// Checks one frame; `None` when it asks an API that is not spoken.
 fn read_and_written_again(c: &Captured) -> Option<&'static str> {
-    let what = format!("{} {} v{} {}", c.client, c.api, c.version, if c.request { "request" } else { "response" });
+    let what = format!(
+        "{} {} v{} {}",
+        c.client,
+        c.api,
+        c.version,
+        if c.request { "request" } else { "response" }
+    );
     let Some((api, version)) = spoken_as(c) else {
         if c.request {
             let refused = decode_request(c.frame.clone()).expect_err("it is not spoken");
-            assert!(matches!(refused, Refused::UnknownApi { .. } | Refused::UnsupportedVersion(_)), "{what}: {refused}");
+            assert!(
+                matches!(refused, Refused::UnknownApi { .. } | Refused::UnsupportedVersion(_)),
+                "{what}: {refused}"
+            );
         }
         return None;
     };
     let again = if c.request {
-        let (header, body) = decode_request(c.frame.clone()).unwrap_or_else(|e| panic!("{what}: {e}"));
+        let (header, body) =
+            decode_request(c.frame.clone()).unwrap_or_else(|e| panic!("{what}: {e}"));
         assert_eq!((header.api, header.version), (api, version), "{what}");
         encode_request(&header, &body)
     } else {
-        let (correlation, body) = decode_response(api, version, c.frame.clone()).unwrap_or_else(|e| panic!("{what}: {e:?}"));
+        let (correlation, body) = decode_response(api, version, c.frame.clone())
+            .unwrap_or_else(|e| panic!("{what}: {e:?}"));
         encode_response(correlation, version, &body)
     };
     assert_eq!(again.bytes().expect("nothing is in files")[4..], c.frame[..], "{what}");

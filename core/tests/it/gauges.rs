@@ -12,7 +12,11 @@ fn gauges(trio: &Trio, node: i32) -> Gauges {
 }
 
 fn led(gauges: &Gauges) -> LeaderGauges {
-    let mut led = gauges.replicas.iter().filter(|replica| &*replica.topic == "t").filter_map(|replica| replica.leader);
+    let mut led = gauges
+        .replicas
+        .iter()
+        .filter(|replica| &*replica.topic == "t")
+        .filter_map(|replica| replica.leader);
     led.next().expect("it is led there")
 }
 
@@ -24,20 +28,42 @@ fn a_follower_that_is_away_is_seen_at_its_leader_and_at_the_controller() {
     trio.pass(Duration::from_secs(2));
     let (leader, late) = (trio.leader("t"), trio.followers("t")[0]);
     let seen = gauges(&trio, leader);
-    assert_eq!((seen.unready.as_deref(), led(&seen)), (None, LeaderGauges { replicas: 3, in_sync: 3, is_under_min: false }));
+    assert_eq!(
+        (seen.unready.as_deref(), led(&seen)),
+        (None, LeaderGauges { replicas: 3, in_sync: 3, is_under_min: false })
+    );
     let (at_leader, at_follower) = (seen.traffic["t"], gauges(&trio, late).traffic["t"]);
-    assert_eq!((at_leader.records_in, at_follower.records_in, at_follower.replicated_in), (4, 0, at_leader.bytes_in));
+    assert_eq!(
+        (at_leader.records_in, at_follower.records_in, at_follower.replicated_in),
+        (4, 0, at_leader.bytes_in)
+    );
     assert_eq!((at_leader.replicated_out, at_leader.bytes_out), (2 * at_leader.bytes_in, 0));
 
     trio.kill(late);
     trio.pass(Duration::from_secs(40));
     let seen = gauges(&trio, trio.leader("t"));
-    assert_eq!((led(&seen), seen.isr_shrinks), (LeaderGauges { replicas: 3, in_sync: 2, is_under_min: true }, 1));
-    let alive: Vec<Gauges> = [1, 2, 3].into_iter().filter(|node| *node != late).map(|node| gauges(&trio, node)).collect();
-    let active: Vec<_> = alive.iter().filter_map(|seen| seen.cluster.map(|cluster| (seen, cluster))).collect();
+    assert_eq!(
+        (led(&seen), seen.isr_shrinks),
+        (LeaderGauges { replicas: 3, in_sync: 2, is_under_min: true }, 1)
+    );
+    let alive: Vec<Gauges> = [1, 2, 3]
+        .into_iter()
+        .filter(|node| *node != late)
+        .map(|node| gauges(&trio, node))
+        .collect();
+    let active: Vec<_> =
+        alive.iter().filter_map(|seen| seen.cluster.map(|cluster| (seen, cluster))).collect();
     let [(controller, cluster)] = active[..] else { panic!("{} are active", active.len()) };
     assert_eq!((cluster.active_brokers, cluster.fenced_brokers, cluster.leaderless), (2, 1, 0));
-    let lag = |node| controller.quorum.lags.iter().find(|(voter, _)| *voter == BrokerId(node)).expect("it votes").1;
+    let lag = |node| {
+        controller
+            .quorum
+            .lags
+            .iter()
+            .find(|(voter, _)| *voter == BrokerId(node))
+            .expect("it votes")
+            .1
+    };
     assert!(lag(late) > 0 && lag(controller.node.0) == 0);
 
     trio.start(late);
@@ -50,7 +76,10 @@ fn a_follower_that_is_away_is_seen_at_its_leader_and_at_the_controller() {
 fn a_broker_without_heartbeats_says_why_it_is_not_ready() {
     let mut trio = Trio::new(&[]);
     trio.pass(Duration::from_secs(2));
-    let node = [1, 2, 3].into_iter().find(|node| gauges(&trio, *node).cluster.is_none()).expect("one is active at most");
+    let node = [1, 2, 3]
+        .into_iter()
+        .find(|node| gauges(&trio, *node).cluster.is_none())
+        .expect("one is active at most");
     trio.lose(node, ApiKey::BrokerHeartbeat);
     trio.pass(Duration::from_secs(30));
     let why = gauges(&trio, node).unready.expect("it is fenced");

@@ -1,4 +1,5 @@
-//! Groups through a whole broker: who coordinates, what is acknowledged when, and what a restart finds.
+//! Groups through a whole broker: who coordinates, what is acknowledged when, and what a restart
+//! finds.
 
 use crate::answer;
 use crate::bench::Bench;
@@ -11,18 +12,29 @@ use klamm_protocol::passes;
 use klamm_protocol::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
 use klamm_protocol::wire::api::delete_topics::DeleteTopicsRequest;
 use klamm_protocol::wire::api::describe_groups::DescribeGroupsRequest;
-use klamm_protocol::wire::api::find_coordinator::{FindCoordinatorRequest, FindCoordinatorResponse};
+use klamm_protocol::wire::api::find_coordinator::{
+    FindCoordinatorRequest, FindCoordinatorResponse,
+};
 use klamm_protocol::wire::api::heartbeat::HeartbeatRequest;
-use klamm_protocol::wire::api::join_group::{JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse};
-use klamm_protocol::wire::api::offset_commit::{OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic};
-use klamm_protocol::wire::api::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopics};
+use klamm_protocol::wire::api::join_group::{
+    JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse,
+};
+use klamm_protocol::wire::api::offset_commit::{
+    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
+use klamm_protocol::wire::api::offset_fetch::{
+    OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopics,
+};
 use klamm_protocol::wire::api::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment};
 use klamm_protocol::{Request, Response};
 use std::time::Duration;
 
 fn find(bench: &mut Bench, version: i16, key_type: i8, keys: &[&str]) -> FindCoordinatorResponse {
-    let body =
-        FindCoordinatorRequest { key: keys[0].to_owned(), key_type, coordinator_keys: keys.iter().map(|key| (*key).to_owned()).collect() };
+    let body = FindCoordinatorRequest {
+        key: keys[0].to_owned(),
+        key_type,
+        coordinator_keys: keys.iter().map(|key| (*key).to_owned()).collect(),
+    };
     answer!(FindCoordinator, bench.ask(version, body))
 }
 
@@ -32,20 +44,40 @@ fn ready() -> Bench {
 }
 
 fn ready_with(more: &[(&str, &str)]) -> Bench {
-    let mut bench = Bench::new(&[&[("group.initial.rebalance.delay.ms", "0"), ("offsets.topic.num.partitions", "3")], more].concat());
+    let mut bench = Bench::new(
+        &[
+            &[("group.initial.rebalance.delay.ms", "0"), ("offsets.topic.num.partitions", "3")],
+            more,
+        ]
+        .concat(),
+    );
     find(&mut bench, 4, 0, &["g"]);
     create(&mut bench);
     bench
 }
 
 fn create(bench: &mut Bench) {
-    let topic = CreatableTopic { name: "t".to_owned(), num_partitions: 2, replication_factor: 1, ..Default::default() };
-    let body = answer!(CreateTopics, bench.ask(7, CreateTopicsRequest { topics: vec![topic], timeout_ms: 1000, validate_only: false }));
+    let topic = CreatableTopic {
+        name: "t".to_owned(),
+        num_partitions: 2,
+        replication_factor: 1,
+        ..Default::default()
+    };
+    let body = answer!(
+        CreateTopics,
+        bench.ask(
+            7,
+            CreateTopicsRequest { topics: vec![topic], timeout_ms: 1000, validate_only: false }
+        )
+    );
     assert_eq!(body.topics[0].error_code, E::NONE);
 }
 
 fn join(bench: &mut Bench, member: &str) -> JoinGroupResponse {
-    let protocol = JoinGroupRequestProtocol { name: "range".to_owned(), metadata: b"\0\x01\0\0\0\x01\0\x01t\xff\xff\xff\xff"[..].into() };
+    let protocol = JoinGroupRequestProtocol {
+        name: "range".to_owned(),
+        metadata: b"\0\x01\0\0\0\x01\0\x01t\xff\xff\xff\xff"[..].into(),
+    };
     let body = JoinGroupRequest {
         group_id: "g".to_owned(),
         session_timeout_ms: 10_000,
@@ -69,13 +101,21 @@ fn sync_request(member: &str, generation_id: i32) -> SyncGroupRequest {
         member_id: member.to_owned(),
         protocol_type: Some("consumer".to_owned()),
         protocol_name: Some("range".to_owned()),
-        assignments: vec![SyncGroupRequestAssignment { member_id: member.to_owned(), assignment: b"mine"[..].into() }],
+        assignments: vec![SyncGroupRequestAssignment {
+            member_id: member.to_owned(),
+            assignment: b"mine"[..].into(),
+        }],
         ..Default::default()
     }
 }
 
 fn heartbeat(bench: &mut Bench, member: &str, generation_id: i32) -> E {
-    let body = HeartbeatRequest { group_id: "g".to_owned(), generation_id, member_id: member.to_owned(), ..Default::default() };
+    let body = HeartbeatRequest {
+        group_id: "g".to_owned(),
+        generation_id,
+        member_id: member.to_owned(),
+        ..Default::default()
+    };
     answer!(Heartbeat, bench.ask(4, body)).error_code
 }
 
@@ -90,7 +130,11 @@ fn commit_request(member: &str, generation: i32, offset: i64) -> OffsetCommitReq
         group_id: "g".to_owned(),
         generation_id_or_member_epoch: generation,
         member_id: member.to_owned(),
-        topics: vec![OffsetCommitRequestTopic { name: "t".to_owned(), topic_id: Uuid::ZERO, partitions: vec![partition] }],
+        topics: vec![OffsetCommitRequestTopic {
+            name: "t".to_owned(),
+            topic_id: Uuid::ZERO,
+            partitions: vec![partition],
+        }],
         ..Default::default()
     }
 }
@@ -100,8 +144,16 @@ fn committed(answer: Response) -> E {
 }
 
 fn fetch_request() -> OffsetFetchRequest {
-    let topic = OffsetFetchRequestTopics { name: "t".to_owned(), partition_indexes: vec![PartitionIndex(1)], ..Default::default() };
-    let group = OffsetFetchRequestGroup { group_id: "g".to_owned(), topics: Some(vec![topic]), ..Default::default() };
+    let topic = OffsetFetchRequestTopics {
+        name: "t".to_owned(),
+        partition_indexes: vec![PartitionIndex(1)],
+        ..Default::default()
+    };
+    let group = OffsetFetchRequestGroup {
+        group_id: "g".to_owned(),
+        topics: Some(vec![topic]),
+        ..Default::default()
+    };
     OffsetFetchRequest { groups: vec![group], ..Default::default() }
 }
 
@@ -124,18 +176,31 @@ fn stable(bench: &mut Bench) -> (String, i32) {
 #[test]
 fn the_first_question_for_a_coordinator_makes_its_topic() {
     let mut bench = Bench::new(&[]);
-    let correlation = bench.send(ConnId(1), 4, FindCoordinatorRequest { coordinator_keys: vec!["g".to_owned()], ..Default::default() });
+    let correlation = bench.send(
+        ConnId(1),
+        4,
+        FindCoordinatorRequest { coordinator_keys: vec!["g".to_owned()], ..Default::default() },
+    );
     let first = answer!(FindCoordinator, bench.answer(correlation).expect("at once"));
     assert_eq!(first.coordinators[0].error_code, E::COORDINATOR_NOT_AVAILABLE);
     bench.settle();
-    assert_eq!(bench.folders().iter().filter(|name| name.starts_with("__consumer_offsets-")).count(), 50);
+    assert_eq!(
+        bench.folders().iter().filter(|name| name.starts_with("__consumer_offsets-")).count(),
+        50
+    );
     let body = find(&mut bench, 4, 0, &["g", "h", "g"]);
-    let told: Vec<_> =
-        body.coordinators.iter().map(|c| (&*c.key, c.error_code, c.node_id, &*c.host, c.port, c.error_message.as_deref())).collect();
+    let told: Vec<_> = body
+        .coordinators
+        .iter()
+        .map(|c| (&*c.key, c.error_code, c.node_id, &*c.host, c.port, c.error_message.as_deref()))
+        .collect();
     let here = |key| (key, E::NONE, BrokerId(1), "localhost", 9092, Some(""));
     assert_eq!(told, [here("g"), here("h"), here("g")], "in the order of the question");
     let old = find(&mut bench, 3, 0, &["g"]);
-    assert_eq!((old.error_code, old.node_id, old.port, old.error_message.as_deref()), (E::NONE, BrokerId(1), 9092, Some("NONE")));
+    assert_eq!(
+        (old.error_code, old.node_id, old.port, old.error_message.as_deref()),
+        (E::NONE, BrokerId(1), 9092, Some("NONE"))
+    );
 }
 
 #[test]
@@ -143,7 +208,10 @@ fn an_invalid_key_has_no_coordinator() {
     let mut bench = ready();
     let folders = bench.folders();
     let body = find(&mut bench, 4, 2, &["share"]);
-    assert_eq!((body.coordinators[0].error_code, body.coordinators[0].node_id), (E::INVALID_REQUEST, BrokerId(-1)));
+    assert_eq!(
+        (body.coordinators[0].error_code, body.coordinators[0].node_id),
+        (E::INVALID_REQUEST, BrokerId(-1))
+    );
     assert_eq!(find(&mut bench, 3, 7, &["x"]).error_code, E::INVALID_REQUEST);
     assert_eq!(bench.folders(), folders, "and nothing is made for it");
 }
@@ -174,8 +242,14 @@ fn a_commit_that_was_acknowledged_survives_a_crash_and_the_group_too() {
     assert_eq!(heartbeat(&mut bench, &member, generation), E::NONE);
     let body = DescribeGroupsRequest { groups: vec!["g".to_owned()], ..Default::default() };
     let described = answer!(DescribeGroups, bench.ask(5, body));
-    assert_eq!((&*described.groups[0].group_state, &*described.groups[0].members[0].client_host), ("Stable", "/127.0.0.1"));
-    assert_eq!(committed(bench.ask(9, commit_request(&member, generation - 1, 7))), E::ILLEGAL_GENERATION);
+    assert_eq!(
+        (&*described.groups[0].group_state, &*described.groups[0].members[0].client_host),
+        ("Stable", "/127.0.0.1")
+    );
+    assert_eq!(
+        committed(bench.ask(9, commit_request(&member, generation - 1, 7))),
+        E::ILLEGAL_GENERATION
+    );
     bench.pass(Duration::from_secs(11));
     assert_eq!(heartbeat(&mut bench, &member, generation), E::UNKNOWN_MEMBER_ID);
     assert_eq!(fetch(&mut bench).0, 42);
@@ -196,9 +270,21 @@ fn a_fetch_does_not_show_what_a_crash_may_take_back() {
     let mut bench = ready();
     bench.open(ConnId(2));
     bench.send(ConnId(1), 9, commit_request("", -1, 2));
-    let topic = OffsetFetchRequestTopics { name: "t".to_owned(), partition_indexes: vec![PartitionIndex(1)], ..Default::default() };
-    let group = OffsetFetchRequestGroup { group_id: "g".to_owned(), topics: Some(vec![topic]), ..Default::default() };
-    let asked = bench.send(ConnId(2), 8, Request::from(OffsetFetchRequest { groups: vec![group], ..Default::default() }));
+    let topic = OffsetFetchRequestTopics {
+        name: "t".to_owned(),
+        partition_indexes: vec![PartitionIndex(1)],
+        ..Default::default()
+    };
+    let group = OffsetFetchRequestGroup {
+        group_id: "g".to_owned(),
+        topics: Some(vec![topic]),
+        ..Default::default()
+    };
+    let asked = bench.send(
+        ConnId(2),
+        8,
+        Request::from(OffsetFetchRequest { groups: vec![group], ..Default::default() }),
+    );
     bench.settle_until(|op| matches!(op, StoreOp::Sync { .. }));
     assert!(bench.answer(asked).is_none());
     bench.settle();
@@ -221,9 +307,18 @@ fn offsets_go_with_their_topic() {
 fn groups_begin_anew_when_their_topic_is_deleted() {
     let mut bench = ready_with(&[("internal.topic.protection.enable", "false")]);
     let (member, generation) = stable(&mut bench);
-    bench.ask(5, DeleteTopicsRequest { topic_names: vec!["__consumer_offsets".to_owned()], ..Default::default() });
+    bench.ask(
+        5,
+        DeleteTopicsRequest {
+            topic_names: vec!["__consumer_offsets".to_owned()],
+            ..Default::default()
+        },
+    );
     assert_eq!(heartbeat(&mut bench, &member, generation), E::NOT_COORDINATOR);
-    assert_eq!(find(&mut bench, 4, 0, &["g"]).coordinators[0].error_code, E::COORDINATOR_NOT_AVAILABLE);
+    assert_eq!(
+        find(&mut bench, 4, 0, &["g"]).coordinators[0].error_code,
+        E::COORDINATOR_NOT_AVAILABLE
+    );
     assert_eq!(find(&mut bench, 4, 0, &["g"]).coordinators[0].error_code, E::NONE);
     assert_eq!(heartbeat(&mut bench, &member, generation), E::UNKNOWN_MEMBER_ID);
 }
@@ -235,35 +330,64 @@ fn groups_that_cannot_be_read_are_not_taken_for_empty_and_are_read_again() {
     assert_eq!(committed(bench.ask(9, commit_request("", -1, 42))), E::NONE);
     bench.refuse_loads(Some("__consumer_offsets"));
     bench.crash();
-    assert_eq!(answer!(OffsetFetch, bench.ask(8, fetch_request())).groups[0].error_code, E::NOT_COORDINATOR);
+    assert_eq!(
+        answer!(OffsetFetch, bench.ask(8, fetch_request())).groups[0].error_code,
+        E::NOT_COORDINATOR
+    );
     bench.refuse_loads(None);
     bench.pass(Duration::from_secs(11));
     assert_eq!(fetch(&mut bench).0, 42);
 }
 
-/// It would not read that commit, though its followers get it, and the next coordinator would tell another offset.
+/// It would not read that commit, though its followers get it, and the next coordinator would tell
+/// another offset.
 #[test]
 fn a_coordinator_that_leads_anew_reads_its_groups_when_all_of_them_is_written() {
     passes!("a coordinator waits for its own writes before it loads");
     const OFFSETS: &str = "__consumer_offsets";
     let mut trio = Trio::new(&[("offsets.topic.num.partitions", "1")]);
-    let topic = CreatableTopic { name: "t".to_owned(), num_partitions: 2, replication_factor: 1, ..Default::default() };
-    trio.ask(1, 7, CreateTopicsRequest { topics: vec![topic], timeout_ms: 1000, validate_only: false });
-    trio.ask(1, 4, FindCoordinatorRequest { coordinator_keys: vec!["g".to_owned()], ..Default::default() });
+    let topic = CreatableTopic {
+        name: "t".to_owned(),
+        num_partitions: 2,
+        replication_factor: 1,
+        ..Default::default()
+    };
+    trio.ask(
+        1,
+        7,
+        CreateTopicsRequest { topics: vec![topic], timeout_ms: 1000, validate_only: false },
+    );
+    trio.ask(
+        1,
+        4,
+        FindCoordinatorRequest { coordinator_keys: vec!["g".to_owned()], ..Default::default() },
+    );
     trio.pass(Duration::from_secs(2));
     let (leader, follower) = (trio.leader(OFFSETS), trio.followers(OFFSETS)[0]);
     let slow = trio.log(leader, OFFSETS);
-    trio.hold(leader, move |op| matches!(op, StoreOp::Append { log, .. } | StoreOp::Sync { log } if *log == slow));
+    trio.hold(
+        leader,
+        move |op| matches!(op, StoreOp::Append { log, .. } | StoreOp::Sync { log } if *log == slow),
+    );
     let commit = trio.send_by(2, leader, 9, commit_request("", -1, 42), Vec::new());
     // A replica that is taken away ends the epoch.
     let mut fewer = reassigned(&[leader, follower]);
     fewer.topics[0].name = OFFSETS.to_owned();
     trio.ask(leader, 0, fewer);
     trio.pass(Duration::from_secs(1));
-    assert_eq!((trio.leader(OFFSETS), trio.answer(commit).map(committed)), (leader, Some(E::NOT_COORDINATOR)));
-    assert_eq!(answer!(OffsetFetch, trio.ask(leader, 8, fetch_request())).groups[0].error_code, E::NOT_COORDINATOR);
+    assert_eq!(
+        (trio.leader(OFFSETS), trio.answer(commit).map(committed)),
+        (leader, Some(E::NOT_COORDINATOR))
+    );
+    assert_eq!(
+        answer!(OffsetFetch, trio.ask(leader, 8, fetch_request())).groups[0].error_code,
+        E::NOT_COORDINATOR
+    );
     trio.let_go(leader);
     trio.pass(Duration::from_secs(2));
     let fetched = answer!(OffsetFetch, trio.ask(leader, 8, fetch_request()));
-    assert_eq!((fetched.groups[0].error_code, fetched.groups[0].topics[0].partitions[0].committed_offset), (E::NONE, Offset(42)));
+    assert_eq!(
+        (fetched.groups[0].error_code, fetched.groups[0].topics[0].partitions[0].committed_offset),
+        (E::NONE, Offset(42))
+    );
 }

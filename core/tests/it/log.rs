@@ -1,4 +1,5 @@
-//! Produce and the requests that ask about a log's ends: what they do with repetitions and odd epochs.
+//! Produce and the requests that ask about a log's ends: what they do with repetitions and odd
+//! epochs.
 
 use crate::answer;
 use crate::bench::{Bench, CLIENT};
@@ -8,15 +9,30 @@ use klamm_protocol::id::{BrokerId, ConnId, LeaderEpoch, Offset, PartitionIndex};
 use klamm_protocol::passes;
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
-use klamm_protocol::wire::api::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
+use klamm_protocol::wire::api::delete_records::{
+    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
+};
 use klamm_protocol::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
-use klamm_protocol::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsTopic};
+use klamm_protocol::wire::api::list_offsets::{
+    ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsTopic,
+};
 use klamm_protocol::wire::api::metadata::MetadataRequest;
 
 fn with_topic(name: &str) -> Bench {
     let mut bench = Bench::new(&[]);
-    let topic = CreatableTopic { name: name.to_owned(), num_partitions: 2, replication_factor: 1, ..Default::default() };
-    let made = answer!(CreateTopics, bench.ask(7, CreateTopicsRequest { topics: vec![topic], timeout_ms: 1000, ..Default::default() }));
+    let topic = CreatableTopic {
+        name: name.to_owned(),
+        num_partitions: 2,
+        replication_factor: 1,
+        ..Default::default()
+    };
+    let made = answer!(
+        CreateTopics,
+        bench.ask(
+            7,
+            CreateTopicsRequest { topics: vec![topic], timeout_ms: 1000, ..Default::default() }
+        )
+    );
     assert_eq!(made.topics[0].error_code, E::NONE);
     bench
 }
@@ -28,11 +44,22 @@ fn latest(bench: &mut Bench, indexes: &[i32], epoch: i32) -> Vec<ListOffsetsPart
         timestamp: Timestamp(-1),
         ..Default::default()
     };
-    let topic = ListOffsetsTopic { name: "t".to_owned(), partitions: indexes.iter().map(of).collect() };
-    answer!(ListOffsets, bench.ask(5, ListOffsetsRequest { replica_id: BrokerId(-1), topics: vec![topic], ..Default::default() }))
-        .topics
-        .remove(0)
-        .partitions
+    let topic =
+        ListOffsetsTopic { name: "t".to_owned(), partitions: indexes.iter().map(of).collect() };
+    answer!(
+        ListOffsets,
+        bench.ask(
+            5,
+            ListOffsetsRequest {
+                replica_id: BrokerId(-1),
+                topics: vec![topic],
+                ..Default::default()
+            }
+        )
+    )
+    .topics
+    .remove(0)
+    .partitions
 }
 
 #[test]
@@ -40,7 +67,12 @@ fn of_a_partition_named_twice_the_last_batch_counts_and_is_answered_once() {
     passes!("a produce request names a partition twice");
     let mut bench = with_topic("t");
     let answer = bench.produce_all(&[("t", 0, 3), ("t", 1, 1), ("t", 0, 5)]);
-    let answers: Vec<_> = answer.responses.iter().flat_map(|t| &t.partition_responses).map(|p| (p.index.0, p.error_code)).collect();
+    let answers: Vec<_> = answer
+        .responses
+        .iter()
+        .flat_map(|t| &t.partition_responses)
+        .map(|p| (p.index.0, p.error_code))
+        .collect();
     assert_eq!(answers, [(1, E::NONE), (0, E::NONE)]);
     let ends: Vec<_> = latest(&mut bench, &[0, 1], -1).iter().map(|p| p.offset).collect();
     assert_eq!(ends, [Offset(5), Offset(1)]);
@@ -49,14 +81,19 @@ fn of_a_partition_named_twice_the_last_batch_counts_and_is_answered_once() {
 #[test]
 fn a_partition_listed_twice_is_refused_once() {
     let mut bench = with_topic("t");
-    let answers: Vec<_> = latest(&mut bench, &[0, 1, 0], -1).iter().map(|p| (p.partition_index.0, p.error_code)).collect();
+    let answers: Vec<_> = latest(&mut bench, &[0, 1, 0], -1)
+        .iter()
+        .map(|p| (p.partition_index.0, p.error_code))
+        .collect();
     assert_eq!(answers, [(0, E::INVALID_REQUEST), (1, E::NONE)]);
 }
 
 #[test]
 fn only_minus_one_says_nothing_of_the_epoch() {
     let mut bench = with_topic("t");
-    for (epoch, code) in [(-1, E::NONE), (0, E::NONE), (1, E::UNKNOWN_LEADER_EPOCH), (-2, E::FENCED_LEADER_EPOCH)] {
+    for (epoch, code) in
+        [(-1, E::NONE), (0, E::NONE), (1, E::UNKNOWN_LEADER_EPOCH), (-2, E::FENCED_LEADER_EPOCH)]
+    {
         assert_eq!(latest(&mut bench, &[0], epoch)[0].error_code, code, "epoch {epoch}");
     }
 }
@@ -88,7 +125,10 @@ fn epochs_that_a_full_disk_refused_are_saved_later_or_at_shutdown() {
     stopped.stop();
     stopped.settle();
     assert_eq!(&stopped.file(EPOCHS)[..], b"0\n1\n0 0\n");
-    assert!(stopped.files().any(|path| path == "t-0/00000000000000000001.snapshot"), "Kafka would forget the producers");
+    assert!(
+        stopped.files().any(|path| path == "t-0/00000000000000000001.snapshot"),
+        "Kafka would forget the producers"
+    );
     bench.fill(None);
     bench.pass(std::time::Duration::from_secs(10));
     assert_eq!(&bench.file(EPOCHS)[..], b"0\n1\n0 0\n");
@@ -107,9 +147,11 @@ fn records_that_are_deleted_while_they_are_looked_up_are_out_of_range() {
     bench.crash();
     let partitions = vec![FetchPartition { partition_max_bytes: 1 << 20, ..Default::default() }];
     let topics = vec![FetchTopic { topic: "t".to_owned(), partitions, ..Default::default() }];
-    let asked = bench.send(CLIENT, 12, FetchRequest { session_epoch: -1, topics, ..Default::default() });
+    let asked =
+        bench.send(CLIENT, 12, FetchRequest { session_epoch: -1, topics, ..Default::default() });
     bench.hold(|op| matches!(op, StoreOp::Locate { .. }));
-    let partitions = vec![DeleteRecordsPartition { partition_index: PartitionIndex(0), offset: Offset(3) }];
+    let partitions =
+        vec![DeleteRecordsPartition { partition_index: PartitionIndex(0), offset: Offset(3) }];
     let topics = vec![DeleteRecordsTopic { name: "t".to_owned(), partitions }];
     bench.open(ConnId(3));
     bench.ask_by(ConnId(3), 2, DeleteRecordsRequest { topics, timeout_ms: 1000 });

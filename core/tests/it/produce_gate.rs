@@ -1,4 +1,5 @@
-//! Produce requests that wait: for a log to open, or for their records to be checked outside the broker.
+//! Produce requests that wait: for a log to open, or for their records to be checked outside the
+//! broker.
 
 use crate::answer;
 use crate::bench::{Bench, CLIENT};
@@ -7,7 +8,9 @@ use klamm_core::broker::{Input, ProduceBatches, ProduceEvent, RecordCheck};
 use klamm_log::store::op::StoreOp;
 use klamm_protocol::error::ErrorCode as E;
 use klamm_protocol::id::{ConnId, CorrelationId, Offset};
-use klamm_protocol::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
+use klamm_protocol::wire::api::create_topics::{
+    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
+};
 use klamm_protocol::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use klamm_protocol::wire::api::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use klamm_protocol::wire::batch::Compression;
@@ -21,11 +24,24 @@ const ADMIN: ConnId = ConnId(9);
 /// Asks for the topic `t`; the store has done nothing about it yet.
 fn creating(configs: &[(&str, &str)]) -> Bench {
     let mut bench = Bench::new(&[]);
-    let config = |(name, value): &(&str, &str)| CreatableTopicConfig { name: (*name).to_owned(), value: Some((*value).to_owned()) };
+    let config = |(name, value): &(&str, &str)| CreatableTopicConfig {
+        name: (*name).to_owned(),
+        value: Some((*value).to_owned()),
+    };
     let configs = configs.iter().map(config).collect();
-    let topic = CreatableTopic { name: "t".to_owned(), num_partitions: 1, replication_factor: 1, configs, ..Default::default() };
+    let topic = CreatableTopic {
+        name: "t".to_owned(),
+        num_partitions: 1,
+        replication_factor: 1,
+        configs,
+        ..Default::default()
+    };
     bench.open(ADMIN);
-    bench.send(ADMIN, 7, CreateTopicsRequest { topics: vec![topic], timeout_ms: 10_000, validate_only: false });
+    bench.send(
+        ADMIN,
+        7,
+        CreateTopicsRequest { topics: vec![topic], timeout_ms: 10_000, validate_only: false },
+    );
     bench
 }
 
@@ -54,7 +70,10 @@ fn produce_requests_wait_in_order_for_a_log_that_is_opening() {
     bench.later(Duration::from_millis(999));
     assert_eq!(sent.map(|sent| outcome(&mut bench, sent)), [None, None]);
     bench.let_go();
-    assert_eq!(sent.map(|sent| outcome(&mut bench, sent)), [Some((E::NONE, Offset(0))), Some((E::NONE, Offset(1)))]);
+    assert_eq!(
+        sent.map(|sent| outcome(&mut bench, sent)),
+        [Some((E::NONE, Offset(0))), Some((E::NONE, Offset(1)))]
+    );
 }
 
 #[test]
@@ -63,20 +82,38 @@ fn the_wait_for_a_log_ends_with_the_timeout_of_each_request() {
     let sent = [bench.begin_produce("t"), bench.begin_produce("t")];
     assert_eq!(outcome(&mut bench, sent[0]), None);
     bench.later(Duration::from_secs(1));
-    assert_eq!(sent.map(|sent| outcome(&mut bench, sent)), [Some((E::NOT_LEADER_OR_FOLLOWER, Offset::UNKNOWN)); 2]);
+    assert_eq!(
+        sent.map(|sent| outcome(&mut bench, sent)),
+        [Some((E::NOT_LEADER_OR_FOLLOWER, Offset::UNKNOWN)); 2]
+    );
     bench.let_go();
     let retry = bench.begin_produce("t");
     bench.settle();
-    assert_eq!(outcome(&mut bench, retry), Some((E::NONE, Offset(0))), "nothing was appended before");
+    assert_eq!(
+        outcome(&mut bench, retry),
+        Some((E::NONE, Offset(0))),
+        "nothing was appended before"
+    );
 }
 
 /// Sends one record as a node does, with `work` to check it beforehand.
-fn offer(bench: &mut Bench, id: i32, topic: &str, codec: Compression, key: Option<&'static str>, mut work: Work) {
+fn offer(
+    bench: &mut Bench,
+    id: i32,
+    topic: &str,
+    codec: Compression,
+    key: Option<&'static str>,
+    mut work: Work,
+) {
     let mut builder = BatchBuilder::new(codec, None);
-    builder.push(bench.now().wall, &Payload { key: key.map(Bytes::from), value: Some("value".into()), headers: Vec::new() });
+    builder.push(
+        bench.now().wall,
+        &Payload { key: key.map(Bytes::from), value: Some("value".into()), headers: Vec::new() },
+    );
     let records = Some(builder.finish(Identity::NONE).pieces().cloned().collect());
     let partition_data = vec![PartitionProduceData { records, ..Default::default() }];
-    let topic_data = vec![TopicProduceData { name: topic.to_owned(), partition_data, ..Default::default() }];
+    let topic_data =
+        vec![TopicProduceData { name: topic.to_owned(), partition_data, ..Default::default() }];
     let mut body = ProduceRequest { acks: -1, timeout_ms: 1000, topic_data, ..Default::default() };
     let batches = ProduceBatches::take(&mut body, 0, &mut work);
     // Version 6 cannot carry zstd, but a topic may store it.
@@ -141,7 +178,11 @@ fn the_broker_itself_neither_recompresses_nor_looks_for_keys() {
         let (check, _) = events(&mut bench);
         assert_eq!(check.is_some(), needs_check, "{config:?}");
         check.into_iter().for_each(|check| run(&mut bench, *check));
-        assert_eq!(outcome(&mut bench, CorrelationId(100)).map(|(code, _)| code), Some(code), "{config:?}");
+        assert_eq!(
+            outcome(&mut bench, CorrelationId(100)).map(|(code, _)| code),
+            Some(code),
+            "{config:?}"
+        );
     }
 }
 

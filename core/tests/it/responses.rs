@@ -1,4 +1,5 @@
-//! Responses that must not depend on the speed of the broker's own disk, on deleted records, or on how another broker has stopped.
+//! Responses that must not depend on the speed of the broker's own disk, on deleted records, or on
+//! how another broker has stopped.
 
 use crate::answer;
 use crate::bench::{Bench, CLIENT};
@@ -10,18 +11,32 @@ use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::api::alter_partition_reassignments::{
     AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
 };
-use klamm_protocol::wire::api::alter_replica_log_dirs::{AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest};
-use klamm_protocol::wire::api::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
-use klamm_protocol::wire::api::create_topics::{CreatableReplicaAssignment, CreatableTopic, CreateTopicsRequest};
-use klamm_protocol::wire::api::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
+use klamm_protocol::wire::api::alter_replica_log_dirs::{
+    AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest,
+};
+use klamm_protocol::wire::api::create_partitions::{
+    CreatePartitionsRequest, CreatePartitionsTopic,
+};
+use klamm_protocol::wire::api::create_topics::{
+    CreatableReplicaAssignment, CreatableTopic, CreateTopicsRequest,
+};
+use klamm_protocol::wire::api::delete_records::{
+    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
+};
 use klamm_protocol::wire::api::delete_topics::DeleteTopicsRequest;
 use klamm_protocol::wire::api::describe_producers::{DescribeProducersRequest, TopicRequest};
 use klamm_protocol::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use klamm_protocol::wire::api::find_coordinator::FindCoordinatorRequest;
-use klamm_protocol::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
-use klamm_protocol::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
+use klamm_protocol::wire::api::incremental_alter_configs::{
+    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
+};
+use klamm_protocol::wire::api::list_offsets::{
+    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
+};
 use klamm_protocol::wire::api::metadata::{MetadataRequest, MetadataRequestTopic};
-use klamm_protocol::wire::api::offset_for_leader_epoch::{OffsetForLeaderEpochRequest, OffsetForLeaderTopic};
+use klamm_protocol::wire::api::offset_for_leader_epoch::{
+    OffsetForLeaderEpochRequest, OffsetForLeaderTopic,
+};
 use klamm_protocol::{Request, Response};
 use std::time::Duration;
 
@@ -31,7 +46,12 @@ const MAX_TIMESTAMP: i64 = -3;
 const SECOND: Duration = Duration::from_secs(1);
 
 fn create_topic() -> CreateTopicsRequest {
-    let topics = vec![CreatableTopic { name: "t".to_owned(), num_partitions: 1, replication_factor: 1, ..Default::default() }];
+    let topics = vec![CreatableTopic {
+        name: "t".to_owned(),
+        num_partitions: 1,
+        replication_factor: 1,
+        ..Default::default()
+    }];
     CreateTopicsRequest { topics, ..Default::default() }
 }
 
@@ -43,7 +63,8 @@ fn with_topic() -> Bench {
 }
 
 fn list_offsets(time: i64) -> ListOffsetsRequest {
-    let partitions = vec![ListOffsetsPartition { timestamp: Timestamp(time), ..Default::default() }];
+    let partitions =
+        vec![ListOffsetsPartition { timestamp: Timestamp(time), ..Default::default() }];
     ListOffsetsRequest {
         replica_id: BrokerId(-1),
         topics: vec![ListOffsetsTopic { name: "t".to_owned(), partitions }],
@@ -59,7 +80,10 @@ fn listed(response: Response) -> (E, i64) {
 /// With a timeout of 0.
 fn delete_records(before: i64) -> DeleteRecordsRequest {
     let partitions = vec![DeleteRecordsPartition { offset: Offset(before), ..Default::default() }];
-    DeleteRecordsRequest { topics: vec![DeleteRecordsTopic { name: "t".to_owned(), partitions }], timeout_ms: 0 }
+    DeleteRecordsRequest {
+        topics: vec![DeleteRecordsTopic { name: "t".to_owned(), partitions }],
+        timeout_ms: 0,
+    }
 }
 
 fn deleted(response: Response) -> (E, i64) {
@@ -83,9 +107,17 @@ fn a_cleanly_stopped_broker_gets_replicas_outside_the_isr() {
         ("transaction.state.log.num.partitions", "1"),
     ]);
     let assigned = |name: &str, brokers: &[i32]| {
-        let assignments =
-            vec![CreatableReplicaAssignment { broker_ids: brokers.iter().copied().map(BrokerId).collect(), ..Default::default() }];
-        let topic = CreatableTopic { name: name.to_owned(), num_partitions: -1, replication_factor: -1, assignments, ..Default::default() };
+        let assignments = vec![CreatableReplicaAssignment {
+            broker_ids: brokers.iter().copied().map(BrokerId).collect(),
+            ..Default::default()
+        }];
+        let topic = CreatableTopic {
+            name: name.to_owned(),
+            num_partitions: -1,
+            replication_factor: -1,
+            assignments,
+            ..Default::default()
+        };
         CreateTopicsRequest { topics: vec![topic], ..Default::default() }
     };
     trio.ask(1, 7, assigned("grown", &[3, 1, 2]));
@@ -97,19 +129,35 @@ fn a_cleanly_stopped_broker_gets_replicas_outside_the_isr() {
 
     trio.create("created", 3, &[]);
     trio.ask(1, 7, assigned("assigned", &[3, 1, 2]));
-    let topics = vec![CreatePartitionsTopic { name: "grown".to_owned(), count: 2, assignments: None }];
+    let topics =
+        vec![CreatePartitionsTopic { name: "grown".to_owned(), count: 2, assignments: None }];
     trio.ask(1, 3, CreatePartitionsRequest { topics, ..Default::default() });
-    let partitions = vec![ReassignablePartition { replicas: Some([1, 2, 3].map(BrokerId).to_vec()), ..Default::default() }];
+    let partitions = vec![ReassignablePartition {
+        replicas: Some([1, 2, 3].map(BrokerId).to_vec()),
+        ..Default::default()
+    }];
     let topics = vec![ReassignableTopic { name: "moved".to_owned(), partitions }];
     trio.ask(1, 0, AlterPartitionReassignmentsRequest { topics, ..Default::default() });
-    let topics = Some(vec![MetadataRequestTopic { name: Some("automatic".to_owned()), ..Default::default() }]);
-    trio.ask(1, 12, MetadataRequest { topics, allow_auto_topic_creation: true, ..Default::default() });
+    let topics = Some(vec![MetadataRequestTopic {
+        name: Some("automatic".to_owned()),
+        ..Default::default()
+    }]);
+    trio.ask(
+        1,
+        12,
+        MetadataRequest { topics, allow_auto_topic_creation: true, ..Default::default() },
+    );
     for key_type in [0, 1] {
-        trio.ask(1, 3, FindCoordinatorRequest { key: "k".to_owned(), key_type, ..Default::default() });
+        trio.ask(
+            1,
+            3,
+            FindCoordinatorRequest { key: "k".to_owned(), key_type, ..Default::default() },
+        );
         trio.pass(SECOND);
     }
     let sizes = |trio: &Trio| -> Vec<_> {
-        let partitions = trio.broker(1).view().image().topics().flat_map(|topic| topic.partitions.values());
+        let partitions =
+            trio.broker(1).view().image().topics().flat_map(|topic| topic.partitions.values());
         partitions.map(|partition| (partition.replicas.len(), partition.isr.len())).collect()
     };
     assert_eq!(sizes(&trio), [(3, 2); 8]);
@@ -121,14 +169,21 @@ fn a_cleanly_stopped_broker_gets_replicas_outside_the_isr() {
 #[test]
 fn a_write_does_not_time_out_on_the_local_disk_unless_that_stalls() {
     let mut bench = with_topic();
-    for (acks, timeout_ms, delay, code) in
-        [(1, 0, 2, E::NONE), (-1, 0, 2, E::NONE), (-1, -1, 2, E::NONE), (-1, 1, 60, E::REQUEST_TIMED_OUT)]
-    {
+    for (acks, timeout_ms, delay, code) in [
+        (1, 0, 2, E::NONE),
+        (-1, 0, 2, E::NONE),
+        (-1, -1, 2, E::NONE),
+        (-1, 1, 60, E::REQUEST_TIMED_OUT),
+    ] {
         let sent = bench.send_records(CLIENT, acks, timeout_ms, &[1]);
         bench.hold(is_sync);
         bench.pass(delay * SECOND);
         bench.let_go();
-        assert_eq!(bench.answer(sent).map(produced), Some(code), "acks={acks}, timeout {timeout_ms}");
+        assert_eq!(
+            bench.answer(sent).map(produced),
+            Some(code),
+            "acks={acks}, timeout {timeout_ms}"
+        );
     }
 }
 
@@ -172,7 +227,11 @@ fn acks_1_waits_for_the_sync_only_while_no_follower_is_in_sync() {
 fn recreating(slow: fn(&StoreOp) -> bool) -> Bench {
     let (mut bench, other) = (with_topic(), ConnId(10));
     bench.open(other);
-    bench.send(other, 5, DeleteTopicsRequest { topic_names: vec!["t".to_owned()], ..Default::default() });
+    bench.send(
+        other,
+        5,
+        DeleteTopicsRequest { topic_names: vec!["t".to_owned()], ..Default::default() },
+    );
     bench.send(ADMIN, 7, create_topic());
     bench.hold(slow);
     bench
@@ -181,13 +240,19 @@ fn recreating(slow: fn(&StoreOp) -> bool) -> Bench {
 #[test]
 fn every_request_for_a_new_partition_waits_for_its_log() {
     let (name, indexes) = (|| "t".to_owned(), || vec![PartitionIndex(0)]);
-    let fetched = vec![FetchTopic { topic: name(), partitions: vec![FetchPartition::default()], ..Default::default() }];
+    let fetched = vec![FetchTopic {
+        topic: name(),
+        partitions: vec![FetchPartition::default()],
+        ..Default::default()
+    }];
     let epochs = vec![OffsetForLeaderTopic { topic: name(), partitions: vec![Default::default()] }];
     let dirs = vec![AlterReplicaLogDir {
         path: "/data".to_owned(),
         topics: vec![AlterReplicaLogDirTopic { name: name(), partitions: indexes() }],
     }];
-    let producers = DescribeProducersRequest { topics: vec![TopicRequest { name: name(), partition_indexes: indexes() }] };
+    let producers = DescribeProducersRequest {
+        topics: vec![TopicRequest { name: name(), partition_indexes: indexes() }],
+    };
     let requests: [(i16, Request); 6] = [
         (7, list_offsets(LATEST).into()),
         (2, delete_records(0).into()),
@@ -196,7 +261,8 @@ fn every_request_for_a_new_partition_waits_for_its_log() {
         (2, AlterReplicaLogDirsRequest { dirs }.into()),
         (0, producers.into()),
     ];
-    let slow_operations: [fn(&StoreOp) -> bool; 2] = [|op| matches!(op, StoreOp::Create { .. }), |op| matches!(op, StoreOp::Delete { .. })];
+    let slow_operations: [fn(&StoreOp) -> bool; 2] =
+        [|op| matches!(op, StoreOp::Create { .. }), |op| matches!(op, StoreOp::Delete { .. })];
     for slow in slow_operations {
         for (version, request) in &requests {
             let mut bench = recreating(slow);
@@ -224,7 +290,11 @@ fn the_largest_timestamp_is_that_of_a_record_that_is_not_deleted() {
         }
         for (start, expected) in (0..).zip([1, 1, 3, 3, 4, 6, 6, 7, 8, -1]) {
             bench.ask(2, delete_records(start));
-            assert_eq!(listed(bench.ask(7, list_offsets(MAX_TIMESTAMP))), (E::NONE, expected), "from {start}, in batches of {batch_size}");
+            assert_eq!(
+                listed(bench.ask(7, list_offsets(MAX_TIMESTAMP))),
+                (E::NONE, expected),
+                "from {start}, in batches of {batch_size}"
+            );
         }
     }
 }
@@ -235,16 +305,32 @@ fn sasl_tuning_keys_can_be_set_for_one_broker() {
     for (broker, name, value, code) in [
         ("1", "sasl.kerberos.min.time.before.relogin", "58000", E::NONE),
         ("1", "sasl.kerberos.service.name", "kafka", E::NONE),
-        ("1", "listener.name.plaintext.oauthbearer.sasl.login.refresh.window.factor", "0.7", E::NONE),
+        (
+            "1",
+            "listener.name.plaintext.oauthbearer.sasl.login.refresh.window.factor",
+            "0.7",
+            E::NONE,
+        ),
         ("1", "sasl.login.refresh.buffer.seconds", "soon", E::INVALID_REQUEST),
         ("1", "sasl.login.retry.backoff.ms", "5", E::INVALID_REQUEST),
         ("", "sasl.kerberos.min.time.before.relogin", "58000", E::INVALID_REQUEST),
         // This driver applies no TLS settings.
         ("1", "listener.name.plaintext.ssl.truststore.location", "ca.pem", E::INVALID_REQUEST),
     ] {
-        let configs = vec![AlterableConfig { name: name.to_owned(), config_operation: 0, value: Some(value.to_owned()) }];
-        let resources = vec![AlterConfigsResource { resource_type: 4, resource_name: broker.to_owned(), configs }];
-        let response = answer!(IncrementalAlterConfigs, bench.ask(1, IncrementalAlterConfigsRequest { resources, validate_only: false }));
+        let configs = vec![AlterableConfig {
+            name: name.to_owned(),
+            config_operation: 0,
+            value: Some(value.to_owned()),
+        }];
+        let resources = vec![AlterConfigsResource {
+            resource_type: 4,
+            resource_name: broker.to_owned(),
+            configs,
+        }];
+        let response = answer!(
+            IncrementalAlterConfigs,
+            bench.ask(1, IncrementalAlterConfigsRequest { resources, validate_only: false })
+        );
         assert_eq!(response.responses[0].error_code, code, "{name}");
     }
 }

@@ -1,4 +1,5 @@
-//! What the recorded answers of Kafka in `.ci/authorization` cannot show: ACLs and quotas over time, limits, and nodes of an older release.
+//! What the recorded answers of Kafka in `.ci/authorization` cannot show: ACLs and quotas over
+//! time, limits, and nodes of an older release.
 
 use crate::answer;
 use crate::bench::{Bench, CLIENT, NODE};
@@ -8,9 +9,15 @@ use klamm_metadata::security::acl::{Operation, Permission, ResourceType};
 use klamm_metadata::security::{AUTHORIZER, STANDARD_AUTHORIZER, SUPER_USERS, quota};
 use klamm_protocol::error::ErrorCode as E;
 use klamm_protocol::id::{BrokerId, ConnId, CorrelationId, Uuid};
-use klamm_protocol::wire::api::alter_client_quotas::{AlterClientQuotasRequest, EntityData, EntryData, OpData};
-use klamm_protocol::wire::api::alter_configs::{AlterConfigsRequest, AlterConfigsResource, AlterableConfig};
-use klamm_protocol::wire::api::broker_registration::{BrokerRegistrationRequest, Feature, Listener};
+use klamm_protocol::wire::api::alter_client_quotas::{
+    AlterClientQuotasRequest, EntityData, EntryData, OpData,
+};
+use klamm_protocol::wire::api::alter_configs::{
+    AlterConfigsRequest, AlterConfigsResource, AlterableConfig,
+};
+use klamm_protocol::wire::api::broker_registration::{
+    BrokerRegistrationRequest, Feature, Listener,
+};
 use klamm_protocol::wire::api::consumer_group_describe::ConsumerGroupDescribeRequest;
 use klamm_protocol::wire::api::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
 use klamm_protocol::wire::api::create_acls::{AclCreation, CreateAclsRequest};
@@ -25,7 +32,8 @@ const ANN: ConnId = ConnId(77);
 
 /// A broker with the topic `t`. `CLIENT` is a super user, and `ANN` is not.
 fn secured() -> Bench {
-    let mut bench = Bench::among(&[(AUTHORIZER, STANDARD_AUTHORIZER), (SUPER_USERS, "User:ANONYMOUS")], |_| {});
+    let mut bench =
+        Bench::among(&[(AUTHORIZER, STANDARD_AUTHORIZER), (SUPER_USERS, "User:ANONYMOUS")], |_| {});
     assert_eq!(create_topic(&mut bench, CLIENT, "t", 1), E::NONE);
     bench.open(ANN);
     bench.broker.set_certificate_name(ANN, "ann");
@@ -33,13 +41,27 @@ fn secured() -> Bench {
 }
 
 fn create_topic(bench: &mut Bench, conn: ConnId, name: &str, num_partitions: i32) -> E {
-    let topics = vec![CreatableTopic { name: name.to_owned(), num_partitions, replication_factor: 1, ..Default::default() }];
-    answer!(CreateTopics, bench.ask_by(conn, 7, CreateTopicsRequest { topics, ..Default::default() })).topics[0].error_code
+    let topics = vec![CreatableTopic {
+        name: name.to_owned(),
+        num_partitions,
+        replication_factor: 1,
+        ..Default::default()
+    }];
+    answer!(
+        CreateTopics,
+        bench.ask_by(conn, 7, CreateTopicsRequest { topics, ..Default::default() })
+    )
+    .topics[0]
+        .error_code
 }
 
 /// The first error in the response.
 fn alter(bench: &mut Bench, request: impl Into<Request>) -> E {
-    encode_response(CorrelationId(0), 1, &bench.ask(1, request)).errors.first().copied().unwrap_or(E::NONE)
+    encode_response(CorrelationId(0), 1, &bench.ask(1, request))
+        .errors
+        .first()
+        .copied()
+        .unwrap_or(E::NONE)
 }
 
 fn acl(topic: &str, operation: Operation, permission: Permission) -> AclCreation {
@@ -59,9 +81,21 @@ fn add(bench: &mut Bench, acl: AclCreation) -> E {
 }
 
 fn set_quota(bench: &mut Bench, key: &str, value: f64) {
-    let entity = vec![EntityData { entity_type: quota::USER.to_owned(), entity_name: Some("ann".to_owned()) }];
+    let entity = vec![EntityData {
+        entity_type: quota::USER.to_owned(),
+        entity_name: Some("ann".to_owned()),
+    }];
     let ops = vec![OpData { key: key.to_owned(), value: Float64::new(value), remove: false }];
-    assert_eq!(alter(bench, AlterClientQuotasRequest { entries: vec![EntryData { entity, ops }], validate_only: false }), E::NONE);
+    assert_eq!(
+        alter(
+            bench,
+            AlterClientQuotasRequest {
+                entries: vec![EntryData { entity, ops }],
+                validate_only: false
+            }
+        ),
+        E::NONE
+    );
 }
 
 fn fetch(max_wait_ms: i32) -> FetchRequest {
@@ -89,7 +123,10 @@ fn a_waiting_fetch_gets_no_records_after_its_permission_is_revoked() {
 #[test]
 fn a_client_that_ignores_throttle_times_gets_its_byte_rate() {
     let mut bench = secured();
-    assert_eq!((add(&mut bench, acl("t", Operation::READ, Permission::ALLOW)), bench.produce("t", 0, 10)), (E::NONE, E::NONE));
+    assert_eq!(
+        (add(&mut bench, acl("t", Operation::READ, Permission::ALLOW)), bench.produce("t", 0, 10)),
+        (E::NONE, E::NONE)
+    );
     set_quota(&mut bench, quota::CONSUMER_BYTE_RATE, 1000.0);
     let (mut bytes, mut call) = (0, bench.send(ANN, 12, fetch(0)));
     for _ in 0..3000 {
@@ -98,7 +135,10 @@ fn a_client_that_ignores_throttle_times_gets_its_byte_rate() {
             (bytes, call) = (bytes + fetched(response).1, bench.send(ANN, 12, fetch(0)));
         }
     }
-    assert!((30_000..=31_500).contains(&bytes), "{bytes} bytes in 30 s, after a burst of one second");
+    assert!(
+        (30_000..=31_500).contains(&bytes),
+        "{bytes} bytes in 30 s, after a burst of one second"
+    );
 }
 
 /// Opens another connection of ann.
@@ -122,9 +162,15 @@ fn new_and_waiting_connections_share_the_consumer_quota() {
         let conn = reconnect(&mut bench, number);
         sent.push(bench.send(conn, 12, fetch(60_000)));
     }
-    let responses = sent.into_iter().map(|sent| answer!(Fetch, bench.answer(sent).expect("a response")));
-    let outcomes: Vec<_> = responses.map(|it| (it.throttle_time_ms > 0, fetched(it.into()).1 > 0)).collect();
-    assert_eq!((outcomes[0], &outcomes[1..]), ((false, true), &[(true, false); 5][..]), "(is throttled, has records)");
+    let responses =
+        sent.into_iter().map(|sent| answer!(Fetch, bench.answer(sent).expect("a response")));
+    let outcomes: Vec<_> =
+        responses.map(|it| (it.throttle_time_ms > 0, fetched(it.into()).1 > 0)).collect();
+    assert_eq!(
+        (outcomes[0], &outcomes[1..]),
+        ((false, true), &[(true, false); 5][..]),
+        "(is throttled, has records)"
+    );
     bench.later(Duration::from_secs(5));
     assert!(fetched(bench.ask_by(ANN, 12, fetch(0))).1 > 0, "withheld records are not charged");
 }
@@ -132,9 +178,14 @@ fn new_and_waiting_connections_share_the_consumer_quota() {
 #[test]
 fn no_consumer_is_starved_by_others_with_the_same_quota() {
     let mut bench = secured();
-    assert_eq!((add(&mut bench, acl("t", Operation::READ, Permission::ALLOW)), bench.produce("t", 0, 10)), (E::NONE, E::NONE));
+    assert_eq!(
+        (add(&mut bench, acl("t", Operation::READ, Permission::ALLOW)), bench.produce("t", 0, 10)),
+        (E::NONE, E::NONE)
+    );
     set_quota(&mut bench, quota::CONSUMER_BYTE_RATE, 500.0);
-    let mut consumers = [0, 1, 2].map(|number| reconnect(&mut bench, number)).map(|conn| (conn, bench.send(conn, 12, fetch(0)), 0));
+    let mut consumers = [0, 1, 2]
+        .map(|number| reconnect(&mut bench, number))
+        .map(|conn| (conn, bench.send(conn, 12, fetch(0)), 0));
     for _ in 0..300 {
         bench.pass(Duration::from_millis(100));
         for (conn, sent, served) in &mut consumers {
@@ -161,7 +212,11 @@ fn a_new_connection_waits_for_the_throttle_time_of_its_client() {
         bench.pass(Duration::from_secs(2));
         assert!(bench.answer(sent).is_none(), "{key}");
         bench.pass(Duration::from_secs(1));
-        assert_eq!(answer!(Produce, bench.answer(sent).expect(key)).responses[0].partition_responses[0].error_code, E::NONE);
+        assert_eq!(
+            answer!(Produce, bench.answer(sent).expect(key)).responses[0].partition_responses[0]
+                .error_code,
+            E::NONE
+        );
     }
 }
 
@@ -170,7 +225,13 @@ fn a_regular_expression_matches_only_the_topics_that_the_member_may_describe() {
     let mut bench = secured();
     assert_eq!(create_topic(&mut bench, CLIENT, "t-secret", 1), E::NONE);
     bench.ask(3, FindCoordinatorRequest { key: "g".to_owned(), ..Default::default() });
-    add(&mut bench, AclCreation { resource_type: ResourceType::GROUP.0, ..acl("g", Operation::READ, Permission::ALLOW) });
+    add(
+        &mut bench,
+        AclCreation {
+            resource_type: ResourceType::GROUP.0,
+            ..acl("g", Operation::READ, Permission::ALLOW)
+        },
+    );
     let heartbeat = |bench: &mut Bench, member: &str, member_epoch| {
         let request = ConsumerGroupHeartbeatRequest {
             group_id: "g".to_owned(),
@@ -184,14 +245,20 @@ fn a_regular_expression_matches_only_the_topics_that_the_member_may_describe() {
         answer!(ConsumerGroupHeartbeat, bench.ask_by(ANN, 1, request)).member_epoch
     };
     let mut epoch = 0;
-    for (topic, permission, assigned) in [("t", Permission::ALLOW, 1), ("t-secret", Permission::ALLOW, 2), ("t", Permission::DENY, 1)] {
+    for (topic, permission, assigned) in [
+        ("t", Permission::ALLOW, 1),
+        ("t-secret", Permission::ALLOW, 2),
+        ("t", Permission::DENY, 1),
+    ] {
         assert_eq!(add(&mut bench, acl(topic, Operation::DESCRIBE, permission)), E::NONE);
         epoch = (0..2).fold(epoch, |epoch, _| heartbeat(&mut bench, "m", epoch));
-        let describe = ConsumerGroupDescribeRequest { group_ids: vec!["g".to_owned()], ..Default::default() };
+        let describe =
+            ConsumerGroupDescribeRequest { group_ids: vec!["g".to_owned()], ..Default::default() };
         let group = answer!(ConsumerGroupDescribe, bench.ask_by(ANN, 0, describe)).groups.remove(0);
         assert_eq!(group.error_code, E::NONE);
         assert_eq!(group.members[0].assignment.topic_partitions.len(), assigned);
-        // A timer removes this member, without any principal. The next change of the ACLs must still be noticed.
+        // A timer removes this member, without any principal. The next change of the ACLs must
+        // still be noticed.
         heartbeat(&mut bench, "silent", 0);
         for _ in 0..2 {
             bench.pass(Duration::from_secs(30));
@@ -218,17 +285,27 @@ fn partitions_are_created_at_the_mutation_rate() {
 #[test]
 fn the_audit_log_is_limited_and_counts_what_it_leaves_out() {
     let mut bench = secured();
-    (0..150).for_each(|_| assert_eq!(fetched(bench.ask_by(ANN, 12, fetch(0))).0, E::TOPIC_AUTHORIZATION_FAILED));
+    (0..150).for_each(|_| {
+        assert_eq!(fetched(bench.ask_by(ANN, 12, fetch(0))).0, E::TOPIC_AUTHORIZATION_FAILED)
+    });
     bench.later(Duration::from_secs(1));
     let events: Vec<SecurityEvent> = std::iter::from_fn(|| bench.broker.poll_security()).collect();
-    assert!(matches!(&events[0], SecurityEvent::Denied { identity, api: "Fetch", name, .. } if identity.name() == "ann" && name == "t"));
-    assert!(matches!(events[100..], [SecurityEvent::Suppressed { count: 50 }]), "{:?}", events.last());
+    assert!(
+        matches!(&events[0], SecurityEvent::Denied { identity, api: "Fetch", name, .. } if identity.name() == "ann" && name == "t")
+    );
+    assert!(
+        matches!(events[100..], [SecurityEvent::Suppressed { count: 50 }]),
+        "{:?}",
+        events.last()
+    );
 }
 
 #[test]
 fn a_request_with_too_many_acls_creates_none() {
     let mut bench = secured();
-    let creations = (0..300).map(|number| acl(&format!("{number:032000}"), Operation::READ, Permission::ALLOW)).collect();
+    let creations = (0..300)
+        .map(|number| acl(&format!("{number:032000}"), Operation::READ, Permission::ALLOW))
+        .collect();
     assert_eq!(alter(&mut bench, CreateAclsRequest { creations }), E::POLICY_VIOLATION);
     assert_eq!(bench.broker.view().image().security().acls().iter().len(), 0);
 }
@@ -236,45 +313,75 @@ fn a_request_with_too_many_acls_creates_none() {
 #[test]
 fn no_acl_is_written_while_a_node_could_not_read_it() {
     let mut bench = secured();
-    let feature = |&(name, min_supported_version, max_supported_version): &(&str, i16, i16)| Feature {
-        name: name.to_owned(),
-        min_supported_version,
-        max_supported_version,
+    let feature = |&(name, min_supported_version, max_supported_version): &(&str, i16, i16)| {
+        Feature { name: name.to_owned(), min_supported_version, max_supported_version }
     };
     let older = BrokerRegistrationRequest {
         broker_id: BrokerId(2),
         cluster_id: "the-cluster".to_owned(),
-        listeners: vec![Listener { name: "PLAINTEXT".to_owned(), host: "other".to_owned(), port: 9092, security_protocol: 0 }],
+        listeners: vec![Listener {
+            name: "PLAINTEXT".to_owned(),
+            host: "other".to_owned(),
+            port: 9092,
+            security_protocol: 0,
+        }],
         features: SUPPORTED.iter().map(feature).collect(),
         log_dirs: vec![Uuid([20; 16])],
         ..Default::default()
     };
     assert_eq!(answer!(BrokerRegistration, bench.ask_by(NODE, 4, older)).error_code, E::NONE);
-    assert_eq!(add(&mut bench, acl("t", Operation::READ, Permission::ALLOW)), E::UNSUPPORTED_VERSION);
-    assert_eq!(set_trust_store(&mut bench, CLIENT, "1", Ok(())), (true, E::INVALID_REQUEST), "nor a TLS config");
+    assert_eq!(
+        add(&mut bench, acl("t", Operation::READ, Permission::ALLOW)),
+        E::UNSUPPORTED_VERSION
+    );
+    assert_eq!(
+        set_trust_store(&mut bench, CLIENT, "1", Ok(())),
+        (true, E::INVALID_REQUEST),
+        "nor a TLS config"
+    );
 }
 
 /// Returns whether the driver was asked for its `verdict`, and the error code.
-fn set_trust_store(bench: &mut Bench, conn: ConnId, broker: &str, verdict: Result<(), String>) -> (bool, E) {
-    let configs = vec![AlterableConfig { name: "listener.name.l.ssl.truststore.location".to_owned(), value: Some("ca.pem".to_owned()) }];
-    let resources = vec![AlterConfigsResource { resource_type: 4, resource_name: broker.to_owned(), configs }];
+fn set_trust_store(
+    bench: &mut Bench,
+    conn: ConnId,
+    broker: &str,
+    verdict: Result<(), String>,
+) -> (bool, E) {
+    let configs = vec![AlterableConfig {
+        name: "listener.name.l.ssl.truststore.location".to_owned(),
+        value: Some("ca.pem".to_owned()),
+    }];
+    let resources =
+        vec![AlterConfigsResource { resource_type: 4, resource_name: broker.to_owned(), configs }];
     bench.broker.enable_security_configs();
-    let (sent, now) = (bench.send(conn, 2, AlterConfigsRequest { resources, validate_only: false }), bench.now());
-    let was_asked = std::iter::from_fn(|| bench.broker.poll_security()).any(|event| matches!(event, SecurityEvent::ValidateConfigs { .. }));
+    let (sent, now) =
+        (bench.send(conn, 2, AlterConfigsRequest { resources, validate_only: false }), bench.now());
+    let was_asked = std::iter::from_fn(|| bench.broker.poll_security())
+        .any(|event| matches!(event, SecurityEvent::ValidateConfigs { .. }));
     bench.broker.handle_input(now, Input::ConfigsValidated { conn, outcome: verdict });
     bench.later(Duration::ZERO);
-    (was_asked, answer!(AlterConfigs, bench.answer(sent).expect("a response")).responses[0].error_code)
+    (
+        was_asked,
+        answer!(AlterConfigs, bench.answer(sent).expect("a response")).responses[0].error_code,
+    )
 }
 
 #[test]
 fn a_tls_config_is_stored_only_after_its_node_has_validated_it() {
     let mut bench = secured();
     let before = bench.broker.view().applied();
-    assert_eq!(set_trust_store(&mut bench, ANN, "1", Ok(())), (false, E::CLUSTER_AUTHORIZATION_FAILED));
+    assert_eq!(
+        set_trust_store(&mut bench, ANN, "1", Ok(())),
+        (false, E::CLUSTER_AUTHORIZATION_FAILED)
+    );
     for other in ["2", "01"] {
         assert_eq!(set_trust_store(&mut bench, CLIENT, other, Ok(())), (false, E::INVALID_REQUEST));
     }
-    assert_eq!(set_trust_store(&mut bench, NODE, "1", Err("unreadable".to_owned())), (true, E::INVALID_REQUEST));
+    assert_eq!(
+        set_trust_store(&mut bench, NODE, "1", Err("unreadable".to_owned())),
+        (true, E::INVALID_REQUEST)
+    );
     assert_eq!(bench.broker.view().applied(), before);
     assert_eq!(set_trust_store(&mut bench, CLIENT, "1", Ok(())), (true, E::NONE));
     assert!(bench.broker.view().applied() > before);

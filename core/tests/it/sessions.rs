@@ -24,14 +24,21 @@ const FIRST: ConnId = ConnId(71);
 const SECOND: ConnId = ConnId(72);
 const THIRD: ConnId = ConnId(73);
 
-/// A broker with the topic `t` and three users. `CLIENT` has connected before its listener needed a login.
+/// A broker with the topic `t` and three users. `CLIENT` has connected before its listener needed a
+/// login.
 fn with_users() -> Bench {
     let (mut bench, mut listener) = (Bench::new(&[]), Listener::default());
     listener.enable(SCRAM, None);
     listener.enable(Mechanism::OAuthBearer, None);
-    let sasl = SaslConfig::new([(ListenerId(0), listener)].into(), Duration::ZERO, |nonce| nonce.fill(1));
+    let sasl =
+        SaslConfig::new([(ListenerId(0), listener)].into(), Duration::ZERO, |nonce| nonce.fill(1));
     bench.broker.set_sasl(sasl.with_node_users(vec!["node".to_owned()]));
-    let topics = vec![CreatableTopic { name: "t".to_owned(), num_partitions: 1, replication_factor: 1, ..Default::default() }];
+    let topics = vec![CreatableTopic {
+        name: "t".to_owned(),
+        num_partitions: 1,
+        replication_factor: 1,
+        ..Default::default()
+    }];
     bench.ask(7, CreateTopicsRequest { topics, ..Default::default() });
     ["ann", "bob", "node"].into_iter().for_each(|user| set_password(&mut bench, CLIENT, user, 1));
     bench
@@ -40,22 +47,43 @@ fn with_users() -> Bench {
 /// The salt stands in for the hash of the password.
 fn set_password(bench: &mut Bench, conn: ConnId, user: &str, salt: u8) {
     let (name, salt) = (user.to_owned(), bytes::Bytes::from(vec![salt; 32]));
-    let upsertion = ScramCredentialUpsertion { name, mechanism: 1, iterations: 4096, salt: salt.clone(), salted_password: salt };
-    let response = bench.ask_by(conn, 0, AlterUserScramCredentialsRequest { upsertions: vec![upsertion], deletions: Vec::new() });
+    let upsertion = ScramCredentialUpsertion {
+        name,
+        mechanism: 1,
+        iterations: 4096,
+        salt: salt.clone(),
+        salted_password: salt,
+    };
+    let response = bench.ask_by(
+        conn,
+        0,
+        AlterUserScramCredentialsRequest { upsertions: vec![upsertion], deletions: Vec::new() },
+    );
     assert_eq!(answer!(AlterUserScramCredentials, response).results[0].error_code, ErrorCode::NONE);
 }
 
-fn start_login(bench: &mut Bench, conn: ConnId, mechanism: Mechanism, user: &str) -> (Client, SaslAuthenticateRequest) {
+fn start_login(
+    bench: &mut Bench,
+    conn: ConnId,
+    mechanism: Mechanism,
+    user: &str,
+) -> (Client, SaslAuthenticateRequest) {
     bench.open(conn);
     bench.ask_by(conn, 1, SaslHandshakeRequest { mechanism: mechanism.name().to_owned() });
-    let (client, message) = Client::start(Login { mechanism, user: user.to_owned(), secret: Secret::new("token") }, [2; 24]);
+    let (client, message) = Client::start(
+        Login { mechanism, user: user.to_owned(), secret: Secret::new("token") },
+        [2; 24],
+    );
     (client, SaslAuthenticateRequest { auth_bytes: message.expose().to_vec().into() })
 }
 
 fn log_in(bench: &mut Bench, conn: ConnId, user: &str) {
     let (mut client, first) = start_login(bench, conn, SCRAM, user);
     let challenge = answer!(SaslAuthenticate, bench.ask_by(conn, 1, first)).auth_bytes;
-    let proof = client.step_with(&challenge, |_, _, salt, _| Secret::new(salt)).expect("a challenge").expect("a proof");
+    let proof = client
+        .step_with(&challenge, |_, _, salt, _| Secret::new(salt))
+        .expect("a challenge")
+        .expect("a proof");
     bench.ask_by(conn, 1, SaslAuthenticateRequest { auth_bytes: proof.expose().to_vec().into() });
     assert!(is_served(bench, conn));
 }
@@ -78,7 +106,9 @@ fn fetch(max_wait_ms: i32) -> FetchRequest {
 #[test]
 fn a_deleted_user_loses_its_idle_connection_and_its_waiting_fetch() {
     let mut bench = with_users();
-    [(FIRST, "ann"), (SECOND, "ann"), (THIRD, "bob")].into_iter().for_each(|(conn, user)| log_in(&mut bench, conn, user));
+    [(FIRST, "ann"), (SECOND, "ann"), (THIRD, "bob")]
+        .into_iter()
+        .for_each(|(conn, user)| log_in(&mut bench, conn, user));
     let waiting = bench.send(FIRST, 12, fetch(60_000));
     let deletions = vec![ScramCredentialDeletion { name: "ann".to_owned(), mechanism: 1 }];
     bench.ask(0, AlterUserScramCredentialsRequest { deletions, upsertions: Vec::new() });
@@ -100,12 +130,17 @@ fn a_user_who_changes_their_password_gets_the_response_and_logs_in_again() {
 #[test]
 fn only_the_connections_of_nodes_outlive_a_change_of_their_password() {
     let mut bench = with_users();
-    [(FIRST, "node"), (SECOND, "node"), (THIRD, "ann")].into_iter().for_each(|(conn, user)| log_in(&mut bench, conn, user));
+    [(FIRST, "node"), (SECOND, "node"), (THIRD, "ann")]
+        .into_iter()
+        .for_each(|(conn, user)| log_in(&mut bench, conn, user));
     for conn in [FIRST, THIRD] {
         bench.ask_by(conn, 12, FetchRequest { replica_id: BrokerId(2), ..fetch(0) });
     }
     ["node", "ann"].into_iter().for_each(|user| set_password(&mut bench, CLIENT, user, 2));
-    assert_eq!([FIRST, SECOND, THIRD].map(|conn| is_served(&mut bench, conn)), [true, false, false]);
+    assert_eq!(
+        [FIRST, SECOND, THIRD].map(|conn| is_served(&mut bench, conn)),
+        [true, false, false]
+    );
 }
 
 #[test]
@@ -114,11 +149,17 @@ fn a_waiting_fetch_gets_no_records_after_its_token_has_expired() {
     let (_, token) = start_login(&mut bench, FIRST, Mechanism::OAuthBearer, "");
     bench.send(FIRST, 1, token);
     let expires = Timestamp(bench.now().wall.0 + 5_000);
-    bench.input(Input::TokenVerified { conn: FIRST, outcome: Ok(Verified { subject: "ann".to_owned(), expires }) });
+    bench.input(Input::TokenVerified {
+        conn: FIRST,
+        outcome: Ok(Verified { subject: "ann".to_owned(), expires }),
+    });
     let waiting = bench.send(FIRST, 12, fetch(60_000));
     bench.pass(Duration::from_secs(6));
     assert_eq!(bench.produce("t", 0, 1), ErrorCode::NONE);
     let response = answer!(Fetch, bench.answer(waiting).expect("it has ended with the token"));
-    assert_eq!(response.responses[0].partitions[0].records.as_ref().map_or(0, |records| records.len()), 0);
+    assert_eq!(
+        response.responses[0].partitions[0].records.as_ref().map_or(0, |records| records.len()),
+        0
+    );
     assert!(!is_served(&mut bench, FIRST));
 }

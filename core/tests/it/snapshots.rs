@@ -1,5 +1,5 @@
-//! Snapshots of the metadata log (KIP-630): written by bytes and by time, started from, sent to who lacks them, and the only thing that is left of
-//! old metadata.
+//! Snapshots of the metadata log (KIP-630): written by bytes and by time, started from, sent to who
+//! lacks them, and the only thing that is left of old metadata.
 
 use crate::answer;
 use crate::bench::{Bench, NODE};
@@ -24,13 +24,25 @@ const TINY: &[(&str, &str)] = &[
 ];
 
 fn create(bench: &mut Bench, name: &str) {
-    let topic = CreatableTopic { name: name.to_owned(), num_partitions: 2, replication_factor: 1, ..Default::default() };
-    let created = answer!(CreateTopics, bench.ask(7, CreateTopicsRequest { topics: vec![topic], timeout_ms: 1000, ..Default::default() }));
+    let topic = CreatableTopic {
+        name: name.to_owned(),
+        num_partitions: 2,
+        replication_factor: 1,
+        ..Default::default()
+    };
+    let created = answer!(
+        CreateTopics,
+        bench.ask(
+            7,
+            CreateTopicsRequest { topics: vec![topic], timeout_ms: 1000, ..Default::default() }
+        )
+    );
     assert_eq!(created.topics[0].error_code, ErrorCode::NONE, "{name}");
 }
 
 fn topics(bench: &mut Bench) -> Vec<String> {
-    let all = answer!(Metadata, bench.ask(12, MetadataRequest { topics: None, ..Default::default() }));
+    let all =
+        answer!(Metadata, bench.ask(12, MetadataRequest { topics: None, ..Default::default() }));
     all.topics.into_iter().filter_map(|topic| topic.name).collect()
 }
 
@@ -68,8 +80,15 @@ fn a_damaged_snapshot_is_passed_over_while_the_log_is_whole() {
     }
     bench.crash();
     assert_eq!(topics(&mut bench), ["a"]);
-    assert!(!snapshots(&bench).iter().any(|id| damaged.contains(id)), "nothing needs the damaged ones any more");
-    assert!(bench.notes.iter().any(|note| note.contains("ignoring the corrupt metadata snapshot")), "{:?}", bench.notes);
+    assert!(
+        !snapshots(&bench).iter().any(|id| damaged.contains(id)),
+        "nothing needs the damaged ones any more"
+    );
+    assert!(
+        bench.notes.iter().any(|note| note.contains("ignoring the corrupt metadata snapshot")),
+        "{:?}",
+        bench.notes
+    );
 }
 
 #[test]
@@ -80,30 +99,43 @@ fn a_node_that_has_only_damaged_snapshots_below_its_log_does_not_start() {
         bench.damage(&id.file());
     }
     bench.crash();
-    assert!(bench.halted.as_ref().is_some_and(|why| why.contains("no valid snapshot")), "{:?}", bench.halted);
+    assert!(
+        bench.halted.as_ref().is_some_and(|why| why.contains("no valid snapshot")),
+        "{:?}",
+        bench.halted
+    );
 }
 
 #[test]
 fn a_snapshot_that_the_log_does_not_reach_takes_its_place() {
     let mut bench = Bench::new(&[("metadata.log.max.record.bytes.between.snapshots", "1")]);
     create(&mut bench, "a");
-    // One for each change, unless the one before is still being written: then the next change makes it.
+    // One for each change, unless the one before is still being written: then the next change makes
+    // it.
     create(&mut bench, "last");
     let newest = *snapshots(&bench).last().expect("there was more than one change");
     bench.cut("__cluster_metadata-0", 1);
     bench.crash();
     assert_eq!(topics(&mut bench)[0], "a");
-    assert_eq!(bench.start_of("__cluster_metadata-0"), newest.end, "the log begins where the snapshot ends");
+    assert_eq!(
+        bench.start_of("__cluster_metadata-0"),
+        newest.end,
+        "the log begins where the snapshot ends"
+    );
     create(&mut bench, "b");
 }
 
 #[test]
 fn time_alone_makes_a_snapshot_if_there_is_something_new() {
-    let mut bench = Bench::new(&[("metadata.log.max.snapshot.interval.ms", "5000"), ("log.retention.check.interval.ms", "60000")]);
+    let mut bench = Bench::new(&[
+        ("metadata.log.max.snapshot.interval.ms", "5000"),
+        ("log.retention.check.interval.ms", "60000"),
+    ]);
     create(&mut bench, "a");
     assert!(snapshots(&bench).is_empty());
     // In steps: a broker that is silent for long is fenced, which is something new.
-    let wait = |bench: &mut Bench, seconds| (0..seconds).for_each(|_| bench.later(Duration::from_secs(1)));
+    let wait =
+        |bench: &mut Bench, seconds| (0..seconds).for_each(|_| bench.later(Duration::from_secs(1)));
     wait(&mut bench, 60);
     assert_eq!(snapshots(&bench).len(), 1);
     wait(&mut bench, 500);
@@ -112,7 +144,10 @@ fn time_alone_makes_a_snapshot_if_there_is_something_new() {
     assert_eq!(snapshots(&bench).len(), 2, "the controller records the time after ten minutes");
 }
 
-fn piece(bench: &mut Bench, change: impl FnOnce(&mut FetchSnapshotRequest, &mut PartitionSnapshot)) -> PartitionSnapshotResult {
+fn piece(
+    bench: &mut Bench,
+    change: impl FnOnce(&mut FetchSnapshotRequest, &mut PartitionSnapshot),
+) -> PartitionSnapshotResult {
     let id = *snapshots(bench).last().expect("a snapshot");
     let mut partition = PartitionSnapshot {
         partition: PartitionIndex(0),
@@ -122,7 +157,8 @@ fn piece(bench: &mut Bench, change: impl FnOnce(&mut FetchSnapshotRequest, &mut 
     };
     let mut request = FetchSnapshotRequest { max_bytes: 100, ..Default::default() };
     change(&mut request, &mut partition);
-    request.topics = vec![TopicSnapshot { name: "__cluster_metadata".to_owned(), partitions: vec![partition] }];
+    request.topics =
+        vec![TopicSnapshot { name: "__cluster_metadata".to_owned(), partitions: vec![partition] }];
     let mut response = answer!(FetchSnapshot, bench.ask_by(NODE, 1, request));
     assert_eq!(response.error_code, ErrorCode::NONE);
     response.topics.remove(0).partitions.remove(0)
@@ -147,7 +183,8 @@ fn a_snapshot_that_somebody_fetches_stays_for_a_while() {
 
 #[test]
 fn pieces_are_bounded_and_their_bounds_are_checked() {
-    let mut bench = Bench::among(&[("metadata.log.max.record.bytes.between.snapshots", "1")], |_| ());
+    let mut bench =
+        Bench::among(&[("metadata.log.max.record.bytes.between.snapshots", "1")], |_| ());
     create(&mut bench, "a");
     let mut whole = Vec::new();
     loop {
@@ -163,17 +200,37 @@ fn pieces_are_bounded_and_their_bounds_are_checked() {
     assert!(*bench.file(&id.file()) == whole, "the pieces are not the file");
     let size = whole.len() as i64;
     for position in [-1, size, size + 1] {
-        assert_eq!(piece(&mut bench, |_, asked| asked.position = position).error_code, ErrorCode::POSITION_OUT_OF_RANGE, "{position}");
+        assert_eq!(
+            piece(&mut bench, |_, asked| asked.position = position).error_code,
+            ErrorCode::POSITION_OUT_OF_RANGE,
+            "{position}"
+        );
     }
-    let other = |asked: &mut PartitionSnapshot| asked.snapshot_id.end_offset = Offset(asked.snapshot_id.end_offset.0 + 1);
-    assert_eq!(piece(&mut bench, |_, asked| other(asked)).error_code, ErrorCode::SNAPSHOT_NOT_FOUND);
-    for (epoch, code) in [(0, ErrorCode::FENCED_LEADER_EPOCH), (9, ErrorCode::UNKNOWN_LEADER_EPOCH)] {
+    let other = |asked: &mut PartitionSnapshot| {
+        asked.snapshot_id.end_offset = Offset(asked.snapshot_id.end_offset.0 + 1)
+    };
+    assert_eq!(
+        piece(&mut bench, |_, asked| other(asked)).error_code,
+        ErrorCode::SNAPSHOT_NOT_FOUND
+    );
+    for (epoch, code) in [(0, ErrorCode::FENCED_LEADER_EPOCH), (9, ErrorCode::UNKNOWN_LEADER_EPOCH)]
+    {
         let refused = piece(&mut bench, |_, asked| asked.current_leader_epoch = LeaderEpoch(epoch));
-        assert_eq!((refused.error_code, refused.current_leader.leader_epoch), (code, LeaderEpoch(1)));
+        assert_eq!(
+            (refused.error_code, refused.current_leader.leader_epoch),
+            (code, LeaderEpoch(1))
+        );
     }
-    let foreign = FetchSnapshotRequest { cluster_id: Some("another".to_owned()), ..Default::default() };
-    assert_eq!(answer!(FetchSnapshot, bench.ask_by(NODE, 1, foreign)).error_code, ErrorCode::INCONSISTENT_CLUSTER_ID);
-    assert_eq!(answer!(FetchSnapshot, bench.ask_by(NODE, 1, FetchSnapshotRequest::default())).error_code, ErrorCode::INVALID_REQUEST);
+    let foreign =
+        FetchSnapshotRequest { cluster_id: Some("another".to_owned()), ..Default::default() };
+    assert_eq!(
+        answer!(FetchSnapshot, bench.ask_by(NODE, 1, foreign)).error_code,
+        ErrorCode::INCONSISTENT_CLUSTER_ID
+    );
+    assert_eq!(
+        answer!(FetchSnapshot, bench.ask_by(NODE, 1, FetchSnapshotRequest::default())).error_code,
+        ErrorCode::INVALID_REQUEST
+    );
 }
 
 #[test]
@@ -194,7 +251,10 @@ fn a_replica_that_was_away_for_too_long_takes_its_leaders_snapshot() {
     trio.start(3);
     trio.pass(Duration::from_secs(10));
     assert!(trio.metadata_start(3) > begun, "its log begins anew");
-    assert!(trio.broker(3).committed_metadata().1 == trio.broker(1).committed_metadata().1, "it has other metadata than its leader");
+    assert!(
+        trio.broker(3).committed_metadata().1 == trio.broker(1).committed_metadata().1,
+        "it has other metadata than its leader"
+    );
     // From there on it follows the log, and starts from what it took.
     trio.create("e", 3, &[]);
     trio.kill(3);
@@ -216,11 +276,16 @@ fn left_behind() -> (Trio, Offset) {
 }
 
 fn pieces(response: &mut Response) -> impl Iterator<Item = &mut PartitionSnapshotResult> {
-    let topics = if let Response::FetchSnapshot(response) = response { &mut response.topics[..] } else { &mut [] };
+    let topics = if let Response::FetchSnapshot(response) = response {
+        &mut response.topics[..]
+    } else {
+        &mut []
+    };
     topics.iter_mut().flat_map(|topic| &mut topic.partitions)
 }
 
-/// Node 3 takes no snapshot while that happens to the answers, and takes one after. What it has said.
+/// Node 3 takes no snapshot while that happens to the answers, and takes one after. What it has
+/// said.
 fn said_by_who_asks_again(change: fn(&mut Response)) -> String {
     let (mut trio, begun) = left_behind();
     trio.tamper(3, Some(change));
@@ -231,29 +296,46 @@ fn said_by_who_asks_again(change: fn(&mut Response)) -> String {
     trio.tamper(3, None);
     trio.pass(Duration::from_secs(10));
     assert!(trio.metadata_start(3) > begun, "its log begins anew");
-    assert!(trio.broker(3).committed_metadata().1 == trio.broker(1).committed_metadata().1, "it has other metadata than its leader");
+    assert!(
+        trio.broker(3).committed_metadata().1 == trio.broker(1).committed_metadata().1,
+        "it has other metadata than its leader"
+    );
     trio.notes.into_iter().filter(|(node, _)| *node == 3).map(|(_, text)| text + "\n").collect()
 }
 
 #[test]
 fn a_snapshot_that_is_damaged_on_its_way_is_not_taken_and_is_fetched_again() {
     passes!("a fetched snapshot is corrupt");
-    let said = said_by_who_asks_again(|response| pieces(response).for_each(|piece| flip(&mut piece.unaligned_records)));
-    assert!(said.lines().any(|line| line.starts_with("the leader's metadata snapshot") && line.contains("is corrupt")), "{said}");
+    let said = said_by_who_asks_again(|response| {
+        pieces(response).for_each(|piece| flip(&mut piece.unaligned_records))
+    });
+    assert!(
+        said.lines().any(|line| line.starts_with("the leader's metadata snapshot")
+            && line.contains("is corrupt")),
+        "{said}"
+    );
 }
 
 #[test]
 fn a_replica_that_is_refused_a_piece_of_a_snapshot_begins_again() {
     passes!("a chunk of a snapshot is refused");
-    let said = said_by_who_asks_again(|response| pieces(response).for_each(|piece| piece.error_code = ErrorCode::SNAPSHOT_NOT_FOUND));
-    assert!(!said.contains("corrupt") && !said.contains("invalid"), "a leader may well have a newer one by now: {said}");
+    let said = said_by_who_asks_again(|response| {
+        pieces(response).for_each(|piece| piece.error_code = ErrorCode::SNAPSHOT_NOT_FOUND)
+    });
+    assert!(
+        !said.contains("corrupt") && !said.contains("invalid"),
+        "a leader may well have a newer one by now: {said}"
+    );
 }
 
 #[test]
 fn a_snapshot_that_is_saved_as_its_node_stops_is_left_to_the_next_start() {
     passes!("a snapshot came too late to be of use");
     let (mut trio, begun) = left_behind();
-    trio.hold(3, |op| matches!(op, StoreOp::Save { name, .. } if SnapshotId::of_file(name).is_some()));
+    trio.hold(
+        3,
+        |op| matches!(op, StoreOp::Save { name, .. } if SnapshotId::of_file(name).is_some()),
+    );
     trio.start(3);
     trio.pass(Duration::from_secs(1));
     trio.stop(3);

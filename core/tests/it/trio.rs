@@ -1,4 +1,5 @@
-//! Three brokers, each a voter, over stores in memory: what one asks of another arrives at once, and time passes from deadline to deadline.
+//! Three brokers, each a voter, over stores in memory: what one asks of another arrives at once,
+//! and time passes from deadline to deadline.
 
 use bytes::Bytes;
 use klamm_config::{BrokerConfig, Endpoint, LogDir, Properties};
@@ -12,11 +13,14 @@ use klamm_log::store::op::{StoreOp, Stored};
 use klamm_log::store::{Located, Region, StoreFault};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{
-    BrokerId, CallId, ConnId, CorrelationId, DirId, LeaderEpoch, ListenerId, LogId, Offset, PartitionIndex, Ticket, Uuid,
+    BrokerId, CallId, ConnId, CorrelationId, DirId, LeaderEpoch, ListenerId, LogId, Offset,
+    PartitionIndex, Ticket, Uuid,
 };
 use klamm_protocol::time::{Instant, Now, Timestamp};
 use klamm_protocol::wire::api::broker_heartbeat::BrokerHeartbeatRequest;
-use klamm_protocol::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
+use klamm_protocol::wire::api::create_topics::{
+    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
+};
 use klamm_protocol::wire::api::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use klamm_protocol::wire::batch::{Batch, BatchHeader, Compression};
 use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload};
@@ -50,7 +54,11 @@ impl MemoryLog {
         if let Some(at) = self.damage {
             return Err(StoreFault::Damaged { at, why: "a bit has rotted".to_owned() });
         }
-        let mut found = Recovered { start: self.base, segments: vec![Segment::empty(self.base)], ..Recovered::empty() };
+        let mut found = Recovered {
+            start: self.base,
+            segments: vec![Segment::empty(self.base)],
+            ..Recovered::empty()
+        };
         found.producers = self.producers.clone();
         for batch in &self.batches {
             let header = batch.header();
@@ -63,7 +71,9 @@ impl MemoryLog {
     }
 
     fn inside(&self, from: Offset, until: Offset) -> impl Iterator<Item = &Batch> {
-        self.batches.iter().filter(move |b| b.header().next_offset() > from && b.header().next_offset() <= until)
+        self.batches
+            .iter()
+            .filter(move |b| b.header().next_offset() > from && b.header().next_offset() <= until)
     }
 }
 
@@ -79,7 +89,8 @@ struct Member {
     full: BTreeSet<DirId>,
     /// The free space of the others.
     free_bytes: u64,
-    /// Logs that must be opened anew before they are cut or take appends, since a full disk has refused something.
+    /// Logs that must be opened anew before they are cut or take appends, since a full disk has
+    /// refused something.
     closed: BTreeSet<LogId>,
     seed: u64,
     /// How much of its newest records it keeps in memory, if not the usual.
@@ -139,13 +150,30 @@ const NODES: [i32; 3] = [1, 2, 3];
 const DIRS: [DirId; 2] = [DirId(0), DirId(1)];
 
 fn config(node: i32, fixed: &[(&str, &str)]) -> BrokerConfig {
-    let mut all: Properties = fixed.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-    all.entry("controller.quorum.voters".to_owned()).or_insert("1@n1:9093,2@n2:9093,3@n3:9093".to_owned());
+    let mut all: Properties =
+        fixed.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+    all.entry("controller.quorum.voters".to_owned())
+        .or_insert("1@n1:9093,2@n2:9093,3@n3:9093".to_owned());
     all.entry("min.insync.replicas".to_owned()).or_insert("2".to_owned());
     all.entry("broker.rack".to_owned()).or_insert(format!("r{node}"));
-    let endpoint = |name: &str, port| Endpoint { name: name.to_owned(), host: format!("n{node}"), port, security: 0 };
-    let dirs = DIRS.iter().map(|dir| LogDir { path: format!("/data-{}", dir.0), id: directory(node, *dir) }).collect();
-    let mut config = BrokerConfig::new(BrokerId(node), "the-cluster", vec![endpoint("PLAINTEXT", 9092)], dirs, all).expect("valid");
+    let endpoint = |name: &str, port| Endpoint {
+        name: name.to_owned(),
+        host: format!("n{node}"),
+        port,
+        security: 0,
+    };
+    let dirs = DIRS
+        .iter()
+        .map(|dir| LogDir { path: format!("/data-{}", dir.0), id: directory(node, *dir) })
+        .collect();
+    let mut config = BrokerConfig::new(
+        BrokerId(node),
+        "the-cluster",
+        vec![endpoint("PLAINTEXT", 9092)],
+        dirs,
+        all,
+    )
+    .expect("valid");
     config.controllers = vec![endpoint("CONTROLLER", 9093)];
     config
 }
@@ -233,7 +261,11 @@ impl Trio {
 
     /// A client of the node's current process is this user.
     pub(crate) fn name_client(&mut self, client: u64, node: i32, user: &str) {
-        self.member(node).broker.as_mut().expect("it is up").set_certificate_name(ConnId(client), user);
+        self.member(node)
+            .broker
+            .as_mut()
+            .expect("it is up")
+            .set_certificate_name(ConnId(client), user);
     }
 
     /// The process starts, and the directory of its topics cannot be opened.
@@ -254,10 +286,14 @@ impl Trio {
     fn start_with(&mut self, node: i32, opened: &[DirId]) {
         let member = self.member(node);
         member.seed += 100;
-        let dirs: Vec<FoundDir> = opened.iter().map(|dir| member.found(*dir, member.config.dirs[usize::from(dir.0)].id)).collect();
+        let dirs: Vec<FoundDir> = opened
+            .iter()
+            .map(|dir| member.found(*dir, member.config.dirs[usize::from(dir.0)].id))
+            .collect();
         member.saved.remove(&(DIRS[0], CLEAN.to_owned()));
         let missing = DIRS.iter().filter(|dir| !opened.contains(dir));
-        let offline: Vec<(DirId, String)> = missing.map(|dir| (*dir, "no such folder".to_owned())).collect();
+        let offline: Vec<(DirId, String)> =
+            missing.map(|dir| (*dir, "no such folder".to_owned())).collect();
         let mut config = member.config.clone();
         // Such a directory has not told its id.
         offline.iter().for_each(|(dir, _)| config.dirs[usize::from(dir.0)].id = Uuid::ZERO);
@@ -266,10 +302,16 @@ impl Trio {
         let mut broker = Broker::new(config, member.seed, RecoveredNode { dirs, offline });
         let peer = ([127, 0, 0, 1], 5).into();
         for conn in CLIENTS.map(ConnId).chain((0..1000).map(|at| ConnId(10_000 + at))) {
-            broker.handle_input(self.now_at(node), Input::Opened { conn, listener: ListenerId(0), peer });
+            broker.handle_input(
+                self.now_at(node),
+                Input::Opened { conn, listener: ListenerId(0), peer },
+            );
         }
         for conn in (0..1000).map(|at| ConnId(QUORUM.0 + at)) {
-            broker.handle_input(self.now_at(node), Input::Opened { conn, listener: ListenerId(1), peer });
+            broker.handle_input(
+                self.now_at(node),
+                Input::Opened { conn, listener: ListenerId(1), peer },
+            );
         }
         self.member(node).broker = Some(broker);
         self.inputs.push_back((node, Input::Tick));
@@ -288,14 +330,24 @@ impl Trio {
             self.member(*other).owed.retain(|_, (from, _)| *from != node);
         }
         for (from, call) in lost.into_values() {
-            self.inputs.push_back((from, Input::Answer { call, outcome: Err(Unreachable::Lost), batches: Vec::new() }));
+            self.inputs.push_back((
+                from,
+                Input::Answer { call, outcome: Err(Unreachable::Lost), batches: Vec::new() },
+            ));
         }
         // Its connections close; those of its next process have the same numbers.
         let first = u64::try_from(node).expect("positive") * 100;
-        let conns = (first..first + 100).flat_map(|at| [(ListenerId(0), ConnId(10_000 + at)), (ListenerId(1), ConnId(QUORUM.0 + at))]);
-        for ((listener, conn), other) in conns.flat_map(|conn| NODES.iter().map(move |other| (conn, *other))) {
+        let conns = (first..first + 100).flat_map(|at| {
+            [(ListenerId(0), ConnId(10_000 + at)), (ListenerId(1), ConnId(QUORUM.0 + at))]
+        });
+        for ((listener, conn), other) in
+            conns.flat_map(|conn| NODES.iter().map(move |other| (conn, *other)))
+        {
             self.inputs.push_back((other, Input::Closed { conn }));
-            self.inputs.push_back((other, Input::Opened { conn, listener, peer: ([127, 0, 0, 1], 5).into() }));
+            self.inputs.push_back((
+                other,
+                Input::Opened { conn, listener, peer: ([127, 0, 0, 1], 5).into() },
+            ));
         }
         self.settle();
     }
@@ -308,7 +360,11 @@ impl Trio {
 
     /// A heartbeat of `from` comes to `to` by a connection of whose end `to` never hears.
     pub(crate) fn beat_half_open(&mut self, from: i32, to: i32) {
-        self.beat_late(from, self.broker(from).view().broker_epoch().expect("it is registered"), to);
+        self.beat_late(
+            from,
+            self.broker(from).view().broker_epoch().expect("it is registered"),
+            to,
+        );
     }
 
     /// The same of a registration, whose process may be gone by now.
@@ -321,7 +377,10 @@ impl Trio {
         };
         self.next += 1;
         let header = RequestHeader::new(ApiKey::BrokerHeartbeat, 1, CorrelationId(self.next), None);
-        self.inputs.push_back((to, Input::Request { conn: QUORUM, header, body: body.into(), batches: Vec::new() }));
+        self.inputs.push_back((
+            to,
+            Input::Request { conn: QUORUM, header, body: body.into(), batches: Vec::new() },
+        ));
         self.settle();
     }
 
@@ -369,7 +428,8 @@ impl Trio {
         self.member(node).tamper = change;
     }
 
-    /// The operations of a node's store that `slow` names take until they are let go; others are done meanwhile.
+    /// The operations of a node's store that `slow` names take until they are let go; others are
+    /// done meanwhile.
     pub(crate) fn hold(&mut self, node: i32, slow: impl Fn(&StoreOp) -> bool + 'static) {
         self.member(node).slow = Some(Box::new(slow));
     }
@@ -393,7 +453,10 @@ impl Trio {
         let mut steps = 0;
         while let Some((node, input)) = self.inputs.pop_front() {
             steps += 1;
-            assert!(steps < 100_000, "the nodes never come to rest, though no time passes: node {node} gets {input:?}");
+            assert!(
+                steps < 100_000,
+                "the nodes never come to rest, though no time passes: node {node} gets {input:?}"
+            );
             let now = self.now_at(node);
             if let Some(later) = self.frozen.get_mut(&node) {
                 later.push(input);
@@ -409,38 +472,68 @@ impl Trio {
 
     fn carry_out(&mut self, node: i32, effect: Effect) {
         match effect {
-            Effect::Reply { conn: ConnId(1..=3), correlation, body, .. } => drop(self.replies.insert(correlation, body)),
+            Effect::Reply { conn: ConnId(1..=3), correlation, body, .. } => {
+                drop(self.replies.insert(correlation, body))
+            }
             Effect::Reply { conn, correlation, body, .. } => {
-                let Some((from, call)) = self.member(node).owed.remove(&(conn, correlation)) else { return };
+                let Some((from, call)) = self.member(node).owed.remove(&(conn, correlation)) else {
+                    return;
+                };
                 let mut body = self.read_regions(node, body);
                 self.members[&from].tamper.inspect(|change| change(&mut body));
                 let batches = fetched_of(&body);
                 self.inputs.push_back((from, Input::Answer { call, outcome: Ok(body), batches }));
             }
             Effect::Call { call, to, version, body } => {
-                let target = if to.id.0 > 0 { to.id.0 } else { NODES[usize::from(to.address.host.as_bytes()[1] - b'1')] };
-                if self.lost.contains(&(node, body.api())) || (to.lane == Lane::Replica && self.starved.contains(&node)) {
-                    return self.inputs.push_back((node, Input::Answer { call, outcome: Err(Unreachable::Lost), batches: Vec::new() }));
+                let target = if to.id.0 > 0 {
+                    to.id.0
+                } else {
+                    NODES[usize::from(to.address.host.as_bytes()[1] - b'1')]
+                };
+                if self.lost.contains(&(node, body.api()))
+                    || (to.lane == Lane::Replica && self.starved.contains(&node))
+                {
+                    return self.inputs.push_back((
+                        node,
+                        Input::Answer {
+                            call,
+                            outcome: Err(Unreachable::Lost),
+                            batches: Vec::new(),
+                        },
+                    ));
                 }
                 if self.members[&target].broker.is_none() {
                     let why = if self.ajar > 0 { Unreachable::Lost } else { Unreachable::Refused };
                     self.ajar = self.ajar.saturating_sub(1);
-                    return self.inputs.push_back((node, Input::Answer { call, outcome: Err(why), batches: Vec::new() }));
+                    return self.inputs.push_back((
+                        node,
+                        Input::Answer { call, outcome: Err(why), batches: Vec::new() },
+                    ));
                 }
                 self.next += 1;
                 let (lane, correlation) = (to.lane as u64, CorrelationId(self.next));
                 let base = if to.address.port == 9093 { QUORUM.0 } else { 10_000 };
                 let conn = ConnId(base + u64::try_from(node).expect("positive") * 100 + lane);
                 self.member(target).owed.insert((conn, correlation), (node, call));
-                let header = RequestHeader::new(body.api(), version, correlation, Some(format!("node-{node}")));
-                self.inputs.push_back((target, Input::Request { conn, header, body, batches: Vec::new() }));
+                let header = RequestHeader::new(
+                    body.api(),
+                    version,
+                    correlation,
+                    Some(format!("node-{node}")),
+                );
+                self.inputs.push_back((
+                    target,
+                    Input::Request { conn, header, body, batches: Vec::new() },
+                ));
             }
             Effect::HangUp { call } => {
                 for member in self.members.values_mut() {
                     member.owed.retain(|_, owed| *owed != (node, call));
                 }
             }
-            Effect::Store { ticket, op } if self.members[&node].slow.as_ref().is_some_and(|slow| slow(&op)) => {
+            Effect::Store { ticket, op }
+                if self.members[&node].slow.as_ref().is_some_and(|slow| slow(&op)) =>
+            {
                 self.member(node).held.push((ticket, op));
             }
             Effect::Store { ticket, op } => self.execute(node, ticket, op),
@@ -466,7 +559,14 @@ impl Trio {
                 // A broker connects again.
                 if (10_000..QUORUM.0).contains(&conn.0) {
                     self.inputs.push_back((node, Input::Closed { conn }));
-                    self.inputs.push_back((node, Input::Opened { conn, listener: ListenerId(0), peer: ([127, 0, 0, 1], 5).into() }));
+                    self.inputs.push_back((
+                        node,
+                        Input::Opened {
+                            conn,
+                            listener: ListenerId(0),
+                            peer: ([127, 0, 0, 1], 5).into(),
+                        },
+                    ));
                 }
             }
             Effect::Done { .. } | Effect::Mute { .. } | Effect::Unmute { .. } => {}
@@ -474,7 +574,8 @@ impl Trio {
         }
     }
 
-    /// What a region stands for: its position is the base offset of its first batch, its length how many batches there are.
+    /// What a region stands for: its position is the base offset of its first batch, its length how
+    /// many batches there are.
     pub(crate) fn read_regions(&self, node: i32, mut body: Response) -> Response {
         let Response::Fetch(fetch) = &mut body else { return body };
         for answer in fetch.responses.iter_mut().flat_map(|topic| &mut topic.partitions) {
@@ -485,10 +586,15 @@ impl Trio {
                     Chunk::Bytes(bytes) => pieces.push(Chunk::Bytes(bytes.clone())),
                     Chunk::Region(region) => {
                         let first = Offset(i64::try_from(region.position).expect("small"));
-                        let batches = self.members[&node].logs[&region.log].inside(first, Offset(i64::MAX)).take(region.len as usize);
+                        let batches = self.members[&node].logs[&region.log]
+                            .inside(first, Offset(i64::MAX))
+                            .take(region.len as usize);
                         for batch in batches {
-                            let mut sent = Records(batch.pieces().cloned().map(Chunk::Bytes).collect());
-                            if self.members[&node].corrupt_batch == Some((region.log, *batch.header())) {
+                            let mut sent =
+                                Records(batch.pieces().cloned().map(Chunk::Bytes).collect());
+                            if self.members[&node].corrupt_batch
+                                == Some((region.log, *batch.header()))
+                            {
                                 flip(&mut sent);
                             }
                             pieces.extend(sent.0);
@@ -512,7 +618,8 @@ impl Trio {
         let end = self.now.at.after(by);
         let due = |trio: &Self| {
             let going = trio.members.iter().filter(|(node, _)| !trio.frozen.contains_key(node));
-            let all = going.filter_map(|(node, member)| Some((member.broker.as_ref()?.deadline()?.0, *node)));
+            let all = going
+                .filter_map(|(node, member)| Some((member.broker.as_ref()?.deadline()?.0, *node)));
             all.min().filter(|(at, _)| *at <= end)
         };
         while let Some((at, node)) = due(self) {
@@ -529,7 +636,10 @@ impl Trio {
     }
 
     fn now_at(&self, node: i32) -> Now {
-        Now { wall: Timestamp(self.now.wall.0 + self.clock_errors.get(&node).unwrap_or(&0)), ..self.now }
+        Now {
+            wall: Timestamp(self.now.wall.0 + self.clock_errors.get(&node).unwrap_or(&0)),
+            ..self.now
+        }
     }
 
     fn set_clock(&mut self, at: Instant) {
@@ -538,18 +648,32 @@ impl Trio {
     }
 
     /// Sends a request of the client to one node.
-    pub(crate) fn send(&mut self, node: i32, version: i16, body: impl Into<Request>, batches: Vec<Batch>) -> CorrelationId {
+    pub(crate) fn send(
+        &mut self,
+        node: i32,
+        version: i16,
+        body: impl Into<Request>,
+        batches: Vec<Batch>,
+    ) -> CorrelationId {
         self.send_by(1, node, version, body, batches)
     }
 
     /// Sends a request of one of the clients: each is answered in its own order.
-    pub(crate) fn send_by(&mut self, client: u64, node: i32, version: i16, body: impl Into<Request>, batches: Vec<Batch>) -> CorrelationId {
+    pub(crate) fn send_by(
+        &mut self,
+        client: u64,
+        node: i32,
+        version: i16,
+        body: impl Into<Request>,
+        batches: Vec<Batch>,
+    ) -> CorrelationId {
         let body = body.into();
         self.next += 1;
         let correlation = CorrelationId(self.next);
         let header = RequestHeader::new(body.api(), version, correlation, None);
         let batches = batches.into_iter().map(Ok).collect();
-        self.inputs.push_back((node, Input::Request { conn: ConnId(client), header, body, batches }));
+        self.inputs
+            .push_back((node, Input::Request { conn: ConnId(client), header, body, batches }));
         self.settle();
         correlation
     }
@@ -573,7 +697,10 @@ impl Trio {
 
     /// A topic of one partition on so many of the nodes.
     pub(crate) fn create(&mut self, name: &str, replicas: i16, configs: &[(&str, &str)]) {
-        let config = |(name, value): &(&str, &str)| CreatableTopicConfig { name: (*name).to_owned(), value: Some((*value).to_owned()) };
+        let config = |(name, value): &(&str, &str)| CreatableTopicConfig {
+            name: (*name).to_owned(),
+            value: Some((*value).to_owned()),
+        };
         let topic = CreatableTopic {
             name: name.to_owned(),
             num_partitions: 1,
@@ -581,15 +708,23 @@ impl Trio {
             configs: configs.iter().map(config).collect(),
             ..Default::default()
         };
-        let request = CreateTopicsRequest { topics: vec![topic], timeout_ms: 1000, ..Default::default() };
-        let Response::CreateTopics(made) = self.ask(1, 7, request) else { panic!("another answer") };
+        let request =
+            CreateTopicsRequest { topics: vec![topic], timeout_ms: 1000, ..Default::default() };
+        let Response::CreateTopics(made) = self.ask(1, 7, request) else {
+            panic!("another answer")
+        };
         assert_eq!(made.topics[0].error_code, ErrorCode::NONE);
         self.pass(Duration::from_secs(2));
     }
 
     /// Who leads the topic's partition, by what the nodes themselves say.
     pub(crate) fn leader(&self, topic: &str) -> i32 {
-        let leads = |node: &&i32| self.members[node].broker.as_ref().is_some_and(|it| it.summary().contains(&format!(" {topic}-0 leader")));
+        let leads = |node: &&i32| {
+            self.members[node]
+                .broker
+                .as_ref()
+                .is_some_and(|it| it.summary().contains(&format!(" {topic}-0 leader")))
+        };
         *NODES.iter().find(leads).unwrap_or_else(|| panic!("{topic} has no leader"))
     }
 
@@ -601,13 +736,20 @@ impl Trio {
 
     /// Where a node's metadata log begins.
     pub(crate) fn metadata_start(&self, node: i32) -> Offset {
-        self.members[&node].logs.values().find(|log| log.name == "__cluster_metadata-0").expect("it has one").base
+        self.members[&node]
+            .logs
+            .values()
+            .find(|log| log.name == "__cluster_metadata-0")
+            .expect("it has one")
+            .base
     }
 
     /// What a node says of its replica.
     pub(crate) fn state(&self, node: i32, topic: &str) -> String {
         let summary = self.broker(node).summary();
-        let line = summary.lines().find_map(|line| line.trim().strip_prefix(&format!("{topic}-0 ")).map(str::to_owned));
+        let line = summary
+            .lines()
+            .find_map(|line| line.trim().strip_prefix(&format!("{topic}-0 ")).map(str::to_owned));
         line.unwrap_or_else(|| panic!("node {node} has no {topic}: {summary}"))
     }
 
@@ -621,8 +763,14 @@ impl Trio {
     /// Where a node's replica begins, is committed, is durable, and ends.
     pub(crate) fn ends(&self, node: i32, topic: &str) -> [i64; 4] {
         let state = self.state(node, topic);
-        let text = state.split("; start").nth(1).unwrap_or_else(|| panic!("it is not open: {state}"));
-        let numbers = text.split(';').next().expect("a piece").split(|c: char| !c.is_ascii_digit()).filter(|piece| !piece.is_empty());
+        let text =
+            state.split("; start").nth(1).unwrap_or_else(|| panic!("it is not open: {state}"));
+        let numbers = text
+            .split(';')
+            .next()
+            .expect("a piece")
+            .split(|c: char| !c.is_ascii_digit())
+            .filter(|piece| !piece.is_empty());
         let numbers: Vec<i64> = numbers.map(|piece| piece.parse().expect("a number")).collect();
         numbers.try_into().expect("four numbers")
     }
@@ -633,13 +781,21 @@ impl Trio {
     }
 
     /// The same with so many records in each batch.
-    pub(crate) fn produce_many(&mut self, topic: &str, batches: usize, records: usize, acks: i16) -> ErrorCode {
+    pub(crate) fn produce_many(
+        &mut self,
+        topic: &str,
+        batches: usize,
+        records: usize,
+        acks: i16,
+    ) -> ErrorCode {
         let leader = self.leader(topic);
         for _ in 0..batches {
             let correlation = self.begin_produce(leader, topic, records, acks);
             self.pass(Duration::from_millis(20));
             let code = match self.answer(correlation) {
-                Some(Response::Produce(body)) => body.responses[0].partition_responses[0].error_code,
+                Some(Response::Produce(body)) => {
+                    body.responses[0].partition_responses[0].error_code
+                }
                 other => panic!("another answer: {other:?}"),
             };
             if code != ErrorCode::NONE {
@@ -661,23 +817,54 @@ impl Trio {
     }
 
     /// Sends one batch of so many records to a node, and does not wait for the answer.
-    pub(crate) fn begin_produce(&mut self, node: i32, topic: &str, records: usize, acks: i16) -> CorrelationId {
+    pub(crate) fn begin_produce(
+        &mut self,
+        node: i32,
+        topic: &str,
+        records: usize,
+        acks: i16,
+    ) -> CorrelationId {
         self.begin_produce_as(node, topic, records, acks, Identity::NONE)
     }
 
-    pub(crate) fn begin_produce_as(&mut self, node: i32, topic: &str, records: usize, acks: i16, identity: Identity) -> CorrelationId {
+    pub(crate) fn begin_produce_as(
+        &mut self,
+        node: i32,
+        topic: &str,
+        records: usize,
+        acks: i16,
+        identity: Identity,
+    ) -> CorrelationId {
         let mut builder = BatchBuilder::new(Compression::None, None);
-        (0..records).for_each(|_| builder.push(self.now.wall, &Payload { key: None, value: Some("x".into()), headers: vec![] }));
+        (0..records).for_each(|_| {
+            builder.push(
+                self.now.wall,
+                &Payload { key: None, value: Some("x".into()), headers: vec![] },
+            )
+        });
         let data = PartitionProduceData { index: PartitionIndex(0), ..Default::default() };
-        let data = TopicProduceData { name: topic.to_owned(), partition_data: vec![data], ..Default::default() };
-        let request = ProduceRequest { acks, timeout_ms: 10_000, topic_data: vec![data], ..Default::default() };
+        let data = TopicProduceData {
+            name: topic.to_owned(),
+            partition_data: vec![data],
+            ..Default::default()
+        };
+        let request = ProduceRequest {
+            acks,
+            timeout_ms: 10_000,
+            topic_data: vec![data],
+            ..Default::default()
+        };
         self.send(node, 9, request, vec![builder.finish(identity)])
     }
 
     /// A batch of a node's replica rots; reads, or the next start, will find it.
     pub(crate) fn rot(&mut self, node: i32, topic: &str, at: i64, is_found_at_start: bool) {
         let member = self.member(node);
-        let (id, log) = member.logs.iter_mut().find(|(_, log)| log.name == format!("{topic}-0")).expect("its log");
+        let (id, log) = member
+            .logs
+            .iter_mut()
+            .find(|(_, log)| log.name == format!("{topic}-0"))
+            .expect("its log");
         if is_found_at_start {
             log.damage = Some(Offset(at));
         }
@@ -687,12 +874,17 @@ impl Trio {
     /// A bit flips in the records of a batch of a node's replica.
     pub(crate) fn corrupt_records(&mut self, node: i32, topic: &str, at: i64) {
         let (log, member) = (self.log(node, topic), self.member(node));
-        member.corrupt_batch = member.logs[&log].inside(Offset(at), Offset(i64::MAX)).next().map(|batch| (log, *batch.header()));
+        member.corrupt_batch = member.logs[&log]
+            .inside(Offset(at), Offset(i64::MAX))
+            .next()
+            .map(|batch| (log, *batch.header()));
     }
 
     /// A bit flips in each of a node's small files with this suffix.
     pub(crate) fn corrupt_files(&mut self, node: i32, suffix: &str) {
-        for (_, file) in self.member(node).saved.iter_mut().filter(|((_, name), _)| name.ends_with(suffix)) {
+        for (_, file) in
+            self.member(node).saved.iter_mut().filter(|((_, name), _)| name.ends_with(suffix))
+        {
             let mut records = file.clone().into();
             flip(&mut records);
             *file = records.bytes().expect("in memory");
@@ -701,15 +893,33 @@ impl Trio {
 
     /// The offset of a batch of a node's replica rots, which no checksum covers.
     pub(crate) fn displace(&mut self, node: i32, topic: &str, at: i64, to: i64) {
-        let log = self.member(node).logs.values_mut().find(|log| log.name == format!("{topic}-0")).expect("its log");
-        let batch = log.batches.iter_mut().find(|batch| batch.header().base_offset == Offset(at)).expect("the batch");
+        let log = self
+            .member(node)
+            .logs
+            .values_mut()
+            .find(|log| log.name == format!("{topic}-0"))
+            .expect("its log");
+        let batch = log
+            .batches
+            .iter_mut()
+            .find(|batch| batch.header().base_offset == Offset(at))
+            .expect("the batch");
         *batch = batch.stamp(Offset(to), batch.header().leader_epoch);
     }
 
     /// The epoch of a batch of a node's replica rots, which no checksum covers either.
     pub(crate) fn misname(&mut self, node: i32, topic: &str, at: i64, epoch: i32) {
-        let log = self.member(node).logs.values_mut().find(|log| log.name == format!("{topic}-0")).expect("its log");
-        let batch = log.batches.iter_mut().find(|batch| batch.header().base_offset == Offset(at)).expect("the batch");
+        let log = self
+            .member(node)
+            .logs
+            .values_mut()
+            .find(|log| log.name == format!("{topic}-0"))
+            .expect("its log");
+        let batch = log
+            .batches
+            .iter_mut()
+            .find(|batch| batch.header().base_offset == Offset(at))
+            .expect("the batch");
         *batch = batch.stamp(Offset(at), LeaderEpoch(epoch));
     }
 
@@ -720,18 +930,32 @@ impl Trio {
 
     /// Where the batches of a node's replica begin.
     pub(crate) fn bases(&self, node: i32, topic: &str) -> Vec<i64> {
-        let log = self.members[&node].logs.values().find(|log| log.name == format!("{topic}-0")).expect("its log");
+        let log = self.members[&node]
+            .logs
+            .values()
+            .find(|log| log.name == format!("{topic}-0"))
+            .expect("its log");
         log.batches.iter().map(|batch| batch.header().base_offset.0).collect()
     }
 
     /// The log of a node's replica.
     pub(crate) fn log(&self, node: i32, topic: &str) -> LogId {
-        *self.members[&node].logs.iter().find(|(_, log)| log.name == format!("{topic}-0")).expect("its log").0
+        *self.members[&node]
+            .logs
+            .iter()
+            .find(|(_, log)| log.name == format!("{topic}-0"))
+            .expect("its log")
+            .0
     }
 
     /// Where a node's replica lies.
     fn home(&self, node: i32, topic: &str) -> DirId {
-        self.members[&node].logs.values().find(|log| log.name == format!("{topic}-0")).expect("its log").dir
+        self.members[&node]
+            .logs
+            .values()
+            .find(|log| log.name == format!("{topic}-0"))
+            .expect("its log")
+            .dir
     }
 
     /// The disk under a node's replica fails.
@@ -749,7 +973,10 @@ impl Trio {
     }
 
     pub(crate) fn copy_disks(&self, node: i32) -> DiskCopy {
-        DiskCopy { logs: self.members[&node].logs.clone(), saved: self.members[&node].saved.clone() }
+        DiskCopy {
+            logs: self.members[&node].logs.clone(),
+            saved: self.members[&node].saved.clone(),
+        }
     }
 
     /// Replaces the contents of the disks of a node that is down.
@@ -781,7 +1008,10 @@ impl Trio {
 
     /// A small file on that disk.
     pub(crate) fn on_first_disk(&self, node: i32, name: &str) -> Option<String> {
-        self.members[&node].saved.get(&(DIRS[0], name.to_owned())).map(|bytes| String::from_utf8_lossy(bytes).into_owned())
+        self.members[&node]
+            .saved
+            .get(&(DIRS[0], name.to_owned()))
+            .map(|bytes| String::from_utf8_lossy(bytes).into_owned())
     }
 
     /// Whether that disk has a small file.
@@ -797,7 +1027,9 @@ impl Trio {
     /// Writes a small file beside a node's replica, while the node is down.
     pub(crate) fn write(&mut self, node: i32, topic: &str, name: &str, text: &str) {
         let dir = self.home(node, topic);
-        self.member(node).saved.insert((dir, name.to_owned()), Bytes::copy_from_slice(text.as_bytes()));
+        self.member(node)
+            .saved
+            .insert((dir, name.to_owned()), Bytes::copy_from_slice(text.as_bytes()));
     }
 
     /// A small file beside a node's replica.
@@ -810,12 +1042,32 @@ impl Trio {
 impl Member {
     fn found(&self, dir: DirId, id: Uuid) -> FoundDir {
         let logs = self.logs.iter().filter(|(_, log)| log.dir == dir);
-        let logs = logs.map(|(id, log)| FoundLog { log: *id, name: log.name.clone(), topic: log.topic, state: log.state() }).collect();
-        let files = self.saved.iter().filter(|((of, _), _)| *of == dir).map(|((_, name), bytes)| (name.clone(), bytes.clone()));
-        let metadata = self.logs.values().find(|log| log.dir == dir && log.name == "__cluster_metadata-0");
-        let synced = metadata.and_then(|log| Some(encode_tail((log.batches.last()?.header().leader_epoch, log.end()))));
+        let logs = logs
+            .map(|(id, log)| FoundLog {
+                log: *id,
+                name: log.name.clone(),
+                topic: log.topic,
+                state: log.state(),
+            })
+            .collect();
+        let files = self
+            .saved
+            .iter()
+            .filter(|((of, _), _)| *of == dir)
+            .map(|((_, name), bytes)| (name.clone(), bytes.clone()));
+        let metadata =
+            self.logs.values().find(|log| log.dir == dir && log.name == "__cluster_metadata-0");
+        let synced = metadata.and_then(|log| {
+            Some(encode_tail((log.batches.last()?.header().leader_epoch, log.end())))
+        });
         let saved = files.chain(synced.map(|tail| (SYNCED_METADATA.to_owned(), tail))).collect();
-        FoundDir { dir, id, clean: self.saved.get(&(DIRS[0], CLEAN.to_owned())).cloned(), logs, saved }
+        FoundDir {
+            dir,
+            id,
+            clean: self.saved.get(&(DIRS[0], CLEAN.to_owned())).cloned(),
+            logs,
+            saved,
+        }
     }
 
     /// The directory that an operation works in.
@@ -898,32 +1150,49 @@ impl Member {
             StoreOp::Reopen { log } => Stored::Reopened(Box::new(of(log)?.state()?)),
             StoreOp::Locate { log, from, until, .. } => {
                 if let Some(at) = self.rotten.get(&log).filter(|at| (from..until).contains(*at)) {
-                    return Err(StoreFault::Damaged { at: *at, why: "a bit has rotted".to_owned() });
+                    return Err(StoreFault::Damaged {
+                        at: *at,
+                        why: "a bit has rotted".to_owned(),
+                    });
                 }
                 let held = of(log)?;
-                let until = held.rolls.range(from.plus(1)..).next().map_or(until, |next| until.min(*next));
+                let until =
+                    held.rolls.range(from.plus(1)..).next().map_or(until, |next| until.min(*next));
                 let batches: Vec<&Batch> = held.inside(from, until).collect();
-                let Some((first, last)) = batches.first().zip(batches.last()) else { return Ok(Stored::Located(None)) };
+                let Some((first, last)) = batches.first().zip(batches.last()) else {
+                    return Ok(Stored::Located(None));
+                };
                 let first = first.header().base_offset;
                 let position = u64::try_from(first.0).expect("not negative");
-                let region =
-                    Region { log, segment: first, version: 0, position, len: u32::try_from(batches.len()).expect("few"), checksum: 0 };
+                let region = Region {
+                    log,
+                    segment: first,
+                    version: 0,
+                    position,
+                    len: u32::try_from(batches.len()).expect("few"),
+                    checksum: 0,
+                };
                 Stored::Located(Some(Located { region, first, next: last.header().next_offset() }))
             }
             StoreOp::Load { log, from, until, .. } => {
                 let batches: Vec<Batch> = of(log)?.inside(from, until).take(20).cloned().collect();
-                let is_corrupt =
-                    |it: &&BatchHeader| self.rotten.get(&log) == Some(&it.base_offset) || self.corrupt_batch == Some((log, **it));
+                let is_corrupt = |it: &&BatchHeader| {
+                    self.rotten.get(&log) == Some(&it.base_offset)
+                        || self.corrupt_batch == Some((log, **it))
+                };
                 if let Some(header) = batches.iter().map(Batch::header).find(is_corrupt) {
-                    return Err(StoreFault::Damaged { at: header.base_offset, why: "a bit has rotted".to_owned() });
+                    return Err(StoreFault::Damaged {
+                        at: header.base_offset,
+                        why: "a bit has rotted".to_owned(),
+                    });
                 }
                 Stored::Loaded(batches)
             }
             StoreOp::FindTime { .. } => Stored::Found(None),
             StoreOp::Save { dir, name, bytes } => {
-                for log in
-                    self.logs.values_mut().filter(|log| log.dir == dir && name == format!("{}/{:020}.snapshot", log.name, log.base.0))
-                {
+                for log in self.logs.values_mut().filter(|log| {
+                    log.dir == dir && name == format!("{}/{:020}.snapshot", log.name, log.base.0)
+                }) {
                     log.producers = Producers::decode(bytes.clone()).expect("a valid snapshot");
                 }
                 self.saved.insert((dir, name), bytes);
@@ -935,22 +1204,39 @@ impl Member {
             }
             StoreOp::Read { dir, name, from, max_bytes } => {
                 let bytes = self.saved.get(&(dir, name)).ok_or(StoreFault::Gone)?;
-                let (size, from) = (bytes.len(), usize::try_from(from).expect("small").min(bytes.len()));
-                Stored::Read { size: size as u64, bytes: bytes.slice(from..size.min(from + max_bytes as usize)) }
+                let (size, from) =
+                    (bytes.len(), usize::try_from(from).expect("small").min(bytes.len()));
+                Stored::Read {
+                    size: size as u64,
+                    bytes: bytes.slice(from..size.min(from + max_bytes as usize)),
+                }
             }
-            StoreOp::Space { .. } => Stored::Space { total: 1 << 41, free: if is_full { 0 } else { self.free_bytes } },
+            StoreOp::Space { .. } => {
+                Stored::Space { total: 1 << 41, free: if is_full { 0 } else { self.free_bytes } }
+            }
         })
     }
 
     /// What a full disk refuses, and a log that it has closed.
-    #[expect(clippy::wildcard_enum_match_arm, reason = "of all operations, those that take room, or open what is closed")]
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "of all operations, those that take room, or open what is closed"
+    )]
     fn refuse(&mut self, op: &StoreOp, is_full: bool) -> Result<(), StoreFault> {
         match op {
             StoreOp::Create { .. } | StoreOp::Save { .. } if is_full => Err(StoreFault::Full),
             // The metadata log has room in its last block: else the node would stop.
             StoreOp::Append { .. } if is_full && self.dir_of(op) == Some(DIRS[0]) => Ok(()),
-            StoreOp::Append { log, .. } | StoreOp::Truncate { log, .. } if self.closed.contains(log) => Err(StoreFault::Closed),
-            StoreOp::Append { log, .. } | StoreOp::Truncate { log, .. } | StoreOp::Restart { log, .. } if is_full => {
+            StoreOp::Append { log, .. } | StoreOp::Truncate { log, .. }
+                if self.closed.contains(log) =>
+            {
+                Err(StoreFault::Closed)
+            }
+            StoreOp::Append { log, .. }
+            | StoreOp::Truncate { log, .. }
+            | StoreOp::Restart { log, .. }
+                if is_full =>
+            {
                 self.closed.insert(*log);
                 Err(StoreFault::Full)
             }

@@ -1,5 +1,5 @@
-//! How much processor time it takes to write, read and judge a history: `cargo bench -p klamm-checker [-- operations]`. Figures to
-//! record, not a test.
+//! How much processor time it takes to write, read and judge a history: `cargo bench -p
+//! klamm-checker [-- operations]`. Figures to record, not a test.
 
 #[path = "../tests/it/model.rs"]
 mod model;
@@ -15,18 +15,32 @@ fn main() {
     let options = Options { threads: 10, crash_one_in: 2000, ..Options::default() };
     let history = timed("make", || model::history(options.clone(), ops, 1));
     let mut text = Vec::new();
-    timed("write JSON lines", || history.ops().iter().for_each(|op| write_json_line(op, &mut text).expect("a vector takes all")));
+    timed("write JSON lines", || {
+        history
+            .ops()
+            .iter()
+            .for_each(|op| write_json_line(op, &mut text).expect("a vector takes all"))
+    });
     println!("  {} entries, {} MB", history.ops().len(), text.len() >> 20);
-    let read = timed("read JSON lines", || JsonLines::new(text.as_slice()).filter(|op| op.is_ok()).count());
+    let read = timed("read JSON lines", || {
+        JsonLines::new(text.as_slice()).filter(|op| op.is_ok()).count()
+    });
     assert_eq!(read, history.ops().len());
     let mut text = Vec::new();
-    timed("write EDN", || history.ops().iter().for_each(|op| write_edn_line(op, &mut text).expect("a vector takes all")));
+    timed("write EDN", || {
+        history
+            .ops()
+            .iter()
+            .for_each(|op| write_edn_line(op, &mut text).expect("a vector takes all"))
+    });
     let text = String::from_utf8(text).expect("EDN is text");
     let read = timed("read EDN", || EdnOps::new(&text).filter(|op| op.is_ok()).count());
     assert_eq!(read, history.ops().len());
     let report = timed("judge", || check(&history, &Allowed::default()));
     println!("{report}");
-    let report = timed("judge with write dependencies", || check(&history, &Allowed { ww_deps: true, ..Allowed::default() }));
+    let report = timed("judge with write dependencies", || {
+        check(&history, &Allowed { ww_deps: true, ..Allowed::default() })
+    });
     println!("{}", report.verdict);
 }
 
@@ -40,6 +54,7 @@ fn timed<T>(what: &str, work: impl FnOnce() -> T) -> T {
 /// What this thread has had of a processor: others may be busy meanwhile.
 fn processor_seconds() -> f64 {
     let text = std::fs::read_to_string("/proc/thread-self/schedstat").expect("Linux");
-    let nanoseconds: f64 = text.split(' ').next().and_then(|word| word.parse().ok()).expect("a number");
+    let nanoseconds: f64 =
+        text.split(' ').next().and_then(|word| word.parse().ok()).expect("a number");
     nanoseconds / 1e9
 }

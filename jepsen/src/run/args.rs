@@ -1,4 +1,5 @@
-//! What a run is made of, as the command line says it. Decides what goes together, and says what to do where something does not.
+//! What a run is made of, as the command line says it. Decides what goes together, and says what to
+//! do where something does not.
 
 use super::client::{self, Clients, Make, Transactions};
 use super::nemesis::Nemesis;
@@ -39,7 +40,8 @@ pub(crate) struct Run {
     /// Consume with read_uncommitted, to verify that the test detects aborted reads
     #[arg(long, requires = "txn")]
     read_uncommitted: bool,
-    /// Use tiered topics, with a bucket in the run's directory; records stay local for about a second
+    /// Use tiered topics, with a bucket in the run's directory; records stay local for about a
+    /// second
     #[arg(long)]
     pub(super) tiered: bool,
     /// The client library to use
@@ -57,7 +59,8 @@ pub(crate) struct Run {
     /// Number of concurrent clients
     #[arg(long, value_name = "COUNT", default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=200))]
     pub(super) concurrency: u32,
-    /// New directory for the history, verdict, HTML report and logs [default: jepsen-store/TIME-TARGET]
+    /// New directory for the history, verdict, HTML report and logs [default:
+    /// jepsen-store/TIME-TARGET]
     #[arg(long, value_name = "FOLDER")]
     store: Option<PathBuf>,
     /// The binary to test [default: built from this workspace]
@@ -78,7 +81,8 @@ pub(crate) struct Run {
     /// First port to use with --no-namespaces
     #[arg(long, default_value_t = 20_000)]
     pub(super) port: u16,
-    /// Seed for the workload and the fault schedule; the run itself is not deterministic [default: current time]
+    /// Seed for the workload and the fault schedule; the run itself is not deterministic [default:
+    /// current time]
     #[arg(long)]
     seed: Option<u64>,
 }
@@ -115,19 +119,35 @@ impl Run {
     pub(super) fn check(&mut self) -> Result<(), String> {
         self.seed.get_or_insert(Clock::new().now().wall.0.unsigned_abs());
         if self.no_namespaces && self.nemesis.iter().any(|nemesis| nemesis.needs_namespaces()) {
+            return Err("network faults require namespaces: with --no-namespaces, choose \
+                        --nemesis from kill,pause,restart,clock"
+                .to_owned());
+        }
+        let restarts = |nemesis: &Nemesis| {
+            matches!(nemesis, Nemesis::Mixed | Nemesis::Restart | Nemesis::Swap)
+        };
+        if self.upgrade_to.is_some() && !self.nemesis.iter().any(restarts) {
+            return Err("--upgrade-to takes effect when a node restarts: use --nemesis mixed or \
+                        --nemesis restart"
+                .to_owned());
+        }
+        if self.nemesis.contains(&Nemesis::Swap)
+            && self.upgrade_to.is_none()
+            && self.target != Target::Mixed
+        {
             return Err(
-                "network faults require namespaces: with --no-namespaces, choose --nemesis from kill,pause,restart,clock".to_owned()
+                "--nemesis swap needs two programs: use --target mixed or --upgrade-to".to_owned()
             );
         }
-        let restarts = |nemesis: &Nemesis| matches!(nemesis, Nemesis::Mixed | Nemesis::Restart | Nemesis::Swap);
-        if self.upgrade_to.is_some() && !self.nemesis.iter().any(restarts) {
-            return Err("--upgrade-to takes effect when a node restarts: use --nemesis mixed or --nemesis restart".to_owned());
-        }
-        if self.nemesis.contains(&Nemesis::Swap) && self.upgrade_to.is_none() && self.target != Target::Mixed {
-            return Err("--nemesis swap needs two programs: use --target mixed or --upgrade-to".to_owned());
-        }
-        if self.target == Target::Mixed && self.nemesis.iter().any(|nemesis| matches!(nemesis, Nemesis::PowerLoss | Nemesis::DiskFull)) {
-            return Err("--target mixed cannot be combined with power-loss or disk-full, which Apache Kafka does not survive".to_owned());
+        if self.target == Target::Mixed
+            && self
+                .nemesis
+                .iter()
+                .any(|nemesis| matches!(nemesis, Nemesis::PowerLoss | Nemesis::DiskFull))
+        {
+            return Err("--target mixed cannot be combined with power-loss or disk-full, which \
+                        Apache Kafka does not survive"
+                .to_owned());
         }
         if self.target == Target::Kafka && self.klamm.is_some() {
             return Err("--klamm cannot be used with --target kafka".to_owned());
@@ -139,19 +159,26 @@ impl Run {
             return Err("--txn supports only klamm's own client: omit --client".to_owned());
         }
         if self.shares() && self.client != Make::Klamm {
-            return Err("--workload share supports only klamm's own client: omit --client".to_owned());
+            return Err(
+                "--workload share supports only klamm's own client: omit --client".to_owned()
+            );
         }
         if self.folder().to_string_lossy().contains(',') {
-            return Err("the --store path must not contain a comma, because `log.dirs` is a comma-separated list".to_owned());
+            return Err("the --store path must not contain a comma, because `log.dirs` is a \
+                        comma-separated list"
+                .to_owned());
         }
         if self.nemesis.contains(&Nemesis::DiskFull) && self.nemesis.contains(&Nemesis::PowerLoss) {
-            return Err("--nemesis disk-full and power-loss cannot be combined: choose one".to_owned());
-        }
-        if self.nemesis.iter().any(|it| it.freezes()) && self.nemesis.iter().filter(|it| it.conflicts_with_freezing()).count() > 1 {
             return Err(
-                "--nemesis disk-hang and disk-slow cannot be combined with mixed, kill, restart, swap, membership or another disk fault"
-                    .to_owned(),
+                "--nemesis disk-full and power-loss cannot be combined: choose one".to_owned()
             );
+        }
+        if self.nemesis.iter().any(|it| it.freezes())
+            && self.nemesis.iter().filter(|it| it.conflicts_with_freezing()).count() > 1
+        {
+            return Err("--nemesis disk-hang and disk-slow cannot be combined with mixed, kill, \
+                        restart, swap, membership or another disk fault"
+                .to_owned());
         }
         Ok(())
     }
@@ -162,36 +189,60 @@ impl Run {
             return named(path);
         }
         if self.target == Target::Kafka {
-            let hint = "--target kafka needs a checkout of klamm: pass the path of its .ci/kafka/node with --klamm PATH";
+            let hint = "--target kafka needs a checkout of klamm: pass the path of its \
+                        .ci/kafka/node with --klamm PATH";
             return named(&workspace().join(".ci/kafka/node")).map_err(|_| hint.to_owned());
         }
-        let me = env::current_exe().map_err(|e| format!("cannot locate the klamm-jepsen executable: {e}"))?;
+        let me = env::current_exe()
+            .map_err(|e| format!("cannot locate the klamm-jepsen executable: {e}"))?;
         let beside = me.with_file_name("klamm");
         // Cargo names itself to what it runs. What it finds up to date costs nothing.
-        if let Some(cargo) = env::var_os("CARGO").filter(|_| !super::world::is_inside() && workspace().join("node").is_dir()) {
+        if let Some(cargo) = env::var_os("CARGO")
+            .filter(|_| !super::world::is_inside() && workspace().join("node").is_dir())
+        {
             let mut command = Command::new(cargo);
-            // Cargo describes this package in the environment. Build scripts that watch these variables would rebuild the node on every run.
-            let is_of_package = |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_") || name == "OUT_DIR";
-            for (name, _) in env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_of_package)) {
+            // Cargo describes this package in the environment. Build scripts that watch these
+            // variables would rebuild the node on every run.
+            let is_of_package = |name: &str| {
+                name.starts_with("CARGO_PKG_")
+                    || name.starts_with("CARGO_MANIFEST_")
+                    || name == "OUT_DIR"
+            };
+            for (name, _) in
+                env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_of_package))
+            {
                 command.env_remove(name);
             }
-            let built = command.args(["build", "--quiet", "--release", "--bin", "klamm"]).current_dir(workspace()).status();
+            let built = command
+                .args(["build", "--quiet", "--release", "--bin", "klamm"])
+                .current_dir(workspace())
+                .status();
             if !built.is_ok_and(|status| status.success()) {
-                return Err("building klamm failed; fix the build or pass a binary with --klamm PATH".to_owned());
+                return Err("building klamm failed; fix the build or pass a binary with --klamm \
+                            PATH"
+                    .to_owned());
             }
         }
         if beside.is_file() {
             Ok(beside)
         } else {
-            Err(format!("{} does not exist: install klamm there, or pass a binary with --klamm PATH", beside.display()))
+            Err(format!(
+                "{} does not exist: install klamm there, or pass a binary with --klamm PATH",
+                beside.display()
+            ))
         }
     }
 
     /// The second program, if nodes switch between two.
     pub(super) fn other_program(&self) -> Result<Option<PathBuf>, String> {
-        let hint = "--target mixed needs a checkout of klamm: pass the path of its .ci/kafka/node with --upgrade-to PATH";
+        let hint = "--target mixed needs a checkout of klamm: pass the path of its .ci/kafka/node \
+                    with --upgrade-to PATH";
         let kafka = || named(&workspace().join(".ci/kafka/node")).map_err(|_| hint.to_owned());
-        self.upgrade_to.as_deref().map(named).or_else(|| (self.target == Target::Mixed).then(kafka)).transpose()
+        self.upgrade_to
+            .as_deref()
+            .map(named)
+            .or_else(|| (self.target == Target::Mixed).then(kafka))
+            .transpose()
     }
 
     pub(super) fn seed(&self) -> u64 {
@@ -212,15 +263,23 @@ impl Run {
 
     pub(super) fn folder(&self) -> PathBuf {
         let target = self.target.to_possible_value().expect("none is hidden");
-        self.store.clone().unwrap_or_else(|| Path::new("jepsen-store").join(format!("{}-{}", self.seed(), target.get_name())))
+        self.store.clone().unwrap_or_else(|| {
+            Path::new("jepsen-store").join(format!("{}-{}", self.seed(), target.get_name()))
+        })
     }
 
     pub(super) fn workload(&self) -> workload::Options {
-        let sub_via = if self.subscribes() { vec![SubVia::Subscribe, SubVia::Assign] } else { vec![SubVia::Assign] };
-        // Of a key nobody reads more than it ever held, so keys are few and long enough to see several faults each.
+        let sub_via = if self.subscribes() {
+            vec![SubVia::Subscribe, SubVia::Assign]
+        } else {
+            vec![SubVia::Assign]
+        };
+        // Of a key nobody reads more than it ever held, so keys are few and long enough to see
+        // several faults each.
         workload::Options {
             threads: self.concurrency,
-            // Each change of one member disturbs all of a group, and a dead one for seconds. It needs time in between, and keys that last as long.
+            // Each change of one member disturbs all of a group, and a dead one for seconds. It
+            // needs time in between, and keys that last as long.
             sends_per_key_max: if self.subscribes() { 16_384 } else { 1024 },
             assign_one_in: if self.subscribes() { 512 } else { 64 },
             crash_one_in: if self.subscribes() { 8000 } else { 1000 },
@@ -232,7 +291,11 @@ impl Run {
 
     pub(super) fn judging(&self) -> check::Options {
         // Each client tells with a poll which partitions came and went before it.
-        check::Options { subscribes: Some(self.subscribes()), rebalances_logged: true, ..check::Options::default() }
+        check::Options {
+            subscribes: Some(self.subscribes()),
+            rebalances_logged: true,
+            ..check::Options::default()
+        }
     }
 
     pub(super) fn clients(&self, bootstrap: Vec<Address>) -> Result<Clients, String> {
@@ -242,9 +305,16 @@ impl Run {
             Protocol::Consumer => consumer::Protocol::Consumer { assignor: None },
         };
         let group = self.subscribes().then_some(protocol);
-        let isolation = if self.read_uncommitted { consumer::Isolation::ReadUncommitted } else { consumer::Isolation::ReadCommitted };
-        let transactions =
-            self.txn.then_some(Transactions { threads: self.concurrency, isolation, allows_v2: self.transaction_version == 2 });
+        let isolation = if self.read_uncommitted {
+            consumer::Isolation::ReadUncommitted
+        } else {
+            consumer::Isolation::ReadCommitted
+        };
+        let transactions = self.txn.then_some(Transactions {
+            threads: self.concurrency,
+            isolation,
+            allows_v2: self.transaction_version == 2,
+        });
         Ok(Clients {
             bootstrap,
             clock: Clock::new(),
@@ -258,9 +328,16 @@ impl Run {
     }
 
     pub(super) fn properties(&self) -> Vec<String> {
-        let careless = ["unclean.leader.election.enable=true", "min.insync.replicas=1"].map(str::to_owned);
-        let of_share_group = super::share::properties(self.nodes).into_iter().filter(|_| self.shares());
-        careless.into_iter().filter(|_| self.r#unsafe).chain(of_share_group).chain(self.options.iter().cloned()).collect()
+        let careless =
+            ["unclean.leader.election.enable=true", "min.insync.replicas=1"].map(str::to_owned);
+        let of_share_group =
+            super::share::properties(self.nodes).into_iter().filter(|_| self.shares());
+        careless
+            .into_iter()
+            .filter(|_| self.r#unsafe)
+            .chain(of_share_group)
+            .chain(self.options.iter().cloned())
+            .collect()
     }
 
     pub(super) fn faketime(&self) -> Result<Option<PathBuf>, String> {
@@ -269,16 +346,26 @@ impl Run {
         }
         let (before, after) = FAKETIME.split_once('*').expect("a pattern");
         let folders = std::fs::read_dir(before).into_iter().flatten().flatten();
-        let found = folders.map(|folder| PathBuf::from(format!("{}{after}", folder.path().display()))).find(|path| path.is_file());
-        found.map(Some).ok_or_else(|| "clock faults require libfaketime: install faketime or choose other faults with --nemesis".to_owned())
+        let found = folders
+            .map(|folder| PathBuf::from(format!("{}{after}", folder.path().display())))
+            .find(|path| path.is_file());
+        found.map(Some).ok_or_else(|| {
+            "clock faults require libfaketime: install faketime or choose other faults with \
+             --nemesis"
+                .to_owned()
+        })
     }
 
     /// The run in words, for its page.
     pub(super) fn words(&self) -> Vec<(&'static str, String)> {
-        let name = |value: Option<clap::builder::PossibleValue>| value.expect("none is hidden").get_name().to_owned();
-        let nemesis: Vec<String> = self.nemesis.iter().map(|nemesis| name(nemesis.to_possible_value())).collect();
+        let name = |value: Option<clap::builder::PossibleValue>| {
+            value.expect("none is hidden").get_name().to_owned()
+        };
+        let nemesis: Vec<String> =
+            self.nemesis.iter().map(|nemesis| name(nemesis.to_possible_value())).collect();
         let target = name(self.target.to_possible_value());
-        let protocol = if self.subscribes() && self.protocol == Protocol::Consumer { ", KIP-848" } else { "" };
+        let protocol =
+            if self.subscribes() && self.protocol == Protocol::Consumer { ", KIP-848" } else { "" };
         let mut words = vec![
             ("target", if self.r#unsafe { format!("{target}, unsafe") } else { target }),
             ("nodes", self.nodes.to_string()),
@@ -290,16 +377,23 @@ impl Run {
             ("seed", self.seed().to_string()),
         ];
         let isolation = self.isolation();
-        words.extend(self.txn.then(|| ("transactions", format!("version {}, {isolation}", self.transaction_version))));
+        words.extend(self.txn.then(|| {
+            ("transactions", format!("version {}, {isolation}", self.transaction_version))
+        }));
         words.extend(self.tiered.then(|| ("storage", "tiered".to_owned())));
-        words.extend(self.upgrade_to.as_ref().map(|path| ("upgrade to", path.display().to_string())));
+        words.extend(
+            self.upgrade_to.as_ref().map(|path| ("upgrade to", path.display().to_string())),
+        );
         words
     }
 }
 
 /// The binary at a path that somebody named.
 fn named(path: &Path) -> Result<PathBuf, String> {
-    std::path::absolute(path).ok().filter(|path| path.is_file()).ok_or_else(|| format!("no such file: {}", path.display()))
+    std::path::absolute(path)
+        .ok()
+        .filter(|path| path.is_file())
+        .ok_or_else(|| format!("no such file: {}", path.display()))
 }
 
 fn workspace() -> PathBuf {
@@ -307,15 +401,21 @@ fn workspace() -> PathBuf {
 }
 
 fn duration(text: &str) -> Result<Duration, String> {
-    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
+    let (number, unit) =
+        text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
     let seconds = match unit {
         "s" | "" => 1,
         "m" => 60,
         "h" => 3600,
         _ => return Err("expected a duration such as 90s or 10m".to_owned()),
     };
-    let number: u64 = number.parse().map_err(|_| "expected a duration such as 90s or 10m".to_owned())?;
-    if number == 0 { Err("the duration must be at least 1s".to_owned()) } else { Ok(Duration::from_secs(number * seconds)) }
+    let number: u64 =
+        number.parse().map_err(|_| "expected a duration such as 90s or 10m".to_owned())?;
+    if number == 0 {
+        Err("the duration must be at least 1s".to_owned())
+    } else {
+        Ok(Duration::from_secs(number * seconds))
+    }
 }
 
 #[cfg(test)]
@@ -332,7 +432,8 @@ mod tests {
     #[test]
     fn the_page_names_an_upgrade_only_if_there_is_one() {
         let upgrade = |more: &[&str]| {
-            let words = Arguments::parse_from(["run", "--seed", "1"].iter().chain(more)).run.words();
+            let words =
+                Arguments::parse_from(["run", "--seed", "1"].iter().chain(more)).run.words();
             words.into_iter().find(|(name, _)| *name == "upgrade to").map(|(_, path)| path)
         };
         assert_eq!(upgrade(&[]), None);

@@ -1,4 +1,5 @@
-//! The workload and its history, shared by all clients of a run and its nemesis. Decides the order of what happened: what is written first is first.
+//! The workload and its history, shared by all clients of a run and its nemesis. Decides the order
+//! of what happened: what is written first is first.
 
 use super::share::ShareWorkload;
 use klamm_checker::history::{Action, Completion, History, Process, Recorder, Stage};
@@ -32,7 +33,13 @@ pub(super) struct Ended {
 impl Book {
     pub(super) fn new(workload: Workload, shares: bool, clock: Clock, seed: u64) -> Self {
         let share = shares.then(ShareWorkload::default);
-        let pages = Pages { workload, share, recorder: Recorder::default(), rng: rng::stream(seed, "workload"), ended: Ended::default() };
+        let pages = Pages {
+            workload,
+            share,
+            recorder: Recorder::default(),
+            rng: rng::stream(seed, "workload"),
+            ended: Ended::default(),
+        };
         Self { clock, pages: Mutex::new(pages) }
     }
 
@@ -48,7 +55,8 @@ impl Book {
         Some(action)
     }
 
-    /// Notes how it ended. Answers who goes on: another process, if nobody knows what became of the operation.
+    /// Notes how it ended. Answers who goes on: another process, if nobody knows what became of the
+    /// operation.
     pub(super) fn end(&self, process: Process, completion: Completion) -> Process {
         let mut pages = self.pages();
         let Pages { workload, share, recorder, ended, .. } = &mut *pages;

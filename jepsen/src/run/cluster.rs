@@ -1,4 +1,5 @@
-//! The nodes as processes: formatted, started, killed and paused, each by its own id. Decides nothing about when.
+//! The nodes as processes: formatted, started, killed and paused, each by its own id. Decides
+//! nothing about when.
 
 mod disk;
 mod freeze;
@@ -66,7 +67,9 @@ impl Cluster {
         };
         for node in 1..=cluster.shape.nodes {
             cluster.add(node, &["--initial-controllers", &voters])?;
-            cluster.exchanged.extend((cluster.shape.upgrade_is_kafka && node % 2 == 0).then_some(node));
+            cluster
+                .exchanged
+                .extend((cluster.shape.upgrade_is_kafka && node % 2 == 0).then_some(node));
         }
         Ok(cluster)
     }
@@ -117,7 +120,10 @@ impl Cluster {
     /// Starts a node that is down; it will listen in a while.
     pub(super) fn start(&mut self, node: u32) -> Result<(), String> {
         if matches!(self.nodes[&node], State::Down) {
-            let child = self.shape.spawn(node, self.exchanged.contains(&node)).map_err(|e| format!("cannot start node {node}: {e}"))?;
+            let child = self
+                .shape
+                .spawn(node, self.exchanged.contains(&node))
+                .map_err(|e| format!("cannot start node {node}: {e}"))?;
             self.nodes.insert(node, State::Up(child));
         }
         Ok(())
@@ -131,7 +137,10 @@ impl Cluster {
                 while TcpStream::connect(&at).await.is_err() {
                     self.mourn();
                     if matches!(self.nodes[node], State::Down) {
-                        return Err(format!("node {node} exited before it started listening; see {}", self.shape.log(*node).display()));
+                        return Err(format!(
+                            "node {node} exited before it started listening; see {}",
+                            self.shape.log(*node).display()
+                        ));
                     }
                     tokio::time::sleep(LOOK).await;
                 }
@@ -139,13 +148,17 @@ impl Cluster {
             Ok(())
         };
         let waited = tokio::time::timeout(most, all).await;
-        waited.unwrap_or_else(|_| Err(format!("not all nodes are listening after {} s; see their logs", most.as_secs())))
+        waited.unwrap_or_else(|_| {
+            Err(format!("not all nodes are listening after {} s; see their logs", most.as_secs()))
+        })
     }
 
     /// Ends a process at once, as a crash does.
     pub(super) fn kill(&mut self, node: u32) {
         self.mourn();
-        if let Some(State::Up(mut child) | State::Paused(mut child)) = self.nodes.insert(node, State::Down) {
+        if let Some(State::Up(mut child) | State::Paused(mut child)) =
+            self.nodes.insert(node, State::Down)
+        {
             // It may have ended by itself in this moment.
             drop(child.kill());
             drop(child.wait());
@@ -164,7 +177,8 @@ impl Cluster {
         };
         if tokio::time::timeout(STOP_MAX, ended).await.is_err() {
             if self.shape.stops_soon {
-                self.deaths.push(format!("node {node} did not shut down within {} s", STOP_MAX.as_secs()));
+                self.deaths
+                    .push(format!("node {node} did not shut down within {} s", STOP_MAX.as_secs()));
             }
             return self.kill(node);
         }
@@ -261,7 +275,10 @@ impl Cluster {
                 if self.excused.contains(node) {
                     continue;
                 }
-                self.deaths.push(format!("node {node} exited unexpectedly ({status}); see {}", self.shape.log(*node).display()));
+                self.deaths.push(format!(
+                    "node {node} exited unexpectedly ({status}); see {}",
+                    self.shape.log(*node).display()
+                ));
             }
         }
     }
@@ -293,5 +310,10 @@ impl Drop for Cluster {
 /// By its id, of which the kernel gives no other process as long as we hold the child.
 fn signal(child: &Child, name: &str) {
     // It may have ended by itself in this moment.
-    drop(Command::new("sh").args(["-c", &format!("kill -{name} {}", child.id())]).stderr(Stdio::null()).status());
+    drop(
+        Command::new("sh")
+            .args(["-c", &format!("kill -{name} {}", child.id())])
+            .stderr(Stdio::null())
+            .status(),
+    );
 }

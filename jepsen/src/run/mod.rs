@@ -1,5 +1,5 @@
-//! `cargo jepsen run`: starts a cluster of real processes, lets clients work while faults come and go, heals it, reads everything to its end, and
-//! judges what the clients saw.
+//! `cargo jepsen run`: starts a cluster of real processes, lets clients work while faults come and
+//! go, heals it, reads everything to its end, and judges what the clients saw.
 
 mod args;
 mod book;
@@ -31,7 +31,8 @@ use worker::Worker;
 
 pub(crate) use args::Run;
 
-/// How long all of the last phase may take: a minute, and a fifth of the main phase, since there is more to read then.
+/// How long all of the last phase may take: a minute, and a fifth of the main phase, since there is
+/// more to read then.
 const LAST_PHASE_MIN: Duration = Duration::from_secs(60);
 
 impl Run {
@@ -54,15 +55,21 @@ impl Run {
             // The end of a PID namespace would kill the process that thaws a disk.
             return Err(world::enter(!freezes));
         }
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
+        let runtime =
+            tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
         let runtime = runtime.map_err(|e| format!("cannot start threads: {e}"))?;
         runtime.block_on(async {
-            let signals = |kind| signal(kind).map_err(|e| format!("cannot install signal handlers: {e}"));
-            let (mut int, mut term) = (signals(SignalKind::interrupt())?, signals(SignalKind::terminate())?);
+            let signals =
+                |kind| signal(kind).map_err(|e| format!("cannot install signal handlers: {e}"));
+            let (mut int, mut term) =
+                (signals(SignalKind::interrupt())?, signals(SignalKind::terminate())?);
             let (stop, stopped) = watch::channel(false);
             let interrupted = async {
                 int.recv().await;
-                eprintln!("stopping: ending all faults and checking the history so far; interrupt again to abort");
+                eprintln!(
+                    "stopping: ending all faults and checking the history so far; interrupt again \
+                     to abort"
+                );
                 stop.send_replace(true);
                 int.recv().await;
             };
@@ -74,7 +81,11 @@ impl Run {
         })
     }
 
-    async fn test(&self, program: &Path, stopped: watch::Receiver<bool>) -> Result<Verdict, String> {
+    async fn test(
+        &self,
+        program: &Path,
+        stopped: watch::Receiver<bool>,
+    ) -> Result<Verdict, String> {
         let store = Store::create(&self.folder())?;
         let bar = progress(self.time);
         eprintln!("store {}, seed {}", store.folder().display(), self.seed());
@@ -84,7 +95,12 @@ impl Run {
         ids.iter().try_for_each(|node| cluster.start(*node))?;
         cluster.listening(&ids, START_MAX).await?;
         let whole = tokio::time::timeout(START_MAX, nemesis::assembled(&cluster)).await;
-        whole.map_err(|_| format!("the nodes did not form a cluster within {} s; see their logs", START_MAX.as_secs()))?;
+        whole.map_err(|_| {
+            format!(
+                "the nodes did not form a cluster within {} s; see their logs",
+                START_MAX.as_secs()
+            )
+        })?;
 
         if self.shares() {
             share::configure(cluster.bootstrap(), self.isolation()).await?;
@@ -92,21 +108,38 @@ impl Run {
         let tiering = self.tiered.then(|| tiered::Tiering::start(cluster.world(), self.nodes));
 
         let clients = Arc::new(self.clients(cluster.bootstrap())?);
-        let book = Arc::new(Book::new(Workload::new(self.workload()), self.shares(), clients.clock.clone(), self.seed()));
-        let workers = (0..self.concurrency).map(|thread| Worker::new(thread, Arc::clone(&clients), Arc::clone(&book))).collect();
-        let (mut cluster, brought, workers) = self.main_phase(cluster, workers, &book, &bar, stopped).await?;
+        let book = Arc::new(Book::new(
+            Workload::new(self.workload()),
+            self.shares(),
+            clients.clock.clone(),
+            self.seed(),
+        ));
+        let workers = (0..self.concurrency)
+            .map(|thread| Worker::new(thread, Arc::clone(&clients), Arc::clone(&book)))
+            .collect();
+        let (mut cluster, brought, workers) =
+            self.main_phase(cluster, workers, &book, &bar, stopped).await?;
         bar.set_message("final reads");
         let readers = workers.len();
         let unread = self.last_phase(workers, &book).await;
         let is_read = unread < readers;
-        let bucket_bytes_read = if let Some(tiering) = tiering { Some(tiering.finish().await) } else { None };
+        let bucket_bytes_read =
+            if let Some(tiering) = tiering { Some(tiering.finish().await) } else { None };
         bar.finish_and_clear();
 
         cluster.mourn();
         let history = book.take_history();
         let report = check::check(&history, &self.judging());
         let deaths = cluster.deaths().to_vec();
-        let outcome = Outcome { report, unread, is_read, bucket_bytes_read, deaths, faults: brought, run: self.words() };
+        let outcome = Outcome {
+            report,
+            unread,
+            is_read,
+            bucket_bytes_read,
+            deaths,
+            faults: brought,
+            run: self.words(),
+        };
         store.write(&history, &outcome)?;
         println!("{outcome}");
         let verdict = outcome.verdict();
@@ -131,21 +164,30 @@ impl Run {
         let period = Duration::from_secs(1) * self.concurrency / self.rate;
         let mut working = JoinSet::new();
         for (nth, worker) in workers.into_iter().enumerate() {
-            let (stops, ahead) = (stops.clone(), period * u32::try_from(nth).expect("few") / self.concurrency);
+            let (stops, ahead) =
+                (stops.clone(), period * u32::try_from(nth).expect("few") / self.concurrency);
             working.spawn(async move {
                 tokio::time::sleep(ahead).await;
                 worker.main_phase(period, stops).await
             });
         }
-        let faults = Faults::new(cluster, self.nemesis.clone(), Arc::clone(book), self.seed(), wrong).run(stops);
+        let faults =
+            Faults::new(cluster, self.nemesis.clone(), Arc::clone(book), self.seed(), wrong)
+                .run(stops);
         let timing = async {
             for _ in 0..self.time.as_secs().max(1) {
-                if tokio::time::timeout(Duration::from_secs(1), stopped.wait_for(|stop| *stop)).await.is_ok() {
+                if tokio::time::timeout(Duration::from_secs(1), stopped.wait_for(|stop| *stop))
+                    .await
+                    .is_ok()
+                {
                     break;
                 }
                 bar.inc(1);
                 let book::Ended { ok, fail, info } = book.ended();
-                bar.set_message(format!("{ok} ok, {fail} failed, {info} unknown; {}", *wrongs.borrow_and_update()));
+                bar.set_message(format!(
+                    "{ok} ok, {fail} failed, {info} unknown; {}",
+                    *wrongs.borrow_and_update()
+                ));
             }
             stop.send_replace(true);
             bar.set_message("heals");
@@ -160,7 +202,8 @@ impl Run {
         book.nemesis(page::LAST_PHASE, "");
         book.begin_last_phase();
         let (stop, stops) = watch::channel(false);
-        let mut reading: JoinSet<bool> = workers.into_iter().map(|worker| worker.last_phase(stops.clone())).collect();
+        let mut reading: JoinSet<bool> =
+            workers.into_iter().map(|worker| worker.last_phase(stops.clone())).collect();
         let limit = tokio::time::sleep(LAST_PHASE_MIN + self.time / 5);
         tokio::pin!(limit);
         let mut unread = 0;
@@ -177,7 +220,11 @@ impl Run {
     }
 
     fn shape(&self, program: &Path, folder: &Path) -> Result<Shape, String> {
-        let world = if self.no_namespaces { world::World::Shared { port: self.port } } else { world::World::Apart };
+        let world = if self.no_namespaces {
+            world::World::Shared { port: self.port }
+        } else {
+            world::World::Apart
+        };
         Ok(Shape {
             world: world.build(self.nodes + 1)?,
             nodes: self.nodes,
@@ -197,6 +244,7 @@ impl Run {
 
 fn progress(time: Duration) -> ProgressBar {
     // Draws on a terminal only.
-    let style = ProgressStyle::with_template("{bar:30} {pos}/{len} s  {wide_msg}").expect("a valid template");
+    let style = ProgressStyle::with_template("{bar:30} {pos}/{len} s  {wide_msg}")
+        .expect("a valid template");
     ProgressBar::new(time.as_secs()).with_style(style)
 }

@@ -1,5 +1,5 @@
-//! The page of a run: what was found and which operations show it, and how latency and rate went while faults came and went. One file that needs
-//! nothing from outside, and no script.
+//! The page of a run: what was found and which operations show it, and how latency and rate went
+//! while faults came and went. One file that needs nothing from outside, and no script.
 
 mod bands;
 mod chart;
@@ -44,22 +44,26 @@ pub(super) fn page(history: &History, outcome: &Outcome, folder: &str) -> String
     body += &findings(history, outcome, &times);
     let _ = write!(
         body,
-        "<h2>Next steps</h2><pre>cargo jepsen check {0}/history.jsonl        # check the history again\n\
-         grep '\"process\":\"nemesis\"' {0}/history.jsonl   # list the faults and their times\n\
-         less {0}/n1/node.log                        # read a node's log</pre>",
+        "<h2>Next steps</h2><pre>cargo jepsen check {0}/history.jsonl        # check the history \
+         again\ngrep '\"process\":\"nemesis\"' {0}/history.jsonl   # list the faults and their \
+         times\nless {0}/n1/node.log                        # read a node's log</pre>",
         escaped(folder)
     );
     let title = format!("{}: {}", outcome.verdict(), escaped(folder));
-    let (before, behind) = FRAME.split_once("/*BODY*/").expect("the frame has a place for the body");
+    let (before, behind) =
+        FRAME.split_once("/*BODY*/").expect("the frame has a place for the body");
     format!("{}{body}{behind}", before.replace("/*TITLE*/", &title))
 }
 
 fn head(outcome: &Outcome) -> String {
     let verdict = outcome.verdict();
     let ended = outcome.report.ended;
-    let mut head = format!("<h1>Consistency test <span class=\"verdict {verdict}\">{verdict}</span></h1><dl>");
-    let counts = [("ok", ended.ok), ("failed", ended.fail), ("unknown", ended.info)].map(|(name, count)| (name, count.to_string()));
-    let downloads = outcome.bucket_bytes_read.map(|bytes| ("bytes from the bucket", bytes.to_string()));
+    let mut head =
+        format!("<h1>Consistency test <span class=\"verdict {verdict}\">{verdict}</span></h1><dl>");
+    let counts = [("ok", ended.ok), ("failed", ended.fail), ("unknown", ended.info)]
+        .map(|(name, count)| (name, count.to_string()));
+    let downloads =
+        outcome.bucket_bytes_read.map(|bytes| ("bytes from the bucket", bytes.to_string()));
     for (name, value) in outcome.run.iter().chain(&counts).chain(&downloads) {
         let _ = write!(head, "<div><dt>{name}</dt><dd>{}</dd></div>", escaped(value));
     }
@@ -72,8 +76,12 @@ fn findings(history: &History, outcome: &Outcome, times: &Times) -> String {
         let _ = write!(text, "<div class=\"case\">{}</div>", escaped(death));
     }
     if outcome.unread > 0 {
-        let _ =
-            write!(text, "<div class=\"case\">{} clients did not reach the end of every key during the final reads.</div>", outcome.unread);
+        let _ = write!(
+            text,
+            "<div class=\"case\">{} clients did not reach the end of every key during the final \
+             reads.</div>",
+            outcome.unread
+        );
     }
     for (kind, found) in &outcome.report.found {
         text += &anomaly(history, times, *kind, found);
@@ -85,7 +93,8 @@ fn findings(history: &History, outcome: &Outcome, times: &Times) -> String {
 }
 
 fn anomaly(history: &History, times: &Times, kind: Kind, found: &Found) -> String {
-    let (class, allowed) = if found.allowed { ("case allowed", " (allowed in this test)") } else { ("case", "") };
+    let (class, allowed) =
+        if found.allowed { ("case allowed", " (allowed in this test)") } else { ("case", "") };
     let mut text = format!("<div class=\"{class}\"><b>{kind}</b>, {} found{allowed}", found.count);
     for case in found.cases.iter().take(CASES_MAX) {
         text += &shown(history, times, case);
@@ -100,7 +109,9 @@ fn shown(history: &History, times: &Times, case: &Case) -> String {
         let op = usize::try_from(*index).ok().and_then(|index| history.ops().get(index));
         if let Some(op) = op {
             text += &escaped(&line(op));
-            for band in times.bands.iter().filter(|band| (band.from..=band.until).contains(&op.time)) {
+            for band in
+                times.bands.iter().filter(|band| (band.from..=band.until).contains(&op.time))
+            {
                 let _ = write!(text, "\n    during {} {}", band.kind, escaped(&band.what));
             }
             text.push('\n');
@@ -185,9 +196,23 @@ mod tests {
         let history = recorder.finish();
         let report = check(&history, &Options::default());
         let (run, faults, deaths) = (Vec::new(), BTreeMap::new(), Vec::new());
-        let outcome = Outcome { run, faults, deaths, unread: 0, is_read: true, bucket_bytes_read: None, report };
+        let outcome = Outcome {
+            run,
+            faults,
+            deaths,
+            unread: 0,
+            is_read: true,
+            bucket_bytes_read: None,
+            report,
+        };
         let page = page(&history, &outcome, "store");
-        for part in ["invalid</span>", "<b>unseen</b>", "[0,77]", "during kill n1 &lt;One&gt;", "class=\"band\""] {
+        for part in [
+            "invalid</span>",
+            "<b>unseen</b>",
+            "[0,77]",
+            "during kill n1 &lt;One&gt;",
+            "class=\"band\"",
+        ] {
             assert!(page.contains(part), "{part} is missing in {page}");
         }
     }

@@ -1,22 +1,27 @@
-//! The share workload: every client sends to a few keys, polls as a member of one share group, and acknowledges each poll.
+//! The share workload: every client sends to a few keys, polls as a member of one share group, and
+//! acknowledges each poll.
 
 use klamm_checker::history::{Acknowledged, Action, Key, Mop, Offset, Op, Process, Stage, Value};
 use klamm_net::client::admin::{Admin, unexpected_response};
 use klamm_protocol::Response;
 use klamm_protocol::address::Address;
 use klamm_protocol::rng::Rng;
-use klamm_protocol::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
+use klamm_protocol::wire::api::incremental_alter_configs::{
+    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
+};
 use rand::RngExt as _;
 use std::collections::BTreeSet;
 
 pub(super) const GROUP: &str = "jepsen-share";
 pub(super) const KEYS: u32 = 4;
-/// Kafka's highest limit. A record whose deliveries are all lost in faults would look like a lost one.
+/// Kafka's highest limit. A record whose deliveries are all lost in faults would look like a lost
+/// one.
 pub(super) const DELIVERIES_MAX: i16 = 25;
 const CRASH_ONE_IN: u32 = 2000;
 const GROUP_RESOURCE: i8 = 32;
 
-/// The nodes' settings: short timeouts, and a small topic for the group's state that is pruned often.
+/// The nodes' settings: short timeouts, and a small topic for the group's state that is pruned
+/// often.
 pub(super) fn properties(nodes: u32) -> Vec<String> {
     let group = [
         ("min.session.timeout.ms", 6000),
@@ -27,21 +32,53 @@ pub(super) fn properties(nodes: u32) -> Vec<String> {
         ("record.lock.duration.ms", 4000),
         ("max.delivery.count.limit", DELIVERIES_MAX.unsigned_abs().into()),
     ];
-    let topic = [("num.partitions", 4), ("replication.factor", nodes.min(3)), ("min.isr", nodes.min(2)), ("prune.interval.ms", 10_000)];
-    let topic = topic.into_iter().map(|(key, value)| format!("share.coordinator.state.topic.{key}={value}"));
-    group.into_iter().map(|(key, value): (_, u32)| format!("group.share.{key}={value}")).chain(topic).collect()
+    let topic = [
+        ("num.partitions", 4),
+        ("replication.factor", nodes.min(3)),
+        ("min.isr", nodes.min(2)),
+        ("prune.interval.ms", 10_000),
+    ];
+    let topic = topic
+        .into_iter()
+        .map(|(key, value)| format!("share.coordinator.state.topic.{key}={value}"));
+    group
+        .into_iter()
+        .map(|(key, value): (_, u32)| format!("group.share.{key}={value}"))
+        .chain(topic)
+        .collect()
 }
 
 /// Sets the group's configs, before any fault.
 pub(super) async fn configure(bootstrap: Vec<Address>, isolation: &str) -> Result<(), String> {
     let limit = DELIVERIES_MAX.to_string();
-    let configs = [("share.auto.offset.reset", "earliest"), ("share.isolation.level", isolation), ("share.delivery.count.limit", &limit)];
-    let configs = configs.map(|(name, value)| AlterableConfig { name: name.into(), config_operation: 0, value: Some(value.into()) }).into();
-    let resources = vec![AlterConfigsResource { resource_type: GROUP_RESOURCE, resource_name: GROUP.to_owned(), configs }];
-    let response = Admin::new(bootstrap).send(IncrementalAlterConfigsRequest { resources, validate_only: false }.into(), 1).await?;
-    let Response::IncrementalAlterConfigs(response) = response else { return Err(unexpected_response(&response)) };
+    let configs = [
+        ("share.auto.offset.reset", "earliest"),
+        ("share.isolation.level", isolation),
+        ("share.delivery.count.limit", &limit),
+    ];
+    let configs = configs
+        .map(|(name, value)| AlterableConfig {
+            name: name.into(),
+            config_operation: 0,
+            value: Some(value.into()),
+        })
+        .into();
+    let resources = vec![AlterConfigsResource {
+        resource_type: GROUP_RESOURCE,
+        resource_name: GROUP.to_owned(),
+        configs,
+    }];
+    let response = Admin::new(bootstrap)
+        .send(IncrementalAlterConfigsRequest { resources, validate_only: false }.into(), 1)
+        .await?;
+    let Response::IncrementalAlterConfigs(response) = response else {
+        return Err(unexpected_response(&response));
+    };
     if let Some(it) = response.responses.iter().find(|it| !it.error_code.is_none()) {
-        return Err(format!("cannot configure the share group: {}", it.error_message.as_deref().unwrap_or(it.error_code.name())));
+        return Err(format!(
+            "cannot configure the share group: {}",
+            it.error_message.as_deref().unwrap_or(it.error_code.name())
+        ));
     }
     // A broker has them at the latest when it has the topics, which are created afterwards.
     Ok(())
@@ -60,7 +97,12 @@ pub(super) struct ShareWorkload {
 
 impl ShareWorkload {
     /// `None` in the last phase, when no record is left.
-    pub(super) fn next(&mut self, process: Process, is_replaced: bool, rng: &mut Rng) -> Option<Action> {
+    pub(super) fn next(
+        &mut self,
+        process: Process,
+        is_replaced: bool,
+        rng: &mut Rng,
+    ) -> Option<Action> {
         if self.holders.contains(&process) {
             Some(Acknowledged::action(&[]))
         } else if self.is_last_phase {
@@ -79,8 +121,12 @@ impl ShareWorkload {
         self.holders.remove(&op.process);
         for mop in op.action.mops().iter().filter(|_| op.stage == Stage::Ok) {
             match mop {
-                Mop::Send { key, offset, .. } => self.known.extend(offset.map(|offset| (*key, offset))),
-                Mop::Poll(polled) => self.holders.extend(polled.iter().any(|polled| !polled.is_empty()).then_some(op.process)),
+                Mop::Send { key, offset, .. } => {
+                    self.known.extend(offset.map(|offset| (*key, offset)))
+                }
+                Mop::Poll(polled) => self
+                    .holders
+                    .extend(polled.iter().any(|polled| !polled.is_empty()).then_some(op.process)),
             }
         }
         for it in Acknowledged::of(op).into_iter().flatten() {

@@ -1,4 +1,5 @@
-//! The folder of a run: what clients saw, in both forms, the verdict, and the page. Decides what makes a run invalid besides its history.
+//! The folder of a run: what clients saw, in both forms, the verdict, and the page. Decides what
+//! makes a run invalid besides its history.
 
 use super::page::page;
 use klamm_checker::check::{Kind, Report, Verdict};
@@ -41,7 +42,10 @@ impl Store {
         let failed = |e: io::Error| format!("{}: {e}", folder.display());
         fs::create_dir_all(folder).map_err(failed)?;
         if fs::read_dir(folder).map_err(failed)?.next().is_some() {
-            return Err(format!("{} is not empty: pass a new or empty directory with --store", folder.display()));
+            return Err(format!(
+                "{} is not empty: pass a new or empty directory with --store",
+                folder.display()
+            ));
         }
         Ok(Self { folder: folder.to_owned() })
     }
@@ -52,15 +56,22 @@ impl Store {
 
     pub(super) fn write(&self, history: &History, outcome: &Outcome) -> Result<(), String> {
         let failed = |e: io::Error| format!("{}: {e}", self.folder.display());
-        self.history("history.jsonl", history, |op, file| write_json_line(op, file)).map_err(failed)?;
-        self.history("history.edn", history, |op, file| write_edn_line(op, file)).map_err(failed)?;
+        self.history("history.jsonl", history, |op, file| write_json_line(op, file))
+            .map_err(failed)?;
+        self.history("history.edn", history, |op, file| write_edn_line(op, file))
+            .map_err(failed)?;
         let verdict = serde_json::to_string_pretty(outcome).expect("an outcome is plain data");
         fs::write(self.folder.join("verdict.json"), verdict + "\n").map_err(failed)?;
         let page = page(history, outcome, &self.folder.display().to_string());
         fs::write(self.folder.join("index.html"), page).map_err(failed)
     }
 
-    fn history(&self, name: &str, history: &History, write: impl Fn(&Op, &mut BufWriter<File>) -> io::Result<()>) -> io::Result<()> {
+    fn history(
+        &self,
+        name: &str,
+        history: &History,
+        write: impl Fn(&Op, &mut BufWriter<File>) -> io::Result<()>,
+    ) -> io::Result<()> {
         let mut file = BufWriter::new(File::create(self.folder.join(name))?);
         history.ops().iter().try_for_each(|op| write(op, &mut file))?;
         file.flush()
@@ -71,7 +82,11 @@ impl Outcome {
     pub(super) fn verdict(&self) -> Verdict {
         match self.report.verdict {
             // Nobody got to see whether it is there.
-            Verdict::Invalid if !self.is_read && self.deaths.is_empty() && self.report.bad().all(|kind| kind == Kind::Unseen) => {
+            Verdict::Invalid
+                if !self.is_read
+                    && self.deaths.is_empty()
+                    && self.report.bad().all(|kind| kind == Kind::Unseen) =>
+            {
                 Verdict::Undecided
             }
             Verdict::Invalid => Verdict::Invalid,
@@ -93,13 +108,22 @@ impl fmt::Display for Outcome {
             writeln!(f, "{death}")?;
         }
         if self.unread > 0 {
-            writeln!(f, "{} clients did not reach the end of every key during the final reads", self.unread)?;
+            writeln!(
+                f,
+                "{} clients did not reach the end of every key during the final reads",
+                self.unread
+            )?;
         }
         if let Some(bytes) = self.bucket_bytes_read {
             writeln!(f, "{bytes} bytes were read from the bucket")?;
         }
-        let faults: Vec<String> = self.faults.iter().map(|(name, count)| format!("{count} {name}")).collect();
-        writeln!(f, "faults: {}", if faults.is_empty() { "none".to_owned() } else { faults.join(", ") })?;
+        let faults: Vec<String> =
+            self.faults.iter().map(|(name, count)| format!("{count} {name}")).collect();
+        writeln!(
+            f,
+            "faults: {}",
+            if faults.is_empty() { "none".to_owned() } else { faults.join(", ") }
+        )?;
         write!(f, "{}", self.verdict())
     }
 }

@@ -1,9 +1,12 @@
-//! `--tiered`: enables tiered storage on each topic that the clients create, and counts the bytes that the nodes read from the bucket.
+//! `--tiered`: enables tiered storage on each topic that the clients create, and counts the bytes
+//! that the nodes read from the bucket.
 
 use super::world::World;
 use klamm_net::client::admin::{Admin, unexpected_response};
 use klamm_protocol::Response;
-use klamm_protocol::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
+use klamm_protocol::wire::api::incremental_alter_configs::{
+    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
+};
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
@@ -17,7 +20,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const TOPIC_RESOURCE: i8 = 2;
 const DOWNLOADED: &str = "klamm_remote_downloaded_bytes_total ";
 
-/// A node's settings. Records stay local for about a second, and a block of the bucket holds a few batches.
+/// A node's settings. Records stay local for about a second, and a block of the bucket holds a few
+/// batches.
 pub(super) fn properties(world: World, node: u32, bucket: &Path) -> String {
     format!(
         "remote.log.storage.url=file://{}\n\
@@ -44,9 +48,11 @@ impl Tiering {
     pub(super) fn start(world: World, nodes: u32) -> Self {
         let (stop, stopped) = watch::channel(());
         // The node after the last joins under the `membership` fault.
-        let mut tasks: JoinSet<u64> = (1..=nodes + 1).map(|node| count_downloads(world, node, stopped.clone())).collect();
+        let mut tasks: JoinSet<u64> =
+            (1..=nodes + 1).map(|node| count_downloads(world, node, stopped.clone())).collect();
         tasks.spawn(async move {
-            let (mut admin, mut tiered) = (Admin::new((1..=nodes).map(|node| world.broker(node)).collect()), BTreeSet::new());
+            let (mut admin, mut tiered) =
+                (Admin::new((1..=nodes).map(|node| world.broker(node)).collect()), BTreeSet::new());
             while stopped.has_changed().is_ok_and(|has_changed| !has_changed) {
                 // A fault can make it fail. The next round repeats it.
                 drop(tokio::time::timeout(REQUEST_TIMEOUT, enable(&mut admin, &mut tiered)).await);
@@ -66,16 +72,40 @@ impl Tiering {
 
 /// Enables tiering on the topics that are not in `tiered`.
 async fn enable(admin: &mut Admin, tiered: &mut BTreeSet<String>) -> Result<(), String> {
-    let names = admin.metadata(None).await?.topics.into_iter().filter(|topic| !topic.is_internal).filter_map(|topic| topic.name);
-    let config = AlterableConfig { name: klamm_config::remote::ENABLE.into(), config_operation: 0, value: Some("true".into()) };
-    let resource = |resource_name| AlterConfigsResource { resource_type: TOPIC_RESOURCE, resource_name, configs: vec![config.clone()] };
+    let names = admin
+        .metadata(None)
+        .await?
+        .topics
+        .into_iter()
+        .filter(|topic| !topic.is_internal)
+        .filter_map(|topic| topic.name);
+    let config = AlterableConfig {
+        name: klamm_config::remote::ENABLE.into(),
+        config_operation: 0,
+        value: Some("true".into()),
+    };
+    let resource = |resource_name| AlterConfigsResource {
+        resource_type: TOPIC_RESOURCE,
+        resource_name,
+        configs: vec![config.clone()],
+    };
     let resources: Vec<_> = names.filter(|name| !tiered.contains(name)).map(resource).collect();
     if resources.is_empty() {
         return Ok(());
     }
-    let response = admin.send(IncrementalAlterConfigsRequest { resources, validate_only: false }.into(), 1).await?;
-    let Response::IncrementalAlterConfigs(response) = response else { return Err(unexpected_response(&response)) };
-    tiered.extend(response.responses.into_iter().filter(|it| it.error_code.is_none()).map(|it| it.resource_name));
+    let response = admin
+        .send(IncrementalAlterConfigsRequest { resources, validate_only: false }.into(), 1)
+        .await?;
+    let Response::IncrementalAlterConfigs(response) = response else {
+        return Err(unexpected_response(&response));
+    };
+    tiered.extend(
+        response
+            .responses
+            .into_iter()
+            .filter(|it| it.error_code.is_none())
+            .map(|it| it.resource_name),
+    );
     Ok(())
 }
 
@@ -84,7 +114,9 @@ async fn count_downloads(world: World, node: u32, mut stopped: watch::Receiver<(
     let (mut total, mut last) = (0, 0);
     loop {
         let is_last = tokio::time::timeout(INTERVAL, stopped.changed()).await.is_ok();
-        if let Ok(Some(count)) = tokio::time::timeout(REQUEST_TIMEOUT, downloaded(world, node)).await {
+        if let Ok(Some(count)) =
+            tokio::time::timeout(REQUEST_TIMEOUT, downloaded(world, node)).await
+        {
             total += count.checked_sub(last).unwrap_or(count);
             last = count;
         }
@@ -97,7 +129,13 @@ async fn count_downloads(world: World, node: u32, mut stopped: watch::Receiver<(
 async fn downloaded(world: World, node: u32) -> Option<u64> {
     let (address, mut response) = (world.http(node).to_string(), String::new());
     let mut stream = TcpStream::connect(&address).await.ok()?;
-    stream.write_all(format!("GET /metrics HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").as_bytes()).await.ok()?;
+    stream
+        .write_all(
+            format!("GET /metrics HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n")
+                .as_bytes(),
+        )
+        .await
+        .ok()?;
     stream.read_to_string(&mut response).await.ok()?;
     response.lines().find_map(|line| line.strip_prefix(DOWNLOADED)?.parse().ok())
 }

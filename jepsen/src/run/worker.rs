@@ -1,5 +1,5 @@
-//! One thread of the workload: asks what is next, lets its client do it, writes down what came of it. A client whose operation ended as
-//! unknown is thrown away.
+//! One thread of the workload: asks what is next, lets its client do it, writes down what came of
+//! it. A client whose operation ended as unknown is thrown away.
 
 use super::book::Book;
 use super::client::{Client, Clients};
@@ -28,7 +28,11 @@ impl Worker {
     }
 
     /// One operation each `period`, or as fast as they end, until `stop` says so.
-    pub(super) async fn main_phase(mut self, period: Duration, mut stop: watch::Receiver<bool>) -> Self {
+    pub(super) async fn main_phase(
+        mut self,
+        period: Duration,
+        mut stop: watch::Receiver<bool>,
+    ) -> Self {
         let mut ticks = tokio::time::interval(period);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         while !*stop.borrow_and_update() {

@@ -1,7 +1,8 @@
-//! Where nodes run: each in a network of its own, joined by a bridge on which packets can be dropped; or all on this machine's loopback.
+//! Where nodes run: each in a network of its own, joined by a bridge on which packets can be
+//! dropped; or all on this machine's loopback.
 //!
-//! The networks, the mounts and every process live in kernel namespaces of this run. They end with it however it ends, so that nothing is ever
-//! left to be removed.
+//! The networks, the mounts and every process live in kernel namespaces of this run. They end with
+//! it however it ends, so that nothing is ever left to be removed.
 
 use klamm_protocol::address::Address;
 use std::collections::BTreeSet;
@@ -41,10 +42,12 @@ fn is_root() -> bool {
     std::fs::metadata("/proc/self").is_ok_and(|me| me.uid() == 0)
 }
 
-/// Checks that programs are on the `PATH`. The error names the missing ones and their Debian packages.
+/// Checks that programs are on the `PATH`. The error names the missing ones and their Debian
+/// packages.
 pub(super) fn require(programs: &[&str]) -> Result<(), String> {
     let path = env::var_os("PATH").unwrap_or_default();
-    let is_missing = |program: &&str| !env::split_paths(&path).any(|folder| folder.join(program).is_file());
+    let is_missing =
+        |program: &&str| !env::split_paths(&path).any(|folder| folder.join(program).is_file());
     let missing: Vec<&str> = programs.iter().copied().filter(is_missing).collect();
     let packages = missing.iter().map(|program| match *program {
         "unshare" | "nsenter" | "setpriv" | "fsfreeze" => "util-linux",
@@ -58,7 +61,10 @@ pub(super) fn require(programs: &[&str]) -> Result<(), String> {
     if missing.is_empty() {
         Ok(())
     } else {
-        Err(format!("cannot find {} on the PATH: run `apt-get install {packages}`", missing.join(", ")))
+        Err(format!(
+            "cannot find {} on the PATH: run `apt-get install {packages}`",
+            missing.join(", ")
+        ))
     }
 }
 
@@ -70,16 +76,29 @@ pub(super) fn enter(has_pid_namespace: bool) -> String {
     let apart = ["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"];
     let apart = if has_pid_namespace { &apart[..] } else { &apart[..2] };
     let as_root = if is_root() { &[][..] } else { &["--user", "--map-root-user"][..] };
-    let permitted = Command::new("unshare").args(as_root).args(apart).arg("true").stderr(Stdio::null()).status();
+    let permitted = Command::new("unshare")
+        .args(as_root)
+        .args(apart)
+        .arg("true")
+        .stderr(Stdio::null())
+        .status();
     if !permitted.is_ok_and(|status| status.success()) {
-        return "cannot create namespaces: run as root, or use --no-namespaces with --nemesis kill,pause,restart".to_owned();
+        return "cannot create namespaces: run as root, or use --no-namespaces with --nemesis \
+                kill,pause,restart"
+            .to_owned();
     }
     let me = env::current_exe().map_err(|e| e.to_string());
     let me = match me {
         Ok(me) => me,
         Err(why) => return format!("cannot locate the klamm-jepsen executable: {why}"),
     };
-    let failed = Command::new("unshare").args(as_root).args(apart).arg(me).args(env::args_os().skip(1)).env(INSIDE, "1").exec();
+    let failed = Command::new("unshare")
+        .args(as_root)
+        .args(apart)
+        .arg(me)
+        .args(env::args_os().skip(1))
+        .env(INSIDE, "1")
+        .exec();
     format!("cannot start `unshare`: {failed}")
 }
 
@@ -105,10 +124,21 @@ impl World {
         }
         line("nft", "add table bridge jepsen")?;
         line("nft", "add set bridge jepsen cut { type ipv4_addr . ipv4_addr ; }")?;
-        // Between nodes packets are forwarded; to and from clients they end and begin on the bridge itself.
+        // Between nodes packets are forwarded; to and from clients they end and begin on the bridge
+        // itself.
         for hook in ["forward", "input", "output"] {
-            line("nft", &format!("add chain bridge jepsen {hook} {{ type filter hook {hook} priority 0 ; }}"))?;
-            line("nft", &format!("add rule bridge jepsen {hook} ether type ip ip saddr . ip daddr @cut drop"))?;
+            line(
+                "nft",
+                &format!(
+                    "add chain bridge jepsen {hook} {{ type filter hook {hook} priority 0 ; }}"
+                ),
+            )?;
+            line(
+                "nft",
+                &format!(
+                    "add rule bridge jepsen {hook} ether type ip ip saddr . ip daddr @cut drop"
+                ),
+            )?;
         }
         Ok(self)
     }
@@ -116,7 +146,9 @@ impl World {
     /// Where the node's clients and peers find it.
     pub(super) fn broker(self, node: u32) -> Address {
         match self {
-            Self::Shared { port } => Address { host: "127.0.0.1".to_owned(), port: port + small(node) },
+            Self::Shared { port } => {
+                Address { host: "127.0.0.1".to_owned(), port: port + small(node) }
+            }
             Self::Apart => Address { host: host(node), port: BROKER_PORT },
         }
     }
@@ -124,7 +156,10 @@ impl World {
     /// Where the node's controller listens.
     pub(super) fn controller(self, node: u32) -> Address {
         match self {
-            Self::Shared { port } => Address { host: "127.0.0.1".to_owned(), port: port + CONTROLLERS_FROM + small(node) },
+            Self::Shared { port } => Address {
+                host: "127.0.0.1".to_owned(),
+                port: port + CONTROLLERS_FROM + small(node),
+            },
             Self::Apart => Address { host: host(node), port: CONTROLLER_PORT },
         }
     }
@@ -132,7 +167,9 @@ impl World {
     /// Where the node serves its metrics, in a run that reads them.
     pub(super) fn http(self, node: u32) -> Address {
         match self {
-            Self::Shared { port } => Address { host: "127.0.0.1".to_owned(), port: port + HTTP_FROM + small(node) },
+            Self::Shared { port } => {
+                Address { host: "127.0.0.1".to_owned(), port: port + HTTP_FROM + small(node) }
+            }
             Self::Apart => Address { host: host(node), port: HTTP_PORT },
         }
     }
@@ -142,7 +179,8 @@ impl World {
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "KILL"]);
         if let Self::Apart = self {
-            // `ip netns exec` would give it mounts of its own, which keep a disk from being unmounted.
+            // `ip netns exec` would give it mounts of its own, which keep a disk from being
+            // unmounted.
             command.args(["nsenter", &format!("--net=/run/netns/n{node}")]);
         }
         command
@@ -154,15 +192,24 @@ impl World {
         if ways.is_empty() {
             return Ok(());
         }
-        let pairs: Vec<String> = ways.iter().map(|(from, to)| format!("{} . {}", host(*from), host(*to))).collect();
+        let pairs: Vec<String> =
+            ways.iter().map(|(from, to)| format!("{} . {}", host(*from), host(*to))).collect();
         line("nft", &format!("add element bridge jepsen cut {{ {} }}", pairs.join(" , ")))
     }
 
     /// Lets so much through to and from a node in a second, and the rest wait; or everything again.
     pub(super) fn slow(self, node: u32, kbit: Option<u32>) -> Result<(), String> {
-        for (place, device) in [(String::new(), format!("v{node}")), (format!("-n n{node} "), "eth0".to_owned())] {
+        for (place, device) in
+            [(String::new(), format!("v{node}")), (format!("-n n{node} "), "eth0".to_owned())]
+        {
             match kbit {
-                Some(kbit) => line("tc", &format!("{place}qdisc replace dev {device} root tbf rate {kbit}kbit burst 4kb latency 2s"))?,
+                Some(kbit) => line(
+                    "tc",
+                    &format!(
+                        "{place}qdisc replace dev {device} root tbf rate {kbit}kbit burst 4kb \
+                         latency 2s"
+                    ),
+                )?,
                 None => line("tc", &format!("{place}qdisc del dev {device} root"))?,
             }
         }
@@ -185,9 +232,14 @@ fn line(program: &str, arguments: &str) -> Result<(), String> {
 
 /// Runs a command to its end, which must be a good one.
 pub(super) fn run(program: &str, arguments: &[&str]) -> Result<(), String> {
-    let output = Command::new(program).args(arguments).output().map_err(|e| format!("`{program}`: {e}"))?;
+    let output =
+        Command::new(program).args(arguments).output().map_err(|e| format!("`{program}`: {e}"))?;
     if output.status.success() {
         return Ok(());
     }
-    Err(format!("`{program} {}` failed: {}", arguments.join(" "), String::from_utf8_lossy(&output.stderr).trim()))
+    Err(format!(
+        "`{program} {}` failed: {}",
+        arguments.join(" "),
+        String::from_utf8_lossy(&output.stderr).trim()
+    ))
 }

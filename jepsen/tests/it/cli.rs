@@ -5,7 +5,13 @@ use std::process::{Command, Output, Stdio};
 
 fn check(arguments: &[&str], history: &str) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_klamm-jepsen"));
-    command.arg("check").args(arguments).arg("-").stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command
+        .arg("check")
+        .args(arguments)
+        .arg("-")
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
     let mut child = command.spawn().expect("the binary starts");
     // It may refuse its arguments and end before it reads.
     let _ = child.stdin.take().expect("piped").write_all(history.as_bytes());
@@ -26,19 +32,30 @@ const UNSEEN: &str = r#"{"index":0,"time":0,"process":0,"type":"invoke","f":"sen
 
 #[test]
 fn valid_is_0_invalid_is_1_undecided_is_2() {
-    for (history, code, first) in
-        [(SEEN, 0, "valid: 2 operations ok"), (UNSEEN, 1, "invalid: 2 operations ok"), ("", 2, "undecided: 0 operations ok")]
-    {
+    for (history, code, first) in [
+        (SEEN, 0, "valid: 2 operations ok"),
+        (UNSEEN, 1, "invalid: 2 operations ok"),
+        ("", 2, "undecided: 0 operations ok"),
+    ] {
         let output = check(&[], history);
         assert_eq!(output.status.code(), Some(code));
-        assert!(output.stdout.starts_with(first.as_bytes()), "{}", String::from_utf8_lossy(&output.stdout));
+        assert!(
+            output.stdout.starts_with(first.as_bytes()),
+            "{}",
+            String::from_utf8_lossy(&output.stdout)
+        );
     }
 }
 
 #[test]
 fn nobody_has_to_read_the_report() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_klamm-jepsen"));
-    let mut child = command.args(["check", "-"]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("the binary starts");
+    let mut child = command
+        .args(["check", "-"])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .expect("the binary starts");
     drop(child.stdout.take());
     child.stdin.take().expect("piped").write_all(UNSEEN.as_bytes()).expect("it reads");
     assert_eq!(child.wait().expect("it ends").code(), Some(1));
@@ -49,7 +66,10 @@ fn an_allowed_anomaly_is_no_fault() {
     assert_eq!(check(&["--allow", "unseen"], UNSEEN).status.code(), Some(0));
     let output = check(&["--allow", "bad-luck"], UNSEEN);
     assert_eq!(output.status.code(), Some(2));
-    assert!(String::from_utf8_lossy(&output.stderr).contains("valid names: duplicate, inconsistent-offsets"));
+    assert!(
+        String::from_utf8_lossy(&output.stderr)
+            .contains("valid names: duplicate, inconsistent-offsets")
+    );
 }
 
 #[test]
@@ -65,8 +85,14 @@ fn a_report_as_json_names_what_was_found() {
 fn what_is_no_history_is_undecided_with_its_line() {
     for (text, why) in [
         ("{:index 0}", "-: line 1: an operation has no :f"),
-        ("[{:process 0, :type :invoke, :f :poll, :value [[:poll]]}\n", "-: line 2: unterminated list of operations"),
-        ("{:process 0, :type :ok, :f :poll, :value [[:poll]]}", "-: process 0 completes an operation at index 0 that it never invoked"),
+        (
+            "[{:process 0, :type :invoke, :f :poll, :value [[:poll]]}\n",
+            "-: line 2: unterminated list of operations",
+        ),
+        (
+            "{:process 0, :type :ok, :f :poll, :value [[:poll]]}",
+            "-: process 0 completes an operation at index 0 that it never invoked",
+        ),
         ("{\"index\":0}", "-: line 1: missing field `time` at line 1 column 11"),
         ("\u{0}", "-: line 1: an operation must be a map, found \u{0}"),
     ] {
@@ -93,19 +119,36 @@ fn operations_that_the_checker_ignores_may_hold_any_value() {
         assert_eq!(output.stdout, check(&[], history).stdout);
     }
     let output = check(&[], "{:process 0, :type :invoke, :f :assign, :value {1 2}}");
-    assert!(String::from_utf8_lossy(&output.stderr).contains("expected a sequence"), "other operations are still checked");
+    assert!(
+        String::from_utf8_lossy(&output.stderr).contains("expected a sequence"),
+        "other operations are still checked"
+    );
 }
 
 #[test]
 fn a_missing_program_is_exit_code_3_and_names_its_package() {
     let me = env!("CARGO_BIN_EXE_klamm-jepsen");
-    let output = Command::new(me).args(["run", "--klamm", me]).env("PATH", "/nonexistent").output().expect("the binary starts");
+    let output = Command::new(me)
+        .args(["run", "--klamm", me])
+        .env("PATH", "/nonexistent")
+        .output()
+        .expect("the binary starts");
     assert_eq!(output.status.code(), Some(3));
-    assert!(String::from_utf8_lossy(&output.stderr).contains("apt-get install util-linux"), "{output:?}");
+    assert!(
+        String::from_utf8_lossy(&output.stderr).contains("apt-get install util-linux"),
+        "{output:?}"
+    );
 }
 
 #[test]
 fn the_report_does_not_present_a_backlog_as_latency() {
-    let report = String::from_utf8(check(&[], include_str!("../../check/tests/it/real/three-nodes.jsonl")).stdout).expect("text");
-    assert!(report.contains("oldest record still unread after a poll") && !report.contains("real-time lag"), "{report}");
+    let report = String::from_utf8(
+        check(&[], include_str!("../../check/tests/it/real/three-nodes.jsonl")).stdout,
+    )
+    .expect("text");
+    assert!(
+        report.contains("oldest record still unread after a poll")
+            && !report.contains("real-time lag"),
+        "{report}"
+    );
 }

@@ -1,13 +1,15 @@
 //! A pool of buffers for large frames. A buffer is reused once nothing refers to it.
 //!
-//! Fresh memory costs a page fault and a zeroed page per 4 KiB, which is a large part of the cost of receiving into it.
+//! Fresh memory costs a page fault and a zeroed page per 4 KiB, which is a large part of the cost
+//! of receiving into it.
 
 use bytes::Bytes;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 /// Memory that lies idle at most, for all connections together.
 const IDLE_BYTES_MAX: usize = 8 << 20;
-/// Lengths are rounded up to a multiple of this, so that frames of about one length fit each other's memory.
+/// Lengths are rounded up to a multiple of this, so that frames of about one length fit each
+/// other's memory.
 const GRAIN_BYTES: usize = 64 << 10;
 
 /// Buffers that are not in use. A clone shares them.
@@ -46,9 +48,13 @@ impl Pool {
 }
 
 impl Idle {
-    /// The newest buffer that fits, which is the likeliest to be in a cache; none of twice the room or more, which a longer frame may want.
+    /// The newest buffer that fits, which is the likeliest to be in a cache; none of twice the room
+    /// or more, which a longer frame may want.
     fn take(&mut self, room: usize) -> Option<Vec<u8>> {
-        let at = self.buffers.iter().rposition(|buffer| (room..room.saturating_mul(2)).contains(&buffer.capacity()))?;
+        let at = self
+            .buffers
+            .iter()
+            .rposition(|buffer| (room..room.saturating_mul(2)).contains(&buffer.capacity()))?;
         let buffer = self.buffers.remove(at);
         self.bytes -= buffer.capacity();
         Some(buffer)

@@ -1,4 +1,5 @@
-//! Cuts what a connection receives into frames, in either direction. Knows lengths, and nothing of what is in a frame.
+//! Cuts what a connection receives into frames, in either direction. Knows lengths, and nothing of
+//! what is in a frame.
 
 use crate::buffer_pool::Pool;
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
@@ -30,7 +31,8 @@ pub struct Frames<'a> {
     pool: Pool,
     reader: net::Reader,
     buf: BytesMut,
-    /// How much is read at once: grows with traffic that fills it, shrinks with traffic that does not.
+    /// How much is read at once: grows with traffic that fills it, shrinks with traffic that does
+    /// not.
     room: usize,
 }
 
@@ -39,11 +41,16 @@ impl<'a> Frames<'a> {
         Self { moves, pool, reader, buf: BytesMut::new(), room: ROOM_MIN }
     }
 
-    /// The length of the next frame, whose body is not there yet; `None` where the peer has closed between two frames.
+    /// The length of the next frame, whose body is not there yet; `None` where the peer has closed
+    /// between two frames.
     pub async fn length(&mut self) -> io::Result<Option<i32>> {
         while self.buf.len() < LENGTH_BYTES {
             if self.fill(LENGTH_BYTES).await? == 0 {
-                return if self.buf.is_empty() { Ok(None) } else { Err(io::ErrorKind::UnexpectedEof.into()) };
+                return if self.buf.is_empty() {
+                    Ok(None)
+                } else {
+                    Err(io::ErrorKind::UnexpectedEof.into())
+                };
             }
         }
         Ok(Some(i32::from_be_bytes(self.buf[..LENGTH_BYTES].try_into().expect("four bytes"))))
@@ -64,13 +71,19 @@ impl<'a> Frames<'a> {
         Ok(())
     }
 
-    /// The frame of `len` bytes that `length` announced, without its length. A short one shares its memory with frames that came in with it.
+    /// The frame of `len` bytes that `length` announced, without its length. A short one shares its
+    /// memory with frames that came in with it.
     pub async fn body(&mut self, len: usize) -> io::Result<Bytes> {
         self.body_with_progress(len, |_| {}).await
     }
 
-    /// Like `body`. Before each read of a long frame, calls `on_progress` with the number of bytes that have arrived.
-    pub async fn body_with_progress(&mut self, len: usize, mut on_progress: impl FnMut(usize)) -> io::Result<Bytes> {
+    /// Like `body`. Before each read of a long frame, calls `on_progress` with the number of bytes
+    /// that have arrived.
+    pub async fn body_with_progress(
+        &mut self,
+        len: usize,
+        mut on_progress: impl FnMut(usize),
+    ) -> io::Result<Bytes> {
         if len <= SHORT_BYTES_MAX {
             self.buffer(len).await?;
             return Ok(self.buf.split_to(LENGTH_BYTES + len).split_off(LENGTH_BYTES).freeze());
@@ -85,7 +98,8 @@ impl<'a> Frames<'a> {
         Ok(frame.freeze())
     }
 
-    /// Takes what has arrived of a long frame of `len` bytes. The caller gives it memory of its own, and gets the rest with `read_into`.
+    /// Takes what has arrived of a long frame of `len` bytes. The caller gives it memory of its
+    /// own, and gets the rest with `read_into`.
     pub fn take_start(&mut self, len: usize) -> BytesMut {
         self.buf.advance(LENGTH_BYTES);
         // What is read of the next one before its length is known is copied as well.
@@ -93,7 +107,8 @@ impl<'a> Frames<'a> {
         self.buf.split_to(self.buf.len().min(len))
     }
 
-    /// Appends at least one and at most `bytes` more bytes of a long frame to `frame`; returns how many.
+    /// Appends at least one and at most `bytes` more bytes of a long frame to `frame`; returns how
+    /// many.
     pub async fn read_into(&mut self, frame: &mut Vec<u8>, bytes: usize) -> io::Result<usize> {
         let got = self.reader.read(&mut frame.limit(bytes)).await?;
         self.moves.fetch_add(1, Ordering::Relaxed);
@@ -105,8 +120,8 @@ impl<'a> Frames<'a> {
         self.reader
     }
 
-    /// Reads once, with room for `whole` bytes in all. Fills the memory it has before it takes more: what small frames are cut from stays as long
-    /// as the last of them is kept.
+    /// Reads once, with room for `whole` bytes in all. Fills the memory it has before it takes
+    /// more: what small frames are cut from stays as long as the last of them is kept.
     async fn fill(&mut self, whole: usize) -> io::Result<usize> {
         let missing = whole - self.buf.len();
         if self.buf.capacity() - self.buf.len() < missing.max(REST_MIN) {

@@ -1,4 +1,5 @@
-//! Outgoing HTTP and HTTPS requests. Errors name only the scheme, host and port of a URL: its login, path and query may be secrets.
+//! Outgoing HTTP and HTTPS requests. Errors name only the scheme, host and port of a URL: its
+//! login, path and query may be secrets.
 
 use crate::tls::Trust;
 use hyper::{Method, StatusCode};
@@ -31,12 +32,16 @@ pub struct Question<'a> {
     pub body: String,
 }
 
-/// Sends a request, trusting the system's certificate authorities, and returns the status. The response body is not read.
+/// Sends a request, trusting the system's certificate authorities, and returns the status. The
+/// response body is not read.
 ///
 /// # Errors
 /// One line: the URL is invalid, the connection failed, or there was no response within `wait`.
 pub async fn ask(question: Question<'_>, wait: Duration) -> Result<StatusCode, String> {
-    Client::new(Trust::new(None, false)?)?.request(question, wait).await.map(|response| response.status())
+    Client::new(Trust::new(None, false)?)?
+        .request(question, wait)
+        .await
+        .map(|response| response.status())
 }
 
 /// Like [`ask`], and also returns the response body.
@@ -62,68 +67,117 @@ impl Client {
     }
 
     /// As in Java, a redirect to another scheme is never followed, so TLS cannot be dropped.
-    pub(crate) fn with_tls(tls: &rustls::ClientConfig, redirects_max: usize) -> Result<Self, String> {
+    pub(crate) fn with_tls(
+        tls: &rustls::ClientConfig,
+        redirects_max: usize,
+    ) -> Result<Self, String> {
         let builder = || {
             let redirects = Policy::custom(move |attempt| {
-                let keeps_scheme = attempt.previous().iter().all(|url| url.scheme() == attempt.url().scheme());
-                if keeps_scheme && attempt.previous().len() <= redirects_max { attempt.follow() } else { attempt.stop() }
+                let keeps_scheme =
+                    attempt.previous().iter().all(|url| url.scheme() == attempt.url().scheme());
+                if keeps_scheme && attempt.previous().len() <= redirects_max {
+                    attempt.follow()
+                } else {
+                    attempt.stop()
+                }
             });
-            let builder = reqwest::Client::builder().tls_backend_preconfigured(tls.clone()).referer(false);
-            builder.user_agent(concat!("klamm/", env!("CARGO_PKG_VERSION"))).redirect(redirects).pool_max_idle_per_host(0)
+            let builder =
+                reqwest::Client::builder().tls_backend_preconfigured(tls.clone()).referer(false);
+            builder
+                .user_agent(concat!("klamm/", env!("CARGO_PKG_VERSION")))
+                .redirect(redirects)
+                .pool_max_idle_per_host(0)
         };
         let failed = |e| format!("cannot create an HTTP client: {}", cause(e));
-        Ok(Self { remote: builder().build().map_err(failed)?, loopback: builder().no_proxy().build().map_err(failed)? })
+        Ok(Self {
+            remote: builder().build().map_err(failed)?,
+            loopback: builder().no_proxy().build().map_err(failed)?,
+        })
     }
 
     /// Like `request`, and reads the response body.
-    pub(crate) async fn fetch(&self, question: Question<'_>, wait: Duration) -> Result<(StatusCode, String), String> {
+    pub(crate) async fn fetch(
+        &self,
+        question: Question<'_>,
+        wait: Duration,
+    ) -> Result<(StatusCode, String), String> {
         let target = origin(question.url);
         let (mut response, mut body) = (self.request(question, wait).await?, Vec::new());
-        while let Some(chunk) = response.chunk().await.map_err(|e| format!("{target}: {}", cause(e)))? {
+        while let Some(chunk) =
+            response.chunk().await.map_err(|e| format!("{target}: {}", cause(e)))?
+        {
             body.extend(chunk);
             if body.len() > BODY_BYTES_MAX {
-                return Err(format!("{target}: the response is larger than {BODY_BYTES_MAX} bytes"));
+                return Err(format!(
+                    "{target}: the response is larger than {BODY_BYTES_MAX} bytes"
+                ));
             }
         }
         Ok((response.status(), String::from_utf8_lossy(&body).into_owned()))
     }
 
-    pub async fn request(&self, question: Question<'_>, wait: Duration) -> Result<reqwest::Response, String> {
+    pub async fn request(
+        &self,
+        question: Question<'_>,
+        wait: Duration,
+    ) -> Result<reqwest::Response, String> {
         let url = Url::parse(question.url).map_err(|e| format!("invalid URL: {e}"))?;
         let target = origin(question.url);
         if has_login(question.url) && is_exposed(question.url) {
             return Err(format!("{target}: refusing to send a login without TLS; use https://"));
         }
         let client = if is_loopback(&url) { &self.loopback } else { &self.remote };
-        let request = client.request(question.method.clone(), url).headers(header_map(question.headers)?).body(question.body);
+        let request = client
+            .request(question.method.clone(), url)
+            .headers(header_map(question.headers)?)
+            .body(question.body);
         match request.timeout(wait).send().await {
             Ok(response) => Ok(response),
-            Err(e) if e.is_timeout() => Err(format!("{target}: no response within {} s", wait.as_secs())),
+            Err(e) if e.is_timeout() => {
+                Err(format!("{target}: no response within {} s", wait.as_secs()))
+            }
             Err(e) => Err(format!("{target}: {}", cause(e))),
         }
     }
 }
 
-/// The pause that a rate-limited or overloaded server asks for, in seconds or until a date (RFC 9110, section 10.2.3).
-pub fn requested_pause(status: StatusCode, headers: &HeaderMap, now: Timestamp) -> Option<Duration> {
+/// The pause that a rate-limited or overloaded server asks for, in seconds or until a date (RFC
+/// 9110, section 10.2.3).
+pub fn requested_pause(
+    status: StatusCode,
+    headers: &HeaderMap,
+    now: Timestamp,
+) -> Option<Duration> {
     let retry_after = headers.get(RETRY_AFTER).and_then(|value| value.to_str().ok());
-    if status != StatusCode::TOO_MANY_REQUESTS && (status != StatusCode::SERVICE_UNAVAILABLE || retry_after.is_none()) {
+    if status != StatusCode::TOO_MANY_REQUESTS
+        && (status != StatusCode::SERVICE_UNAVAILABLE || retry_after.is_none())
+    {
         return None;
     }
     let parse = |text: &str| {
         let date = || jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(text).ok();
-        let until_date = || Some(Duration::from_millis(date()?.as_millisecond().saturating_sub(now.0).try_into().ok()?));
-        text.parse().ok().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok()).or_else(until_date)
+        let until_date = || {
+            Some(Duration::from_millis(
+                date()?.as_millisecond().saturating_sub(now.0).try_into().ok()?,
+            ))
+        };
+        text.parse()
+            .ok()
+            .and_then(|seconds| Duration::try_from_secs_f64(seconds).ok())
+            .or_else(until_date)
     };
     Some(retry_after.and_then(parse).unwrap_or_default().clamp(PAUSE_MIN, PAUSE_MAX))
 }
 
 /// The headers of a request. An error names the header, never its value.
 pub fn header_map(headers: &BTreeMap<String, String>) -> Result<HeaderMap, String> {
-    let mut map = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/json"))]);
+    let mut map =
+        HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/json"))]);
     for (name, value) in headers {
-        let name = HeaderName::try_from(name).map_err(|_| format!("{name:?} is not a valid header name"))?;
-        let mut value = HeaderValue::try_from(value).map_err(|_| format!("the value of header `{name}` has a control character"))?;
+        let name = HeaderName::try_from(name)
+            .map_err(|_| format!("{name:?} is not a valid header name"))?;
+        let mut value = HeaderValue::try_from(value)
+            .map_err(|_| format!("the value of header `{name}` has a control character"))?;
         value.set_sensitive(true);
         map.insert(name, value);
     }
@@ -147,7 +201,8 @@ pub fn is_exposed(url: &str) -> bool {
 
 fn is_loopback(url: &Url) -> bool {
     let host = url.host_str().unwrap_or_default();
-    host == "localhost" || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
+    host == "localhost"
+        || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
 /// The innermost cause: the outer ones only say that the request failed.
@@ -167,11 +222,25 @@ mod tests {
     #[test]
     fn a_pause_is_given_in_seconds_or_as_a_date() {
         let pause = |status, retry_after: Option<&'static str>| {
-            let headers = retry_after.map(|value| (RETRY_AFTER, HeaderValue::from_static(value))).into_iter().collect();
-            requested_pause(StatusCode::from_u16(status).unwrap(), &headers, Timestamp(10_000)).map(|pause| pause.as_secs())
+            let headers = retry_after
+                .map(|value| (RETRY_AFTER, HeaderValue::from_static(value)))
+                .into_iter()
+                .collect();
+            requested_pause(StatusCode::from_u16(status).unwrap(), &headers, Timestamp(10_000))
+                .map(|pause| pause.as_secs())
         };
-        let values = [Some("30"), Some("Thu, 01 Jan 1970 00:01:00 GMT"), Some("0"), Some("soon"), None, Some("999999")];
+        let values = [
+            Some("30"),
+            Some("Thu, 01 Jan 1970 00:01:00 GMT"),
+            Some("0"),
+            Some("soon"),
+            None,
+            Some("999999"),
+        ];
         assert_eq!(values.map(|value| pause(429, value)), [30, 50, 1, 1, 1, 3600].map(Some));
-        assert_eq!([pause(503, Some("5")), pause(503, None), pause(200, Some("5"))], [Some(5), None, None]);
+        assert_eq!(
+            [pause(503, Some("5")), pause(503, None), pause(200, Some("5"))],
+            [Some(5), None, None]
+        );
     }
 }

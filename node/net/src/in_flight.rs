@@ -1,4 +1,5 @@
-//! The client side of a connection to a peer or broker: writes requests in order and matches responses to them.
+//! The client side of a connection to a peer or broker: writes requests in order and matches
+//! responses to them.
 //!
 //! The caller sets limits and timeouts, and handles failures.
 
@@ -58,7 +59,9 @@ impl Opens {
 
     /// The request that the next answer is for.
     pub fn next(&self) -> io::Result<Open> {
-        self.lock().pop_front().ok_or_else(|| malformed("received a response with no request in flight".to_owned()))
+        self.lock()
+            .pop_front()
+            .ok_or_else(|| malformed("received a response with no request in flight".to_owned()))
     }
 
     fn lock(&self) -> MutexGuard<'_, VecDeque<Open>> {
@@ -70,14 +73,15 @@ impl Open {
     /// Decodes its response. `None` if that was part of a login, and has been passed on.
     pub async fn decode(self, frame: Bytes) -> io::Result<Option<(CallId, Response)>> {
         let name = self.api.name();
-        let (correlated, response) =
-            decode_response(self.api, self.version, frame).map_err(|error| malformed(format!("malformed {name} response: {error}")))?;
+        let (correlated, response) = decode_response(self.api, self.version, frame)
+            .map_err(|error| malformed(format!("malformed {name} response: {error}")))?;
         if correlated != correlation(self.call) {
             return Err(malformed(format!("{name} response has an unexpected correlation id")));
         }
         let Some(login) = self.login else { return Ok(Some((self.call, response))) };
         drop(login.send(response));
-        // A rejection is followed by the end of the stream. The writing half reports the rejection first.
+        // A rejection is followed by the end of the stream. The writing half reports the rejection
+        // first.
         tokio::task::yield_now().await;
         Ok(None)
     }
@@ -96,8 +100,9 @@ impl<'a> Requests<'a> {
         Self { writer, client_id, opens, chunks: VecDeque::new() }
     }
 
-    /// Writes requests until `asks` is closed, logging in first whenever that is due. `prepare` may change a request, or withhold it by returning
-    /// `false`. Calls `left` when a request without a response has been sent.
+    /// Writes requests until `asks` is closed, logging in first whenever that is due. `prepare` may
+    /// change a request, or withhold it by returning `false`. Calls `left` when a request without a
+    /// response has been sent.
     pub async fn write_all(
         mut self,
         mut session: Session,
@@ -124,7 +129,12 @@ impl<'a> Requests<'a> {
     }
 
     fn encode(&mut self, call: CallId, version: i16, request: &Request) {
-        let header = RequestHeader::new(request.api(), version, correlation(call), Some(self.client_id.to_owned()));
+        let header = RequestHeader::new(
+            request.api(),
+            version,
+            correlation(call),
+            Some(self.client_id.to_owned()),
+        );
         self.chunks.extend(encode_request(&header, request).chunks);
     }
 

@@ -1,5 +1,5 @@
-//! What any program needs to talk to a cluster: properties files, TLS, OAuth tokens, framing, outgoing connections with their login,
-//! and the drivers of the clients.
+//! What any program needs to talk to a cluster: properties files, TLS, OAuth tokens, framing,
+//! outgoing connections with their login, and the drivers of the clients.
 //!
 //! It never runs a broker, prints a secret, or falls back to plaintext.
 #![deny(unsafe_code)]

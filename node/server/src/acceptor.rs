@@ -1,4 +1,5 @@
-//! The accept loop of a listener. It applies the connection limits and starts a task for each connection.
+//! The accept loop of a listener. It applies the connection limits and starts a task for each
+//! connection.
 
 use crate::connection::{self, Name, Shared};
 use crate::connection_limits::{Limiter, Refusal};
@@ -43,7 +44,8 @@ pub(crate) async fn accept<F: Fs<File: Sendable>>(
             tokio::time::sleep(delay).await;
         }
         let Some(slot) = descriptors::admit(is_for_nodes) else { continue };
-        let (shared, limiter, security) = (Arc::clone(&shared), Arc::clone(&limiter), Arc::clone(&security));
+        let (shared, limiter, security) =
+            (Arc::clone(&shared), Arc::clone(&limiter), Arc::clone(&security));
         tokio::spawn(async move {
             let _slot = slot;
             let _admitted = match limiter.enter(id, peer.ip()) {
@@ -63,7 +65,14 @@ pub(crate) async fn accept<F: Fs<File: Sendable>>(
                 }
             }
             let conn = limiter.next_id();
-            connection::serve(&shared, Name { conn, listener: id, peer }, &security, reader, writer).await;
+            connection::serve(
+                &shared,
+                Name { conn, listener: id, peer },
+                &security,
+                reader,
+                writer,
+            )
+            .await;
         });
     }
 }

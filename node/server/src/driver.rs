@@ -1,6 +1,8 @@
-//! The loop around the core: the one task that decides. Takes inputs in batches, and starts the effects in the order they come.
+//! The loop around the core: the one task that decides. Takes inputs in batches, and starts the
+//! effects in the order they come.
 //!
-//! Never waits for an effect: connections, calls to other nodes and the store have tasks of their own, and say when they are done.
+//! Never waits for an effect: connections, calls to other nodes and the store have tasks of their
+//! own, and say when they are done.
 
 use crate::connection_limits::DynamicLimits;
 use crate::observer::{self, Activity};
@@ -37,14 +39,21 @@ use tracing::{error, info, warn};
 pub(crate) const EVENTS_MAX: usize = 1024;
 /// Inputs taken at once, before the clock is read again.
 const AT_ONCE: usize = 256;
-/// How long requests are decided without a break, in which connections on the same thread encode and send the responses.
+/// How long requests are decided without a break, in which connections on the same thread encode
+/// and send the responses.
 const SLICE: Duration = Duration::from_millis(2);
 
 /// What connections tell the driver.
 #[derive(Debug)]
 pub(crate) enum Event {
     /// A connection is there. `user` is who its client certificate names.
-    Opened { conn: ConnId, listener: ListenerId, peer: SocketAddr, user: Option<String>, link: Link },
+    Opened {
+        conn: ConnId,
+        listener: ListenerId,
+        peer: SocketAddr,
+        user: Option<String>,
+        link: Link,
+    },
     /// A produce request. `charge` is held until the store has written its batches.
     Produce { conn: ConnId, input: Input, charge: Charge },
     /// Any other request.
@@ -65,12 +74,16 @@ pub(crate) struct Link {
 }
 
 impl Link {
-    pub(crate) fn new(out: mpsc::UnboundedSender<Out>, checks: mpsc::UnboundedSender<Box<RecordCheck>>) -> Self {
+    pub(crate) fn new(
+        out: mpsc::UnboundedSender<Out>,
+        checks: mpsc::UnboundedSender<Box<RecordCheck>>,
+    ) -> Self {
         Self { out, checks, undecided: VecDeque::new() }
     }
 }
 
-/// What is to be done with a look at the core: it holds up everybody, so it takes what it needs and goes.
+/// What is to be done with a look at the core: it holds up everybody, so it takes what it needs and
+/// goes.
 pub(crate) struct Look(pub(crate) Box<dyn FnOnce(View<'_>) + Send>);
 
 impl fmt::Debug for Look {
@@ -117,7 +130,8 @@ pub(crate) struct Driver {
     unsent_records: Limiter,
     security: Security,
     dynamic: DynamicSecurity,
-    /// For the outcomes of verifications and validations. It also keeps the queue open when no connection and no listener is left.
+    /// For the outcomes of verifications and validations. It also keeps the queue open when no
+    /// connection and no listener is left.
     events: mpsc::Sender<Event>,
     /// When the core was last given an input.
     last_input: Instant,
@@ -143,7 +157,8 @@ impl Driver {
         events: mpsc::Sender<Event>,
     ) -> Self {
         if !IS_SIMULATED {
-            // Only the invariant checks need to know which replicas have changed. This ends the tracking.
+            // Only the invariant checks need to know which replicas have changed. This ends the
+            // tracking.
             broker.touch_all();
         }
         let (conns, appending) = (SortedMap::new(), SortedMap::new());
@@ -186,7 +201,8 @@ impl Driver {
         loop {
             self.store.flush();
             inbox.limits.refresh(self.broker.view());
-            // A stalled directory takes no more records, so what it holds is bounded. The budget is needed for other requests.
+            // A stalled directory takes no more records, so what it holds is bounded. The budget is
+            // needed for other requests.
             for ticket in self.broker.view().stalled_appends() {
                 self.appending.remove(&ticket);
             }
@@ -248,7 +264,9 @@ impl Driver {
             Event::Request { conn, input, admission } => {
                 // The level can also be changed over HTTP.
                 if let Input::Request { body: Request::DescribeConfigs(_), .. } = input {
-                    logging::level().into_iter().for_each(|level| self.broker.set_log_level(level.to_uppercase()));
+                    logging::level()
+                        .into_iter()
+                        .for_each(|level| self.broker.set_log_level(level.to_uppercase()));
                 }
                 self.decide(input);
                 let took = self.clock.at().since(self.last_input);
@@ -288,7 +306,8 @@ impl Driver {
         self.broker.handle_input(now, input);
     }
 
-    /// Starts all effects, and those of the answers that follow at once: a call that is given up takes others with it.
+    /// Starts all effects, and those of the answers that follow at once: a call that is given up
+    /// takes others with it.
     fn settle(&mut self) -> Option<Halt> {
         self.drain().or_else(|| self.answers())
     }
@@ -303,13 +322,17 @@ impl Driver {
         None
     }
 
-    /// Starts the record checks that the core asks for. Returns the memory of the produce requests that it has decided.
+    /// Starts the record checks that the core asks for. Returns the memory of the produce requests
+    /// that it has decided.
     fn drain_produce(&mut self) -> Option<Arc<Vec<Charge>>> {
         let mut decided = Vec::new();
         while let Some(event) = self.broker.poll_produce() {
             match event {
-                ProduceEvent::Check { conn, check } => drop(self.conns.get(&conn).map(|link| link.checks.send(check))),
-                ProduceEvent::Decided { conn } => decided.extend(self.conns.get_mut(&conn).and_then(|link| link.undecided.pop_front())),
+                ProduceEvent::Check { conn, check } => {
+                    drop(self.conns.get(&conn).map(|link| link.checks.send(check)))
+                }
+                ProduceEvent::Decided { conn } => decided
+                    .extend(self.conns.get_mut(&conn).and_then(|link| link.undecided.pop_front())),
             }
         }
         (!decided.is_empty()).then(|| Arc::new(decided))
@@ -322,7 +345,9 @@ impl Driver {
                 self.tell(conn, Out::Authenticated);
             } else if let SecurityEvent::VerifyToken { conn, listener, token } = event {
                 let sasl = self.security.listeners()[usize::from(listener.0)].sasl.as_ref();
-                let validator = sasl.and_then(|sasl| sasl.validator.clone()).expect("the listener has OAUTHBEARER enabled");
+                let validator = sasl
+                    .and_then(|sasl| sasl.validator.clone())
+                    .expect("the listener has OAUTHBEARER enabled");
                 let (events, now) = (self.events.clone(), self.broker.view().time_for_tokens());
                 tokio::spawn(async move {
                     let outcome = validator.verify(token, now).await;
@@ -330,9 +355,16 @@ impl Driver {
                 });
             } else if let SecurityEvent::ValidateConfigs { conn, configs } = event {
                 let (events, outcome) = (self.events.clone(), self.dynamic.validate(configs));
-                tokio::spawn(
-                    async move { drop(events.send(Event::Input(Input::ConfigsValidated { conn, outcome: outcome.await })).await) },
-                );
+                tokio::spawn(async move {
+                    drop(
+                        events
+                            .send(Event::Input(Input::ConfigsValidated {
+                                conn,
+                                outcome: outcome.await,
+                            }))
+                            .await,
+                    )
+                });
             } else {
                 audit::log(&event);
             }
@@ -343,7 +375,10 @@ impl Driver {
         let halt = self.start_effects();
         if IS_SIMULATED {
             self.broker.check();
-            observer::notify(self.broker.view(), Activity::Settled { connections: self.conns.len() });
+            observer::notify(
+                self.broker.view(),
+                Activity::Settled { connections: self.conns.len() },
+            );
             self.broker.forget_touched();
         }
         halt
@@ -370,17 +405,33 @@ impl Driver {
                 Effect::Store { ticket, op } => {
                     let is_append = matches!(op, StoreOp::Append { .. });
                     // Under load, connections may wait for the memory that an append releases.
-                    let can_wait = is_append && self.appending.is_empty() && self.broker.view().awaits_only_sync(ticket);
+                    let can_wait = is_append
+                        && self.appending.is_empty()
+                        && self.broker.view().awaits_only_sync(ticket);
                     if let Some(decided) = decided.as_ref().filter(|_| is_append) {
                         self.appending.insert(ticket, Arc::clone(decided));
                     }
                     self.store.submit(ticket, op, !can_wait);
                 }
                 Effect::Remote { ticket, op } => {
-                    let (events, outcome) = (self.events.clone(), self.bucket.as_ref().expect("the core has a bucket").perform(op));
-                    tokio::spawn(async move { drop(events.send(Event::Input(Input::Remote { ticket, outcome: outcome.await })).await) });
+                    let (events, outcome) = (
+                        self.events.clone(),
+                        self.bucket.as_ref().expect("the core has a bucket").perform(op),
+                    );
+                    tokio::spawn(async move {
+                        drop(
+                            events
+                                .send(Event::Input(Input::Remote {
+                                    ticket,
+                                    outcome: outcome.await,
+                                }))
+                                .await,
+                        )
+                    });
                 }
-                Effect::Call { call, to, version, body } => self.peers.call(self.clock.now().at, call, to, version, body),
+                Effect::Call { call, to, version, body } => {
+                    self.peers.call(self.clock.now().at, call, to, version, body)
+                }
                 Effect::HangUp { call } => self.peers.hang_up(self.clock.now().at, call),
                 Effect::Note { level, text } => match level {
                     Level::Info => info!("{text}"),
@@ -401,11 +452,17 @@ impl Driver {
     }
 }
 
-async fn wait(inbox: &mut Inbox, alarm: &mut Alarm, news: &mut Vec<News>, events: &mut Vec<Event>) -> Turn {
+async fn wait(
+    inbox: &mut Inbox,
+    alarm: &mut Alarm,
+    news: &mut Vec<News>,
+    events: &mut Vec<Event>,
+) -> Turn {
     tokio::select! {
         biased;
         () = inbox.stored.urgent() => Turn::Stored,
-        // Before the clients, who may never pause: what other nodes answer is awaited by all of them.
+        // Before the clients, who may never pause: what other nodes answer is awaited by all of
+        // them.
         n = inbox.news.recv_many(news, AT_ONCE) => {
             assert!(n > 0, "the driver itself holds a sender");
             Turn::News
@@ -419,8 +476,8 @@ async fn wait(inbox: &mut Inbox, alarm: &mut Alarm, news: &mut Vec<News>, events
     }
 }
 
-/// Wakes the driver at the core's deadline, or before: most deadlines are put off before they come, and a timer that is set anew for each input costs
-/// more than one that rings once in vain.
+/// Wakes the driver at the core's deadline, or before: most deadlines are put off before they come,
+/// and a timer that is set anew for each input costs more than one that rings once in vain.
 #[derive(Default)]
 struct Alarm(Option<(Instant, Sleep)>);
 

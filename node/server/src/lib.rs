@@ -1,5 +1,5 @@
-//! A running node: formatting and inspecting its directories, its listeners, its connections to clients, peers and the bucket, and the
-//! loop that drives the broker.
+//! A running node: formatting and inspecting its directories, its listeners, its connections to
+//! clients, peers and the bucket, and the loop that drives the broker.
 //!
 //! It never decides about a request, or times one out.
 #![forbid(unsafe_code)]

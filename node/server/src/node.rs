@@ -41,7 +41,8 @@ const FAREWELL: Duration = Duration::from_secs(2);
 /// What requests of the quorum in work may hold together.
 const QUORUM_HELD_BYTES: usize = 16 << 20;
 
-/// Sizes that no property of Kafka's names. The simulator makes them small, so that their limits are met.
+/// Sizes that no property of Kafka's names. The simulator makes them small, so that their limits
+/// are met.
 #[derive(Clone, Copy, Debug)]
 pub struct Sizes {
     /// Bytes of the newest batches held in memory, for all logs together.
@@ -54,7 +55,11 @@ pub struct Sizes {
 
 impl Default for Sizes {
     fn default() -> Self {
-        Self { tail_bytes: broker::TAIL_BYTES_DEFAULT, reserve_bytes: broker::RESERVE_BYTES_DEFAULT, store: store::Options::default() }
+        Self {
+            tail_bytes: broker::TAIL_BYTES_DEFAULT,
+            reserve_bytes: broker::RESERVE_BYTES_DEFAULT,
+            store: store::Options::default(),
+        }
     }
 }
 
@@ -70,7 +75,8 @@ pub struct World<F> {
     pub seed: u64,
     /// What it holds in memory and on its disks.
     pub sizes: Sizes,
-    /// Drives the first log directory, on a thread of its own or as a task. The node starts threads for each further one.
+    /// Drives the first log directory, on a thread of its own or as a task. The node starts threads
+    /// for each further one.
     pub run_store: Box<dyn FnOnce(StoreTask) -> std::io::Result<()> + Send>,
 }
 
@@ -105,8 +111,12 @@ pub struct Viewer {
 }
 
 impl Viewer {
-    /// What `look` takes of the core; `None` once the node has ended. Meanwhile nothing is decided: it must be quick.
-    pub async fn look<T: Send + 'static>(&self, look: impl FnOnce(View<'_>) -> T + Send + 'static) -> Option<T> {
+    /// What `look` takes of the core; `None` once the node has ended. Meanwhile nothing is decided:
+    /// it must be quick.
+    pub async fn look<T: Send + 'static>(
+        &self,
+        look: impl FnOnce(View<'_>) -> T + Send + 'static,
+    ) -> Option<T> {
         let (taken, taking) = oneshot::channel();
         let look = Look(Box::new(move |view| drop(taken.send(look(view)))));
         self.events.send(Event::Look(look)).await.ok()?;
@@ -148,20 +158,30 @@ impl Node {
     /// Recovers the logs, then opens the listeners: a port that takes connections is served.
     ///
     /// # Errors
-    /// One line: an address that cannot be bound, a directory that cannot be used, a TLS or SASL setting that is wrong.
-    pub async fn start<F: Fs<File: Sendable>>(config: &Config, world: World<F>) -> Result<Self, String> {
+    /// One line: an address that cannot be bound, a directory that cannot be used, a TLS or SASL
+    /// setting that is wrong.
+    pub async fn start<F: Fs<File: Sendable>>(
+        config: &Config,
+        world: World<F>,
+    ) -> Result<Self, String> {
         Self::start_with(config, Security::load(config)?, world).await
     }
 
-    /// Like [`start`](Self::start), with the security settings that were loaded from the same configuration.
+    /// Like [`start`](Self::start), with the security settings that were loaded from the same
+    /// configuration.
     ///
     /// # Errors
     /// As `start`.
-    pub async fn start_with<F: Fs<File: Sendable>>(config: &Config, security: Security, world: World<F>) -> Result<Self, String> {
+    pub async fn start_with<F: Fs<File: Sendable>>(
+        config: &Config,
+        security: Security,
+        world: World<F>,
+    ) -> Result<Self, String> {
         Self::start_with_bucket(config, security, world, remote::open(config)?).await
     }
 
-    /// Like [`start_with`](Self::start_with), with a bucket in place of the one that `remote.log.storage.url` names.
+    /// Like [`start_with`](Self::start_with), with a bucket in place of the one that
+    /// `remote.log.storage.url` names.
     ///
     /// # Errors
     /// As `start`.
@@ -171,31 +191,50 @@ impl Node {
         world: World<F>,
         bucket: Option<Arc<dyn Bucket>>,
     ) -> Result<Self, String> {
-        // An address that cannot be had, and a setting that cannot be, are told before the logs are touched: their marks of a clean shutdown are used up by that.
+        // An address that cannot be had, and a setting that cannot be, are told before the logs are
+        // touched: their marks of a clean shutdown are used up by that.
         drop(bind(config).await?);
-        let (nowhere, nameless) =
-            (vec![0; config.listeners.clients.len() + config.listeners.controllers.len()], vec![Uuid::ZERO; config.log_dirs.len()]);
+        let (nowhere, nameless) = (
+            vec![0; config.listeners.clients.len() + config.listeners.controllers.len()],
+            vec![Uuid::ZERO; config.log_dirs.len()],
+        );
         drop(config.broker(&world.cluster, &nameless, &nowhere)?);
         let limiter = Arc::new(Limiter::new(config.listeners.protected()));
         let limits = DynamicLimits::start(Limits::of(config), Arc::clone(&limiter)).await;
         let disks: Vec<AnyFs> = world.disks.iter().cloned().map(AnyFs::new).collect();
-        let (mut store, recovered) = open(config, &world.cluster, world.disks, world.sizes.store).await?;
+        let (mut store, recovered) =
+            open(config, &world.cluster, world.disks, world.sizes.store).await?;
         let write_times = store::write_times(&disks, &recovered.dirs).await;
         let (listeners, addresses) = bind(config).await?;
-        let ports = listeners.iter().map(|l| l.local_addr().map(|a| a.port())).collect::<Result<Vec<_>, _>>().map_err(|e| e.to_string())?;
+        let ports = listeners
+            .iter()
+            .map(|l| l.local_addr().map(|a| a.port()))
+            .collect::<Result<Vec<_>, _>>()
+            .map_err(|e| e.to_string())?;
         let told = config.broker(&world.cluster, &directory_ids(config, &recovered), &ports)?;
         let Sizes { tail_bytes: tail_bytes_max, reserve_bytes, store: _ } = world.sizes;
-        let told = broker::Config { tail_bytes_max, reserve_bytes, ..broker::Config::of(told, config.metadata_dir, &recovered.dirs)? };
+        let told = broker::Config {
+            tail_bytes_max,
+            reserve_bytes,
+            ..broker::Config::of(told, config.metadata_dir, &recovered.dirs)?
+        };
         let remedy = metadata_remedy(config, &world.cluster, told.quorum.dir);
-        store.set_space_policy(SpacePolicy::new(reserve_bytes, told.broker.topic_defaults().file_delete_delay_ms));
+        store.set_space_policy(SpacePolicy::new(
+            reserve_bytes,
+            told.broker.topic_defaults().file_delete_delay_ms,
+        ));
         let mut salt = [0; 8];
         random::fill(&mut salt);
         store.use_journal(told.broker.journal_bytes(), u64::from_le_bytes(salt));
-        let with_path = |(dir, counters): (DirId, _)| Some((config.log_dirs.get(usize::from(dir.0))?.clone(), counters));
+        let with_path = |(dir, counters): (DirId, _)| {
+            Some((config.log_dirs.get(usize::from(dir.0))?.clone(), counters))
+        };
         let journals = store.journal_counters().into_iter().filter_map(with_path).collect();
         let observed = IS_SIMULATED.then(|| recovered.clone());
         let mut broker = Broker::new(told, world.seed, recovered);
-        observed.into_iter().for_each(|recovered| observer::notify(broker.view(), Activity::Recovered(&recovered)));
+        observed
+            .into_iter()
+            .for_each(|recovered| observer::notify(broker.view(), Activity::Recovered(&recovered)));
         broker.set_write_times(write_times);
         broker.set_sasl(security.sasl());
         broker.enable_security_configs();
@@ -205,13 +244,14 @@ impl Node {
         let (done, stored) = super::outcomes::channel();
         let (stop, stopping) = watch::channel(false);
         let (files, offload) = (store.files(), Offload::new(None));
-        let (to_store, store_shutdown) =
-            storage::start(store, world.run_store, done).map_err(|e| format!("cannot start the store: {e}"))?;
+        let (to_store, store_shutdown) = storage::start(store, world.run_store, done)
+            .map_err(|e| format!("cannot start the store: {e}"))?;
 
         let (news, from_peers) = mpsc::unbounded_channel();
         let inbox = Inbox { events: from_conns, stored, news: from_peers, stop: stopping, limits };
-        // A node that hands over still votes, and may be elected: were it to refuse connections, several that stop at once would keep each other waiting.
-        // A channel for each listener: tokio wakes several receivers of one in an order that no seed decides.
+        // A node that hands over still votes, and may be elected: were it to refuse connections,
+        // several that stop at once would keep each other waiting. A channel for each listener:
+        // tokio wakes several receivers of one in an order that no seed decides.
         let stop_accepting: Vec<_> = listeners.iter().map(|_| watch::Sender::new(false)).collect();
         let (leave, all_left) = mpsc::channel(1);
         let pool = Pool::default();
@@ -233,14 +273,20 @@ impl Node {
             })
         };
         // The quorum has its own memory and limiter, so that clients cannot starve it.
-        let (of_clients, of_quorum) = (shared(config.held_bytes_max, false), shared(QUORUM_HELD_BYTES, true));
+        let (of_clients, of_quorum) =
+            (shared(config.held_bytes_max, false), shared(QUORUM_HELD_BYTES, true));
         let quorum_limiter = Arc::new(limiter.unbounded());
-        let limits = [(of_clients.budget.clone(), Arc::clone(&limiter)), (of_quorum.budget.clone(), Arc::clone(&quorum_limiter))];
-        let viewer = Viewer { events: events.clone(), meter, security: security.clone(), limits, journals };
+        let limits = [
+            (of_clients.budget.clone(), Arc::clone(&limiter)),
+            (of_quorum.budget.clone(), Arc::clone(&quorum_limiter)),
+        ];
+        let viewer =
+            Viewer { events: events.clone(), meter, security: security.clone(), limits, journals };
         for (index, listener) in listeners.into_iter().enumerate() {
             let id = ListenerId(u16::try_from(index).expect("few listeners"));
             let is_client = index < config.listeners.clients.len();
-            let (shared, limiter) = if is_client { (&of_clients, &limiter) } else { (&of_quorum, &quorum_limiter) };
+            let (shared, limiter) =
+                if is_client { (&of_clients, &limiter) } else { (&of_quorum, &quorum_limiter) };
             let is_for_nodes = !is_client || config.listeners.protected() == Some(id);
             let secured = (id, Arc::clone(&security.listeners()[index]));
             tokio::spawn(accept(
@@ -256,7 +302,15 @@ impl Node {
         drop((of_clients, of_quorum, leave));
         let peers = Peers::new(config.node, SetupTimeout::of(&config.given), news);
         let peers = peers.secured(security.to_brokers().clone(), security.to_controllers().clone());
-        let mut driver = Driver::new(broker, world.clock, peers, to_store, unsent_records, (security, dynamic), events);
+        let mut driver = Driver::new(
+            broker,
+            world.clock,
+            peers,
+            to_store,
+            unsent_records,
+            (security, dynamic),
+            events,
+        );
         bucket.into_iter().for_each(|bucket| driver.set_bucket(bucket));
         let (end, ended) = oneshot::channel();
         let (durability, paths) = (config.durability, config.log_dirs.clone());
@@ -265,12 +319,17 @@ impl Node {
             for shut in &stop_accepting {
                 shut.send_replace(true);
             }
-            if matches!(halt, Halt::Stopped | Halt::Unregistered { .. } | Halt::Misconfigured { .. }) {
+            if matches!(
+                halt,
+                Halt::Stopped | Halt::Unregistered { .. } | Halt::Misconfigured { .. }
+            ) {
                 store_shutdown.request(clean_mark(durability, driver.broker_epoch()));
             }
             // Lets go of connections and store: each finishes what it has.
             drop(driver);
-            drop(end.send(wind_up(halt, &remedy, all_left, store_shutdown.wait(&paths, durability)).await));
+            drop(end.send(
+                wind_up(halt, &remedy, all_left, store_shutdown.wait(&paths, durability)).await,
+            ));
         });
         Ok(Self { addresses, viewer, stop, ended, last: None })
     }
@@ -295,16 +354,24 @@ impl Node {
     /// Returns once the node has ended, by itself or because it was asked to.
     pub async fn stopped(&mut self) -> Stopped {
         if self.last.is_none() {
-            let lost = |_| Stopped::Failed("the node's main task ended unexpectedly; this is a bug".to_owned());
+            let lost = |_| {
+                Stopped::Failed("the node's main task ended unexpectedly; this is a bug".to_owned())
+            };
             self.last = Some((&mut self.ended).await.unwrap_or_else(lost));
         }
         self.last.clone().expect("set above")
     }
 }
 
-/// Opens the log directories. The node does without those whose disks fail, but not without the first, which holds the metadata log; and a folder
-/// that is another's, in use, or not formatted is a mistake that only the operator can mend.
-async fn open<F: Fs>(config: &Config, cluster: &str, disks: Vec<F>, options: store::Options) -> Result<(Store<F>, RecoveredNode), String> {
+/// Opens the log directories. The node does without those whose disks fail, but not without the
+/// first, which holds the metadata log; and a folder that is another's, in use, or not formatted is
+/// a mistake that only the operator can mend.
+async fn open<F: Fs>(
+    config: &Config,
+    cluster: &str,
+    disks: Vec<F>,
+    options: store::Options,
+) -> Result<(Store<F>, RecoveredNode), String> {
     // Opening a directory changes it, so none is opened while another one is in use.
     for (disk, path) in disks.iter().zip(&config.log_dirs).filter(|_| config.log_dirs.len() > 1) {
         if let Err(why @ OpenError::Locked) = store::lock_dir(&AnyFs::new(disk.clone())).await {
@@ -312,26 +379,43 @@ async fn open<F: Fs>(config: &Config, cluster: &str, disks: Vec<F>, options: sto
         }
     }
     let spares = disks.clone();
-    let disks = disks.into_iter().enumerate().map(|(index, disk)| (DirId(u16::try_from(index).expect("few directories")), disk));
+    let disks = disks
+        .into_iter()
+        .enumerate()
+        .map(|(index, disk)| (DirId(u16::try_from(index).expect("few directories")), disk));
     let identity = store::Identity { cluster: cluster.to_owned(), node: config.node };
     let opened = store::open(disks.collect(), &identity, options).await;
     let mut recovered = RecoveredNode::default();
     for ((id, dir), path) in opened.dirs.into_iter().zip(&config.log_dirs) {
         match dir {
             Ok(dir) => {
-                // A folder that was just formatted holds the first snapshot of the metadata log, and nothing that could be torn.
-                let is_new = |log: &FoundLog| log.state.as_ref().is_ok_and(|found| found.end == Offset::ZERO);
+                // A folder that was just formatted holds the first snapshot of the metadata log,
+                // and nothing that could be torn.
+                let is_new = |log: &FoundLog| {
+                    log.state.as_ref().is_ok_and(|found| found.end == Offset::ZERO)
+                };
                 if dir.clean.is_none() && !dir.logs.iter().all(is_new) {
                     info!("{} was not shut down cleanly; ran log recovery", path.display());
                 }
                 recovered.dirs.push(dir);
             }
-            Err(OpenError::Disk(why)) if id != config.metadata_dir => recovered.offline.push((id, why)),
-            Err(why) => return Err(format!("cannot use {}: {why}{}", path.display(), remedy(&why))),
+            Err(OpenError::Disk(why)) if id != config.metadata_dir => {
+                recovered.offline.push((id, why))
+            }
+            Err(why) => {
+                return Err(format!("cannot use {}: {why}{}", path.display(), remedy(&why)));
+            }
         }
     }
-    if let Some((id, why)) = recovered.offline.first().filter(|_| config.has_separate_metadata_dir() && recovered.dirs.len() == 1) {
-        return Err(format!("cannot use {}: {why}; no directory in `log.dirs` works", config.log_dirs[usize::from(id.0)].display()));
+    if let Some((id, why)) = recovered
+        .offline
+        .first()
+        .filter(|_| config.has_separate_metadata_dir() && recovered.dirs.len() == 1)
+    {
+        return Err(format!(
+            "cannot use {}: {why}; no directory in `log.dirs` works",
+            config.log_dirs[usize::from(id.0)].display()
+        ));
     }
     for found in &recovered.dirs {
         spares[usize::from(found.dir.0)].keep_spare().await;
@@ -342,11 +426,17 @@ async fn open<F: Fs>(config: &Config, cluster: &str, disks: Vec<F>, options: sto
 /// What the operator can do about a folder that stops the start.
 fn remedy(why: &OpenError) -> &'static str {
     match why {
-        OpenError::Locked => "; stop that process, or give this node its own directories in `log.dirs`",
-        OpenError::Unformatted => "; check that its disk is mounted, or format a new disk with `klamm format --ignore-formatted FILE`",
+        OpenError::Locked => {
+            "; stop that process, or give this node its own directories in `log.dirs`"
+        }
+        OpenError::Unformatted => {
+            "; check that its disk is mounted, or format a new disk with `klamm format \
+             --ignore-formatted FILE`"
+        }
         OpenError::Foreign(_) => "; give each node its own directories in `log.dirs`",
         OpenError::Disk(_) => {
-            "; the node cannot run without this directory, which holds the metadata log. Check that its disk, and the target of every symbolic link in it, is mounted and works"
+            "; the node cannot run without this directory, which holds the metadata log. Check \
+             that its disk, and the target of every symbolic link in it, is mounted and works"
         }
     }
 }
@@ -373,8 +463,13 @@ async fn bind(config: &Config) -> Result<(Vec<Listener>, Vec<String>), String> {
         };
         if endpoint.host.is_empty() {
             let listener = net::bind_all(endpoint.port, config.sockets).await.map_err(cannot)?;
-            // Reported as IPv4, which local programs can dial even where the loopback interface has no IPv6 address.
-            addresses.push(format!("{}://0.0.0.0:{}", endpoint.name, listener.local_addr().map_err(cannot)?.port()));
+            // Reported as IPv4, which local programs can dial even where the loopback interface has
+            // no IPv6 address.
+            addresses.push(format!(
+                "{}://0.0.0.0:{}",
+                endpoint.name,
+                listener.local_addr().map_err(cannot)?.port()
+            ));
             listeners.push(listener);
             continue;
         }
@@ -388,16 +483,22 @@ async fn bind(config: &Config) -> Result<(Vec<Listener>, Vec<String>), String> {
 }
 
 /// After the core's halt: waits until the last answers have left and the store is closed.
-async fn wind_up(halt: Halt, remedy: &str, mut all_left: mpsc::Receiver<()>, closed: impl Future<Output = Result<(), String>>) -> Stopped {
+async fn wind_up(
+    halt: Halt,
+    remedy: &str,
+    mut all_left: mpsc::Receiver<()>,
+    closed: impl Future<Output = Result<(), String>>,
+) -> Stopped {
     drop(tokio::time::timeout(FAREWELL, all_left.recv()).await);
     match halt {
         Halt::Stopped => closed.await.map_or_else(Stopped::Failed, |()| Stopped::Clean),
         Halt::Unregistered { why } | Halt::Misconfigured { why } => {
             Stopped::Failed(closed.await.err().map_or(why.clone(), |also| format!("{why}; {also}")))
         }
-        Halt::DirsOffline { why } => {
-            Stopped::Failed(format!("{why}; the node cannot run without that log directory. Repair or replace its disk, then restart"))
-        }
+        Halt::DirsOffline { why } => Stopped::Failed(format!(
+            "{why}; the node cannot run without that log directory. Repair or replace its disk, \
+             then restart"
+        )),
         // The disk is not at fault, and the message has its own remedy.
         Halt::Metadata { why } if why.contains("`klamm repair`") => Stopped::Failed(why),
         Halt::Metadata { why } => Stopped::Failed(format!("{why}; {remedy}")),
@@ -410,21 +511,38 @@ fn metadata_remedy(config: &Config, cluster: &str, dir: DirId) -> String {
         "check that the disk of {} works and has free space and inodes, then restart",
         config.log_dirs[usize::from(dir.0)].display()
     );
-    let has_fixed_voters = config.given.get("controller.quorum.voters").is_some_and(|voters| !voters.is_empty());
+    let has_fixed_voters =
+        config.given.get("controller.quorum.voters").is_some_and(|voters| !voters.is_empty());
     if initial_voters::is_alone(config) && !has_fixed_voters {
-        return format!("{check}. If the log is corrupt, restore a backup, or run `klamm repair` to see what can be salvaged");
+        return format!(
+            "{check}. If the log is corrupt, restore a backup, or run `klamm repair` to see what \
+             can be salvaged"
+        );
     }
-    let founders = if config.roles.controller && !has_fixed_voters { "--no-initial-controllers " } else { "" };
+    let founders =
+        if config.roles.controller && !has_fixed_voters { "--no-initial-controllers " } else { "" };
     let line = format!("klamm format --ignore-formatted --cluster-id {cluster} {founders}FILE");
-    let repair = if config.roles.controller { " If it is the only controller, run `klamm repair` and do not empty it." } else { "" };
-    format!("{check}.{repair} If its data is lost, empty that directory and format it again:\n\n    {line}\n")
+    let repair = if config.roles.controller {
+        " If it is the only controller, run `klamm repair` and do not empty it."
+    } else {
+        ""
+    };
+    format!(
+        "{check}.{repair} If its data is lost, empty that directory and format it again:\n\n    \
+         {line}\n"
+    )
 }
 
-/// Kafka's `.kafka_cleanshutdown`. Its broker epoch keeps the broker eligible as a leader if Kafka starts next. The third field shows that klamm wrote it.
+/// Kafka's `.kafka_cleanshutdown`. Its broker epoch keeps the broker eligible as a leader if Kafka
+/// starts next. The third field shows that klamm wrote it.
 fn clean_mark(durability: Durability, broker_epoch: Option<i64>) -> Bytes {
     let durability = match durability {
         Durability::Fsync => "fsync",
         Durability::PageCache => "page-cache",
     };
-    format!("{{\"version\":0,\"brokerEpoch\":{},\"durability\":\"{durability}\"}}", broker_epoch.unwrap_or(-1)).into()
+    format!(
+        "{{\"version\":0,\"brokerEpoch\":{},\"durability\":\"{durability}\"}}",
+        broker_epoch.unwrap_or(-1)
+    )
+    .into()
 }

@@ -1,4 +1,5 @@
-//! Lets the simulator watch the drivers that run on its thread. Without the `sim` feature, drivers never call an observer.
+//! Lets the simulator watch the drivers that run on its thread. Without the `sim` feature, drivers
+//! never call an observer.
 
 use klamm_core::broker::{Effect, Input, RecoveredNode, View};
 use klamm_protocol::probe::IS_SIMULATED;
@@ -33,6 +34,8 @@ pub fn install(observer: Option<Observer>) {
 
 pub(crate) fn notify(view: View<'_>, activity: Activity<'_>) {
     if IS_SIMULATED {
-        OBSERVER.with_borrow_mut(|observer| observer.iter_mut().for_each(|observer| observer(view, activity)));
+        OBSERVER.with_borrow_mut(|observer| {
+            observer.iter_mut().for_each(|observer| observer(view, activity))
+        });
     }
 }

@@ -1,4 +1,5 @@
-//! Carries the outcomes of store operations to the driver, in order. Waking its thread is a noticeable part of a commit, so not all of them do.
+//! Carries the outcomes of store operations to the driver, in order. Waking its thread is a
+//! noticeable part of a commit, so not all of them do.
 
 use klamm_log::store::op::Outcome;
 use klamm_protocol::id::Ticket;
@@ -67,6 +68,9 @@ mod tests {
             sender.send(vec![(Ticket(ticket), Ok(Stored::Done))], is_urgent);
             assert_eq!(receiver.urgent().now_or_never().is_some(), is_urgent);
         }
-        assert_eq!(receiver.take().iter().map(|(ticket, _)| ticket.0).collect::<Vec<_>>(), [1, 2, 3]);
+        assert_eq!(
+            receiver.take().iter().map(|(ticket, _)| ticket.0).collect::<Vec<_>>(),
+            [1, 2, 3]
+        );
     }
 }

@@ -1,8 +1,9 @@
 //! Keeps clients whose requests take long to decide from monopolizing the decision loop.
 //!
-//! The loop takes requests in arrival order, so a hundred queued requests of 5 ms each would delay every other client by half a second. Requests that are
-//! expected to be slow therefore enter its queue one at a time, each after the sockets have been polled, and a very slow one is followed by a pause in which
-//! only ordinary requests are decided.
+//! The loop takes requests in arrival order, so a hundred queued requests of 5 ms each would delay
+//! every other client by half a second. Requests that are expected to be slow therefore enter its
+//! queue one at a time, each after the sockets have been polled, and a very slow one is followed by
+//! a pause in which only ordinary requests are decided.
 
 use klamm_sys::limiter::{Charge, Limiter};
 use std::sync::Arc;
@@ -11,7 +12,8 @@ use std::time::Duration;
 
 /// A request that takes this long to decide is slow.
 const SLOW: Duration = Duration::from_micros(250);
-/// After this many slow requests in a row, a connection's next one is expected to be slow. A single one may only have been preempted.
+/// After this many slow requests in a row, a connection's next one is expected to be slow. A single
+/// one may only have been preempted.
 const STREAK: u8 = 2;
 /// A slow request that takes this long probably has a response that takes long to encode.
 const LARGE_RESPONSE: Duration = Duration::from_millis(2);
@@ -72,15 +74,17 @@ impl Admission {
     /// Records how long the decision took, and lets the next slow request in.
     pub(crate) fn finish(self, took: Duration) {
         let Latest { streak, has_large_response } = &*self.history.0;
-        streak.store(if took >= SLOW { streak.load(Relaxed).saturating_add(1) } else { 0 }, Relaxed);
+        streak
+            .store(if took >= SLOW { streak.load(Relaxed).saturating_add(1) } else { 0 }, Relaxed);
         let Some(turn) = self.turn else { return };
         has_large_response.store(took >= LARGE_RESPONSE, Relaxed);
         tokio::spawn(async move {
             if took >= VERY_SLOW {
                 tokio::time::sleep(PAUSE_MAX.min(2 * took)).await;
             } else {
-                // While tasks are ready, tokio polls sockets only after every 61 of them, and each slow request would wake the next. A task that yields
-                // continues after the ready ones have run and the sockets have been polled.
+                // While tasks are ready, tokio polls sockets only after every 61 of them, and each
+                // slow request would wake the next. A task that yields continues after the ready
+                // ones have run and the sockets have been polled.
                 tokio::task::yield_now().await;
             }
             drop(turn);
@@ -101,7 +105,10 @@ mod tests {
             history.admit().finish(took);
             history.is_slow()
         };
-        assert_eq!([SLOW, Duration::ZERO, SLOW, SLOW, Duration::ZERO].map(after), [false, false, false, true, false]);
+        assert_eq!(
+            [SLOW, Duration::ZERO, SLOW, SLOW, Duration::ZERO].map(after),
+            [false, false, false, true, false]
+        );
     }
 
     #[tokio::test]
@@ -126,7 +133,8 @@ mod tests {
                 });
             }
         }
-        let (lane, history, done) = (SlowLane::new(), History::default(), Arc::new(AtomicU8::new(0)));
+        let (lane, history, done) =
+            (SlowLane::new(), History::default(), Arc::new(AtomicU8::new(0)));
         lane.admit(&history).await.finish(SLOW);
         wake_another(10, Arc::clone(&done));
         let _next = lane.admit(&history).await;

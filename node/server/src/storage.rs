@@ -43,10 +43,13 @@ pub(crate) struct StoreQueues {
 }
 
 impl StoreQueues {
-    /// The operation begins after the next `flush`. Unless it is urgent, its success does not wake the driver.
+    /// The operation begins after the next `flush`. Unless it is urgent, its success does not wake
+    /// the driver.
     pub(crate) fn submit(&mut self, ticket: Ticket, op: StoreOp, is_urgent: bool) {
         match self.router.route(&op) {
-            Ok(dir) => self.unsent.entry(dir).or_default().push(Submitted { ticket, op, is_urgent }),
+            Ok(dir) => {
+                self.unsent.entry(dir).or_default().push(Submitted { ticket, op, is_urgent })
+            }
             Err(fault) => self.done.send(vec![(ticket, Err(fault))], true),
         }
     }
@@ -73,22 +76,31 @@ struct Closing {
 }
 
 impl Closing {
-    /// Gives up after `patience` seconds without progress. They are counted one by one, so that a pause of the process counts only once.
+    /// Gives up after `patience` seconds without progress. They are counted one by one, so that a
+    /// pause of the process counts only once.
     async fn wait(mut self, patience: u32) -> Result<(), String> {
         let mut idle = 0;
         while idle < patience {
             match tokio::time::timeout(Duration::from_secs(1), &mut self.closed).await {
-                // A corrupt log was reported when it was found. It only makes the next start scan its directory.
+                // A corrupt log was reported when it was found. It only makes the next start scan
+                // its directory.
                 Ok(Ok(Ok(()) | Err(StoreFault::Damaged { .. }))) => return Ok(()),
                 Ok(Ok(Err(StoreFault::Full))) => {
-                    return Err(
-                        "the disk is full. Before Apache Kafka may use the directory, free space and run `klamm prepare-for-kafka`"
-                            .to_owned(),
-                    );
+                    return Err("the disk is full. Before Apache Kafka may use the directory, \
+                                free space and run `klamm prepare-for-kafka`"
+                        .to_owned());
                 }
                 Ok(Ok(Err(fault))) => return Err(fault.to_string()),
-                Ok(Err(_)) => return Err("the storage task ended unexpectedly; this is a bug".to_owned()),
-                Err(_) => idle = if self.has_progressed.swap(false, Ordering::Relaxed) { 0 } else { idle + 1 },
+                Ok(Err(_)) => {
+                    return Err("the storage task ended unexpectedly; this is a bug".to_owned());
+                }
+                Err(_) => {
+                    idle = if self.has_progressed.swap(false, Ordering::Relaxed) {
+                        0
+                    } else {
+                        idle + 1
+                    }
+                }
             }
         }
         Err(format!("it has made no progress for {patience} s; the next start runs log recovery"))
@@ -96,19 +108,29 @@ impl Closing {
 }
 
 impl StoreShutdown {
-    /// Has the directories close cleanly when their queues are dropped. `mark` is the content of the clean shutdown file.
+    /// Has the directories close cleanly when their queues are dropped. `mark` is the content of
+    /// the clean shutdown file.
     pub(super) fn request(&self, mark: Bytes) {
         self.mark.get_or_init(|| mark);
     }
 
     /// Waits for all directories, and returns the first failure.
-    pub(super) async fn wait(self, paths: &[PathBuf], durability: Durability) -> Result<(), String> {
+    pub(super) async fn wait(
+        self,
+        paths: &[PathBuf],
+        durability: Durability,
+    ) -> Result<(), String> {
         // Without syncs before, one sync may have to write a whole segment.
         let patience = if durability == Durability::Fsync { 20 } else { 120 };
         let mut outcome = Ok(());
         for closing in self.dirs {
             let path = paths[usize::from(closing.dir.0)].display();
-            outcome = outcome.and(closing.wait(patience).await.map_err(|why| format!("cannot close log directory {path} cleanly: {why}")));
+            outcome = outcome.and(
+                closing
+                    .wait(patience)
+                    .await
+                    .map_err(|why| format!("cannot close log directory {path} cleanly: {why}")),
+            );
         }
         outcome
     }
@@ -121,13 +143,21 @@ pub(crate) fn start<F: Fs>(
     done: OutcomeSender,
 ) -> io::Result<(StoreQueues, StoreShutdown)> {
     let ((router, directories), mut run_first) = (store.into_parts(), Some(run_first));
-    let (mut queues, mut shutdown) = (SortedMap::new(), StoreShutdown { mark: Arc::default(), dirs: Vec::new() });
+    let (mut queues, mut shutdown) =
+        (SortedMap::new(), StoreShutdown { mark: Arc::default(), dirs: Vec::new() });
     for (dir, directory) in directories {
         let ((queue, ops), (report, closed)) = (mpsc::unbounded_channel(), oneshot::channel());
         queues.insert(dir, queue);
         let has_progressed = Arc::<AtomicBool>::default();
         shutdown.dirs.push(Closing { dir, has_progressed: Arc::clone(&has_progressed), closed });
-        let task = Box::pin(run(directory, ops, done.clone(), Arc::clone(&shutdown.mark), has_progressed, report));
+        let task = Box::pin(run(
+            directory,
+            ops,
+            done.clone(),
+            Arc::clone(&shutdown.mark),
+            has_progressed,
+            report,
+        ));
         match run_first.take() {
             Some(run_first) => run_first(task)?,
             None => blocking::spawn_thread(format!("store-{dir}"), task)?,
@@ -159,7 +189,10 @@ async fn run(
         }
         directory.turn(cx);
         directory.deliver(|outcomes| {
-            let urgent = outcomes.iter().filter(|(ticket, outcome)| !not_urgent.remove(ticket) || outcome.is_err()).count();
+            let urgent = outcomes
+                .iter()
+                .filter(|(ticket, outcome)| !not_urgent.remove(ticket) || outcome.is_err())
+                .count();
             done.send(outcomes, urgent > 0);
         });
         match received {

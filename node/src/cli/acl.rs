@@ -11,7 +11,9 @@ use klamm_net::client::admin::{Admin, unexpected_response};
 use klamm_protocol::Response;
 use klamm_protocol::collections::SharedSort as _;
 use klamm_protocol::wire::api::create_acls::{AclCreation, CreateAclsRequest};
-use klamm_protocol::wire::api::delete_acls::{DeleteAclsFilter, DeleteAclsMatchingAcl, DeleteAclsRequest};
+use klamm_protocol::wire::api::delete_acls::{
+    DeleteAclsFilter, DeleteAclsMatchingAcl, DeleteAclsRequest,
+};
 use klamm_protocol::wire::api::describe_acls::DescribeAclsRequest;
 use selection::Selection;
 
@@ -65,7 +67,9 @@ impl Acl {
                 Action::Add(selection) => add(&mut admin, selection.acls()?).await,
                 Action::Remove(selection) => remove(&mut admin, selection.acls()?).await,
                 Action::List { principal, topic, group, output } => {
-                    let resource = topic.map(|name| (ResourceType::TOPIC, name)).or(group.map(|name| (ResourceType::GROUP, name)));
+                    let resource = topic
+                        .map(|name| (ResourceType::TOPIC, name))
+                        .or(group.map(|name| (ResourceType::GROUP, name)));
                     list(&mut admin, principal, resource, output).await
                 }
             }
@@ -83,11 +87,20 @@ async fn add(admin: &mut Admin, acls: Vec<acl::Acl>) -> Result<(), String> {
         operation: acl.operation.0,
         permission_type: acl.permission.0,
     };
-    let response = ask_any(admin, CreateAclsRequest { creations: acls.iter().cloned().map(creation).collect() }).await?;
-    let Response::CreateAcls(response) = response else { return Err(unexpected_response(&response)) };
-    let added = acls.into_iter().zip(&response.results).filter(|(_, result)| result.error_code.is_none());
+    let response = ask_any(
+        admin,
+        CreateAclsRequest { creations: acls.iter().cloned().map(creation).collect() },
+    )
+    .await?;
+    let Response::CreateAcls(response) = response else {
+        return Err(unexpected_response(&response));
+    };
+    let added =
+        acls.into_iter().zip(&response.results).filter(|(_, result)| result.error_code.is_none());
     print("added:", added.map(|(acl, _)| acl).collect());
-    response.results.iter().try_for_each(|result| accept("cannot add an ACL", result.error_code, result.error_message.as_deref()))
+    response.results.iter().try_for_each(|result| {
+        accept("cannot add an ACL", result.error_code, result.error_message.as_deref())
+    })
 }
 
 async fn remove(admin: &mut Admin, acls: Vec<acl::Acl>) -> Result<(), String> {
@@ -100,17 +113,28 @@ async fn remove(admin: &mut Admin, acls: Vec<acl::Acl>) -> Result<(), String> {
         operation: acl.operation.0,
         permission_type: acl.permission.0,
     };
-    let response = ask_any(admin, DeleteAclsRequest { filters: acls.into_iter().map(filter).collect() }).await?;
-    let Response::DeleteAcls(response) = response else { return Err(unexpected_response(&response)) };
+    let response =
+        ask_any(admin, DeleteAclsRequest { filters: acls.into_iter().map(filter).collect() })
+            .await?;
+    let Response::DeleteAcls(response) = response else {
+        return Err(unexpected_response(&response));
+    };
     let matching = || response.filter_results.iter().flat_map(|result| &result.matching_acls);
     let acl = |it: &DeleteAclsMatchingAcl| {
-        from_wire((it.resource_type, it.pattern_type, &it.resource_name), (&it.principal, &it.host, it.operation, it.permission_type))
+        from_wire(
+            (it.resource_type, it.pattern_type, &it.resource_name),
+            (&it.principal, &it.host, it.operation, it.permission_type),
+        )
     };
     print("removed:", matching().filter(|it| it.error_code.is_none()).map(acl).collect());
     let errors = response.filter_results.iter().map(|it| (it.error_code, &it.error_message));
     let mut errors = errors.chain(matching().map(|it| (it.error_code, &it.error_message)));
-    errors.try_for_each(|(code, message)| accept("cannot remove an ACL", code, message.as_deref()))?;
-    matching().next().map(drop).ok_or_else(|| "there is no such ACL; run `klamm acl list` to see the ACLs".to_owned())
+    errors
+        .try_for_each(|(code, message)| accept("cannot remove an ACL", code, message.as_deref()))?;
+    matching()
+        .next()
+        .map(drop)
+        .ok_or_else(|| "there is no such ACL; run `klamm acl list` to see the ACLs".to_owned())
 }
 
 async fn list(
@@ -130,20 +154,40 @@ async fn list(
         permission_type: Permission::ANY.0,
     };
     let response = ask_any(admin, request).await?;
-    let Response::DescribeAcls(response) = response else { return Err(unexpected_response(&response)) };
+    let Response::DescribeAcls(response) = response else {
+        return Err(unexpected_response(&response));
+    };
     accept("cannot list ACLs", response.error_code, response.error_message.as_deref())?;
     let acls = response.resources.iter().flat_map(|resource| {
-        let pattern = (resource.resource_type, resource.pattern_type, resource.resource_name.as_str());
-        resource.acls.iter().map(move |it| from_wire(pattern, (&it.principal, &it.host, it.operation, it.permission_type)))
+        let pattern =
+            (resource.resource_type, resource.pattern_type, resource.resource_name.as_str());
+        resource.acls.iter().map(move |it| {
+            from_wire(pattern, (&it.principal, &it.host, it.operation, it.permission_type))
+        })
     });
     output.list(&table(acls.collect()), "no ACLs found; add one with `klamm acl add`");
     Ok(())
 }
 
-fn from_wire((resource, pattern, name): (i8, i8, &str), (principal, host, operation, permission): (&str, &str, i8, i8)) -> acl::Acl {
-    let (resource, pattern, operation, permission) =
-        (ResourceType(resource), PatternType(pattern), Operation(operation), Permission(permission));
-    acl::Acl { resource, pattern, name: name.to_owned(), principal: principal.to_owned(), host: host.to_owned(), operation, permission }
+fn from_wire(
+    (resource, pattern, name): (i8, i8, &str),
+    (principal, host, operation, permission): (&str, &str, i8, i8),
+) -> acl::Acl {
+    let (resource, pattern, operation, permission) = (
+        ResourceType(resource),
+        PatternType(pattern),
+        Operation(operation),
+        Permission(permission),
+    );
+    acl::Acl {
+        resource,
+        pattern,
+        name: name.to_owned(),
+        principal: principal.to_owned(),
+        host: host.to_owned(),
+        operation,
+        permission,
+    }
 }
 
 /// Prints nothing if there are none.
@@ -157,8 +201,19 @@ fn print(title: &str, acls: Vec<acl::Acl>) {
 fn table(mut acls: Vec<acl::Acl>) -> Table {
     acls.shared_sort();
     let rows = acls.iter().map(|it| {
-        [it.resource.name(), &it.name, it.pattern.name(), &it.principal, &it.host, it.operation.name(), it.permission.name()]
-            .map(Into::into)
+        [
+            it.resource.name(),
+            &it.name,
+            it.pattern.name(),
+            &it.principal,
+            &it.host,
+            it.operation.name(),
+            it.permission.name(),
+        ]
+        .map(Into::into)
     });
-    Table::new(["RESOURCE", "NAME", "PATTERN", "PRINCIPAL", "HOST", "OPERATION", "PERMISSION"], rows)
+    Table::new(
+        ["RESOURCE", "NAME", "PATTERN", "PRINCIPAL", "HOST", "OPERATION", "PERMISSION"],
+        rows,
+    )
 }

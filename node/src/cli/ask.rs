@@ -1,4 +1,5 @@
-//! Shared by the commands that connect to a cluster: the connection options, argument parsers and error formatting.
+//! Shared by the commands that connect to a cluster: the connection options, argument parsers and
+//! error formatting.
 
 use super::Failure;
 use super::output::printable;
@@ -24,10 +25,18 @@ pub(super) const REACH_TIMEOUT: Duration = Duration::from_secs(4);
 
 #[derive(Debug, Args)]
 pub(super) struct Bootstrap {
-    /// Bootstrap brokers: host:port,... [default: bootstrap.servers in the -F file, $KLAMM_BOOTSTRAP, or 127.0.0.1:9092]
-    #[arg(short = 'b', long = "bootstrap", alias = "bootstrap-server", value_name = "BROKERS", global = true)]
+    /// Bootstrap brokers: host:port,... [default: bootstrap.servers in the -F file,
+    /// $KLAMM_BOOTSTRAP, or 127.0.0.1:9092]
+    #[arg(
+        short = 'b',
+        long = "bootstrap",
+        alias = "bootstrap-server",
+        value_name = "BROKERS",
+        global = true
+    )]
     brokers: Option<String>,
-    /// File with TLS and SASL settings: a Kafka client.properties, or a kcat configuration [default: $KLAMM_COMMAND_CONFIG]
+    /// File with TLS and SASL settings: a Kafka client.properties, or a kcat configuration
+    /// [default: $KLAMM_COMMAND_CONFIG]
     #[arg(short = 'F', long, value_name = "FILE", global = true)]
     command_config: Option<PathBuf>,
 }
@@ -46,9 +55,11 @@ impl Bootstrap {
         self.command_config.clone().or_else(|| variable("KLAMM_COMMAND_CONFIG").map(PathBuf::from))
     }
 
-    /// The properties in the file. Warns about each key in `unused`, which has the option to use instead. [`Self::admin`] reports errors.
+    /// The properties in the file. Warns about each key in `unused`, which has the option to use
+    /// instead. [`Self::admin`] reports errors.
     pub(super) fn properties(&self, unused: &[(&str, &str)]) -> Given {
-        let readings = self.file().and_then(|file| client::readings(&file).ok()).unwrap_or_default();
+        let readings =
+            self.file().and_then(|file| client::readings(&file).ok()).unwrap_or_default();
         let given = readings.into_iter().find_map(Result::ok).unwrap_or_default();
         for (key, instead) in unused.iter().filter(|(key, _)| given.get(key).is_some()) {
             eprintln!("klamm: warning: ignoring `{key}` in the client's file; use {instead}");
@@ -58,9 +69,16 @@ impl Bootstrap {
 
     pub(super) fn admin(&self) -> Result<Admin, Failure> {
         let file = self.file();
-        let connector = file.as_deref().map(Connector::from_file).transpose().map_err(|why| vec![why])?.unwrap_or_default();
-        let (of_file, of_variable) =
-            (connector.bootstrap_servers(), variable("KLAMM_BOOTSTRAP").map(|it| it.to_string_lossy().into_owned()));
+        let connector = file
+            .as_deref()
+            .map(Connector::from_file)
+            .transpose()
+            .map_err(|why| vec![why])?
+            .unwrap_or_default();
+        let (of_file, of_variable) = (
+            connector.bootstrap_servers(),
+            variable("KLAMM_BOOTSTRAP").map(|it| it.to_string_lossy().into_owned()),
+        );
         // What the command line names comes before the environment.
         let named = self.brokers.as_deref().or(of_file.filter(|_| self.command_config.is_some()));
         let brokers = named.or(of_variable.as_deref()).or(of_file).unwrap_or("127.0.0.1:9092");
@@ -70,27 +88,38 @@ impl Bootstrap {
             let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
             let port = port.parse().map_err(|_| {
                 vec![format!(
-                    "bootstrap server `{part}` (`-b`, `bootstrap.servers` or $KLAMM_BOOTSTRAP): expected HOST:PORT, such as localhost:9092"
+                    "bootstrap server `{part}` (`-b`, `bootstrap.servers` or $KLAMM_BOOTSTRAP): \
+                     expected HOST:PORT, such as localhost:9092"
                 )]
             })?;
             Ok(Address { host, port })
         };
-        let addresses: Vec<Address> =
-            brokers.split(',').map(str::trim).filter(|part| !part.is_empty()).map(parse).collect::<Result<_, Failure>>()?;
+        let addresses: Vec<Address> = brokers
+            .split(',')
+            .map(str::trim)
+            .filter(|part| !part.is_empty())
+            .map(parse)
+            .collect::<Result<_, Failure>>()?;
         if addresses.is_empty() {
-            return Err(vec!["the list of bootstrap servers is empty; expected HOST:PORT, such as localhost:9092".to_owned()]);
+            return Err(vec![
+                "the list of bootstrap servers is empty; expected HOST:PORT, such as \
+                 localhost:9092"
+                    .to_owned(),
+            ]);
         }
         Ok(Admin::new(addresses).with_connector(connector).with_connect_timeout(REACH_TIMEOUT))
     }
 }
 
-/// Fails if no broker can be reached, or if a certificate or login is rejected. A producer or consumer would retry that for minutes.
+/// Fails if no broker can be reached, or if a certificate or login is rejected. A producer or
+/// consumer would retry that for minutes.
 ///
 /// It waits briefly for a broker that is starting.
 pub(super) async fn check_connection(admin: &mut Admin) -> Result<(), String> {
     let deadline = tokio::time::Instant::now() + REACH_TIMEOUT;
     while let Err(why) = admin.metadata(Some(&[])).await {
-        let may_pass = admin.connector().is_plaintext() || why.contains("is a broker running there?");
+        let may_pass =
+            admin.connector().is_plaintext() || why.contains("is a broker running there?");
         if !may_pass || tokio::time::Instant::now() >= deadline {
             return Err(why);
         }
@@ -107,11 +136,18 @@ pub(super) async fn briefly<T>(step: impl Future<Output = Result<T, String>>) ->
 
 /// A user name, with or without the `User:` of a principal.
 pub(super) fn user(text: &str) -> Result<String, &'static str> {
-    name(text.split_once(':').filter(|(kind, _)| kind.eq_ignore_ascii_case("User")).map_or(text, |(_, user)| user))
+    name(
+        text.split_once(':')
+            .filter(|(kind, _)| kind.eq_ignore_ascii_case("User"))
+            .map_or(text, |(_, user)| user),
+    )
 }
 
 /// Sends a request to any broker, in the newest version that both support.
-pub(super) async fn ask_any(admin: &mut Admin, request: impl Into<Request>) -> Result<Response, String> {
+pub(super) async fn ask_any(
+    admin: &mut Admin,
+    request: impl Into<Request>,
+) -> Result<Response, String> {
     admin.send(request.into(), i16::MAX).await
 }
 
@@ -122,7 +158,11 @@ pub(super) fn group_id(text: &str) -> Result<String, &'static str> {
 
 /// Parses the name of a user or a resource.
 pub(super) fn name(text: &str) -> Result<String, &'static str> {
-    if (1..=32_000).contains(&text.len()) { Ok(text.to_owned()) } else { Err("expected a name of 1 to 32,000 bytes") }
+    if (1..=32_000).contains(&text.len()) {
+        Ok(text.to_owned())
+    } else {
+        Err("expected a name of 1 to 32,000 bytes")
+    }
 }
 
 /// Parses a transactional id.
@@ -130,7 +170,8 @@ pub(super) fn transactional_id(text: &str) -> Result<String, &'static str> {
     if text.is_empty() { Err("a transactional id cannot be empty") } else { group_id(text) }
 }
 
-/// Runs `work` on this thread, and its connections on another: work that never pauses must not hold them up.
+/// Runs `work` on this thread, and its connections on another: work that never pauses must not hold
+/// them up.
 pub(super) fn run(work: impl Future<Output = Result<(), String>>) -> Result<(), Failure> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
@@ -144,24 +185,41 @@ pub(super) fn run(work: impl Future<Output = Result<(), String>>) -> Result<(), 
 pub(super) fn refusal(what: &str, code: ErrorCode, message: Option<&str>) -> String {
     let words = message.filter(|words| !words.is_empty()).unwrap_or_else(|| code.message());
     let remedy = match code {
-        ErrorCode::UNKNOWN_TOPIC_OR_PARTITION => "; run `klamm topic list` to see the existing topics",
-        ErrorCode::TOPIC_ALREADY_EXISTS => "; inspect it with `klamm topic describe`, or add partitions with `klamm topic grow`",
-        ErrorCode::INVALID_REPLICATION_FACTOR => "; `-R` must not exceed the number of brokers that are not cordoned",
-        ErrorCode::PREFERRED_LEADER_NOT_AVAILABLE => "; its first replica is offline or not in sync, as `klamm topic describe` shows",
+        ErrorCode::UNKNOWN_TOPIC_OR_PARTITION => {
+            "; run `klamm topic list` to see the existing topics"
+        }
+        ErrorCode::TOPIC_ALREADY_EXISTS => {
+            "; inspect it with `klamm topic describe`, or add partitions with `klamm topic grow`"
+        }
+        ErrorCode::INVALID_REPLICATION_FACTOR => {
+            "; `-R` must not exceed the number of brokers that are not cordoned"
+        }
+        ErrorCode::PREFERRED_LEADER_NOT_AVAILABLE => {
+            "; its first replica is offline or not in sync, as `klamm topic describe` shows"
+        }
         ErrorCode::GROUP_ID_NOT_FOUND => "; run `klamm group list` to see the existing groups",
         ErrorCode::TOPIC_AUTHORIZATION_FAILED
         | ErrorCode::GROUP_AUTHORIZATION_FAILED
         | ErrorCode::CLUSTER_AUTHORIZATION_FAILED
-        | ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED => "; ask the cluster administrator for permission (`klamm acl add`)",
+        | ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED => {
+            "; ask the cluster administrator for permission (`klamm acl add`)"
+        }
         ErrorCode::SECURITY_DISABLED => "; set `authorizer.class.name` on all nodes",
-        ErrorCode::TRANSACTIONAL_ID_NOT_FOUND => "; run `klamm transaction list` to see the existing transactional ids",
+        ErrorCode::TRANSACTIONAL_ID_NOT_FOUND => {
+            "; run `klamm transaction list` to see the existing transactional ids"
+        }
         ErrorCode::INVALID_TRANSACTION_TIMEOUT => "; lower `--transaction-timeout`",
-        ErrorCode::PRODUCER_FENCED | ErrorCode::INVALID_PRODUCER_EPOCH | ErrorCode::INVALID_TXN_STATE => {
-            "; either the transaction timed out, or another producer started with the same transactional id"
+        ErrorCode::PRODUCER_FENCED
+        | ErrorCode::INVALID_PRODUCER_EPOCH
+        | ErrorCode::INVALID_TXN_STATE => {
+            "; either the transaction timed out, or another producer started with the same \
+             transactional id"
         }
         ErrorCode::KAFKA_STORAGE_ERROR => "; check the broker's log for disk errors",
         code if code.is_retriable() => "; try again in a moment",
-        ErrorCode::NON_EMPTY_GROUP | ErrorCode::UNKNOWN_MEMBER_ID => "; stop the group's consumers first",
+        ErrorCode::NON_EMPTY_GROUP | ErrorCode::UNKNOWN_MEMBER_ID => {
+            "; stop the group's consumers first"
+        }
         _ => "",
     };
     format!("{}: {} ({}){remedy}", printable(what), printable(words), code.name())
@@ -173,12 +231,20 @@ pub(super) fn accept(what: &str, code: ErrorCode, message: Option<&str>) -> Resu
 }
 
 /// The address of a partition's leader.
-pub(super) fn leader(metadata: &MetadataResponse, part: &TopicPartition) -> Result<Address, String> {
+pub(super) fn leader(
+    metadata: &MetadataResponse,
+    part: &TopicPartition,
+) -> Result<Address, String> {
     let topic = metadata.topics.iter().find(|topic| topic.name.as_deref() == Some(&part.topic));
-    let partition = topic.and_then(|topic| topic.partitions.iter().find(|p| p.partition_index == part.partition));
-    let leader = partition.and_then(|p| metadata.brokers.iter().find(|broker| broker.node_id == p.leader_id));
+    let partition = topic
+        .and_then(|topic| topic.partitions.iter().find(|p| p.partition_index == part.partition));
+    let leader = partition
+        .and_then(|p| metadata.brokers.iter().find(|broker| broker.node_id == p.leader_id));
     let Some(leader) = leader else {
-        return Err(format!("{part} has no leader or does not exist; check with `klamm topic describe {}`", part.topic));
+        return Err(format!(
+            "{part} has no leader or does not exist; check with `klamm topic describe {}`",
+            part.topic
+        ));
     };
     Ok(address(leader))
 }

@@ -32,12 +32,14 @@ const RECORDS_AT_ONCE: usize = 5000;
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  klamm bench produce -n 1000000 -s 100       produce a million 100-byte records to the topic klamm-bench
+  klamm bench produce -n 1000000 -s 100       produce a million 100-byte records to the topic \
+                        klamm-bench
   klamm bench consume -n 1000000              consume them
   klamm bench e2e --rate 2000 --seconds 30    measure end-to-end latency
   klamm bench produce --record results.jsonl  append the results to a file as a line of JSON
 
-The results include the overhead of this single client, so use them to compare brokers, not clients.")]
+The results include the overhead of this single client, so use them to compare brokers, not \
+                        clients.")]
 pub(super) struct Bench {
     #[command(flatten)]
     bootstrap: Bootstrap,
@@ -102,7 +104,8 @@ enum What {
     },
 }
 
-/// What was measured. Times from the sending of a record to its acknowledgement (produce) or its arrival (e2e).
+/// What was measured. Times from the sending of a record to its acknowledgement (produce) or its
+/// arrival (e2e).
 #[derive(Debug, Default)]
 struct Figures {
     records: u64,
@@ -150,28 +153,50 @@ impl Bench {
         if !matches!(self.what, What::Consume { .. }) {
             return run(self.measure(admin, common));
         }
-        // A consumer decodes each response before its next fetch, so a second thread would add only wake-ups.
+        // A consumer decodes each response before its next fetch, so a second thread would add only
+        // wake-ups.
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        runtime.map_err(|e| vec![format!("cannot start the runtime: {e}")])?.block_on(self.measure(admin, common)).map_err(|e| vec![e])
+        runtime
+            .map_err(|e| vec![format!("cannot start the runtime: {e}")])?
+            .block_on(self.measure(admin, common))
+            .map_err(|e| vec![e])
     }
 
     async fn measure(self, mut admin: Admin, common: Common) -> Result<(), String> {
         self.make_topic(&mut admin).await?;
         let topic: Arc<str> = self.topic.as_str().into();
         let (name, mut figures) = match &self.what {
-            What::Produce { count, writing } => ("produce", produce(writer(&admin, common, writing), &topic, *count, writing.size).await?),
-            What::Consume { count } => ("consume", consume(self.reader(&mut admin, common, Reset::Earliest).await?, *count).await?),
+            What::Produce { count, writing } => (
+                "produce",
+                produce(writer(&admin, common, writing), &topic, *count, writing.size).await?,
+            ),
+            What::Consume { count } => (
+                "consume",
+                consume(self.reader(&mut admin, common, Reset::Earliest).await?, *count).await?,
+            ),
             What::E2e { rate, seconds, writing } => {
                 let reader = self.reader(&mut admin, common.clone(), Reset::Latest).await?;
-                ("e2e", end_to_end(writer(&admin, common, writing), reader, &topic, *rate, *seconds, writing.size).await?)
+                (
+                    "e2e",
+                    end_to_end(
+                        writer(&admin, common, writing),
+                        reader,
+                        &topic,
+                        *rate,
+                        *seconds,
+                        writing.size,
+                    )
+                    .await?,
+                )
             }
         };
         let line = figures.json(name);
         outln!("{line}");
         let Some(path) = &self.record else { return Ok(()) };
         let file = std::fs::OpenOptions::new().create(true).append(true).open(path);
-        file.and_then(|mut file| writeln!(file, "{line}"))
-            .map_err(|e| format!("cannot append to {}: {e}; the results are printed above", path.display()))
+        file.and_then(|mut file| writeln!(file, "{line}")).map_err(|e| {
+            format!("cannot append to {}: {e}; the results are printed above", path.display())
+        })
     }
 
     async fn make_topic(&self, admin: &mut Admin) -> Result<(), String> {
@@ -181,24 +206,49 @@ impl Bench {
             replication_factor: -1,
             ..CreatableTopic::default()
         };
-        let request = CreateTopicsRequest { topics: vec![topic], timeout_ms: 30_000, validate_only: false };
-        let Response::CreateTopics(response) = admin.send(Request::CreateTopics(request), 7).await? else { return Ok(()) };
+        let request =
+            CreateTopicsRequest { topics: vec![topic], timeout_ms: 30_000, validate_only: false };
+        let Response::CreateTopics(response) =
+            admin.send(Request::CreateTopics(request), 7).await?
+        else {
+            return Ok(());
+        };
         // A user who may not create the topic may still use it if it exists.
         let expected = [ErrorCode::NONE, ErrorCode::TOPIC_ALREADY_EXISTS];
         let refused = response.topics.iter().find(|t| !expected.contains(&t.error_code));
-        if refused.is_some() && admin.metadata(Some(std::slice::from_ref(&self.topic))).await?.topics.iter().all(|t| t.error_code.is_none())
+        if refused.is_some()
+            && admin
+                .metadata(Some(std::slice::from_ref(&self.topic)))
+                .await?
+                .topics
+                .iter()
+                .all(|t| t.error_code.is_none())
         {
             return Ok(());
         }
-        refused.map_or(Ok(()), |t| accept(&format!("cannot create `{}`", t.name), t.error_code, t.error_message.as_deref()))
+        refused.map_or(Ok(()), |t| {
+            accept(&format!("cannot create `{}`", t.name), t.error_code, t.error_message.as_deref())
+        })
     }
 
-    async fn reader(&self, admin: &mut Admin, common: Common, reset: Reset) -> Result<Client<Consumer>, String> {
+    async fn reader(
+        &self,
+        admin: &mut Admin,
+        common: Common,
+        reset: Reset,
+    ) -> Result<Client<Consumer>, String> {
         let metadata = admin.metadata(Some(std::slice::from_ref(&self.topic))).await?;
         let partitions = metadata.topics.iter().flat_map(|topic| &topic.partitions);
-        let parts: BTreeSet<_> = partitions.map(|p| TopicPartition::new(self.topic.as_str(), p.partition_index.0)).collect();
+        let parts: BTreeSet<_> = partitions
+            .map(|p| TopicPartition::new(self.topic.as_str(), p.partition_index.0))
+            .collect();
         let config = consumer::Config { reset, ..consumer::Config::new(common) };
-        let mut client = Client::with_connector(Consumer::new(config, seed()), Clock::new(), "klamm-bench", admin.connector().clone());
+        let mut client = Client::with_connector(
+            Consumer::new(config, seed()),
+            Clock::new(),
+            "klamm-bench",
+            admin.connector().clone(),
+        );
         client.tell(consumer::Command::Assign { parts });
         client.tell(consumer::Command::Poll { max_records: RECORDS_AT_ONCE });
         // Where "latest" is must be known before the first record is written.
@@ -218,12 +268,18 @@ fn writer(admin: &Admin, common: Common, writing: &Writing) -> Client<Producer> 
         compression: writing.compression.codec(),
         ..producer::Config::new(common)
     };
-    Client::with_connector(Producer::new(config, seed()), Clock::new(), "klamm-bench", admin.connector().clone())
+    Client::with_connector(
+        Producer::new(config, seed()),
+        Clock::new(),
+        "klamm-bench",
+        admin.connector().clone(),
+    )
 }
 
 fn progress(count: u64) -> ProgressBar {
     // Draws on a terminal only.
-    let style = ProgressStyle::with_template("{bar:40} {human_pos}/{human_len} {per_sec} {eta}").expect("a valid template");
+    let style = ProgressStyle::with_template("{bar:40} {human_pos}/{human_len} {per_sec} {eta}")
+        .expect("a valid template");
     ProgressBar::new(count).with_style(style)
 }
 
@@ -236,10 +292,21 @@ fn value(size: usize, at: Instant) -> Bytes {
 
 fn record(topic: &Arc<str>, token: u64, value: Bytes) -> producer::Command {
     let payload = Payload { key: None, value: Some(value), headers: Vec::new() };
-    producer::Command::Send(NewRecord { token: Token(token), topic: topic.clone(), partition: None, timestamp: None::<Timestamp>, payload })
+    producer::Command::Send(NewRecord {
+        token: Token(token),
+        topic: topic.clone(),
+        partition: None,
+        timestamp: None::<Timestamp>,
+        payload,
+    })
 }
 
-async fn produce(mut client: Client<Producer>, topic: &Arc<str>, count: u64, size: usize) -> Result<Figures, String> {
+async fn produce(
+    mut client: Client<Producer>,
+    topic: &Arc<str>,
+    count: u64,
+    size: usize,
+) -> Result<Figures, String> {
     let bar = progress(count);
     let start = client.now().at;
     let template = value(size, Instant(0));
@@ -255,7 +322,8 @@ async fn produce(mut client: Client<Producer>, topic: &Arc<str>, count: u64, siz
             if sent == count {
                 client.tell(producer::Command::Flush { token: Token(u64::MAX) });
             }
-            // Until the topic's leaders are known, the machine looks at all records again with each new one.
+            // Until the topic's leaders are known, the machine looks at all records again with each
+            // new one.
             if settled == 0 {
                 break;
             }
@@ -266,10 +334,19 @@ async fn produce(mut client: Client<Producer>, topic: &Arc<str>, count: u64, siz
             match event {
                 producer::Event::Settled { records, outcome: Ok(_), .. } => {
                     settled += records.len() as u64;
-                    let took = |token: &Token| sent_at.get(usize::try_from(token.0).ok()?).map(|at| now.since(*at));
-                    figures.latencies_us.extend(records.iter().filter_map(took).map(|d| u64::try_from(d.as_micros()).unwrap_or(u64::MAX)));
+                    let took = |token: &Token| {
+                        sent_at.get(usize::try_from(token.0).ok()?).map(|at| now.since(*at))
+                    };
+                    figures.latencies_us.extend(
+                        records
+                            .iter()
+                            .filter_map(took)
+                            .map(|d| u64::try_from(d.as_micros()).unwrap_or(u64::MAX)),
+                    );
                 }
-                producer::Event::Settled { part, outcome: Err(failure), .. } => return Err(format!("{part}: {}", words(failure.why))),
+                producer::Event::Settled { part, outcome: Err(failure), .. } => {
+                    return Err(format!("{part}: {}", words(failure.why)));
+                }
                 producer::Event::Rejected { why, .. } => return Err(words(why)),
                 producer::Event::Flushed { .. } => {}
             }
@@ -301,13 +378,15 @@ async fn consume(mut client: Client<Consumer>, count: u64) -> Result<Figures, St
 
 fn values(event: consumer::Event) -> Result<Vec<Bytes>, String> {
     match event {
-        consumer::Event::Records { records } => {
-            Ok(records.into_iter().flat_map(|(_, records)| records).map(|r| r.payload.value.unwrap_or_default()).collect())
-        }
+        consumer::Event::Records { records } => Ok(records
+            .into_iter()
+            .flat_map(|(_, records)| records)
+            .map(|r| r.payload.value.unwrap_or_default())
+            .collect()),
         consumer::Event::Refused { error } => Err(super::ask::refusal("refused", error, None)),
-        consumer::Event::Corrupt { part, at } => {
-            Err(format!("{part}: cannot read the record batch at offset {at}; use another topic with `-t NAME`"))
-        }
+        consumer::Event::Corrupt { part, at } => Err(format!(
+            "{part}: cannot read the record batch at offset {at}; use another topic with `-t NAME`"
+        )),
         consumer::Event::NoPosition { .. }
         | consumer::Event::Assigned { .. }
         | consumer::Event::Revoked { .. }
@@ -330,7 +409,9 @@ async fn end_to_end(
     let bar = progress(count);
     let mut figures = Figures { records: count, bytes: count * size as u64, ..Figures::default() };
     let start = writer.now().at;
-    let due = |sent: u64| start.after(Duration::from_nanos(sent.saturating_mul(1_000_000_000) / rate.max(1)));
+    let due = |sent: u64| {
+        start.after(Duration::from_nanos(sent.saturating_mul(1_000_000_000) / rate.max(1)))
+    };
     let mut sent = 0;
     while (figures.latencies_us.len() as u64) < count {
         let now = writer.now().at;
@@ -353,7 +434,9 @@ async fn end_to_end(
         }
         while let Some(event) = writer.take_event() {
             match event {
-                producer::Event::Settled { part, outcome: Err(failure), .. } => return Err(format!("{part}: {}", words(failure.why))),
+                producer::Event::Settled { part, outcome: Err(failure), .. } => {
+                    return Err(format!("{part}: {}", words(failure.why)));
+                }
                 producer::Event::Rejected { why, .. } => return Err(words(why)),
                 producer::Event::Settled { .. } | producer::Event::Flushed { .. } => {}
             }

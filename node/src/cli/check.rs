@@ -1,4 +1,5 @@
-//! `klamm check`: reports what a node would serve, ignore and refuse. It writes nothing and takes no lock, so Kafka may be running.
+//! `klamm check`: reports what a node would serve, ignore and refuse. It writes nothing and takes
+//! no lock, so Kafka may be running.
 
 mod live;
 
@@ -31,9 +32,11 @@ const WARNING_PERCENT: usize = 80;
 #[command(after_help = "\
 Examples:
   klamm check /etc/kafka/server.properties
-  klamm check /etc/kafka/server.properties -b BROKER    also ask the running cluster, before you replace one node
+  klamm check /etc/kafka/server.properties -b BROKER    also ask the running cluster, before you \
+                        replace one node
 
-Exits with 1 if `klamm serve` would refuse to start, or with -b or -F, would break a feature in use. See docs/MIGRATION.md.")]
+Exits with 1 if `klamm serve` would refuse to start, or with -b or -F, would break a feature in \
+                        use. See docs/MIGRATION.md.")]
 pub(super) struct Check {
     /// Set a property
     #[arg(short = 'o', value_name = "KEY=VALUE")]
@@ -52,7 +55,8 @@ struct Report {
     served: Vec<String>,
     ignored: Vec<String>,
     refused: Vec<String>,
-    /// The limits that are reached or nearly, and the settings that differ from those of other nodes.
+    /// The limits that are reached or nearly, and the settings that differ from those of other
+    /// nodes.
     warnings: Vec<String>,
     cluster: Option<String>,
     delegation_tokens: usize,
@@ -68,7 +72,9 @@ impl Check {
         if self.bootstrap.is_given() {
             let mut admin = self.bootstrap.admin()?;
             let failures = ask::run(report.add_live(&mut admin)).err().unwrap_or_default();
-            report.refused.extend(failures.into_iter().map(|why| format!("cannot check the running cluster: {why}")));
+            report.refused.extend(
+                failures.into_iter().map(|why| format!("cannot check the running cluster: {why}")),
+            );
         }
         if self.output.json {
             outln!(
@@ -76,27 +82,39 @@ impl Check {
                 json!({ "served": report.served, "ignored": report.ignored, "refused": report.refused, "warnings": report.warnings })
             );
         } else {
-            for (heading, lines) in [("Served", &report.served), ("Ignored", &report.ignored), ("Refused", &report.refused)] {
+            for (heading, lines) in [
+                ("Served", &report.served),
+                ("Ignored", &report.ignored),
+                ("Refused", &report.refused),
+            ] {
                 outln!("{heading}:{}", if lines.is_empty() { " nothing" } else { "" });
                 lines.iter().for_each(|line| outln!("  {}", printable(line)));
             }
             report.warnings.iter().for_each(|line| outln!("Warning: {line}"));
         }
-        if report.refused.is_empty() { Ok(()) } else { Err(vec![format!("cannot serve {}", self.file.display())]) }
+        if report.refused.is_empty() {
+            Ok(())
+        } else {
+            Err(vec![format!("cannot serve {}", self.file.display())])
+        }
     }
 }
 
 impl Report {
     fn of(Loaded { config, warnings }: Loaded) -> Self {
         let inspection = Inspection::of(&config.log_dirs);
-        let mut report = Self { ignored: warnings, refused: inspection.refusals(), ..Self::default() };
-        report.lacks_authorizer = config.given.get(AUTHORIZER).is_none_or(|class| class.trim().is_empty());
+        let mut report =
+            Self { ignored: warnings, refused: inspection.refusals(), ..Self::default() };
+        report.lacks_authorizer =
+            config.given.get(AUTHORIZER).is_none_or(|class| class.trim().is_empty());
         if report.lacks_authorizer && inspection.image().has_acls() {
             report.refused.push(MISSING_AUTHORIZER.to_owned());
         }
         report.refused.extend(Security::load_with_metadata(&config, &inspection).err());
         let bucket = remote::settings(&config);
-        report.refused.extend(bucket.as_ref().and_then(|(url, options)| remote::connect(url, options).err()));
+        report
+            .refused
+            .extend(bucket.as_ref().and_then(|(url, options)| remote::connect(url, options).err()));
         if report.refused.is_empty() {
             for dir in &config.log_dirs {
                 match check_owner(&config, dir) {
@@ -109,9 +127,14 @@ impl Report {
             report.add_served(&config, &inspection);
             let tiered = inspection.image().tiered_topics().count();
             match bucket {
-                Some((url, _)) => report.served.push(format!("tiered storage: {tiered} topic(s) in {url}, which was not contacted")),
+                Some((url, _)) => report.served.push(format!(
+                    "tiered storage: {tiered} topic(s) in {url}, which was not contacted"
+                )),
                 None if tiered > 0 && config.roles.broker => {
-                    report.refused.push(format!("the cluster has {tiered} tiered topic(s), so this broker needs `remote.log.storage.url`"));
+                    report.refused.push(format!(
+                        "the cluster has {tiered} tiered topic(s), so this broker needs \
+                         `remote.log.storage.url`"
+                    ));
                 }
                 None => {}
             }
@@ -123,11 +146,21 @@ impl Report {
 
     fn add_served(&mut self, config: &Config, inspection: &Inspection) {
         let (image, partitions) = (inspection.image(), inspection.partitions());
-        let (security, writer) = (image.security(), if inspection.is_kafkas() { ", last written by Apache Kafka" } else { "" });
+        let (security, writer) = (
+            image.security(),
+            if inspection.is_kafkas() { ", last written by Apache Kafka" } else { "" },
+        );
         let features = image.features().iter().map(|(name, level)| format!("{name}={level}"));
         self.served = vec![
-            format!("node {}: {} partition(s) with {} bytes{writer}", config.node, partitions.count, partitions.bytes),
-            format!("cluster: {} topic(s), {} broker(s)", image.topics().count(), image.brokers().len()),
+            format!(
+                "node {}: {} partition(s) with {} bytes{writer}",
+                config.node, partitions.count, partitions.bytes
+            ),
+            format!(
+                "cluster: {} topic(s), {} broker(s)",
+                image.topics().count(),
+                image.brokers().len()
+            ),
             format!(
                 "security: {} ACL(s), {} SCRAM credential(s), {} client(s) with quotas",
                 security.acls().iter().count(),
@@ -136,27 +169,40 @@ impl Report {
             ),
             format!("feature levels: {}", features.collect::<Vec<_>>().join(", ")),
         ];
-        let own = image.configured().filter(|resource| resource.kind == ResourceKind::Broker && resource.name == config.node.to_string());
-        let stores =
-            own.flat_map(|resource| image.properties(resource).keys()).filter(|key| security::is_applied(key) && key.contains("store."));
-        self.served.extend(stores.map(|key| format!("the dynamic config `{}`, in place of the file's value", key.escape_debug())));
+        let own = image.configured().filter(|resource| {
+            resource.kind == ResourceKind::Broker && resource.name == config.node.to_string()
+        });
+        let stores = own
+            .flat_map(|resource| image.properties(resource).keys())
+            .filter(|key| security::is_applied(key) && key.contains("store."));
+        self.served.extend(stores.map(|key| {
+            format!("the dynamic config `{}`, in place of the file's value", key.escape_debug())
+        }));
         match config.broker("", &[], &[]) {
             Ok(broker) => {
                 self.add_limits(Limits::new(image.layers(&broker)), inspection);
-                self.warnings.extend(Agreement::before_start(image, &broker, config.roles.broker).differences());
+                self.warnings.extend(
+                    Agreement::before_start(image, &broker, config.roles.broker).differences(),
+                );
             }
             Err(why) => self.refused.push(why),
         }
     }
 
     fn add_limits(&mut self, limits: Limits, inspection: &Inspection) {
-        self.served.push(format!("default limits: for {} MiB of memory ({MEMORY})", limits.memory() >> 20));
-        for Usage { limit, used, capacity, .. } in inspection.usage(&limits, Clock::new().now().wall) {
+        self.served.push(format!(
+            "default limits: for {} MiB of memory ({MEMORY})",
+            limits.memory() >> 20
+        ));
+        for Usage { limit, used, capacity, .. } in
+            inspection.usage(&limits, Clock::new().now().wall)
+        {
             let (key, percent) = (limit.key(), used.saturating_mul(100) / capacity);
             if percent >= WARNING_PERCENT {
                 let value = limits.get(limit);
                 self.warnings.push(format!(
-                    "{key} ({value}) is at {percent}%: the logs need {used}, and new state is rejected from {capacity}; raise it"
+                    "{key} ({value}) is at {percent}%: the logs need {used}, and new state is \
+                     rejected from {capacity}; raise it"
                 ));
             }
             if limit == Limit::AbortedTransactions && used >= capacity {
@@ -169,11 +215,18 @@ impl Report {
         let image = inspection.image();
         self.delegation_tokens = image.preserved().delegation_tokens();
         if let tokens @ 1.. = self.delegation_tokens {
-            self.ignored.push(format!("{tokens} delegation token(s): they are kept, but cannot be used to log in"));
+            self.ignored.push(format!(
+                "{tokens} delegation token(s): they are kept, but cannot be used to log in"
+            ));
         }
         for resource in image.configured() {
-            let unused = image.properties(resource).iter().filter(|(key, value)| has_no_effect(resource, key, value));
-            self.ignored.extend(unused.map(|(key, _)| format!("`{key}` of {} is kept, but has no effect", describe(resource))));
+            let unused = image
+                .properties(resource)
+                .iter()
+                .filter(|(key, value)| has_no_effect(resource, key, value));
+            self.ignored.extend(unused.map(|(key, _)| {
+                format!("`{key}` of {} is kept, but has no effect", describe(resource))
+            }));
         }
     }
 }
@@ -183,11 +236,14 @@ fn has_no_effect(resource: &Resource, key: &str, value: &str) -> bool {
         ResourceKind::Topic | ResourceKind::Broker if is_hidden(key) => false,
         // Kafka 3.9 has some keys, and allows some values, that 4.x does not.
         ResourceKind::Topic => {
-            topic::key(key).is_none_or(|known| known.key.parse(value).is_err()) || ineffective::reason(key, value).is_some()
+            topic::key(key).is_none_or(|known| known.key.parse(value).is_err())
+                || ineffective::reason(key, value).is_some()
         }
         // These depend on the file of their node, and are reported with it.
         ResourceKind::Broker if security::affects_access(key) || is_cordon(key, value) => false,
-        ResourceKind::Broker => known::class(key) != Some(Class::Used) || ineffective::reason(key, value).is_some(),
+        ResourceKind::Broker => {
+            known::class(key) != Some(Class::Used) || ineffective::reason(key, value).is_some()
+        }
         ResourceKind::Group => klamm_config::group::keys().iter().all(|known| known.name != key),
         ResourceKind::BrokerLogger => true,
         ResourceKind::ClientMetrics => false,
@@ -207,9 +263,11 @@ fn describe(Resource { kind, name }: &Resource) -> String {
 /// Returns the cluster id.
 fn check_owner(config: &Config, dir: &Path) -> Result<String, String> {
     let path = dir.join(MetaProperties::FILE);
-    let text =
-        std::fs::read_to_string(&path).map_err(|error| format!("cannot read {}: {error}; is the directory formatted?", path.display()))?;
-    let owner = MetaProperties::decode(&text).map_err(|why| format!("{}: {why}", dir.display()))?.owner;
+    let text = std::fs::read_to_string(&path).map_err(|error| {
+        format!("cannot read {}: {error}; is the directory formatted?", path.display())
+    })?;
+    let owner =
+        MetaProperties::decode(&text).map_err(|why| format!("{}: {why}", dir.display()))?.owner;
     if owner.node == config.node {
         Ok(owner.cluster)
     } else {

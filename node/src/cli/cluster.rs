@@ -40,8 +40,10 @@ Examples:
   klamm cluster rebalance --topic orders --replicas 3
   klamm cluster decommission 4 5
   klamm cluster moves --cancel
-  klamm cluster elect                                   return leaderships to the preferred replicas
-  klamm cluster elect --from-bucket events              if all replicas of a tiered partition are lost
+  klamm cluster elect                                   return leaderships to the preferred \
+                        replicas
+  klamm cluster elect --from-bucket events              if all replicas of a tiered partition are \
+                        lost
   klamm cluster features --set kraft.version=1
   klamm cluster remove-voter 3
   klamm cluster add-voter server.properties             on the new voter")]
@@ -59,7 +61,8 @@ enum Action {
         #[command(flatten)]
         output: Output,
     },
-    /// Exit with status 0 only if all replicas and voters are in sync, no log directory is stalled, slow or full, and no node reports an error
+    /// Exit with status 0 only if all replicas and voters are in sync, no log directory is stalled,
+    /// slow or full, and no node reports an error
     Health {
         /// Keep checking for this long
         #[arg(long, value_name = "SECONDS", default_value_t = 0)]
@@ -95,7 +98,8 @@ enum Action {
     Elect(elections::Elect),
     /// Show or change the feature levels
     Features(features::Features),
-    /// Make this cluster the writer of a bucket that is restored from a backup, lost, or written by a copy of the cluster
+    /// Make this cluster the writer of a bucket that is restored from a backup, lost, or written by
+    /// a copy of the cluster
     TakeOverBucket(bucket::TakeOver),
     /// Make a running controller a voter of the quorum; run it on that node
     AddVoter {
@@ -143,17 +147,23 @@ impl Cluster {
         run(async move {
             match self.action {
                 Action::Describe { output } => state::State::describe(&mut admin, output).await,
-                Action::Health { wait } => health(&mut admin, Duration::from_secs(wait.into())).await,
+                Action::Health { wait } => {
+                    health(&mut admin, Duration::from_secs(wait.into())).await
+                }
                 Action::Config(config) => config.run(&mut admin).await,
                 Action::Rebalance { topic, replicas, lower, options } => {
                     options.rebalance(&mut admin, &topic, replicas.map(usize::from), lower).await
                 }
-                Action::Decommission { ids, options } => options.decommission(&mut admin, ids.into_iter().map(BrokerId).collect()).await,
+                Action::Decommission { ids, options } => {
+                    options.decommission(&mut admin, ids.into_iter().map(BrokerId).collect()).await
+                }
                 Action::Moves(moves) => moves.run(&mut admin).await,
                 Action::Elect(elect) => elect.run(&mut admin).await,
                 Action::Features(features) => features.run(&mut admin).await,
                 Action::TakeOverBucket(take_over) => take_over.run(&mut admin).await,
-                Action::AddVoter { file, options } => voters::add(&mut admin, &file, &options).await,
+                Action::AddVoter { file, options } => {
+                    voters::add(&mut admin, &file, &options).await
+                }
                 Action::RemoveVoter { id } => voters::remove(&mut admin, BrokerId(id)).await,
             }
         })
@@ -180,14 +190,24 @@ async fn health(admin: &mut Admin, wait: Duration) -> Result<(), String> {
 impl Config {
     async fn run(self, admin: &mut Admin) -> Result<(), String> {
         let brokers = admin.metadata(Some(&[])).await?.brokers;
-        let find =
-            |id| brokers.iter().find(|it| it.node_id.0 == id).map(address).ok_or(format!("broker {id} is offline or does not exist"));
-        let (at, name) = (self.broker.map(find).transpose()?, self.broker.map(|id| id.to_string()).unwrap_or_default());
+        let find = |id| {
+            brokers
+                .iter()
+                .find(|it| it.node_id.0 == id)
+                .map(address)
+                .ok_or(format!("broker {id} is offline or does not exist"))
+        };
+        let (at, name) = (
+            self.broker.map(find).transpose()?,
+            self.broker.map(|id| id.to_string()).unwrap_or_default(),
+        );
         let changes = configs::changes(&self.set, &self.unset)?;
         if !changes.is_empty() {
             let is_known = |key: &str| self.force || klamm_net::config::judge::is_known(key);
             configs::check_keys(admin, at.as_ref(), (BROKER, &name), &changes, is_known).await?;
-            return Target { kind: BROKER, name: &name, at: at.as_ref() }.configure(admin, &changes, self.confirm).await;
+            return Target { kind: BROKER, name: &name, at: at.as_ref() }
+                .configure(admin, &changes, self.confirm)
+                .await;
         }
         let mut found = configs::describe(admin, at.as_ref(), BROKER, &name).await?;
         found.shared_sort_by(|a, b| a.name.cmp(&b.name));
@@ -202,7 +222,10 @@ impl Config {
             };
             Some([json!(config.name), json!(source), json!(config.value)])
         });
-        self.output.list(&Table::new(["KEY", "SOURCE", "VALUE"], rows), "no dynamic configs; `--broker ID --all` shows the others");
+        self.output.list(
+            &Table::new(["KEY", "SOURCE", "VALUE"], rows),
+            "no dynamic configs; `--broker ID --all` shows the others",
+        );
         Ok(())
     }
 }

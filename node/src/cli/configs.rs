@@ -3,8 +3,12 @@
 use super::ask::accept;
 use klamm_net::client::admin::{Admin, unexpected_response};
 use klamm_protocol::address::Address;
-use klamm_protocol::wire::api::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult};
-use klamm_protocol::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
+use klamm_protocol::wire::api::describe_configs::{
+    DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult,
+};
+use klamm_protocol::wire::api::incremental_alter_configs::{
+    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
+};
 use klamm_protocol::{Request, Response};
 
 /// Topics in one request.
@@ -17,7 +21,8 @@ pub(super) const GROUP: i8 = 32;
 pub(super) type Described = Vec<DescribeConfigsResourceResult>;
 
 pub(super) fn pair(text: &str) -> Result<(String, String), String> {
-    let (key, value) = text.split_once('=').ok_or_else(|| format!("`{text}` has no `=`; expected KEY=VALUE"))?;
+    let (key, value) =
+        text.split_once('=').ok_or_else(|| format!("`{text}` has no `=`; expected KEY=VALUE"))?;
     Ok((key.trim().to_owned(), value.trim().to_owned()))
 }
 
@@ -35,21 +40,42 @@ pub(super) fn changes(set: &[String], unset: &[String]) -> Result<Vec<AlterableC
 }
 
 /// The configs of one broker must be sent `at` that broker.
-async fn send(admin: &mut Admin, at: Option<&Address>, request: Request, version: i16) -> Result<Response, String> {
+async fn send(
+    admin: &mut Admin,
+    at: Option<&Address>,
+    request: Request,
+    version: i16,
+) -> Result<Response, String> {
     match at {
         Some(at) => admin.send_to(at, request, version).await,
         None => admin.send(request, version).await,
     }
 }
 
-pub(super) async fn describe(admin: &mut Admin, at: Option<&Address>, resource_type: i8, name: &str) -> Result<Described, String> {
-    let resource = DescribeConfigsResource { resource_type, resource_name: name.to_owned(), configuration_keys: None };
-    let request = DescribeConfigsRequest { resources: vec![resource], include_synonyms: true, ..DescribeConfigsRequest::default() };
+pub(super) async fn describe(
+    admin: &mut Admin,
+    at: Option<&Address>,
+    resource_type: i8,
+    name: &str,
+) -> Result<Described, String> {
+    let resource = DescribeConfigsResource {
+        resource_type,
+        resource_name: name.to_owned(),
+        configuration_keys: None,
+    };
+    let request = DescribeConfigsRequest {
+        resources: vec![resource],
+        include_synonyms: true,
+        ..DescribeConfigsRequest::default()
+    };
     let response = send(admin, at, Request::DescribeConfigs(request), 4).await?;
-    let Response::DescribeConfigs(response) = response else { return Err(unexpected_response(&response)) };
+    let Response::DescribeConfigs(response) = response else {
+        return Err(unexpected_response(&response));
+    };
     let mut configs = Vec::new();
     for result in response.results {
-        let what = format!("cannot describe the configuration of {}", resource_name(resource_type, name));
+        let what =
+            format!("cannot describe the configuration of {}", resource_name(resource_type, name));
         accept(&what, result.error_code, result.error_message.as_deref())?;
         configs.extend(result.configs);
     }
@@ -63,17 +89,29 @@ pub(super) async fn describe_topics(
     keys: &[&str],
 ) -> Result<Vec<(String, Result<Described, String>)>, String> {
     let keys = Some(keys.iter().map(|key| (*key).to_owned()).collect());
-    let resource =
-        |name: &String| DescribeConfigsResource { resource_type: TOPIC, resource_name: name.clone(), configuration_keys: keys.clone() };
+    let resource = |name: &String| DescribeConfigsResource {
+        resource_type: TOPIC,
+        resource_name: name.clone(),
+        configuration_keys: keys.clone(),
+    };
     let mut all = Vec::new();
     for batch in names.chunks(BATCH) {
-        let request =
-            DescribeConfigsRequest { resources: batch.iter().map(resource).collect(), include_synonyms: true, ..Default::default() };
+        let request = DescribeConfigsRequest {
+            resources: batch.iter().map(resource).collect(),
+            include_synonyms: true,
+            ..Default::default()
+        };
         let response = admin.send(Request::DescribeConfigs(request), 4).await?;
-        let Response::DescribeConfigs(response) = response else { return Err(unexpected_response(&response)) };
+        let Response::DescribeConfigs(response) = response else {
+            return Err(unexpected_response(&response));
+        };
         for result in response.results {
             let what = format!("cannot describe the configuration of `{}`", result.resource_name);
-            all.push((result.resource_name, accept(&what, result.error_code, result.error_message.as_deref()).map(|()| result.configs)));
+            all.push((
+                result.resource_name,
+                accept(&what, result.error_code, result.error_message.as_deref())
+                    .map(|()| result.configs),
+            ));
         }
     }
     Ok(all)
@@ -91,8 +129,20 @@ pub(super) async fn alter(
     names: &[String],
     configs: &[AlterableConfig],
 ) -> Result<(), String> {
-    let resource = |name: &String| AlterConfigsResource { resource_type, resource_name: name.clone(), configs: configs.to_vec() };
-    submit(admin, at, IncrementalAlterConfigsRequest { resources: names.iter().map(resource).collect(), validate_only: false }).await
+    let resource = |name: &String| AlterConfigsResource {
+        resource_type,
+        resource_name: name.clone(),
+        configs: configs.to_vec(),
+    };
+    submit(
+        admin,
+        at,
+        IncrementalAlterConfigsRequest {
+            resources: names.iter().map(resource).collect(),
+            validate_only: false,
+        },
+    )
+    .await
 }
 
 /// Fails if the broker would refuse the changes.
@@ -103,11 +153,21 @@ pub(super) async fn validate(
     name: &str,
     configs: &[AlterableConfig],
 ) -> Result<(), String> {
-    let resource = AlterConfigsResource { resource_type, resource_name: name.to_owned(), configs: configs.to_vec() };
-    submit(admin, at, IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: true }).await
+    let resource = AlterConfigsResource {
+        resource_type,
+        resource_name: name.to_owned(),
+        configs: configs.to_vec(),
+    };
+    submit(
+        admin,
+        at,
+        IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: true },
+    )
+    .await
 }
 
-/// Fails for a key that is not known, and not set either. Brokers accept the removal of any key, and store any key of their own.
+/// Fails for a key that is not known, and not set either. Brokers accept the removal of any key,
+/// and store any key of their own.
 pub(super) async fn check_keys(
     admin: &mut Admin,
     at: Option<&Address>,
@@ -116,19 +176,32 @@ pub(super) async fn check_keys(
     is_known: impl Fn(&str) -> bool,
 ) -> Result<(), String> {
     for key in changes.iter().map(|change| &change.name).filter(|key| !is_known(key)) {
-        if describe(admin, at, resource_type, name).await?.iter().all(|config| config.name != *key) {
+        if describe(admin, at, resource_type, name).await?.iter().all(|config| config.name != *key)
+        {
             let name = resource_name(resource_type, name);
-            return Err(format!("cannot configure {name}: {key:?} is not a known key; check its spelling, or add --force"));
+            return Err(format!(
+                "cannot configure {name}: {key:?} is not a known key; check its spelling, or add \
+                 --force"
+            ));
         }
     }
     Ok(())
 }
 
-async fn submit(admin: &mut Admin, at: Option<&Address>, request: IncrementalAlterConfigsRequest) -> Result<(), String> {
+async fn submit(
+    admin: &mut Admin,
+    at: Option<&Address>,
+    request: IncrementalAlterConfigsRequest,
+) -> Result<(), String> {
     let response = send(admin, at, Request::IncrementalAlterConfigs(request), 1).await?;
-    let Response::IncrementalAlterConfigs(response) = response else { return Err(unexpected_response(&response)) };
+    let Response::IncrementalAlterConfigs(response) = response else {
+        return Err(unexpected_response(&response));
+    };
     response.responses.iter().try_for_each(|result| {
-        let what = format!("cannot configure {}", resource_name(result.resource_type, &result.resource_name));
+        let what = format!(
+            "cannot configure {}",
+            resource_name(result.resource_type, &result.resource_name)
+        );
         accept(&what, result.error_code, result.error_message.as_deref())
     })
 }

@@ -1,4 +1,5 @@
-//! Changes the configs of a topic or of brokers, after it has counted the records that the change lets them delete.
+//! Changes the configs of a topic or of brokers, after it has counted the records that the change
+//! lets them delete.
 
 use super::ask::{address, briefly};
 use super::configs::{self, BROKER, Described, TOPIC};
@@ -37,14 +38,28 @@ pub(super) struct Target<'a> {
 }
 
 impl Target<'_> {
-    pub(super) async fn configure(self, admin: &mut Admin, changes: &[AlterableConfig], confirm: Confirm) -> Result<(), String> {
+    pub(super) async fn configure(
+        self,
+        admin: &mut Admin,
+        changes: &[AlterableConfig],
+        confirm: Confirm,
+    ) -> Result<(), String> {
         let name = configs::resource_name(self.kind, self.name);
         configs::validate(admin, self.at, self.kind, self.name, changes).await?;
-        let unknown = |why| (vec![format!("{name}: cannot tell whether this deletes records: {why}")], false);
+        let unknown =
+            |why| (vec![format!("{name}: cannot tell whether this deletes records: {why}")], false);
         let (losses, deletes_only_copy) = self.losses(admin, changes).await.unwrap_or_else(unknown);
-        // The broker also accepts a value that was stored long ago, or that a restore has brought along.
-        if deletes_only_copy && confirm.is_unattended() && changes.iter().all(|change| change.name != DELETE_ON_DISABLE) {
-            return Err(format!("{}\nnothing was changed; to confirm, add `--set {DELETE_ON_DISABLE}=true` or `--yes`", losses.join("\n")));
+        // The broker also accepts a value that was stored long ago, or that a restore has brought
+        // along.
+        if deletes_only_copy
+            && confirm.is_unattended()
+            && changes.iter().all(|change| change.name != DELETE_ON_DISABLE)
+        {
+            return Err(format!(
+                "{}\nnothing was changed; to confirm, add `--set {DELETE_ON_DISABLE}=true` or \
+                 `--yes`",
+                losses.join("\n")
+            ));
         }
         if confirm.approve(&losses)? {
             configs::alter(admin, self.at, self.kind, &[self.name.to_owned()], changes).await?;
@@ -53,8 +68,13 @@ impl Target<'_> {
         Ok(())
     }
 
-    /// Also returns whether they may include records that only the bucket has, because tiering is disabled.
-    async fn losses(self, admin: &mut Admin, changes: &[AlterableConfig]) -> Result<(Vec<String>, bool), String> {
+    /// Also returns whether they may include records that only the bucket has, because tiering is
+    /// disabled.
+    async fn losses(
+        self,
+        admin: &mut Admin,
+        changes: &[AlterableConfig],
+    ) -> Result<(Vec<String>, bool), String> {
         if !changes.iter().any(|change| decides_deletion(&change.name)) {
             return Ok((Vec::new(), false));
         }
@@ -64,7 +84,8 @@ impl Target<'_> {
             let all = admin.metadata(None).await?.topics.into_iter().filter_map(|topic| topic.name);
             (all.collect(), if self.name.is_empty() { Source::Cluster } else { Source::Broker })
         };
-        // A topic's description omits defaults that are given in hours or minutes. Its owner may not be allowed to read the broker's.
+        // A topic's description omits defaults that are given in hours or minutes. Its owner may
+        // not be allowed to read the broker's.
         let defaults = self.describe_broker(admin).await.unwrap_or_default();
         let (mut losses, mut deletes_only_copy) = (Vec::new(), false);
         for (topic, described) in configs::describe_topics(admin, &topics, &KEYS).await? {
@@ -83,7 +104,11 @@ impl Target<'_> {
             for risk in risks(&before, &after) {
                 let count = risk.count(admin, &topic, &after).await.ok();
                 deletes_only_copy |= risk == Risk::Untiering && count != Some(0);
-                losses.push(format!("{topic}: {}: {}", differences(&before, &after), risk.describe(count)));
+                losses.push(format!(
+                    "{topic}: {}: {}",
+                    differences(&before, &after),
+                    risk.describe(count)
+                ));
             }
         }
         Ok((losses, deletes_only_copy))
@@ -93,7 +118,13 @@ impl Target<'_> {
         if self.at.is_some() {
             return configs::describe(admin, self.at, BROKER, self.name).await;
         }
-        let broker = admin.metadata(Some(&[])).await?.brokers.into_iter().next().ok_or("the cluster has no broker")?;
+        let broker = admin
+            .metadata(Some(&[]))
+            .await?
+            .brokers
+            .into_iter()
+            .next()
+            .ok_or("the cluster has no broker")?;
         configs::describe(admin, Some(&address(&broker)), BROKER, &broker.node_id.to_string()).await
     }
 }
@@ -110,9 +141,14 @@ struct Settings(BTreeMap<Source, Properties>);
 
 impl Settings {
     fn add(&mut self, described: &Described) {
-        for synonym in described.iter().flat_map(|config| &config.synonyms).filter(|synonym| decides_deletion(&synonym.name)) {
-            let source =
-                [Source::Topic, Source::Broker, Source::Cluster, Source::Static].into_iter().find(|it| it.wire() == synonym.source);
+        for synonym in described
+            .iter()
+            .flat_map(|config| &config.synonyms)
+            .filter(|synonym| decides_deletion(&synonym.name))
+        {
+            let source = [Source::Topic, Source::Broker, Source::Cluster, Source::Static]
+                .into_iter()
+                .find(|it| it.wire() == synonym.source);
             if let Some((source, value)) = source.zip(synonym.value.clone()) {
                 self.0.entry(source).or_default().insert(synonym.name.clone(), value);
             }
@@ -135,20 +171,31 @@ impl Settings {
     fn get(&self, name: &str) -> String {
         let empty = Properties::new();
         let layer = |source| self.0.get(&source).unwrap_or(&empty);
-        let layers = Layers { broker: layer(Source::Broker), cluster: layer(Source::Cluster), fixed: layer(Source::Static) };
-        let (value, _) = topic::key(name).expect("a topic config").effective(layer(Source::Topic), layers);
+        let layers = Layers {
+            broker: layer(Source::Broker),
+            cluster: layer(Source::Cluster),
+            fixed: layer(Source::Static),
+        };
+        let (value, _) =
+            topic::key(name).expect("a topic config").effective(layer(Source::Topic), layers);
         value.map(|value| value.to_string()).unwrap_or_default()
     }
 
     /// The limit in `name`, if it is not negative and the cleanup policy includes `policy`.
     fn limit(&self, policy: &str, name: &str) -> Option<i64> {
-        self.get(name).parse().ok().filter(|limit| *limit >= 0 && self.get("cleanup.policy").contains(policy))
+        self.get(name)
+            .parse()
+            .ok()
+            .filter(|limit| *limit >= 0 && self.get("cleanup.policy").contains(policy))
     }
 }
 
 fn differences(before: &Settings, after: &Settings) -> String {
     let changed = KEYS.into_iter().filter(|key| before.get(key) != after.get(key));
-    changed.map(|key| format!("{key} changes from {} to {}", before.get(key), after.get(key))).collect::<Vec<_>>().join(", ")
+    changed
+        .map(|key| format!("{key} changes from {} to {}", before.get(key), after.get(key)))
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 /// A way in which a change deletes records that were kept before.
@@ -162,9 +209,14 @@ enum Risk {
 }
 
 fn risks(before: &Settings, after: &Settings) -> Vec<Risk> {
-    let lowered = |policy, name| after.limit(policy, name).filter(|new| before.limit(policy, name).is_none_or(|old| *new < old));
+    let lowered = |policy, name| {
+        after
+            .limit(policy, name)
+            .filter(|new| before.limit(policy, name).is_none_or(|old| *new < old))
+    };
     let turns = |name, value: &str| before.get(name) != value && after.get(name) == value;
-    let compacts_more = lowered("compact", "min.compaction.lag.ms").or(lowered("compact", "delete.retention.ms"));
+    let compacts_more =
+        lowered("compact", "min.compaction.lag.ms").or(lowered("compact", "delete.retention.ms"));
     let risks = [
         lowered("delete", "retention.ms").map(|ms| Risk::Age { ms }),
         lowered("delete", "retention.bytes").map(|bytes| Risk::Size { bytes }),
@@ -179,13 +231,25 @@ impl Risk {
     fn describe(self, count: Option<i64>) -> String {
         let count = records(count);
         match self {
-            Self::Age { ms } => format!("this deletes {count} now, and all others once they are {:?} old", millis(ms)),
-            Self::Size { bytes } => format!("this deletes the oldest records of partitions with more than {bytes} bytes: {count} now"),
-            Self::Compaction => format!("compaction deletes tombstones and all but the last record of each key, among {count}"),
-            Self::Untiering => format!(
-                "this deletes the records that are only in the bucket: {count}; to keep them and only stop uploads, set remote.log.copy.disable=true instead"
+            Self::Age { ms } => format!(
+                "this deletes {count} now, and all others once they are {:?} old",
+                millis(ms)
             ),
-            Self::UncleanElection => format!("a replica that is not in sync may become the leader, and lose {count}"),
+            Self::Size { bytes } => format!(
+                "this deletes the oldest records of partitions with more than {bytes} bytes: \
+                 {count} now"
+            ),
+            Self::Compaction => format!(
+                "compaction deletes tombstones and all but the last record of each key, among \
+                 {count}"
+            ),
+            Self::Untiering => format!(
+                "this deletes the records that are only in the bucket: {count}; to keep them and \
+                 only stop uploads, set remote.log.copy.disable=true instead"
+            ),
+            Self::UncleanElection => {
+                format!("a replica that is not in sync may become the leader, and lose {count}")
+            }
         }
     }
 
@@ -204,28 +268,37 @@ impl Risk {
         if let Self::Size { bytes } = self
             && after.get("remote.storage.enable") != "true"
         {
-            let (metadata, mut dirs) = (admin.metadata(Some(&[topic.to_owned()])).await?, LogDirs::default());
+            let (metadata, mut dirs) =
+                (admin.metadata(Some(&[topic.to_owned()])).await?, LogDirs::default());
             for broker in &metadata.brokers {
                 dirs.add(admin, &metadata, broker).await?;
             }
-            kept_from.retain(|part, _| dirs.sizes.get(part).is_none_or(|size| *size > bytes.unsigned_abs()));
+            kept_from.retain(|part, _| {
+                dirs.sizes.get(part).is_none_or(|size| *size > bytes.unsigned_abs())
+            });
         }
         Ok(offsets::distance(&bounds.0, &kept_from))
     }
 }
 
-/// From where every replica has the records of a tiered partition, since any of them may become the leader. It omits a partition if one does not say.
+/// From where every replica has the records of a tiered partition, since any of them may become the
+/// leader. It omits a partition if one does not say.
 async fn local_starts(admin: &mut Admin, topic: &str) -> Result<offsets::Offsets, String> {
-    let (metadata, mut dirs) = (admin.metadata(Some(&[topic.to_owned()])).await?, LogDirs::default());
+    let (metadata, mut dirs) =
+        (admin.metadata(Some(&[topic.to_owned()])).await?, LogDirs::default());
     for broker in &metadata.brokers {
         drop(briefly(dirs.add(admin, &metadata, broker)).await);
     }
-    let starts = metadata.topics.iter().flat_map(|topic| &topic.partitions).filter_map(|partition| {
-        let part = TopicPartition::new(topic, partition.partition_index.0);
-        let starts = partition.replica_nodes.iter().map(|id| Some(dirs.tiers.get(&(part.clone(), *id))?.local_start));
-        let highest = starts.collect::<Option<Vec<_>>>()?.into_iter().max()?;
-        Some((part, highest))
-    });
+    let starts =
+        metadata.topics.iter().flat_map(|topic| &topic.partitions).filter_map(|partition| {
+            let part = TopicPartition::new(topic, partition.partition_index.0);
+            let starts = partition
+                .replica_nodes
+                .iter()
+                .map(|id| Some(dirs.tiers.get(&(part.clone(), *id))?.local_start));
+            let highest = starts.collect::<Option<Vec<_>>>()?.into_iter().max()?;
+            Some((part, highest))
+        });
     Ok(starts.collect())
 }
 
@@ -239,7 +312,8 @@ mod tests {
     use super::*;
 
     fn set(settings: &Settings, source: Source, pairs: &str) -> Settings {
-        let (set, unset): (Vec<String>, Vec<String>) = pairs.split_whitespace().map(str::to_owned).partition(|pair| pair.contains('='));
+        let (set, unset): (Vec<String>, Vec<String>) =
+            pairs.split_whitespace().map(str::to_owned).partition(|pair| pair.contains('='));
         settings.changed(source, &configs::changes(&set, &unset).unwrap())
     }
 
@@ -255,9 +329,24 @@ mod tests {
             ("cleanup.policy=compact", topic, "cleanup.policy", vec![age(7_200_000)]),
             ("cleanup.policy=compact", topic, "retention.ms=7", vec![]),
             ("cleanup.policy=compact", topic, "delete.retention.ms=7", vec![Risk::Compaction]),
-            ("", topic, "cleanup.policy=compact,delete retention.bytes=9", vec![Risk::Size { bytes: 9 }, Risk::Compaction]),
-            ("remote.storage.enable=true", topic, "remote.storage.enable=FALSE", vec![Risk::Untiering]),
-            ("", cluster, "log.retention.ms=7 unclean.leader.election.enable=true", vec![age(7), Risk::UncleanElection]),
+            (
+                "",
+                topic,
+                "cleanup.policy=compact,delete retention.bytes=9",
+                vec![Risk::Size { bytes: 9 }, Risk::Compaction],
+            ),
+            (
+                "remote.storage.enable=true",
+                topic,
+                "remote.storage.enable=FALSE",
+                vec![Risk::Untiering],
+            ),
+            (
+                "",
+                cluster,
+                "log.retention.ms=7 unclean.leader.election.enable=true",
+                vec![age(7), Risk::UncleanElection],
+            ),
             ("retention.ms=9", cluster, "log.retention.ms=7", vec![]),
         ] {
             let before = set(&defaults, topic, own);

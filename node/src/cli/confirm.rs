@@ -19,7 +19,8 @@ impl Confirm {
         !(self.dry_run || self.yes || (io::stdin().is_terminal() && io::stderr().is_terminal()))
     }
 
-    /// Prints the `losses`, and returns whether to go on. A dry run does not. Fails if the user declines.
+    /// Prints the `losses`, and returns whether to go on. A dry run does not. Fails if the user
+    /// declines.
     pub(super) fn approve(self, losses: &[String]) -> Result<bool, String> {
         if self.dry_run {
             losses.iter().for_each(|loss| println!("{loss}"));
@@ -32,7 +33,9 @@ impl Confirm {
         }
         eprint!("Continue? [y/N] ");
         let mut answer = String::new();
-        io::stdin().read_line(&mut answer).map_err(|error| format!("cannot read the answer: {error}"))?;
+        io::stdin()
+            .read_line(&mut answer)
+            .map_err(|error| format!("cannot read the answer: {error}"))?;
         match answer.trim().to_lowercase().as_str() {
             "y" | "yes" => Ok(true),
             _ => Err("not confirmed; nothing was changed".to_owned()),
@@ -40,7 +43,11 @@ impl Confirm {
     }
 }
 
-/// A number of offsets in words. Transaction markers and compacted records have offsets too, so there may be fewer records.
+/// A number of offsets in words. Transaction markers and compacted records have offsets too, so
+/// there may be fewer records.
 pub(super) fn records(count: Option<i64>) -> String {
-    count.map_or_else(|| "an unknown number of records".to_owned(), |count| format!("up to {count} record(s)"))
+    count.map_or_else(
+        || "an unknown number of records".to_owned(),
+        |count| format!("up to {count} record(s)"),
+    )
 }

@@ -10,7 +10,9 @@ use super::position::{self, Position};
 use super::produce::seed;
 use super::signals::StopSignals;
 use clap::{Args, ValueEnum};
-use klamm_client::consumer::{Command, Config, Consumer, Event, GroupConfig, Isolation, Protocol, Reset, Target};
+use klamm_client::consumer::{
+    Command, Config, Consumer, Event, GroupConfig, Isolation, Protocol, Reset, Target,
+};
 use klamm_client::io::Common;
 use klamm_net::client::admin::Admin;
 use klamm_net::client::driver::{Client, Machine};
@@ -38,7 +40,8 @@ const UNUSED_KEYS: [(&str, &str); 5] = [
     ("group.protocol", "--protocol"),
 ];
 
-/// Runs `print` on another thread, and the client meanwhile: the output may be slow, and the group needs heartbeats.
+/// Runs `print` on another thread, and the client meanwhile: the output may be slow, and the group
+/// needs heartbeats.
 async fn drive_while<M: Machine>(
     client: &mut Client<M>,
     print: impl FnOnce() -> Result<Printer, String> + Send + 'static,
@@ -60,9 +63,14 @@ async fn print(
     records: Vec<(TopicPartition, Vec<Record>)>,
     left: u64,
 ) -> Result<Printer, String> {
-    let firsts: Vec<_> = records.iter().filter_map(|(part, records)| Some((part.clone(), records.first()?.offset))).collect();
+    let firsts: Vec<_> = records
+        .iter()
+        .filter_map(|(part, records)| Some((part.clone(), records.first()?.offset)))
+        .collect();
     let printing = drive_while(client, move || {
-        let all = records.iter().flat_map(|(part, records)| records.iter().map(move |record| (part, record)));
+        let all = records
+            .iter()
+            .flat_map(|(part, records)| records.iter().map(move |record| (part, record)));
         for (part, record) in all.take(usize::try_from(left).unwrap_or(usize::MAX)) {
             printer.print(part, record)?;
         }
@@ -70,7 +78,11 @@ async fn print(
     });
     let printed = printing.await;
     // Records that may not have been printed must not be committed.
-    printed.inspect_err(|_| firsts.into_iter().for_each(|(part, first)| client.tell(Command::Seek { part, to: Target::Offset(first) })))
+    printed.inspect_err(|_| {
+        firsts.into_iter().for_each(|(part, first)| {
+            client.tell(Command::Seek { part, to: Target::Offset(first) })
+        })
+    })
 }
 
 /// Print the records of topics
@@ -101,26 +113,30 @@ pub(super) struct Consume {
     /// Join this consumer group and commit offsets
     #[arg(short = 'g', long, value_name = "NAME")]
     group: Option<String>,
-    /// Group protocol: classic (client-side assignment), consumer (server-side assignment, KIP-848) or share (a queue, KIP-932)
+    /// Group protocol: classic (client-side assignment), consumer (server-side assignment, KIP-848)
+    /// or share (a queue, KIP-932)
     #[arg(long, default_value = "classic", value_name = "PROTOCOL", requires = "group")]
     protocol: ProtocolArg,
     /// Partition assignor for the classic protocol [default: range]
     #[arg(long, value_name = "STRATEGY", requires = "group")]
     assignor: Option<AssignorArg>,
-    /// Group instance id for static membership: the member keeps its partitions across a restart (KIP-345)
+    /// Group instance id for static membership: the member keeps its partitions across a restart
+    /// (KIP-345)
     #[arg(long, value_name = "NAME", requires = "group")]
     instance: Option<String>,
-    /// Skip aborted records, which is the default, and let --exit-at-end stop at the first open transaction
+    /// Skip aborted records, which is the default, and let --exit-at-end stop at the first open
+    /// transaction
     #[arg(long)]
     read_committed: bool,
     /// Also print the records of open and aborted transactions
     #[arg(long, conflicts_with = "read_committed")]
     read_uncommitted: bool,
-    /// Output format: value, json, or a pattern with %t topic, %p partition, %o offset, %T timestamp in ms, %k key, %h headers, %v or %s value,
-    /// %%, \n, \r, \t and \\
+    /// Output format: value, json, or a pattern with %t topic, %p partition, %o offset, %T
+    /// timestamp in ms, %k key, %h headers, %v or %s value, %%, \n, \r, \t and \\
     #[arg(short = 'f', long, default_value = "value", value_name = "FORMAT", value_parser = Shape::parse)]
     format: Shape,
-    /// Exit on reaching the end of every partition. Fails if an open transaction holds back records for 10 s
+    /// Exit on reaching the end of every partition. Fails if an open transaction holds back records
+    /// for 10 s
     #[arg(short = 'e', long)]
     exit_at_end: bool,
     /// Exit after this many records
@@ -160,38 +176,77 @@ impl AssignorArg {
 impl Consume {
     pub(super) fn run(mut self) -> Result<(), Failure> {
         if self.assignor.is_some() && !matches!(self.protocol, ProtocolArg::Classic) {
-            return Err(vec!["`--assignor` requires `--protocol classic`; with the others, the broker assigns the partitions".to_owned()]);
+            return Err(vec![
+                "`--assignor` requires `--protocol classic`; with the others, the broker assigns \
+                 the partitions"
+                    .to_owned(),
+            ]);
         }
         let shape = self.format.clone();
         let admin = self.bootstrap.admin()?;
-        match self.bootstrap.properties(&UNUSED_KEYS).get("isolation.level").map(str::to_lowercase).as_deref() {
+        match self
+            .bootstrap
+            .properties(&UNUSED_KEYS)
+            .get("isolation.level")
+            .map(str::to_lowercase)
+            .as_deref()
+        {
             Some("read_committed") => self.read_committed = !self.read_uncommitted,
-            Some("read_uncommitted") if !matches!(self.protocol, ProtocolArg::Share) => self.read_uncommitted = !self.read_committed,
+            Some("read_uncommitted") if !matches!(self.protocol, ProtocolArg::Share) => {
+                self.read_uncommitted = !self.read_committed
+            }
             Some("read_uncommitted") | None => {}
-            Some(_) => return Err(vec!["`isolation.level` in the client's file: expected read_committed or read_uncommitted".to_owned()]),
+            Some(_) => {
+                return Err(vec![
+                    "`isolation.level` in the client's file: expected read_committed or \
+                     read_uncommitted"
+                        .to_owned(),
+                ]);
+            }
         }
         let mut common = Common::new(admin.bootstrap().to_vec());
         common.client_id = "klamm-consume".to_owned();
         let protocol = match self.protocol {
             ProtocolArg::Classic => Protocol::Classic,
             ProtocolArg::Consumer => Protocol::Consumer { assignor: None },
-            ProtocolArg::Share => return run(self.consume_shared(admin, common, Printer::new(shape))),
+            ProtocolArg::Share => {
+                return run(self.consume_shared(admin, common, Printer::new(shape)));
+            }
         };
         let assignors = vec![self.assignor.unwrap_or(AssignorArg::Range).assignor()];
         let instance = self.instance.clone();
-        let group = self.group.as_ref().map(|name| GroupConfig { protocol, instance, assignors, ..GroupConfig::new(name.clone()) });
+        let group = self.group.as_ref().map(|name| GroupConfig {
+            protocol,
+            instance,
+            assignors,
+            ..GroupConfig::new(name.clone())
+        });
         let config = Config {
             group,
             reset: if self.from_beginning { Reset::Earliest } else { Reset::Latest },
-            isolation: if self.read_uncommitted { Isolation::ReadUncommitted } else { Isolation::ReadCommitted },
+            isolation: if self.read_uncommitted {
+                Isolation::ReadUncommitted
+            } else {
+                Isolation::ReadCommitted
+            },
             ..Config::new(common)
         };
         run(self.consume(admin, config, Printer::new(shape)))
     }
 
-    async fn consume(self, mut admin: Admin, config: Config, printer: Printer) -> Result<(), String> {
+    async fn consume(
+        self,
+        mut admin: Admin,
+        config: Config,
+        printer: Printer,
+    ) -> Result<(), String> {
         super::ask::check_connection(&mut admin).await?;
-        let mut client = Client::with_connector(Consumer::new(config, seed()), Clock::new(), "klamm-consume", admin.connector().clone());
+        let mut client = Client::with_connector(
+            Consumer::new(config, seed()),
+            Clock::new(),
+            "klamm-consume",
+            admin.connector().clone(),
+        );
         self.begin(&mut admin, &mut client).await?;
         super::leader_watch::spawn(&admin, self.topics.clone(), self.partition);
         let mut signals = StopSignals::listen()?;
@@ -222,8 +277,11 @@ impl Consume {
             if let Some(event) = event {
                 printer = self.take(client, printer, event).await?;
             }
-            // What was handed on counts as read: all of it is printed before it is asked whether the end is reached.
-            if is_idle && (self.left(&printer) == 0 || self.is_at_end(admin, client, &mut end).await?) {
+            // What was handed on counts as read: all of it is printed before it is asked whether
+            // the end is reached.
+            if is_idle
+                && (self.left(&printer) == 0 || self.is_at_end(admin, client, &mut end).await?)
+            {
                 break;
             }
             self.follow_growth(client);
@@ -251,18 +309,28 @@ impl Consume {
             let (name, error) = (topic.name.unwrap_or_default(), topic.error_code);
             let is_missing = error == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
             // A group may wait for a topic that does not exist yet.
-            if self.group.is_some() && (error.is_none() || error.is_retriable()) && !(is_missing && self.exit_at_end) {
+            if self.group.is_some()
+                && (error.is_none() || error.is_retriable())
+                && !(is_missing && self.exit_at_end)
+            {
                 if is_missing {
                     eprintln!("klamm: warning: `{name}` does not exist; waiting for it");
                 }
                 continue;
             }
             super::ask::accept(&format!("cannot consume `{name}`"), error, None)?;
-            let mut wanted =
-                topic.partitions.iter().map(|p| p.partition_index.0).filter(|p| self.partition.is_none_or(|only| only == *p)).peekable();
+            let mut wanted = topic
+                .partitions
+                .iter()
+                .map(|p| p.partition_index.0)
+                .filter(|p| self.partition.is_none_or(|only| only == *p))
+                .peekable();
             if wanted.peek().is_none() {
                 let partition = self.partition.unwrap_or(0);
-                return Err(format!("`{name}` has no partition {partition}; run `klamm topic describe {name}` to see its partitions"));
+                return Err(format!(
+                    "`{name}` has no partition {partition}; run `klamm topic describe {name}` to \
+                     see its partitions"
+                ));
             }
             parts.extend(wanted.map(|p| TopicPartition::new(name.as_str(), p)));
         }
@@ -273,7 +341,9 @@ impl Consume {
     async fn begin(&self, admin: &mut Admin, client: &mut Client<Consumer>) -> Result<(), String> {
         let parts = self.partitions(admin).await?;
         if self.group.is_some() {
-            client.tell(Command::Subscribe { topics: self.topics.iter().map(|topic| topic.as_str().into()).collect() });
+            client.tell(Command::Subscribe {
+                topics: self.topics.iter().map(|topic| topic.as_str().into()).collect(),
+            });
             return Ok(());
         }
         client.tell(Command::Assign { parts: parts.clone() });
@@ -281,17 +351,32 @@ impl Consume {
         let parts = Vec::from_iter(parts);
         let to = match from {
             Position::Time(time) => Target::At(time),
-            Position::Offset(_) | Position::Relative(..) | Position::Forward(_) | Position::Backward(_) | Position::Millis(_) => {
+            Position::Offset(_)
+            | Position::Relative(..)
+            | Position::Forward(_)
+            | Position::Backward(_)
+            | Position::Millis(_) => {
                 match (offsets::bounds(admin, &parts).await, from) {
                     (Ok(bounds), _) => {
-                        let mut starts = offsets::resolve(admin, &bounds, None, offsets::settle(from, &bounds.1)?).await?;
+                        let mut starts = offsets::resolve(
+                            admin,
+                            &bounds,
+                            None,
+                            offsets::settle(from, &bounds.1)?,
+                        )
+                        .await?;
                         offsets::clamp(&mut starts, &bounds);
-                        starts.into_iter().for_each(|(part, offset)| client.tell(Command::Seek { part, to: Target::Offset(offset) }));
+                        starts.into_iter().for_each(|(part, offset)| {
+                            client.tell(Command::Seek { part, to: Target::Offset(offset) })
+                        });
                         return Ok(());
                     }
                     // The consumer can wait for a partition that has no leader.
                     (Err(why), Position::Offset(offset)) => {
-                        eprintln!("klamm: warning: cannot check that offset {offset} is in the log: {why}");
+                        eprintln!(
+                            "klamm: warning: cannot check that offset {offset} is in the log: \
+                             {why}"
+                        );
                         Target::Offset(offset)
                     }
                     (Err(why), _) => return Err(why),
@@ -309,7 +394,8 @@ impl Consume {
 
     /// Asks for no more than is printed: what was handed on counts as read, and is committed.
     fn poll(&self, client: &mut Client<Consumer>, printer: &Printer) {
-        let max_records = usize::try_from(self.left(printer)).unwrap_or(usize::MAX).min(RECORDS_AT_ONCE);
+        let max_records =
+            usize::try_from(self.left(printer)).unwrap_or(usize::MAX).min(RECORDS_AT_ONCE);
         if max_records > 0 {
             client.tell(Command::Poll { max_records });
         }
@@ -322,17 +408,32 @@ impl Consume {
         }
         let machine = client.machine();
         let topics: BTreeSet<&str> = self.topics.iter().map(String::as_str).collect();
-        let counts = topics.iter().copied().map(|topic| (topic, machine.partitions(&topic.into()).unwrap_or(0)));
+        let counts = topics
+            .iter()
+            .copied()
+            .map(|topic| (topic, machine.partitions(&topic.into()).unwrap_or(0)));
         if counts.clone().map(|(_, count)| count).sum::<usize>() > machine.positions().count() {
-            let known: BTreeSet<TopicPartition> = machine.positions().map(|(part, _)| part.clone()).collect();
-            let all = counts.flat_map(|(topic, count)| (0..).take(count).map(move |partition| TopicPartition::new(topic, partition)));
+            let known: BTreeSet<TopicPartition> =
+                machine.positions().map(|(part, _)| part.clone()).collect();
+            let all = counts.flat_map(|(topic, count)| {
+                (0..).take(count).map(move |partition| TopicPartition::new(topic, partition))
+            });
             let added: Vec<TopicPartition> = all.filter(|part| !known.contains(part)).collect();
-            client.tell(Command::Assign { parts: known.into_iter().chain(added.iter().cloned()).collect() });
-            added.into_iter().for_each(|part| client.tell(Command::Seek { part, to: Target::Earliest }));
+            client.tell(Command::Assign {
+                parts: known.into_iter().chain(added.iter().cloned()).collect(),
+            });
+            added
+                .into_iter()
+                .for_each(|part| client.tell(Command::Seek { part, to: Target::Earliest }));
         }
     }
 
-    async fn take(&self, client: &mut Client<Consumer>, mut printer: Printer, event: Event) -> Result<Printer, String> {
+    async fn take(
+        &self,
+        client: &mut Client<Consumer>,
+        mut printer: Printer,
+        event: Event,
+    ) -> Result<Printer, String> {
         match event {
             Event::Records { records } => {
                 let left = self.left(&printer);
@@ -342,12 +443,17 @@ impl Consume {
             Event::Refused { error: error @ ErrorCode::TOPIC_AUTHORIZATION_FAILED } => {
                 return Err(super::ask::refusal("cannot consume", error, None));
             }
-            Event::Refused { error } => return Err(super::ask::refusal("cannot join the consumer group", error, None)),
+            Event::Refused { error } => {
+                return Err(super::ask::refusal("cannot join the consumer group", error, None));
+            }
             // It was fetched ahead of the last record that is asked for.
             Event::Corrupt { .. } if self.left(&printer) == 0 => {}
             Event::Corrupt { part, at } => {
-                let advice = "try again. If it stays so, see `klamm cluster health` and docs/RECOVERY.md";
-                return Err(format!("{part}: the record batch at offset {at} is invalid or lost; {advice}"));
+                let advice =
+                    "try again. If it stays so, see `klamm cluster health` and docs/RECOVERY.md";
+                return Err(format!(
+                    "{part}: the record batch at offset {at} is invalid or lost; {advice}"
+                ));
             }
             Event::NoPosition { .. }
             | Event::Assigned { .. }
@@ -359,29 +465,52 @@ impl Consume {
         Ok(printer)
     }
 
-    /// A new leader's fetch responses may have an outdated high watermark, so the end is confirmed with `ListOffsets`.
-    async fn is_at_end(&self, admin: &mut Admin, client: &Client<Consumer>, end: &mut End) -> Result<bool, String> {
+    /// A new leader's fetch responses may have an outdated high watermark, so the end is confirmed
+    /// with `ListOffsets`.
+    async fn is_at_end(
+        &self,
+        admin: &mut Admin,
+        client: &Client<Consumer>,
+        end: &mut End,
+    ) -> Result<bool, String> {
         let machine = client.machine();
         let first_behind = |end: &dyn Fn(&TopicPartition) -> Option<Offset>| {
-            machine.positions().find(|(part, position)| position.zip(end(part)).is_none_or(|(at, end)| at < end))
+            machine
+                .positions()
+                .find(|(part, position)| position.zip(end(part)).is_none_or(|(at, end)| at < end))
         };
-        if !self.exit_at_end || machine.positions().next().is_none() || first_behind(&|part| machine.high(part)).is_some() {
+        if !self.exit_at_end
+            || machine.positions().next().is_none()
+            || first_behind(&|part| machine.high(part)).is_some()
+        {
             end.blocked_since = None;
             return Ok(false);
         }
-        let parts: Vec<TopicPartition> = machine.positions().map(|(part, _)| part.clone()).collect();
+        let parts: Vec<TopicPartition> =
+            machine.positions().map(|(part, _)| part.clone()).collect();
         // After an error, the next fetch response leads here again.
-        let Ok(confirmed) = offsets::ends(admin, &parts, self.read_committed).await else { return Ok(false) };
+        let Ok(confirmed) = offsets::ends(admin, &parts, self.read_committed).await else {
+            return Ok(false);
+        };
         for (part, offset) in confirmed {
-            end.offsets.entry(part).and_modify(|lowest| *lowest = offset.min(*lowest)).or_insert(offset);
+            end.offsets
+                .entry(part)
+                .and_modify(|lowest| *lowest = offset.min(*lowest))
+                .or_insert(offset);
         }
-        let Some((part, position)) = first_behind(&|part| end.offsets.get(part).copied()) else { return Ok(true) };
-        if self.read_committed || self.read_uncommitted || end.blocked_since.get_or_insert_with(Instant::now).elapsed() < TRANSACTION_WAIT {
+        let Some((part, position)) = first_behind(&|part| end.offsets.get(part).copied()) else {
+            return Ok(true);
+        };
+        if self.read_committed
+            || self.read_uncommitted
+            || end.blocked_since.get_or_insert_with(Instant::now).elapsed() < TRANSACTION_WAIT
+        {
             return Ok(false);
         }
         Err(format!(
-            "{part}: an open transaction holds back the records from offset {}, so the output is incomplete; end it (see `klamm transaction \
-             --help`), or add --read-committed to stop there",
+            "{part}: an open transaction holds back the records from offset {}, so the output is \
+             incomplete; end it (see `klamm transaction --help`), or add --read-committed to stop \
+             there",
             position.unwrap_or(Offset::ZERO)
         ))
     }

@@ -10,7 +10,8 @@ use klamm_net::config::{self, environment};
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
-/// The image's cluster id, with which the nodes of a Compose file without `CLUSTER_ID` find each other.
+/// The image's cluster id, with which the nodes of a Compose file without `CLUSTER_ID` find each
+/// other.
 const DEFAULT_CLUSTER_ID: &str = "5L6g3nShT-eMCtK--X86sw";
 
 /// Format if necessary, then run a node, configured by the variables of the apache/kafka image
@@ -20,7 +21,8 @@ Examples:
   CLUSTER_ID=d5smHfTlRSeGUekGf7_DOg KAFKA_NUM_PARTITIONS=6 klamm container
   klamm container --format-only --no-initial-controllers
 
-KAFKA_* variables override the file, and KLAMM_* variables override those. Without any, it listens on port 9092 of all interfaces.")]
+KAFKA_* variables override the file, and KLAMM_* variables override those. Without any, it listens \
+                        on port 9092 of all interfaces.")]
 pub(super) struct Container {
     /// Properties file, which is read if it exists
     #[arg(long, value_name = "FILE", default_value = "/mnt/shared/config/server.properties")]
@@ -41,15 +43,23 @@ pub(super) struct Container {
 impl Container {
     pub(super) fn run(self) -> Result<(), Failure> {
         let mut given = Given::default();
-        // A file that cannot be reached must not count as absent: the node would start without its security settings.
-        if !self.properties.symlink_metadata().is_err_and(|error| error.kind() == ErrorKind::NotFound) {
+        // A file that cannot be reached must not count as absent: the node would start without its
+        // security settings.
+        if !self
+            .properties
+            .symlink_metadata()
+            .is_err_and(|error| error.kind() == ErrorKind::NotFound)
+        {
             given.file(&self.properties).map_err(|why| vec![why])?;
         }
-        environment::read_kafka_image(&mut given, &self.secrets).and_then(|()| environment::read(&mut given)).map_err(|why| vec![why])?;
+        environment::read_kafka_image(&mut given, &self.secrets)
+            .and_then(|()| environment::read(&mut given))
+            .map_err(|why| vec![why])?;
         self.add_defaults(&mut given);
         let loaded = config::read(given)?;
         let cluster = std::env::var("CLUSTER_ID").ok().filter(|id| !id.is_empty());
-        let is_formatted = loaded.config.log_dirs.iter().any(|dir| dir.join("meta.properties").exists());
+        let is_formatted =
+            loaded.config.log_dirs.iter().any(|dir| dir.join("meta.properties").exists());
         let cluster = cluster.or_else(|| (!is_formatted).then(|| DEFAULT_CLUSTER_ID.to_owned()));
         if let Some(options) = &self.format_only {
             return Format::with_options(cluster, options).apply(&loaded.config);
@@ -66,15 +76,28 @@ impl Container {
         }
         if given.get("listeners").is_none() {
             given.fallback("advertised.listeners", "PLAINTEXT://localhost:9092".to_owned());
-            given.fallback("listeners", without_hosts(given.get("advertised.listeners").unwrap_or_default()));
+            given.fallback(
+                "listeners",
+                without_hosts(given.get("advertised.listeners").unwrap_or_default()),
+            );
         }
     }
 }
 
 /// The same listeners on all interfaces.
 fn without_hosts(listeners: &str) -> String {
-    let bind = |listener: &str| Some(format!("{}://:{}", listener.split_once("://")?.0.trim(), listener.rsplit_once(':')?.1.trim()));
-    listeners.split(',').map(|listener| bind(listener).unwrap_or_else(|| listener.to_owned())).collect::<Vec<_>>().join(",")
+    let bind = |listener: &str| {
+        Some(format!(
+            "{}://:{}",
+            listener.split_once("://")?.0.trim(),
+            listener.rsplit_once(':')?.1.trim()
+        ))
+    };
+    listeners
+        .split(',')
+        .map(|listener| bind(listener).unwrap_or_else(|| listener.to_owned()))
+        .collect::<Vec<_>>()
+        .join(",")
 }
 
 #[cfg(test)]

@@ -46,17 +46,23 @@ const NODES_MAX: i64 = 50;
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  klamm dev                                 three nodes on 127.0.0.1:9092, 9093 and 9094, with data in ./klamm-dev
-  klamm dev --secure                        with TLS, SASL and ACLs; writes the files that clients need
-  klamm dev --tiered                        with tiered storage in ./klamm-dev/bucket, for topics with remote.storage.enable=true
-  klamm dev --chaos --seed 7                with a repeatable schedule of faults; see also `klamm chaos --help`
+  klamm dev                                 three nodes on 127.0.0.1:9092, 9093 and 9094, with \
+                        data in ./klamm-dev
+  klamm dev --secure                        with TLS, SASL and ACLs; writes the files that clients \
+                        need
+  klamm dev --tiered                        with tiered storage in ./klamm-dev/bucket, for topics \
+                        with remote.storage.enable=true
+  klamm dev --chaos --seed 7                with a repeatable schedule of faults; see also `klamm \
+                        chaos --help`
   klamm dev --brokers 5 --port 19092 --dir /tmp/cluster
   klamm dev --host host.docker.internal     for an application in a container
   klamm dev -o log.durability=page-cache
   klamm dev -o http.listen=127.0.0.1:9644   serve metrics and the lag page, on consecutive ports
 
-The first three nodes are also controllers (only the first, if there are fewer than three). Controller ports start at PORT+100.
-With --chaos or --host, ports up to PORT+200 are used. With --chaos, the default log level is error.
+The first three nodes are also controllers (only the first, if there are fewer than three). \
+                        Controller ports start at PORT+100.
+With --chaos or --host, ports up to PORT+200 are used. With --chaos, the default log level is \
+                        error.
 Ctrl-C stops all nodes. The next start reuses their data.")]
 pub(super) struct Dev {
     /// Number of nodes
@@ -91,44 +97,67 @@ impl Dev {
         self.require_own_dir().map_err(|why| vec![why])?;
         if self.dir.join("n1").exists() && Files::exist_in(&self.dir) != self.secure {
             let (with, remedy) = if self.secure { ("without", "remove") } else { ("with", "add") };
-            return Err(vec![format!("{} was created {with} --secure; {remedy} that option, or use another --dir", self.dir.display())]);
+            return Err(vec![format!(
+                "{} was created {with} --secure; {remedy} that option, or use another --dir",
+                self.dir.display()
+            )]);
         }
         self.check_layout().map_err(|why| vec![why])?;
         if self.tiered {
             let bucket = self.dir.join(BUCKET_FOLDER);
-            std::fs::create_dir_all(&bucket).map_err(|error| vec![format!("cannot create {}: {error}", bucket.display())])?;
+            std::fs::create_dir_all(&bucket)
+                .map_err(|error| vec![format!("cannot create {}: {error}", bucket.display())])?;
         }
         let files = self.secure.then(|| Files::open(&self.dir)).transpose().map_err(|e| vec![e])?;
-        let loaded = (1..=self.brokers).map(|node| self.config(node, files.as_ref())).collect::<Result<Vec<_>, _>>()?;
+        let loaded = (1..=self.brokers)
+            .map(|node| self.config(node, files.as_ref()))
+            .collect::<Result<Vec<_>, _>>()?;
         // A node's ordinary log lines would bury the timeline.
         self.logging.start_with_default(if self.faults.chaos { "error" } else { "info" })?;
         loaded.iter().take(1).flat_map(|first| &first.warnings).for_each(|line| warn!("{line}"));
         let configs: Vec<Config> = loaded.into_iter().map(|loaded| loaded.config).collect();
-        configs.iter().try_for_each(|config| preflight::check(&config.log_dirs).map(drop)).map_err(|e| vec![e])?;
+        configs
+            .iter()
+            .try_for_each(|config| preflight::check(&config.log_dirs).map(drop))
+            .map_err(|e| vec![e])?;
         descriptors::raise();
-        let runtime =
-            tokio::runtime::Builder::new_multi_thread().enable_all().build().map_err(|e| vec![format!("cannot start threads: {e}")])?;
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .enable_all()
+            .build()
+            .map_err(|e| vec![format!("cannot start threads: {e}")])?;
         runtime.block_on(self.serve(&configs, files.as_ref())).map_err(|e| vec![e])
     }
 
-    /// The directory must have a formatted node, or nothing but what an interrupted first start has left.
+    /// The directory must have a formatted node, or nothing but what an interrupted first start has
+    /// left.
     fn require_own_dir(&self) -> Result<(), String> {
         let names = |dir: &Path| -> Vec<String> {
-            std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()
+            std::fs::read_dir(dir)
+                .into_iter()
+                .flatten()
+                .flatten()
+                .map(|entry| entry.file_name().to_string_lossy().into_owned())
+                .collect()
         };
-        let is_node = |name: &str| name.strip_prefix('n').is_some_and(|number| number.parse::<u8>().is_ok());
+        let is_node =
+            |name: &str| name.strip_prefix('n').is_some_and(|number| number.parse::<u8>().is_ok());
         let entries = names(&self.dir);
-        if entries.iter().any(|name| is_node(name) && self.dir.join(name).join(MetaProperties::FILE).exists()) {
+        if entries
+            .iter()
+            .any(|name| is_node(name) && self.dir.join(name).join(MetaProperties::FILE).exists())
+        {
             return Ok(());
         }
         let is_left_over = |name: &str| {
-            let is_empty_bucket = name == BUCKET_FOLDER && names(&self.dir.join(name)).iter().all(|name| is_volume_entry(name));
+            let is_empty_bucket = name == BUCKET_FOLDER
+                && names(&self.dir.join(name)).iter().all(|name| is_volume_entry(name));
             is_node(name) || is_empty_bucket || Files::is_own_folder(&self.dir, name)
         };
         match entries.iter().filter(|name| !is_volume_entry(name) && !is_left_over(name)).min() {
-            Some(name) => {
-                Err(format!("{} is not empty (it contains {name:?}), and holds no cluster; use another --dir", self.dir.display()))
-            }
+            Some(name) => Err(format!(
+                "{} is not empty (it contains {name:?}), and holds no cluster; use another --dir",
+                self.dir.display()
+            )),
             None => Ok(()),
         }
     }
@@ -136,23 +165,51 @@ impl Dev {
     /// Refuses other options than the directory was created with, before anything is changed.
     fn check_layout(&self) -> Result<(), String> {
         let dir = self.dir.display();
-        let formatted = (1..).take_while(|node| self.dir.join(format!("n{node}")).join(MetaProperties::FILE).exists()).last();
+        let formatted = (1..)
+            .take_while(|node| {
+                self.dir.join(format!("n{node}")).join(MetaProperties::FILE).exists()
+            })
+            .last();
         if let Some(count) = formatted.filter(|count| *count != self.brokers) {
-            return Err(format!("{dir} was created for a different number of nodes; use `--brokers {count}`, or another --dir"));
+            return Err(format!(
+                "{dir} was created for a different number of nodes; use `--brokers {count}`, or \
+                 another --dir"
+            ));
         }
-        let port = std::fs::read_to_string(self.dir.join(PORT_FILE)).ok().and_then(|text| text.trim().parse::<u16>().ok());
-        if let Some(port) = port.filter(|port| formatted.is_some() && self.controllers() > 1 && *port != self.port) {
-            return Err(format!("the controllers in {dir} know each other by their ports; use `--port {port}`, or another --dir"));
+        let port = std::fs::read_to_string(self.dir.join(PORT_FILE))
+            .ok()
+            .and_then(|text| text.trim().parse::<u16>().ok());
+        if let Some(port) =
+            port.filter(|port| formatted.is_some() && self.controllers() > 1 && *port != self.port)
+        {
+            return Err(format!(
+                "the controllers in {dir} know each other by their ports; use `--port {port}`, or \
+                 another --dir"
+            ));
         }
-        let is_set = |key: &str| self.options.iter().any(|option| option.split_once('=').is_some_and(|(name, _)| name.trim() == key));
+        let is_set = |key: &str| {
+            self.options
+                .iter()
+                .any(|option| option.split_once('=').is_some_and(|(name, _)| name.trim() == key))
+        };
         if !self.tiered && !is_set(remote::URL) && self.dir.join(BUCKET_FOLDER).exists() {
-            return Err(format!("{dir} was used with --tiered; add that option, or use another --dir"));
+            return Err(format!(
+                "{dir} was used with --tiered; add that option, or use another --dir"
+            ));
         }
         if self.brokers > 1 && is_set("advertised.listeners") {
-            return Err("`-o advertised.listeners` would give all brokers the same address; use --host".to_owned());
+            return Err("`-o advertised.listeners` would give all brokers the same address; use \
+                        --host"
+                .to_owned());
         }
-        for key in ["listeners", "node.id", "log.dirs", "process.roles"].into_iter().filter(|key| is_set(key)) {
-            eprintln!("klamm: warning: ignoring `-o {key}`, which follows from --brokers, --port and --dir");
+        for key in ["listeners", "node.id", "log.dirs", "process.roles"]
+            .into_iter()
+            .filter(|key| is_set(key))
+        {
+            eprintln!(
+                "klamm: warning: ignoring `-o {key}`, which follows from --brokers, --port and \
+                 --dir"
+            );
         }
         Ok(())
     }
@@ -171,7 +228,11 @@ impl Dev {
 
     fn config(&self, node: i32, files: Option<&Files>) -> Result<Loaded, Failure> {
         let is_controller = node <= self.controllers();
-        let mut listeners = format!("{}://{}", if self.secure { "SASL_SSL" } else { "PLAINTEXT" }, self.address(node, 0));
+        let mut listeners = format!(
+            "{}://{}",
+            if self.secure { "SASL_SSL" } else { "PLAINTEXT" },
+            self.address(node, 0)
+        );
         let has_internal_listener = self.faults.chaos || self.host.is_some();
         if has_internal_listener {
             listeners = chaos::Ports(self.port).listeners(node, self.faults.chaos);
@@ -198,27 +259,39 @@ impl Dev {
         }
         if self.tiered {
             let bucket = config::absolute(&self.dir.join(BUCKET_FOLDER));
-            let url = Url::from_file_path(&bucket).map_err(|()| vec![format!("{bucket} is not an absolute path")])?;
+            let url = Url::from_file_path(&bucket)
+                .map_err(|()| vec![format!("{bucket} is not an absolute path")])?;
             given.fallback(remote::URL, url.into());
             given.fallback("remote.log.upload.interval.ms", "5000".to_owned());
             given.fallback("remote.log.manager.task.interval.ms", "1000".to_owned());
         }
-        files.into_iter().flat_map(Files::node_properties).for_each(|(key, value)| given.fallback(key, value));
+        files
+            .into_iter()
+            .flat_map(Files::node_properties)
+            .for_each(|(key, value)| given.fallback(key, value));
         for option in &self.options {
             given.option(option).map_err(|e| vec![e])?;
         }
         for (key, value) in [
-            ("process.roles", if is_controller { "broker,controller" } else { "broker" }.to_owned()),
+            (
+                "process.roles",
+                if is_controller { "broker,controller" } else { "broker" }.to_owned(),
+            ),
             ("node.id", node.to_string()),
             ("listeners", listeners),
             ("controller.listener.names", "CONTROLLER".to_owned()),
-            ("controller.quorum.bootstrap.servers", self.addresses(self.controllers(), CONTROLLERS_ABOVE)),
+            (
+                "controller.quorum.bootstrap.servers",
+                self.addresses(self.controllers(), CONTROLLERS_ABOVE),
+            ),
             ("log.dirs", self.dir.join(format!("n{node}")).display().to_string()),
         ] {
             given.option(&format!("{key}={value}")).expect("it has an equals sign");
         }
         if has_internal_listener {
-            for (key, value) in chaos::Ports(self.port).properties(node, self.host.as_deref().unwrap_or("127.0.0.1")) {
+            for (key, value) in chaos::Ports(self.port)
+                .properties(node, self.host.as_deref().unwrap_or("127.0.0.1"))
+            {
                 given.option(&format!("{key}={value}")).expect("it has an equals sign");
             }
         }
@@ -231,13 +304,24 @@ impl Dev {
     async fn serve(&self, configs: &[Config], files: Option<&Files>) -> Result<(), String> {
         let mut signals = StopSignals::listen()?;
         let mut chaos = if self.faults.chaos {
-            Some(Chaos::listen(&self.faults, chaos::Ports(self.port), self.brokers, self.host.is_some()).await?)
+            Some(
+                Chaos::listen(
+                    &self.faults,
+                    chaos::Ports(self.port),
+                    self.brokers,
+                    self.host.is_some(),
+                )
+                .await?,
+            )
         } else {
             None
         };
         let cluster = self.identity(configs, files).await?;
         let mut nodes = Nodes::start(configs, &cluster).await?;
-        let late = format!("the nodes do not serve after {} s; was the directory created with another --port?", SERVING_MAX.as_secs());
+        let late = format!(
+            "the nodes do not serve after {} s; was the directory created with another --port?",
+            SERVING_MAX.as_secs()
+        );
         let serving = tokio::select! {
             biased;
             serving = tokio::time::timeout(SERVING_MAX, nodes.await_serving()) => Some(serving.unwrap_or(Err(late))),
@@ -249,14 +333,25 @@ impl Dev {
         }
         // Only a later start with another port needs it.
         drop(std::fs::write(self.dir.join(PORT_FILE), format!("{}\n", self.port)));
-        let servers = self.addresses(self.brokers, 0).replace("127.0.0.1", self.host.as_deref().unwrap_or("127.0.0.1"));
+        let servers = self
+            .addresses(self.brokers, 0)
+            .replace("127.0.0.1", self.host.as_deref().unwrap_or("127.0.0.1"));
         if let Some(files) = files {
             files.write_clients(&servers)?;
             let (java, kcat) = (files.path("client.properties"), files.path("kcat.conf"));
-            println!("connect as the super user admin:\n  klamm topic list -F {java}\n  kcat -L -F {kcat}");
-            println!("  kafka-topics.sh --list --bootstrap-server {} --command-config {java}", self.address(1, 0));
+            println!(
+                "connect as the super user admin:\n  klamm topic list -F {java}\n  kcat -L -F \
+                 {kcat}"
+            );
+            println!(
+                "  kafka-topics.sh --list --bootstrap-server {} --command-config {java}",
+                self.address(1, 0)
+            );
         }
-        println!("klamm is ready: {} nodes, bootstrap servers {servers} (cluster {cluster})", configs.len());
+        println!(
+            "klamm is ready: {} nodes, bootstrap servers {servers} (cluster {cluster})",
+            configs.len()
+        );
         let running = async {
             match &mut chaos {
                 Some(chaos) => chaos.run(&mut nodes).await,
@@ -289,8 +384,14 @@ impl Dev {
         let dir = self.dir.display();
         match known.first() {
             None => self.format(configs, files).await,
-            Some(cluster) if known.len() == configs.len() && known.iter().all(|other| other == cluster) => Ok(cluster.clone()),
-            Some(_) => Err(format!("the nodes in {dir} do not all belong to one cluster; use another --dir")),
+            Some(cluster)
+                if known.len() == configs.len() && known.iter().all(|other| other == cluster) =>
+            {
+                Ok(cluster.clone())
+            }
+            Some(_) => Err(format!(
+                "the nodes in {dir} do not all belong to one cluster; use another --dir"
+            )),
         }
     }
 
@@ -298,14 +399,24 @@ impl Dev {
         let cluster = identity::new_uuid().to_string();
         let voter = |node| Voter {
             node: BrokerId(node),
-            address: Address { host: "127.0.0.1".to_owned(), port: self.port + CONTROLLERS_ABOVE + u16::try_from(node - 1).expect("few") },
+            address: Address {
+                host: "127.0.0.1".to_owned(),
+                port: self.port + CONTROLLERS_ABOVE + u16::try_from(node - 1).expect("few"),
+            },
             dir: identity::new_uuid(),
         };
         let voters: Vec<Voter> = (1..=self.controllers()).map(voter).collect();
         let now = Clock::new().now().wall;
-        let bootstrap = files.map(Files::users).transpose()?.map(|users| bootstrap_checkpoint(users, now));
+        let bootstrap =
+            files.map(Files::users).transpose()?.map(|users| bootstrap_checkpoint(users, now));
         for config in configs {
-            let plan = founding::plan(config, cluster.clone(), Founders::Listed(voters.clone()), None, now)?;
+            let plan = founding::plan(
+                config,
+                cluster.clone(),
+                Founders::Listed(voters.clone()),
+                None,
+                now,
+            )?;
             identity::format_with(&plan, bootstrap.clone(), &disks(config)?).await?;
         }
         println!("created cluster {cluster} with {} nodes in {}", self.brokers, self.dir.display());

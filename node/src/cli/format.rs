@@ -1,4 +1,5 @@
-//! `klamm format`: writes the cluster, node and directory ids to the log directories before the first start.
+//! `klamm format`: writes the cluster, node and directory ids to the log directories before the
+//! first start.
 
 use super::Failure;
 use clap::{Args, FromArgMatches as _};
@@ -17,18 +18,23 @@ use std::path::PathBuf;
 Examples:
   klamm format server.properties                     create a single-node cluster and print its id
   klamm format --cluster-id ID server.properties     use the given cluster id
-  klamm format --ignore-formatted server.properties  format only new directories, such as a replaced disk
+  klamm format --ignore-formatted server.properties  format only new directories, such as a \
+                        replaced disk
   klamm format --add-scram 'SCRAM-SHA-512=[name=admin,password=PASSWORD]' server.properties
                                                      also create the first user
 
-  klamm format --cluster-id ID --initial-controllers 1@a:9093:DIR1,2@b:9093:DIR2,3@c:9093:DIR3 server.properties
-                                                     one of three controllers; run the same command on each
+  klamm format --cluster-id ID --initial-controllers 1@a:9093:DIR1,2@b:9093:DIR2,3@c:9093:DIR3 \
+                        server.properties
+                                                     one of three controllers; run the same \
+                        command on each
   klamm format --cluster-id ID --no-initial-controllers server.properties
                                                      a node that joins an existing cluster
 
-Formatting gives a directory a new directory id, so that a wiped disk is not mistaken for the original.")]
+Formatting gives a directory a new directory id, so that a wiped disk is not mistaken for the \
+                        original.")]
 pub(super) struct Format {
-    /// Cluster id, the same on all nodes [default: the id in already formatted directories, or a new one]
+    /// Cluster id, the same on all nodes [default: the id in already formatted directories, or a
+    /// new one]
     #[arg(long, value_name = "ID")]
     cluster_id: Option<String>,
     /// Initial controllers, the same list on all nodes: id@host:port:directory-id,...
@@ -37,13 +43,15 @@ pub(super) struct Format {
     /// Make this node the only initial controller (the default if the configuration names no other)
     #[arg(long, conflicts_with = "no_initial_controllers")]
     standalone: bool,
-    /// Join a quorum that is formatted separately, found through `controller.quorum.bootstrap.servers`
+    /// Join a quorum that is formatted separately, found through
+    /// `controller.quorum.bootstrap.servers`
     #[arg(long)]
     no_initial_controllers: bool,
     /// Skip directories that are already formatted
     #[arg(long)]
     ignore_formatted: bool,
-    /// Create a user with the cluster: MECHANISM=[name=NAME,password=PASSWORD]. May be repeated; use the same on all controllers
+    /// Create a user with the cluster: MECHANISM=[name=NAME,password=PASSWORD]. May be repeated;
+    /// use the same on all controllers
     #[arg(short = 'S', long, value_name = "CREDENTIAL")]
     add_scram: Vec<String>,
     /// Set a property, overriding the file
@@ -59,7 +67,8 @@ pub(super) struct Format {
 
 impl Format {
     pub(super) fn run(&self) -> Result<(), Failure> {
-        let Loaded { config, warnings } = load(Some(&self.file), &self.options, self.strict, |_| {})?;
+        let Loaded { config, warnings } =
+            load(Some(&self.file), &self.options, self.strict, |_| {})?;
         warnings.iter().for_each(|line| eprintln!("klamm: warning: {line}"));
         self.apply(&config)
     }
@@ -71,60 +80,104 @@ impl Format {
 
     /// `options` are as on the command line, without the file. Exits if they are invalid.
     pub(super) fn with_options(cluster_id: Option<String>, options: &[String]) -> Self {
-        let command = Self::augment_args(clap::Command::new("klamm container --format-only").no_binary_name(true));
-        let command = command.mut_arg("file", |file| file.required(false).default_value("-").hide(true));
-        let format = Self::from_arg_matches(&command.get_matches_from(options)).unwrap_or_else(|error| error.exit());
+        let command = Self::augment_args(
+            clap::Command::new("klamm container --format-only").no_binary_name(true),
+        );
+        let command =
+            command.mut_arg("file", |file| file.required(false).default_value("-").hide(true));
+        let format = Self::from_arg_matches(&command.get_matches_from(options))
+            .unwrap_or_else(|error| error.exit());
         Self { cluster_id: format.cluster_id.or(cluster_id), ..format }
     }
 
     pub(super) fn apply(&self, config: &Config) -> Result<(), Failure> {
         preflight::check(&config.log_dirs).map_err(|e| vec![e])?;
-        let mut founders = self.founders().map_err(|e| vec![format!("--initial-controllers: {e}")])?;
-        let users = self.add_scram.iter().map(|text| super::scram::parse(text)).collect::<Result<Vec<_>, _>>();
+        let mut founders =
+            self.founders().map_err(|e| vec![format!("--initial-controllers: {e}")])?;
+        let users = self
+            .add_scram
+            .iter()
+            .map(|text| super::scram::parse(text))
+            .collect::<Result<Vec<_>, _>>();
         let users = users.map_err(|why| vec![format!("--add-scram: {why}")])?;
         if !users.is_empty() && !config.roles.controller {
-            eprintln!("klamm: warning: --add-scram has no effect on a node that is not a controller");
+            eprintln!(
+                "klamm: warning: --add-scram has no effect on a node that is not a controller"
+            );
         }
-        let bootstrap = (!users.is_empty()).then(|| bootstrap_checkpoint(users, Clock::new().now().wall));
+        let bootstrap =
+            (!users.is_empty()).then(|| bootstrap_checkpoint(users, Clock::new().now().wall));
         let disks = super::serve::disks(config).map_err(|e| vec![e])?;
-        let runtime = tokio::runtime::Builder::new_current_thread().build().map_err(|e| vec![format!("cannot start a thread: {e}")])?;
-        let known = runtime.block_on(identity::directory_id(&disks[usize::from(config.metadata_dir.0)])).map_err(|e| vec![e])?;
-        let before = if self.ignore_formatted { runtime.block_on(identity::owner(&disks)).map_err(|e| vec![e])? } else { None };
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .build()
+            .map_err(|e| vec![format!("cannot start a thread: {e}")])?;
+        let known = runtime
+            .block_on(identity::directory_id(&disks[usize::from(config.metadata_dir.0)]))
+            .map_err(|e| vec![e])?;
+        let before = if self.ignore_formatted {
+            runtime.block_on(identity::owner(&disks)).map_err(|e| vec![e])?
+        } else {
+            None
+        };
         if before.is_some() && !founding::is_alone(config) {
-            // A node that has lost a disk: its cluster is there. Were the lost one to get its old id back, it could vote twice.
+            // A node that has lost a disk: its cluster is there. Were the lost one to get its old
+            // id back, it could vote twice.
             if known.is_none() && matches!(founders, Founders::Listed(_) | Founders::Standalone) {
                 return Err(vec![
-                    "another log directory of this node is already formatted, so the voters are already known. Remove --initial-controllers or \
-                     --standalone; the new directory gets a new directory id, with which the node can be added as a voter again"
+                    "another log directory of this node is already formatted, so the voters are \
+                     already known. Remove --initial-controllers or --standalone; the new \
+                     directory gets a new directory id, with which the node can be added as a \
+                     voter again"
                         .to_owned(),
                 ]);
             }
-            let has_fixed_voters = config.given.get("controller.quorum.voters").is_some_and(|voters| !voters.is_empty());
+            let has_fixed_voters = config
+                .given
+                .get("controller.quorum.voters")
+                .is_some_and(|voters| !voters.is_empty());
             if founders == Founders::Unsaid && config.roles.controller && !has_fixed_voters {
                 founders = Founders::Elsewhere;
             }
         }
-        let new = || before.as_ref().map_or_else(|| identity::new_uuid().to_string(), |owner| owner.cluster.clone());
+        let new = || {
+            before
+                .as_ref()
+                .map_or_else(|| identity::new_uuid().to_string(), |owner| owner.cluster.clone())
+        };
         let cluster = self.cluster_id.clone().unwrap_or_else(new);
         if cluster.is_empty() || cluster.contains(char::is_whitespace) {
-            return Err(vec![format!("`--cluster-id {cluster}`: expected an id without whitespace, such as {}", identity::new_uuid())]);
+            return Err(vec![format!(
+                "`--cluster-id {cluster}`: expected an id without whitespace, such as {}",
+                identity::new_uuid()
+            )]);
         }
-        let plan = founding::plan(config, cluster, founders, known, Clock::new().now().wall).map_err(|e| vec![e])?;
+        let plan = founding::plan(config, cluster, founders, known, Clock::new().now().wall)
+            .map_err(|e| vec![e])?;
         let plan = Plan { ignore_formatted: self.ignore_formatted, ..plan };
-        let done = runtime.block_on(identity::format_with(&plan, bootstrap, &disks)).map_err(|e| vec![e])?;
+        let done = runtime
+            .block_on(identity::format_with(&plan, bootstrap, &disks))
+            .map_err(|e| vec![e])?;
         println!("cluster id {}, node id {}", plan.owner.cluster, plan.owner.node);
         for (path, id) in &done {
             println!("formatted {} with directory id {id}", path.display());
         }
         if done.is_empty() {
-            let users = if self.add_scram.is_empty() { "" } else { "; no user was added, use `klamm user set` for that" };
+            let users = if self.add_scram.is_empty() {
+                ""
+            } else {
+                "; no user was added, use `klamm user set` for that"
+            };
             println!("all log directories are already formatted{users}");
         }
-        if self.cluster_id.is_none() && before.is_none() && !founding::other_controllers(config).is_empty() {
+        if self.cluster_id.is_none()
+            && before.is_none()
+            && !founding::other_controllers(config).is_empty()
+        {
             eprintln!(
-                "klamm: warning: generated a new cluster id, but all nodes of a cluster need the same --cluster-id. Format the other nodes \
-                 with `--cluster-id {}`; or, if the cluster already exists, empty these directories and format them with the cluster.id in its \
-                 meta.properties",
+                "klamm: warning: generated a new cluster id, but all nodes of a cluster need the \
+                 same --cluster-id. Format the other nodes with `--cluster-id {}`; or, if the \
+                 cluster already exists, empty these directories and format them with the \
+                 cluster.id in its meta.properties",
                 plan.owner.cluster
             );
         }

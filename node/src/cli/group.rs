@@ -93,11 +93,15 @@ impl Group {
         run(async move {
             match self.action {
                 Action::List { no_lag, output } => list(&mut admin, !no_lag, output).await,
-                Action::Describe { group, output } => describe::describe(&mut admin, &group, output).await,
+                Action::Describe { group, output } => {
+                    describe::describe(&mut admin, &group, output).await
+                }
                 Action::Delete { groups, confirm } => delete(&mut admin, &groups, confirm).await,
                 Action::Reset(reset) => reset.run(&mut admin).await,
                 Action::Config(config) => config.run(&mut admin).await,
-                Action::DeleteOffsets { group, places, confirm } => reset::delete_offsets(&mut admin, &group, &places, confirm).await,
+                Action::DeleteOffsets { group, places, confirm } => {
+                    reset::delete_offsets(&mut admin, &group, &places, confirm).await
+                }
             }
         })
     }
@@ -109,7 +113,11 @@ async fn list(admin: &mut Admin, has_lag: bool, output: Output) -> Result<(), St
         match groups_at(admin, &at).await {
             Ok(listed) => {
                 for group in listed {
-                    let progress = if has_lag { briefly(describe::progress(admin, &at, &group.group_id)).await.ok() } else { None };
+                    let progress = if has_lag {
+                        briefly(describe::progress(admin, &at, &group.group_id)).await.ok()
+                    } else {
+                        None
+                    };
                     groups.push((group, progress));
                 }
             }
@@ -117,11 +125,17 @@ async fn list(admin: &mut Admin, has_lag: bool, output: Output) -> Result<(), St
         }
     }
     groups.shared_sort_by(|a, b| a.0.group_id.cmp(&b.0.group_id));
-    let bounds = lag::bounds(admin, groups.iter().filter_map(|(_, progress)| progress.as_ref())).await.unwrap_or_default();
+    let bounds = lag::bounds(admin, groups.iter().filter_map(|(_, progress)| progress.as_ref()))
+        .await
+        .unwrap_or_default();
     let rows = groups.iter().map(|(group, progress)| {
-        let lags = progress.as_ref().map(|progress| progress.lags(&bounds)).filter(|lags| !lags.is_empty());
+        let lags = progress
+            .as_ref()
+            .map(|progress| progress.lags(&bounds))
+            .filter(|lags| !lags.is_empty());
         let lag: Option<i64> = lags.and_then(|lags| lags.into_values().sum());
-        let kind = if group.group_type.is_empty() { &group.protocol_type } else { &group.group_type };
+        let kind =
+            if group.group_type.is_empty() { &group.protocol_type } else { &group.group_type };
         [json!(group.group_id), json!(group.group_state), json!(kind), json!(lag)]
     });
     let table = Table::new(["GROUP", "STATE", "TYPE", "LAG"], rows);
@@ -135,7 +149,9 @@ async fn list(admin: &mut Admin, has_lag: bool, output: Output) -> Result<(), St
 async fn groups_at(admin: &mut Admin, at: &Address) -> Result<Vec<ListedGroup>, String> {
     briefly(super::program::Program::at(admin, at)).await?;
     let response = admin.send_to(at, Request::ListGroups(ListGroupsRequest::default()), 5).await?;
-    let Response::ListGroups(response) = response else { return Err(unexpected_response(&response)) };
+    let Response::ListGroups(response) = response else {
+        return Err(unexpected_response(&response));
+    };
     accept("refused", response.error_code, None).map(|()| response.groups)
 }
 
@@ -144,9 +160,16 @@ async fn delete(admin: &mut Admin, groups: &[String], confirm: Confirm) -> Resul
     for group in groups {
         let name = printable(group);
         match reset::State::read(admin, group).await {
-            Ok(state) if confirm.dry_run && state.members.is_none() => return Err(format!("there is no group `{name}`")),
-            Ok(state) if confirm.dry_run && state.members > Some(0) => return Err(format!("cannot delete `{name}`: it has members")),
-            Ok(state) => losses.push(format!("{name}: this deletes the group, and its offsets in {} partition(s)", state.offsets.len())),
+            Ok(state) if confirm.dry_run && state.members.is_none() => {
+                return Err(format!("there is no group `{name}`"));
+            }
+            Ok(state) if confirm.dry_run && state.members > Some(0) => {
+                return Err(format!("cannot delete `{name}`: it has members"));
+            }
+            Ok(state) => losses.push(format!(
+                "{name}: this deletes the group, and its offsets in {} partition(s)",
+                state.offsets.len()
+            )),
             Err(why) => losses.push(format!("{name}: cannot count its offsets: {why}")),
         }
     }
@@ -156,9 +179,19 @@ async fn delete(admin: &mut Admin, groups: &[String], confirm: Confirm) -> Resul
     let mut refused = Vec::new();
     for group in groups {
         let at = admin.coordinator(group).await?;
-        let response = admin.send_to(&at, Request::DeleteGroups(DeleteGroupsRequest { groups_names: vec![group.clone()] }), 2).await?;
-        let Response::DeleteGroups(response) = response else { return Err(unexpected_response(&response)) };
-        match response.results.iter().try_for_each(|result| accept(&format!("cannot delete `{group}`"), result.error_code, None)) {
+        let response = admin
+            .send_to(
+                &at,
+                Request::DeleteGroups(DeleteGroupsRequest { groups_names: vec![group.clone()] }),
+                2,
+            )
+            .await?;
+        let Response::DeleteGroups(response) = response else {
+            return Err(unexpected_response(&response));
+        };
+        match response.results.iter().try_for_each(|result| {
+            accept(&format!("cannot delete `{group}`"), result.error_code, None)
+        }) {
             Ok(()) => outln!("deleted {}", printable(group)),
             Err(why) => refused.push(why),
         }

@@ -23,19 +23,29 @@ pub(super) struct Pages {
 }
 
 impl Pages {
-    /// Listens, if the configuration asks for it: before the node starts, which may take long, so that it is seen to live.
-    pub(super) async fn open(config: &Config, disks: &[NamedDisk<Disk>], has_acls: bool) -> Result<Option<Self>, String> {
+    /// Listens, if the configuration asks for it: before the node starts, which may take long, so
+    /// that it is seen to live.
+    pub(super) async fn open(
+        config: &Config,
+        disks: &[NamedDisk<Disk>],
+        has_acls: bool,
+    ) -> Result<Option<Self>, String> {
         let Some(at) = &config.http else { return Ok(None) };
-        let cannot = |e| format!("cannot listen on `http.listen={at}`: {e}; use another port, or remove the key");
+        let cannot = |e| {
+            format!("cannot listen on `http.listen={at}`: {e}; use another port, or remove the key")
+        };
         let protection = Protection::of_node(config)?;
         let listener = TcpListener::bind(at).await.map_err(cannot)?;
         let bound = listener.local_addr().map_err(cannot)?;
-        let takes_logins = protection.has_logins() || config.given.get(AUTHORIZER).is_some_and(|class| !class.is_empty());
+        let takes_logins = protection.has_logins()
+            || config.given.get(AUTHORIZER).is_some_and(|class| !class.is_empty());
         if takes_logins && protection.scheme() == "http" && !bound.ip().is_loopback() {
             warn!("passwords reach the HTTP port unencrypted; set `http.ssl.enable=true`");
         }
         let address = format!("{}://{bound}", protection.scheme());
-        let status = Arc::new(Status::new(disks).protected_by(protection.clone()).with_stored_acls(has_acls));
+        let status = Arc::new(
+            Status::new(disks).protected_by(protection.clone()).with_stored_acls(has_acls),
+        );
         let server = tokio::spawn(http::serve_protected(listener, status.clone(), protection));
         Ok(Some(Self { status, address, server }))
     }
@@ -43,14 +53,29 @@ impl Pages {
     /// The node runs. Its lag monitor connects to it as another broker would.
     pub(super) fn show(&self, config: &Config, node: &Node) {
         let (viewer, name) = (node.viewer(), &config.listeners.inter_broker);
-        let bound = node.addresses().iter().find_map(|at| at.strip_prefix(name)?.strip_prefix("://")?.parse::<SocketAddr>().ok());
+        let bound = node
+            .addresses()
+            .iter()
+            .find_map(|at| at.strip_prefix(name)?.strip_prefix("://")?.parse::<SocketAddr>().ok());
         let broker = bound.filter(|_| config.roles.broker).map(|bound| {
             // The certificate names the advertised host.
-            let advertised = config.listeners.advertised.iter().find(|it| it.name == *name && viewer.security().to_brokers().has_tls());
-            let host =
-                advertised.map(|it| if it.host.is_empty() { klamm_server::bootstrap::identity::host_name() } else { it.host.clone() });
+            let advertised = config
+                .listeners
+                .advertised
+                .iter()
+                .find(|it| it.name == *name && viewer.security().to_brokers().has_tls());
+            let host = advertised.map(|it| {
+                if it.host.is_empty() {
+                    klamm_server::bootstrap::identity::host_name()
+                } else {
+                    it.host.clone()
+                }
+            });
             let port = advertised.map(|it| it.port).filter(|port| *port != 0);
-            Address { host: host.unwrap_or_else(|| bound.ip().to_string()), port: port.unwrap_or(bound.port()) }
+            Address {
+                host: host.unwrap_or_else(|| bound.ip().to_string()),
+                port: port.unwrap_or(bound.port()),
+            }
         });
         self.status.started(viewer, broker);
     }

@@ -22,15 +22,21 @@ const KEEP_EVERY: Duration = Duration::from_secs(60);
 Example:
   klamm lag serve --config burrow.toml
 
-burrow.toml is a Burrow configuration file. The minimum is:
+burrow.toml is a Burrow configuration \
+                        file. The minimum is:
   [cluster.local]
   servers = [\"127.0.0.1:9092\"]
 
-Open http://127.0.0.1:8000 in a browser, or use the API:
-  curl http://127.0.0.1:8000/v3/kafka/local/consumer             list groups (Burrow's API)
-  curl http://127.0.0.1:8000/v3/kafka/local/consumer/GROUP/lag   the lag of one group
-  curl http://127.0.0.1:8000/klamm/v1/lag                        all groups, worst first, with time lag
-  curl http://127.0.0.1:8000/metrics                             Prometheus metrics")]
+Open \
+                        http://127.0.0.1:8000 in a browser, or use the API:
+  curl http://127.0.0.1:8000/v3/kafka/local/consumer             \
+                        list groups (Burrow's API)
+  curl http://127.0.0.1:8000/v3/kafka/local/consumer/GROUP/lag   \
+                        the lag of one group
+  curl http://127.0.0.1:8000/klamm/v1/lag                        \
+                        all groups, worst first, with time lag
+  curl http://127.0.0.1:8000/metrics                             \
+                        Prometheus metrics")]
 pub(super) struct Lag {
     #[command(subcommand)]
     action: Action,
@@ -52,16 +58,23 @@ impl Lag {
     pub(super) fn run(self) -> Result<(), Failure> {
         let Action::Serve { config: file, logging } = self.action;
         let cannot = |why: &dyn std::fmt::Display| format!("{}: {why}", file.display());
-        let config = ConfigFile::read(&file).map_err(|why| cannot(&why).lines().map(str::to_owned).collect::<Vec<_>>())?;
+        let config = ConfigFile::read(&file)
+            .map_err(|why| cannot(&why).lines().map(str::to_owned).collect::<Vec<_>>())?;
         logging.start()?;
         for warning in config.warnings() {
             warn!("{}: {warning}", file.display());
         }
         if !config.config().ignored.is_empty() {
-            warn!("{}: ignoring settings that klamm does not use: {}", file.display(), config.config().ignored.join(", "));
+            warn!(
+                "{}: ignoring settings that klamm does not use: {}",
+                file.display(),
+                config.config().ignored.join(", ")
+            );
         }
-        let runtime =
-            tokio::runtime::Builder::new_multi_thread().enable_all().build().map_err(|e| vec![format!("cannot start threads: {e}")])?;
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .enable_all()
+            .build()
+            .map_err(|e| vec![format!("cannot start threads: {e}")])?;
         runtime.block_on(serve(config)).map_err(|e| vec![e])
     }
 }
@@ -69,19 +82,31 @@ impl Lag {
 /// Serves until a signal.
 async fn serve(file: ConfigFile) -> Result<(), String> {
     let signals = |kind| signal(kind).map_err(|e| format!("cannot listen for signals: {e}"));
-    let (mut term, mut int) = (signals(SignalKind::terminate())?, signals(SignalKind::interrupt())?);
+    let (mut term, mut int) =
+        (signals(SignalKind::terminate())?, signals(SignalKind::interrupt())?);
     let config = file.config();
-    let (listen, folder, hooks) = (config.listen.clone(), config.folder.clone(), config.hooks.clone());
-    let listen: Vec<_> = listen.into_iter().map(|(name, address)| (address, file.protection(&name))).collect();
+    let (listen, folder, hooks) =
+        (config.listen.clone(), config.folder.clone(), config.hooks.clone());
+    let listen: Vec<_> =
+        listen.into_iter().map(|(name, address)| (address, file.protection(&name))).collect();
     let (monitor, watchers) = file.into_monitor(Clock::new());
     if let Some(folder) = &folder {
         monitor.recall(folder)?;
     }
-    let bells = hooks.into_iter().map(|hook| Bell::new(hook, monitor.clone())).collect::<Result<Vec<_>, _>>()?;
+    let bells = hooks
+        .into_iter()
+        .map(|hook| Bell::new(hook, monitor.clone()))
+        .collect::<Result<Vec<_>, _>>()?;
     let mut addresses = Vec::new();
     for (address, protection) in listen {
-        let listener = TcpListener::bind(&address).await.map_err(|e| format!("cannot listen on {address}: {e}"))?;
-        addresses.push(format!("{}://{}", protection.scheme(), listener.local_addr().map_err(|e| e.to_string())?));
+        let listener = TcpListener::bind(&address)
+            .await
+            .map_err(|e| format!("cannot listen on {address}: {e}"))?;
+        addresses.push(format!(
+            "{}://{}",
+            protection.scheme(),
+            listener.local_addr().map_err(|e| e.to_string())?
+        ));
         tokio::spawn(http::serve_protected(listener, monitor.clone(), protection));
     }
     for watcher in watchers {

@@ -1,4 +1,5 @@
-//! Names the partitions that a producer or consumer is waiting for. The clients themselves retry silently.
+//! Names the partitions that a producer or consumer is waiting for. The clients themselves retry
+//! silently.
 
 use super::ask::address;
 use klamm_net::client::admin::Admin;
@@ -9,12 +10,15 @@ use std::time::Duration;
 
 const INTERVAL: Duration = Duration::from_millis(2500);
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// Parts of the errors with which a broker refuses a login or a certificate that it had accepted before.
+/// Parts of the errors with which a broker refuses a login or a certificate that it had accepted
+/// before.
 const REFUSALS: [&str; 2] = ["SASL login failed", "alert "];
 
 /// Warns once about each problem, until the command ends.
 pub(super) fn spawn(like: &Admin, topics: Vec<String>, partition: Option<i32>) {
-    let mut admin = Admin::new(like.bootstrap().to_vec()).with_connector(like.connector().clone()).within(TIMEOUT);
+    let mut admin = Admin::new(like.bootstrap().to_vec())
+        .with_connector(like.connector().clone())
+        .within(TIMEOUT);
     tokio::spawn(async move {
         let mut reported = Vec::new();
         loop {
@@ -25,27 +29,49 @@ pub(super) fn spawn(like: &Admin, topics: Vec<String>, partition: Option<i32>) {
                 // The client may still reach the leaders.
                 Err(_) => continue,
             };
-            problems.iter().filter(|it| !reported.contains(*it)).for_each(|it| eprintln!("klamm: warning: {it}; retrying"));
+            problems
+                .iter()
+                .filter(|it| !reported.contains(*it))
+                .for_each(|it| eprintln!("klamm: warning: {it}; retrying"));
             reported = problems;
         }
     });
 }
 
-async fn problems(admin: &mut Admin, metadata: &MetadataResponse, only: Option<i32>) -> Vec<String> {
+async fn problems(
+    admin: &mut Admin,
+    metadata: &MetadataResponse,
+    only: Option<i32>,
+) -> Vec<String> {
     let mut by_leader: SortedMap<BrokerId, Vec<String>> = SortedMap::new();
     for topic in &metadata.topics {
-        for partition in topic.partitions.iter().filter(|it| only.is_none_or(|only| only == it.partition_index.0)) {
-            let name = format!("{}-{}", topic.name.as_deref().unwrap_or_default().escape_debug(), partition.partition_index);
+        for partition in topic
+            .partitions
+            .iter()
+            .filter(|it| only.is_none_or(|only| only == it.partition_index.0))
+        {
+            let name = format!(
+                "{}-{}",
+                topic.name.as_deref().unwrap_or_default().escape_debug(),
+                partition.partition_index
+            );
             by_leader.entry(partition.leader_id).or_default().push(name);
         }
     }
     let mut problems = Vec::new();
     for (leader, names) in by_leader {
-        let names = if names.len() > 1 { format!("{} and {} more", names[0], names.len() - 1) } else { names.concat() };
+        let names = if names.len() > 1 {
+            format!("{} and {} more", names[0], names.len() - 1)
+        } else {
+            names.concat()
+        };
         match metadata.brokers.iter().find(|broker| broker.node_id == leader).map(address) {
             None => problems.push(format!("{names}: no leader")),
             Some(at) if admin.send_to(&at, super::program::request(), 3).await.is_err() => {
-                problems.push(format!("{names}: cannot reach leader broker {leader} at {at}; check it and its `advertised.listeners`"));
+                problems.push(format!(
+                    "{names}: cannot reach leader broker {leader} at {at}; check it and its \
+                     `advertised.listeners`"
+                ));
             }
             Some(_) => {}
         }

@@ -1,12 +1,17 @@
-//! What the brokers report about their log directories: the sizes and tiers of replicas, and whether they are cordoned.
+//! What the brokers report about their log directories: the sizes and tiers of replicas, and
+//! whether they are cordoned.
 
 use super::ask::{accept, address};
 use klamm_net::client::admin::{Admin, unexpected_response};
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::id::BrokerId;
 use klamm_protocol::topic::TopicPartition;
-use klamm_protocol::wire::api::describe_log_dirs::{DescribableLogDirTopic, DescribeLogDirsRequest, DescribeLogDirsResult, KlammTiers};
-use klamm_protocol::wire::api::metadata::{MetadataResponse, MetadataResponseBroker, MetadataResponseTopic};
+use klamm_protocol::wire::api::describe_log_dirs::{
+    DescribableLogDirTopic, DescribeLogDirsRequest, DescribeLogDirsResult, KlammTiers,
+};
+use klamm_protocol::wire::api::metadata::{
+    MetadataResponse, MetadataResponseBroker, MetadataResponseTopic,
+};
 use klamm_protocol::{Request, Response};
 
 #[derive(Debug, Default)]
@@ -35,23 +40,43 @@ impl LogDirs {
                 .map(|it| it.partition_index)
                 .collect(),
         };
-        let request =
-            DescribeLogDirsRequest { topics: Some(metadata.topics.iter().map(topic).filter(|it| !it.partitions.is_empty()).collect()) };
-        let response = admin.send_to(&address(broker), Request::DescribeLogDirs(request), 5).await?;
-        let Response::DescribeLogDirs(response) = response else { return Err(unexpected_response(&response)) };
-        accept(&format!("cannot describe the log directories of broker {}", broker.node_id), response.error_code, None)?;
-        let online: Vec<&DescribeLogDirsResult> = response.results.iter().filter(|dir| dir.error_code.is_none()).collect();
+        let request = DescribeLogDirsRequest {
+            topics: Some(
+                metadata.topics.iter().map(topic).filter(|it| !it.partitions.is_empty()).collect(),
+            ),
+        };
+        let response =
+            admin.send_to(&address(broker), Request::DescribeLogDirs(request), 5).await?;
+        let Response::DescribeLogDirs(response) = response else {
+            return Err(unexpected_response(&response));
+        };
+        accept(
+            &format!("cannot describe the log directories of broker {}", broker.node_id),
+            response.error_code,
+            None,
+        )?;
+        let online: Vec<&DescribeLogDirsResult> =
+            response.results.iter().filter(|dir| dir.error_code.is_none()).collect();
         if !online.is_empty() && online.iter().all(|dir| dir.is_cordoned) {
             self.cordoned.insert(broker.node_id);
         }
         for topic in online.iter().flat_map(|dir| &dir.topics) {
             for replica in &topic.partitions {
-                let size = self.sizes.entry(TopicPartition::new(topic.name.as_str(), replica.partition_index.0)).or_default();
+                let size = self
+                    .sizes
+                    .entry(TopicPartition::new(topic.name.as_str(), replica.partition_index.0))
+                    .or_default();
                 *size = u64::try_from(replica.partition_size).unwrap_or(0).max(*size);
             }
         }
         for tiers in response.klamm_tiers {
-            self.tiers.insert((TopicPartition::new(tiers.topic.as_str(), tiers.partition_index.0), broker.node_id), tiers);
+            self.tiers.insert(
+                (
+                    TopicPartition::new(tiers.topic.as_str(), tiers.partition_index.0),
+                    broker.node_id,
+                ),
+                tiers,
+            );
         }
         Ok(())
     }

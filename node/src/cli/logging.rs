@@ -18,15 +18,19 @@ pub(super) struct Logging {
     /// Log output format
     #[arg(long, value_name = "FORMAT", default_value = "text")]
     log_format: LogFormat,
-    /// Log level: error, warn, info, debug or trace, or a filter such as klamm=debug [default: $RUST_LOG, or info]
+    /// Log level: error, warn, info, debug or trace, or a filter such as klamm=debug [default:
+    /// $RUST_LOG, or info]
     #[arg(long, value_name = "LEVEL", value_parser = filter)]
     log_level: Option<String>,
 }
 
 /// A misspelled level would be read as the name of a module, and turn off all other logging.
 fn filter(text: &str) -> Result<String, &'static str> {
-    let is_understood =
-        |directive: &str| directive.contains('=') || directive.starts_with("klamm") || directive.parse::<LevelFilter>().is_ok();
+    let is_understood = |directive: &str| {
+        directive.contains('=')
+            || directive.starts_with("klamm")
+            || directive.parse::<LevelFilter>().is_ok()
+    };
     if !text.is_empty() && text.split(',').all(is_understood) {
         Ok(text.to_owned())
     } else {
@@ -43,8 +47,9 @@ impl Logging {
     /// Starts logging, at level `default` unless the option or `RUST_LOG` sets one.
     pub(super) fn start_with_default(&self, default: &str) -> Result<(), super::Failure> {
         let filter = match &self.log_level {
-            Some(level) => EnvFilter::try_new(level)
-                .map_err(|e| vec![format!("`--log-level {level}`: {e}; want error, warn, info, debug or trace")])?,
+            Some(level) => EnvFilter::try_new(level).map_err(|e| {
+                vec![format!("`--log-level {level}`: {e}; want error, warn, info, debug or trace")]
+            })?,
             None => EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(default)),
         };
         klamm_sys::logging::start(filter, matches!(self.log_format, LogFormat::Json));

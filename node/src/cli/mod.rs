@@ -1,4 +1,5 @@
-//! The command line, with one file per command. Help texts show examples, and errors say what to do next.
+//! The command line, with one file per command. Help texts show examples, and errors say what to do
+//! next.
 
 #[macro_use]
 mod terminal;
@@ -95,7 +96,8 @@ enum Command {
     #[command(visible_alias = "random-uuid")]
     Id,
     /// Print a shell completion script
-    #[command(after_help = "Example:\n  klamm completions bash > ~/.local/share/bash-completion/completions/klamm")]
+    #[command(after_help = "Example:\n  klamm completions bash > \
+                            ~/.local/share/bash-completion/completions/klamm")]
     Completions {
         /// Shell to generate the script for
         shell: clap_complete::Shell,
@@ -161,8 +163,9 @@ pub fn main() -> ExitCode {
 fn command_first(mut args: Vec<OsString>) -> Vec<OsString> {
     let mut at = 1;
     while let Some(arg) = args.get(at).map(|arg| arg.to_string_lossy()) {
-        let Some(rest) =
-            ["-b", "-F", "--bootstrap-server", "--bootstrap", "--command-config"].iter().find_map(|option| arg.strip_prefix(option))
+        let Some(rest) = ["-b", "-F", "--bootstrap-server", "--bootstrap", "--command-config"]
+            .iter()
+            .find_map(|option| arg.strip_prefix(option))
         else {
             args[1..=at].rotate_right(1);
             break;

@@ -9,7 +9,9 @@ use klamm_protocol::collections::{SharedSort as _, SortedMap};
 use klamm_protocol::id::{BrokerId, Offset};
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::topic::TopicPartition;
-use klamm_protocol::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
+use klamm_protocol::wire::api::list_offsets::{
+    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
+};
 use klamm_protocol::{Request, Response};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,17 +22,32 @@ pub(super) type Bounds = (Offsets, Offsets);
 /// Partitions in one request.
 pub(super) const BATCH: usize = 1000;
 
-/// The offset of each partition at `time`, which may be one of Kafka's special ones. Asks each partition's leader.
-async fn offsets_at(admin: &mut Admin, parts: &[TopicPartition], time: Timestamp) -> Result<Offsets, String> {
+/// The offset of each partition at `time`, which may be one of Kafka's special ones. Asks each
+/// partition's leader.
+async fn offsets_at(
+    admin: &mut Admin,
+    parts: &[TopicPartition],
+    time: Timestamp,
+) -> Result<Offsets, String> {
     list(admin, parts, time, false).await
 }
 
-/// The offsets up to which a consumer can read. A new leader responds with an error until it knows them (KIP-207).
-pub(super) async fn ends(admin: &mut Admin, parts: &[TopicPartition], read_committed: bool) -> Result<Offsets, String> {
+/// The offsets up to which a consumer can read. A new leader responds with an error until it knows
+/// them (KIP-207).
+pub(super) async fn ends(
+    admin: &mut Admin,
+    parts: &[TopicPartition],
+    read_committed: bool,
+) -> Result<Offsets, String> {
     list(admin, parts, Timestamp(-1), read_committed).await
 }
 
-async fn list(admin: &mut Admin, parts: &[TopicPartition], time: Timestamp, read_committed: bool) -> Result<Offsets, String> {
+async fn list(
+    admin: &mut Admin,
+    parts: &[TopicPartition],
+    time: Timestamp,
+    read_committed: bool,
+) -> Result<Offsets, String> {
     let (leaders, mut problems) = by_leader(admin, parts).await?;
     let mut found = Offsets::new();
     for (at, parts) in &leaders {
@@ -39,8 +56,12 @@ async fn list(admin: &mut Admin, parts: &[TopicPartition], time: Timestamp, read
     problems.into_iter().next().map_or(Ok(found), Err)
 }
 
-/// Like [`bounds`], but warns about the partitions whose leaders do not respond at once, and leaves them out.
-pub(super) async fn known_bounds(admin: &mut Admin, parts: &[TopicPartition]) -> Result<Bounds, String> {
+/// Like [`bounds`], but warns about the partitions whose leaders do not respond at once, and leaves
+/// them out.
+pub(super) async fn known_bounds(
+    admin: &mut Admin,
+    parts: &[TopicPartition],
+) -> Result<Bounds, String> {
     let (leaders, mut problems) = by_leader(admin, parts).await?;
     let (mut starts, mut ends) = (Offsets::new(), Offsets::new());
     for (at, parts) in &leaders {
@@ -48,11 +69,9 @@ pub(super) async fn known_bounds(admin: &mut Admin, parts: &[TopicPartition]) ->
             ask_leader(admin, at, parts, (Timestamp(-2), false), &mut starts).await?;
             ask_leader(admin, at, parts, (Timestamp(-1), false), &mut ends).await
         };
-        problems.extend(
-            briefly(both)
-                .await
-                .unwrap_or_else(|why| vec![format!("cannot list the offsets of {} partition(s) at {at}: {why}", parts.len())]),
-        );
+        problems.extend(briefly(both).await.unwrap_or_else(|why| {
+            vec![format!("cannot list the offsets of {} partition(s) at {at}: {why}", parts.len())]
+        }));
     }
     problems.iter().for_each(|problem| eprintln!("klamm: warning: {problem}"));
     Ok((starts, ends))
@@ -65,7 +84,8 @@ pub(super) async fn by_leader(
 ) -> Result<(SortedMap<Address, Vec<TopicPartition>>, Vec<String>), String> {
     let mut names = parts.iter().map(|part| part.topic.to_string()).collect::<Vec<_>>();
     names.dedup();
-    let (metadata, mut leaders, mut problems) = (admin.metadata(Some(&names)).await?, SortedMap::<_, Vec<_>>::new(), Vec::new());
+    let (metadata, mut leaders, mut problems) =
+        (admin.metadata(Some(&names)).await?, SortedMap::<_, Vec<_>>::new(), Vec::new());
     for part in parts {
         match leader(&metadata, part) {
             Ok(at) => leaders.entry(at).or_default().push(part.clone()),
@@ -89,7 +109,11 @@ async fn ask_leader(
             name: parts[0].topic.to_string(),
             partitions: parts
                 .iter()
-                .map(|part| ListOffsetsPartition { partition_index: part.partition, timestamp, ..Default::default() })
+                .map(|part| ListOffsetsPartition {
+                    partition_index: part.partition,
+                    timestamp,
+                    ..Default::default()
+                })
                 .collect(),
         });
         let request = ListOffsetsRequest {
@@ -99,8 +123,14 @@ async fn ask_leader(
             ..Default::default()
         };
         let response = admin.send_to(at, Request::ListOffsets(request), 7).await?;
-        let Response::ListOffsets(response) = response else { return Err(unexpected_response(&response)) };
-        for (topic, result) in response.topics.iter().flat_map(|topic| topic.partitions.iter().map(|it| (topic.name.as_str(), it))) {
+        let Response::ListOffsets(response) = response else {
+            return Err(unexpected_response(&response));
+        };
+        for (topic, result) in response
+            .topics
+            .iter()
+            .flat_map(|topic| topic.partitions.iter().map(|it| (topic.name.as_str(), it)))
+        {
             let part = TopicPartition::new(topic, result.partition_index.0);
             match accept(&part.to_string(), result.error_code, None) {
                 Ok(()) => drop(found.insert(part, result.offset)),
@@ -112,7 +142,10 @@ async fn ask_leader(
 }
 
 /// The partitions that several arguments name.
-pub(super) async fn partitions_of_all(admin: &mut Admin, places: &[String]) -> Result<BTreeSet<TopicPartition>, String> {
+pub(super) async fn partitions_of_all(
+    admin: &mut Admin,
+    places: &[String],
+) -> Result<BTreeSet<TopicPartition>, String> {
     let mut parts = BTreeSet::new();
     for place in places {
         parts.extend(partitions(admin, place).await?);
@@ -121,26 +154,44 @@ pub(super) async fn partitions_of_all(admin: &mut Admin, places: &[String]) -> R
 }
 
 /// The partitions that `TOPIC` or `TOPIC:PARTITION` names.
-pub(super) async fn partitions(admin: &mut Admin, place: &str) -> Result<Vec<TopicPartition>, String> {
+pub(super) async fn partitions(
+    admin: &mut Admin,
+    place: &str,
+) -> Result<Vec<TopicPartition>, String> {
     let (name, only) = match place.rsplit_once(':') {
-        Some((name, number)) => (name, Some(number.parse::<i32>().map_err(|_| format!("`{place}`: expected TOPIC or TOPIC:PARTITION"))?)),
+        Some((name, number)) => (
+            name,
+            Some(
+                number
+                    .parse::<i32>()
+                    .map_err(|_| format!("`{place}`: expected TOPIC or TOPIC:PARTITION"))?,
+            ),
+        ),
         None => (place, None),
     };
     let mut parts = Vec::new();
     for topic in admin.metadata(Some(&[name.to_owned()])).await?.topics {
         accept(&format!("`{name}`"), topic.error_code, None)?;
-        parts.extend(topic.partitions.iter().map(|p| TopicPartition::new(name, p.partition_index.0)));
+        parts.extend(
+            topic.partitions.iter().map(|p| TopicPartition::new(name, p.partition_index.0)),
+        );
     }
     parts.retain(|part| only.is_none_or(|only| part.partition.0 == only));
     if let Some(only) = only.filter(|_| parts.is_empty()) {
-        return Err(format!("`{name}` has no partition {only}; run `klamm topic describe {name}` to see its partitions"));
+        return Err(format!(
+            "`{name}` has no partition {only}; run `klamm topic describe {name}` to see its \
+             partitions"
+        ));
     }
     parts.shared_sort();
     Ok(parts)
 }
 
 pub(super) async fn bounds(admin: &mut Admin, parts: &[TopicPartition]) -> Result<Bounds, String> {
-    Ok((offsets_at(admin, parts, Timestamp(-2)).await?, offsets_at(admin, parts, Timestamp(-1)).await?))
+    Ok((
+        offsets_at(admin, parts, Timestamp(-2)).await?,
+        offsets_at(admin, parts, Timestamp(-1)).await?,
+    ))
 }
 
 /// The number of offsets from `from` up to `to`, in the partitions that both have.
@@ -153,17 +204,30 @@ pub(super) fn settle(position: Position, ends: &Offsets) -> Result<Position, Str
     let Position::Millis(time) = position else { return Ok(position) };
     let number = time.0;
     if ends.values().any(|end| end.0 >= number) {
-        return Err(format!("{number} could be an offset or a Unix time; write `offset:{number}` or `@{number}`"));
+        return Err(format!(
+            "{number} could be an offset or a Unix time; write `offset:{number}` or `@{number}`"
+        ));
     }
-    eprintln!("klamm: warning: no partition has offset {number}; reading it as a time in milliseconds, {}", time::format(time));
+    eprintln!(
+        "klamm: warning: no partition has offset {number}; reading it as a time in milliseconds, \
+         {}",
+        time::format(time)
+    );
     Ok(Position::Time(time))
 }
 
 /// The offsets at a position, which may be outside the logs. `current` has a group's offsets.
-pub(super) async fn resolve(admin: &mut Admin, bounds: &Bounds, current: Option<&Offsets>, position: Position) -> Result<Offsets, String> {
+pub(super) async fn resolve(
+    admin: &mut Admin,
+    bounds: &Bounds,
+    current: Option<&Offsets>,
+    position: Position,
+) -> Result<Offsets, String> {
     let (starts, ends) = bounds;
     let (base, shift) = match position {
-        Position::Offset(offset) => return Ok(ends.keys().map(|part| (part.clone(), offset)).collect()),
+        Position::Offset(offset) => {
+            return Ok(ends.keys().map(|part| (part.clone(), offset)).collect());
+        }
         Position::Time(time) | Position::Millis(time) => {
             let found = offsets_at(admin, &Vec::from_iter(ends.keys().cloned()), time).await?;
             // Without a record at or after the time, it is the end.
@@ -172,25 +236,32 @@ pub(super) async fn resolve(admin: &mut Admin, bounds: &Bounds, current: Option<
         }
         Position::Relative(Base::Earliest, shift) => (starts, shift),
         Position::Relative(Base::Latest, shift) => (ends, shift),
-        Position::Relative(Base::Current, shift) => (current.ok_or("`current` needs a group; write `earliest` or `latest`")?, shift),
+        Position::Relative(Base::Current, shift) => {
+            (current.ok_or("`current` needs a group; write `earliest` or `latest`")?, shift)
+        }
         Position::Forward(count) => (current.unwrap_or(starts), count),
         Position::Backward(count) => (ends, -count),
     };
     let shifted = |part: &TopicPartition| match base.get(part) {
         Some(offset) => Ok((part.clone(), Offset(offset.0.saturating_add(shift)))),
-        None => Err(format!("the group has no offset in {part} to count from; write `earliest+N` or `latest-N`")),
+        None => Err(format!(
+            "the group has no offset in {part} to count from; write `earliest+N` or `latest-N`"
+        )),
     };
     ends.keys().map(shifted).collect()
 }
 
-/// Moves each offset that is outside its log to the nearer end, with a warning. A consumer would follow `auto.offset.reset` from there.
+/// Moves each offset that is outside its log to the nearer end, with a warning. A consumer would
+/// follow `auto.offset.reset` from there.
 pub(super) fn clamp(offsets: &mut Offsets, (starts, ends): &Bounds) {
     for (part, offset) in offsets {
         let (wanted, start, end) = (*offset, starts[part], ends[part]);
         *offset = wanted.min(end).max(start);
         if wanted != *offset {
             let side = if wanted < start { "before the start" } else { "beyond the end" };
-            eprintln!("klamm: warning: {part}: the position is {side} of the log; using offset {offset}");
+            eprintln!(
+                "klamm: warning: {part}: the position is {side} of the log; using offset {offset}"
+            );
         }
     }
 }

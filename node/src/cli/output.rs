@@ -20,9 +20,12 @@ pub(super) fn line(text: std::fmt::Arguments<'_>) {
     }
 }
 
-/// A name that a client chose, on one line and with its control and direction characters escaped, wherever it is printed.
+/// A name that a client chose, on one line and with its control and direction characters escaped,
+/// wherever it is printed.
 pub(super) fn printable(name: &str) -> String {
-    name.chars().map(|c| if terminal::is_unsafe(c) { c.escape_debug().to_string() } else { c.to_string() }).collect()
+    name.chars()
+        .map(|c| if terminal::is_unsafe(c) { c.escape_debug().to_string() } else { c.to_string() })
+        .collect()
 }
 
 #[derive(Clone, Copy, Debug, Args)]
@@ -52,7 +55,10 @@ pub(super) struct Table {
 }
 
 impl Table {
-    pub(super) fn new<const N: usize>(heading: [&'static str; N], rows: impl IntoIterator<Item = [Value; N]>) -> Self {
+    pub(super) fn new<const N: usize>(
+        heading: [&'static str; N],
+        rows: impl IntoIterator<Item = [Value; N]>,
+    ) -> Self {
         Self { heading: heading.into(), rows: rows.into_iter().map(Vec::from).collect() }
     }
 
@@ -68,13 +74,22 @@ impl Table {
 
     /// An array with one object per row. The heading `LOG END` becomes the key `log_end`.
     pub(super) fn to_json(&self) -> Value {
-        let keys: Vec<String> = self.heading.iter().map(|name| name.to_lowercase().replace(' ', "_")).collect();
-        self.rows.iter().map(|row| keys.iter().cloned().zip(row.iter().cloned()).collect::<Value>()).collect()
+        let keys: Vec<String> =
+            self.heading.iter().map(|name| name.to_lowercase().replace(' ', "_")).collect();
+        self.rows
+            .iter()
+            .map(|row| keys.iter().cloned().zip(row.iter().cloned()).collect::<Value>())
+            .collect()
     }
 
     pub(super) fn print(&self) {
         let heading = self.heading.iter().map(|name| (*name).to_owned()).collect();
-        columns(&[heading].into_iter().chain(self.rows.iter().map(|row| row.iter().map(cell).collect())).collect::<Vec<_>>());
+        columns(
+            &[heading]
+                .into_iter()
+                .chain(self.rows.iter().map(|row| row.iter().map(cell).collect()))
+                .collect::<Vec<_>>(),
+        );
     }
 }
 
@@ -90,10 +105,21 @@ fn cell(value: &Value) -> String {
 /// Prints rows of printable text in aligned columns.
 pub(super) fn columns(rows: &[Vec<String>]) {
     let count = rows.iter().map(Vec::len).max().unwrap_or(0);
-    let width = |column: usize| rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count()).max().unwrap_or(0);
+    let width = |column: usize| {
+        rows.iter()
+            .filter_map(|row| row.get(column))
+            .map(|cell| cell.chars().count())
+            .max()
+            .unwrap_or(0)
+    };
     let widths = (0..count).map(width).collect::<Vec<_>>();
     for row in rows {
-        let line = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}")).collect::<Vec<_>>().join("  ");
+        let line = row
+            .iter()
+            .zip(&widths)
+            .map(|(cell, width)| format!("{cell:width$}"))
+            .collect::<Vec<_>>()
+            .join("  ");
         outln!("{}", line.trim_end());
     }
 }

@@ -1,4 +1,5 @@
-//! `klamm prepare-for-kafka`: does what a clean shutdown would have done, on the directories of a node that is not running.
+//! `klamm prepare-for-kafka`: does what a clean shutdown would have done, on the directories of a
+//! node that is not running.
 
 use super::Failure;
 use super::format::load;
@@ -19,7 +20,9 @@ use std::path::{Path, PathBuf};
 Example:
   klamm prepare-for-kafka /etc/kafka/server.properties
 
-Replays the journal, and writes the transaction indexes and producer snapshots that Kafka needs. Kafka does not start without it. No other node has to run. See docs/MIGRATION.md.")]
+Replays the journal, and writes the transaction indexes and producer snapshots that Kafka needs. \
+                        Kafka does not start without it. No other node has to run. See \
+                        docs/MIGRATION.md.")]
 pub(super) struct Prepare {
     /// Set a property, overriding the file
     #[arg(short = 'o', value_name = "KEY=VALUE")]
@@ -37,19 +40,29 @@ impl Prepare {
             println!("Apache Kafka has used these directories last; nothing was changed");
             return Ok(());
         }
-        let remedy = "which Apache Kafka cannot read; copy its records to another topic, then delete it or disable its tiering";
-        let tiered: Vec<_> =
-            inspection.image().tiered_topics().map(|(name, _)| format!("topic {name} uses tiered storage, {remedy}")).collect();
+        let remedy = "which Apache Kafka cannot read; copy its records to another topic, then \
+                      delete it or disable its tiering";
+        let tiered: Vec<_> = inspection
+            .image()
+            .tiered_topics()
+            .map(|(name, _)| format!("topic {name} uses tiered storage, {remedy}"))
+            .collect();
         if !tiered.is_empty() {
             return Err(tiered);
         }
         if config.given.get(ENABLE).is_some_and(|value| value.eq_ignore_ascii_case("true")) {
-            return Err(vec![format!("with `{ENABLE}=true`, Apache Kafka does not start without a storage plugin; remove that key")]);
+            return Err(vec![format!(
+                "with `{ENABLE}=true`, Apache Kafka does not start without a storage plugin; \
+                 remove that key"
+            )]);
         }
         super::descriptors::raise();
         // On one thread, the node gets the request to stop before it does anything else.
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        runtime.map_err(|e| vec![format!("cannot start a thread: {e}")])?.block_on(recover(&config)).map_err(|why| vec![why])?;
+        runtime
+            .map_err(|e| vec![format!("cannot start a thread: {e}")])?
+            .block_on(recover(&config))
+            .map_err(|why| vec![why])?;
         println!("node {} is ready for Apache Kafka", config.node);
         Ok(())
     }
@@ -58,7 +71,9 @@ impl Prepare {
 async fn recover(config: &Config) -> Result<(), String> {
     config.log_dirs.iter().try_for_each(|dir| check_moves(dir))?;
     let disks: Vec<_> = config.log_dirs.iter().map(|dir| (dir.clone(), Disk::as_is(dir))).collect();
-    let Found::Formatted(Identity { cluster, .. }) = identity::read_with(&disks, config.metadata_dir).await? else {
+    let Found::Formatted(Identity { cluster, .. }) =
+        identity::read_with(&disks, config.metadata_dir).await?
+    else {
         return Err(format!("{} is not formatted; check `log.dirs`", config.log_dirs[0].display()));
     };
     let mut node = Node::start(config, world(cluster, disks, 1)).await?;
@@ -67,18 +82,31 @@ async fn recover(config: &Config) -> Result<(), String> {
         return Err(why);
     }
     if let Some(dir) = config.log_dirs.iter().find(|dir| !dir.join(CLEAN_FILE).is_file()) {
-        return Err(format!("{} could not be recovered; check its disk, and run `klamm repair`", dir.display()));
+        return Err(format!(
+            "{} could not be recovered; check its disk, and run `klamm repair`",
+            dir.display()
+        ));
     }
     for dir in &config.log_dirs {
-        takeover::let_kafka_in(Disk::as_is(dir)).await.map_err(|error| format!("cannot prepare {}: {error}", dir.display()))?;
+        takeover::let_kafka_in(Disk::as_is(dir))
+            .await
+            .map_err(|error| format!("cannot prepare {}: {error}", dir.display()))?;
     }
     Ok(())
 }
 
 fn check_moves(dir: &Path) -> Result<(), String> {
-    let entries = std::fs::read_dir(dir).map_err(|error| format!("cannot read {}: {error}", dir.display()))?;
-    match entries.flatten().map(|entry| entry.path()).find(|path| path.to_string_lossy().ends_with("-future")) {
-        Some(path) => Err(format!("{} belongs to an unfinished move between log directories; run klamm until it is gone", path.display())),
+    let entries = std::fs::read_dir(dir)
+        .map_err(|error| format!("cannot read {}: {error}", dir.display()))?;
+    match entries
+        .flatten()
+        .map(|entry| entry.path())
+        .find(|path| path.to_string_lossy().ends_with("-future"))
+    {
+        Some(path) => Err(format!(
+            "{} belongs to an unfinished move between log directories; run klamm until it is gone",
+            path.display()
+        )),
         None => Ok(()),
     }
 }

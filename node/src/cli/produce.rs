@@ -11,7 +11,9 @@ use bytes::Bytes;
 use clap::{Args, ValueEnum};
 use destination::Destination;
 use klamm_client::io::Common;
-use klamm_client::producer::{Acks, Command, Config, Event, NewRecord, Partitioner, Producer, Token, Why, transactional};
+use klamm_client::producer::{
+    Acks, Command, Config, Event, NewRecord, Partitioner, Producer, Token, Why, transactional,
+};
 use klamm_net::client::admin::Admin;
 use klamm_net::client::driver::{Client, Machine};
 use klamm_protocol::error::ErrorCode;
@@ -51,7 +53,8 @@ Examples:
   klamm consume words --from-beginning -e -f json | klamm produce copy -f json --partitioner input
   klamm produce words --transactional-id import < lines.txt
 
-Exits with status 0 only if every record was acknowledged, and the transaction, if any, was committed.")]
+Exits with status 0 only if every record was acknowledged, and the transaction, if any, was \
+                        committed.")]
 pub(super) struct Produce {
     #[command(flatten)]
     bootstrap: Bootstrap,
@@ -61,7 +64,8 @@ pub(super) struct Produce {
     /// Compression codec
     #[arg(short = 'z', long, default_value = "none", value_name = "CODEC")]
     compression: CompressionArg,
-    /// Partitioning strategy [default: built-in; a line of JSON keeps its partition if its key belongs there, and is refused otherwise]
+    /// Partitioning strategy [default: built-in; a line of JSON keeps its partition if its key
+    /// belongs there, and is refused otherwise]
     #[arg(long, value_name = "STRATEGY")]
     partitioner: Option<PartitionerArg>,
     /// Write to this partition instead of using the partitioner
@@ -73,7 +77,8 @@ pub(super) struct Produce {
     /// Add a header to every record; may be repeated
     #[arg(short = 'H', long = "header", value_name = "KEY=VALUE", value_parser = header)]
     headers: Vec<Header>,
-    /// Maximum request size in bytes, which limits a record [default: max.request.size in the -F file, or 1048576]
+    /// Maximum request size in bytes, which limits a record [default: max.request.size in the -F
+    /// file, or 1048576]
     #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u32).range(1..=1 << 30))]
     max_request_size: Option<u32>,
     /// Input format
@@ -88,7 +93,8 @@ pub(super) struct Produce {
     /// Maximum batch size in bytes, before compression
     #[arg(long, default_value_t = 64 << 10, value_name = "BYTES")]
     batch_size: usize,
-    /// Write all records in one transaction: commit at the end of the input, abort on an error or a signal
+    /// Write all records in one transaction: commit at the end of the input, abort on an error or a
+    /// signal
     #[arg(long, value_name = "ID", value_parser = super::ask::transactional_id)]
     transactional_id: Option<String>,
     /// How long the transaction may stay open before the broker aborts it, in ms
@@ -102,13 +108,15 @@ pub(super) struct Produce {
 enum Format {
     /// Each line is a value
     Value,
-    /// Each line is an object as `klamm consume -f json` prints it, with key, value, headers and timestamp
+    /// Each line is an object as `klamm consume -f json` prints it, with key, value, headers and
+    /// timestamp
     Json,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Timestamps {
-    /// Keep them, but refuse those that are not in milliseconds, and copied records that the topic's retention would delete
+    /// Keep them, but refuse those that are not in milliseconds, and copied records that the
+    /// topic's retention would delete
     Check,
     /// Keep them, whatever they are
     Keep,
@@ -123,7 +131,10 @@ fn check_unit(Timestamp(number): Timestamp) -> Result<(), String> {
         100_000_000_000_000.. => "microseconds or nanoseconds",
         _ => return Ok(()),
     };
-    Err(format!("the timestamp {number} seems to be in {unit}, but must be in milliseconds; convert it, or add `--timestamps keep`"))
+    Err(format!(
+        "the timestamp {number} seems to be in {unit}, but must be in milliseconds; convert it, \
+         or add `--timestamps keep`"
+    ))
 }
 
 fn header(text: &str) -> Result<Header, &'static str> {
@@ -264,7 +275,9 @@ impl Tally {
     fn take(&mut self, event: Event) {
         match event {
             Event::Settled { records, outcome: Ok(_), .. } => self.written += records.len() as u64,
-            Event::Settled { part, records, outcome: Err(failure) } => self.fail(records.len(), &format!("{part}: {}", words(failure.why))),
+            Event::Settled { part, records, outcome: Err(failure) } => {
+                self.fail(records.len(), &format!("{part}: {}", words(failure.why)))
+            }
             Event::Rejected { why, .. } => self.fail(1, &words(why)),
             Event::Flushed { .. } => {}
         }
@@ -279,11 +292,19 @@ impl Tally {
 /// Why a record was given up, and what may help.
 pub(super) fn words(why: Why) -> String {
     match why {
-        Why::TimedOut => "delivery timed out; check the partition's leader with `klamm topic describe`".to_owned(),
-        Why::BufferFull => "the producer buffer is full; send more slowly, or send smaller records".to_owned(),
-        Why::TooLarge => "the record exceeds the maximum request size; raise it with `--max-request-size`".to_owned(),
+        Why::TimedOut => "delivery timed out; check the partition's leader with `klamm topic \
+                          describe`"
+            .to_owned(),
+        Why::BufferFull => {
+            "the producer buffer is full; send more slowly, or send smaller records".to_owned()
+        }
+        Why::TooLarge => "the record exceeds the maximum request size; raise it with \
+                          `--max-request-size`"
+            .to_owned(),
         Why::Refused(code) => super::ask::refusal("refused", code, None),
-        Why::Closed => "the producer was closed before the record was sent; send it again".to_owned(),
+        Why::Closed => {
+            "the producer was closed before the record was sent; send it again".to_owned()
+        }
     }
 }
 
@@ -292,18 +313,30 @@ impl Produce {
         if self.format == Format::Json && self.key_separator.is_some() {
             return Err(vec!["`--key-separator` cannot be used with `--format json`".to_owned()]);
         }
-        if self.partitioner == Some(PartitionerArg::Input) && (self.format != Format::Json || self.partition.is_some()) {
-            return Err(vec!["`--partitioner input` requires `--format json`, and cannot be used with `--partition`".to_owned()]);
+        if self.partitioner == Some(PartitionerArg::Input)
+            && (self.format != Format::Json || self.partition.is_some())
+        {
+            return Err(vec![
+                "`--partitioner input` requires `--format json`, and cannot be used with \
+                 `--partition`"
+                    .to_owned(),
+            ]);
         }
         let admin = self.bootstrap.admin()?;
         let mut common = Common::new(admin.bootstrap().to_vec());
         common.client_id = "klamm-produce".to_owned();
-        let of_file = self.bootstrap.properties(&UNUSED_KEYS).get("max.request.size").map(|size| size.parse::<u32>());
-        let of_file =
-            of_file.transpose().map_err(|_| vec!["`max.request.size` in the client's file: expected a number of bytes".to_owned()])?;
+        let of_file = self
+            .bootstrap
+            .properties(&UNUSED_KEYS)
+            .get("max.request.size")
+            .map(|size| size.parse::<u32>());
+        let of_file = of_file.transpose().map_err(|_| {
+            vec!["`max.request.size` in the client's file: expected a number of bytes".to_owned()]
+        })?;
         let defaults = Config::new(common);
         self.max_request_size = self.max_request_size.or(of_file);
-        let max_request_size = self.max_request_size.map_or(defaults.max_request_size, |size| size as usize);
+        let max_request_size =
+            self.max_request_size.map_or(defaults.max_request_size, |size| size as usize);
         let config = Config {
             max_request_size,
             buffer_memory: defaults.buffer_memory.max(max_request_size.saturating_mul(2)),
@@ -325,7 +358,12 @@ impl Produce {
     }
 
     /// Sends the lines of the input. Some may still be in flight afterwards.
-    async fn feed<S: Sender>(&self, admin: &mut Admin, client: &mut Client<S>, tally: &mut Tally) -> Result<(), String> {
+    async fn feed<S: Sender>(
+        &self,
+        admin: &mut Admin,
+        client: &mut Client<S>,
+        tally: &mut Tally,
+    ) -> Result<(), String> {
         super::leader_watch::spawn(admin, vec![self.topic.clone()], self.partition);
         let mut input = read_stdin();
         let topic: Arc<str> = self.topic.as_str().into();
@@ -341,14 +379,22 @@ impl Produce {
                 () = client.turn() => {}
             }
             let (mut inputs, invalid) = self.parse(&mut lines, !open);
-            // A mistake in the options shows in the first lines, so all that are at hand are checked before one is sent.
+            // A mistake in the options shows in the first lines, so all that are at hand are
+            // checked before one is sent.
             self.check(admin, &mut destination, &mut inputs).await?;
             for (_, Input { payload, timestamp, partition, .. }) in inputs {
                 let partition = partition.or(self.partition.map(PartitionIndex));
-                let record = NewRecord { token: Token(tally.sent), topic: topic.clone(), partition, timestamp, payload };
+                let record = NewRecord {
+                    token: Token(tally.sent),
+                    topic: topic.clone(),
+                    partition,
+                    timestamp,
+                    payload,
+                };
                 send(client, tally, record).await;
                 tally.sent += 1;
-                // Until the topic's leaders are known, the machine looks at all records again with each new one.
+                // Until the topic's leaders are known, the machine looks at all records again with
+                // each new one.
                 while tally.settled() == 0 {
                     match tokio::time::timeout(REACH_TIMEOUT, client.event()).await {
                         Ok(event) => S::count(event, tally),
@@ -362,17 +408,29 @@ impl Produce {
         Ok(())
     }
 
-    /// Fails if the topic or the partition does not exist. The producer would wait for it until its delivery timeout.
+    /// Fails if the topic or the partition does not exist. The producer would wait for it until its
+    /// delivery timeout.
     async fn check_existence(&self, admin: &mut Admin) -> Result<(), String> {
         let name = &self.topic;
         // The producer retries if a broker is unreachable.
-        for topic in admin.metadata(Some(std::slice::from_ref(name))).await.map(|metadata| metadata.topics).unwrap_or_default() {
+        for topic in admin
+            .metadata(Some(std::slice::from_ref(name)))
+            .await
+            .map(|metadata| metadata.topics)
+            .unwrap_or_default()
+        {
             if topic.error_code == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION {
                 accept(&format!("cannot produce to `{name}`"), topic.error_code, None)?;
             }
-            let is_missing = |number: &i32| topic.partitions.iter().all(|it| it.partition_index.0 != *number);
-            if let Some(number) = self.partition.filter(|number| topic.error_code.is_none() && is_missing(number)) {
-                return Err(format!("`{name}` has no partition {number}; run `klamm topic describe {name}` to see its partitions"));
+            let is_missing =
+                |number: &i32| topic.partitions.iter().all(|it| it.partition_index.0 != *number);
+            if let Some(number) =
+                self.partition.filter(|number| topic.error_code.is_none() && is_missing(number))
+            {
+                return Err(format!(
+                    "`{name}` has no partition {number}; run `klamm topic describe {name}` to see \
+                     its partitions"
+                ));
             }
         }
         Ok(())
@@ -380,7 +438,12 @@ impl Produce {
 
     async fn produce(self, mut admin: Admin, config: Config) -> Result<(), String> {
         super::ask::check_connection(&mut admin).await?;
-        let mut client = Client::with_connector(Producer::new(config, seed()), Clock::new(), "klamm-produce", admin.connector().clone());
+        let mut client = Client::with_connector(
+            Producer::new(config, seed()),
+            Clock::new(),
+            "klamm-produce",
+            admin.connector().clone(),
+        );
         let mut tally = Tally::default();
         let fed = self.feed(&mut admin, &mut client, &mut tally).await;
         if tally.settled() == 0 {
@@ -397,7 +460,10 @@ impl Produce {
                 eprintln!("wrote {} record(s) to {}", tally.written, self.topic);
                 Ok(())
             }
-            Some(why) => Err(format!("{} of {} record(s) were not acknowledged; first error: {why}", tally.failed, tally.sent)),
+            Some(why) => Err(format!(
+                "{} of {} record(s) were not acknowledged; first error: {why}",
+                tally.failed, tally.sent
+            )),
         }
     }
 
@@ -417,16 +483,26 @@ impl Produce {
     }
 
     fn input(&self, line: Bytes) -> Result<Input, String> {
-        let split = self.key_separator.as_ref().and_then(|between| Some((find(&line, between.as_bytes())?, between.len())));
-        let plain = |key, value| Input { payload: Payload { key, value: Some(value), headers: Vec::new() }, ..Input::default() };
+        let split = self
+            .key_separator
+            .as_ref()
+            .and_then(|between| Some((find(&line, between.as_bytes())?, between.len())));
+        let plain = |key, value| Input {
+            payload: Payload { key, value: Some(value), headers: Vec::new() },
+            ..Input::default()
+        };
         let mut input = match (self.format, split) {
             (Format::Json, _) => record_json::read(&line)?,
-            (Format::Value, Some((at, width))) => plain(Some(line.slice(..at)), line.slice(at + width..)),
+            (Format::Value, Some((at, width))) => {
+                plain(Some(line.slice(..at)), line.slice(at + width..))
+            }
             (Format::Value, None) => plain(None, line),
         };
         input.payload.headers.extend(self.headers.iter().cloned());
         match self.timestamps {
-            Timestamps::Check => input.timestamp.filter(|_| !input.is_copy).map_or(Ok(()), check_unit)?,
+            Timestamps::Check => {
+                input.timestamp.filter(|_| !input.is_copy).map_or(Ok(()), check_unit)?
+            }
             Timestamps::Keep => {}
             Timestamps::Now => input.timestamp = None,
         }
@@ -437,8 +513,16 @@ impl Produce {
     }
 
     /// Describes the topic once a line names a partition or a time.
-    async fn check(&self, admin: &mut Admin, destination: &mut Option<Destination>, inputs: &mut [(u64, Input)]) -> Result<(), String> {
-        for (number, input) in inputs.iter_mut().filter(|(_, input)| input.partition.is_some() || input.timestamp.is_some()) {
+    async fn check(
+        &self,
+        admin: &mut Admin,
+        destination: &mut Option<Destination>,
+        inputs: &mut [(u64, Input)],
+    ) -> Result<(), String> {
+        for (number, input) in inputs
+            .iter_mut()
+            .filter(|(_, input)| input.partition.is_some() || input.timestamp.is_some())
+        {
             let destination = match destination {
                 Some(destination) => destination,
                 None => destination.insert(Destination::describe(admin, &self.topic).await?),
@@ -455,7 +539,10 @@ async fn send<S: Sender>(client: &mut Client<S>, tally: &mut Tally, record: NewR
     const OVERHEAD: usize = 128;
     let Payload { key, value, headers } = &record.payload;
     let len = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
-    let size = len(key) + len(value) + OVERHEAD + headers.iter().map(|it| it.name.len() + len(&it.value) + OVERHEAD).sum::<usize>();
+    let size = len(key)
+        + len(value)
+        + OVERHEAD
+        + headers.iter().map(|it| it.name.len() + len(&it.value) + OVERHEAD).sum::<usize>();
     while client.machine().room() < size && tally.settled() < tally.sent {
         S::count(client.event().await, tally);
     }

@@ -8,10 +8,12 @@ use klamm_protocol::wire::api::api_versions::{ApiVersionsRequest, ApiVersionsRes
 use klamm_protocol::{Request, Response};
 use std::fmt;
 
-/// `CreateDelegationToken` and `DescribeDelegationToken`. Every listener of Kafka has one of them, and klamm has neither.
+/// `CreateDelegationToken` and `DescribeDelegationToken`. Every listener of Kafka has one of them,
+/// and klamm has neither.
 const KAFKA_APIS: [i16; 2] = [38, 41];
 /// The newest `metadata.version` of each Kafka release that klamm can run beside.
-const RELEASES: [(i16, &str); 5] = [(21, "3.9"), (25, "4.0"), (27, "4.1"), (29, "4.2"), (METADATA_VERSION, "4.3")];
+const RELEASES: [(i16, &str); 5] =
+    [(21, "3.9"), (25, "4.0"), (27, "4.1"), (29, "4.2"), (METADATA_VERSION, "4.3")];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Program {
@@ -22,11 +24,19 @@ pub(super) enum Program {
 impl Program {
     pub(super) async fn at(admin: &mut Admin, address: &Address) -> Result<Self, String> {
         let response = admin.send_to(address, request(), i16::MAX).await?;
-        if let Response::ApiVersions(versions) = response { Ok(Self::of(&versions)) } else { Err(unexpected_response(&response)) }
+        if let Response::ApiVersions(versions) = response {
+            Ok(Self::of(&versions))
+        } else {
+            Err(unexpected_response(&response))
+        }
     }
 
     fn of(versions: &ApiVersionsResponse) -> Self {
-        let newest = versions.supported_features.iter().find(|it| it.name == METADATA_FEATURE).map_or(0, |it| it.max_version);
+        let newest = versions
+            .supported_features
+            .iter()
+            .find(|it| it.name == METADATA_FEATURE)
+            .map_or(0, |it| it.max_version);
         if versions.api_keys.iter().any(|api| KAFKA_APIS.contains(&api.api_key)) {
             Self::Kafka { metadata_version: newest }
         } else {
@@ -35,12 +45,19 @@ impl Program {
     }
 
     pub(super) fn is_supported(self) -> bool {
-        self == Self::Klamm || RELEASES.iter().any(|(metadata_version, _)| self == Self::Kafka { metadata_version: *metadata_version })
+        self == Self::Klamm
+            || RELEASES.iter().any(|(metadata_version, _)| {
+                self == Self::Kafka { metadata_version: *metadata_version }
+            })
     }
 }
 
 pub(super) fn request() -> Request {
-    ApiVersionsRequest { client_software_name: "klamm".into(), client_software_version: env!("CARGO_PKG_VERSION").into() }.into()
+    ApiVersionsRequest {
+        client_software_name: "klamm".into(),
+        client_software_version: env!("CARGO_PKG_VERSION").into(),
+    }
+    .into()
 }
 
 impl fmt::Display for Program {
@@ -60,9 +77,15 @@ mod tests {
 
     #[test]
     fn a_release_is_named_by_its_newest_metadata_version() {
-        let named =
-            [20, 21, 30, 31].map(|metadata_version| Program::Kafka { metadata_version }).map(|it| (it.to_string(), it.is_supported()));
-        let expected = [("Kafka 3.8 or older", false), ("Kafka 3.9", true), ("Kafka 4.3", true), ("Kafka 4.4 or newer", false)];
+        let named = [20, 21, 30, 31]
+            .map(|metadata_version| Program::Kafka { metadata_version })
+            .map(|it| (it.to_string(), it.is_supported()));
+        let expected = [
+            ("Kafka 3.8 or older", false),
+            ("Kafka 3.9", true),
+            ("Kafka 4.3", true),
+            ("Kafka 4.4 or newer", false),
+        ];
         assert_eq!(named, expected.map(|(name, is_supported)| (name.to_owned(), is_supported)));
     }
 }

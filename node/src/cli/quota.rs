@@ -6,17 +6,26 @@ use super::output::{Output, Table, outln, printable};
 use clap::builder::PossibleValuesParser;
 use clap::{Args, Subcommand};
 use klamm_metadata::security::quota::{
-    CLIENT_ID, CONNECTION_CREATION_RATE, CONSUMER_BYTE_RATE, CONTROLLER_MUTATION_RATE, IP, PRODUCER_BYTE_RATE, REQUEST_PERCENTAGE, USER,
+    CLIENT_ID, CONNECTION_CREATION_RATE, CONSUMER_BYTE_RATE, CONTROLLER_MUTATION_RATE, IP,
+    PRODUCER_BYTE_RATE, REQUEST_PERCENTAGE, USER,
 };
 use klamm_net::client::admin::{Admin, unexpected_response};
 use klamm_protocol::Response;
 use klamm_protocol::collections::SharedSort as _;
-use klamm_protocol::wire::api::alter_client_quotas::{AlterClientQuotasRequest, EntityData, EntryData, OpData};
+use klamm_protocol::wire::api::alter_client_quotas::{
+    AlterClientQuotasRequest, EntityData, EntryData, OpData,
+};
 use klamm_protocol::wire::api::describe_client_quotas::{self, DescribeClientQuotasRequest};
 use klamm_protocol::wire::value::Float64;
 use std::net::IpAddr;
 
-const KEYS: [&str; 5] = [PRODUCER_BYTE_RATE, CONSUMER_BYTE_RATE, REQUEST_PERCENTAGE, CONTROLLER_MUTATION_RATE, CONNECTION_CREATION_RATE];
+const KEYS: [&str; 5] = [
+    PRODUCER_BYTE_RATE,
+    CONSUMER_BYTE_RATE,
+    REQUEST_PERCENTAGE,
+    CONTROLLER_MUTATION_RATE,
+    CONNECTION_CREATION_RATE,
+];
 
 /// Set, list and delete client quotas
 #[derive(Debug, Args)]
@@ -29,7 +38,8 @@ Examples:
   klamm quota list
   klamm quota delete --user alice producer_byte_rate
 
-Rates are per second and per broker. The most specific quota applies, and the user is more significant than the client id.")]
+Rates are per second and per broker. The most specific quota applies, and the user is more \
+                        significant than the client id.")]
 pub(super) struct Quota {
     #[command(flatten)]
     bootstrap: Bootstrap,
@@ -89,15 +99,31 @@ impl Entity {
     /// Sorted by type.
     fn parts(self) -> Vec<EntityData> {
         let ip = self.ip.map(|ip| ip.to_string());
-        let parts = [(CLIENT_ID, self.client_id, self.default_client_id), (IP, ip, self.default_ip), (USER, self.user, self.default_user)];
+        let parts = [
+            (CLIENT_ID, self.client_id, self.default_client_id),
+            (IP, ip, self.default_ip),
+            (USER, self.user, self.default_user),
+        ];
         let named = parts.into_iter().filter(|(_, name, is_default)| name.is_some() || *is_default);
-        named.map(|(kind, entity_name, _)| EntityData { entity_type: kind.to_owned(), entity_name }).collect()
+        named
+            .map(|(kind, entity_name, _)| EntityData { entity_type: kind.to_owned(), entity_name })
+            .collect()
     }
 }
 
 fn quota(text: &str) -> Result<(String, f64), String> {
-    let (key, value) = text.split_once('=').filter(|(key, _)| KEYS.contains(key)).ok_or(format!("the keys are {}", KEYS.join(", ")))?;
-    Ok((key.to_owned(), value.parse().ok().filter(|value: &f64| value.is_finite()).ok_or("expected a number, without a unit")?))
+    let (key, value) = text
+        .split_once('=')
+        .filter(|(key, _)| KEYS.contains(key))
+        .ok_or(format!("the keys are {}", KEYS.join(", ")))?;
+    Ok((
+        key.to_owned(),
+        value
+            .parse()
+            .ok()
+            .filter(|value: &f64| value.is_finite())
+            .ok_or("expected a number, without a unit")?,
+    ))
 }
 
 impl Quota {
@@ -106,7 +132,11 @@ impl Quota {
         run(async move {
             match self.action {
                 Action::Set { entity, quotas } => {
-                    let ops = quotas.into_iter().map(|(key, value)| OpData { key, value: Float64::new(value), remove: false });
+                    let ops = quotas.into_iter().map(|(key, value)| OpData {
+                        key,
+                        value: Float64::new(value),
+                        remove: false,
+                    });
                     alter(&mut admin, entity.parts(), ops.collect()).await
                 }
                 Action::List { output } => list(&mut admin, output).await,
@@ -117,19 +147,34 @@ impl Quota {
 }
 
 fn describe_entity(parts: &[EntityData]) -> String {
-    let part =
-        |part: &EntityData| format!("{}={}", printable(&part.entity_type), printable(part.entity_name.as_deref().unwrap_or("<default>")));
+    let part = |part: &EntityData| {
+        format!(
+            "{}={}",
+            printable(&part.entity_type),
+            printable(part.entity_name.as_deref().unwrap_or("<default>"))
+        )
+    };
     parts.iter().rev().map(part).collect::<Vec<_>>().join(" ")
 }
 
 async fn alter(admin: &mut Admin, entity: Vec<EntityData>, ops: Vec<OpData>) -> Result<(), String> {
     let (who, entries) = (describe_entity(&entity), vec![EntryData { entity, ops: ops.clone() }]);
-    let response = ask_any(admin, AlterClientQuotasRequest { entries, validate_only: false }).await?;
-    let Response::AlterClientQuotas(response) = response else { return Err(unexpected_response(&response)) };
+    let response =
+        ask_any(admin, AlterClientQuotasRequest { entries, validate_only: false }).await?;
+    let Response::AlterClientQuotas(response) = response else {
+        return Err(unexpected_response(&response));
+    };
     let what = format!("cannot change the quotas of {who}");
-    response.entries.iter().try_for_each(|entry| accept(&what, entry.error_code, entry.error_message.as_deref()))?;
+    response
+        .entries
+        .iter()
+        .try_for_each(|entry| accept(&what, entry.error_code, entry.error_message.as_deref()))?;
     for OpData { key, value, remove } in ops {
-        if remove { outln!("deleted {key} of {who}") } else { outln!("set {key}={} for {who}", value.get()) }
+        if remove {
+            outln!("deleted {key} of {who}")
+        } else {
+            outln!("set {key}={} for {who}", value.get())
+        }
     }
     Ok(())
 }
@@ -137,19 +182,31 @@ async fn alter(admin: &mut Admin, entity: Vec<EntityData>, ops: Vec<OpData>) -> 
 /// All quotas, with the parts of each entity sorted by type.
 async fn describe(admin: &mut Admin) -> Result<Vec<describe_client_quotas::EntryData>, String> {
     let response = ask_any(admin, DescribeClientQuotasRequest::default()).await?;
-    let Response::DescribeClientQuotas(response) = response else { return Err(unexpected_response(&response)) };
+    let Response::DescribeClientQuotas(response) = response else {
+        return Err(unexpected_response(&response));
+    };
     accept("cannot list quotas", response.error_code, response.error_message.as_deref())?;
     let mut entries = response.entries.unwrap_or_default();
-    entries.iter_mut().for_each(|entry| entry.entity.shared_sort_by(|a, b| a.entity_type.cmp(&b.entity_type)));
+    entries
+        .iter_mut()
+        .for_each(|entry| entry.entity.shared_sort_by(|a, b| a.entity_type.cmp(&b.entity_type)));
     Ok(entries)
 }
 
 async fn delete(admin: &mut Admin, entity: Vec<EntityData>, keys: &[String]) -> Result<(), String> {
-    let set = describe(admin).await?.into_iter().filter(|entry| entry.entity == entity).flat_map(|entry| entry.values);
+    let set = describe(admin)
+        .await?
+        .into_iter()
+        .filter(|entry| entry.entity == entity)
+        .flat_map(|entry| entry.values);
     let deleted = set.filter(|quota| keys.is_empty() || keys.contains(&quota.key));
-    let ops: Vec<_> = deleted.map(|quota| OpData { key: quota.key, value: quota.value, remove: true }).collect();
+    let ops: Vec<_> =
+        deleted.map(|quota| OpData { key: quota.key, value: quota.value, remove: true }).collect();
     if ops.is_empty() {
-        return Err(format!("{} has no such quota; run `klamm quota list` to see the quotas", describe_entity(&entity)));
+        return Err(format!(
+            "{} has no such quota; run `klamm quota list` to see the quotas",
+            describe_entity(&entity)
+        ));
     }
     alter(admin, entity, ops).await
 }
@@ -157,11 +214,21 @@ async fn delete(admin: &mut Admin, entity: Vec<EntityData>, keys: &[String]) -> 
 async fn list(admin: &mut Admin, output: Output) -> Result<(), String> {
     let mut quotas = Vec::new();
     for entry in describe(admin).await? {
-        quotas.extend(entry.values.iter().map(|it| (describe_entity(&entry.entity), it.key.clone(), it.value.get())));
+        quotas.extend(
+            entry
+                .values
+                .iter()
+                .map(|it| (describe_entity(&entry.entity), it.key.clone(), it.value.get())),
+        );
     }
     quotas.shared_sort_by(|a, b| (&a.0, &a.1).cmp(&(&b.0, &b.1)));
     // A whole number is shown without `.0`.
-    let rows = quotas.into_iter().map(|(entity, key, value)| [entity.into(), key.into(), value.to_string().parse().unwrap_or_default()]);
-    output.list(&Table::new(["ENTITY", "QUOTA", "VALUE"], rows), "no quotas; set one with `klamm quota set`");
+    let rows = quotas.into_iter().map(|(entity, key, value)| {
+        [entity.into(), key.into(), value.to_string().parse().unwrap_or_default()]
+    });
+    output.list(
+        &Table::new(["ENTITY", "QUOTA", "VALUE"], rows),
+        "no quotas; set one with `klamm quota set`",
+    );
     Ok(())
 }

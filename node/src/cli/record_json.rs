@@ -1,6 +1,7 @@
 //! A record as one line of JSON, as `klamm consume` prints it and `klamm produce` reads it.
 //!
-//! Bytes are a string, or null if absent. Those that are not UTF-8 also have a field `NAME_base64`, which is exact.
+//! Bytes are a string, or null if absent. Those that are not UTF-8 also have a field `NAME_base64`,
+//! which is exact.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -25,8 +26,7 @@ pub(super) struct Input {
 
 pub(super) fn write(part: &TopicPartition, record: &Record) -> Value {
     let Payload { key, value, headers } = &record.payload;
-    let mut object =
-        json!({ "topic": &*part.topic, "partition": part.partition.0, "offset": record.offset.0, "timestamp": record.timestamp.0 });
+    let mut object = json!({ "topic": &*part.topic, "partition": part.partition.0, "offset": record.offset.0, "timestamp": record.timestamp.0 });
     put(&mut object, key.as_ref(), value.as_ref());
     let header = |header: &Header| {
         let mut object = json!({});
@@ -48,69 +48,108 @@ fn put(object: &mut Value, key: Option<&Bytes>, value: Option<&Bytes>) {
     }
 }
 
-/// Also reads the output of `kcat -J`. An unknown field is an error, because its data would be lost.
+/// Also reads the output of `kcat -J`. An unknown field is an error, because its data would be
+/// lost.
 pub(super) fn read(line: &[u8]) -> Result<Input, String> {
     let line = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line);
-    let mut object: Map<String, Value> = serde_json::from_slice(line).map_err(|_| "expected one JSON object on the line")?;
+    let mut object: Map<String, Value> =
+        serde_json::from_slice(line).map_err(|_| "expected one JSON object on the line")?;
     keep_nested_values(line, &mut object);
     let partition = object.remove("partition").filter(|it| !it.is_null());
-    let index = |it: Value| it.as_u64().and_then(|number| i32::try_from(number).ok()).ok_or("`partition` must be a number from 0");
-    let (partition, is_copy) = (partition.map(index).transpose()?.map(PartitionIndex), object.contains_key("offset"));
+    let index = |it: Value| {
+        it.as_u64()
+            .and_then(|number| i32::try_from(number).ok())
+            .ok_or("`partition` must be a number from 0")
+    };
+    let (partition, is_copy) =
+        (partition.map(index).transpose()?.map(PartitionIndex), object.contains_key("offset"));
     object.retain(|name, _| !["topic", "offset", "tstype", "broker"].contains(&name.as_str()));
     for (of_kcat, ours) in [("payload", "value"), ("ts", "timestamp")] {
         if !object.contains_key(ours) {
-            object.remove(of_kcat).into_iter().for_each(|value| drop(object.insert(ours.to_owned(), value)));
+            object
+                .remove(of_kcat)
+                .into_iter()
+                .for_each(|value| drop(object.insert(ours.to_owned(), value)));
         }
     }
     let timestamp = object.remove("timestamp").filter(|it| !it.is_null());
-    let timestamp =
-        timestamp.map(|it| it.as_i64().filter(|ms| *ms >= -1).ok_or("`timestamp` must be milliseconds since 1970")).transpose()?;
-    let headers: Option<Vec<Map<String, Value>>> = serde_json::from_value(as_list(object.remove("headers").unwrap_or_default()))
-        .map_err(|_| r#"`headers` must be a list such as [{"key": "a", "value": "b"}]"#)?;
+    let timestamp = timestamp
+        .map(|it| {
+            it.as_i64().filter(|ms| *ms >= -1).ok_or("`timestamp` must be milliseconds since 1970")
+        })
+        .transpose()?;
+    let headers: Option<Vec<Map<String, Value>>> =
+        serde_json::from_value(as_list(object.remove("headers").unwrap_or_default()))
+            .map_err(|_| r#"`headers` must be a list such as [{"key": "a", "value": "b"}]"#)?;
     let header = |object| {
         let (name, value) = take(object).map_err(|why| format!("in a header, {why}"))?;
         Ok::<_, String>(Header { name: name.ok_or("a header needs a `key`")?, value })
     };
     let headers = headers.into_iter().flatten().map(header).collect::<Result<_, _>>()?;
     let (key, value) = take(object)?;
-    Ok(Input { payload: Payload { key, value, headers }, timestamp: timestamp.filter(|ms| *ms >= 0).map(Timestamp), partition, is_copy })
+    Ok(Input {
+        payload: Payload { key, value, headers },
+        timestamp: timestamp.filter(|ms| *ms >= 0).map(Timestamp),
+        partition,
+        is_copy,
+    })
 }
 
-/// An object or array as the key or value stands for its own text. Serializing it again would reorder its fields and round its numbers.
+/// An object or array as the key or value stands for its own text. Serializing it again would
+/// reorder its fields and round its numbers.
 fn keep_nested_values(line: &[u8], object: &mut Map<String, Value>) {
-    let is_nested = |name: &str, value: &Value| ["key", "value", "payload"].contains(&name) && (value.is_object() || value.is_array());
+    let is_nested = |name: &str, value: &Value| {
+        ["key", "value", "payload"].contains(&name) && (value.is_object() || value.is_array())
+    };
     if object.iter().any(|(name, value)| is_nested(name, value)) {
-        let texts: BTreeMap<String, &RawValue> = serde_json::from_slice(line).expect("the line is an object");
-        object.iter_mut().filter(|(name, value)| is_nested(name, value)).for_each(|(name, value)| *value = texts[name].get().into());
+        let texts: BTreeMap<String, &RawValue> =
+            serde_json::from_slice(line).expect("the line is an object");
+        object
+            .iter_mut()
+            .filter(|(name, value)| is_nested(name, value))
+            .for_each(|(name, value)| *value = texts[name].get().into());
     }
 }
 
 /// Headers may also be one object, or a list in which names and values alternate.
 fn as_list(headers: Value) -> Value {
     match headers {
-        Value::Object(all) => all.into_iter().map(|(key, value)| json!({ "key": key, "value": value })).collect(),
-        Value::Array(all) if all.first().is_some_and(Value::is_string) && all.len().is_multiple_of(2) => {
+        Value::Object(all) => {
+            all.into_iter().map(|(key, value)| json!({ "key": key, "value": value })).collect()
+        }
+        Value::Array(all)
+            if all.first().is_some_and(Value::is_string) && all.len().is_multiple_of(2) =>
+        {
             all.chunks(2).map(|pair| json!({ "key": pair[0], "value": pair[1] })).collect()
         }
-        other @ (Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Array(_)) => other,
+        other @ (Value::Null
+        | Value::Bool(_)
+        | Value::Number(_)
+        | Value::String(_)
+        | Value::Array(_)) => other,
     }
 }
 
 /// The key and the value of an object that has nothing else.
 fn take(mut object: Map<String, Value>) -> Result<(Option<Bytes>, Option<Bytes>), String> {
     let has_value = object.contains_key("value") || object.contains_key("value_base64");
-    let mut bytes = |name: &str| match (object.remove(&format!("{name}_base64")), object.remove(name)) {
-        (Some(exact), _) => {
-            let decoded = exact.as_str().and_then(|text| STANDARD.decode(text).ok());
-            decoded.map(|bytes| Some(Bytes::from(bytes))).ok_or(format!("`{name}_base64` is not Base64"))
-        }
-        (None, None | Some(Value::Null)) => Ok(None),
-        (None, Some(Value::String(text))) => Ok(Some(text.into())),
-        (None, Some(_)) => Err(format!("`{name}` must be a string or null")),
-    };
+    let mut bytes =
+        |name: &str| match (object.remove(&format!("{name}_base64")), object.remove(name)) {
+            (Some(exact), _) => {
+                let decoded = exact.as_str().and_then(|text| STANDARD.decode(text).ok());
+                decoded
+                    .map(|bytes| Some(Bytes::from(bytes)))
+                    .ok_or(format!("`{name}_base64` is not Base64"))
+            }
+            (None, None | Some(Value::Null)) => Ok(None),
+            (None, Some(Value::String(text))) => Ok(Some(text.into())),
+            (None, Some(_)) => Err(format!("`{name}` must be a string or null")),
+        };
     let pair = (bytes("key")?, bytes("value")?);
     match object.keys().next() {
-        Some(name) => Err(format!("the field {name:?} is unknown (to send each line as it is, omit `-f json`)")),
+        Some(name) => Err(format!(
+            "the field {name:?} is unknown (to send each line as it is, omit `-f json`)"
+        )),
         None if !has_value => Err("`value` is missing; use null for a tombstone".to_owned()),
         None => Ok(pair),
     }
@@ -123,21 +162,36 @@ mod tests {
 
     #[test]
     fn every_kind_of_bytes_survives() {
-        let kinds = [None, Some(&b""[..]), Some("é\n\0".as_bytes()), Some(b"\xff\xfe")].map(|bytes| bytes.map(Bytes::from_static));
+        let kinds = [None, Some(&b""[..]), Some("é\n\0".as_bytes()), Some(b"\xff\xfe")]
+            .map(|bytes| bytes.map(Bytes::from_static));
         for bytes in &kinds {
-            let headers = kinds.iter().map(|value| Header { name: bytes.clone().unwrap_or_default(), value: value.clone() }).collect();
+            let headers = kinds
+                .iter()
+                .map(|value| Header {
+                    name: bytes.clone().unwrap_or_default(),
+                    value: value.clone(),
+                })
+                .collect();
             let payload = Payload { key: bytes.clone(), value: bytes.clone(), headers };
-            let record = Record { offset: Offset(1), timestamp: Timestamp(5), payload: payload.clone() };
-            let expected = Input { payload, timestamp: Some(Timestamp(5)), partition: Some(PartitionIndex(2)), is_copy: true };
-            assert_eq!(read(write(&TopicPartition::new("t", 2), &record).to_string().as_bytes()), Ok(expected));
+            let record =
+                Record { offset: Offset(1), timestamp: Timestamp(5), payload: payload.clone() };
+            let expected = Input {
+                payload,
+                timestamp: Some(Timestamp(5)),
+                partition: Some(PartitionIndex(2)),
+                is_copy: true,
+            };
+            assert_eq!(
+                read(write(&TopicPartition::new("t", 2), &record).to_string().as_bytes()),
+                Ok(expected)
+            );
         }
     }
 
     #[test]
     fn the_output_of_kcat_and_headers_as_an_object_are_read() {
         let ours = read(br#"{"key": "k", "value": "v", "timestamp": 5, "headers": [{"key": "a", "value": "b"}]}"#).unwrap();
-        let kcat =
-            r#"{"topic":"t","partition":0,"offset":1,"tstype":"create","ts":5,"broker":1,"headers":["a","b"],"key":"k","payload":"v"}"#;
+        let kcat = r#"{"topic":"t","partition":0,"offset":1,"tstype":"create","ts":5,"broker":1,"headers":["a","b"],"key":"k","payload":"v"}"#;
         for line in [kcat, r#"{"key": "k", "value": "v", "timestamp": 5, "headers": {"a": "b"}}"#] {
             let input = read(line.as_bytes()).unwrap();
             assert_eq!((&input.payload, input.timestamp), (&ours.payload, ours.timestamp));
@@ -147,7 +201,8 @@ mod tests {
     #[test]
     fn an_object_as_the_value_is_sent_as_it_was_written() {
         let value = r#"{"z": 12345678901234567890123, "a": [1.10, "\u00e9"]}"#;
-        let Input { payload, .. } = read(format!(r#"{{"key": [1], "value": {value} }}"#).as_bytes()).unwrap();
+        let Input { payload, .. } =
+            read(format!(r#"{{"key": [1], "value": {value} }}"#).as_bytes()).unwrap();
         assert_eq!((payload.key, payload.value), (Some("[1]".into()), Some(value.into())));
     }
 

@@ -1,4 +1,5 @@
-//! `klamm restore`: gives a running cluster the topics, records and group offsets that a lost one left in the bucket.
+//! `klamm restore`: gives a running cluster the topics, records and group offsets that a lost one
+//! left in the bucket.
 
 use super::ask::{self, Bootstrap, check_connection};
 use super::output::{Output, Table, outln, printable};
@@ -20,12 +21,15 @@ use std::time::Duration;
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  klamm restore server.properties --dry-run            show what the bucket holds, and check the cluster
-  klamm restore server.properties                      restore everything
+  klamm restore server.properties --dry-run            show what \
+                        the bucket holds, and check the cluster
+  klamm restore server.properties                      \
+                        restore everything
   klamm restore --url file:///mnt/tiered -t orders     restore one topic
   klamm restore server.properties -c retention.ms=-1   keep records that have expired since
 
-The new cluster must be running, with the same remote.log.storage.url. The old cluster's objects are copied, and never changed.
+The new cluster must be running, with the same remote.log.storage.url. The old cluster's objects \
+                        are copied, and never changed.
 To resume a restore that failed or was interrupted, run the command again.")]
 pub(super) struct Restore {
     /// A node's properties file, for `remote.log.storage.url` and `rsm.config.*`
@@ -58,7 +62,8 @@ pub(super) struct Restore {
     /// Succeed even if a committed transaction may be restored only in part
     #[arg(long)]
     accept_split_transactions: bool,
-    /// Do not download the segments first. Corrupt segments and split transactions then go unnoticed
+    /// Do not download the segments first. Corrupt segments and split transactions then go
+    /// unnoticed
     #[arg(long)]
     skip_verify: bool,
     /// How long to wait for the cluster at each step
@@ -71,7 +76,10 @@ pub(super) struct Restore {
 }
 
 fn owner(text: &str) -> Result<Owner, &'static str> {
-    Owner::parse(text).ok_or("expected the 16 hexadecimal digits of a top folder in the bucket; without --from, the command lists them")
+    Owner::parse(text).ok_or(
+        "expected the 16 hexadecimal digits of a top folder in the bucket; without --from, the \
+         command lists them",
+    )
 }
 
 impl Restore {
@@ -96,25 +104,48 @@ impl Restore {
     }
 
     fn bucket(&self) -> Result<(Arc<dyn Bucket>, String), Failure> {
-        let options: Vec<String> = self.options.iter().cloned().chain(self.url.iter().map(|url| format!("{URL}={url}"))).collect();
+        let options: Vec<String> = self
+            .options
+            .iter()
+            .cloned()
+            .chain(self.url.iter().map(|url| format!("{URL}={url}")))
+            .collect();
         let config = format::load(self.file.as_ref(), &options, false, |_| {})?.config;
-        let missing = || vec![format!("no bucket is named; give a properties file that sets `{URL}`, or --url")];
+        let missing = || {
+            vec![format!("no bucket is named; give a properties file that sets `{URL}`, or --url")]
+        };
         let (url, options) = remote::settings(&config).ok_or_else(missing)?;
         Ok((remote::connect(&url, &options).map_err(|why| vec![why])?, url))
     }
 
-    async fn restore(&self, bucket: &dyn Bucket, admin: &mut Admin, options: &Options) -> Result<(), Error> {
+    async fn restore(
+        &self,
+        bucket: &dyn Bucket,
+        admin: &mut Admin,
+        options: &Options,
+    ) -> Result<(), Error> {
         let mut plan = restore::plan(bucket, admin, &Clock::new(), options).await?;
-        plan.warnings.iter().for_each(|warning| eprintln!("klamm: warning: {}", printable(warning)));
+        plan.warnings
+            .iter()
+            .for_each(|warning| eprintln!("klamm: warning: {}", printable(warning)));
         if !self.dry_run {
             // Draws on a terminal only.
-            let style = ProgressStyle::with_template("{bar:40} {bytes}/{total_bytes} {bytes_per_sec} {eta}").expect("a valid template");
-            let bar = ProgressBar::new(plan.pending_bytes()).with_style(style).with_finish(ProgressFinish::AndClear);
+            let style = ProgressStyle::with_template(
+                "{bar:40} {bytes}/{total_bytes} {bytes_per_sec} {eta}",
+            )
+            .expect("a valid template");
+            let bar = ProgressBar::new(plan.pending_bytes())
+                .with_style(style)
+                .with_finish(ProgressFinish::AndClear);
             bar.tick();
-            plan = restore::run(plan, bucket, admin, options, &|bytes| bar.inc(bytes)).await.map_err(|mut error| {
-                error.lines.push("the restore is incomplete; run the command again to resume it".to_owned());
-                error
-            })?;
+            plan = restore::run(plan, bucket, admin, options, &|bytes| bar.inc(bytes))
+                .await
+                .map_err(|mut error| {
+                    error.lines.push(
+                        "the restore is incomplete; run the command again to resume it".to_owned(),
+                    );
+                    error
+                })?;
         }
         self.print(&plan);
         let mut lines = Vec::new();
@@ -122,16 +153,20 @@ impl Restore {
             (
                 plan.shortfalls,
                 self.accept_incomplete,
-                "the result differs from the source, so keep the source; --accept-incomplete accepts that",
+                "the result differs from the source, so keep the source; --accept-incomplete \
+                 accepts that",
             ),
             (
                 plan.splits,
                 self.accept_split_transactions,
-                "transactions may be restored only in part; --accept-split-transactions accepts that",
+                "transactions may be restored only in part; --accept-split-transactions accepts \
+                 that",
             ),
         ] {
             if is_accepted {
-                problems.iter().for_each(|problem| eprintln!("klamm: warning: {}", printable(problem)));
+                problems
+                    .iter()
+                    .for_each(|problem| eprintln!("klamm: warning: {}", printable(problem)));
             } else if !problems.is_empty() {
                 lines.extend(problems.into_iter().chain([remedy.to_owned()]));
             }
@@ -140,10 +175,20 @@ impl Restore {
     }
 
     fn print(&self, plan: &Plan) {
-        let table = Table::new(["TOPIC", "PARTITION", "START", "END", "BYTES", "NEWEST TIMESTAMP"], plan.topics.iter().flat_map(rows));
-        let empty: Vec<&str> = plan.topics.iter().filter(|it| it.entry.remote.is_none()).map(|it| it.entry.name.as_str()).collect();
-        let bytes: u64 = plan.topics.iter().flat_map(|topic| &topic.manifests).map(Manifest::bytes).sum();
-        let (source, time, groups) = (plan.source.to_string(), time::format(plan.time), plan.groups());
+        let table = Table::new(
+            ["TOPIC", "PARTITION", "START", "END", "BYTES", "NEWEST TIMESTAMP"],
+            plan.topics.iter().flat_map(rows),
+        );
+        let empty: Vec<&str> = plan
+            .topics
+            .iter()
+            .filter(|it| it.entry.remote.is_none())
+            .map(|it| it.entry.name.as_str())
+            .collect();
+        let bytes: u64 =
+            plan.topics.iter().flat_map(|topic| &topic.manifests).map(Manifest::bytes).sum();
+        let (source, time, groups) =
+            (plan.source.to_string(), time::format(plan.time), plan.groups());
         if self.output.json {
             let object = json!({
                 "source": source, "cluster_id": plan.cluster, "catalog_time": time, "dry_run": self.dry_run, "partitions": table.to_json(),
@@ -157,13 +202,18 @@ impl Restore {
             outln!("not tiered, so without records: {}", printable(&empty.join(", ")));
         }
         let verb = if self.dry_run { "would restore" } else { "restored" };
-        outln!("{verb} {} topic(s) with {}, and the offsets of {groups} group(s)", plan.topics.len(), HumanBytes(bytes));
+        outln!(
+            "{verb} {} topic(s) with {}, and the offsets of {groups} group(s)",
+            plan.topics.len(),
+            HumanBytes(bytes)
+        );
     }
 }
 
 fn rows(topic: &Topic) -> impl Iterator<Item = [Value; 6]> {
     topic.manifests.iter().enumerate().map(|(partition, manifest)| {
-        let newest = manifest.segments().iter().map(|segment| segment.max_timestamp).max().map(time::format);
+        let newest =
+            manifest.segments().iter().map(|segment| segment.max_timestamp).max().map(time::format);
         [
             json!(topic.entry.name),
             json!(partition),

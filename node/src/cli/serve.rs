@@ -40,7 +40,8 @@ const START_MAX: Duration = Duration::from_secs(3);
 const LOOK_MAX: Duration = Duration::from_secs(3);
 /// How often a starting node asks a controller that does not answer for its cluster id.
 const COMPARISONS_MAX: usize = 20;
-/// The newest version of `DescribeCluster` that is asked with, and its number for controllers (KIP-919).
+/// The newest version of `DescribeCluster` that is asked with, and its number for controllers
+/// (KIP-919).
 const DESCRIBE_CLUSTER: i16 = 1;
 const OF_CONTROLLERS: i8 = 2;
 
@@ -48,14 +49,18 @@ const OF_CONTROLLERS: i8 = 2;
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  klamm serve                                          one node on 127.0.0.1:9092, with data in ./klamm-data
+  klamm serve                                          one node on 127.0.0.1:9092, with data in \
+                        ./klamm-data
   klamm serve --data /srv/klamm -o log.retention.hours=24
-  klamm serve server.properties                        use a properties file; run `klamm format` first
+  klamm serve server.properties                        use a properties file; run `klamm format` \
+                        first
   KLAMM_NUM_PARTITIONS=6 klamm serve                   set a property through the environment
-  klamm serve -o http.listen=127.0.0.1:9644            serve metrics, health checks and consumer lag over HTTP
+  klamm serve -o http.listen=127.0.0.1:9644            serve metrics, health checks and consumer \
+                        lag over HTTP
 
 Properties have Kafka's names. -o overrides the environment, which overrides the file.
-By default there is no TLS or authentication (see docs/SECURITY.md), so klamm listens on loopback only. To accept remote clients:
+By default there is no TLS or authentication (see docs/SECURITY.md), so klamm listens on loopback \
+                        only. To accept remote clients:
   klamm serve -o listeners=PLAINTEXT://:9092 -o advertised.listeners=PLAINTEXT://HOST:9092")]
 pub(super) struct Serve {
     /// Set a property
@@ -69,7 +74,8 @@ pub(super) struct Serve {
     strict: bool,
     #[command(flatten)]
     logging: Logging,
-    /// Properties file, in the format of Kafka's server.properties; its log directories must be formatted
+    /// Properties file, in the format of Kafka's server.properties; its log directories must be
+    /// formatted
     #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
     #[arg(skip)]
@@ -89,7 +95,14 @@ impl Serve {
 
     /// For a node that is configured and formatted already.
     pub(super) fn for_container(logging: Logging) -> Self {
-        Self { options: Vec::new(), data: None, strict: false, logging, file: None, is_container: true }
+        Self {
+            options: Vec::new(),
+            data: None,
+            strict: false,
+            logging,
+            file: None,
+            is_container: true,
+        }
     }
 
     pub(super) fn start(&self, loaded: Loaded) -> Result<(), Failure> {
@@ -124,7 +137,8 @@ impl Serve {
         let pages = Pages::open(config, &disks, has_acls).await?;
         let was_closed = config.log_dirs.iter().any(|dir| dir.join(CLEAN_FILE).is_file());
         let guard = takeover::keep_kafka_out(disks.iter().map(|(_, disk)| disk.clone()).collect());
-        let mut starting = std::pin::pin!(Node::start_with(config, security, world(cluster.clone(), disks, 1)));
+        let mut starting =
+            std::pin::pin!(Node::start_with(config, security, world(cluster.clone(), disks, 1)));
         let started = tokio::select! {
             biased;
             started = &mut starting => Some(started?),
@@ -133,7 +147,8 @@ impl Serve {
         let mut asked = started.is_none();
         let mut node = match started {
             Some(node) => node,
-            // Logs that need no scan are open soon, and must be closed as cleanly as they were; a scan can begin anew.
+            // Logs that need no scan are open soon, and must be closed as cleanly as they were; a
+            // scan can begin anew.
             None => tokio::select! {
                 biased;
                 started = &mut starting => started?,
@@ -146,8 +161,17 @@ impl Serve {
             node.stop();
         }
         pages.iter().for_each(|pages| pages.show(config, &node));
-        let addresses = node.addresses().iter().map(String::as_str).chain(pages.iter().map(Pages::address)).collect::<Vec<_>>();
-        println!("klamm is ready: {} (cluster {cluster}, node {})", addresses.join(", "), config.node);
+        let addresses = node
+            .addresses()
+            .iter()
+            .map(String::as_str)
+            .chain(pages.iter().map(Pages::address))
+            .collect::<Vec<_>>();
+        println!(
+            "klamm is ready: {} (cluster {cluster}, node {})",
+            addresses.join(", "),
+            config.node
+        );
         if self.is_container {
             tokio::spawn(announce_serving(node.viewer()));
         }
@@ -161,7 +185,10 @@ impl Serve {
                 signal = signals.next() => signal,
             };
             if asked {
-                return Err(format!("stopped immediately by a second signal ({signal}); the next start runs log recovery"));
+                return Err(format!(
+                    "stopped immediately by a second signal ({signal}); the next start runs log \
+                     recovery"
+                ));
             }
             info!("received {signal}; shutting down");
             asked = true;
@@ -173,11 +200,20 @@ impl Serve {
         }
     }
 
-    async fn identity(&self, config: &Config, connector: &Connector, disks: &[NamedDisk<Disk>]) -> Result<Identity, String> {
+    async fn identity(
+        &self,
+        config: &Config,
+        connector: &Connector,
+        disks: &[NamedDisk<Disk>],
+    ) -> Result<Identity, String> {
         let identity = match (identity::read_with(disks, config.metadata_dir).await?, &self.file) {
             (Found::Formatted(identity), _) => identity,
             (Found::Empty, Some(file)) => {
-                let remedy = self.remedy(config, file, cluster_there_is(founding::servers(config), connector).await);
+                let remedy = self.remedy(
+                    config,
+                    file,
+                    cluster_there_is(founding::servers(config), connector).await,
+                );
                 return Err(format!("{} is not formatted; {remedy}", config.log_dirs[0].display()));
             }
             (Found::Empty, None) => first_start(config, disks).await?,
@@ -185,7 +221,8 @@ impl Serve {
         if identity.node != config.node {
             let first = config.log_dirs[usize::from(config.metadata_dir.0)].display();
             return Err(format!(
-                "{first} belongs to node {}, but `node.id` is {}; correct `node.id`, or use another directory",
+                "{first} belongs to node {}, but `node.id` is {}; correct `node.id`, or use \
+                 another directory",
                 identity.node, config.node
             ));
         }
@@ -194,33 +231,51 @@ impl Serve {
 }
 
 impl Serve {
-    /// How to format the folders, for the cluster that answers where the quorum should be, or for a new one.
+    /// How to format the folders, for the cluster that answers where the quorum should be, or for a
+    /// new one.
     fn remedy(&self, config: &Config, file: &Path, there_is: Option<String>) -> String {
         // A format needs no secret, so such options are left out of the printed command.
-        let is_secret = |option: &str| option.split_once('=').is_none_or(|(key, value)| secrets::is_secret(key.trim(), value));
-        let options: String = self.options.iter().filter(|option| !is_secret(option)).map(|option| format!("-o '{option}' ")).collect();
-        let line =
-            |cluster: &str, founders: &str| format!("\n\n    klamm format --cluster-id {cluster} {founders}{options}{}\n", file.display());
+        let is_secret = |option: &str| {
+            option.split_once('=').is_none_or(|(key, value)| secrets::is_secret(key.trim(), value))
+        };
+        let options: String = self
+            .options
+            .iter()
+            .filter(|option| !is_secret(option))
+            .map(|option| format!("-o '{option}' "))
+            .collect();
+        let line = |cluster: &str, founders: &str| {
+            format!(
+                "\n\n    klamm format --cluster-id {cluster} {founders}{options}{}\n",
+                file.display()
+            )
+        };
         if let Some(cluster) = there_is {
             let founders = if config.roles.controller { "--no-initial-controllers " } else { "" };
             return format!(
-                "the cluster already exists. To join it, or to replace a node that lost its disk, run{}",
+                "the cluster already exists. To join it, or to replace a node that lost its disk, \
+                 run{}",
                 line(&cluster, founders)
             );
         }
         let new = identity::new_uuid().to_string();
-        let fixed = config.given.get("controller.quorum.voters").is_some_and(|voters| !voters.is_empty());
+        let fixed =
+            config.given.get("controller.quorum.voters").is_some_and(|voters| !voters.is_empty());
         if fixed || !config.roles.controller {
             return format!("using the cluster id that all nodes share, run{}", line("ID", ""));
         }
         if founding::is_alone(config) {
             return format!("to create a single-node cluster, run{}", line(&new, ""));
         }
-        let own = config.controllers().into_iter().next().map(|e| Address { host: e.host, port: e.port });
-        let own = own.map_or_else(String::new, |address| format!("{}@{address}:{}", config.node, identity::new_uuid()));
+        let own =
+            config.controllers().into_iter().next().map(|e| Address { host: e.host, port: e.port });
+        let own = own.map_or_else(String::new, |address| {
+            format!("{}@{address}:{}", config.node, identity::new_uuid())
+        });
         let listed = format!("--initial-controllers {own},ID@HOST:PORT:DIRECTORY-ID,... ");
         format!(
-            "to create a cluster with this node as an initial controller, run this on each controller, with the same list:{}\nor, to join an existing cluster:{}",
+            "to create a cluster with this node as an initial controller, run this on each \
+             controller, with the same list:{}\nor, to join an existing cluster:{}",
             line(&new, &listed),
             line("ID", "--no-initial-controllers ")
         )
@@ -237,15 +292,22 @@ async fn announce_serving(viewer: Viewer) {
     }
 }
 
-async fn take_over(config: &Config, disks: &[NamedDisk<Disk>], inspection: Inspection) -> Result<(), String> {
-    let compacts_by_default = config.given.get("log.cleanup.policy").is_some_and(|policy| policy.contains("compact"));
+async fn take_over(
+    config: &Config,
+    disks: &[NamedDisk<Disk>],
+    inspection: Inspection,
+) -> Result<(), String> {
+    let compacts_by_default =
+        config.given.get("log.cleanup.policy").is_some_and(|policy| policy.contains("compact"));
     let dirs: Vec<Disk> = disks.iter().map(|(_, disk)| disk.clone()).collect();
     // The node uses the metadata log where it is, even if the order of `log.dirs` has changed.
-    let found = (0..).map(DirId).zip(&config.log_dirs).find(|(_, dir)| dir.join(METADATA_FOLDER).exists());
-    let done = takeover::take_over(&dirs, found.map_or(config.metadata_dir, |(id, _)| id), &|topic| {
-        inspection.is_compacted(topic, compacts_by_default)
-    })
-    .await;
+    let found =
+        (0..).map(DirId).zip(&config.log_dirs).find(|(_, dir)| dir.join(METADATA_FOLDER).exists());
+    let done =
+        takeover::take_over(&dirs, found.map_or(config.metadata_dir, |(id, _)| id), &|topic| {
+            inspection.is_compacted(topic, compacts_by_default)
+        })
+        .await;
     done.map_err(|(dir, error)| {
         let why = if error.kind() == ErrorKind::WouldBlock {
             "another process holds its lock; stop Kafka first".to_owned()
@@ -258,7 +320,8 @@ async fn take_over(config: &Config, disks: &[NamedDisk<Disk>], inspection: Inspe
     Ok(())
 }
 
-/// Logs both ids if the controller belongs to another cluster. The quorum's own error response carries neither.
+/// Logs both ids if the controller belongs to another cluster. The quorum's own error response
+/// carries neither.
 async fn compare_cluster_ids(controller: Address, connector: Connector, ours: String) {
     for _ in 0..COMPARISONS_MAX {
         match cluster_there_is(vec![controller.clone()], &connector).await {
@@ -266,8 +329,9 @@ async fn compare_cluster_ids(controller: Address, connector: Connector, ours: St
             Some(theirs) => {
                 let theirs = theirs.escape_debug();
                 return error!(
-                    "cluster id mismatch: this node was formatted for cluster {ours}, but the controller at {controller} belongs to cluster \
-                     {theirs}. All nodes must be formatted with the same --cluster-id"
+                    "cluster id mismatch: this node was formatted for cluster {ours}, but the \
+                     controller at {controller} belongs to cluster {theirs}. All nodes must be \
+                     formatted with the same --cluster-id"
                 );
             }
             None => tokio::time::sleep(LOOK_MAX).await,
@@ -279,37 +343,57 @@ async fn compare_cluster_ids(controller: Address, connector: Connector, ours: St
 async fn cluster_there_is(servers: Vec<Address>, connector: &Connector) -> Option<String> {
     let ask = DescribeClusterRequest { endpoint_type: OF_CONTROLLERS, ..Default::default() };
     let mut quorum = Admin::new(servers).with_connector(connector.clone());
-    let answer = tokio::time::timeout(LOOK_MAX, quorum.send(ask.into(), DESCRIBE_CLUSTER)).await.ok()?.ok()?;
-    if let Response::DescribeCluster(told) = answer { told.error_code.is_none().then_some(told.cluster_id) } else { None }
+    let answer = tokio::time::timeout(LOOK_MAX, quorum.send(ask.into(), DESCRIBE_CLUSTER))
+        .await
+        .ok()?
+        .ok()?;
+    if let Response::DescribeCluster(told) = answer {
+        told.error_code.is_none().then_some(told.cluster_id)
+    } else {
+        None
+    }
 }
 
-/// In a test build (feature `sim`), takes one guard of the core away on this thread: the one that `MUTANT` names. So a consistency test is shown
-/// a broken broker, which it must find.
+/// In a test build (feature `sim`), takes one guard of the core away on this thread: the one that
+/// `MUTANT` names. So a consistency test is shown a broken broker, which it must find.
 fn take_guard_away() {
     #[cfg(feature = "sim")]
     if let Ok(name) = std::env::var("MUTANT") {
-        let named = klamm_protocol::probe::Mutation::ALL.iter().copied().find(|mutant| mutant.name() == name);
-        klamm_protocol::probe::activate(Some(named.expect("MUTANT names a mutant of `cargo sim mutants`")));
+        let named = klamm_protocol::probe::Mutation::ALL
+            .iter()
+            .copied()
+            .find(|mutant| mutant.name() == name);
+        klamm_protocol::probe::activate(Some(
+            named.expect("MUTANT names a mutant of `cargo sim mutants`"),
+        ));
     }
 }
 
 /// Formats empty folders as a cluster of one node.
 async fn first_start(config: &Config, disks: &[NamedDisk<Disk>]) -> Result<Identity, String> {
-    let plan = founding::plan(config, identity::new_uuid().to_string(), Founders::Unsaid, None, Clock::new().now().wall)?;
+    let plan = founding::plan(
+        config,
+        identity::new_uuid().to_string(),
+        Founders::Unsaid,
+        None,
+        Clock::new().now().wall,
+    )?;
     for (path, _) in identity::format(&plan, disks).await? {
         println!("created cluster {} in {}", plan.owner.cluster, path.display());
     }
     Ok(plan.owner)
 }
 
-/// The folders of `log.dirs`, made if need be. The node can do without all but the one that holds the metadata log.
+/// The folders of `log.dirs`, made if need be. The node can do without all but the one that holds
+/// the metadata log.
 fn disks_to_serve(config: &Config) -> Result<Vec<NamedDisk<Disk>>, String> {
     require_log_dirs(config)?;
     let open = |(at, dir): (usize, &PathBuf)| match Disk::new(dir) {
         Ok(disk) => Ok((dir.clone(), disk)),
         Err(_) if at != usize::from(config.metadata_dir.0) => Ok((dir.clone(), Disk::as_is(dir))),
         Err(e) => Err(format!(
-            "cannot create {}: {e}; it holds the metadata log, so repair it or list a working directory first in `log.dirs`",
+            "cannot create {}: {e}; it holds the metadata log, so repair it or list a working \
+             directory first in `log.dirs`",
             dir.display()
         )),
     };
@@ -321,22 +405,33 @@ pub(super) fn disks(config: &Config) -> Result<Vec<NamedDisk<Disk>>, String> {
     require_log_dirs(config)?;
     let open = |dir: &PathBuf| {
         Disk::new(dir).map(|disk| (dir.clone(), disk)).map_err(|e| {
-            format!("cannot create {}: {e}; use another directory in `log.dirs`, or give this user write permission", dir.display())
+            format!(
+                "cannot create {}: {e}; use another directory in `log.dirs`, or give this user \
+                 write permission",
+                dir.display()
+            )
         })
     };
     config.log_dirs.iter().map(open).collect()
 }
 
-/// Kafka's default is in the temporary directory, which the system cleans. It is used only if it is formatted already.
+/// Kafka's default is in the temporary directory, which the system cleans. It is used only if it is
+/// formatted already.
 fn require_log_dirs(config: &Config) -> Result<(), String> {
     if ["log.dirs", "log.dir"].iter().any(|key| config.given.get(key).is_some()) {
         return Ok(());
     }
     let default = config.log_dirs[0].display();
     if !config.log_dirs[0].join(MetaProperties::FILE).exists() {
-        return Err(format!("`log.dirs` is not set; set it to a lasting directory. The system may delete the default, {default}"));
+        return Err(format!(
+            "`log.dirs` is not set; set it to a lasting directory. The system may delete the \
+             default, {default}"
+        ));
     }
-    warn!("`log.dirs` is not set, so the data is in {default}, where the system may delete it; stop the node, move it and set `log.dirs`");
+    warn!(
+        "`log.dirs` is not set, so the data is in {default}, where the system may delete it; stop \
+         the node, move it and set `log.dirs`"
+    );
     Ok(())
 }
 
@@ -353,7 +448,8 @@ pub(super) fn world(cluster: String, disks: Vec<NamedDisk<Disk>>, nodes: usize) 
         clock: Clock::new(),
         seed: u64::from_le_bytes(seed),
         sizes,
-        // The store writes into the page cache in place: threads of its own keep that from the tasks of the connections.
+        // The store writes into the page cache in place: threads of its own keep that from the
+        // tasks of the connections.
         run_store: Box::new(move |store| {
             let _context = handle.enter();
             klamm_sys::blocking::spawn_thread("store".to_owned(), store)
@@ -368,8 +464,12 @@ mod tests {
 
     #[test]
     fn the_default_log_directory_is_used_only_if_it_is_formatted() {
-        let default = std::env::temp_dir().join(format!("klamm-default-dir-{}", std::process::id()));
-        let config = Config { log_dirs: vec![default.clone()], ..klamm_net::config::read(Given::default()).unwrap().config };
+        let default =
+            std::env::temp_dir().join(format!("klamm-default-dir-{}", std::process::id()));
+        let config = Config {
+            log_dirs: vec![default.clone()],
+            ..klamm_net::config::read(Given::default()).unwrap().config
+        };
         for refused in [disks(&config), disks_to_serve(&config)] {
             assert!(refused.unwrap_err().contains("`log.dirs` is not set") && !default.exists());
         }

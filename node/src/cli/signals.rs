@@ -4,14 +4,16 @@ use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::Instant;
 
-/// Signals within this time of the first count as one. `timeout` and some supervisors signal a process and then its group.
+/// Signals within this time of the first count as one. `timeout` and some supervisors signal a
+/// process and then its group.
 const BURST: Duration = Duration::from_secs(1);
 
 /// SIGTERM, SIGINT and SIGHUP.
 pub(super) struct StopSignals {
     terminate: Signal,
     interrupt: Signal,
-    /// `None` under `nohup`, and after the first signal: a closing terminal sends SIGHUP more than once.
+    /// `None` under `nohup`, and after the first signal: a closing terminal sends SIGHUP more than
+    /// once.
     hangup: Option<Signal>,
     first_at: Option<Instant>,
 }
@@ -55,7 +57,9 @@ impl StopSignals {
 /// Whether the process was started with SIGHUP ignored. Installing a handler would undo that.
 fn is_hangup_ignored() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
+    let mask = status
+        .lines()
+        .find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
     // The lowest bit stands for signal 1, SIGHUP.
     mask.is_some_and(|mask| mask & 1 == 1)
 }

@@ -1,4 +1,5 @@
-//! Keeps records and names from controlling a terminal. All output of the commands passes through [`escape`] if it goes to one.
+//! Keeps records and names from controlling a terminal. All output of the commands passes through
+//! [`escape`] if it goes to one.
 
 use std::borrow::Cow;
 use std::io::{self, IsTerminal, Write};
@@ -13,17 +14,27 @@ macro_rules! eprintln {
     ($($text:tt)*) => { drop($crate::cli::terminal::write_line(std::io::stderr(), format_args!($($text)*))) };
 }
 
-pub(super) fn write_line(mut out: impl Write + IsTerminal, text: std::fmt::Arguments<'_>) -> io::Result<()> {
+pub(super) fn write_line(
+    mut out: impl Write + IsTerminal,
+    text: std::fmt::Arguments<'_>,
+) -> io::Result<()> {
     let line = format!("{text}\n");
-    if out.is_terminal() { out.write_all(escape(line.as_bytes()).as_bytes()) } else { out.write_all(line.as_bytes()) }
+    if out.is_terminal() {
+        out.write_all(escape(line.as_bytes()).as_bytes())
+    } else {
+        out.write_all(line.as_bytes())
+    }
 }
 
-/// Whether a character can start an escape sequence, move the cursor, or change the direction of the text around it.
+/// Whether a character can start an escape sequence, move the cursor, or change the direction of
+/// the text around it.
 pub(super) fn is_unsafe(c: char) -> bool {
-    c.is_control() || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+    c.is_control()
+        || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// Keeps line feeds and tabs. Other unsafe characters become `\u001b`, so that JSON keeps its meaning, and bytes that are not UTF-8 become `\x9b`.
+/// Keeps line feeds and tabs. Other unsafe characters become `\u001b`, so that JSON keeps its
+/// meaning, and bytes that are not UTF-8 become `\x9b`.
 pub(super) fn escape(bytes: &[u8]) -> Cow<'_, str> {
     let needs_escape = |c: char| is_unsafe(c) && c != '\n' && c != '\t';
     if let Ok(text) = std::str::from_utf8(bytes)
@@ -59,6 +70,10 @@ mod tests {
     #[test]
     fn json_keeps_its_meaning() {
         let value = serde_json::json!({ "k\u{202e}": "\\\u{9b}\u{1b}\u{7f}" });
-        assert_eq!(serde_json::from_str::<serde_json::Value>(&escape(value.to_string().as_bytes())).unwrap(), value);
+        assert_eq!(
+            serde_json::from_str::<serde_json::Value>(&escape(value.to_string().as_bytes()))
+                .unwrap(),
+            value
+        );
     }
 }

@@ -17,8 +17,12 @@ use klamm_protocol::collections::SharedSort as _;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::Uuid;
 use klamm_protocol::topic::TopicPartition;
-use klamm_protocol::wire::api::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
-use klamm_protocol::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
+use klamm_protocol::wire::api::create_partitions::{
+    CreatePartitionsRequest, CreatePartitionsTopic,
+};
+use klamm_protocol::wire::api::create_topics::{
+    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
+};
 use klamm_protocol::wire::api::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
 use klamm_protocol::wire::api::metadata::MetadataResponsePartition;
 use klamm_protocol::{Request, Response};
@@ -27,7 +31,11 @@ use serde_json::{Value, json};
 /// `ConfigSource` of a value that the topic itself has.
 const DYNAMIC_TOPIC: i8 = 1;
 /// Configs of Kafka 3.9 that a topic may still have, although brokers no longer describe them.
-const REMOVED_KEYS: [&str; 3] = ["message.downconversion.enable", "message.format.version", "message.timestamp.difference.max.ms"];
+const REMOVED_KEYS: [&str; 3] = [
+    "message.downconversion.enable",
+    "message.format.version",
+    "message.timestamp.difference.max.ms",
+];
 /// How long a broker may take to have it done everywhere.
 const TIMEOUT_MS: i32 = 30_000;
 
@@ -144,10 +152,16 @@ impl Topic {
                     create(&mut admin, names, (partitions, replicas), &configs, if_not_exists).await
                 }
                 Action::List { internal, output } => list(&mut admin, internal, output).await,
-                Action::Describe { names, all, output } => describe(&mut admin, &names, all, output).await,
+                Action::Describe { names, all, output } => {
+                    describe(&mut admin, &names, all, output).await
+                }
                 Action::Trim(trim) => trim.run(&mut admin).await,
-                Action::Grow { name, partitions, internal } => grow(&mut admin, name, partitions, internal).await,
-                Action::Delete { names, internal, confirm } => delete(&mut admin, names, internal, confirm).await,
+                Action::Grow { name, partitions, internal } => {
+                    grow(&mut admin, name, partitions, internal).await
+                }
+                Action::Delete { names, internal, confirm } => {
+                    delete(&mut admin, names, internal, confirm).await
+                }
                 Action::Configure { name, set, unset, force, confirm } => {
                     configure(&mut admin, &name, (&set, &unset), force, confirm).await
                 }
@@ -163,19 +177,44 @@ async fn create(
     configs: &[String],
     may_exist: bool,
 ) -> Result<(), String> {
-    let configs = configs.iter().map(|text| pair(text).map(|(name, value)| CreatableTopicConfig { name, value: Some(value) }));
+    let configs = configs.iter().map(|text| {
+        pair(text).map(|(name, value)| CreatableTopicConfig { name, value: Some(value) })
+    });
     let configs: Vec<_> = configs.collect::<Result<_, _>>()?;
-    let topic = |name| CreatableTopic { name, num_partitions, replication_factor, configs: configs.clone(), ..CreatableTopic::default() };
-    let request = CreateTopicsRequest { topics: names.into_iter().map(topic).collect(), timeout_ms: TIMEOUT_MS, validate_only: false };
+    let topic = |name| CreatableTopic {
+        name,
+        num_partitions,
+        replication_factor,
+        configs: configs.clone(),
+        ..CreatableTopic::default()
+    };
+    let request = CreateTopicsRequest {
+        topics: names.into_iter().map(topic).collect(),
+        timeout_ms: TIMEOUT_MS,
+        validate_only: false,
+    };
     let response = admin.send(Request::CreateTopics(request), 7).await?;
-    let Response::CreateTopics(response) = response else { return Err(unexpected_response(&response)) };
+    let Response::CreateTopics(response) = response else {
+        return Err(unexpected_response(&response));
+    };
     let mut refused = Vec::new();
     for topic in response.topics {
-        match accept(&format!("cannot create `{}`", topic.name), topic.error_code, topic.error_message.as_deref()) {
+        match accept(
+            &format!("cannot create `{}`", topic.name),
+            topic.error_code,
+            topic.error_message.as_deref(),
+        ) {
             Ok(()) => {
-                outln!("created {} with {} partition(s), {} replica(s) each", topic.name, topic.num_partitions, topic.replication_factor)
+                outln!(
+                    "created {} with {} partition(s), {} replica(s) each",
+                    topic.name,
+                    topic.num_partitions,
+                    topic.replication_factor
+                )
             }
-            Err(_) if may_exist && topic.error_code == ErrorCode::TOPIC_ALREADY_EXISTS => outln!("{} exists, and is unchanged", topic.name),
+            Err(_) if may_exist && topic.error_code == ErrorCode::TOPIC_ALREADY_EXISTS => {
+                outln!("{} exists, and is unchanged", topic.name)
+            }
             Err(why) => refused.push(why),
         }
     }
@@ -186,20 +225,41 @@ async fn list(admin: &mut Admin, internal: bool, output: Output) -> Result<(), S
     let mut topics = admin.metadata(None).await?.topics;
     topics.shared_sort_by(|a, b| a.name.cmp(&b.name));
     let rows = topics.iter().filter(|topic| internal || !topic.is_internal).map(|topic| {
-        [json!(topic.name), json!(topic.partitions.len()), json!(topic.partitions.first().map_or(0, |p| p.replica_nodes.len()))]
+        [
+            json!(topic.name),
+            json!(topic.partitions.len()),
+            json!(topic.partitions.first().map_or(0, |p| p.replica_nodes.len())),
+        ]
     });
-    output.list(&Table::new(["TOPIC", "PARTITIONS", "REPLICAS"], rows), "no topics yet; create one with `klamm topic create NAME`");
+    output.list(
+        &Table::new(["TOPIC", "PARTITIONS", "REPLICAS"], rows),
+        "no topics yet; create one with `klamm topic create NAME`",
+    );
     Ok(())
 }
 
-async fn describe(admin: &mut Admin, names: &[String], all: bool, output: Output) -> Result<(), String> {
-    let (metadata, mut objects, mut dirs) = (admin.metadata(Some(names)).await?, Vec::new(), LogDirs::default());
-    let all_partitions =
-        metadata.topics.iter().flat_map(|topic| topic.partitions.iter().map(|it| (topic.name.as_deref().unwrap_or_default(), it)));
-    let parts: Vec<_> = all_partitions.clone().map(|(name, it)| TopicPartition::new(name, it.partition_index.0)).collect();
+async fn describe(
+    admin: &mut Admin,
+    names: &[String],
+    all: bool,
+    output: Output,
+) -> Result<(), String> {
+    let (metadata, mut objects, mut dirs) =
+        (admin.metadata(Some(names)).await?, Vec::new(), LogDirs::default());
+    let all_partitions = metadata.topics.iter().flat_map(|topic| {
+        topic.partitions.iter().map(|it| (topic.name.as_deref().unwrap_or_default(), it))
+    });
+    let parts: Vec<_> = all_partitions
+        .clone()
+        .map(|(name, it)| TopicPartition::new(name, it.partition_index.0))
+        .collect();
     let (starts, ends) = offsets::known_bounds(admin, &parts).await?;
-    let has_responded =
-        |id| all_partitions.clone().zip(&parts).any(|((_, partition), part)| partition.leader_id == id && ends.contains_key(part));
+    let has_responded = |id| {
+        all_partitions
+            .clone()
+            .zip(&parts)
+            .any(|((_, partition), part)| partition.leader_id == id && ends.contains_key(part))
+    };
     for broker in metadata.brokers.iter().filter(|broker| has_responded(broker.node_id)) {
         // Sizes need a permission on the cluster, which a topic's owner may not have.
         drop(briefly(dirs.add(admin, &metadata, broker)).await);
@@ -221,14 +281,20 @@ async fn describe(admin: &mut Admin, names: &[String], all: bool, output: Output
                 json!(dirs.sizes.get(&part)),
             ]
         });
-        let mut table = Table::new(["PARTITION", "LEADER", "REPLICAS", "ISR", "START", "END", "BYTES"], rows);
+        let mut table =
+            Table::new(["PARTITION", "LEADER", "REPLICAS", "ISR", "START", "END", "BYTES"], rows);
         let settings = configs::describe(admin, None, TOPIC, &name).await;
-        if settings.as_ref().is_ok_and(|settings| configs::value(settings, ENABLE) == Some("true")) {
+        if settings.as_ref().is_ok_and(|settings| configs::value(settings, ENABLE) == Some("true"))
+        {
             table.append_columns(tiers(&name, &topic.partitions, &dirs));
         }
         let id = (topic.topic_id != Uuid::ZERO).then(|| topic.topic_id.to_string());
         if !output.json {
-            outln!("{name}: {} partition(s){}", topic.partitions.len(), id.as_ref().map(|id| format!(", id {id}")).unwrap_or_default());
+            outln!(
+                "{name}: {} partition(s){}",
+                topic.partitions.len(),
+                id.as_ref().map(|id| format!(", id {id}")).unwrap_or_default()
+            );
             table.print();
         }
         let mut settings = settings?;
@@ -238,7 +304,9 @@ async fn describe(admin: &mut Admin, names: &[String], all: bool, output: Output
             objects.push(json!({ "topic": name, "id": id, "partitions": table.to_json(), "configs": settings }));
         } else if !settings.is_empty() {
             outln!("settings:");
-            settings.iter().for_each(|s| outln!("  {}={}", s.name, printable(s.value.as_deref().unwrap_or(""))));
+            settings.iter().for_each(|s| {
+                outln!("  {}={}", s.name, printable(s.value.as_deref().unwrap_or("")))
+            });
         }
     }
     if output.json {
@@ -251,7 +319,8 @@ async fn describe(admin: &mut Admin, names: &[String], all: bool, output: Output
 fn tiers(name: &str, partitions: &[MetadataResponsePartition], dirs: &LogDirs) -> Table {
     let rows = partitions.iter().map(|p| {
         let tiers = dirs.tiers.get(&(TopicPartition::new(name, p.partition_index.0), p.leader_id));
-        let numbers = tiers.map_or([-1; 3], |it| [it.local_start.0, it.uploaded_to.0, it.remote_bytes]);
+        let numbers =
+            tiers.map_or([-1; 3], |it| [it.local_start.0, it.uploaded_to.0, it.remote_bytes]);
         numbers.map(|number| json!((number >= 0).then_some(number)))
     });
     Table::new(["LOCAL START", "UPLOADED TO", "REMOTE BYTES"], rows)
@@ -260,20 +329,42 @@ fn tiers(name: &str, partitions: &[MetadataResponsePartition], dirs: &LogDirs) -
 /// Apache Kafka would carry out the request.
 async fn refuse_internal(admin: &mut Admin, names: &[String], verb: &str) -> Result<(), String> {
     let topics = admin.metadata(Some(names)).await?.topics;
-    let Some(name) = topics.into_iter().filter(|topic| topic.is_internal).find_map(|topic| topic.name) else { return Ok(()) };
-    Err(format!("cannot {verb} `{name}`: it is an internal topic, and groups or transactions would lose their state; --internal allows it"))
+    let Some(name) =
+        topics.into_iter().filter(|topic| topic.is_internal).find_map(|topic| topic.name)
+    else {
+        return Ok(());
+    };
+    Err(format!(
+        "cannot {verb} `{name}`: it is an internal topic, and groups or transactions would lose \
+         their state; --internal allows it"
+    ))
 }
 
-async fn grow(admin: &mut Admin, name: String, count: i32, allows_internal: bool) -> Result<(), String> {
+async fn grow(
+    admin: &mut Admin,
+    name: String,
+    count: i32,
+    allows_internal: bool,
+) -> Result<(), String> {
     if !allows_internal {
         refuse_internal(admin, std::slice::from_ref(&name), "grow").await?;
     }
     let topic = CreatePartitionsTopic { name, count, assignments: None };
-    let request = CreatePartitionsRequest { topics: vec![topic], timeout_ms: TIMEOUT_MS, validate_only: false };
+    let request = CreatePartitionsRequest {
+        topics: vec![topic],
+        timeout_ms: TIMEOUT_MS,
+        validate_only: false,
+    };
     let response = admin.send(Request::CreatePartitions(request), 3).await?;
-    let Response::CreatePartitions(response) = response else { return Err(unexpected_response(&response)) };
+    let Response::CreatePartitions(response) = response else {
+        return Err(unexpected_response(&response));
+    };
     for result in response.results {
-        accept(&format!("cannot add partitions to `{}`", result.name), result.error_code, result.error_message.as_deref())?;
+        accept(
+            &format!("cannot add partitions to `{}`", result.name),
+            result.error_code,
+            result.error_message.as_deref(),
+        )?;
         outln!("{} has {count} partitions", result.name);
     }
     Ok(())
@@ -283,11 +374,17 @@ async fn grow(admin: &mut Admin, name: String, count: i32, allows_internal: bool
 async fn contents(admin: &mut Admin, name: &str) -> Result<String, String> {
     let parts = offsets::partitions(admin, name).await?;
     let (starts, ends) = offsets::known_bounds(admin, &parts).await?;
-    let count = (starts.len() == parts.len() && ends.len() == parts.len()).then_some(offsets::distance(&starts, &ends));
+    let count = (starts.len() == parts.len() && ends.len() == parts.len())
+        .then_some(offsets::distance(&starts, &ends));
     Ok(format!("{name}: this deletes {} in {} partition(s)", records(count), parts.len()))
 }
 
-async fn delete(admin: &mut Admin, names: Vec<String>, allows_internal: bool, confirm: Confirm) -> Result<(), String> {
+async fn delete(
+    admin: &mut Admin,
+    names: Vec<String>,
+    allows_internal: bool,
+    confirm: Confirm,
+) -> Result<(), String> {
     if !allows_internal {
         refuse_internal(admin, &names, "delete").await?;
     }
@@ -303,15 +400,24 @@ async fn delete(admin: &mut Admin, names: Vec<String>, allows_internal: bool, co
     if !confirm.approve(&losses)? {
         return Ok(());
     }
-    let topics = names.iter().map(|name| DeleteTopicState { name: Some(name.clone()), topic_id: Uuid::ZERO }).collect();
+    let topics = names
+        .iter()
+        .map(|name| DeleteTopicState { name: Some(name.clone()), topic_id: Uuid::ZERO })
+        .collect();
     // Each version reads one of the two lists.
     let request = DeleteTopicsRequest { topics, topic_names: names, timeout_ms: TIMEOUT_MS };
     let response = admin.send(Request::DeleteTopics(request), 6).await?;
-    let Response::DeleteTopics(response) = response else { return Err(unexpected_response(&response)) };
+    let Response::DeleteTopics(response) = response else {
+        return Err(unexpected_response(&response));
+    };
     let mut refused = Vec::new();
     for result in response.responses {
         let name = result.name.unwrap_or_default();
-        match accept(&format!("cannot delete `{name}`"), result.error_code, result.error_message.as_deref()) {
+        match accept(
+            &format!("cannot delete `{name}`"),
+            result.error_code,
+            result.error_message.as_deref(),
+        ) {
             Ok(()) => outln!("deleted {name}"),
             Err(why) => refused.push(why),
         }
@@ -328,12 +434,14 @@ async fn configure(
 ) -> Result<(), String> {
     if set.is_empty() && unset.is_empty() {
         return Err(format!(
-            "nothing to change; use `--set KEY=VALUE` or `--unset KEY` (`klamm topic describe {name} --all` lists the keys)"
+            "nothing to change; use `--set KEY=VALUE` or `--unset KEY` (`klamm topic describe \
+             {name} --all` lists the keys)"
         ));
     }
     let changes = configs::changes(set, unset)?;
     // The broker checks the keys that are set.
-    let is_known = |key: &str| force || klamm_config::topic::key(key).is_some() || REMOVED_KEYS.contains(&key);
+    let is_known =
+        |key: &str| force || klamm_config::topic::key(key).is_some() || REMOVED_KEYS.contains(&key);
     configs::check_keys(admin, None, (TOPIC, name), &changes[set.len()..], is_known).await?;
     Target { kind: TOPIC, name, at: None }.configure(admin, &changes, confirm).await
 }

@@ -19,8 +19,12 @@ use klamm_protocol::address::Address;
 use klamm_protocol::collections::SharedSort as _;
 use klamm_protocol::id::Offset;
 use klamm_protocol::topic::TopicPartition;
-use klamm_protocol::wire::api::describe_transactions::{DescribeTransactionsRequest, TransactionState};
-use klamm_protocol::wire::api::list_transactions::{self, ListTransactionsRequest, ListTransactionsResponse};
+use klamm_protocol::wire::api::describe_transactions::{
+    DescribeTransactionsRequest, TransactionState,
+};
+use klamm_protocol::wire::api::list_transactions::{
+    self, ListTransactionsRequest, ListTransactionsResponse,
+};
 use klamm_sys::clock::Clock;
 use std::time::Duration;
 
@@ -30,11 +34,14 @@ use std::time::Duration;
 Examples:
   klamm transaction list --state Ongoing
   klamm transaction describe payments-1
-  klamm transaction abort payments-1                      abort its open transaction and fence its producer
-  klamm transaction producers words:3                     show which transactions are open in a partition
+  klamm transaction abort payments-1                      abort its open transaction and fence its \
+                        producer
+  klamm transaction producers words:3                     show which transactions are open in a \
+                        partition
   klamm transaction abort -p words:3 --start-offset 1200  abort a hanging transaction
 
-A transaction hangs if it is open in a partition but not at its coordinator. It never times out, and blocks read_committed consumers.")]
+A transaction hangs if it is open in a partition but not at its coordinator. It never times out, \
+                        and blocks read_committed consumers.")]
 pub(super) struct Transaction {
     #[command(flatten)]
     bootstrap: Bootstrap,
@@ -79,7 +86,8 @@ enum Action {
         /// First offset of the hanging transaction, as shown by `klamm transaction producers`
         #[arg(long, value_name = "OFFSET", requires = "partition", value_parser = clap::value_parser!(i64).range(0..))]
         start_offset: Option<i64>,
-        /// Do not check that the transaction hangs. If it does not, its other partitions may still commit
+        /// Do not check that the transaction hangs. If it does not, its other partitions may still
+        /// commit
         #[arg(long, requires = "partition")]
         force: bool,
         #[command(flatten)]
@@ -94,10 +102,16 @@ impl Transaction {
             match self.action {
                 Action::List { state, output } => list(&mut admin, state, output).await,
                 Action::Describe { id, output } => describe(&mut admin, &id, output).await,
-                Action::Producers { partition, output } => partition::describe(&mut admin, &partition, output).await,
-                Action::Abort { id: Some(id), confirm, .. } => fence(&mut admin, &id, confirm).await,
+                Action::Producers { partition, output } => {
+                    partition::describe(&mut admin, &partition, output).await
+                }
+                Action::Abort { id: Some(id), confirm, .. } => {
+                    fence(&mut admin, &id, confirm).await
+                }
                 Action::Abort { id: None, partition, start_offset, force, confirm } => {
-                    let (partition, start) = partition.zip(start_offset).expect("the parser requires both without an id");
+                    let (partition, start) = partition
+                        .zip(start_offset)
+                        .expect("the parser requires both without an id");
                     partition::abort(&mut admin, &partition, Offset(start), force, confirm).await
                 }
             }
@@ -105,7 +119,8 @@ impl Transaction {
     }
 }
 
-/// The transactions that match the request, each with its coordinator, and an error for each broker that did not list its own.
+/// The transactions that match the request, each with its coordinator, and an error for each broker
+/// that did not list its own.
 async fn find(
     admin: &mut Admin,
     request: ListTransactionsRequest,
@@ -114,10 +129,15 @@ async fn find(
     for at in admin.metadata(Some(&[])).await?.brokers.iter().map(ask::address) {
         match transactions_at(admin, &at, request.clone()).await {
             Ok(response) if !response.unknown_state_filters.is_empty() => {
-                let known = "Empty, Ongoing, PrepareCommit, PrepareAbort, CompleteCommit or CompleteAbort";
-                return Err(format!("`--state {}`: expected {known}", printable(&response.unknown_state_filters[0])));
+                let known =
+                    "Empty, Ongoing, PrepareCommit, PrepareAbort, CompleteCommit or CompleteAbort";
+                return Err(format!(
+                    "`--state {}`: expected {known}",
+                    printable(&response.unknown_state_filters[0])
+                ));
             }
-            Ok(response) => found.extend(response.transaction_states.into_iter().map(|state| (at.clone(), state))),
+            Ok(response) => found
+                .extend(response.transaction_states.into_iter().map(|state| (at.clone(), state))),
             Err(why) => problems.push(format!("{at}: cannot list transactions: {why}")),
         }
     }
@@ -125,19 +145,31 @@ async fn find(
 }
 
 /// A long list may take its time, once the broker has responded at all.
-async fn transactions_at(admin: &mut Admin, at: &Address, request: ListTransactionsRequest) -> Result<ListTransactionsResponse, String> {
+async fn transactions_at(
+    admin: &mut Admin,
+    at: &Address,
+    request: ListTransactionsRequest,
+) -> Result<ListTransactionsResponse, String> {
     briefly(super::program::Program::at(admin, at)).await?;
     let response = admin.send_to(at, request.into(), 0).await?;
-    let Response::ListTransactions(response) = response else { return Err(unexpected_response(&response)) };
+    let Response::ListTransactions(response) = response else {
+        return Err(unexpected_response(&response));
+    };
     accept("refused", response.error_code, None).map(|()| response)
 }
 
 async fn list(admin: &mut Admin, state_filters: Vec<String>, output: Output) -> Result<(), String> {
-    let (mut found, problems) = find(admin, ListTransactionsRequest { state_filters, ..Default::default() }).await?;
+    let (mut found, problems) =
+        find(admin, ListTransactionsRequest { state_filters, ..Default::default() }).await?;
     found.shared_sort_by(|a, b| a.1.transactional_id.cmp(&b.1.transactional_id));
-    let rows = found
-        .into_iter()
-        .map(|(at, it)| [it.transactional_id.into(), it.transaction_state.into(), it.producer_id.0.into(), at.to_string().into()]);
+    let rows = found.into_iter().map(|(at, it)| {
+        [
+            it.transactional_id.into(),
+            it.transaction_state.into(),
+            it.producer_id.0.into(),
+            at.to_string().into(),
+        ]
+    });
     let table = Table::new(["TRANSACTIONAL ID", "STATE", "PRODUCER ID", "COORDINATOR"], rows);
     if problems.is_empty() || !table.is_empty() {
         output.list(&table, "no transactions found");
@@ -145,25 +177,42 @@ async fn list(admin: &mut Admin, state_filters: Vec<String>, output: Output) -> 
     if problems.is_empty() { Ok(()) } else { Err(problems.join("\n")) }
 }
 
-async fn state(admin: &mut Admin, coordinator: &Address, id: &str) -> Result<TransactionState, String> {
+async fn state(
+    admin: &mut Admin,
+    coordinator: &Address,
+    id: &str,
+) -> Result<TransactionState, String> {
     let request = DescribeTransactionsRequest { transactional_ids: vec![id.to_owned()] };
     let response = admin.send_to(coordinator, request.into(), 0).await?;
-    let Response::DescribeTransactions(response) = response else { return Err(unexpected_response(&response)) };
+    let Response::DescribeTransactions(response) = response else {
+        return Err(unexpected_response(&response));
+    };
     let name = printable(id);
-    let state = response.transaction_states.into_iter().next().ok_or_else(|| format!("the broker's response does not include `{name}`"))?;
+    let state = response
+        .transaction_states
+        .into_iter()
+        .next()
+        .ok_or_else(|| format!("the broker's response does not include `{name}`"))?;
     accept(&format!("`{name}`"), state.error_code, None)?;
     Ok(state)
 }
 
 /// The partitions of the open transaction.
 fn partitions(state: &TransactionState) -> impl Iterator<Item = TopicPartition> {
-    state.topics.iter().flat_map(|topic| topic.partitions.iter().map(|partition| TopicPartition::new(topic.topic.as_str(), partition.0)))
+    state.topics.iter().flat_map(|topic| {
+        topic
+            .partitions
+            .iter()
+            .map(|partition| TopicPartition::new(topic.topic.as_str(), partition.0))
+    })
 }
 
 async fn describe(admin: &mut Admin, id: &str, output: Output) -> Result<(), String> {
     let at = admin.transaction_coordinator(id).await?;
     let state = state(admin, &at, id).await?;
-    let parts = partitions(&state).map(|part| format!("{}:{}", part.topic, part.partition)).collect::<Vec<_>>();
+    let parts = partitions(&state)
+        .map(|part| format!("{}:{}", part.topic, part.partition))
+        .collect::<Vec<_>>();
     if output.json {
         let started = Some(state.transaction_start_time_ms.0).filter(|ms| *ms >= 0);
         let object = serde_json::json!({
@@ -193,13 +242,21 @@ async fn fence(admin: &mut Admin, id: &str, confirm: Confirm) -> Result<(), Stri
     let at = admin.transaction_coordinator(id).await?;
     let before = state(admin, &at, id).await?;
     let (name, count) = (printable(id), partitions(&before).count());
-    if !confirm.approve(&[format!("`{name}`: this fences its producer, and aborts its open records in {count} partition(s)")])? {
+    if !confirm.approve(&[format!(
+        "`{name}`: this fences its producer, and aborts its open records in {count} partition(s)"
+    )])? {
         return Ok(());
     }
-    let mut config = Config::new(producer::Config::new(Common::new(admin.bootstrap().to_vec())), id);
-    config.transaction_timeout = Duration::from_millis(before.transaction_timeout_ms.unsigned_abs().into());
-    let mut client =
-        Client::with_connector(TransactionalProducer::new(config, seed()), Clock::new(), "klamm-transaction", admin.connector().clone());
+    let mut config =
+        Config::new(producer::Config::new(Common::new(admin.bootstrap().to_vec())), id);
+    config.transaction_timeout =
+        Duration::from_millis(before.transaction_timeout_ms.unsigned_abs().into());
+    let mut client = Client::with_connector(
+        TransactionalProducer::new(config, seed()),
+        Clock::new(),
+        "klamm-transaction",
+        admin.connector().clone(),
+    );
     if let Event::Failed(code) = client.event().await {
         return Err(refusal(&format!("cannot fence the producer of `{name}`"), code, None));
     }

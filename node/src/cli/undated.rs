@@ -1,4 +1,5 @@
-//! Finds records whose timestamp says nothing about their age. A search by time passes over them, however fresh they are.
+//! Finds records whose timestamp says nothing about their age. A search by time passes over them,
+//! however fresh they are.
 
 use super::ask::{accept, leader};
 use super::time::PLAUSIBLE_MIN;
@@ -19,7 +20,11 @@ const BATCH_BYTES_MAX: usize = 1 << 30;
 const EMPTY_FETCHES_MAX: u32 = 60;
 
 /// The first such record among these offsets. It reads all before it.
-pub(super) async fn first(admin: &mut Admin, part: &TopicPartition, offsets: Range<Offset>) -> Result<Option<Record>, String> {
+pub(super) async fn first(
+    admin: &mut Admin,
+    part: &TopicPartition,
+    offsets: Range<Offset>,
+) -> Result<Option<Record>, String> {
     if offsets.is_empty() {
         return Ok(None);
     }
@@ -27,10 +32,18 @@ pub(super) async fn first(admin: &mut Admin, part: &TopicPartition, offsets: Ran
     let mut next = offsets.start;
     while next < offsets.end {
         for batch in fetch(admin, &at, part, next).await? {
-            let corrupt = |_| format!("{part}: cannot read the record batch at offset {}", batch.header().base_offset);
+            let corrupt = |_| {
+                format!(
+                    "{part}: cannot read the record batch at offset {}",
+                    batch.header().base_offset
+                )
+            };
             for record in Records::of(&batch, BATCH_BYTES_MAX).map_err(corrupt)? {
                 let record = record.map_err(corrupt)?;
-                if record.timestamp < PLAUSIBLE_MIN && offsets.contains(&record.offset) && !batch.header().is_control() {
+                if record.timestamp < PLAUSIBLE_MIN
+                    && offsets.contains(&record.offset)
+                    && !batch.header().is_control()
+                {
                     return Ok(Some(record));
                 }
             }
@@ -41,19 +54,42 @@ pub(super) async fn first(admin: &mut Admin, part: &TopicPartition, offsets: Ran
 }
 
 /// At least one batch.
-async fn fetch(admin: &mut Admin, at: &Address, part: &TopicPartition, from: Offset) -> Result<Vec<Batch>, String> {
-    let partition =
-        FetchPartition { partition: part.partition, fetch_offset: from, partition_max_bytes: FETCH_BYTES, ..Default::default() };
-    let topics = vec![FetchTopic { topic: part.topic.to_string(), partitions: vec![partition], ..Default::default() }];
-    let request = FetchRequest { max_wait_ms: 500, min_bytes: 1, max_bytes: FETCH_BYTES, topics, ..Default::default() };
+async fn fetch(
+    admin: &mut Admin,
+    at: &Address,
+    part: &TopicPartition,
+    from: Offset,
+) -> Result<Vec<Batch>, String> {
+    let partition = FetchPartition {
+        partition: part.partition,
+        fetch_offset: from,
+        partition_max_bytes: FETCH_BYTES,
+        ..Default::default()
+    };
+    let topics = vec![FetchTopic {
+        topic: part.topic.to_string(),
+        partitions: vec![partition],
+        ..Default::default()
+    }];
+    let request = FetchRequest {
+        max_wait_ms: 500,
+        min_bytes: 1,
+        max_bytes: FETCH_BYTES,
+        topics,
+        ..Default::default()
+    };
     let what = format!("cannot check the timestamps in {part}");
     for _ in 0..EMPTY_FETCHES_MAX {
         let response = admin.send_to(at, Request::Fetch(request.clone()), 12).await?;
-        let Response::Fetch(response) = response else { return Err(unexpected_response(&response)) };
+        let Response::Fetch(response) = response else {
+            return Err(unexpected_response(&response));
+        };
         accept(&what, response.error_code, None)?;
         for data in response.responses.iter().flat_map(|topic| &topic.partitions) {
             accept(&what, data.error_code, None)?;
-            let (batches, _) = Batch::readable(&data.records.as_ref().and_then(|records| records.bytes()).unwrap_or_default());
+            let (batches, _) = Batch::readable(
+                &data.records.as_ref().and_then(|records| records.bytes()).unwrap_or_default(),
+            );
             if !batches.is_empty() {
                 return Ok(batches);
             }

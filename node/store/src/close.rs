@@ -11,7 +11,12 @@ use klamm_log::store::StoreFault;
 use std::sync::Arc;
 
 /// Closes a directory that has no outstanding operations.
-pub(super) async fn close(cx: &DirContext, committer: &Arc<Committer>, table: &LogTable, mark: Bytes) -> Result<(), StoreFault> {
+pub(super) async fn close(
+    cx: &DirContext,
+    committer: &Arc<Committer>,
+    table: &LogTable,
+    mark: Bytes,
+) -> Result<(), StoreFault> {
     committer.close_journal().await?;
     let closed = at_most(cx.options.recoveries, table.all().into_iter().map(close_log)).await;
     cx.dir.check_online()?;
@@ -20,14 +25,18 @@ pub(super) async fn close(cx: &DirContext, committer: &Arc<Committer>, table: &L
     closed.into_iter().collect::<Result<(), StoreFault>>()?;
     let is_replayed = journal::admit_older_releases(&cx.dir.fs).await;
     if is_replayed.map_err(|error| cx.dir.take_offline(format!("closing the journal: {error}")))? {
-        replace(&cx.dir.fs, CLEAN_FILE, mark).await.map_err(|error| cx.dir.fault("replacing", CLEAN_FILE, &error))?;
+        replace(&cx.dir.fs, CLEAN_FILE, mark)
+            .await
+            .map_err(|error| cx.dir.fault("replacing", CLEAN_FILE, &error))?;
     }
     Ok(())
 }
 
 async fn close_log(log: Arc<Log>) -> Result<(), StoreFault> {
     log.quiesce().await;
-    log.seal(None).await.map_err(|fault| if fault == StoreFault::Gone { log.state().refusal() } else { fault })?;
+    log.seal(None)
+        .await
+        .map_err(|fault| if fault == StoreFault::Gone { log.state().refusal() } else { fault })?;
     let round = log.begin_round().ok_or(StoreFault::Gone)?;
     log.flush(&round).await?;
     log.dir.set_point(&log.folder, round.end);

@@ -1,4 +1,5 @@
-//! The operations that one log directory has accepted, and their outcomes until the driver takes them.
+//! The operations that one log directory has accepted, and their outcomes until the driver takes
+//! them.
 
 use super::tasks::lock;
 use klamm_log::store::op::Outcome;
@@ -74,6 +75,11 @@ mod tests {
         assert_eq!(completions.outstanding(), Outstanding { ops: 1, bytes: 10 });
         completions.finish(first, Ok(Stored::Done));
         assert_eq!(completions.outstanding(), Outstanding::default());
-        assert_eq!(std::iter::from_fn(|| completions.take()).map(|(ticket, _)| ticket.0).collect::<Vec<_>>(), [2, 1]);
+        assert_eq!(
+            std::iter::from_fn(|| completions.take())
+                .map(|(ticket, _)| ticket.0)
+                .collect::<Vec<_>>(),
+            [2, 1]
+        );
     }
 }

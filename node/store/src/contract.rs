@@ -1,4 +1,5 @@
-//! A test suite for the store's contract, for any `Fs`. The node runs it on the real disk, and the simulator on its simulated one.
+//! A test suite for the store's contract, for any `Fs`. The node runs it on the real disk, and the
+//! simulator on its simulated one.
 //!
 //! Each case gets its own disk. Dropping a store without `close` is equivalent to kill -9.
 
@@ -30,7 +31,10 @@ pub fn batch(base: i64, epoch: i32, records: i32, time: i64, value_bytes: usize)
     let mut builder = BatchBuilder::new(Compression::None, None);
     for record in 0..records {
         let value = Bytes::from(vec![u8::try_from(base % 251).expect("below 251"); value_bytes]);
-        builder.push(Timestamp(time + i64::from(record)), &Payload { key: None, value: Some(value), headers: Vec::new() });
+        builder.push(
+            Timestamp(time + i64::from(record)),
+            &Payload { key: None, value: Some(value), headers: Vec::new() },
+        );
     }
     builder.finish(Producer::NONE).stamp(Offset(base), LeaderEpoch(epoch))
 }
@@ -46,7 +50,8 @@ struct Subject<F: Fs> {
 }
 
 /// A short segment's worth of index entries, so that small tests have some.
-const OPTIONS: Options = Options { index_interval_bytes: 200, index_run: 64, open_files: 512, recoveries: 2 };
+const OPTIONS: Options =
+    Options { index_interval_bytes: 200, index_run: 64, open_files: 512, recoveries: 2 };
 
 impl<F: Fs + Clone> Subject<F> {
     async fn first(fs: &F) -> Self {
@@ -59,7 +64,9 @@ impl<F: Fs + Clone> Subject<F> {
         let (mut subject, found) = Self::with(fs, options).await;
         assert_eq!(found.id, Uuid([7; 16]));
         assert!(found.logs.is_empty());
-        subject.done(StoreOp::Create { log: LOG, dir: DIR, name: "t-0".into(), topic: TOPIC }).await;
+        subject
+            .done(StoreOp::Create { log: LOG, dir: DIR, name: "t-0".into(), topic: TOPIC })
+            .await;
         subject
     }
 
@@ -90,10 +97,13 @@ impl<F: Fs + Clone> Subject<F> {
         assert_eq!(self.ask(op).await, Ok(Stored::Done));
     }
 
-    /// Appends batches of `records` records each, as far as `end`; each epoch and time as the offset says.
+    /// Appends batches of `records` records each, as far as `end`; each epoch and time as the
+    /// offset says.
     async fn fill(&mut self, log: LogId, from: i64, to: i64, records: i32) {
-        let batches: Vec<Batch> =
-            (from..to).step_by(usize::try_from(records).expect("positive")).map(|at| at_offset(at, records)).collect();
+        let batches: Vec<Batch> = (from..to)
+            .step_by(usize::try_from(records).expect("positive"))
+            .map(|at| at_offset(at, records))
+            .collect();
         let end = Ok(Stored::Appended { end: Offset(to) });
         assert_eq!(self.ask(StoreOp::Append { log, at: Offset(from), batches }).await, end);
     }
@@ -105,7 +115,13 @@ impl<F: Fs + Clone> Subject<F> {
         }
     }
 
-    async fn locate(&mut self, log: LogId, from: i64, until: Offset, max_bytes: u32) -> Option<Located> {
+    async fn locate(
+        &mut self,
+        log: LogId,
+        from: i64,
+        until: Offset,
+        max_bytes: u32,
+    ) -> Option<Located> {
         match self.ask(StoreOp::Locate { log, from: Offset(from), until, max_bytes }).await {
             Ok(Stored::Located(located)) => located,
             other => panic!("{other:?}"),
@@ -115,10 +131,16 @@ impl<F: Fs + Clone> Subject<F> {
     /// The base offsets of the batches that a region holds, as who sends it would read them.
     async fn bases(&mut self, located: &Located) -> Vec<i64> {
         let file = self.store.files().resolve(&located.region).await.expect("the segment is there");
-        let bytes = file.read_at(located.region.position, located.region.len as usize).await.expect("readable");
+        let bytes = file
+            .read_at(located.region.position, located.region.len as usize)
+            .await
+            .expect("readable");
         assert_eq!(bytes.len(), located.region.len as usize);
         let batches = Batch::all(&bytes).expect("whole batches");
-        assert_eq!(batches.iter().map(|batch| batch.header().bytes).sum::<u32>(), located.region.len);
+        assert_eq!(
+            batches.iter().map(|batch| batch.header().bytes).sum::<u32>(),
+            located.region.len
+        );
         assert_eq!(batches[0].header().base_offset, located.first);
         batches.iter().map(|batch| batch.header().base_offset.0).collect()
     }
@@ -133,7 +155,10 @@ impl<F: Fs + Clone> Subject<F> {
     async fn end_by_load(&mut self, log: LogId) -> i64 {
         let mut at = self.start_of(log).await;
         loop {
-            match self.ask(StoreOp::Load { log, from: Offset(at), until: ALL, max_bytes: 700 }).await {
+            match self
+                .ask(StoreOp::Load { log, from: Offset(at), until: ALL, max_bytes: 700 })
+                .await
+            {
                 Ok(Stored::Loaded(batches)) => match batches.last() {
                     Some(last) => at = last.header().next_offset().0,
                     None => return at,
@@ -145,7 +170,10 @@ impl<F: Fs + Clone> Subject<F> {
 
     async fn start_of(&mut self, log: LogId) -> i64 {
         for at in 0.. {
-            match self.ask(StoreOp::Locate { log, from: Offset(at), until: ALL, max_bytes: 1 }).await {
+            match self
+                .ask(StoreOp::Locate { log, from: Offset(at), until: ALL, max_bytes: 1 })
+                .await
+            {
                 Err(StoreFault::Gone) => {}
                 _ => return at,
             }
@@ -198,8 +226,16 @@ pub async fn suite<F: Fs + Clone>(mut fresh: impl FnMut(&str) -> F) {
     clean::what_was_located_before_a_cleaning_is_read_there(&fresh("located")).await;
     clean::gaps_are_damage_unless_they_were_noted(&fresh("gaps")).await;
     clean::a_run_of_raised_base_offsets_is_not_a_gap(&fresh("raised")).await;
-    clean::a_segment_is_not_taken_for_a_former_one_of_its_name(&fresh("namesake-cut"), StoreOp::Truncate { log: LOG, to: Offset(0) }).await;
-    clean::a_segment_is_not_taken_for_a_former_one_of_its_name(&fresh("namesake"), StoreOp::Restart { log: LOG, at: Offset(0) }).await;
+    clean::a_segment_is_not_taken_for_a_former_one_of_its_name(
+        &fresh("namesake-cut"),
+        StoreOp::Truncate { log: LOG, to: Offset(0) },
+    )
+    .await;
+    clean::a_segment_is_not_taken_for_a_former_one_of_its_name(
+        &fresh("namesake"),
+        StoreOp::Restart { log: LOG, at: Offset(0) },
+    )
+    .await;
     clean::no_epoch_is_taken_to_reach_across_a_gap(&fresh("gap-epochs")).await;
 }
 
@@ -213,7 +249,10 @@ async fn appends_are_readable_when_done<F: Fs + Clone>(fs: &F) {
     assert_eq!(located.next, Offset(30));
     assert_eq!(s.bases(&located).await, (6..30).step_by(3).collect::<Vec<_>>());
     assert_eq!(s.locate(LOG, 30, ALL, 100).await, None, "the end is no fault");
-    assert_eq!(s.ask(StoreOp::Locate { log: LOG, from: Offset(31), until: ALL, max_bytes: 1 }).await, Err(StoreFault::Gone));
+    assert_eq!(
+        s.ask(StoreOp::Locate { log: LOG, from: Offset(31), until: ALL, max_bytes: 1 }).await,
+        Err(StoreFault::Gone)
+    );
     assert_eq!(s.ask(StoreOp::Sync { log: LogId(5) }).await, Err(StoreFault::Gone));
     assert_eq!(s.store.outstanding(), super::Outstanding::default());
 }
@@ -242,15 +281,31 @@ async fn operations_may_be_issued_at_once<F: Fs + Clone>(fs: &F) {
     for _ in &expected {
         got.push(s.store.completion().await);
     }
-    let outcome = |at: usize| got.iter().find(|(ticket, _)| *ticket == expected[at]).map(|(_, outcome)| outcome.clone()).expect("answered");
+    let outcome = |at: usize| {
+        got.iter()
+            .find(|(ticket, _)| *ticket == expected[at])
+            .map(|(_, outcome)| outcome.clone())
+            .expect("answered")
+    };
     assert_eq!(outcome(0), Ok(Stored::Done));
     assert_eq!(outcome(1), Ok(Stored::Done));
-    assert_eq!([outcome(2), outcome(3), outcome(5), outcome(7)], [2, 4, 6, 8].map(|end| Ok(Stored::Appended { end: Offset(end) })));
-    assert!(matches!(outcome(4), Ok(Stored::Synced { end }) if end >= Offset(4)), "{:?}", outcome(4));
+    assert_eq!(
+        [outcome(2), outcome(3), outcome(5), outcome(7)],
+        [2, 4, 6, 8].map(|end| Ok(Stored::Appended { end: Offset(end) }))
+    );
+    assert!(
+        matches!(outcome(4), Ok(Stored::Synced { end }) if end >= Offset(4)),
+        "{:?}",
+        outcome(4)
+    );
     assert_eq!(outcome(8), Ok(Stored::Synced { end: Offset(8) }));
     assert!(matches!(outcome(9), Ok(Stored::Space { total, free }) if 0 < free && free <= total));
-    let place = |at: usize| got.iter().position(|(ticket, _)| *ticket == expected[at]).expect("answered");
-    assert!([0, 2, 3, 5, 6, 7].is_sorted_by_key(|at| place(*at)), "writes end in the order of their issue");
+    let place =
+        |at: usize| got.iter().position(|(ticket, _)| *ticket == expected[at]).expect("answered");
+    assert!(
+        [0, 2, 3, 5, 6, 7].is_sorted_by_key(|at| place(*at)),
+        "writes end in the order of their issue"
+    );
     assert!(place(4) < place(8), "so do syncs");
 }
 
@@ -269,22 +324,34 @@ async fn a_region_is_bounded<F: Fs + Clone>(fs: &F) {
                     continue;
                 };
                 let expected: Vec<i64> = (base..base + 2 * whole).step_by(2).collect();
-                assert_eq!(s.bases(&located).await, expected, "from {from} until {until} max {max}");
+                assert_eq!(
+                    s.bases(&located).await,
+                    expected,
+                    "from {from} until {until} max {max}"
+                );
                 assert_eq!(located.next, Offset(base + 2 * whole));
             }
         }
     }
     assert_eq!(s.locate(LOG, 5, Offset(5), 100).await, None);
-    let loaded = s.ask(StoreOp::Load { log: LOG, from: Offset(3), until: Offset(9), max_bytes: 10 * size }).await;
+    let loaded = s
+        .ask(StoreOp::Load { log: LOG, from: Offset(3), until: Offset(9), max_bytes: 10 * size })
+        .await;
     let Ok(Stored::Loaded(batches)) = loaded else { panic!("{loaded:?}") };
-    assert_eq!(batches.iter().map(|batch| batch.header().base_offset.0).collect::<Vec<_>>(), [2, 4, 6]);
+    assert_eq!(
+        batches.iter().map(|batch| batch.header().base_offset.0).collect::<Vec<_>>(),
+        [2, 4, 6]
+    );
 }
 
 async fn an_append_must_begin_at_the_end<F: Fs + Clone>(fs: &F) {
     let mut s = Subject::first(fs).await;
     s.fill(LOG, 0, 4, 2).await;
     for (at, batches) in [(6, vec![at_offset(6, 2)]), (4, vec![at_offset(4, 2), at_offset(5, 2)])] {
-        assert_eq!(s.ask(StoreOp::Append { log: LOG, at: Offset(at), batches }).await, Err(StoreFault::Gone));
+        assert_eq!(
+            s.ask(StoreOp::Append { log: LOG, at: Offset(at), batches }).await,
+            Err(StoreFault::Gone)
+        );
         let recovered = s.reopened(StoreOp::Reopen { log: LOG }).await;
         assert_eq!(recovered.end, Offset(4));
     }
@@ -301,15 +368,24 @@ async fn segments_roll<F: Fs + Clone>(fs: &F) {
     s.fill(LOG, 200, 230, 5).await;
     assert_eq!(s.ask(StoreOp::Roll { log: LOG, at: Offset(7) }).await, Err(StoreFault::Gone));
     let recovered = s.reopened(StoreOp::Reopen { log: LOG }).await;
-    assert_eq!(recovered.segments.iter().map(|segment| segment.base.0).collect::<Vec<_>>(), [0, 50, 100, 150, 200]);
+    assert_eq!(
+        recovered.segments.iter().map(|segment| segment.base.0).collect::<Vec<_>>(),
+        [0, 50, 100, 150, 200]
+    );
     for from in [0, 49, 50, 51, 149, 150, 199, 200, 229] {
         let located = s.locate(LOG, from, ALL, u32::MAX).await.expect("all offsets are there");
         assert_eq!(located.region.segment, Offset(from / 50 * 50));
         assert_eq!(located.first, Offset(from / 5 * 5));
         assert_eq!(located.next, Offset((from / 50 * 50 + 50).min(230)));
     }
-    let names: Vec<String> = fs.list("t-0").await.expect("its folder").into_iter().map(|entry| entry.name).collect();
-    for name in ["00000000000000000050.index", "00000000000000000050.timeindex", "00000000000000000050.log", "partition.metadata"] {
+    let names: Vec<String> =
+        fs.list("t-0").await.expect("its folder").into_iter().map(|entry| entry.name).collect();
+    for name in [
+        "00000000000000000050.index",
+        "00000000000000000050.timeindex",
+        "00000000000000000050.log",
+        "partition.metadata",
+    ] {
         assert!(names.contains(&name.to_owned()), "{name} is missing in {names:?}");
     }
 }
@@ -321,17 +397,33 @@ async fn a_segment_may_begin_behind_a_gap<F: Fs + Clone>(fs: &F) {
     s.fill(LOG, 0, 4, 2).await;
     for far in [FAR, 2 * FAR] {
         s.done(StoreOp::Roll { log: LOG, at: Offset(far) }).await;
-        let append = StoreOp::Append { log: LOG, at: Offset(far), batches: vec![batch(far, 1, 2, 2_000, 5)] };
+        let append = StoreOp::Append {
+            log: LOG,
+            at: Offset(far),
+            batches: vec![batch(far, 1, 2, 2_000, 5)],
+        };
         assert_eq!(s.ask(append).await, Ok(Stored::Appended { end: Offset(far + 2) }));
     }
-    assert_eq!(s.locate(LOG, 4, ALL, u32::MAX).await.expect("what is behind the gap").first, Offset(FAR));
+    assert_eq!(
+        s.locate(LOG, 4, ALL, u32::MAX).await.expect("what is behind the gap").first,
+        Offset(FAR)
+    );
     s.sync(LOG).await;
     drop(s);
     let (mut s, found) = Subject::again(fs).await;
     let state = found.logs[0].state.as_ref().expect("a gap is no damage");
-    assert_eq!(state.segments.iter().map(|segment| segment.base.0).collect::<Vec<_>>(), [0, FAR, 2 * FAR]);
+    assert_eq!(
+        state.segments.iter().map(|segment| segment.base.0).collect::<Vec<_>>(),
+        [0, FAR, 2 * FAR]
+    );
     assert_eq!(state.end, Offset(2 * FAR + 2));
-    assert_eq!(s.locate(found.logs[0].log, FAR + 2, ALL, u32::MAX).await.expect("what is behind the gap").first, Offset(2 * FAR));
+    assert_eq!(
+        s.locate(found.logs[0].log, FAR + 2, ALL, u32::MAX)
+            .await
+            .expect("what is behind the gap")
+            .first,
+        Offset(2 * FAR)
+    );
 }
 
 async fn a_search_by_time_is_exact<F: Fs + Clone>(fs: &F) {
@@ -341,7 +433,9 @@ async fn a_search_by_time_is_exact<F: Fs + Clone>(fs: &F) {
     s.fill(LOG, 200, 300, 4).await;
     // A batch from the past does not hide what came before it.
     let late = batch(300, 30, 2, 500, 5);
-    s.ask(StoreOp::Append { log: LOG, at: Offset(300), batches: vec![late] }).await.expect("appended");
+    s.ask(StoreOp::Append { log: LOG, at: Offset(300), batches: vec![late] })
+        .await
+        .expect("appended");
     for (time, from, until, expected) in [
         (0, 0, 302, Some((0, 1000))),
         (1000, 0, 302, Some((0, 1000))),
@@ -355,7 +449,14 @@ async fn a_search_by_time_is_exact<F: Fs + Clone>(fs: &F) {
         (1300, 0, 302, None),
         (400, 300, 302, Some((300, 500))),
     ] {
-        let found = s.ask(StoreOp::FindTime { log: LOG, time: Timestamp(time), from: Offset(from), until: Offset(until) }).await;
+        let found = s
+            .ask(StoreOp::FindTime {
+                log: LOG,
+                time: Timestamp(time),
+                from: Offset(from),
+                until: Offset(until),
+            })
+            .await;
         let expected = expected.map(|(offset, time): (i64, i64)| {
             let epoch = LeaderEpoch(i32::try_from(offset / 4 * 4 / 10).expect("small"));
             FoundTime { offset: Offset(offset), time: Timestamp(time), epoch }
@@ -380,15 +481,19 @@ async fn small_files_are_replaced<F: Fs + Clone>(fs: &F) {
         );
     }
     s.done(StoreOp::Save { dir: DIR, name: "t-0/parts".into(), bytes: "0123456789".into() }).await;
-    for (from, max_bytes, expected) in [(0, 4, "0123"), (8, 4, "89"), (10, 4, ""), (99, 4, ""), (3, 0, "")] {
-        let read = s.ask(StoreOp::Read { dir: DIR, name: "t-0/parts".into(), from, max_bytes }).await;
+    for (from, max_bytes, expected) in
+        [(0, 4, "0123"), (8, 4, "89"), (10, 4, ""), (99, 4, ""), (3, 0, "")]
+    {
+        let read =
+            s.ask(StoreOp::Read { dir: DIR, name: "t-0/parts".into(), from, max_bytes }).await;
         assert_eq!(read, Ok(Stored::Read { size: 10, bytes: expected.into() }), "from {from}");
     }
     let nothing = StoreOp::Read { dir: DIR, name: "t-0/nothing".into(), from: 0, max_bytes: 1 };
     assert_eq!(s.ask(nothing).await, Err(StoreFault::Gone));
     s.done(StoreOp::Remove { dir: DIR, name: "top".into() }).await;
     s.done(StoreOp::Remove { dir: DIR, name: "top".into() }).await;
-    let gone = s.ask(StoreOp::Save { dir: DIR, name: "nowhere-0/x".into(), bytes: Bytes::new() }).await;
+    let gone =
+        s.ask(StoreOp::Save { dir: DIR, name: "nowhere-0/x".into(), bytes: Bytes::new() }).await;
     assert_eq!(gone, Err(StoreFault::Gone));
     let elsewhere = s.ask(StoreOp::Space { dir: DirId(9) }).await;
     assert!(matches!(elsewhere, Err(StoreFault::Offline { dir: DirId(9), .. })));
@@ -458,17 +563,24 @@ async fn segments_below_the_start_stay_until_they_are_discarded<F: Fs + Clone>(f
     let (log, state) = (found.logs[0].log, found.logs[0].state.as_ref().expect("whole"));
     assert_eq!((state.start, state.end, state.segments.len()), (Offset(15), Offset(20), 2));
     // One that the start has not seen goes as well.
-    s.done(StoreOp::Save { dir: DIR, name: format!("t-0/{:020}.snapshot", 7), bytes: Producers::default().encode() }).await;
+    s.done(StoreOp::Save {
+        dir: DIR,
+        name: format!("t-0/{:020}.snapshot", 7),
+        bytes: Producers::default().encode(),
+    })
+    .await;
     s.done(StoreOp::Discard { log, start: Offset(17), below: Offset(10) }).await;
     assert_eq!(s.reopened(StoreOp::Reopen { log }).await.start, Offset(17));
-    let mut names: Vec<String> = fs.list("t-0").await.expect("its folder").into_iter().map(|entry| entry.name).collect();
+    let mut names: Vec<String> =
+        fs.list("t-0").await.expect("its folder").into_iter().map(|entry| entry.name).collect();
     names.retain(|name| name.starts_with("0"));
     names.sort_unstable();
     let left = ["10.log", "10.snapshot", "20.snapshot"].map(|end| "0".repeat(18) + end);
     assert_eq!(names, left);
 }
 
-/// Seed 523336 of five nodes: each batch began a segment, and minutes of snapshots stood before each deletion.
+/// Seed 523336 of five nodes: each batch began a segment, and minutes of snapshots stood before
+/// each deletion.
 async fn snapshots_of_segments_that_are_to_go_hold_nothing_up<F: Fs + Clone>(fs: &F) {
     let mut s = Subject::first(fs).await;
     for at in (2..=20).step_by(2) {
@@ -479,7 +591,11 @@ async fn snapshots_of_segments_that_are_to_go_hold_nothing_up<F: Fs + Clone>(fs:
         }
     }
     s.done(StoreOp::Discard { log: LOG, start: Offset(15), below: Offset::ZERO }).await;
-    let save = |at: i64| StoreOp::Save { dir: DIR, name: format!("t-0/{at:020}.snapshot"), bytes: Producers::default().encode() };
+    let save = |at: i64| StoreOp::Save {
+        dir: DIR,
+        name: format!("t-0/{at:020}.snapshot"),
+        bytes: Producers::default().encode(),
+    };
     let issued: Vec<(i64, Ticket)> = (1..=10).map(|at| (at * 2, s.issue(save(at * 2)))).collect();
     let mut saved = Vec::new();
     for (at, ticket) in issued {
@@ -509,7 +625,8 @@ async fn a_batch_astray_is_not_taken_for_the_next<F: Fs + Clone>(fs: &F) {
     assert_eq!(s.end_by_load(found.logs[0].log).await, 8);
 }
 
-/// What names more than there is would else count as not yet there, and what names less would be passed over.
+/// What names more than there is would else count as not yet there, and what names less would be
+/// passed over.
 async fn a_batch_that_does_not_fit_is_damage<F: Fs + Clone>(fs: &F) {
     let mut s = Subject::first(fs).await;
     s.fill(LOG, 0, 30, 3).await;
@@ -517,7 +634,8 @@ async fn a_batch_that_does_not_fit_is_damage<F: Fs + Clone>(fs: &F) {
     s.fill(LOG, 30, 60, 3).await;
     let size = u64::from(at_offset(0, 3).header().bytes);
     for (segment, base) in [(0_i64, 12_i64), (30, 42)] {
-        let file = fs.open(&format!("t-0/{segment:020}.log"), Open::Existing).await.expect("its segment");
+        let file =
+            fs.open(&format!("t-0/{segment:020}.log"), Open::Existing).await.expect("its segment");
         let position = size * (base - segment).unsigned_abs() / 3;
         // The first offset, to much more and to less; the distance of the last one.
         for (byte, bit) in [(5, 1), (7, 8), (24, 1)] {
@@ -529,7 +647,10 @@ async fn a_batch_that_does_not_fit_is_damage<F: Fs + Clone>(fs: &F) {
                 StoreOp::Load { log: LOG, from: Offset(base + 1), until: Offset(60), max_bytes: 1 },
             ] {
                 let found = s.ask(op).await;
-                assert!(matches!(found, Err(StoreFault::Damaged { .. })), "byte {byte} of the batch at {base}: {found:?}");
+                assert!(
+                    matches!(found, Err(StoreFault::Damaged { .. })),
+                    "byte {byte} of the batch at {base}: {found:?}"
+                );
             }
             file.write_at(position + byte, &[there]).await.expect("written");
         }
@@ -544,29 +665,49 @@ async fn a_region_ends_before_a_corrupt_batch<F: Fs + Clone>(fs: &F) {
     s.fill(LOG, 9, 30_009, 30_000).await;
     s.fill(LOG, 30_009, 30_012, 3).await;
     let file = fs.open("t-0/00000000000000000000.log", Open::Existing).await.expect("its segment");
-    let (small, size) = (u64::from(at_offset(0, 3).header().bytes), file.size().await.expect("known"));
-    let locate = |from| StoreOp::Locate { log: LOG, from: Offset(from), until: ALL, max_bytes: u32::MAX };
+    let (small, size) =
+        (u64::from(at_offset(0, 3).header().bytes), file.size().await.expect("known"));
+    let locate =
+        |from| StoreOp::Locate { log: LOG, from: Offset(from), until: ALL, max_bytes: u32::MAX };
     // The checksum, a timestamp, and the last byte of a batch.
-    for (base, start, flipped) in [(3, small, small + 17), (6, 2 * small, 2 * small + 30), (9, 3 * small, size - small - 1)] {
+    for (base, start, flipped) in
+        [(3, small, small + 17), (6, 2 * small, 2 * small + 30), (9, 3 * small, size - small - 1)]
+    {
         let intact = file.read_at(flipped, 1).await.expect("readable");
         file.write_at(flipped, &[Bytes::from(vec![intact[0] ^ 1])]).await.expect("written");
-        let Ok(Stored::Located(Some(before))) = s.ask(locate(0)).await else { panic!("the first batch is intact") };
+        let Ok(Stored::Located(Some(before))) = s.ask(locate(0)).await else {
+            panic!("the first batch is intact")
+        };
         assert_eq!((u64::from(before.region.len), before.next), (start, Offset(base)));
-        assert_eq!(before.region.checksum, crc32c::crc32c(&file.read_at(0, start as usize).await.expect("readable")));
-        assert!(matches!(s.ask(locate(base)).await, Err(StoreFault::Damaged { at, .. }) if at == Offset(base)), "byte {flipped}");
+        assert_eq!(
+            before.region.checksum,
+            crc32c::crc32c(&file.read_at(0, start as usize).await.expect("readable"))
+        );
+        assert!(
+            matches!(s.ask(locate(base)).await, Err(StoreFault::Damaged { at, .. }) if at == Offset(base)),
+            "byte {flipped}"
+        );
         file.write_at(flipped, &[intact]).await.expect("written");
     }
-    let Ok(Stored::Located(Some(all))) = s.ask(locate(0)).await else { panic!("it is intact again") };
-    assert_eq!(all.region.checksum, crc32c::crc32c(&file.read_at(0, size as usize).await.expect("readable")));
+    let Ok(Stored::Located(Some(all))) = s.ask(locate(0)).await else {
+        panic!("it is intact again")
+    };
+    assert_eq!(
+        all.region.checksum,
+        crc32c::crc32c(&file.read_at(0, size as usize).await.expect("readable"))
+    );
 }
 
-/// Sealed segments are synced beside other work, and no file is kept open here: what is to be synced next may be gone by then.
+/// Sealed segments are synced beside other work, and no file is kept open here: what is to be
+/// synced next may be gone by then.
 async fn a_segment_may_go_before_its_sync<F: Fs + Clone>(fs: &F) {
     let mut subject = Subject::first_with(fs, Options { open_files: 0, ..OPTIONS }).await;
     for base in (0..200).step_by(10) {
         subject.fill(LOG, base, base + 10, 5).await;
         subject.done(StoreOp::Roll { log: LOG, at: Offset(base + 10) }).await;
-        subject.done(StoreOp::Discard { log: LOG, start: Offset(base + 10), below: Offset(base + 10) }).await;
+        subject
+            .done(StoreOp::Discard { log: LOG, start: Offset(base + 10), below: Offset(base + 10) })
+            .await;
     }
     assert_eq!(subject.sync(LOG).await, Offset(200));
 }
@@ -574,26 +715,45 @@ async fn a_segment_may_go_before_its_sync<F: Fs + Clone>(fs: &F) {
 async fn truncation_cuts_to_a_batch<F: Fs + Clone>(fs: &F) {
     let mut s = Subject::first(fs).await;
     s.fill(LOG, 0, 100, 4).await;
-    s.done(StoreOp::Save { dir: DIR, name: "t-0/00000000000000000100.snapshot".into(), bytes: Producers::default().encode() }).await;
+    s.done(StoreOp::Save {
+        dir: DIR,
+        name: "t-0/00000000000000000100.snapshot".into(),
+        bytes: Producers::default().encode(),
+    })
+    .await;
     s.done(StoreOp::Roll { log: LOG, at: Offset(100) }).await;
     s.fill(LOG, 100, 160, 4).await;
     s.sync(LOG).await;
     let same = s.reopened(StoreOp::Truncate { log: LOG, to: Offset(160) }).await;
     assert_eq!(same.end, Offset(160));
-    for (to, end, bases) in [(150, 148, vec![0, 100]), (100, 100, vec![0, 100]), (62, 60, vec![0]), (60, 60, vec![0])] {
+    for (to, end, bases) in
+        [(150, 148, vec![0, 100]), (100, 100, vec![0, 100]), (62, 60, vec![0]), (60, 60, vec![0])]
+    {
         let cut = s.reopened(StoreOp::Truncate { log: LOG, to: Offset(to) }).await;
         assert_eq!(cut.end, Offset(end), "to {to}");
-        assert_eq!(cut.segments.iter().map(|segment| segment.base.0).collect::<Vec<_>>(), bases, "to {to}");
+        assert_eq!(
+            cut.segments.iter().map(|segment| segment.base.0).collect::<Vec<_>>(),
+            bases,
+            "to {to}"
+        );
         assert!(cut.epochs.entries().iter().all(|(_, start)| *start < Offset(end)));
         assert_eq!(s.end_by_load(LOG).await, end);
         let max = cut.segments.iter().map(|segment| segment.max_timestamp).max();
         assert_eq!(max, Some(Timestamp(999 + end)));
-        let young = StoreOp::FindTime { log: LOG, time: Timestamp(1000 + end), from: Offset::ZERO, until: ALL };
+        let young = StoreOp::FindTime {
+            log: LOG,
+            time: Timestamp(1000 + end),
+            from: Offset::ZERO,
+            until: ALL,
+        };
         assert_eq!(s.ask(young).await, Ok(Stored::Found(None)), "no time of what was cut is found");
     }
     s.fill(LOG, 60, 80, 4).await;
-    let young = StoreOp::FindTime { log: LOG, time: Timestamp(1077), from: Offset::ZERO, until: ALL };
-    assert!(matches!(s.ask(young).await, Ok(Stored::Found(Some(found))) if found.offset == Offset(77)));
+    let young =
+        StoreOp::FindTime { log: LOG, time: Timestamp(1077), from: Offset::ZERO, until: ALL };
+    assert!(
+        matches!(s.ask(young).await, Ok(Stored::Found(Some(found))) if found.offset == Offset(77))
+    );
     drop(s);
     let (_, found) = Subject::again(fs).await;
     let state = found.logs[0].state.as_ref().expect("a cut is no damage");
@@ -603,15 +763,33 @@ async fn truncation_cuts_to_a_batch<F: Fs + Clone>(fs: &F) {
 async fn a_restart_drops_everything<F: Fs + Clone>(fs: &F) {
     let mut s = Subject::first(fs).await;
     s.fill(LOG, 0, 100, 4).await;
-    s.done(StoreOp::Save { dir: DIR, name: "t-0/00000000000000000100.snapshot".into(), bytes: Producers::default().encode() }).await;
-    s.done(StoreOp::Save { dir: DIR, name: "t-0/leader-epoch-checkpoint".into(), bytes: "0\n1\n7 0\n".into() }).await;
+    s.done(StoreOp::Save {
+        dir: DIR,
+        name: "t-0/00000000000000000100.snapshot".into(),
+        bytes: Producers::default().encode(),
+    })
+    .await;
+    s.done(StoreOp::Save {
+        dir: DIR,
+        name: "t-0/leader-epoch-checkpoint".into(),
+        bytes: "0\n1\n7 0\n".into(),
+    })
+    .await;
     s.done(StoreOp::Roll { log: LOG, at: Offset(100) }).await;
     s.fill(LOG, 100, 160, 4).await;
     s.sync(LOG).await;
-    let empty = Recovered { start: Offset(500), end: Offset(500), segments: vec![Segment::empty(Offset(500))], ..Recovered::empty() };
+    let empty = Recovered {
+        start: Offset(500),
+        end: Offset(500),
+        segments: vec![Segment::empty(Offset(500))],
+        ..Recovered::empty()
+    };
     assert_eq!(s.reopened(StoreOp::Restart { log: LOG, at: Offset(500) }).await, empty);
     assert_eq!(s.locate(LOG, 500, ALL, 1).await, None);
-    assert_eq!(s.ask(StoreOp::Locate { log: LOG, from: Offset(20), until: ALL, max_bytes: 1 }).await, Err(StoreFault::Gone));
+    assert_eq!(
+        s.ask(StoreOp::Locate { log: LOG, from: Offset(20), until: ALL, max_bytes: 1 }).await,
+        Err(StoreFault::Gone)
+    );
     s.fill(LOG, 500, 520, 4).await;
     s.sync(LOG).await;
     drop(s);
@@ -619,8 +797,13 @@ async fn a_restart_drops_everything<F: Fs + Clone>(fs: &F) {
     let state = found.logs[0].state.as_ref().expect("it is no damage");
     assert_eq!((state.start, state.end), (Offset(500), Offset(520)));
     let log = found.logs[0].log;
-    let names: Vec<String> = fs.list("t-0").await.expect("its folder").into_iter().map(|entry| entry.name).collect();
-    assert!(!names.iter().any(|name| name.starts_with("000000000000000000") || name.starts_with("00000000000000000100")), "{names:?}");
+    let names: Vec<String> =
+        fs.list("t-0").await.expect("its folder").into_iter().map(|entry| entry.name).collect();
+    assert!(
+        !names.iter().any(|name| name.starts_with("000000000000000000")
+            || name.starts_with("00000000000000000100")),
+        "{names:?}"
+    );
     // It may also begin where it began, and go on from there.
     assert_eq!(s.reopened(StoreOp::Restart { log, at: Offset(500) }).await, empty);
     s.fill(log, 500, 504, 4).await;
@@ -662,7 +845,10 @@ async fn a_kill_keeps_what_was_written<F: Fs + Clone>(fs: &F) {
     let state = found.logs[0].state.as_ref().expect("whole");
     assert_eq!((state.start, state.end), (Offset(0), Offset(160)));
     assert_eq!(state.segments[1].first_timestamp, Timestamp(1103));
-    assert_eq!((state.segments[0].max_timestamp, state.segments[0].max_timestamp_offset), (Timestamp(1099), Offset(99)));
+    assert_eq!(
+        (state.segments[0].max_timestamp, state.segments[0].max_timestamp_offset),
+        (Timestamp(1099), Offset(99))
+    );
     assert_eq!(found.logs[0].topic, TOPIC);
     let log = found.logs[0].log;
     assert_eq!(s.end_by_load(log).await, 160);
@@ -674,18 +860,32 @@ async fn a_torn_tail_is_cut<F: Fs + Clone>(fs: &F) {
     let mut s = Subject::first(fs).await;
     s.fill(LOG, 0, 40, 4).await;
     s.sync(LOG).await;
-    let synced = fs.open("t-0/00000000000000000000.log", Open::Existing).await.expect("there").size().await.expect("known");
+    let synced = fs
+        .open("t-0/00000000000000000000.log", Open::Existing)
+        .await
+        .expect("there")
+        .size()
+        .await
+        .expect("known");
     s.fill(LOG, 40, 48, 4).await;
     drop(s);
     let whole = fs.open("t-0/00000000000000000000.log", Open::Existing).await.expect("there");
     let end = whole.size().await.expect("known");
     let original = whole.read_at(0, usize::try_from(end).expect("small")).await.expect("readable");
-    // Cut within the last batch, with garbage, with zeros; a flipped bit in the batch before the last one.
+    // Cut within the last batch, with garbage, with zeros; a flipped bit in the batch before the
+    // last one.
     let torn: [(u64, Vec<u8>, i64); 4] = [
         (end - 1, vec![], 44),
         (end - 30, vec![0xAA; 500], 44),
         (end, vec![0; 4096], 48),
-        (synced + 70, original[usize::try_from(synced).expect("small") + 70..].iter().map(|byte| byte ^ 4).collect(), 40),
+        (
+            synced + 70,
+            original[usize::try_from(synced).expect("small") + 70..]
+                .iter()
+                .map(|byte| byte ^ 4)
+                .collect(),
+            40,
+        ),
     ];
     for (at, bytes, expected) in torn {
         whole.set_len(0).await.expect("cut");
@@ -696,7 +896,10 @@ async fn a_torn_tail_is_cut<F: Fs + Clone>(fs: &F) {
         fs.remove_file(super::BOUNDS_FILE).await.expect("the log was synced");
         fs.remove_file("recovery-point-offset-checkpoint").await.ok();
         let (mut s, found) = Subject::again(fs).await;
-        assert_eq!(found.logs[0].state.as_ref().expect("a torn tail is no damage").end, Offset(expected));
+        assert_eq!(
+            found.logs[0].state.as_ref().expect("a torn tail is no damage").end,
+            Offset(expected)
+        );
         let log = found.logs[0].log;
         assert_eq!(s.end_by_load(log).await, expected);
         s.fill(log, expected, expected + 4, 4).await;
@@ -718,13 +921,26 @@ async fn damage_below_the_recovery_point_is_not_cut<F: Fs + Clone>(fs: &F) {
     file.write_at(position, &[Bytes::from_static(b"!")]).await.expect("written");
     for _ in 0..2 {
         let (mut s, found) = Subject::again(fs).await;
-        assert!(matches!(&found.logs[0].state, Err(StoreFault::Damaged { at: Offset(12), .. })), "{:?}", found.logs[0].state);
+        assert!(
+            matches!(&found.logs[0].state, Err(StoreFault::Damaged { at: Offset(12), .. })),
+            "{:?}",
+            found.logs[0].state
+        );
         assert_eq!(found.logs[1].state.as_ref().expect("the other log is whole").end, Offset(8));
         assert_eq!(file.size().await.expect("known"), size);
-        let refused = s.ask(StoreOp::Append { log: found.logs[0].log, at: Offset(40), batches: vec![at_offset(40, 4)] }).await;
+        let refused = s
+            .ask(StoreOp::Append {
+                log: found.logs[0].log,
+                at: Offset(40),
+                batches: vec![at_offset(40, 4)],
+            })
+            .await;
         assert!(matches!(refused, Err(StoreFault::Damaged { .. })));
         let closed = s.store.close(Bytes::new()).await;
-        assert!(matches!(closed[..], [(DIR, Err(StoreFault::Damaged { .. }))]), "a damaged log is scanned again: {closed:?}");
+        assert!(
+            matches!(closed[..], [(DIR, Err(StoreFault::Damaged { .. }))]),
+            "a damaged log is scanned again: {closed:?}"
+        );
     }
     // A log that is too short is damaged as well.
     file.set_len(position - 80).await.expect("cut");
@@ -735,15 +951,22 @@ async fn damage_below_the_recovery_point_is_not_cut<F: Fs + Clone>(fs: &F) {
 /// A batch of the idempotent producer 5.
 fn idempotent(at: i64, sequence: i32) -> Batch {
     let mut builder = BatchBuilder::new(Compression::None, None);
-    builder.push(Timestamp(1000 + at), &Payload { key: None, value: Some(Bytes::from_static(b"v")), headers: Vec::new() });
-    let identity =
-        Producer { id: ProducerId(5), epoch: klamm_protocol::id::ProducerEpoch(0), sequence: klamm_protocol::id::Sequence(sequence) };
+    builder.push(
+        Timestamp(1000 + at),
+        &Payload { key: None, value: Some(Bytes::from_static(b"v")), headers: Vec::new() },
+    );
+    let identity = Producer {
+        id: ProducerId(5),
+        epoch: klamm_protocol::id::ProducerEpoch(0),
+        sequence: klamm_protocol::id::Sequence(sequence),
+    };
     builder.finish(identity).stamp(Offset(at), LeaderEpoch(3))
 }
 
 async fn derived_state_is_rebuilt<F: Fs + Clone>(fs: &F) {
     let mut s = Subject::first(fs).await;
-    let batches: Vec<Batch> = (0..10).map(|at| idempotent(at, i32::try_from(at).expect("small"))).collect();
+    let batches: Vec<Batch> =
+        (0..10).map(|at| idempotent(at, i32::try_from(at).expect("small"))).collect();
     let mut half = Producers::default();
     let mut all = Producers::default();
     for (at, batch) in batches.iter().enumerate() {
@@ -752,29 +975,51 @@ async fn derived_state_is_rebuilt<F: Fs + Clone>(fs: &F) {
             half.replay(batch.header());
         }
     }
-    s.ask(StoreOp::Append { log: LOG, at: Offset(0), batches: batches[..6].to_vec() }).await.expect("appended");
-    s.done(StoreOp::Save { dir: DIR, name: "t-0/00000000000000000006.snapshot".into(), bytes: half.encode() }).await;
+    s.ask(StoreOp::Append { log: LOG, at: Offset(0), batches: batches[..6].to_vec() })
+        .await
+        .expect("appended");
+    s.done(StoreOp::Save {
+        dir: DIR,
+        name: "t-0/00000000000000000006.snapshot".into(),
+        bytes: half.encode(),
+    })
+    .await;
     s.done(StoreOp::Roll { log: LOG, at: Offset(6) }).await;
-    s.ask(StoreOp::Append { log: LOG, at: Offset(6), batches: batches[6..].to_vec() }).await.expect("appended");
+    s.ask(StoreOp::Append { log: LOG, at: Offset(6), batches: batches[6..].to_vec() })
+        .await
+        .expect("appended");
     s.sync(LOG).await;
     drop(s);
-    for harm in ["none", "stale snapshot", "bad snapshot", "no snapshot", "huge snapshot", "bad epochs"] {
+    for harm in
+        ["none", "stale snapshot", "bad snapshot", "no snapshot", "huge snapshot", "bad epochs"]
+    {
         match harm {
             "stale snapshot" => {
-                let file = fs.open("t-0/00000000000000000011.snapshot", Open::Empty).await.expect("made");
+                let file =
+                    fs.open("t-0/00000000000000000011.snapshot", Open::Empty).await.expect("made");
                 file.write_at(0, &[Producers::default().encode()]).await.expect("written");
             }
             "bad snapshot" => {
-                let file = fs.open("t-0/00000000000000000006.snapshot", Open::Existing).await.expect("there");
+                let file = fs
+                    .open("t-0/00000000000000000006.snapshot", Open::Existing)
+                    .await
+                    .expect("there");
                 file.write_at(8, &[Bytes::from_static(b"?")]).await.expect("written");
             }
             "huge snapshot" => {
-                let file = fs.open("t-0/00000000000000000006.snapshot", Open::Empty).await.expect("made");
+                let file =
+                    fs.open("t-0/00000000000000000006.snapshot", Open::Empty).await.expect("made");
                 file.write_at(17 << 20, &[Bytes::from_static(b"?")]).await.expect("written");
             }
-            "no snapshot" => assert!(fs.open("t-0/00000000000000000006.snapshot", Open::Existing).await.is_err(), "a bad one is removed"),
+            "no snapshot" => assert!(
+                fs.open("t-0/00000000000000000006.snapshot", Open::Existing).await.is_err(),
+                "a bad one is removed"
+            ),
             "bad epochs" => {
-                let file = fs.open("t-0/leader-epoch-checkpoint", Open::Existing).await.expect("recovery wrote it");
+                let file = fs
+                    .open("t-0/leader-epoch-checkpoint", Open::Existing)
+                    .await
+                    .expect("recovery wrote it");
                 file.write_at(0, &[Bytes::from_static(b"?")]).await.expect("written");
             }
             _ => {}
@@ -782,9 +1027,16 @@ async fn derived_state_is_rebuilt<F: Fs + Clone>(fs: &F) {
         let (s, found) = Subject::again(fs).await;
         let state = found.logs[0].state.as_ref().expect("whole");
         assert_eq!(state.producers, all, "{harm}");
-        assert_eq!(state.snapshot, matches!(harm, "none" | "stale snapshot").then_some(Offset(6)), "{harm}");
+        assert_eq!(
+            state.snapshot,
+            matches!(harm, "none" | "stale snapshot").then_some(Offset(6)),
+            "{harm}"
+        );
         assert_eq!(state.epochs.entries(), [(LeaderEpoch(3), Offset(0))], "{harm}");
-        assert!(fs.open("t-0/00000000000000000011.snapshot", Open::Existing).await.is_err(), "a snapshot beyond the end is removed");
+        assert!(
+            fs.open("t-0/00000000000000000011.snapshot", Open::Existing).await.is_err(),
+            "a snapshot beyond the end is removed"
+        );
         s.store.close(Bytes::new()).await;
         let (_, found) = Subject::again(fs).await;
         assert_eq!(found.logs[0].state.as_ref().expect("whole").producers, all, "{harm}, clean");
@@ -802,7 +1054,8 @@ async fn indexes_are_rebuilt<F: Fs + Clone>(fs: &F) {
     s.store.close(Bytes::new()).await;
     for base in [0, 100, 200] {
         for (suffix, len) in [("index", 7), ("timeindex", 0), ("index", 0), ("timeindex", 13)] {
-            let file = fs.open(&format!("t-0/{base:020}.{suffix}"), Open::Existing).await.expect("there");
+            let file =
+                fs.open(&format!("t-0/{base:020}.{suffix}"), Open::Existing).await.expect("there");
             file.set_len(len).await.expect("cut");
             let (mut s, found) = Subject::again(fs).await;
             assert!(found.clean.is_some());
@@ -833,14 +1086,29 @@ async fn leftovers_are_removed<F: Fs + Clone>(fs: &F) {
     }
     let (_, found) = Subject::again(fs).await;
     assert_eq!(found.logs.len(), 1);
-    let root: Vec<String> = fs.list("").await.expect("the root").into_iter().map(|entry| entry.name).collect();
-    let root: Vec<_> = root.into_iter().filter(|name| format::checksum::subject(name).is_none()).collect();
+    let root: Vec<String> =
+        fs.list("").await.expect("the root").into_iter().map(|entry| entry.name).collect();
+    let root: Vec<_> =
+        root.into_iter().filter(|name| format::checksum::subject(name).is_none()).collect();
     let guard = "journal-needs-a-newer-release.pending.tmp";
-    assert_eq!(root, [super::CLEAN_FILE, ".lock", super::BOUNDS_FILE, guard, "meta.properties", "recovery-point-offset-checkpoint", "t-0"]);
-    let log: Vec<String> = fs.list("t-0").await.expect("its folder").into_iter().map(|entry| entry.name).collect();
+    assert_eq!(
+        root,
+        [
+            super::CLEAN_FILE,
+            ".lock",
+            super::BOUNDS_FILE,
+            guard,
+            "meta.properties",
+            "recovery-point-offset-checkpoint",
+            "t-0"
+        ]
+    );
+    let log: Vec<String> =
+        fs.list("t-0").await.expect("its folder").into_iter().map(|entry| entry.name).collect();
     assert!(
-        log.iter()
-            .all(|name| name != "leader-epoch-checkpoint.tmp" && !name.ends_with(".deleted") && !name.starts_with("00000000000000000009")),
+        log.iter().all(|name| name != "leader-epoch-checkpoint.tmp"
+            && !name.ends_with(".deleted")
+            && !name.starts_with("00000000000000000009")),
         "{log:?}"
     );
 }
@@ -849,7 +1117,13 @@ async fn files_that_only_look_like_leftovers_or_logs_stay<F: Fs + Clone>(fs: &F)
     let mut s = Subject::first(fs).await;
     s.fill(LOG, 0, 8, 4).await;
     drop(s);
-    let paths = ["report.tmp", "t-0/notes.tmp", "t-0/notes.deleted", "photos-2024/draft.tmp", "build-1.old-delete/main.o"];
+    let paths = [
+        "report.tmp",
+        "t-0/notes.tmp",
+        "t-0/notes.deleted",
+        "photos-2024/draft.tmp",
+        "build-1.old-delete/main.o",
+    ];
     for folder in ["photos-2024", "build-1.old-delete"] {
         fs.create_dir(folder).await.expect("made");
     }
@@ -862,8 +1136,16 @@ async fn files_that_only_look_like_leftovers_or_logs_stay<F: Fs + Clone>(fs: &F)
         fs.open(path, Open::Existing).await.expect(path);
     }
     assert_eq!(fs.list("photos-2024").await.expect("it stays").len(), 1);
-    s.done(StoreOp::Create { log: LogId(7), dir: DIR, name: "photos-2024".to_owned(), topic: TOPIC }).await;
-    fs.open(&format!("photos-2024.{:032x}-stray/draft.tmp", 0), Open::Existing).await.expect("it has made way for the partition");
+    s.done(StoreOp::Create {
+        log: LogId(7),
+        dir: DIR,
+        name: "photos-2024".to_owned(),
+        topic: TOPIC,
+    })
+    .await;
+    fs.open(&format!("photos-2024.{:032x}-stray/draft.tmp", 0), Open::Existing)
+        .await
+        .expect("it has made way for the partition");
 }
 
 /// The node's own output, a backup, a core dump.
@@ -881,9 +1163,17 @@ async fn what_is_somebody_elses_is_passed_over<F: Fs + Clone>(fs: &F) {
     drop(s);
     let (_, found) = Subject::again(fs).await;
     assert_eq!(found.logs.len(), 0);
-    let aside =
-        fs.list("").await.expect("the root").into_iter().find(|entry| entry.name.ends_with("-stray")).expect("it was put aside").name;
-    assert!(fs.list(&aside).await.expect("its folder").iter().any(|entry| entry.name.ends_with(".log")));
+    let aside = fs
+        .list("")
+        .await
+        .expect("the root")
+        .into_iter()
+        .find(|entry| entry.name.ends_with("-stray"))
+        .expect("it was put aside")
+        .name;
+    assert!(
+        fs.list(&aside).await.expect("its folder").iter().any(|entry| entry.name.ends_with(".log"))
+    );
 }
 
 async fn a_directory_is_checked<F: Fs + Clone>(fs: &F) {

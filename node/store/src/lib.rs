@@ -1,9 +1,11 @@
-//! Executes `StoreOp`s on files, with per-log ordering, group commit per disk, and reads that overtake writes. The contract is documented
-//! in `klamm_log::store`.
+//! Executes `StoreOp`s on files, with per-log ordering, group commit per disk, and reads that
+//! overtake writes. The contract is documented in `klamm_log::store`.
 //!
-//! The store is async but needs no runtime, threads or timers, only an `Fs`. The caller calls `start` and polls `completion`, and all work
-//! happens inside that poll. Directories share only the cache of open files, so the node runs each on threads of its own; the simulator's
-//! mesh polls them all on disk completions. The core decides what to truncate, roll or retain. The store owns the recovery points and the clean shutdown marker.
+//! The store is async but needs no runtime, threads or timers, only an `Fs`. The caller calls
+//! `start` and polls `completion`, and all work happens inside that poll. Directories share only
+//! the cache of open files, so the node runs each on threads of its own; the simulator's mesh polls
+//! them all on disk completions. The core decides what to truncate, roll or retain. The store owns
+//! the recovery points and the clean shutdown marker.
 //!
 //! Only the public items are generic over `Fs`. All others use `AnyFs`, and are compiled once.
 //!
@@ -93,10 +95,17 @@ pub struct Opened<F: Fs> {
 }
 
 /// Opens the directories and recovers all of their logs.
-pub async fn open<F: Fs>(dirs: Vec<(DirId, F)>, identity: &Identity, options: Options) -> Opened<F> {
+pub async fn open<F: Fs>(
+    dirs: Vec<(DirId, F)>,
+    identity: &Identity,
+    options: Options,
+) -> Opened<F> {
     let dirs = dirs.into_iter().map(|(id, fs)| (id, AnyFs::new(fs))).collect();
     let (router, workers, files, dirs) = open::open_boxed(dirs, identity, options).await;
-    Opened { store: Store { router, workers, refused: VecDeque::new(), files, fs: PhantomData }, dirs }
+    Opened {
+        store: Store { router, workers, refused: VecDeque::new(), files, fs: PhantomData },
+        dirs,
+    }
 }
 
 /// A store over one or more log directories; see the file header.
@@ -110,8 +119,9 @@ pub struct Store<F: Fs> {
 }
 
 impl<F: Fs> Store<F> {
-    /// Gives each directory a journal of at most `bytes`, through which syncs of small appends share one disk write. Call it before the first
-    /// operation. `salt` must be unpredictable for clients.
+    /// Gives each directory a journal of at most `bytes`, through which syncs of small appends
+    /// share one disk write. Call it before the first operation. `salt` must be unpredictable for
+    /// clients.
     pub fn use_journal(&mut self, bytes: u64, salt: u64) {
         self.workers.values().for_each(|worker| worker.use_journal(bytes, salt));
     }
@@ -124,7 +134,8 @@ impl<F: Fs> Store<F> {
         }
     }
 
-    /// The next operation that has ended. Works on all of them while it is polled; pending for ever when nothing is outstanding.
+    /// The next operation that has ended. Works on all of them while it is polled; pending for ever
+    /// when nothing is outstanding.
     pub fn completion(&mut self) -> impl Future<Output = (Ticket, op::Outcome)> + Send {
         poll_fn(|cx| self.poll_completion(cx))
     }
@@ -142,10 +153,14 @@ impl<F: Fs> Store<F> {
         self.refused.pop_front().or_else(|| self.workers.values().find_map(Worker::take_done))
     }
 
-    /// What has been submitted and has not ended; outcomes that wait to be taken do not count. A driver holds back when it is too much.
+    /// What has been submitted and has not ended; outcomes that wait to be taken do not count. A
+    /// driver holds back when it is too much.
     #[must_use]
     pub fn outstanding(&self) -> Outstanding {
-        let add = |sum: Outstanding, more: Outstanding| Outstanding { ops: sum.ops + more.ops, bytes: sum.bytes + more.bytes };
+        let add = |sum: Outstanding, more: Outstanding| Outstanding {
+            ops: sum.ops + more.ops,
+            bytes: sum.bytes + more.bytes,
+        };
         self.workers.values().map(Worker::outstanding).fold(Outstanding::default(), add)
     }
 
@@ -155,8 +170,9 @@ impl<F: Fs> Store<F> {
         Files::new(self.files.clone())
     }
 
-    /// Finishes what was submitted, makes everything durable and marks each directory as cleanly shut down, with `mark` as the file's content.
-    /// Uncollected results are discarded. A directory gets no marker if it is offline, holds a corrupt log, or was too full for a log's
+    /// Finishes what was submitted, makes everything durable and marks each directory as cleanly
+    /// shut down, with `mark` as the file's content. Uncollected results are discarded. A directory
+    /// gets no marker if it is offline, holds a corrupt log, or was too full for a log's
     /// transaction index, producer snapshot or leader epochs.
     pub async fn close(mut self, mark: Bytes) -> Vec<(DirId, Result<(), StoreFault>)> {
         let mut outcomes = Vec::new();

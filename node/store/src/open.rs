@@ -5,10 +5,13 @@ use super::format::bound::Bound;
 use super::format::bounds::{BOUNDS_FILE, Bounds};
 use super::format::checksum::{self, Checksums, Verdict};
 use super::format::deletion::remove_folder;
-use super::format::io::{LARGE_BYTES, SMALL_BYTES, read_at_most, read_text, remove_if_there, sync_dir};
+use super::format::io::{
+    LARGE_BYTES, SMALL_BYTES, read_at_most, read_text, remove_if_there, sync_dir,
+};
 use super::format::mark::take_mark;
 use super::format::names::{
-    CLEANED, COMPACTED_FILE, CORRUPT, EPOCHS_FILE, LOCK_FILE, POINTS_FILE, RESTART, SWAP, is_deleted_folder, is_log_folder, is_stray_folder,
+    CLEANED, COMPACTED_FILE, CORRUPT, EPOCHS_FILE, LOCK_FILE, POINTS_FILE, RESTART, SWAP,
+    is_deleted_folder, is_log_folder, is_stray_folder,
 };
 use super::format::ownership::{holds_no_log, is_root_file, is_unlinked};
 use super::format::properties::{Identity, MetaProperties};
@@ -61,7 +64,9 @@ impl fmt::Display for OpenError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Locked => write!(f, "another process holds its lock"),
-            Self::Unformatted => write!(f, "it is not formatted: it has no {}", MetaProperties::FILE),
+            Self::Unformatted => {
+                write!(f, "it is not formatted: it has no {}", MetaProperties::FILE)
+            }
             Self::Foreign(why) | Self::Disk(why) => write!(f, "{why}"),
         }
     }
@@ -120,11 +125,16 @@ struct Ready {
     may_have_synced: bool,
 }
 
-pub(super) type Parts = (Router, SortedMap<DirId, Worker>, OpenFiles, Vec<(DirId, Result<FoundDir, OpenError>)>);
+pub(super) type Parts =
+    (Router, SortedMap<DirId, Worker>, OpenFiles, Vec<(DirId, Result<FoundDir, OpenError>)>);
 
 /// An unboxed future is compiled by each crate that polls it.
 #[inline(never)]
-pub(super) fn open_boxed(dirs: Vec<(DirId, AnyFs)>, identity: &Identity, options: Options) -> Boxed<'_, Parts> {
+pub(super) fn open_boxed(
+    dirs: Vec<(DirId, AnyFs)>,
+    identity: &Identity,
+    options: Options,
+) -> Boxed<'_, Parts> {
     Box::pin(open_dirs(dirs, identity, options))
 }
 
@@ -138,7 +148,11 @@ async fn open_dirs(dirs: Vec<(DirId, AnyFs)>, identity: &Identity, options: Opti
     if entered().any(|ready| ready.saved.contains_key(STALE_LOGS_FILE)) {
         entered().for_each(|ready| ready.dir.set_has_moved_logs());
     }
-    let tail = if entered().any(|ready| ready.may_have_synced) { InvalidTail::Inspect } else { InvalidTail::Truncate };
+    let tail = if entered().any(|ready| ready.may_have_synced) {
+        InvalidTail::Inspect
+    } else {
+        InvalidTail::Truncate
+    };
     if entered().any(|ready| ready.dir.bounds.has_corrupt_record()) {
         forget_broker_epoch(&mut ready).await;
     }
@@ -154,7 +168,11 @@ async fn open_dirs(dirs: Vec<(DirId, AnyFs)>, identity: &Identity, options: Opti
         async move { (at, recover_log(ready, id, folder, tail, &options).await) }
     });
     let recovered = at_most(options.recoveries, recovering).await;
-    let (files, routes, files_per_dir) = (OpenFiles::new(options.open_files), Routes::default(), options.open_files / ready.len().max(1));
+    let (files, routes, files_per_dir) = (
+        OpenFiles::new(options.open_files),
+        Routes::default(),
+        options.open_files / ready.len().max(1),
+    );
     let mut found: Vec<Vec<(LogState, FoundLog)>> = ready.iter().map(|_| Vec::new()).collect();
     for (at, recovered) in recovered {
         found[at].push(recovered);
@@ -165,10 +183,17 @@ async fn open_dirs(dirs: Vec<(DirId, AnyFs)>, identity: &Identity, options: Opti
         let report = match ready {
             Ok(ready) => {
                 let (tasks, mut journal) = (Tasks::default(), Leftovers::default());
-                let cx = DirContext::new(Arc::clone(&ready.dir), options, files.clone(), Permits::new(files_per_dir), tasks.spawner());
+                let cx = DirContext::new(
+                    Arc::clone(&ready.dir),
+                    options,
+                    files.clone(),
+                    Permits::new(files_per_dir),
+                    tasks.spawner(),
+                );
                 let report = finish_startup(ready, found, &states, &mut journal).await;
                 let worker = Worker::new(cx, tasks, routes.clone(), journal);
-                // The logs of a directory that fails now are not reported, so their ids may be used again.
+                // The logs of a directory that fails now are not reported, so their ids may be used
+                // again.
                 for (log, state) in report.iter().flat_map(|dir| &dir.logs).zip(states) {
                     worker.add_recovered(log.log, log.name.clone(), state);
                 }
@@ -184,10 +209,13 @@ async fn open_dirs(dirs: Vec<(DirId, AnyFs)>, identity: &Identity, options: Opti
 
 /// Locks a directory until the handle is dropped.
 pub async fn lock_dir(fs: &AnyFs) -> Result<AnyFile, OpenError> {
-    fs.lock(LOCK_FILE).await.map_err(|error| if error.kind() == io::ErrorKind::WouldBlock { OpenError::Locked } else { disk(error) })
+    fs.lock(LOCK_FILE).await.map_err(|error| {
+        if error.kind() == io::ErrorKind::WouldBlock { OpenError::Locked } else { disk(error) }
+    })
 }
 
-/// A node that has no bounds, as after an upgrade, takes them from its checkpointed high watermarks. Under fsync those records were synced.
+/// A node that has no bounds, as after an upgrade, takes them from its checkpointed high
+/// watermarks. Under fsync those records were synced.
 fn infer_bounds(all: &mut [(DirId, Result<Ready, OpenError>)]) {
     let dirs = || all.iter().flat_map(|(_, ready)| ready);
     if !dirs().any(|ready| ran_with_fsync(&ready.saved) && ready.dir.bounds.all().is_empty()) {
@@ -196,7 +224,11 @@ fn infer_bounds(all: &mut [(DirId, Result<Ready, OpenError>)]) {
     let present: SortedSet<&String> = dirs().flat_map(|ready| &ready.logs).collect();
     let mut lacks_a_log = false;
     for ready in dirs() {
-        let highs = ready.saved.get(HIGHS_FILE).and_then(|bytes| checkpoint::decode(&String::from_utf8_lossy(bytes))).unwrap_or_default();
+        let highs = ready
+            .saved
+            .get(HIGHS_FILE)
+            .and_then(|bytes| checkpoint::decode(&String::from_utf8_lossy(bytes)))
+            .unwrap_or_default();
         lacks_a_log |= highs.keys().any(|folder| !present.contains(folder));
         for folder in ready.logs.iter().filter(|folder| ready.dir.bounds.get(folder).is_none()) {
             if let Some(high) = highs.get(folder) {
@@ -204,16 +236,25 @@ fn infer_bounds(all: &mut [(DirId, Result<Ready, OpenError>)]) {
             }
         }
     }
-    // The log was lost, or deleted just before a crash. Without its broker epoch the node is not elected before it has caught up.
+    // The log was lost, or deleted just before a crash. Without its broker epoch the node is not
+    // elected before it has caught up.
     if lacks_a_log {
-        all.iter_mut().flat_map(|(_, ready)| ready).filter_map(|ready| ready.saved.get_mut(EPOCH_FILE)).for_each(Bytes::clear);
+        all.iter_mut()
+            .flat_map(|(_, ready)| ready)
+            .filter_map(|ready| ready.saved.get_mut(EPOCH_FILE))
+            .for_each(Bytes::clear);
     }
 }
 
-/// Makes this start count as unclean (KIP-966). Without its bound, nothing shows that a log has lost batches, its folder or its topic id.
+/// Makes this start count as unclean (KIP-966). Without its bound, nothing shows that a log has
+/// lost batches, its folder or its topic id.
 async fn forget_broker_epoch(dirs: &mut [(DirId, Result<Ready, OpenError>)]) {
     for (_, outcome) in dirs {
-        let Some(fs) = outcome.as_mut().ok().and_then(|ready| ready.saved.remove(EPOCH_FILE).map(|_| ready.dir.fs.clone())) else {
+        let Some(fs) = outcome
+            .as_mut()
+            .ok()
+            .and_then(|ready| ready.saved.remove(EPOCH_FILE).map(|_| ready.dir.fs.clone()))
+        else {
             continue;
         };
         if let Err(error) = remove_if_there(&fs, EPOCH_FILE).await.and(sync_dir(&fs, "").await) {
@@ -222,9 +263,13 @@ async fn forget_broker_epoch(dirs: &mut [(DirId, Result<Ready, OpenError>)]) {
     }
 }
 
-/// Adds the logs whose folders have disappeared. A folder that was moved to another directory of this node has not.
+/// Adds the logs whose folders have disappeared. A folder that was moved to another directory of
+/// this node has not.
 async fn recreate_missing(dirs: &mut [(DirId, Result<Ready, OpenError>)]) {
-    let present: BTreeSet<String> = dirs.iter().flat_map(|(_, ready)| ready.iter().flat_map(|ready| ready.logs.clone())).collect();
+    let present: BTreeSet<String> = dirs
+        .iter()
+        .flat_map(|(_, ready)| ready.iter().flat_map(|ready| ready.logs.clone()))
+        .collect();
     for (_, outcome) in dirs {
         let Ok(ready) = outcome else { continue };
         match reconcile::recreate_missing(&ready.dir, &present).await {
@@ -240,17 +285,33 @@ async fn enter(id: DirId, fs: AnyFs, identity: &Identity) -> Result<Ready, OpenE
     let properties = read_properties(&fs).await?.ok_or(OpenError::Unformatted)?;
     check(&properties, identity)?;
     let checksums = Checksums::among(&fs.list("").await.map_err(disk)?);
-    is_usable(&fs, &checksums, MetaProperties::FILE, properties.encode().as_bytes()).await.map_err(disk)?;
+    is_usable(&fs, &checksums, MetaProperties::FILE, properties.encode().as_bytes())
+        .await
+        .map_err(disk)?;
     let clean = take_mark(&fs).await.map_err(disk)?;
     let bounds = Bounds::read(fs.clone()).await.map_err(disk)?;
-    let leftovers = journal::replay(&fs, &bounds).await.map_err(|error| disk(format!("replaying the journal: {error}")))?;
+    let leftovers = journal::replay(&fs, &bounds)
+        .await
+        .map_err(|error| disk(format!("replaying the journal: {error}")))?;
     let entries = fs.list("").await.map_err(disk)?;
     let has_epoch_file = entries.iter().any(|entry| entry.name == EPOCH_FILE);
     let mut saved = read_root(&fs, &entries, &checksums).await.map_err(disk)?;
     let points = decode_offsets(saved.remove(POINTS_FILE).as_ref());
-    let ready_logs = own_logs(&fs, &entries, |folder| bounds.get(folder).is_some() || points.contains_key(folder)).await;
-    let is_own = |name: &String| is_root_file(name) || is_stray_folder(name) || name.starts_with("journal-");
-    fs.make_private(entries.into_iter().map(|entry| entry.name).filter(is_own).chain(ready_logs.clone()).collect()).await;
+    let ready_logs = own_logs(&fs, &entries, |folder| {
+        bounds.get(folder).is_some() || points.contains_key(folder)
+    })
+    .await;
+    let is_own =
+        |name: &String| is_root_file(name) || is_stray_folder(name) || name.starts_with("journal-");
+    fs.make_private(
+        entries
+            .into_iter()
+            .map(|entry| entry.name)
+            .filter(is_own)
+            .chain(ready_logs.clone())
+            .collect(),
+    )
+    .await;
     let folders = ready_logs.clone();
     saved.extend(fs.together(|fs| other_files(fs, folders)).await.map_err(disk)?);
     if !saved.contains_key(STARTS_FILE) && !checksums.of(STARTS_FILE).is_empty() {
@@ -261,22 +322,42 @@ async fn enter(id: DirId, fs: AnyFs, identity: &Identity) -> Result<Ready, OpenE
         };
     }
     // The broker must not take these for absent if they are corrupt or lost.
-    for (name, substitute) in [(CATCH_UP_FILE, String::new()), (DIR_IDS_FILE, checksums.digits_of(DIR_IDS_FILE))] {
+    for (name, substitute) in
+        [(CATCH_UP_FILE, String::new()), (DIR_IDS_FILE, checksums.digits_of(DIR_IDS_FILE))]
+    {
         if !checksums.of(name).is_empty() {
             saved.entry(name.to_owned()).or_insert(substitute.into());
         }
     }
-    let may_have_synced = ran_with_fsync(&saved) || (has_epoch_file && !saved.contains_key(EPOCH_FILE));
+    let may_have_synced =
+        ran_with_fsync(&saved) || (has_epoch_file && !saved.contains_key(EPOCH_FILE));
     let starts = decode_offsets(saved.get(STARTS_FILE));
     // A bound of which only the end is known can be far too low for a voter to rely on.
-    let synced = bounds.get(METADATA_FOLDER).filter(|bound| bound.end > Offset::ZERO && *bound != Bound::up_to(bound.topic, bound.end));
-    saved.extend(synced.map(|bound| (SYNCED_METADATA.to_owned(), checkpoint::encode_tail((bound.epoch, bound.end)))));
+    let synced = bounds
+        .get(METADATA_FOLDER)
+        .filter(|bound| bound.end > Offset::ZERO && *bound != Bound::up_to(bound.topic, bound.end));
+    saved.extend(synced.map(|bound| {
+        (SYNCED_METADATA.to_owned(), checkpoint::encode_tail((bound.epoch, bound.end)))
+    }));
     let dir = Arc::new(Dir::new(id, fs, Some(held), points, bounds));
-    Ok(Ready { dir, properties, clean, saved, logs: ready_logs, starts, leftovers, may_have_synced })
+    Ok(Ready {
+        dir,
+        properties,
+        clean,
+        saved,
+        logs: ready_logs,
+        starts,
+        leftovers,
+        may_have_synced,
+    })
 }
 
 /// Reads the small files of a directory, and removes what interrupted operations have left there.
-async fn read_root(fs: &AnyFs, entries: &[Entry], checksums: &Checksums) -> io::Result<BTreeMap<String, Bytes>> {
+async fn read_root(
+    fs: &AnyFs,
+    entries: &[Entry],
+    checksums: &Checksums,
+) -> io::Result<BTreeMap<String, Bytes>> {
     let mut saved = BTreeMap::new();
     for Entry { name, is_dir, .. } in entries {
         if *is_dir {
@@ -284,7 +365,10 @@ async fn read_root(fs: &AnyFs, entries: &[Entry], checksums: &Checksums) -> io::
                 probe!("recovery removed a folder that was half made or half removed");
                 remove_folder(fs, name).await?;
             }
-        } else if name == BOUNDS_FILE || journal::is_journal_file(name) || checksum::subject(name).is_some() {
+        } else if name == BOUNDS_FILE
+            || journal::is_journal_file(name)
+            || checksum::subject(name).is_some()
+        {
             // Not temporary, despite the name.
         } else if name.ends_with(".tmp") {
             if is_root_file(name) {
@@ -297,10 +381,13 @@ async fn read_root(fs: &AnyFs, entries: &[Entry], checksums: &Checksums) -> io::
     Ok(saved)
 }
 
-/// The folders of logs. One that `is_known` from the directory's own records counts even if its files are lost.
+/// The folders of logs. One that `is_known` from the directory's own records counts even if its
+/// files are lost.
 async fn own_logs(fs: &AnyFs, entries: &[Entry], is_known: impl Fn(&str) -> bool) -> Vec<String> {
     let mut logs = Vec::new();
-    for Entry { name, .. } in entries.iter().filter(|entry| entry.is_dir && is_log_folder(&entry.name)) {
+    for Entry { name, .. } in
+        entries.iter().filter(|entry| entry.is_dir && is_log_folder(&entry.name))
+    {
         if !is_known(name) && holds_no_log(fs, name).await {
             tracing::warn!("ignoring the folder {name} in a log directory: it holds no log");
         } else {
@@ -326,20 +413,39 @@ async fn other_files(fs: AnyFs, folders: Vec<String>) -> io::Result<BTreeMap<Str
 }
 
 /// Small files in a log's folder that are not the store's own.
-async fn save_others(fs: &AnyFs, folder: &str, saved: &mut BTreeMap<String, Bytes>) -> io::Result<()> {
+async fn save_others(
+    fs: &AnyFs,
+    folder: &str,
+    saved: &mut BTreeMap<String, Bytes>,
+) -> io::Result<()> {
     // Kafka's `.part` is a snapshot that was not fetched to its end.
-    const OWN: [&str; 9] = [".log", ".index", ".timeindex", ".snapshot", ".tmp", ".deleted", ".part", EPOCHS_FILE, "partition.metadata"];
+    const OWN: [&str; 9] = [
+        ".log",
+        ".index",
+        ".timeindex",
+        ".snapshot",
+        ".tmp",
+        ".deleted",
+        ".part",
+        EPOCHS_FILE,
+        "partition.metadata",
+    ];
     const RESHAPING: [&str; 5] = [RESTART, SWAP, CLEANED, COMPACTED_FILE, CORRUPT];
     let entries = fs.list(folder).await?;
     let checksums = Checksums::among(&entries);
     // Recovery completes an interrupted restart, which may keep segments.
     if folder != METADATA_FOLDER
-        && entries.iter().any(|entry| ReplacedSegment::parse(&entry.name).is_some() || entry.name.ends_with(RESTART))
+        && entries.iter().any(|entry| {
+            ReplacedSegment::parse(&entry.name).is_some() || entry.name.ends_with(RESTART)
+        })
     {
         saved.insert(replaced::path(folder, replaced::ALL), Bytes::new());
     }
     for entry in entries {
-        if entry.is_dir || is_unlinked(&entry.name) || OWN.iter().chain(&RESHAPING).any(|own| entry.name.ends_with(own)) {
+        if entry.is_dir
+            || is_unlinked(&entry.name)
+            || OWN.iter().chain(&RESHAPING).any(|own| entry.name.ends_with(own))
+        {
             continue;
         }
         let path = format!("{folder}/{}", entry.name);
@@ -349,11 +455,24 @@ async fn save_others(fs: &AnyFs, folder: &str, saved: &mut BTreeMap<String, Byte
     Ok(())
 }
 
-/// Reads a file that the core may have saved. What cannot be one of its own may be anything: a log of the node's output, a backup, a core dump.
-async fn save_other(fs: &AnyFs, checksums: &Checksums, path: String, most: u64, saved: &mut BTreeMap<String, Bytes>) -> io::Result<()> {
-    let is_foreign = !path.starts_with(METADATA_FOLDER) && !klamm_log::files::FILES.contains(&&*path) && !checksum::covers(&path);
+/// Reads a file that the core may have saved. What cannot be one of its own may be anything: a log
+/// of the node's output, a backup, a core dump.
+async fn save_other(
+    fs: &AnyFs,
+    checksums: &Checksums,
+    path: String,
+    most: u64,
+    saved: &mut BTreeMap<String, Bytes>,
+) -> io::Result<()> {
+    let is_foreign = !path.starts_with(METADATA_FOLDER)
+        && !klamm_log::files::FILES.contains(&&*path)
+        && !checksum::covers(&path);
     match read_at_most(fs, &path, most).await {
-        Err(error) if is_foreign && [io::ErrorKind::InvalidData, io::ErrorKind::PermissionDenied].contains(&error.kind()) => {
+        Err(error)
+            if is_foreign
+                && [io::ErrorKind::InvalidData, io::ErrorKind::PermissionDenied]
+                    .contains(&error.kind()) =>
+        {
             probe!("a file that is none of the node's is passed over");
         }
         outcome => {
@@ -368,7 +487,12 @@ async fn save_other(fs: &AnyFs, checksums: &Checksums, path: String, most: u64, 
 }
 
 /// Whether a small file matches its checksum. One that has none gets it now.
-async fn is_usable(fs: &AnyFs, checksums: &Checksums, path: &str, content: &[u8]) -> io::Result<bool> {
+async fn is_usable(
+    fs: &AnyFs,
+    checksums: &Checksums,
+    path: &str,
+    content: &[u8],
+) -> io::Result<bool> {
     let verdict = checksums.verify(fs, path, content).await?;
     if verdict == Verdict::Unchecked {
         checksum::adopt(fs, path, content).await?;
@@ -380,21 +504,36 @@ fn decode_offsets(file: Option<&Bytes>) -> BTreeMap<String, Offset> {
     file.and_then(|bytes| checkpoint::decode(&String::from_utf8_lossy(bytes))).unwrap_or_default()
 }
 
-async fn recover_log(ready: &Ready, id: LogId, folder: String, tail: InvalidTail, options: &Options) -> (LogState, FoundLog) {
+async fn recover_log(
+    ready: &Ready,
+    id: LogId,
+    folder: String,
+    tail: InvalidTail,
+    options: &Options,
+) -> (LogState, FoundLog) {
     let dir = &ready.dir;
     let point = dir.point(&folder).unwrap_or_default();
-    let start = reconcile::start(dir, &folder, ready.starts.get(&folder).copied().unwrap_or_default());
+    let start =
+        reconcile::start(dir, &folder, ready.starts.get(&folder).copied().unwrap_or_default());
     let how = if ready.clean.is_some() { How::Trust { point } } else { How::Scan { point } };
     let topic = reconcile::topic(dir, &folder).await;
     let (state, found) = match reconcile::load(dir, &folder, how, tail, start, options).await {
-        Ok(loaded) => (LogState::recovered(loaded.recovered.start, Ok(loaded.segments)), Ok(loaded.recovered)),
+        Ok(loaded) => {
+            (LogState::recovered(loaded.recovered.start, Ok(loaded.segments)), Ok(loaded.recovered))
+        }
         Err(fault) => (LogState::recovered(start, Err(fault.clone())), Err(fault)),
     };
     (state, FoundLog { log: id, name: folder, topic, state: found })
 }
 
-/// Saves the bounds and recovery points that recovery has reached. `journal` gets the entries of the logs that did not open.
-async fn finish_startup(ready: Ready, logs: Vec<FoundLog>, states: &[LogState], journal: &mut Leftovers) -> Result<FoundDir, OpenError> {
+/// Saves the bounds and recovery points that recovery has reached. `journal` gets the entries of
+/// the logs that did not open.
+async fn finish_startup(
+    ready: Ready,
+    logs: Vec<FoundLog>,
+    states: &[LogState],
+    journal: &mut Leftovers,
+) -> Result<FoundDir, OpenError> {
     let dir = ready.dir;
     dir.keep_points(&ready.logs);
     for found in &logs {
@@ -404,21 +543,33 @@ async fn finish_startup(ready: Ready, logs: Vec<FoundLog>, states: &[LogState], 
     }
     if dir.offline().is_none() {
         *journal = ready.leftovers.settle(&dir.fs, &logs).await.map_err(disk)?;
-        let bounds = logs.iter().zip(states).map(|(log, state)| (log.name.clone(), reconcile::bound_after(&dir, log, state.segments())));
-        dir.bounds.reset(bounds.collect()).await.map_err(|error| disk(why(dir.bounds_failed(&error))))?;
+        let bounds = logs.iter().zip(states).map(|(log, state)| {
+            (log.name.clone(), reconcile::bound_after(&dir, log, state.segments()))
+        });
+        dir.bounds
+            .reset(bounds.collect())
+            .await
+            .map_err(|error| disk(why(dir.bounds_failed(&error))))?;
     }
     match dir.save_points().await {
         Ok(()) => {}
         Err(StoreFault::Full) => {
             probe!("the recovery points could not be saved on a full disk");
-            // Saving them makes durable the names that the process before has left, on which this one acts.
+            // Saving them makes durable the names that the process before has left, on which this
+            // one acts.
             sync_dir(&dir.fs, "").await.map_err(disk)?;
         }
         Err(fault) => return Err(disk(why(fault))),
     }
     match dir.offline() {
         Some(fault) => Err(disk(why(fault))),
-        None => Ok(FoundDir { dir: dir.id, id: ready.properties.directory, clean: ready.clean, logs, saved: ready.saved }),
+        None => Ok(FoundDir {
+            dir: dir.id,
+            id: ready.properties.directory,
+            clean: ready.clean,
+            logs,
+            saved: ready.saved,
+        }),
     }
 }
 
@@ -436,7 +587,8 @@ mod tests {
 
     #[test]
     fn a_directory_of_another_node_or_cluster_is_refused() {
-        let owner = |cluster: &str, node| Identity { cluster: cluster.to_owned(), node: BrokerId(node) };
+        let owner =
+            |cluster: &str, node| Identity { cluster: cluster.to_owned(), node: BrokerId(node) };
         let properties = MetaProperties { owner: owner("c", 1), directory: Uuid::ZERO };
         assert_eq!(check(&properties, &owner("c", 1)), Ok(()));
         for other in [owner("d", 1), owner("c", 2)] {

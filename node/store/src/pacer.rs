@@ -1,7 +1,9 @@
 //! Makes the bulk I/O of one log directory yield to its journal commits (docs/adr/0026).
 //!
-//! A commit waits behind whatever is queued at the disk, so bulk work runs in steps, and only a *window* of bytes is in flight. A slow commit halves
-//! the window and a fast one widens it. Some step is always in flight, and the window never gets so small that bulk work falls behind the producers.
+//! A commit waits behind whatever is queued at the disk, so bulk work runs in steps, and only a
+//! *window* of bytes is in flight. A slow commit halves the window and a fast one widens it. Some
+//! step is always in flight, and the window never gets so small that bulk work falls behind the
+//! producers.
 
 use klamm_protocol::{mutant, probe};
 use klamm_sys::fs::{AnyFile, AnyFs};
@@ -18,7 +20,8 @@ const WINDOW_MIN: u64 = 2 * STEP_BYTES_MIN;
 const WINDOW_MAX: u64 = 16 << 20;
 /// The permits that stand for the whole window.
 const PERMITS: u64 = 128;
-/// A commit is slow if it takes longer than this, and three times as long as the fastest recent ones.
+/// A commit is slow if it takes longer than this, and three times as long as the fastest recent
+/// ones.
 const SLOW_COMMIT: Duration = Duration::from_millis(2);
 /// Without a commit for this long, bulk work is not limited.
 const COMMITS_IDLE: Duration = Duration::from_millis(100);
@@ -65,7 +68,8 @@ impl Pacer {
         self.window().on_committed(now, now.saturating_sub(began));
     }
 
-    /// Whether work that cannot be done in steps, and has run since `began`, may have slowed a commit down.
+    /// Whether work that cannot be done in steps, and has run since `began`, may have slowed a
+    /// commit down.
     pub(crate) fn has_delayed_commits(&self, began: Duration) -> bool {
         let now = self.now();
         self.window().has_delayed_commits(began, now)
@@ -89,7 +93,8 @@ impl Pacer {
         if let Some(step) = self.step_bytes() {
             probe!("bulk work yields to commits");
             let share = (bytes.max(STEP_BYTES_MIN) * PERMITS / (2 * step)).clamp(1, PERMITS) as u32;
-            // Unlike waiting, trying does not use up tokio's poll budget, which all tasks of the store share.
+            // Unlike waiting, trying does not use up tokio's poll budget, which all tasks of the
+            // store share.
             permit = match self.in_flight.try_acquire_many(share) {
                 Ok(permit) => Some(permit),
                 Err(_) => self.in_flight.acquire_many(share).await.ok(),
@@ -102,7 +107,12 @@ impl Pacer {
     }
 
     /// Calls `read` with the position and the length of each step.
-    pub(crate) async fn in_steps<R>(&self, mut at: u64, len: usize, read: impl Fn(u64, usize) -> R) -> io::Result<()>
+    pub(crate) async fn in_steps<R>(
+        &self,
+        mut at: u64,
+        len: usize,
+        read: impl Fn(u64, usize) -> R,
+    ) -> io::Result<()>
     where
         R: Future<Output = io::Result<()>>,
     {
@@ -118,7 +128,11 @@ impl Pacer {
 
     /// Brings bytes into the page cache, unless they are there.
     pub(crate) async fn warm(&self, file: &AnyFile, at: u64, len: usize) -> io::Result<()> {
-        if file.is_warm(at, len) { Ok(()) } else { self.in_steps(at, len, |at, len| file.warm(at, len)).await }
+        if file.is_warm(at, len) {
+            Ok(())
+        } else {
+            self.in_steps(at, len, |at, len| file.warm(at, len)).await
+        }
     }
 }
 
@@ -151,7 +165,8 @@ impl Window {
     }
 
     fn has_delayed_commits(&self, began: Duration, now: Duration) -> bool {
-        now.saturating_sub(began) > SLOW_COMMIT && self.last_commit.is_some_and(|at| began.saturating_sub(at) < COMMITS_IDLE)
+        now.saturating_sub(began) > SLOW_COMMIT
+            && self.last_commit.is_some_and(|at| began.saturating_sub(at) < COMMITS_IDLE)
     }
 
     fn on_committed(&mut self, now: Duration, took: Duration) {
@@ -161,7 +176,8 @@ impl Window {
         let since_bulk = self.last_bulk.map_or(Duration::MAX, |at| now.saturating_sub(at));
         // If it rose during bulk work, so would the window, and then the latency again.
         let rise = if since_bulk > BULK_IDLE / 10 { took / 64 } else { Duration::ZERO };
-        self.baseline = self.last_commit.replace(now).map_or(took, |_| took.min(self.baseline + rise));
+        self.baseline =
+            self.last_commit.replace(now).map_or(took, |_| took.min(self.baseline + rise));
         if since_bulk > BULK_IDLE {
             (self.allowed, self.needed) = (0, 0);
         } else if took > SLOW_COMMIT.max(3 * self.baseline) {
@@ -174,8 +190,10 @@ impl Window {
 
     /// One reader has one step in flight, so half of the window must give it the least rate.
     fn on_step_done(&mut self, now: Duration, took: Duration, appended_before: u64) {
-        let step = (took.as_micros() as u64 * (RATE_MIN / 1_000_000)).max(2 * (self.appended - appended_before));
-        (self.needed, self.last_bulk) = ((7 * self.needed + 2 * step.min(WINDOW_MAX)) / 8, Some(now));
+        let step = (took.as_micros() as u64 * (RATE_MIN / 1_000_000))
+            .max(2 * (self.appended - appended_before));
+        (self.needed, self.last_bulk) =
+            ((7 * self.needed + 2 * step.min(WINDOW_MAX)) / 8, Some(now));
     }
 }
 
@@ -183,16 +201,19 @@ impl Window {
 mod tests {
     use super::*;
 
-    /// A disk that serves its queue in order, with one stream of bulk work, commits without a pause, and appends that keep `others` bytes queued.
-    /// Returns the latency of the last commit, and the rate of bulk work in MB per second.
+    /// A disk that serves its queue in order, with one stream of bulk work, commits without a
+    /// pause, and appends that keep `others` bytes queued. Returns the latency of the last commit,
+    /// and the rate of bulk work in MB per second.
     fn settled(mb_per_second: u64, others: u64) -> (Duration, u64) {
         let (mut window, mut now) = (Window::default(), Duration::from_secs(1));
         let (mut took, mut rate) = (Duration::from_micros(300), 0);
         window.on_committed(now, took);
         for _ in 0..5000 {
-            let (bytes, appended_before) = (window.limit(now).map_or(WINDOW_MAX, |window| window / 2), window.appended);
+            let (bytes, appended_before) =
+                (window.limit(now).map_or(WINDOW_MAX, |window| window / 2), window.appended);
             took = Duration::from_micros(300 + (bytes + others) / mb_per_second);
-            (now, rate, window.appended) = (now + took, bytes / took.as_micros() as u64, appended_before + others);
+            (now, rate, window.appended) =
+                (now + took, bytes / took.as_micros() as u64, appended_before + others);
             window.on_step_done(now, took, appended_before);
             window.on_committed(now, took);
         }
@@ -203,7 +224,10 @@ mod tests {
     fn commits_stay_fast_while_bulk_work_gets_most_of_the_disk() {
         for speed in [300, 1000, 5000] {
             let (took, rate) = settled(speed, 0);
-            assert!(took < Duration::from_micros(2100) && rate > speed * 7 / 10, "{speed} MB/s: {took:?}, {rate} MB/s");
+            assert!(
+                took < Duration::from_micros(2100) && rate > speed * 7 / 10,
+                "{speed} MB/s: {took:?}, {rate} MB/s"
+            );
         }
     }
 
@@ -218,8 +242,12 @@ mod tests {
     fn only_slow_work_during_commits_delays_them() {
         let (mut window, at) = (Window::default(), Duration::from_secs(5));
         window.on_committed(at, SLOW_COMMIT);
-        let cases = [(at, SLOW_COMMIT), (at, 5 * COMMITS_IDLE), (at + COMMITS_IDLE, 5 * COMMITS_IDLE)];
-        assert_eq!(cases.map(|(began, took)| window.has_delayed_commits(began, began + took)), [false, true, false]);
+        let cases =
+            [(at, SLOW_COMMIT), (at, 5 * COMMITS_IDLE), (at + COMMITS_IDLE, 5 * COMMITS_IDLE)];
+        assert_eq!(
+            cases.map(|(began, took)| window.has_delayed_commits(began, began + took)),
+            [false, true, false]
+        );
     }
 
     #[test]
@@ -228,6 +256,9 @@ mod tests {
         window.on_committed(Duration::ZERO, Duration::ZERO);
         assert_eq!(window.limit(Duration::ZERO), None);
         window.on_committed(now, SLOW_COMMIT);
-        assert_eq!([now, now + COMMITS_IDLE].map(|now| window.limit(now)), [Some(WINDOW_MIN), None]);
+        assert_eq!(
+            [now, now + COMMITS_IDLE].map(|now| window.limit(now)),
+            [Some(WINDOW_MIN), None]
+        );
     }
 }

@@ -61,7 +61,10 @@ mod tests {
     fn one_task_runs_until_it_finds_the_queue_empty() {
         let queue = SerialQueue::default();
         assert_eq!([queue.push(1), queue.push(2)], [true, false]);
-        assert_eq!([queue.pop(), queue.pop_if(|next| *next == 3), queue.pop_if(|next| *next == 2)], [Some(1), None, Some(2)]);
+        assert_eq!(
+            [queue.pop(), queue.pop_if(|next| *next == 3), queue.pop_if(|next| *next == 2)],
+            [Some(1), None, Some(2)]
+        );
         assert!(!queue.push(3), "the task is still executing the last item");
         assert_eq!([queue.pop(), queue.pop()], [Some(3), None]);
         assert!(!queue.is_running() && queue.push(4));

@@ -1,4 +1,5 @@
-//! Offline repair of corrupt logs, for when no other replica has a good copy. Intact batches keep their offsets; corrupt segments are kept aside.
+//! Offline repair of corrupt logs, for when no other replica has a good copy. Intact batches keep
+//! their offsets; corrupt segments are kept aside.
 
 mod copies;
 mod interrupted;
@@ -77,7 +78,8 @@ pub struct Damage {
 }
 
 impl Damage {
-    /// The offsets whose records cannot be read. In a compacted log some of them may have been compacted away before.
+    /// The offsets whose records cannot be read. In a compacted log some of them may have been
+    /// compacted away before.
     #[must_use]
     pub fn lost(&self) -> &[Range<Offset>] {
         &self.lost
@@ -89,7 +91,8 @@ impl Damage {
         &self.restored
     }
 
-    /// The transactions that were open at a loss, which may include their markers. A repair drops these batches of theirs, although they are intact.
+    /// The transactions that were open at a loss, which may include their markers. A repair drops
+    /// these batches of theirs, although they are intact.
     #[must_use]
     pub fn interrupted_transactions(&self) -> &[(ProducerId, Vec<Range<Offset>>)] {
         &self.interrupted.transactions
@@ -97,7 +100,8 @@ impl Damage {
 }
 
 impl<F: Fs> Directory<F> {
-    /// Locks the directory. It writes nothing: a journal that a crash has left is replayed only before a repair, and until then in memory.
+    /// Locks the directory. It writes nothing: a journal that a crash has left is replayed only
+    /// before a repair, and until then in memory.
     ///
     /// # Errors
     /// `WouldBlock` if a node is running on it; otherwise as the disk reports.
@@ -107,7 +111,13 @@ impl<F: Fs> Directory<F> {
         let has_lock_file = fs.list("").await?.iter().any(|entry| entry.name == LOCK_FILE);
         let lock = Mutex::new(if has_lock_file { Some(fs.lock(LOCK_FILE).await?) } else { None });
         let journal = Mutex::new(Overlay::read(&fs).await?);
-        Ok(Self { bounds: Bounds::read(fs.clone()).await?, fs, journal, lock, fs_type: PhantomData })
+        Ok(Self {
+            bounds: Bounds::read(fs.clone()).await?,
+            fs,
+            journal,
+            lock,
+            fs_type: PhantomData,
+        })
     }
 
     /// Must precede every change.
@@ -128,14 +138,18 @@ impl<F: Fs> Directory<F> {
     pub async fn logs(&self) -> io::Result<BTreeSet<String>> {
         let mut logs: BTreeSet<String> = self.bounds.all().into_keys().collect();
         for entry in self.fs.list("").await? {
-            if entry.is_dir && is_log_folder(&entry.name) && !holds_no_log(&self.fs, &entry.name).await {
+            if entry.is_dir
+                && is_log_folder(&entry.name)
+                && !holds_no_log(&self.fs, &entry.name).await
+            {
                 logs.insert(entry.name);
             }
         }
         Ok(logs)
     }
 
-    /// Reads a whole log without changing it; `None` if it is intact. A torn tail is not damage: the next start truncates it.
+    /// Reads a whole log without changing it; `None` if it is intact. A torn tail is not damage:
+    /// the next start truncates it.
     ///
     /// # Errors
     /// As the disk reports.
@@ -143,13 +157,16 @@ impl<F: Fs> Directory<F> {
         self.check_with(folder, &[]).await
     }
 
-    /// As [`Self::check`], for a repair that takes a partition's lost batches from these directories of other nodes where they have them.
+    /// As [`Self::check`], for a repair that takes a partition's lost batches from these
+    /// directories of other nodes where they have them.
     ///
     /// # Errors
     /// As a disk reports.
     pub async fn check_with(&self, folder: &str, others: &[Self]) -> io::Result<Option<Damage>> {
         let damage = self.scan(folder, copies::Found::default()).await?;
-        let Some(lossy) = damage.as_ref().filter(|_| folder != METADATA_FOLDER) else { return Ok(damage) };
+        let Some(lossy) = damage.as_ref().filter(|_| folder != METADATA_FOLDER) else {
+            return Ok(damage);
+        };
         let found = self.find_in_copies(lossy, others).await?;
         if found.is_empty() { Ok(damage) } else { self.scan(folder, found).await }
     }
@@ -157,11 +174,14 @@ impl<F: Fs> Directory<F> {
     async fn scan(&self, folder: &str, found: copies::Found) -> io::Result<Option<Damage>> {
         let inventory = self.inventory(folder).await?;
         if inventory.restart.is_some() || !inventory.swaps.is_empty() {
-            return Err(io::Error::other("a compaction or truncation was interrupted; start the node once to complete it"));
+            return Err(io::Error::other(
+                "a compaction or truncation was interrupted; start the node once to complete it",
+            ));
         }
         let first = inventory.logs.keys().next().copied();
         let point = self.offsets(POINTS_FILE).await?.get(folder).copied().unwrap_or_default();
-        let checkpointed = self.offsets(STARTS_FILE).await?.get(folder).copied().unwrap_or_default();
+        let checkpointed =
+            self.offsets(STARTS_FILE).await?.get(folder).copied().unwrap_or_default();
         let bound = self.bounds.get(folder).unwrap_or(Bound::up_to(Uuid::ZERO, point));
         let start = bound.start.min(first.unwrap_or(checkpointed));
         let compacted = read_compacted(&self.fs, folder).await;
@@ -189,25 +209,40 @@ impl<F: Fs> Directory<F> {
             let mut segment = self.salvage(folder, offsets.clone(), epoch).await?;
             let restored = damage.found.fill(*base, &mut segment);
             let Salvaged { batches, tail, .. } = segment;
-            let is_whole = tail == Skipped::Nothing && batches.iter().all(|(skipped, _)| *skipped == Skipped::Nothing);
+            let is_whole = tail == Skipped::Nothing
+                && batches.iter().all(|(skipped, _)| *skipped == Skipped::Nothing);
             let (found, before) = (damage.lost.len(), epoch);
-            for (skipped, batch) in batches.iter().take_while(|(_, it)| it.header().base_offset < offsets.end || following.is_none()) {
+            for (skipped, batch) in batches
+                .iter()
+                .take_while(|(_, it)| it.header().base_offset < offsets.end || following.is_none())
+            {
                 let header = batch.header();
                 // In a compacted log, a gap is a loss only where bytes were skipped.
-                if !(has_gaps && *skipped == Skipped::Nothing) && damage.offsets.end < bound.end.max(point) {
+                if !(has_gaps && *skipped == Skipped::Nothing)
+                    && damage.offsets.end < bound.end.max(point)
+                {
                     damage.skip_to(header.base_offset, *skipped);
                 }
                 damage.epochs_after.resize(damage.lost.len(), header.leader_epoch);
                 damage.interrupted.on_batch(header);
                 (damage.offsets.end, epoch) = (header.next_offset(), header.leader_epoch);
             }
-            let is_cleaned = |next| compacted.as_ref().map_or(true, |compacted| Compacted::allows_gap_before(*compacted, next));
+            let is_cleaned = |next| {
+                compacted
+                    .as_ref()
+                    .map_or(true, |compacted| Compacted::allows_gap_before(*compacted, next))
+            };
             let may_end_early = is_cleaned_part_whole && following.is_some_and(is_cleaned);
             if !(may_end_early && tail == Skipped::Nothing) {
-                // Unless its size is known to be right, the file may have lost more after the skipped bytes.
-                let has_its_size =
-                    may_end_early && (bound.cleaned.from..bound.cleaned.until).contains(base) && first == Some(bound.cleaned.from);
-                damage.skip_to(offsets.end.min(bound.end.max(point)), if has_its_size { tail } else { Skipped::Unknown });
+                // Unless its size is known to be right, the file may have lost more after the
+                // skipped bytes.
+                let has_its_size = may_end_early
+                    && (bound.cleaned.from..bound.cleaned.until).contains(base)
+                    && first == Some(bound.cleaned.from);
+                damage.skip_to(
+                    offsets.end.min(bound.end.max(point)),
+                    if has_its_size { tail } else { Skipped::Unknown },
+                );
             }
             damage.offsets.end = damage.offsets.end.max(following.unwrap_or(*base));
             if (!is_whole && damage.lost.len() > found) || !restored.is_empty() {
@@ -220,17 +255,26 @@ impl<F: Fs> Directory<F> {
         damage.skip_to(bound.end, Skipped::Unknown);
         damage.epochs_after.resize(damage.lost.len(), bound.epoch);
         let dropped: SortedSet<Offset> = damage.interrupted.batches().collect();
-        let has_dropped = |offsets: &Range<Offset>| dropped.range(offsets.start..).next().is_some_and(|base| *base < offsets.end);
+        let has_dropped = |offsets: &Range<Offset>| {
+            dropped.range(offsets.start..).next().is_some_and(|base| *base < offsets.end)
+        };
         // These come first, so that a repair that is cut short still finds the loss.
-        damage.segments.splice(..0, intact_segments.into_iter().filter(|(offsets, _)| has_dropped(offsets)));
+        damage
+            .segments
+            .splice(..0, intact_segments.into_iter().filter(|(offsets, _)| has_dropped(offsets)));
         damage.epoch = damage.epoch.max(epoch);
         if folder == METADATA_FOLDER {
             self.check_metadata(&mut damage).await?;
         }
-        Ok((!damage.lost.is_empty() || !damage.restored.is_empty() || compacted.is_err() || damage.offsets.end < point).then_some(damage))
+        Ok((!damage.lost.is_empty()
+            || !damage.restored.is_empty()
+            || compacted.is_err()
+            || damage.offsets.end < point)
+            .then_some(damage))
     }
 
-    /// Repairs a log, and returns the files that hold its original bytes. The offsets of lost records are not reused.
+    /// Repairs a log, and returns the files that hold its original bytes. The offsets of lost
+    /// records are not reused.
     ///
     /// # Errors
     /// As the disk reports.
@@ -243,11 +287,16 @@ impl<F: Fs> Directory<F> {
             outcome => outcome?,
         }
         self.reset_derived_files(folder).await?;
-        kept.extend(if folder == METADATA_FOLDER { self.restart_metadata(damage).await? } else { self.close_gaps(damage).await? });
+        kept.extend(if folder == METADATA_FOLDER {
+            self.restart_metadata(damage).await?
+        } else {
+            self.close_gaps(damage).await?
+        });
         Ok(kept)
     }
 
-    /// Makes the next start rebuild the log's indexes and leader epochs, which have no checksums, from its batches.
+    /// Makes the next start rebuild the log's indexes and leader epochs, which have no checksums,
+    /// from its batches.
     ///
     /// # Errors
     /// As the disk reports.
@@ -263,8 +312,9 @@ impl<F: Fs> Directory<F> {
         remove_if_there(fs, &format!("{folder}/{EPOCHS_FILE}")).await
     }
 
-    /// Makes the node's next start count as unclean (KIP-966), so that a repaired replica is not elected in place of a complete one.
-    /// The file keeps the last durability mode, by which recovery tells corruption from a torn write.
+    /// Makes the node's next start count as unclean (KIP-966), so that a repaired replica is not
+    /// elected in place of a complete one. The file keeps the last durability mode, by which
+    /// recovery tells corruption from a torn write.
     ///
     /// # Errors
     /// As the disk reports.
@@ -276,19 +326,30 @@ impl<F: Fs> Directory<F> {
         replace(&self.fs, EPOCH_FILE, format!("{NO_EPOCH} {durability}").into()).await
     }
 
-    /// Removes or replaces the corrupt batches of a partition. If any are lost, it marks the log as incomplete, and as one with gaps.
+    /// Removes or replaces the corrupt batches of a partition. If any are lost, it marks the log as
+    /// incomplete, and as one with gaps.
     async fn close_gaps(&self, damage: &Damage) -> io::Result<Vec<String>> {
-        let (fs, folder, Range { start, end }) = (&self.fs, &*damage.folder, damage.offsets.clone());
+        let (fs, folder, Range { start, end }) =
+            (&self.fs, &*damage.folder, damage.offsets.clone());
         let dropped: SortedSet<Offset> = damage.interrupted.batches().collect();
-        let changed = dropped.first().into_iter().chain(damage.lost.first().map(|lost| &lost.start)).min();
+        let changed =
+            dropped.first().into_iter().chain(damage.lost.first().map(|lost| &lost.start)).min();
         if let Some(&changed) = changed {
-            let earlier = read_text(fs, &marker_path(folder)).await?.map_or(changed, |marker| first_dropped(marker.as_bytes()));
-            replace(fs, &marker_path(folder), format!("{}\n", changed.min(earlier).0).into()).await?;
+            let earlier = read_text(fs, &marker_path(folder))
+                .await?
+                .map_or(changed, |marker| first_dropped(marker.as_bytes()));
+            replace(fs, &marker_path(folder), format!("{}\n", changed.min(earlier).0).into())
+                .await?;
         }
         let compacted = read_compacted(fs, folder).await;
         if !damage.lost.is_empty() || !matches!(compacted, Ok(None)) {
             let before = compacted.ok().flatten().unwrap_or_default();
-            save_compacted(fs, folder, Compacted { gaps_below: end.max(before.gaps_below), ..before }).await?;
+            save_compacted(
+                fs,
+                folder,
+                Compacted { gaps_below: end.max(before.gaps_below), ..before },
+            )
+            .await?;
         }
         // Later producer snapshots know of transactions and markers that the log no longer has.
         if let Some(changed) = changed.filter(|_| damage.interrupted.is_transactional) {
@@ -301,10 +362,20 @@ impl<F: Fs> Directory<F> {
         for (offsets, epoch) in &damage.segments {
             let mut segment = self.salvage(folder, offsets.clone(), *epoch).await?;
             damage.found.fill(offsets.start, &mut segment);
-            let batches = segment.batches.iter().map(|(_, batch)| batch).filter(|batch| !dropped.contains(&batch.header().base_offset));
+            let batches = segment
+                .batches
+                .iter()
+                .map(|(_, batch)| batch)
+                .filter(|batch| !dropped.contains(&batch.header().base_offset));
             // A copy, so that the log has the segment at every step.
-            let original = read_at_most(fs, &Kind::Log.path(folder, offsets.start), SEGMENT_BYTES_MAX).await?.unwrap_or_default();
-            let (copy, aside) = (self.stage(folder, &[original]).await?, prepare_aside(fs, folder, offsets.start).await?);
+            let original =
+                read_at_most(fs, &Kind::Log.path(folder, offsets.start), SEGMENT_BYTES_MAX)
+                    .await?
+                    .unwrap_or_default();
+            let (copy, aside) = (
+                self.stage(folder, &[original]).await?,
+                prepare_aside(fs, folder, offsets.start).await?,
+            );
             fs.rename(&copy, &aside).await?;
             kept.push(aside);
             let new = self.stage(folder, &pieces_of(batches)).await?;
@@ -316,7 +387,9 @@ impl<F: Fs> Directory<F> {
             fs.rename(&new, &Kind::Log.path(folder, last)).await?;
         }
         let present = self.inventory(folder).await?.logs;
-        for base in SortedSet::from([start, end]).into_iter().filter(|base| !present.contains_key(base)) {
+        for base in
+            SortedSet::from([start, end]).into_iter().filter(|base| !present.contains_key(base))
+        {
             fs.open(&Kind::Log.path(folder, base), Open::New).await?;
         }
         sync_dir(fs, folder).await?;
@@ -325,9 +398,16 @@ impl<F: Fs> Directory<F> {
         Ok(kept)
     }
 
-    async fn salvage(&self, folder: &str, offsets: Range<Offset>, epoch: LeaderEpoch) -> io::Result<Salvaged> {
+    async fn salvage(
+        &self,
+        folder: &str,
+        offsets: Range<Offset>,
+        epoch: LeaderEpoch,
+    ) -> io::Result<Salvaged> {
         let (fs, base) = (&self.fs, offsets.start);
-        let stored = read_at_most(fs, &Kind::Log.path(folder, base), SEGMENT_BYTES_MAX).await?.unwrap_or_default();
+        let stored = read_at_most(fs, &Kind::Log.path(folder, base), SEGMENT_BYTES_MAX)
+            .await?
+            .unwrap_or_default();
         let bytes = lock(&self.journal).apply(folder, base, stored);
         salvage(&bytes, offsets, epoch, Layout::open(fs, folder, base).await?).await
     }
@@ -352,12 +432,18 @@ impl<F: Fs> Directory<F> {
     }
 
     async fn offsets(&self, name: &str) -> io::Result<BTreeMap<String, Offset>> {
-        Ok(self.intact_text(name).await?.and_then(|text| checkpoint::decode(&text)).unwrap_or_default())
+        Ok(self
+            .intact_text(name)
+            .await?
+            .and_then(|text| checkpoint::decode(&text))
+            .unwrap_or_default())
     }
 
     async fn intact_text(&self, name: &str) -> io::Result<Option<String>> {
         let Some(text) = read_text(&self.fs, name).await? else { return Ok(None) };
-        let verdict = Checksums::find(&self.fs, name, Some(text.as_bytes())).await?.compare(name, text.as_bytes());
+        let verdict = Checksums::find(&self.fs, name, Some(text.as_bytes()))
+            .await?
+            .compare(name, text.as_bytes());
         Ok((verdict != Verdict::Corrupt).then_some(text))
     }
 }
@@ -379,7 +465,8 @@ fn pieces_of<'a>(batches: impl IntoIterator<Item = &'a Batch>) -> Vec<Bytes> {
     batches.into_iter().flat_map(Batch::pieces).cloned().collect()
 }
 
-/// A batch without records. At the end of a gap, it lets followers and consumers reach the end of the log.
+/// A batch without records. At the end of a gap, it lets followers and consumers reach the end of
+/// the log.
 fn empty_batch(offset: Offset, epoch: LeaderEpoch) -> Batch {
     let mut builder = BatchBuilder::new(Compression::None, None);
     builder.push(Timestamp::NONE, &Payload { key: None, value: None, headers: Vec::new() });

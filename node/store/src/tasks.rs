@@ -1,4 +1,5 @@
-//! A minimal executor that runs the futures of one log directory under one waker, without a runtime.
+//! A minimal executor that runs the futures of one log directory under one waker, without a
+//! runtime.
 //!
 //! They are polled one at a time. The locks of a directory's state exist only to make it `Send`.
 
@@ -76,7 +77,8 @@ pub(crate) struct Tasks {
     slots: Vec<Option<Task>>,
     wakers: Vec<(Arc<TaskWaker>, Waker)>,
     free: Vec<usize>,
-    /// What one pass polls. Empty between passes, and swapped with those of the inbox to avoid allocations.
+    /// What one pass polls. Empty between passes, and swapped with those of the inbox to avoid
+    /// allocations.
     spawned: Vec<Task>,
     woken: Vec<usize>,
 }
@@ -86,8 +88,9 @@ impl Tasks {
         self.spawner.clone()
     }
 
-    /// Polls what was started or woken; `cx` will be woken when there is more. It returns after a bounded number of passes, because what the
-    /// tasks wait for may need the thread, for example to renew tokio's poll budget.
+    /// Polls what was started or woken; `cx` will be woken when there is more. It returns after a
+    /// bounded number of passes, because what the tasks wait for may need the thread, for example
+    /// to renew tokio's poll budget.
     pub(crate) fn turn(&mut self, cx: &Context<'_>) {
         for _ in 0..PASSES_PER_TURN {
             let (mut spawned, mut woken) = {
@@ -96,7 +99,10 @@ impl Tasks {
                     inbox.driver = Some(cx.waker().clone());
                     return;
                 }
-                (replace(&mut inbox.spawned, take(&mut self.spawned)), replace(&mut inbox.woken, take(&mut self.woken)))
+                (
+                    replace(&mut inbox.spawned, take(&mut self.spawned)),
+                    replace(&mut inbox.woken, take(&mut self.woken)),
+                )
             };
             for slot in woken.drain(..) {
                 self.poll(slot);
@@ -129,7 +135,11 @@ impl Tasks {
         }
         let slot = self.slots.len();
         self.slots.push(Some(task));
-        let task_waker = Arc::new(TaskWaker { slot, is_woken: AtomicBool::new(false), inbox: Arc::clone(&self.spawner.0) });
+        let task_waker = Arc::new(TaskWaker {
+            slot,
+            is_woken: AtomicBool::new(false),
+            inbox: Arc::clone(&self.spawner.0),
+        });
         self.wakers.push((Arc::clone(&task_waker), task_waker.into()));
         slot
     }
@@ -176,7 +186,10 @@ impl Signal {
 }
 
 /// Runs all of `work`, at most `limit` at a time, and gives the results in the order of the work.
-pub(crate) async fn at_most<T, W: Future<Output = T>>(limit: usize, work: impl IntoIterator<Item = W>) -> Vec<T> {
+pub(crate) async fn at_most<T, W: Future<Output = T>>(
+    limit: usize,
+    work: impl IntoIterator<Item = W>,
+) -> Vec<T> {
     let limit = if mutant!(DescriptorsUnbounded) { usize::MAX } else { limit };
     let mut remaining = work.into_iter().enumerate();
     let mut running: Vec<(usize, Pin<Box<W>>)> = Vec::new();
@@ -217,7 +230,12 @@ mod tests {
     #[test]
     fn at_most_so_many_futures_run_and_a_signal_wakes_them() {
         let (mut tasks, cx) = (Tasks::default(), Context::from_waker(Waker::noop()));
-        let shared = Arc::new((Signal::default(), AtomicUsize::new(0), AtomicUsize::new(0), Mutex::new(Vec::new())));
+        let shared = Arc::new((
+            Signal::default(),
+            AtomicUsize::new(0),
+            AtomicUsize::new(0),
+            Mutex::new(Vec::new()),
+        ));
         let (signal, started, released, results) = &*shared;
         let task = Arc::clone(&shared);
         tasks.spawner().spawn(async move {

@@ -1,4 +1,5 @@
-//! Executes the operations of one log directory. It has its own executor, permits and memory, so a blocked disk holds up no other.
+//! Executes the operations of one log directory. It has its own executor, permits and memory, so a
+//! blocked disk holds up no other.
 
 use super::commit::Committer;
 use super::compaction::{self, Order};
@@ -31,8 +32,20 @@ pub struct Worker {
 
 impl Worker {
     /// `tasks` is the executor behind the spawner of `cx`.
-    pub(super) fn new(cx: Arc<DirContext>, tasks: Tasks, routes: Routes, journal: Leftovers) -> Self {
-        Self { committer: Committer::new(&cx, journal), cx, logs: Arc::default(), file_ops: DirFileOps::default(), routes, tasks }
+    pub(super) fn new(
+        cx: Arc<DirContext>,
+        tasks: Tasks,
+        routes: Routes,
+        journal: Leftovers,
+    ) -> Self {
+        Self {
+            committer: Committer::new(&cx, journal),
+            cx,
+            logs: Arc::default(),
+            file_ops: DirFileOps::default(),
+            routes,
+            tasks,
+        }
     }
 
     pub(super) fn add_recovered(&self, id: LogId, folder: String, state: LogState) {
@@ -51,7 +64,8 @@ impl Worker {
         self.committer.journal_counters()
     }
 
-    /// Call this before starting operations that `turn` will run at once. It prevents a redundant wake-up.
+    /// Call this before starting operations that `turn` will run at once. It prevents a redundant
+    /// wake-up.
     pub fn begin_turn(&self) {
         self.tasks.forget_waker();
     }
@@ -92,13 +106,21 @@ impl Worker {
         poll_fn(|cx| {
             self.turn(cx);
             // The next start resumes a compaction.
-            self.logs.all().iter().filter(|log| log.state().is_compacting()).for_each(|log| log.abort_compaction());
+            self.logs
+                .all()
+                .iter()
+                .filter(|log| log.state().is_compacting())
+                .for_each(|log| log.abort_compaction());
             if self.outstanding().ops == 0 { Poll::Ready(()) } else { Poll::Pending }
         })
         .await;
         let outcome = Arc::new(Mutex::new(None));
-        let (cx, committer, logs, result) =
-            (Arc::clone(&self.cx), Arc::clone(&self.committer), Arc::clone(&self.logs), Arc::clone(&outcome));
+        let (cx, committer, logs, result) = (
+            Arc::clone(&self.cx),
+            Arc::clone(&self.committer),
+            Arc::clone(&self.logs),
+            Arc::clone(&outcome),
+        );
         self.cx.spawner.spawn(async move {
             let closed = close::close(&cx, &committer, &logs, mark).await;
             *lock(&result) = Some(closed);
@@ -115,39 +137,65 @@ impl Worker {
         let op = self.cx.completions.begin(ticket, bytes_of(&request));
         match request {
             StoreOp::Create { log, name, topic, .. } => self.create(op, log, name, topic),
-            StoreOp::Append { log, at, batches } => self.write(log, op, |log, op| log.enqueue_append(Append { op, at, batches })),
+            StoreOp::Append { log, at, batches } => {
+                self.write(log, op, |log, op| log.enqueue_append(Append { op, at, batches }))
+            }
             StoreOp::Sync { log } => self.write(log, op, |log, op| {
                 let committer = Arc::clone(&self.committer);
                 log.enqueue_call(move |log| committer.sync(log, op));
             }),
             StoreOp::Clean { log, dirty, until, terms, peers_cleaned } => {
                 let order = Order { dirty, until, terms: terms.into(), peers_cleaned };
-                self.write(log, op, |log, op| log.enqueue_call(move |log| compaction::begin(log, op, order)));
+                self.write(log, op, |log, op| {
+                    log.enqueue_call(move |log| compaction::begin(log, op, order))
+                });
             }
-            StoreOp::Roll { log, at } => self.change(log, op, move |committer, log, op| async move {
-                log.finish(op, operations::roll(&committer, &log, at).await);
-            }),
-            StoreOp::Truncate { log, to } => self.change(log, op, move |committer, log, op| async move {
-                log.finish(op, operations::truncate(&committer, &log, to).await);
-            }),
-            StoreOp::Restart { log, at } => self.change(log, op, move |committer, log, op| async move {
-                log.finish(op, operations::restart(&committer, &log, at).await);
-            }),
+            StoreOp::Roll { log, at } => {
+                self.change(log, op, move |committer, log, op| async move {
+                    log.finish(op, operations::roll(&committer, &log, at).await);
+                })
+            }
+            StoreOp::Truncate { log, to } => {
+                self.change(log, op, move |committer, log, op| async move {
+                    log.finish(op, operations::truncate(&committer, &log, to).await);
+                })
+            }
+            StoreOp::Restart { log, at } => {
+                self.change(log, op, move |committer, log, op| async move {
+                    log.finish(op, operations::restart(&committer, &log, at).await);
+                })
+            }
             StoreOp::Reopen { log } => self.change(log, op, |committer, log, op| async move {
                 log.finish(op, operations::reopen(&committer, &log).await);
             }),
-            StoreOp::Discard { log, start, below } => self.change(log, op, move |committer, log, op| async move {
-                operations::discard(&committer, &log, op, start, below).await;
-            }),
-            StoreOp::Delete { log, aside } => self.write(log, op, |log, op| self.delete(log, op, aside)),
-            StoreOp::Locate { log, from, until, max_bytes } => self.read(log, op, Query::Locate { from, until, max_bytes }),
-            StoreOp::Load { log, from, until, max_bytes } => self.read(log, op, Query::Load { from, until, max_bytes }),
-            StoreOp::FindTime { log, time, from, until } => self.read(log, op, Query::FindTime { time, from, until }),
-            StoreOp::Save { name, bytes, .. } => self.change_file(&name, FileOp::save(op, name.clone(), bytes)),
-            StoreOp::Remove { name, .. } => self.change_file(&name, FileOp::remove(op, name.clone())),
+            StoreOp::Discard { log, start, below } => {
+                self.change(log, op, move |committer, log, op| async move {
+                    operations::discard(&committer, &log, op, start, below).await;
+                })
+            }
+            StoreOp::Delete { log, aside } => {
+                self.write(log, op, |log, op| self.delete(log, op, aside))
+            }
+            StoreOp::Locate { log, from, until, max_bytes } => {
+                self.read(log, op, Query::Locate { from, until, max_bytes })
+            }
+            StoreOp::Load { log, from, until, max_bytes } => {
+                self.read(log, op, Query::Load { from, until, max_bytes })
+            }
+            StoreOp::FindTime { log, time, from, until } => {
+                self.read(log, op, Query::FindTime { time, from, until })
+            }
+            StoreOp::Save { name, bytes, .. } => {
+                self.change_file(&name, FileOp::save(op, name.clone(), bytes))
+            }
+            StoreOp::Remove { name, .. } => {
+                self.change_file(&name, FileOp::remove(op, name.clone()))
+            }
             StoreOp::Read { name, from, max_bytes, .. } => {
                 let cx = Arc::clone(&self.cx);
-                self.cx.spawner.spawn(async move { cx.finish(op, read_part(&cx.dir, &name, from, max_bytes).await) });
+                self.cx.spawner.spawn(async move {
+                    cx.finish(op, read_part(&cx.dir, &name, from, max_bytes).await)
+                });
             }
             StoreOp::Space { .. } => self.check_space(op),
         }
@@ -188,7 +236,9 @@ impl Worker {
     fn delete(&self, log: &Arc<Log>, op: Operation, aside: bool) {
         self.logs.begin_deletion(log);
         let (committer, logs) = (Arc::clone(&self.committer), Arc::clone(&self.logs));
-        log.enqueue_task(move |log| async move { operations::delete(&committer, &logs, &log, op, aside).await });
+        log.enqueue_task(move |log| async move {
+            operations::delete(&committer, &logs, &log, op, aside).await
+        });
     }
 
     fn read(&self, log: LogId, op: Operation, query: Query) {
@@ -198,9 +248,12 @@ impl Worker {
     }
 
     fn change_file(&self, path: &str, file_op: FileOp) {
-        let Some((folder, _)) = path.split_once('/') else { return self.file_ops.enqueue(&self.cx, file_op) };
+        let Some((folder, _)) = path.split_once('/') else {
+            return self.file_ops.enqueue(&self.cx, file_op);
+        };
         match self.logs.get_by_name(folder) {
-            // After the earlier writes, so that the folder exists and a truncation is done. Later writes do not wait for it.
+            // After the earlier writes, so that the folder exists and a truncation is done. Later
+            // writes do not wait for it.
             Some(log) => log.enqueue_call(|log| log.enqueue_file_op(file_op)),
             None => self.refuse(file_op.into_operation()),
         }
@@ -214,8 +267,11 @@ impl Worker {
             // A failure takes the directory offline, which `finish` reports.
             let _ = cx.dir.flush_bounds().await;
             let began = cx.pacer().now();
-            let outcome = space::check(&cx.files, &cx.dir, || cx.pacer().has_delayed_commits(began)).await;
-            committer.set_space_low(matches!(outcome, Ok(Stored::Space { free, .. }) if cx.files.policy().is_low(free)));
+            let outcome =
+                space::check(&cx.files, &cx.dir, || cx.pacer().has_delayed_commits(began)).await;
+            committer.set_space_low(
+                matches!(outcome, Ok(Stored::Space { free, .. }) if cx.files.policy().is_low(free)),
+            );
             cx.finish(op, outcome);
         });
     }

@@ -15,12 +15,18 @@ pub async fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -
 
 /// Drives a future that makes blocking calls, on threads of its own.
 #[cfg(not(madsim))]
-pub fn spawn_thread(name: String, task: impl Future<Output = ()> + Send + 'static) -> io::Result<()> {
+pub fn spawn_thread(
+    name: String,
+    task: impl Future<Output = ()> + Send + 'static,
+) -> io::Result<()> {
     super::thread_group::spawn(&name, &tokio::runtime::Handle::current(), Box::pin(task))
 }
 
 #[cfg(madsim)]
-pub fn spawn_thread(_name: String, task: impl Future<Output = ()> + Send + 'static) -> io::Result<()> {
+pub fn spawn_thread(
+    _name: String,
+    task: impl Future<Output = ()> + Send + 'static,
+) -> io::Result<()> {
     tokio::spawn(task);
     Ok(())
 }

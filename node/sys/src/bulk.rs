@@ -1,6 +1,8 @@
-//! Threads that send large responses from files, apart from those that serve requests and decide (docs/adr/0026).
+//! Threads that send large responses from files, apart from those that serve requests and decide
+//! (docs/adr/0026).
 //!
-//! The scheduler makes a busy thread wait for a core, and lets a mostly idle one run at once. So small requests must not share a thread with backlog readers.
+//! The scheduler makes a busy thread wait for a core, and lets a mostly idle one run at once. So
+//! small requests must not share a thread with backlog readers.
 
 /// The simulator has one thread, and computing takes no virtual time.
 #[cfg(madsim)]
@@ -23,10 +25,16 @@ mod real {
     /// Sockets stay registered with the runtime that opened them.
     static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
         let threads = crate::host::worker_threads();
-        Builder::new_multi_thread().worker_threads(threads).thread_name("bulk").enable_time().build().expect("the system starts a thread")
+        Builder::new_multi_thread()
+            .worker_threads(threads)
+            .thread_name("bulk")
+            .enable_time()
+            .build()
+            .expect("the system starts a thread")
     });
 
-    /// Otherwise they start at their first use, when the process may have reached its limit of threads.
+    /// Otherwise they start at their first use, when the process may have reached its limit of
+    /// threads.
     pub fn start() {
         LazyLock::force(&RUNTIME);
     }
@@ -36,8 +44,9 @@ mod real {
         task: JoinHandle<T>,
     }
 
-    /// Polls `work` once in place, so that this is pending only if `work` is, and drives the rest on these threads.
-    /// Dropping the future drops `work` at once, or as soon as its current poll ends.
+    /// Polls `work` once in place, so that this is pending only if `work` is, and drives the rest
+    /// on these threads. Dropping the future drops `work` at once, or as soon as its current poll
+    /// ends.
     pub async fn run<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> T {
         let mut work = Box::pin(work);
         if let Poll::Ready(outcome) = poll_fn(|cx| Poll::Ready(work.as_mut().poll(cx))).await {
@@ -46,10 +55,16 @@ mod real {
         let work = Arc::new(Mutex::new(Some(work)));
         let shared = Arc::clone(&work);
         let task = RUNTIME.spawn(poll_fn(move |cx| {
-            shared.lock().unwrap_or_else(PoisonError::into_inner).as_mut().map_or(Poll::Pending, |work| work.as_mut().poll(cx))
+            shared
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .as_mut()
+                .map_or(Poll::Pending, |work| work.as_mut().poll(cx))
         }));
         let mut running = Running { work, task };
-        (&mut running.task).await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
+        (&mut running.task)
+            .await
+            .unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
     }
 
     impl<W, T> Drop for Running<W, T> {
@@ -87,7 +102,8 @@ mod tests {
     #[tokio::test]
     async fn dropping_the_future_frees_what_the_work_holds() {
         let resource = Arc::new(());
-        let (held, (started, has_started)) = (Arc::clone(&resource), tokio::sync::oneshot::channel());
+        let (held, (started, has_started)) =
+            (Arc::clone(&resource), tokio::sync::oneshot::channel());
         let work = run(async move {
             let _held = held;
             tokio::task::yield_now().await;

@@ -1,4 +1,5 @@
-//! The node's clock. There is one per node so that the simulator can skew it; nothing else in the node reads the time.
+//! The node's clock. There is one per node so that the simulator can skew it; nothing else in the
+//! node reads the time.
 //!
 //! Under `--cfg madsim` the underlying standard clocks are virtual.
 
@@ -27,8 +28,8 @@ impl Skew {
         self.wall_ms.store(ms, Ordering::Relaxed);
     }
 
-    /// Lets the monotonic clock run faster by `ppm` millionths (slower if negative). Set before the node starts: a change on the way would
-    /// turn monotonic time back.
+    /// Lets the monotonic clock run faster by `ppm` millionths (slower if negative). Set before the
+    /// node starts: a change on the way would turn monotonic time back.
     pub fn set_drift(&self, ppm: i64) {
         self.drift_ppm.store(ppm, Ordering::Relaxed);
     }
@@ -52,16 +53,23 @@ impl Clock {
     #[must_use]
     #[expect(clippy::disallowed_methods, reason = "this is the seam")]
     pub fn now(&self) -> Now {
-        let true_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| i64::try_from(d.as_millis()).unwrap_or(i64::MAX));
+        let true_ms = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .map_or(0, |d| i64::try_from(d.as_millis()).unwrap_or(i64::MAX));
         Now { at: self.at(), wall: Timestamp(true_ms + self.skew.wall_ms.load(Ordering::Relaxed)) }
     }
 
     /// The monotonic time alone.
     #[must_use]
     pub fn at(&self) -> Instant {
-        let elapsed = i64::try_from(self.start.elapsed().as_nanos()).expect("a process runs for less than 292 years");
+        let elapsed = i64::try_from(self.start.elapsed().as_nanos())
+            .expect("a process runs for less than 292 years");
         let drift = self.skew.drift_ppm.load(Ordering::Relaxed);
-        let at = if drift == 0 { elapsed } else { elapsed + elapsed / 1_000_000 * drift + elapsed % 1_000_000 * drift / 1_000_000 };
+        let at = if drift == 0 {
+            elapsed
+        } else {
+            elapsed + elapsed / 1_000_000 * drift + elapsed % 1_000_000 * drift / 1_000_000
+        };
         Instant(u64::try_from(at).unwrap_or(0))
     }
 

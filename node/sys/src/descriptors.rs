@@ -1,12 +1,15 @@
-//! The process's file descriptors: how the limit (`ulimit -n`) is divided between connections and log files.
+//! The process's file descriptors: how the limit (`ulimit -n`) is divided between connections and
+//! log files.
 //!
-//! The state is global because the limit is: `klamm dev` runs several nodes in one process. Until [`set_limit`] is called there is no limit.
+//! The state is global because the limit is: `klamm dev` runs several nodes in one process. Until
+//! [`set_limit`] is called there is no limit.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use tracing::{debug, warn};
 
-/// An open file pins its inode in the kernel's memory, so caches borrow from no more unused descriptors than this.
+/// An open file pins its inode in the kernel's memory, so caches borrow from no more unused
+/// descriptors than this.
 const UNUSED_MAX: usize = 1 << 17;
 
 static CONNECTIONS: Connections = Connections::new(usize::MAX);
@@ -24,12 +27,14 @@ pub fn cached_files_max() -> usize {
     Shares::of(CONNECTIONS.limit.load(Relaxed)).cached_files
 }
 
-/// How many more files each cache may hold for now: its part of half the descriptors that clients are not using.
+/// How many more files each cache may hold for now: its part of half the descriptors that clients
+/// are not using.
 pub fn borrowable_files() -> usize {
     CONNECTIONS.unused() / 2 / CACHE_COUNT.load(Relaxed).max(1)
 }
 
-/// The division of a limit. What is left is for file operations in progress, outgoing connections and HTTP.
+/// The division of a limit. What is left is for file operations in progress, outgoing connections
+/// and HTTP.
 #[derive(Debug, PartialEq, Eq)]
 struct Shares {
     /// Clients are accepted while there are fewer connections than this.
@@ -58,7 +63,8 @@ struct Connections {
 /// One counted connection.
 pub struct Slot<'a>(&'a Connections);
 
-/// Counts a new connection, or logs that the limit is reached. `is_node`: its listener is dedicated to brokers or controllers.
+/// Counts a new connection, or logs that the limit is reached. `is_node`: its listener is dedicated
+/// to brokers or controllers.
 pub fn admit(is_node: bool) -> Option<Slot<'static>> {
     let slot = CONNECTIONS.admit(is_node)?;
     caches().iter().for_each(|cache| cache.shrink());
@@ -67,13 +73,19 @@ pub fn admit(is_node: bool) -> Option<Slot<'static>> {
 
 impl Connections {
     const fn new(limit: usize) -> Self {
-        Self { limit: AtomicUsize::new(limit), open: AtomicUsize::new(0), is_logged: AtomicBool::new(false) }
+        Self {
+            limit: AtomicUsize::new(limit),
+            open: AtomicUsize::new(0),
+            is_logged: AtomicBool::new(false),
+        }
     }
 
     fn unused(&self) -> usize {
         match self.limit.load(Relaxed) {
             usize::MAX => 0,
-            limit => Shares::of(limit).clients.saturating_sub(self.open.load(Relaxed)).min(UNUSED_MAX),
+            limit => {
+                Shares::of(limit).clients.saturating_sub(self.open.load(Relaxed)).min(UNUSED_MAX)
+            }
         }
     }
 
@@ -90,8 +102,9 @@ impl Connections {
                 debug!("rejected a connection: file descriptor limit reached")
             }
             Err(_) => warn!(
-                "rejecting new connections: the file descriptor limit (ulimit -n {limit}) allows {max}; raise the hard limit (ulimit -Hn, \
-                 or LimitNOFILE under systemd) and restart"
+                "rejecting new connections: the file descriptor limit (ulimit -n {limit}) allows \
+                 {max}; raise the hard limit (ulimit -Hn, or LimitNOFILE under systemd) and \
+                 restart"
             ),
         }
         None
@@ -120,7 +133,8 @@ pub fn register(cache: Weak<dyn FileCache>) {
     CACHE_COUNT.store(caches.len(), Relaxed);
 }
 
-/// Closes the cached files of every store in the process and returns how many there were. They are reopened on demand.
+/// Closes the cached files of every store in the process and returns how many there were. They are
+/// reopened on demand.
 pub(crate) fn close_cached_files() -> usize {
     caches().iter().map(|cache| cache.close_all()).sum()
 }
@@ -136,8 +150,14 @@ mod tests {
     #[test]
     fn connections_and_cached_files_never_take_the_whole_limit() {
         assert_eq!(Shares::of(1_024), Shares { clients: 256, connections: 448, cached_files: 384 });
-        assert_eq!(Shares::of(4_096), Shares { clients: 3_096, connections: 3_346, cached_files: 500 });
-        assert_eq!(Shares::of(1 << 20), Shares { clients: 1_032_192, connections: 1_036_288, cached_files: 8_192 });
+        assert_eq!(
+            Shares::of(4_096),
+            Shares { clients: 3_096, connections: 3_346, cached_files: 500 }
+        );
+        assert_eq!(
+            Shares::of(1 << 20),
+            Shares { clients: 1_032_192, connections: 1_036_288, cached_files: 8_192 }
+        );
         for limit in (1..20_000).chain([usize::MAX]) {
             let shares = Shares::of(limit);
             assert!(shares.connections + shares.cached_files < limit, "{limit}: {shares:?}");

@@ -3,7 +3,8 @@
 use super::net;
 use std::sync::OnceLock;
 
-/// This machine's canonical name, for others to dial; the kernel's host name where the resolver knows no better.
+/// This machine's canonical name, for others to dial; the kernel's host name where the resolver
+/// knows no better.
 #[must_use]
 pub fn host_name() -> String {
     static NAME: OnceLock<String> = OnceLock::new();
@@ -20,7 +21,8 @@ pub fn kernel_host_name() -> String {
     if name.is_empty() { "localhost".to_owned() } else { name }
 }
 
-/// The threads of a runtime that serves connections. One core is left to the store's threads; more threads than cores would only wake each other.
+/// The threads of a runtime that serves connections. One core is left to the store's threads; more
+/// threads than cores would only wake each other.
 #[cfg(not(madsim))]
 pub fn worker_threads() -> usize {
     std::thread::available_parallelism().map_or(1, |cores| cores.get() - 1).max(1)

@@ -8,8 +8,11 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Upper bounds of a histogram's buckets, in microseconds; what is above the last one is counted in all.
-pub const BOUNDS_US: [u64; 13] = [100, 250, 500, 1000, 2500, 5000, 10_000, 25_000, 50_000, 100_000, 500_000, 1_000_000, 5_000_000];
+/// Upper bounds of a histogram's buckets, in microseconds; what is above the last one is counted in
+/// all.
+pub const BOUNDS_US: [u64; 13] = [
+    100, 250, 500, 1000, 2500, 5000, 10_000, 25_000, 50_000, 100_000, 500_000, 1_000_000, 5_000_000,
+];
 
 /// How long something took, each time.
 #[derive(Debug, Default)]
@@ -41,7 +44,10 @@ impl Histogram {
     /// What was counted so far.
     #[must_use]
     pub fn counted(&self) -> Counted {
-        let mut counted = Counted { sum: Duration::from_nanos(self.nanos.load(Ordering::Relaxed)), ..Counted::default() };
+        let mut counted = Counted {
+            sum: Duration::from_nanos(self.nanos.load(Ordering::Relaxed)),
+            ..Counted::default()
+        };
         for (at, bucket) in self.buckets.iter().enumerate() {
             counted.count += bucket.load(Ordering::Relaxed);
             if let Some(below) = counted.below.get_mut(at) {
@@ -86,13 +92,21 @@ impl Meter {
     }
 
     /// What was counted of each API that was asked, and how often each error was answered.
-    pub fn counted_by_name(&self) -> impl Iterator<Item = (&'static str, Counted, BTreeMap<ErrorCode, u64>)> {
+    pub fn counted_by_name(
+        &self,
+    ) -> impl Iterator<Item = (&'static str, Counted, BTreeMap<ErrorCode, u64>)> {
         ApiKey::ALL.iter().filter_map(|api| self.counts(*api, api.name()))
     }
 
-    pub(crate) fn counts<T>(&self, api: ApiKey, label: T) -> Option<(T, Counted, BTreeMap<ErrorCode, u64>)> {
+    pub(crate) fn counts<T>(
+        &self,
+        api: ApiKey,
+        label: T,
+    ) -> Option<(T, Counted, BTreeMap<ErrorCode, u64>)> {
         let (asked, took) = (&self.0[&api], self.0[&api].took.counted());
-        (took.count > 0).then(|| (label, took, asked.errors.lock().expect("nobody panics while holding it").clone()))
+        (took.count > 0).then(|| {
+            (label, took, asked.errors.lock().expect("nobody panics while holding it").clone())
+        })
     }
 }
 

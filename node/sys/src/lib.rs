@@ -1,6 +1,7 @@
 //! The operating system: sockets, files, time, randomness, threads, resource limits and the log.
 //!
-//! It never makes a decision about a request. It is the only crate of the node that uses `cfg(madsim)`.
+//! It never makes a decision about a request. It is the only crate of the node that uses
+//! `cfg(madsim)`.
 #![deny(unsafe_code)]
 
 #[cfg(feature = "http")]

@@ -1,8 +1,10 @@
 //! A limit on something that many tasks share, such as bytes of memory. Needs no runtime.
 //!
-//! A request is granted whenever usage is within the limit, even if it then exceeds it (as in Kafka's `SimpleMemoryPool`). So nothing is too large
-//! to be granted, and usage stays below the limit plus one request. A charge that grows step by step gets all it still needs with the step that
-//! exceeds the limit. So one holder can always finish, and partly granted charges cannot deadlock. Waiters are served oldest charge first.
+//! A request is granted whenever usage is within the limit, even if it then exceeds it (as in
+//! Kafka's `SimpleMemoryPool`). So nothing is too large to be granted, and usage stays below the
+//! limit plus one request. A charge that grows step by step gets all it still needs with the step
+//! that exceeds the limit. So one holder can always finish, and partly granted charges cannot
+//! deadlock. Waiters are served oldest charge first.
 
 use klamm_protocol::collections::SortedMap;
 use std::future::poll_fn;
@@ -32,7 +34,12 @@ pub struct Charge {
 
 impl Limiter {
     pub fn new(limit: usize) -> Self {
-        Self(Arc::new(Mutex::new(State { limit, used: 0, next_ticket: 0, waiters: SortedMap::new() })))
+        Self(Arc::new(Mutex::new(State {
+            limit,
+            used: 0,
+            next_ticket: 0,
+            waiters: SortedMap::new(),
+        })))
     }
 
     /// A charge of nothing so far.
@@ -62,16 +69,22 @@ impl Limiter {
     }
 }
 
-/// Unlocks, then wakes the oldest waiter if it can be served: waking a task of a runtime that has ended may drop it, and its charges with it.
+/// Unlocks, then wakes the oldest waiter if it can be served: waking a task of a runtime that has
+/// ended may drop it, and its charges with it.
 fn wake_next(state: MutexGuard<'_, State>) {
-    let next = state.waiters.first_key_value().filter(|_| state.used <= state.limit).map(|(_, waker)| waker.clone());
+    let next = state
+        .waiters
+        .first_key_value()
+        .filter(|_| state.used <= state.limit)
+        .map(|(_, waker)| waker.clone());
     drop(state);
     next.into_iter().for_each(Waker::wake);
 }
 
 impl Charge {
-    /// Waits for `step` more, of at most `rest` that this charge will ever need. Returns what was granted: all of `rest` if the limiter stays half
-    /// free with it, or if `step` exceeds the limit. If the future is dropped, the charge must be dropped too.
+    /// Waits for `step` more, of at most `rest` that this charge will ever need. Returns what was
+    /// granted: all of `rest` if the limiter stays half free with it, or if `step` exceeds the
+    /// limit. If the future is dropped, the charge must be dropped too.
     pub async fn grow(&mut self, step: usize, rest: usize) -> usize {
         poll_fn(|cx| {
             let mut state = self.limiter.state();
@@ -79,11 +92,18 @@ impl Charge {
                 state.next_ticket += 1;
                 state.next_ticket
             });
-            if state.used > state.limit || state.waiters.first_key_value().is_some_and(|(oldest, _)| *oldest < ticket) {
+            if state.used > state.limit
+                || state.waiters.first_key_value().is_some_and(|(oldest, _)| *oldest < ticket)
+            {
                 state.waiters.insert(ticket, cx.waker().clone());
                 return Poll::Pending;
             }
-            let granted = if state.used + rest <= state.limit / 2 || state.used + step > state.limit { rest } else { step };
+            let granted = if state.used + rest <= state.limit / 2 || state.used + step > state.limit
+            {
+                rest
+            } else {
+                step
+            };
             state.used += granted;
             self.amount += granted;
             state.waiters.remove(&ticket);

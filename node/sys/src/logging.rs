@@ -1,4 +1,5 @@
-//! The log level, which is set at startup and can be changed at runtime. It does not apply to the audit log.
+//! The log level, which is set at startup and can be changed at runtime. It does not apply to the
+//! audit log.
 
 use std::io::{self, IsTerminal as _};
 use std::sync::{Mutex, OnceLock};
@@ -19,7 +20,10 @@ static FILTER: OnceLock<Exchange> = OnceLock::new();
 pub fn start(filter: EnvFilter, is_json: bool) {
     let first = filter.to_string();
     let filter = with_audit(filter, &first);
-    let lines = tracing_subscriber::fmt().with_env_filter(filter).with_writer(io::stderr).with_ansi(io::stderr().is_terminal());
+    let lines = tracing_subscriber::fmt()
+        .with_env_filter(filter)
+        .with_writer(io::stderr)
+        .with_ansi(io::stderr().is_terminal());
     // Reporting a failed write would panic on the same stream, as after a terminal has hung up.
     let lines = lines.log_internal_errors(false);
     if is_json {
@@ -35,15 +39,19 @@ pub fn start(filter: EnvFilter, is_json: bool) {
 
 /// Only a directive for the audit log itself, in the filter from startup, can turn it off.
 fn with_audit(filter: EnvFilter, first: &str) -> EnvFilter {
-    let own = first.split(',').find_map(|directive| directive.strip_prefix(AUDIT)?.strip_prefix('='));
-    filter.add_directive(format!("{AUDIT}={}", own.unwrap_or("warn")).parse().expect("a target and a level"))
+    let own =
+        first.split(',').find_map(|directive| directive.strip_prefix(AUDIT)?.strip_prefix('='));
+    filter.add_directive(
+        format!("{AUDIT}={}", own.unwrap_or("warn")).parse().expect("a target and a level"),
+    )
 }
 
 fn keep<S: 'static>(handle: Handle<EnvFilter, S>, first: String) {
     let current = Mutex::new(first.clone());
     let exchange = move |new: Option<&str>| {
         let mut current = current.lock().expect("nobody panics while holding it");
-        if let Some(new) = new.map(|new| EnvFilter::new(if new.is_empty() { &first } else { new })) {
+        if let Some(new) = new.map(|new| EnvFilter::new(if new.is_empty() { &first } else { new }))
+        {
             *current = new.to_string();
             // This fails only where the subscriber is gone, and nothing is logged any more.
             drop(handle.reload(with_audit(new, &first)));
@@ -59,7 +67,8 @@ pub fn level() -> Option<String> {
     FILTER.get().map(|exchange| exchange(None))
 }
 
-/// Logs from now on all of that level, and what is worse, of every part of the process; `None`: what it was told at the start.
+/// Logs from now on all of that level, and what is worse, of every part of the process; `None`:
+/// what it was told at the start.
 pub fn change(level: Option<tracing::Level>) {
     if let Some(exchange) = FILTER.get() {
         exchange(Some(&level.map(|level| level.to_string()).unwrap_or_default()));

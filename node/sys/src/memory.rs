@@ -1,23 +1,39 @@
-//! The memory that is available to this process: the least of the machine's memory, the limits of its cgroups, and its resource limits.
+//! The memory that is available to this process: the least of the machine's memory, the limits of
+//! its cgroups, and its resource limits.
 
 use klamm_config::limits::DETECTED_MEMORY;
 use std::path::{Path, PathBuf};
 
-/// The property that tells the core. `None` without Linux's `/proc`, and in a simulation, which must not depend on its host.
+/// The property that tells the core. `None` without Linux's `/proc`, and in a simulation, which
+/// must not depend on its host.
 pub fn property() -> Option<(String, String)> {
-    let bytes =
-        if cfg!(madsim) { None } else { available(&|path| std::fs::read(path).map(|text| String::from_utf8_lossy(&text).into()).ok()) };
+    let bytes = if cfg!(madsim) {
+        None
+    } else {
+        available(&|path| {
+            std::fs::read(path).map(|text| String::from_utf8_lossy(&text).into()).ok()
+        })
+    };
     bytes.map(|bytes| (DETECTED_MEMORY.to_owned(), bytes.to_string()))
 }
 
 fn available(read: &dyn Fn(&Path) -> Option<String>) -> Option<u64> {
     let proc = |name: &str| read(&Path::new("/proc").join(name)).unwrap_or_default();
     let machine = number_after(&proc("meminfo"), "MemTotal:").map(|kib| kib.saturating_mul(1024));
-    let resources = ["Max address space", "Max data size"].map(|name| number_after(&proc("self/limits"), name));
-    // Version 1 reports the limits of ancestors that a container cannot see. Version 2 throttles a cgroup above `memory.high`.
-    let files = [("memory.max", ""), ("memory.high", ""), ("memory.limit_in_bytes", ""), ("memory.stat", "hierarchical_memory_limit")];
+    let resources =
+        ["Max address space", "Max data size"].map(|name| number_after(&proc("self/limits"), name));
+    // Version 1 reports the limits of ancestors that a container cannot see. Version 2 throttles a
+    // cgroup above `memory.high`.
+    let files = [
+        ("memory.max", ""),
+        ("memory.high", ""),
+        ("memory.limit_in_bytes", ""),
+        ("memory.stat", "hierarchical_memory_limit"),
+    ];
     let dirs = cgroup_dirs(&proc("self/cgroup"), &proc("self/mountinfo"));
-    let cgroups = dirs.iter().flat_map(|dir| files.map(|(name, label)| number_after(&read(&dir.join(name))?, label)));
+    let cgroups = dirs
+        .iter()
+        .flat_map(|dir| files.map(|(name, label)| number_after(&read(&dir.join(name))?, label)));
     // Version 1 writes "unlimited" as a huge number, so the machine's memory is always needed.
     Some(cgroups.chain(resources).flatten().fold(machine?, u64::min))
 }
@@ -37,11 +53,23 @@ fn cgroup_dirs(memberships: &str, mounts: &str) -> Vec<PathBuf> {
             ["cgroup", _, options] if has(options, "memory") => "memory",
             _ => return None,
         };
-        let mut paths = mount.split(' ').skip(3).map(|path| PathBuf::from(path.replace("\\040", " ").replace("\\134", "\\")));
+        let mut paths = mount
+            .split(' ')
+            .skip(3)
+            .map(|path| PathBuf::from(path.replace("\\040", " ").replace("\\134", "\\")));
         let (root, mount_point) = (paths.next()?, paths.next()?);
-        let (_, own) =
-            memberships.lines().filter_map(|line| line.split_once(':')?.1.split_once(':')).find(|(list, _)| has(list, controller))?;
-        Some(Path::new(own).strip_prefix(root).ok()?.ancestors().map(|path| mount_point.join(path)).collect::<Vec<_>>())
+        let (_, own) = memberships
+            .lines()
+            .filter_map(|line| line.split_once(':')?.1.split_once(':'))
+            .find(|(list, _)| has(list, controller))?;
+        Some(
+            Path::new(own)
+                .strip_prefix(root)
+                .ok()?
+                .ancestors()
+                .map(|path| mount_point.join(path))
+                .collect::<Vec<_>>(),
+        )
     };
     mounts.lines().filter_map(of_mount).flatten().collect()
 }
@@ -50,12 +78,23 @@ fn cgroup_dirs(memberships: &str, mounts: &str) -> Vec<PathBuf> {
 mod tests {
     use super::*;
 
-    const V1: &str = "9 1 0:8 / /cpu rw - cgroup cgroup rw,cpu\n9 1 0:9 / /cg rw shared:1 - cgroup cgroup rw,memory";
+    const V1: &str = "9 1 0:8 / /cpu rw - cgroup cgroup rw,cpu\n9 1 0:9 / /cg rw shared:1 - \
+                      cgroup cgroup rw,memory";
     const V2: &str = "1 0 8:1 / / rw - ext4 /dev/sda rw\n9 1 0:9 / /cg rw - cgroup2 cgroup2 rw";
 
     fn detected(membership: &str, mounts: &str, files: &[(&str, &str)]) -> Option<u64> {
-        let proc = [("/proc/meminfo", "MemTotal:   1000 kB\n"), ("/proc/self/cgroup", membership), ("/proc/self/mountinfo", mounts)];
-        available(&|path| files.iter().chain(&proc).find(|(name, _)| Path::new(name) == path).map(|(_, text)| (*text).to_owned()))
+        let proc = [
+            ("/proc/meminfo", "MemTotal:   1000 kB\n"),
+            ("/proc/self/cgroup", membership),
+            ("/proc/self/mountinfo", mounts),
+        ];
+        available(&|path| {
+            files
+                .iter()
+                .chain(&proc)
+                .find(|(name, _)| Path::new(name) == path)
+                .map(|(_, text)| (*text).to_owned())
+        })
     }
 
     #[test]
@@ -67,15 +106,24 @@ mod tests {
             ("/cg/x/memory.max", "1\n"),
         ];
         assert_eq!(detected("0::/a/b/c", V2, &nested), Some(700));
-        assert_eq!(detected("0::/", V2, &[("/cg/memory.max", "900\n"), ("/cg/memory.high", "800\n")]), Some(800));
-        let nested = [("/cg/a/b/memory.limit_in_bytes", "9223372036854771712\n"), ("/cg/a/memory.limit_in_bytes", "600\n")];
+        assert_eq!(
+            detected("0::/", V2, &[("/cg/memory.max", "900\n"), ("/cg/memory.high", "800\n")]),
+            Some(800)
+        );
+        let nested = [
+            ("/cg/a/b/memory.limit_in_bytes", "9223372036854771712\n"),
+            ("/cg/a/memory.limit_in_bytes", "600\n"),
+        ];
         assert_eq!(detected("5:cpu:/x\n4:memory:/a/b\n0::/", V1, &nested), Some(600));
     }
 
     #[test]
     fn a_container_may_see_only_its_own_cgroup() {
         let mount = "9 1 0:9 /pod/a\\134x2d:b /my\\040cg ro - cgroup cgroup rw,cpu,memory";
-        let files = [("/my cg/memory.limit_in_bytes", "900\n"), ("/my cg/memory.stat", "rss 1\nhierarchical_memory_limit 500\n")];
+        let files = [
+            ("/my cg/memory.limit_in_bytes", "900\n"),
+            ("/my cg/memory.stat", "rss 1\nhierarchical_memory_limit 500\n"),
+        ];
         assert_eq!(detected("4:cpu,memory:/pod/a\\x2d:b", mount, &files), Some(500));
         assert_eq!(detected("4:cpu,memory:/other", mount, &files), Some(1_024_000));
     }
@@ -83,7 +131,8 @@ mod tests {
     #[test]
     fn the_machine_and_resource_limits_count_too() {
         assert_eq!(detected("0::/", V2, &[("/cg/memory.max", "2000000\n")]), Some(1_024_000));
-        let limits = "Max data size   unlimited   unlimited   bytes\nMax address space   400   unlimited   bytes\n";
+        let limits = "Max data size   unlimited   unlimited   bytes\nMax address space   400   \
+                      unlimited   bytes\n";
         assert_eq!(detected("", "", &[("/proc/self/limits", limits)]), Some(400));
         assert_eq!(available(&|_| None), None);
     }

@@ -1,9 +1,12 @@
-//! Runs decompression, compression and the coding of large messages away from the threads that serve connections, decide and write.
+//! Runs decompression, compression and the coding of large messages away from the threads that
+//! serve connections, decide and write.
 //!
-//! There are two lanes, each with bounded concurrency. A task in the short lane has a CPU budget; one that exceeds it continues in the long lane.
-//! So cheap tasks never queue behind expensive ones, and few tasks hold a large decompression window at once.
+//! There are two lanes, each with bounded concurrency. A task in the short lane has a CPU budget;
+//! one that exceeds it continues in the long lane. So cheap tasks never queue behind expensive
+//! ones, and few tasks hold a large decompression window at once.
 //!
-//! Connections and each log directory have their own lanes and threads. The simulator runs such work in place, which keeps it deterministic.
+//! Connections and each log directory have their own lanes and threads. The simulator runs such
+//! work in place, which keeps it deterministic.
 
 use crate::blocking;
 use crate::fs::AnyFs;
@@ -12,12 +15,14 @@ use klamm_protocol::wire::work::{OverBudget, Work};
 use std::io;
 use std::sync::LazyLock;
 
-/// What a shared thread may spend at once without a hand-over, which costs as much as checking a small batch: about a millisecond.
+/// What a shared thread may spend at once without a hand-over, which costs as much as checking a
+/// small batch: about a millisecond.
 pub const INLINE_WORK: u64 = 4 << 20;
 /// What a task in the short lane may spend: about ten milliseconds.
 pub const SHORT_WORK: u64 = 32 << 20;
 
-static CORES: LazyLock<usize> = LazyLock::new(|| std::thread::available_parallelism().map_or(1, usize::from));
+static CORES: LazyLock<usize> =
+    LazyLock::new(|| std::thread::available_parallelism().map_or(1, usize::from));
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lane {
@@ -40,14 +45,22 @@ impl Offload {
     /// Uses the threads of `fs`, or else those of the runtime.
     pub fn new(fs: Option<AnyFs>) -> Self {
         // A limiter admits one more than its limit.
-        Self { short: Limiter::new(CORES.clamp(1, 8) - 1), long: Limiter::new((*CORES / 4).clamp(1, 4) - 1), fs }
+        Self {
+            short: Limiter::new(CORES.clamp(1, 8) - 1),
+            long: Limiter::new((*CORES / 4).clamp(1, 4) - 1),
+            fs,
+        }
     }
 
     /// Runs `task` in `lane`. It keeps its place until it ends, even if the future is dropped.
     ///
     /// # Errors
     /// The runtime is shutting down, or the task panicked.
-    pub async fn run<T: Send + 'static>(&self, lane: Lane, task: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
+    pub async fn run<T: Send + 'static>(
+        &self,
+        lane: Lane,
+        task: impl FnOnce() -> T + Send + 'static,
+    ) -> io::Result<T> {
         let place = if lane == Lane::Short { &self.short } else { &self.long }.take(1).await;
         let task = move || {
             let outcome = task();
@@ -60,7 +73,8 @@ impl Offload {
         }
     }
 
-    /// Runs `step` to its end, beginning in `lane`. Returns the state, the result, and the work that all attempts took.
+    /// Runs `step` to its end, beginning in `lane`. Returns the state, the result, and the work
+    /// that all attempts took.
     ///
     /// # Errors
     /// As `run`.
@@ -72,8 +86,10 @@ impl Offload {
     ) -> io::Result<(S, T, u64)> {
         let mut spent = 0;
         loop {
-            let mut work = if lane == Lane::Short { Work::new(SHORT_WORK) } else { Work::unlimited() };
-            let attempt = self.run(lane, move || (step(&mut state, &mut work), state, work.spent())).await?;
+            let mut work =
+                if lane == Lane::Short { Work::new(SHORT_WORK) } else { Work::unlimited() };
+            let attempt =
+                self.run(lane, move || (step(&mut state, &mut work), state, work.spent())).await?;
             spent += attempt.2;
             match attempt.0 {
                 Ok(outcome) => return Ok((attempt.1, outcome, spent)),
@@ -94,14 +110,18 @@ mod tests {
         let offload = Offload::new(None);
         let mut busy = offload.long.charge();
         busy.add(usize::MAX / 2);
-        let needs_long_lane: Step<bool, ()> = |tried, _| if std::mem::replace(tried, true) { Ok(()) } else { Err(OverBudget) };
+        let needs_long_lane: Step<bool, ()> =
+            |tried, _| if std::mem::replace(tried, true) { Ok(()) } else { Err(OverBudget) };
         let mut long = pin!(offload.complete(Lane::Short, false, needs_long_lane));
         while !busy.is_contended() {
             assert!(FutureExt::now_or_never(long.as_mut()).is_none());
             tokio::task::yield_now().await;
         }
         let here = std::thread::current().id();
-        assert_ne!(offload.run(Lane::Short, || std::thread::current().id()).await.expect("it ran"), here);
+        assert_ne!(
+            offload.run(Lane::Short, || std::thread::current().id()).await.expect("it ran"),
+            here
+        );
         drop(busy);
         assert!(long.await.expect("it ran").0);
     }

@@ -1,10 +1,15 @@
-//! The system calls that only Linux has, and what other Unix systems do in their place. The tests run both on Linux.
+//! The system calls that only Linux has, and what other Unix systems do in their place. The tests
+//! run both on Linux.
 #![cfg(not(madsim))]
 
 #[cfg(target_os = "linux")]
-pub(crate) use linux::{evict, is_cached, preallocate, prefetch, read_if_cached, send_file, send_flags, start_writeback};
+pub(crate) use linux::{
+    evict, is_cached, preallocate, prefetch, read_if_cached, send_file, send_flags, start_writeback,
+};
 #[cfg(not(target_os = "linux"))]
-pub(crate) use portable::{evict, is_cached, preallocate, prefetch, read_if_cached, send_file, send_flags, start_writeback};
+pub(crate) use portable::{
+    evict, is_cached, preallocate, prefetch, read_if_cached, send_file, send_flags, start_writeback,
+};
 
 #[cfg(target_os = "linux")]
 mod linux {
@@ -25,12 +30,16 @@ mod linux {
     }
 
     /// Reads as much as the page cache has. `None` if that would have to wait for the disk.
-    pub(crate) fn read_if_cached(file: BorrowedFd<'_>, buffer: &mut [u8], at: u64) -> Option<usize> {
+    pub(crate) fn read_if_cached(
+        file: BorrowedFd<'_>,
+        buffer: &mut [u8],
+        at: u64,
+    ) -> Option<usize> {
         preadv2(file, &mut [IoSliceMut::new(buffer)], at, ReadWriteFlags::NOWAIT).ok()
     }
 
-    /// Whether the page cache holds the byte at `at`, or the file ends before it. False where the file system cannot tell, as
-    /// overlayfs and FUSE cannot.
+    /// Whether the page cache holds the byte at `at`, or the file ends before it. False where the
+    /// file system cannot tell, as overlayfs and FUSE cannot.
     pub(crate) fn is_cached(file: BorrowedFd<'_>, at: u64) -> bool {
         preadv2(file, &mut [IoSliceMut::new(&mut [0])], at, ReadWriteFlags::NOWAIT).is_ok()
     }
@@ -49,10 +58,13 @@ mod linux {
         let _ = fadvise(file, at, NonZeroU64::new(len), Advice::DontNeed);
     }
 
-    /// Hints that these bytes will be written, if more than `min_free` bytes are free. Only ext4 gets the hint: XFS allocates ahead by itself, and
-    /// Btrfs would stop compressing the file.
+    /// Hints that these bytes will be written, if more than `min_free` bytes are free. Only ext4
+    /// gets the hint: XFS allocates ahead by itself, and Btrfs would stop compressing the file.
     pub(crate) fn preallocate(file: BorrowedFd<'_>, at: u64, len: u64, min_free: u64) {
-        let has_room = |stat: &StatFs| u64::try_from(stat.f_bsize).is_ok_and(|block| stat.f_bavail.saturating_mul(block) > min_free);
+        let has_room = |stat: &StatFs| {
+            u64::try_from(stat.f_bsize)
+                .is_ok_and(|block| stat.f_bavail.saturating_mul(block) > min_free)
+        };
         if fstatfs(file).is_ok_and(|stat| stat.f_type == EXT4_SUPER_MAGIC && has_room(&stat)) {
             let _ = fallocate(file, FallocateFlags::KEEP_SIZE, at, len);
         }
@@ -63,8 +75,14 @@ mod linux {
         if more { SendFlags::MORE | SendFlags::NOSIGNAL } else { SendFlags::NOSIGNAL }
     }
 
-    /// Sends up to `len` bytes of a file to a socket, and returns how many. That is 0 at the end of the file.
-    pub(crate) fn send_file(socket: BorrowedFd<'_>, file: BorrowedFd<'_>, mut at: u64, len: usize) -> io::Result<usize> {
+    /// Sends up to `len` bytes of a file to a socket, and returns how many. That is 0 at the end of
+    /// the file.
+    pub(crate) fn send_file(
+        socket: BorrowedFd<'_>,
+        file: BorrowedFd<'_>,
+        mut at: u64,
+        len: usize,
+    ) -> io::Result<usize> {
         Ok(rustix::fs::sendfile(socket, file, Some(&mut at), len)?)
     }
 }
@@ -97,7 +115,12 @@ mod portable {
         SendFlags::empty()
     }
 
-    pub(crate) fn send_file(_: BorrowedFd<'_>, _: BorrowedFd<'_>, _: u64, _: usize) -> io::Result<usize> {
+    pub(crate) fn send_file(
+        _: BorrowedFd<'_>,
+        _: BorrowedFd<'_>,
+        _: u64,
+        _: usize,
+    ) -> io::Result<usize> {
         Err(io::ErrorKind::Unsupported.into())
     }
 }
@@ -114,7 +137,11 @@ mod tests {
                 use std::os::fd::AsFd as _;
 
                 fn file_with(name: &str, content: &[u8]) -> std::fs::File {
-                    let path = std::env::temp_dir().join(format!("klamm-{}-{name}-{}", stringify!($system), std::process::id()));
+                    let path = std::env::temp_dir().join(format!(
+                        "klamm-{}-{name}-{}",
+                        stringify!($system),
+                        std::process::id()
+                    ));
                     std::fs::write(&path, content).unwrap();
                     let file = std::fs::File::options().read(true).write(true).open(&path).unwrap();
                     std::fs::remove_file(path).unwrap();
@@ -139,7 +166,12 @@ mod tests {
                                 let waiting = sent - received.len() as u64;
                                 receiver.by_ref().take(waiting).read_to_end(&mut received).unwrap();
                             }
-                            Err(error) if error.kind() == ErrorKind::Unsupported && stringify!($system) == "portable" => return,
+                            Err(error)
+                                if error.kind() == ErrorKind::Unsupported
+                                    && stringify!($system) == "portable" =>
+                            {
+                                return;
+                            }
                             Err(error) => panic!("{error}"),
                         }
                     }
@@ -178,8 +210,14 @@ mod tests {
                 fn a_cached_read_gives_the_right_bytes_or_none() {
                     let (file, mut buffer) = (file_with("read", b"0123456789"), [0; 4]);
                     prefetch(file.as_fd(), 0, 10);
-                    assert_eq!(is_cached(file.as_fd(), 3), read_if_cached(file.as_fd(), &mut buffer, 3).is_some());
-                    assert!(read_if_cached(file.as_fd(), &mut buffer, 3).is_none_or(|read| buffer[..read] == *b"3456"));
+                    assert_eq!(
+                        is_cached(file.as_fd(), 3),
+                        read_if_cached(file.as_fd(), &mut buffer, 3).is_some()
+                    );
+                    assert!(
+                        read_if_cached(file.as_fd(), &mut buffer, 3)
+                            .is_none_or(|read| buffer[..read] == *b"3456")
+                    );
                 }
             }
         };

@@ -1,7 +1,9 @@
-//! Drives one future on several threads, so that it can make blocking calls with few hand-offs (docs/adr/0026).
+//! Drives one future on several threads, so that it can make blocking calls with few hand-offs
+//! (docs/adr/0026).
 //!
-//! The thread that has polled the future makes its first call, and each thread polls the future again after a call. Another thread is woken only for
-//! work that arrives meanwhile. One thread is never in a call, so the future always continues.
+//! The thread that has polled the future makes its first call, and each thread polls the future
+//! again after a call. Another thread is woken only for work that arrives meanwhile. One thread is
+//! never in a call, so the future always continues.
 #![cfg(not(madsim))]
 
 use std::cell::RefCell;
@@ -30,7 +32,9 @@ thread_local! {
 }
 
 /// Has the group of this thread run `work` when the current poll ends. Returns `work` if it cannot.
-pub(crate) fn run_after_poll<T: Send + 'static, W: FnOnce() -> T + Send + 'static>(work: W) -> Result<oneshot::Receiver<T>, W> {
+pub(crate) fn run_after_poll<T: Send + 'static, W: FnOnce() -> T + Send + 'static>(
+    work: W,
+) -> Result<oneshot::Receiver<T>, W> {
     NEW_CALLS.with_borrow_mut(|new| {
         if new.calls.len() >= new.limit {
             return Err(work);
@@ -46,7 +50,14 @@ pub(crate) fn run_after_poll<T: Send + 'static, W: FnOnce() -> T + Send + 'stati
 
 /// Runs `task` to its end, in the context of `runtime`.
 pub(crate) fn spawn(name: &str, runtime: &tokio::runtime::Handle, task: Task) -> io::Result<()> {
-    let state = State { task: Some(task), is_woken: true, has_ended: false, calls: VecDeque::new(), blocked: 0, idle: Vec::new() };
+    let state = State {
+        task: Some(task),
+        is_woken: true,
+        has_ended: false,
+        calls: VecDeque::new(),
+        blocked: 0,
+        idle: Vec::new(),
+    };
     let group = Arc::new(Group { state: Mutex::new(state), work: Default::default() });
     for index in 0..THREADS {
         let (shared, runtime) = (Arc::clone(&group), runtime.clone());
@@ -55,7 +66,10 @@ pub(crate) fn spawn(name: &str, runtime: &tokio::runtime::Handle, task: Task) ->
             shared.run(index);
         };
         // A missing thread would count as awake forever.
-        std::thread::Builder::new().name(name.to_owned()).spawn(run).inspect_err(|_| drop(End(&group)))?;
+        std::thread::Builder::new()
+            .name(name.to_owned())
+            .spawn(run)
+            .inspect_err(|_| drop(End(&group)))?;
     }
     Ok(())
 }
@@ -75,7 +89,8 @@ struct State {
     calls: VecDeque<Call>,
     /// The number of threads that are in a call.
     blocked: usize,
-    /// The threads that wait for work. The last is woken first, because its stack is still in the processor's cache.
+    /// The threads that wait for work. The last is woken first, because its stack is still in the
+    /// processor's cache.
     idle: Vec<usize>,
 }
 
@@ -111,14 +126,18 @@ impl Group {
             } else {
                 state.idle.push(index);
                 let is_idle = |state: &mut State| state.idle.contains(&index);
-                state = self.work[index].wait_while(state, is_idle).expect("nothing panics while it holds this lock");
+                state = self.work[index]
+                    .wait_while(state, is_idle)
+                    .expect("nothing panics while it holds this lock");
             }
         }
     }
 
-    /// Unlocks, and wakes as many threads as the waiting work needs. A thread that is neither idle nor blocked looks for work before it becomes so.
+    /// Unlocks, and wakes as many threads as the waiting work needs. A thread that is neither idle
+    /// nor blocked looks for work before it becomes so.
     fn wake_threads(&self, mut state: MutexGuard<'_, State>) {
-        let needed = if state.has_ended { THREADS } else { state.calls.len() + usize::from(state.is_woken) };
+        let needed =
+            if state.has_ended { THREADS } else { state.calls.len() + usize::from(state.is_woken) };
         let keep = (THREADS - state.blocked).saturating_sub(needed).min(state.idle.len());
         let woken = state.idle.split_off(keep);
         drop(state);
@@ -155,9 +174,16 @@ mod tests {
     use std::task::Poll;
     use std::thread;
 
-    async fn on_group<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> Option<T> {
+    async fn on_group<T: Send + 'static>(
+        task: impl Future<Output = T> + Send + 'static,
+    ) -> Option<T> {
         let (result, receiver) = oneshot::channel();
-        spawn("group", &tokio::runtime::Handle::current(), Box::pin(async { drop(result.send(task.await)) })).unwrap();
+        spawn(
+            "group",
+            &tokio::runtime::Handle::current(),
+            Box::pin(async { drop(result.send(task.await)) }),
+        )
+        .unwrap();
         receiver.await.ok()
     }
 
@@ -187,7 +213,11 @@ mod tests {
         let task = async {
             let block = |_| {
                 let ((release, released), (begin, begun)) = (mpsc::channel(), oneshot::channel());
-                (release, begun, run_after_poll(move || begin.send(()).map(|()| released.recv())).ok().unwrap())
+                (
+                    release,
+                    begun,
+                    run_after_poll(move || begin.send(()).map(|()| released.recv())).ok().unwrap(),
+                )
             };
             let mut calls: Vec<_> = (1..THREADS).map(block).collect();
             assert!(run_after_poll(|| ()).is_err());
@@ -224,6 +254,12 @@ mod tests {
 
     #[tokio::test]
     async fn a_panic_in_a_call_drops_the_task() {
-        assert!(on_group(async { run_after_poll(|| -> u8 { panic!("expected") }).ok().unwrap().await.unwrap() }).await.is_none());
+        assert!(
+            on_group(async {
+                run_after_poll(|| -> u8 { panic!("expected") }).ok().unwrap().await.unwrap()
+            })
+            .await
+            .is_none()
+        );
     }
 }

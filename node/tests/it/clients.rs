@@ -21,30 +21,55 @@ pub(crate) fn address(text: &str) -> Address {
 }
 
 pub(crate) async fn create(broker: &Address, topic: &str) {
-    let topic = CreatableTopic { name: topic.to_owned(), num_partitions: 1, replication_factor: 1, ..CreatableTopic::default() };
-    let request = CreateTopicsRequest { topics: vec![topic], timeout_ms: 10_000, validate_only: false };
-    let answer = Admin::new(vec![broker.clone()]).send(Request::CreateTopics(request), 7).await.expect("an answer");
+    let topic = CreatableTopic {
+        name: topic.to_owned(),
+        num_partitions: 1,
+        replication_factor: 1,
+        ..CreatableTopic::default()
+    };
+    let request =
+        CreateTopicsRequest { topics: vec![topic], timeout_ms: 10_000, validate_only: false };
+    let answer = Admin::new(vec![broker.clone()])
+        .send(Request::CreateTopics(request), 7)
+        .await
+        .expect("an answer");
     let Response::CreateTopics(answer) = answer else { panic!("another answer") };
     assert_eq!(answer.topics[0].error_code, ErrorCode::NONE);
 }
 
 pub(crate) async fn produce(broker: &Address, topic: &str, values: &[String]) {
-    let mut client = Client::new(Producer::new(producer::Config::new(Common::new(vec![broker.clone()])), 1), Clock::new(), "test");
+    let mut client = Client::new(
+        Producer::new(producer::Config::new(Common::new(vec![broker.clone()])), 1),
+        Clock::new(),
+        "test",
+    );
     for (token, value) in (0..).zip(values) {
-        let payload = Payload { key: None, value: Some(Bytes::from(value.clone())), headers: Vec::new() };
-        let record = NewRecord { token: Token(token), topic: topic.into(), partition: None, timestamp: None, payload };
+        let payload =
+            Payload { key: None, value: Some(Bytes::from(value.clone())), headers: Vec::new() };
+        let record = NewRecord {
+            token: Token(token),
+            topic: topic.into(),
+            partition: None,
+            timestamp: None,
+            payload,
+        };
         client.tell(producer::Command::Send(record));
     }
     let mut acknowledged = 0;
     while acknowledged < values.len() {
         let event = client.event().await;
-        let producer::Event::Settled { records, outcome: Ok(_), .. } = event else { panic!("{event:?}") };
+        let producer::Event::Settled { records, outcome: Ok(_), .. } = event else {
+            panic!("{event:?}")
+        };
         acknowledged += records.len();
     }
 }
 
 async fn consume(broker: &Address, topic: &str, count: usize) -> Vec<String> {
-    let config = consumer::Config { reset: Reset::Earliest, ..consumer::Config::new(Common::new(vec![broker.clone()])) };
+    let config = consumer::Config {
+        reset: Reset::Earliest,
+        ..consumer::Config::new(Common::new(vec![broker.clone()]))
+    };
     let mut client = Client::new(Consumer::new(config, 2), Clock::new(), "test");
     client.tell(consumer::Command::Assign { parts: [TopicPartition::new(topic, 0)].into() });
     let mut values = Vec::new();
@@ -52,7 +77,10 @@ async fn consume(broker: &Address, topic: &str, count: usize) -> Vec<String> {
         client.tell(consumer::Command::Poll { max_records: 100 });
         let event = client.event().await;
         let consumer::Event::Records { records } = event else { panic!("{event:?}") };
-        let payloads = records.into_iter().flat_map(|(_, records)| records).map(|record| record.payload.value.expect("a value"));
+        let payloads = records
+            .into_iter()
+            .flat_map(|(_, records)| records)
+            .map(|record| record.payload.value.expect("a value"));
         values.extend(payloads.map(|value| String::from_utf8(value.to_vec()).expect("text")));
     }
     values

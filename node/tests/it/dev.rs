@@ -14,7 +14,9 @@ fn dev(options: &str) -> Command {
 }
 
 fn free_ports(from: u16) -> u16 {
-    let is_free = |first: &u16| (*first..=first + 200).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok());
+    let is_free = |first: &u16| {
+        (*first..=first + 200).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok())
+    };
     (from..from + 2_000).step_by(250).find(is_free).expect("free ports")
 }
 
@@ -29,7 +31,11 @@ fn ready_means_that_all_brokers_serve_and_other_options_are_refused_without_a_tr
         run(&format!("topic create {topic} -P 3")).unwrap();
         let described = parse(run("cluster describe --json"));
         let brokers = described["brokers"].as_array().unwrap();
-        assert!(brokers.len() == 3 && brokers.iter().all(|it| it["state"] == "online" && it["program"] == "klamm"), "{described}");
+        assert!(
+            brokers.len() == 3
+                && brokers.iter().all(|it| it["state"] == "online" && it["program"] == "klamm"),
+            "{described}"
+        );
         cluster.signal(Signal::TERM);
         assert!(cluster.wait().success());
         assert!(!cluster.output().contains("timed out after"), "{}", cluster.output());
@@ -51,9 +57,14 @@ fn with_a_host_the_brokers_advertise_it_and_accept_clients_there() {
     let (site, client) = (Site::new("dev-host", ""), Site::new("dev-host-client", ""));
     let mut cluster = site.spawn(&mut dev(&format!("--port {port} --host 127.0.0.2")));
     cluster.line_after("klamm is ready");
-    let run = |line: &str, input: &str| klamm(&client, &format!("{line} -b 127.0.0.2:{port}"), input).unwrap();
+    let run = |line: &str, input: &str| {
+        klamm(&client, &format!("{line} -b 127.0.0.2:{port}"), input).unwrap()
+    };
     let described = run("cluster describe", "");
-    assert!((port..port + 3).all(|port| described.contains(&format!("127.0.0.2:{port}"))), "{described}");
+    assert!(
+        (port..port + 3).all(|port| described.contains(&format!("127.0.0.2:{port}"))),
+        "{described}"
+    );
     run("topic create t -P 3", "");
     run("produce t", "record\n");
     assert_eq!(run("consume t --from-beginning -e", "").trim(), "record");
@@ -68,7 +79,12 @@ fn with_tiered_a_topic_can_be_tiered_and_the_option_stays_required() {
     cluster.line_after("klamm is ready");
     cluster.line_after("tiered storage uses the bucket");
     assert!(site.path("klamm-dev/bucket/klamm-bucket").exists());
-    klamm(&client, &format!("topic create t -c remote.storage.enable=true -b 127.0.0.1:{port}"), "").unwrap();
+    klamm(
+        &client,
+        &format!("topic create t -c remote.storage.enable=true -b 127.0.0.1:{port}"),
+        "",
+    )
+    .unwrap();
     drop(cluster);
     assert!(site.run(&mut dev(&options)).unwrap_err().contains("was used with --tiered"));
 }

@@ -1,4 +1,5 @@
-//! Several log directories, of which one fails: what lies in it is offline, everything else goes on.
+//! Several log directories, of which one fails: what lies in it is offline, everything else goes
+//! on.
 
 use crate::node::{Folder, ask, start_in, stop};
 use klamm_protocol::error::ErrorCode as E;
@@ -6,16 +7,26 @@ use klamm_protocol::id::{LeaderEpoch, PartitionIndex};
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
 use klamm_protocol::wire::api::describe_log_dirs::DescribeLogDirsRequest;
-use klamm_protocol::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
+use klamm_protocol::wire::api::list_offsets::{
+    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
+};
 use klamm_protocol::{Request, Response};
 use std::path::{Path, PathBuf};
 
 const PARTITIONS: i32 = 4;
 
 async fn create(address: &str, name: &str) {
-    let topic = CreatableTopic { name: name.to_owned(), num_partitions: PARTITIONS, replication_factor: 1, ..Default::default() };
-    let request = CreateTopicsRequest { topics: vec![topic], timeout_ms: 1000, ..Default::default() };
-    let Response::CreateTopics(made) = ask(address, 5, Request::from(request)).await else { panic!("another answer") };
+    let topic = CreatableTopic {
+        name: name.to_owned(),
+        num_partitions: PARTITIONS,
+        replication_factor: 1,
+        ..Default::default()
+    };
+    let request =
+        CreateTopicsRequest { topics: vec![topic], timeout_ms: 1000, ..Default::default() };
+    let Response::CreateTopics(made) = ask(address, 5, Request::from(request)).await else {
+        panic!("another answer")
+    };
     assert_eq!(made.topics[0].error_code, E::NONE);
 }
 
@@ -27,14 +38,23 @@ async fn codes(address: &str, name: &str) -> Vec<E> {
         timestamp: Timestamp(-1),
         ..Default::default()
     };
-    let topic = ListOffsetsTopic { name: name.to_owned(), partitions: (0..PARTITIONS).map(of).collect() };
-    let request = ListOffsetsRequest { replica_id: klamm_protocol::id::BrokerId(-1), topics: vec![topic], ..Default::default() };
-    let Response::ListOffsets(found) = ask(address, 4, Request::from(request)).await else { panic!("another answer") };
+    let topic =
+        ListOffsetsTopic { name: name.to_owned(), partitions: (0..PARTITIONS).map(of).collect() };
+    let request = ListOffsetsRequest {
+        replica_id: klamm_protocol::id::BrokerId(-1),
+        topics: vec![topic],
+        ..Default::default()
+    };
+    let Response::ListOffsets(found) = ask(address, 4, Request::from(request)).await else {
+        panic!("another answer")
+    };
     found.topics[0].partitions.iter().map(|p| p.error_code).collect()
 }
 
 async fn dir_codes(address: &str) -> Vec<E> {
-    let Response::DescribeLogDirs(found) = ask(address, 4, Request::from(DescribeLogDirsRequest::default())).await else {
+    let Response::DescribeLogDirs(found) =
+        ask(address, 4, Request::from(DescribeLogDirsRequest::default())).await
+    else {
         panic!("another answer")
     };
     found.results.iter().map(|dir| dir.error_code).collect()
@@ -68,7 +88,11 @@ async fn one_broken_directory_takes_its_own_partitions_offline_and_no_others() {
     assert!(found.contains(&E::NONE) && found.contains(&E::KAFKA_STORAGE_ERROR), "{found:?}");
     assert_eq!(dir_codes(&address).await, [E::NONE, E::KAFKA_STORAGE_ERROR]);
     create(&address, "u").await;
-    assert_eq!(codes(&address, "u").await, [E::NONE; PARTITIONS as usize], "new topics go where there is room");
+    assert_eq!(
+        codes(&address, "u").await,
+        [E::NONE; PARTITIONS as usize],
+        "new topics go where there is room"
+    );
     stop(node).await;
 
     mend_disk(&dirs[1], &away);

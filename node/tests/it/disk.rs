@@ -31,7 +31,9 @@ fn pieces_are_written_in_order_and_reads_end_with_the_file() {
     block_on(async {
         let disk = Disk::new(&dir.0).unwrap();
         let file = disk.open("a", Open::New).await.unwrap();
-        let pieces: Vec<Bytes> = (0..3000u32).map(|i| if i % 7 == 0 { Bytes::new() } else { i.to_be_bytes().to_vec().into() }).collect();
+        let pieces: Vec<Bytes> = (0..3000u32)
+            .map(|i| if i % 7 == 0 { Bytes::new() } else { i.to_be_bytes().to_vec().into() })
+            .collect();
         let whole: Vec<u8> = pieces.concat();
         file.write_at(3, &pieces).await.unwrap();
         assert_eq!(file.size().await.unwrap(), 3 + whole.len() as u64);
@@ -73,7 +75,12 @@ fn what_was_dropped_from_memory_is_cold_until_it_is_warmed() {
         let file = disk.open("a", Open::New).await.unwrap();
         let len = 3 << 20;
         file.write_at(0, &[vec![7; len].into()]).await.unwrap();
-        let probe = rustix::io::preadv2(&file, &mut [std::io::IoSliceMut::new(&mut [0])], 0, rustix::io::ReadWriteFlags::NOWAIT);
+        let probe = rustix::io::preadv2(
+            &file,
+            &mut [std::io::IoSliceMut::new(&mut [0])],
+            0,
+            rustix::io::ReadWriteFlags::NOWAIT,
+        );
         if probe.is_err() {
             return assert!(!file.is_warm(0, len), "the file system cannot tell");
         }
@@ -84,7 +91,10 @@ fn what_was_dropped_from_memory_is_cold_until_it_is_warmed() {
         // A file system in memory has nothing to drop.
         if !file.is_warm(0, len) {
             file.warm(1 << 20, 1 << 20).await.unwrap();
-            assert!(file.is_warm(1 << 20, 1 << 20) && !file.is_warm(0, len), "only what was asked for");
+            assert!(
+                file.is_warm(1 << 20, 1 << 20) && !file.is_warm(0, len),
+                "only what was asked for"
+            );
             file.warm(0, len + 100).await.unwrap();
         }
         assert!(file.is_warm(0, len));
@@ -97,7 +107,12 @@ fn opening_says_what_must_be_there() {
     block_on(async {
         let disk = Disk::new(&dir.0).unwrap();
         assert_eq!(disk.open("x", Open::Existing).await.unwrap_err().kind(), ErrorKind::NotFound);
-        disk.open("x", Open::New).await.unwrap().write_at(0, &[Bytes::from_static(b"abc")]).await.unwrap();
+        disk.open("x", Open::New)
+            .await
+            .unwrap()
+            .write_at(0, &[Bytes::from_static(b"abc")])
+            .await
+            .unwrap();
         assert_eq!(disk.open("x", Open::New).await.unwrap_err().kind(), ErrorKind::AlreadyExists);
         assert_eq!(disk.open("x", Open::Existing).await.unwrap().size().await.unwrap(), 3);
         assert_eq!(disk.open("x", Open::Empty).await.unwrap().size().await.unwrap(), 0);
@@ -115,7 +130,8 @@ fn names_are_listed_sorted_and_files_outlive_their_names() {
         disk.open("t-0/a", Open::New).await.unwrap();
         disk.rename("t-0/b", "t-0/c").await.unwrap();
         disk.sync_dir("t-0").await.unwrap();
-        let names: Vec<_> = disk.list("t-0").await.unwrap().into_iter().map(|e| (e.name, e.len)).collect();
+        let names: Vec<_> =
+            disk.list("t-0").await.unwrap().into_iter().map(|e| (e.name, e.len)).collect();
         assert_eq!(names, [("a".to_owned(), 0), ("c".to_owned(), 4)]);
         disk.remove_file("t-0/c").await.unwrap();
         assert_eq!(file.read_at(0, 9).await.unwrap(), "late");
@@ -139,7 +155,8 @@ fn a_lock_is_held_until_its_handle_is_dropped() {
     });
 }
 
-/// Tokio lets a task poll only so many of its own resources before it must return to the runtime; the store polls all of its work in one turn.
+/// Tokio lets a task poll only so many of its own resources before it must return to the runtime;
+/// the store polls all of its work in one turn.
 #[test]
 fn a_long_turn_of_many_operations_gets_on() {
     use std::future::poll_fn;

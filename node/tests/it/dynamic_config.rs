@@ -6,8 +6,12 @@ use klamm_net::client::admin::Admin;
 use klamm_protocol::Response;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::wire::api::api_versions::ApiVersionsRequest;
-use klamm_protocol::wire::api::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult};
-use klamm_protocol::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
+use klamm_protocol::wire::api::describe_configs::{
+    DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult,
+};
+use klamm_protocol::wire::api::incremental_alter_configs::{
+    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
+};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -17,18 +21,54 @@ const DELETE: i8 = 1;
 const APPEND: i8 = 2;
 
 /// The properties of a broker, or the cluster default, by name.
-pub(crate) async fn describe(address: &str, broker: &str) -> BTreeMap<String, DescribeConfigsResourceResult> {
-    let resource = DescribeConfigsResource { resource_type: BROKER, resource_name: broker.to_owned(), configuration_keys: None };
-    let request = DescribeConfigsRequest { resources: vec![resource], include_synonyms: true, ..Default::default() };
-    let Response::DescribeConfigs(response) = ask(address, 4, request.into()).await else { panic!("another response") };
-    response.results.into_iter().flat_map(|result| result.configs).map(|config| (config.name.clone(), config)).collect()
+pub(crate) async fn describe(
+    address: &str,
+    broker: &str,
+) -> BTreeMap<String, DescribeConfigsResourceResult> {
+    let resource = DescribeConfigsResource {
+        resource_type: BROKER,
+        resource_name: broker.to_owned(),
+        configuration_keys: None,
+    };
+    let request = DescribeConfigsRequest {
+        resources: vec![resource],
+        include_synonyms: true,
+        ..Default::default()
+    };
+    let Response::DescribeConfigs(response) = ask(address, 4, request.into()).await else {
+        panic!("another response")
+    };
+    response
+        .results
+        .into_iter()
+        .flat_map(|result| result.configs)
+        .map(|config| (config.name.clone(), config))
+        .collect()
 }
 
-async fn alter(admin: &mut Admin, broker: &str, name: &str, operation: i8, value: &str) -> ErrorCode {
-    let config = AlterableConfig { name: name.to_owned(), config_operation: operation, value: Some(value.to_owned()) };
-    let resource = AlterConfigsResource { resource_type: BROKER, resource_name: broker.to_owned(), configs: vec![config] };
-    let request = IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: false };
-    let Ok(Response::IncrementalAlterConfigs(response)) = admin.send(request.into(), 1).await else { panic!("no response") };
+async fn alter(
+    admin: &mut Admin,
+    broker: &str,
+    name: &str,
+    operation: i8,
+    value: &str,
+) -> ErrorCode {
+    let config = AlterableConfig {
+        name: name.to_owned(),
+        config_operation: operation,
+        value: Some(value.to_owned()),
+    };
+    let resource = AlterConfigsResource {
+        resource_type: BROKER,
+        resource_name: broker.to_owned(),
+        configs: vec![config],
+    };
+    let request =
+        IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: false };
+    let Ok(Response::IncrementalAlterConfigs(response)) = admin.send(request.into(), 1).await
+    else {
+        panic!("no response")
+    };
     response.responses[0].error_code
 }
 
@@ -99,14 +139,21 @@ async fn connection_limits_change_without_a_restart() {
         ("", "max.connections.per.ip.overrides", DELETE, "", false),
         ("3", "max.connections.per.ip", DELETE, "", true),
     ] {
-        assert_eq!(alter(&mut admin, broker, name, operation, value).await, ErrorCode::NONE, "{name}");
+        assert_eq!(
+            alter(&mut admin, broker, name, operation, value).await,
+            ErrorCode::NONE,
+            "{name}"
+        );
         await_admission(&address, is_served).await;
     }
 }
 
 #[tokio::test]
 async fn an_override_in_the_file_replaces_the_limit_per_address() {
-    let site = Site::new("overrides", format!("{PLAIN}max.connections.per.ip=0\nmax.connections.per.ip.overrides=127.0.0.1:5"));
+    let site = Site::new(
+        "overrides",
+        format!("{PLAIN}max.connections.per.ip=0\nmax.connections.per.ip.overrides=127.0.0.1:5"),
+    );
     site.format().expect("valid");
     let (_node, address) = serve(&site);
     admin(&address).send(ApiVersionsRequest::default().into(), 0).await.expect("served");

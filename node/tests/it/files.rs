@@ -1,4 +1,5 @@
-//! Commands give other users no access to what they create, and leave the files of other programs alone.
+//! Commands give other users no access to what they create, and leave the files of other programs
+//! alone.
 
 use crate::process::{KLAMM, Process, Site};
 use rustix::process::Signal;
@@ -8,12 +9,16 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 fn walk(path: &Path) -> Vec<PathBuf> {
-    let below = fs::read_dir(path).into_iter().flatten().flatten().flat_map(|entry| walk(&entry.path()));
+    let below =
+        fs::read_dir(path).into_iter().flatten().flatten().flat_map(|entry| walk(&entry.path()));
     below.chain([path.to_owned()]).collect()
 }
 
 fn open_to_others(path: &Path) -> Vec<PathBuf> {
-    walk(path).into_iter().filter(|path| fs::metadata(path).is_ok_and(|meta| meta.permissions().mode() & 0o007 != 0)).collect()
+    walk(path)
+        .into_iter()
+        .filter(|path| fs::metadata(path).is_ok_and(|meta| meta.permissions().mode() & 0o007 != 0))
+        .collect()
 }
 
 fn without_umask(line: &str) -> Command {
@@ -33,9 +38,15 @@ fn other_users_get_no_access_whatever_the_umask() {
     let site = Site::new("private", "");
     let bucket = site.path("bucket");
     fs::create_dir(&bucket).unwrap();
-    let properties = format!("log.dirs=new/data\nlisteners=PLAINTEXT://127.0.0.1:0\nremote.log.storage.url=file://{}", bucket.display());
+    let properties = format!(
+        "log.dirs=new/data\nlisteners=PLAINTEXT://127.0.0.1:0\nremote.log.storage.url=file://{}",
+        bucket.display()
+    );
     site.write("server.properties", properties);
-    site.run(&mut without_umask("format --add-scram 'SCRAM-SHA-512=[name=admin,password=secret]' server.properties")).unwrap();
+    site.run(&mut without_umask(
+        "format --add-scram 'SCRAM-SHA-512=[name=admin,password=secret]' server.properties",
+    ))
+    .unwrap();
     let mut node = site.spawn(&mut without_umask("serve server.properties"));
     node.line_after("this broker is unfenced");
     stop(node);
@@ -45,7 +56,11 @@ fn other_users_get_no_access_whatever_the_umask() {
 
     site.write("new/data/notes.txt", "");
     for path in walk(&site.path("new/data")) {
-        fs::set_permissions(&path, Permissions::from_mode(if path.is_dir() { 0o755 } else { 0o644 })).unwrap();
+        fs::set_permissions(
+            &path,
+            Permissions::from_mode(if path.is_dir() { 0o755 } else { 0o644 }),
+        )
+        .unwrap();
     }
     stop(site.serve());
     assert_eq!(open_to_others(&site.path("new")), [site.path("new/data/notes.txt")]);

@@ -1,4 +1,5 @@
-//! The lag monitor against a node with transactions: markers, aborted records, and offset commits that are open or aborted.
+//! The lag monitor against a node with transactions: markers, aborted records, and offset commits
+//! that are open or aborted.
 
 use super::clients::{address, create, produce};
 use super::lag::http_ask;
@@ -14,7 +15,9 @@ use klamm_protocol::Response;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{Offset, ProducerEpoch, ProducerId};
 use klamm_protocol::topic::TopicPartition;
-use klamm_protocol::wire::api::txn_offset_commit::{TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic};
+use klamm_protocol::wire::api::txn_offset_commit::{
+    TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
+};
 use klamm_protocol::wire::record::Payload;
 use klamm_sys::clock::Clock;
 use serde_json::{Value, json};
@@ -22,7 +25,8 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 
 /// All groups share one partition of `__consumer_offsets`.
-const OPTIONS: &[&str] = &["offsets.topic.num.partitions=1", "transaction.state.log.num.partitions=1"];
+const OPTIONS: &[&str] =
+    &["offsets.topic.num.partitions=1", "transaction.state.log.num.partitions=1"];
 
 /// A monitor that polls on demand.
 pub(crate) struct Watch {
@@ -32,7 +36,8 @@ pub(crate) struct Watch {
 
 impl Watch {
     pub(crate) async fn new(broker: &str) -> Self {
-        let config = Config::parse(&format!("[cluster.local]\nservers = ['{broker}']")).expect("a valid configuration");
+        let config = Config::parse(&format!("[cluster.local]\nservers = ['{broker}']"))
+            .expect("a valid configuration");
         let (monitor, mut watchers) = monitor(config, Clock::new());
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let http = listener.local_addr().expect("it is bound").to_string();
@@ -41,7 +46,10 @@ impl Watch {
     }
 
     pub(crate) async fn get(&self, path: &str) -> Value {
-        serde_json::from_str(&http_ask(&self.http, "GET", &format!("/v3/kafka/local/{path}")).await.1).expect("JSON")
+        serde_json::from_str(
+            &http_ask(&self.http, "GET", &format!("/v3/kafka/local/{path}")).await.1,
+        )
+        .expect("JSON")
     }
 
     /// Polls until the JSON at `path` has this value.
@@ -57,7 +65,8 @@ impl Watch {
     }
 
     pub(crate) async fn wait_for_commit(&mut self, group: &str, offset: i64) {
-        self.wait_for(&format!("consumer/{group}/lag"), "/status/partitions/0/end/offset", offset).await;
+        self.wait_for(&format!("consumer/{group}/lag"), "/status/partitions/0/end/offset", offset)
+            .await;
     }
 
     /// The lag of `billing` once the log has this end offset.
@@ -68,16 +77,23 @@ impl Watch {
 }
 
 async fn commit(broker: &str, group: &str, offset: i64) {
-    let config = consumer::Config { group: Some(GroupConfig::new(group)), ..consumer::Config::new(Common::new(vec![address(broker)])) };
+    let config = consumer::Config {
+        group: Some(GroupConfig::new(group)),
+        ..consumer::Config::new(Common::new(vec![address(broker)]))
+    };
     let mut client = Client::new(Consumer::new(config, 1), Clock::new(), "test");
     let offsets = [(TopicPartition::new("words", 0), Offset(offset))].into();
     client.tell(consumer::Command::Commit { token: Token(1), offsets: Some(offsets) });
-    assert_eq!(client.event().await, consumer::Event::Committed { token: Token(1), outcome: Ok(()) });
+    assert_eq!(
+        client.event().await,
+        consumer::Event::Committed { token: Token(1), outcome: Ok(()) }
+    );
 }
 
 /// A producer with the transactional id `t`. It aborts the transaction of the one before it.
 async fn producer(broker: &str) -> Client<TransactionalProducer> {
-    let config = transactional::Config::new(producer::Config::new(Common::new(vec![address(broker)])), "t");
+    let config =
+        transactional::Config::new(producer::Config::new(Common::new(vec![address(broker)])), "t");
     let mut client = Client::new(TransactionalProducer::new(config, 1), Clock::new(), "test");
     assert_eq!(client.event().await, Event::Ready);
     client
@@ -86,9 +102,18 @@ async fn producer(broker: &str) -> Client<TransactionalProducer> {
 /// Writes a batch of one record.
 async fn send(client: &mut Client<TransactionalProducer>, bytes: usize) {
     let payload = Payload { value: Some(vec![b'x'; bytes].into()), ..Payload::default() };
-    client.tell(Command::Send(NewRecord { token: Token(0), topic: "words".into(), partition: None, timestamp: None, payload }));
+    client.tell(Command::Send(NewRecord {
+        token: Token(0),
+        topic: "words".into(),
+        partition: None,
+        timestamp: None,
+        payload,
+    }));
     let event = client.event().await;
-    assert!(matches!(event, Event::Records(producer::Event::Settled { outcome: Ok(_), .. })), "{event:?}");
+    assert!(
+        matches!(event, Event::Records(producer::Event::Settled { outcome: Ok(_), .. })),
+        "{event:?}"
+    );
 }
 
 async fn end(client: &mut Client<TransactionalProducer>, command: Command) {
@@ -132,8 +157,12 @@ async fn an_open_offset_commit_blocks_no_group_and_is_ignored_once_aborted() {
     commit(&broker, "billing", 10).await;
     commit(&broker, "other", 10).await;
 
-    // The producer commits offsets only as it ends a transaction. Its id and epoch are the cluster's first.
-    let partitions = vec![TxnOffsetCommitRequestPartition { committed_offset: Offset(90), ..Default::default() }];
+    // The producer commits offsets only as it ends a transaction. Its id and epoch are the
+    // cluster's first.
+    let partitions = vec![TxnOffsetCommitRequestPartition {
+        committed_offset: Offset(90),
+        ..Default::default()
+    }];
     let request = TxnOffsetCommitRequest {
         transactional_id: "t".to_owned(),
         group_id: "billing".to_owned(),
@@ -157,7 +186,12 @@ async fn an_open_offset_commit_blocks_no_group_and_is_ignored_once_aborted() {
     commit(&broker, "billing", 30).await;
     watch.wait_for_commit("billing", 30).await;
     let window = watch.get("consumer/billing").await["topics"]["words"][0]["offsets"].clone();
-    let offsets: Vec<i64> = window.as_array().expect("a list").iter().filter_map(|commit| commit["offset"].as_i64()).collect();
+    let offsets: Vec<i64> = window
+        .as_array()
+        .expect("a list")
+        .iter()
+        .filter_map(|commit| commit["offset"].as_i64())
+        .collect();
     assert_eq!(offsets, [10, 30]);
     stop(node).await;
 }

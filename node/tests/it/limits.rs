@@ -1,4 +1,5 @@
-//! A node sizes its limits for its memory, and `klamm check` compares a directory of Kafka with them.
+//! A node sizes its limits for its memory, and `klamm check` compares a directory of Kafka with
+//! them.
 
 use crate::process::{KLAMM, Site};
 use klamm_config::limits::{Limit, Limits};
@@ -19,8 +20,13 @@ fn kafka_site(name: &str) -> Site {
 fn check_warns_about_each_limit_that_kafkas_data_nearly_reaches() {
     let site = kafka_site("limits-check");
     let warnings = |option: &str| {
-        let report = site.run(site.command("check").args(["-o", option])).expect("a warning is no refusal");
-        report.lines().filter_map(|line| line.strip_prefix("Warning: ")).map(str::to_owned).collect::<Vec<_>>()
+        let report =
+            site.run(site.command("check").args(["-o", option])).expect("a warning is no refusal");
+        report
+            .lines()
+            .filter_map(|line| line.strip_prefix("Warning: "))
+            .map(str::to_owned)
+            .collect::<Vec<_>>()
     };
     // It has 9 partitions.
     assert_eq!(warnings("max.partitions=12"), [""; 0]);
@@ -33,15 +39,27 @@ fn check_warns_about_each_limit_that_kafkas_data_nearly_reaches() {
         ("transaction.aborted.max.per.broker", 4),
     ] {
         let found = warnings(&format!("{key}={value}"));
-        assert!(matches!(&found[..], [only] if only.starts_with(&format!("{key} ({value}) is at "))), "{key}: {found:?}");
+        assert!(
+            matches!(&found[..], [only] if only.starts_with(&format!("{key} ({value}) is at "))),
+            "{key}: {found:?}"
+        );
     }
 }
 
 #[test]
 fn kafkas_producers_count_until_they_expire() {
     let (site, none) = (kafka_site("limits-producers"), Properties::new());
-    let (inspection, limits) = (Inspection::of(&[site.path("data")]), Limits::new(Layers { broker: &none, cluster: &none, fixed: &none }));
-    let producers = |now| inspection.usage(&limits, Timestamp(now)).iter().find(|it| it.limit == Limit::BrokerProducers).map(|it| it.used);
+    let (inspection, limits) = (
+        Inspection::of(&[site.path("data")]),
+        Limits::new(Layers { broker: &none, cluster: &none, fixed: &none }),
+    );
+    let producers = |now| {
+        inspection
+            .usage(&limits, Timestamp(now))
+            .iter()
+            .find(|it| it.limit == Limit::BrokerProducers)
+            .map(|it| it.used)
+    };
     assert_eq!(producers(0), Some(6));
     assert_eq!(producers(i64::MAX), Some(2), "a transaction is open in two partitions");
 }
@@ -52,7 +70,8 @@ fn the_memory_is_detected_unless_it_is_stated() {
     let site = kafka_site("limits-memory");
     for (option, mib) in [("", 768), ("-o node.memory.bytes=4294967296", 4096)] {
         let script = format!("ulimit -d 786432 && exec \"$0\" check server.properties {option}");
-        let report = site.run(Command::new("sh").args(["-c", &script, KLAMM])).expect("nothing is refused");
+        let report =
+            site.run(Command::new("sh").args(["-c", &script, KLAMM])).expect("nothing is refused");
         assert!(report.contains(&format!("for {mib} MiB of memory")), "{report}");
     }
 }

@@ -64,7 +64,11 @@ pub(crate) async fn start(folder: &Folder, options: &[&str]) -> (Node, String) {
 /// Where the listener of this name is.
 pub(crate) fn at(node: &Node, listener: &str) -> String {
     let prefix = format!("{listener}://");
-    node.addresses().iter().find_map(|address| address.strip_prefix(&prefix)).expect("it listens there").to_owned()
+    node.addresses()
+        .iter()
+        .find_map(|address| address.strip_prefix(&prefix))
+        .expect("it listens there")
+        .to_owned()
 }
 
 async fn launch(folder: &Folder, options: &[&str]) -> Node {
@@ -82,7 +86,13 @@ async fn launch_in(dirs: &[PathBuf], options: &[&str]) -> Result<Node, String> {
     let config = config(dirs, options);
     let disks = || dirs.iter().map(|dir| Disk::new(dir).unwrap_or_else(|_| Disk::as_is(dir)));
     let owner = Identity { cluster: "a-cluster".to_owned(), node: BrokerId(1) };
-    let plan = Plan { owner, metadata_dir: DirId(0), metadata_id: None, checkpoint: None, ignore_formatted: true };
+    let plan = Plan {
+        owner,
+        metadata_dir: DirId(0),
+        metadata_id: None,
+        checkpoint: None,
+        ignore_formatted: true,
+    };
     let named: Vec<_> = dirs.iter().cloned().zip(disks()).filter(|(dir, _)| dir.is_dir()).collect();
     identity::format(&plan, &named).await.expect("it can be formatted");
     let world = World {
@@ -125,7 +135,12 @@ fn hello(correlation: i32) -> Vec<u8> {
 }
 
 pub(crate) fn question(correlation: i32, version: i16, body: &Request) -> Vec<u8> {
-    let header = RequestHeader { api: body.api(), version, correlation: CorrelationId(correlation), client_id: None };
+    let header = RequestHeader {
+        api: body.api(),
+        version,
+        correlation: CorrelationId(correlation),
+        client_id: None,
+    };
     encode_request(&header, body).bytes().expect("in memory").to_vec()
 }
 
@@ -148,12 +163,17 @@ async fn a_client_from_the_future_is_told_what_there_is_and_stays_connected() {
     let mut stream = TcpStream::connect(&address).await.expect("it listens");
     stream.write_all(&hello_from_the_future()).await.expect("connected");
     let answer = frame(&mut stream).await.expect("an answer");
-    let (correlation, Response::ApiVersions(told)) = decode_response(ApiKey::ApiVersions, 0, answer).expect("version 0") else {
+    let (correlation, Response::ApiVersions(told)) =
+        decode_response(ApiKey::ApiVersions, 0, answer).expect("version 0")
+    else {
         panic!("another answer")
     };
     assert_eq!(correlation, CorrelationId(5));
     assert_eq!(told.error_code, ErrorCode::UNSUPPORTED_VERSION);
-    assert_eq!(told.api_keys.iter().map(|api| api.api_key).collect::<Vec<_>>(), [ApiKey::ApiVersions.number()]);
+    assert_eq!(
+        told.api_keys.iter().map(|api| api.api_key).collect::<Vec<_>>(),
+        [ApiKey::ApiVersions.number()]
+    );
 
     stream.write_all(&hello(6)).await.expect("still connected");
     let answer = frame(&mut stream).await.expect("an answer");
@@ -208,23 +228,54 @@ const PRODUCE: i16 = 9;
 /// A request of so many bytes and a few more.
 fn produce(bytes: usize) -> Request {
     let records = bytes::Bytes::from(vec![0; bytes]);
-    let data = PartitionProduceData { records: Some(records.into()), ..PartitionProduceData::default() };
-    let topic = TopicProduceData { name: "t".to_owned(), partition_data: vec![data], ..TopicProduceData::default() };
-    ProduceRequest { acks: -1, timeout_ms: 30_000, topic_data: vec![topic], ..ProduceRequest::default() }.into()
+    let data =
+        PartitionProduceData { records: Some(records.into()), ..PartitionProduceData::default() };
+    let topic = TopicProduceData {
+        name: "t".to_owned(),
+        partition_data: vec![data],
+        ..TopicProduceData::default()
+    };
+    ProduceRequest {
+        acks: -1,
+        timeout_ms: 30_000,
+        topic_data: vec![topic],
+        ..ProduceRequest::default()
+    }
+    .into()
 }
 
 /// A fetch from the end of an empty log.
 fn fetch(max_wait_ms: i32) -> Request {
-    let topic = FetchTopic { topic: "t".to_owned(), partitions: vec![FetchPartition::default()], ..FetchTopic::default() };
-    FetchRequest { max_wait_ms, min_bytes: 1, max_bytes: 1, topics: vec![topic], ..FetchRequest::default() }.into()
+    let topic = FetchTopic {
+        topic: "t".to_owned(),
+        partitions: vec![FetchPartition::default()],
+        ..FetchTopic::default()
+    };
+    FetchRequest {
+        max_wait_ms,
+        min_bytes: 1,
+        max_bytes: 1,
+        topics: vec![topic],
+        ..FetchRequest::default()
+    }
+    .into()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_queued_behind_a_long_poll_keep_nobody_out() {
     let folder = Folder::new("memory");
     let (node, address) = start(&folder, &["queued.max.request.bytes=65536"]).await;
-    let topic = CreatableTopic { name: "t".to_owned(), num_partitions: 1, replication_factor: 1, ..CreatableTopic::default() };
-    let created = CreateTopicsRequest { topics: vec![topic], timeout_ms: 10_000, ..CreateTopicsRequest::default() };
+    let topic = CreatableTopic {
+        name: "t".to_owned(),
+        num_partitions: 1,
+        replication_factor: 1,
+        ..CreatableTopic::default()
+    };
+    let created = CreateTopicsRequest {
+        topics: vec![topic],
+        timeout_ms: 10_000,
+        ..CreateTopicsRequest::default()
+    };
     ask(&address, 4, created.into()).await;
     let is_served = |answer| matches!(answer, Response::Fetch(told) if told.responses[0].partitions[0].error_code.is_none());
     while !is_served(ask(&address, FETCH, fetch(0)).await) {
@@ -238,8 +289,14 @@ async fn requests_queued_behind_a_long_poll_keep_nobody_out() {
     }
     // Many rounds, so that the node has read the queued requests before the last.
     for _ in 0..20 {
-        for (version, request) in [(0, ApiVersionsRequest::default().into()), (FETCH, fetch(0)), (PRODUCE, produce(60_000))] {
-            tokio::time::timeout(Duration::from_secs(30), ask(&address, version, request)).await.expect("it is answered");
+        for (version, request) in [
+            (0, ApiVersionsRequest::default().into()),
+            (FETCH, fetch(0)),
+            (PRODUCE, produce(60_000)),
+        ] {
+            tokio::time::timeout(Duration::from_secs(30), ask(&address, version, request))
+                .await
+                .expect("it is answered");
         }
     }
     stop(node).await;
@@ -250,7 +307,11 @@ async fn clients_do_not_fill_the_listener_of_brokers() {
     let folder = Folder::new("brokers");
     let listeners = "listeners=CLIENTS://127.0.0.1:0,BROKERS://127.0.0.1:0";
     let protocols = "listener.security.protocol.map=CLIENTS:PLAINTEXT,BROKERS:PLAINTEXT";
-    let node = launch(&folder, &[listeners, protocols, "inter.broker.listener.name=brokers", "max.connections=0"]).await;
+    let node = launch(
+        &folder,
+        &[listeners, protocols, "inter.broker.listener.name=brokers", "max.connections=0"],
+    )
+    .await;
     let mut client = TcpStream::connect(at(&node, "CLIENTS")).await.expect("the system takes it");
     drop(client.write_all(&hello(1)).await);
     assert!(frame(&mut client).await.is_none(), "turned away");
@@ -263,7 +324,9 @@ async fn clients_do_not_fill_the_listener_of_brokers() {
 /// The brokers that clients of a listener are told.
 async fn brokers(address: &str) -> Vec<DescribeClusterBroker> {
     let question = DescribeClusterRequest { endpoint_type: 1, ..DescribeClusterRequest::default() };
-    let Response::DescribeCluster(told) = ask(address, 1, question.into()).await else { panic!("another answer") };
+    let Response::DescribeCluster(told) = ask(address, 1, question.into()).await else {
+        panic!("another answer")
+    };
     assert_eq!(told.error_code, ErrorCode::NONE);
     told.brokers
 }
@@ -272,9 +335,14 @@ async fn brokers(address: &str) -> Vec<DescribeClusterBroker> {
 async fn a_listener_that_is_not_advertised_is_open_and_told_to_nobody() {
     for of_quorum in ["", ",CONTROLLER://127.0.0.1:0"] {
         let folder = Folder::new("unadvertised");
-        let listeners = format!("listeners=HIDDEN://127.0.0.1:0,PLAINTEXT://127.0.0.1:0{of_quorum}");
+        let listeners =
+            format!("listeners=HIDDEN://127.0.0.1:0,PLAINTEXT://127.0.0.1:0{of_quorum}");
         let protocols = "listener.security.protocol.map=HIDDEN:PLAINTEXT,PLAINTEXT:PLAINTEXT";
-        let node = launch(&folder, &[&listeners, protocols, "advertised.listeners=PLAINTEXT://localhost:0"]).await;
+        let node = launch(
+            &folder,
+            &[&listeners, protocols, "advertised.listeners=PLAINTEXT://localhost:0"],
+        )
+        .await;
         // It is there once it has registered.
         let port = loop {
             if let [broker] = &brokers(&at(&node, "PLAINTEXT")).await[..] {
@@ -321,7 +389,8 @@ async fn the_quorum_has_a_listener_of_its_own_which_clients_do_not_fill() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_is_a_controller_only_has_no_listener_for_clients() {
     let folder = Folder::new("controller");
-    let node = launch(&folder, &["process.roles=controller", "listeners=CONTROLLER://127.0.0.1:0"]).await;
+    let node =
+        launch(&folder, &["process.roles=controller", "listeners=CONTROLLER://127.0.0.1:0"]).await;
     let [address] = node.addresses() else { panic!("one listener: {:?}", node.addresses()) };
     assert!(address.starts_with("CONTROLLER://"));
     stop(node).await;
@@ -330,10 +399,17 @@ async fn a_node_that_is_a_controller_only_has_no_listener_for_clients() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_broker_that_finds_no_controller_in_time_ends_cleanly_and_says_so() {
     let folder = Folder::new("unregistered");
-    let quorum = ["process.roles=broker", "controller.listener.names=CONTROLLER", "controller.quorum.voters=2@127.0.0.1:1"];
+    let quorum = [
+        "process.roles=broker",
+        "controller.listener.names=CONTROLLER",
+        "controller.quorum.voters=2@127.0.0.1:1",
+    ];
     let options = quorum.into_iter().chain(["initial.broker.registration.timeout.ms=300"]);
     let mut node = launch(&folder, &options.collect::<Vec<_>>()).await;
     let Stopped::Failed(why) = node.stopped().await else { panic!("it ends as if all were well") };
-    assert!(why.contains("initial.broker.registration.timeout.ms=300: no active controller was found"), "{why}");
+    assert!(
+        why.contains("initial.broker.registration.timeout.ms=300: no active controller was found"),
+        "{why}"
+    );
     assert!(folder.path().join(CLEAN_FILE).is_file(), "nothing was lost");
 }

@@ -5,7 +5,14 @@ use crate::process::Site;
 use std::process::Command;
 
 fn copy_disk(site: &Site) {
-    assert!(Command::new("cp").arg("-a").args([site.path("data"), site.path("copy")]).status().expect("cp starts").success());
+    assert!(
+        Command::new("cp")
+            .arg("-a")
+            .args([site.path("data"), site.path("copy")])
+            .status()
+            .expect("cp starts")
+            .success()
+    );
 }
 
 fn put_copy_back(site: &Site) {

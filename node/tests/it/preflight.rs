@@ -1,4 +1,5 @@
-//! Kafka's log directories are served, or else refused before a byte of them changes. klamm's own are never taken for Kafka's.
+//! Kafka's log directories are served, or else refused before a byte of them changes. klamm's own
+//! are never taken for Kafka's.
 
 use crate::process::{PLAIN, Site};
 use bytes::Bytes;
@@ -9,8 +10,8 @@ use klamm_protocol::wire::batch::{Batch, Compression};
 use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload};
 use klamm_protocol::wire::records::control::{FIRST_CHECKPOINT, QuorumOf, checkpoint};
 use klamm_protocol::wire::records::metadata::{
-    BeginTransactionRecord, ConfigRecord, DelegationTokenRecord, FeatureLevelRecord, PreservedRecord, RegisterBrokerRecord, TopicRecord,
-    ZkMigrationStateRecord,
+    BeginTransactionRecord, ConfigRecord, DelegationTokenRecord, FeatureLevelRecord,
+    PreservedRecord, RegisterBrokerRecord, TopicRecord, ZkMigrationStateRecord,
 };
 use klamm_server::bootstrap::preflight;
 use rustix::process::Signal;
@@ -40,17 +41,34 @@ fn batch(value: Bytes) -> Batch {
 
 /// A segment from offset 0, with one batch for each record.
 pub(crate) fn segment(records: &[Bytes]) -> Vec<u8> {
-    let batches = (0..).zip(records).map(|(offset, value)| batch(value.clone()).stamp(Offset(offset), LeaderEpoch(1)));
-    batches.flat_map(|batch| batch.pieces().flat_map(|piece| piece.to_vec()).collect::<Vec<_>>()).collect()
+    let batches = (0..)
+        .zip(records)
+        .map(|(offset, value)| batch(value.clone()).stamp(Offset(offset), LeaderEpoch(1)));
+    batches
+        .flat_map(|batch| batch.pieces().flat_map(|piece| piece.to_vec()).collect::<Vec<_>>())
+        .collect()
 }
 
 fn snapshot(records: &[Bytes]) -> Vec<u8> {
-    checkpoint(&QuorumOf::default(), LeaderEpoch(1), Timestamp(1), records.iter().cloned().map(batch)).to_vec()
+    checkpoint(
+        &QuorumOf::default(),
+        LeaderEpoch(1),
+        Timestamp(1),
+        records.iter().cloned().map(batch),
+    )
+    .to_vec()
 }
 
 pub(crate) fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let paths = std::fs::read_dir(dir).expect("a folder").map(|entry| entry.expect("an entry").path());
-    let read = |path: PathBuf| if path.is_dir() { contents(&path) } else { [(path.clone(), std::fs::read(path).expect("a file"))].into() };
+    let paths =
+        std::fs::read_dir(dir).expect("a folder").map(|entry| entry.expect("an entry").path());
+    let read = |path: PathBuf| {
+        if path.is_dir() {
+            contents(&path)
+        } else {
+            [(path.clone(), std::fs::read(path).expect("a file"))].into()
+        }
+    };
     paths.flat_map(read).collect()
 }
 
@@ -65,38 +83,70 @@ fn formatted_with(name: &str, files: Files) -> Site {
 
 fn tiering_of_t() -> Bytes {
     let (name, value) = ("remote.storage.enable".to_owned(), Some("true".to_owned()));
-    Record::Config(ConfigRecord { resource_type: 2, resource_name: "t".to_owned(), name, value }).encode(0)
+    Record::Config(ConfigRecord { resource_type: 2, resource_name: "t".to_owned(), name, value })
+        .encode(0)
 }
 
 #[test]
 fn the_tiering_of_a_deleted_topic_is_no_obstacle() {
     let metadata = snapshot(&[feature("metadata.version", 30), tiering_of_t()]);
-    let site = formatted_with("deleted-tiered", vec![("cleaner-offset-checkpoint", Vec::new()), (SNAPSHOT_AT_2, metadata)]);
+    let site = formatted_with(
+        "deleted-tiered",
+        vec![("cleaner-offset-checkpoint", Vec::new()), (SNAPSHOT_AT_2, metadata)],
+    );
     assert!(site.run(&mut site.command("check")).unwrap().contains("last written by Apache Kafka"));
 }
 
 #[test]
 fn kafkas_switch_for_storage_plugins_must_be_removed_before_going_back() {
     let site = formatted_with("plugin-switch", Vec::new());
-    let options = ["-o", "remote.log.storage.system.enable=true", "-o", "remote.log.storage.url=file:///bucket"];
-    assert!(site.run(site.command("prepare-for-kafka").args(options)).unwrap_err().contains("remove that key"));
+    let options = [
+        "-o",
+        "remote.log.storage.system.enable=true",
+        "-o",
+        "remote.log.storage.url=file:///bucket",
+    ];
+    assert!(
+        site.run(site.command("prepare-for-kafka").args(options))
+            .unwrap_err()
+            .contains("remove that key")
+    );
 }
 
 #[test]
 fn what_cannot_be_served_is_refused_untouched() {
-    let (supported, started) = (|| feature("metadata.version", 30), || ("cleaner-offset-checkpoint", Vec::new()));
+    let (supported, started) =
+        (|| feature("metadata.version", 30), || ("cleaner-offset-checkpoint", Vec::new()));
     // The entry for offset 1, followed by the zeros that Kafka preallocates.
-    let index = [&1_u32.to_be_bytes()[..], &u32::try_from(segment(&[supported()]).len()).expect("small").to_be_bytes(), &[0; 64]].concat();
-    let topic = Record::Topic(TopicRecord { name: "t".to_owned(), topic_id: Uuid([5; 16]) }).encode(0);
-    let migrating = PreservedRecord::ZkMigrationState(ZkMigrationStateRecord { zk_migration_state: 1 }).encode(0);
-    let registration = RegisterBrokerRecord { broker_id: BrokerId(3), log_dirs: vec![Uuid([5; 16])], ..Default::default() };
+    let index = [
+        &1_u32.to_be_bytes()[..],
+        &u32::try_from(segment(&[supported()]).len()).expect("small").to_be_bytes(),
+        &[0; 64],
+    ]
+    .concat();
+    let topic =
+        Record::Topic(TopicRecord { name: "t".to_owned(), topic_id: Uuid([5; 16]) }).encode(0);
+    let migrating =
+        PreservedRecord::ZkMigrationState(ZkMigrationStateRecord { zk_migration_state: 1 })
+            .encode(0);
+    let registration = RegisterBrokerRecord {
+        broker_id: BrokerId(3),
+        log_dirs: vec![Uuid([5; 16])],
+        ..Default::default()
+    };
     let with_another_dir = Record::RegisterBroker(registration).encode(3);
     // Offset, length, checksum and format version of a message.
     let old_message = [&[0; 8][..], &22_u32.to_be_bytes(), &[7; 4], &[1], &[0; 17]].concat();
     let cases: [(&str, Files); 12] = [
         ("no metadata log", vec![started(), ("t-0/partition.metadata", vec![])]),
-        ("directory.id=BQUFBQUFBQUFBQUFBQUFBQ is missing", vec![started(), (SEGMENT, segment(&[supported(), with_another_dir]))]),
-        ("the feature metadata.version=99", vec![(SEGMENT, segment(&[feature("metadata.version", 99)]))]),
+        (
+            "directory.id=BQUFBQUFBQUFBQUFBQUFBQ is missing",
+            vec![started(), (SEGMENT, segment(&[supported(), with_another_dir]))],
+        ),
+        (
+            "the feature metadata.version=99",
+            vec![(SEGMENT, segment(&[feature("metadata.version", 99)]))],
+        ),
         (
             "unknown type 99",
             vec![
@@ -105,8 +155,17 @@ fn what_cannot_be_served_is_refused_untouched() {
                 ("__cluster_metadata-0/00000000000000000000.index", index),
             ],
         ),
-        ("unknown type 99", vec![(SNAPSHOT_AT_2, snapshot(&[supported()])[..100].to_vec()), (SEGMENT, segment(&[UNKNOWN]))]),
-        ("ZooKeeper mode", vec![("meta.properties", b"version=0\nbroker.id=3\ncluster.id=c\n".to_vec())]),
+        (
+            "unknown type 99",
+            vec![
+                (SNAPSHOT_AT_2, snapshot(&[supported()])[..100].to_vec()),
+                (SEGMENT, segment(&[UNKNOWN])),
+            ],
+        ),
+        (
+            "ZooKeeper mode",
+            vec![("meta.properties", b"version=0\nbroker.id=3\ncluster.id=c\n".to_vec())],
+        ),
         ("a migration from ZooKeeper", vec![started(), (SEGMENT, segment(&[migrating]))]),
         (
             "topic t uses tiered storage of a Kafka plugin",
@@ -114,10 +173,16 @@ fn what_cannot_be_served_is_refused_untouched() {
         ),
         ("below 3.7-IV2", vec![started(), (SEGMENT, segment(&[feature("metadata.version", 14)]))]),
         ("older than Kafka 0.11", vec![started(), ("t-0/00000000000000000000.log", old_message)]),
-        ("an interrupted compaction", vec![started(), ("t-0/00000000000000000000.log.swap", vec![])]),
+        (
+            "an interrupted compaction",
+            vec![started(), ("t-0/00000000000000000000.log.swap", vec![])],
+        ),
         (
             "an unfinished move",
-            vec![(".kafka_cleanshutdown", br#"{"version":0,"brokerEpoch":15}"#.to_vec()), ("t-0.1f-future/partition.metadata", vec![])],
+            vec![
+                (".kafka_cleanshutdown", br#"{"version":0,"brokerEpoch":15}"#.to_vec()),
+                ("t-0.1f-future/partition.metadata", vec![]),
+            ],
         ),
     ];
     for (finding, files) in cases {
@@ -133,24 +198,51 @@ fn what_cannot_be_served_is_refused_untouched() {
 
 #[test]
 fn kafkas_unserved_metadata_is_kept_and_its_open_transaction_is_aborted() {
-    let token = PreservedRecord::DelegationToken(DelegationTokenRecord { token_id: "id".to_owned(), ..Default::default() }).encode(0);
-    let topic = Record::Topic(TopicRecord { name: "unfinished".to_owned(), topic_id: Uuid([5; 16]) }).encode(0);
-    let log = segment(&[feature("metadata.version", 30), feature("streams.version", 1), token, begin_transaction(), topic]);
-    let site = formatted_with("kept", vec![(SEGMENT, log), ("cleaner-offset-checkpoint", Vec::new())]);
+    let token = PreservedRecord::DelegationToken(DelegationTokenRecord {
+        token_id: "id".to_owned(),
+        ..Default::default()
+    })
+    .encode(0);
+    let topic =
+        Record::Topic(TopicRecord { name: "unfinished".to_owned(), topic_id: Uuid([5; 16]) })
+            .encode(0);
+    let log = segment(&[
+        feature("metadata.version", 30),
+        feature("streams.version", 1),
+        token,
+        begin_transaction(),
+        topic,
+    ]);
+    let site =
+        formatted_with("kept", vec![(SEGMENT, log), ("cleaner-offset-checkpoint", Vec::new())]);
     let report = site.run(&mut site.command("check")).expect("nothing is refused");
     assert!(
-        ["last written by Apache Kafka", "streams.version=1", "1 delegation token"].iter().all(|text| report.contains(text)),
+        ["last written by Apache Kafka", "streams.version=1", "1 delegation token"]
+            .iter()
+            .all(|text| report.contains(text)),
         "{report}"
     );
 
-    let mut node = site.spawn(site.command("serve").args(["-o", "metadata.log.max.record.bytes.between.snapshots=1"]));
+    let mut node = site.spawn(
+        site.command("serve").args(["-o", "metadata.log.max.record.bytes.between.snapshots=1"]),
+    );
     node.line_after("this broker is unfenced");
     node.signal(Signal::TERM);
     assert!(node.wait().success());
     let files = contents(&site.path("data/__cluster_metadata-0"));
-    let (_, newest) = files.into_iter().rfind(|(path, _)| path.extension().is_some_and(|it| it == "checkpoint")).expect("a snapshot");
+    let (_, newest) = files
+        .into_iter()
+        .rfind(|(path, _)| path.extension().is_some_and(|it| it == "checkpoint"))
+        .expect("a snapshot");
     let image = klamm_metadata::controller::snapshot::decode(&newest.into()).expect("whole").image;
-    assert_eq!((image.features().get("streams.version"), image.preserved().delegation_tokens(), image.topics().count()), (Some(&1), 1, 0));
+    assert_eq!(
+        (
+            image.features().get("streams.version"),
+            image.preserved().delegation_tokens(),
+            image.topics().count()
+        ),
+        (Some(&1), 1, 0)
+    );
     assert!(!preflight::check(&[site.path("data")]).expect("klamm's own").is_kafkas());
 }
 
@@ -161,18 +253,24 @@ fn nothing_is_taken_over_while_another_process_holds_the_lock() {
     running.line_after("this broker is unfenced");
     site.write("data/cleaner-offset-checkpoint", "");
     assert!(site.run(&mut site.command("serve")).expect_err("locked").contains("stop Kafka first"));
-    assert!(["cleaner-offset-checkpoint", "broker-epoch"].iter().all(|name| site.path("data").join(name).exists()));
+    assert!(
+        ["cleaner-offset-checkpoint", "broker-epoch"]
+            .iter()
+            .all(|name| site.path("data").join(name).exists())
+    );
 }
 
 #[test]
 fn what_a_start_does_not_replay_is_no_obstacle() {
     let bootstrap = || snapshot(&[feature("future.version", 1)]);
-    let formatted_by_kafka = formatted_with("not-replayed", vec![("bootstrap.checkpoint", bootstrap())]);
+    let formatted_by_kafka =
+        formatted_with("not-replayed", vec![("bootstrap.checkpoint", bootstrap())]);
     formatted_by_kafka.write(&format!("data/__cluster_metadata-0/{FIRST_CHECKPOINT}"), bootstrap());
     formatted_by_kafka.serve().line_after("this broker is unfenced");
 
     let disabled = segment(&[begin_transaction(), UNKNOWN, feature("future.version", 0)]);
-    let site = formatted_with("not-replayed-2", vec![(SNAPSHOT_AT_2, bootstrap()), (SEGMENT, disabled)]);
+    let site =
+        formatted_with("not-replayed-2", vec![(SNAPSHOT_AT_2, bootstrap()), (SEGMENT, disabled)]);
     assert_eq!(preflight::check(&[site.path("data"), site.path("absent")]).map(drop), Ok(()));
 }
 
@@ -194,7 +292,12 @@ fn damage_to_klamms_own_files_is_left_to_recovery() {
             flipped[at] ^= 1 << (at % 8);
             for damaged in [&flipped[..], &good[..at]] {
                 std::fs::write(&path, damaged).expect("ours");
-                assert_eq!(preflight::check(&dirs).map(|found| found.is_kafkas()), Ok(false), "{} at {at}", path.display());
+                assert_eq!(
+                    preflight::check(&dirs).map(|found| found.is_kafkas()),
+                    Ok(false),
+                    "{} at {at}",
+                    path.display()
+                );
             }
         }
         std::fs::write(&path, good).expect("ours");

@@ -13,7 +13,8 @@ pub(crate) const KLAMM: &str = match option_env!("CI_TEST_BINARY") {
     None => env!("CARGO_BIN_EXE_klamm"),
 };
 /// A single node on a free port, with its data in the working directory.
-pub(crate) const PLAIN: &str = "# a comment\nnode.id=3\nlisteners=PLAINTEXT://127.0.0.1:0\nlog.dirs=data\n";
+pub(crate) const PLAIN: &str =
+    "# a comment\nnode.id=3\nlisteners=PLAINTEXT://127.0.0.1:0\nlog.dirs=data\n";
 
 /// A working directory with a `server.properties`.
 pub(crate) struct Site(Folder);
@@ -30,21 +31,28 @@ impl Site {
     }
 
     pub(crate) fn write(&self, name: &str, content: impl AsRef<[u8]>) {
-        std::fs::create_dir_all(self.path(name).parent().expect("in the folder")).expect("a temporary folder");
+        std::fs::create_dir_all(self.path(name).parent().expect("in the folder"))
+            .expect("a temporary folder");
         std::fs::write(self.path(name), content).expect("a temporary file");
     }
 
     /// `klamm SUBCOMMAND server.properties`
     pub(crate) fn command(&self, subcommand: &str) -> Command {
         let mut command = Command::new(KLAMM);
-        command.args([subcommand, "server.properties"]).current_dir(self.0.path()).env_remove("RUST_LOG");
+        command
+            .args([subcommand, "server.properties"])
+            .current_dir(self.0.path())
+            .env_remove("RUST_LOG");
         command
     }
 
     pub(crate) fn spawn(&self, command: &mut Command) -> Process {
         let output = self.path("output");
         let file = File::create(&output).expect("a temporary file");
-        command.current_dir(self.0.path()).stdout(file.try_clone().expect("a descriptor")).stderr(file);
+        command
+            .current_dir(self.0.path())
+            .stdout(file.try_clone().expect("a descriptor"))
+            .stderr(file);
         Process { child: command.spawn().expect("the binary is built"), output }
     }
 
@@ -80,7 +88,10 @@ impl Process {
         self.poll(|process| {
             let has_ended = process.child.try_wait().expect("our child").is_some();
             let output = process.output();
-            let found = output.split_once(text).and_then(|(_, rest)| rest.split_once('\n')).map(|(line, _)| line.to_owned());
+            let found = output
+                .split_once(text)
+                .and_then(|(_, rest)| rest.split_once('\n'))
+                .map(|(line, _)| line.to_owned());
             assert!(found.is_some() || !has_ended, "it ended without `{text}`:\n{output}");
             found
         })
@@ -89,7 +100,10 @@ impl Process {
     /// Waits until the node is ready, and returns the address of its first listener.
     pub(crate) fn address(&mut self) -> String {
         let line = self.line_after("klamm is ready: ");
-        line.split_once("://").and_then(|(_, rest)| rest.split([',', ' ']).next()).expect("an address").to_owned()
+        line.split_once("://")
+            .and_then(|(_, rest)| rest.split([',', ' ']).next())
+            .expect("an address")
+            .to_owned()
     }
 
     pub(crate) fn signal(&self, signal: Signal) {

@@ -1,4 +1,5 @@
-//! A node that runs out of file descriptors or disk space recovers without a restart, and log directories are locked against Kafka.
+//! A node that runs out of file descriptors or disk space recovers without a restart, and log
+//! directories are locked against Kafka.
 #![expect(clippy::unwrap_used, reason = "helpers of tests")]
 
 use crate::node::{Folder, ask, start, start_in, stop};
@@ -7,12 +8,18 @@ use bytes::Bytes;
 use klamm_protocol::error::ErrorCode as E;
 use klamm_protocol::id::{BrokerId, CorrelationId, Offset, PartitionIndex};
 use klamm_protocol::time::Timestamp;
-use klamm_protocol::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
-use klamm_protocol::wire::api::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
+use klamm_protocol::wire::api::create_topics::{
+    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
+};
+use klamm_protocol::wire::api::delete_records::{
+    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
+};
 use klamm_protocol::wire::api::delete_topics::DeleteTopicsRequest;
 use klamm_protocol::wire::api::describe_log_dirs::DescribeLogDirsRequest;
 use klamm_protocol::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
-use klamm_protocol::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
+use klamm_protocol::wire::api::list_offsets::{
+    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
+};
 use klamm_protocol::wire::api::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use klamm_protocol::wire::batch::Compression;
 use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload};
@@ -42,55 +49,130 @@ async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
 
 /// The error code and offset of each partition of `t` at `time`.
 async fn offsets(address: &str, partitions: i32, time: i64) -> Vec<(E, Offset)> {
-    let of = |index| ListOffsetsPartition { partition_index: PartitionIndex(index), timestamp: Timestamp(time), ..Default::default() };
-    let topics = vec![ListOffsetsTopic { name: "t".to_owned(), partitions: (0..partitions).map(of).collect() }];
+    let of = |index| ListOffsetsPartition {
+        partition_index: PartitionIndex(index),
+        timestamp: Timestamp(time),
+        ..Default::default()
+    };
+    let topics = vec![ListOffsetsTopic {
+        name: "t".to_owned(),
+        partitions: (0..partitions).map(of).collect(),
+    }];
     let request = ListOffsetsRequest { replica_id: BrokerId(-1), topics, ..Default::default() };
-    let Response::ListOffsets(found) = ask(address, 2, request.into()).await else { panic!("another response") };
-    found.topics[0].partitions.iter().map(|partition| (partition.error_code, partition.offset)).collect()
+    let Response::ListOffsets(found) = ask(address, 2, request.into()).await else {
+        panic!("another response")
+    };
+    found.topics[0]
+        .partitions
+        .iter()
+        .map(|partition| (partition.error_code, partition.offset))
+        .collect()
 }
 
 async fn online(address: &str, partitions: i32) {
-    until("all partitions are online", async || offsets(address, partitions, -1).await.iter().all(|(code, _)| code.is_none())).await;
+    until("all partitions are online", async || {
+        offsets(address, partitions, -1).await.iter().all(|(code, _)| code.is_none())
+    })
+    .await;
 }
 
 /// Creates the topic `t`.
 async fn create(address: &str, partitions: i32, configs: &[(&str, &str)]) {
-    let config = |(name, value): &(&str, &str)| CreatableTopicConfig { name: (*name).to_owned(), value: Some((*value).to_owned()) };
+    let config = |(name, value): &(&str, &str)| CreatableTopicConfig {
+        name: (*name).to_owned(),
+        value: Some((*value).to_owned()),
+    };
     let configs = configs.iter().map(config).collect();
-    let topic = CreatableTopic { name: "t".to_owned(), num_partitions: partitions, replication_factor: 1, configs, ..Default::default() };
-    let request = CreateTopicsRequest { topics: vec![topic], timeout_ms: 120_000, ..Default::default() };
-    let Response::CreateTopics(created) = ask(address, 5, request.into()).await else { panic!("another response") };
+    let topic = CreatableTopic {
+        name: "t".to_owned(),
+        num_partitions: partitions,
+        replication_factor: 1,
+        configs,
+        ..Default::default()
+    };
+    let request =
+        CreateTopicsRequest { topics: vec![topic], timeout_ms: 120_000, ..Default::default() };
+    let Response::CreateTopics(created) = ask(address, 5, request.into()).await else {
+        panic!("another response")
+    };
     assert_eq!(created.topics[0].error_code, E::NONE);
     online(address, partitions).await;
 }
 
 async fn delete(address: &str) {
-    let request = DeleteTopicsRequest { topic_names: vec!["t".to_owned()], timeout_ms: 120_000, ..Default::default() };
-    let Response::DeleteTopics(deleted) = ask(address, 4, request.into()).await else { panic!("another response") };
+    let request = DeleteTopicsRequest {
+        topic_names: vec!["t".to_owned()],
+        timeout_ms: 120_000,
+        ..Default::default()
+    };
+    let Response::DeleteTopics(deleted) = ask(address, 4, request.into()).await else {
+        panic!("another response")
+    };
     assert_eq!(deleted.responses[0].error_code, E::NONE);
 }
 
 /// Sends one record of `bytes` to each partition, in one request.
 pub(crate) async fn produce(address: &str, partitions: i32, time: Timestamp, bytes: usize) {
     let mut builder = BatchBuilder::new(Compression::None, None);
-    builder.push(time, &Payload { key: None, value: Some(vec![7; bytes].into()), headers: Vec::new() });
-    let batch = Bytes::from(builder.finish(Identity::NONE).pieces().cloned().collect::<Vec<_>>().concat());
-    let of = |index| PartitionProduceData { index: PartitionIndex(index), records: Some(batch.clone().into()) };
-    let topic = TopicProduceData { name: "t".to_owned(), partition_data: (0..partitions).map(of).collect(), ..Default::default() };
-    let request = ProduceRequest { acks: -1, timeout_ms: 120_000, topic_data: vec![topic], ..Default::default() };
-    let Response::Produce(produced) = ask(address, 9, request.into()).await else { panic!("another response") };
-    assert!(produced.responses[0].partition_responses.iter().all(|partition| partition.error_code.is_none()), "{produced:?}");
+    builder.push(
+        time,
+        &Payload { key: None, value: Some(vec![7; bytes].into()), headers: Vec::new() },
+    );
+    let batch =
+        Bytes::from(builder.finish(Identity::NONE).pieces().cloned().collect::<Vec<_>>().concat());
+    let of = |index| PartitionProduceData {
+        index: PartitionIndex(index),
+        records: Some(batch.clone().into()),
+    };
+    let topic = TopicProduceData {
+        name: "t".to_owned(),
+        partition_data: (0..partitions).map(of).collect(),
+        ..Default::default()
+    };
+    let request = ProduceRequest {
+        acks: -1,
+        timeout_ms: 120_000,
+        topic_data: vec![topic],
+        ..Default::default()
+    };
+    let Response::Produce(produced) = ask(address, 9, request.into()).await else {
+        panic!("another response")
+    };
+    assert!(
+        produced.responses[0]
+            .partition_responses
+            .iter()
+            .all(|partition| partition.error_code.is_none()),
+        "{produced:?}"
+    );
 }
 
 fn fetch(partitions: i32) -> Request {
-    let of =
-        |index| FetchPartition { partition: PartitionIndex(index), partition_max_bytes: (50 << 20) / partitions, ..Default::default() };
-    let topics = vec![FetchTopic { topic: "t".to_owned(), partitions: (0..partitions).map(of).collect(), ..Default::default() }];
-    FetchRequest { max_wait_ms: 120_000, min_bytes: 1, max_bytes: 50 << 20, session_epoch: -1, topics, ..Default::default() }.into()
+    let of = |index| FetchPartition {
+        partition: PartitionIndex(index),
+        partition_max_bytes: (50 << 20) / partitions,
+        ..Default::default()
+    };
+    let topics = vec![FetchTopic {
+        topic: "t".to_owned(),
+        partitions: (0..partitions).map(of).collect(),
+        ..Default::default()
+    }];
+    FetchRequest {
+        max_wait_ms: 120_000,
+        min_bytes: 1,
+        max_bytes: 50 << 20,
+        session_epoch: -1,
+        topics,
+        ..Default::default()
+    }
+    .into()
 }
 
 async fn dir_codes(address: &str) -> Vec<E> {
-    let Response::DescribeLogDirs(found) = ask(address, 4, DescribeLogDirsRequest::default().into()).await else {
+    let Response::DescribeLogDirs(found) =
+        ask(address, 4, DescribeLogDirsRequest::default().into()).await
+    else {
         panic!("another response")
     };
     found.results.iter().map(|dir| dir.error_code).collect()
@@ -98,27 +180,42 @@ async fn dir_codes(address: &str) -> Vec<E> {
 
 /// Whether this process holds deleted files under `folder` open, and with them their disk space.
 fn holds_deleted_files(folder: &Path) -> bool {
-    let mut targets = std::fs::read_dir("/proc/self/fd").unwrap().filter_map(|entry| std::fs::read_link(entry.ok()?.path()).ok());
-    targets.any(|target| target.starts_with(folder) && target.to_string_lossy().ends_with(" (deleted)"))
+    let mut targets = std::fs::read_dir("/proc/self/fd")
+        .unwrap()
+        .filter_map(|entry| std::fs::read_link(entry.ok()?.path()).ok());
+    targets.any(|target| {
+        target.starts_with(folder) && target.to_string_lossy().ends_with(" (deleted)")
+    })
 }
 
 async fn first_segment_is_freed(folder: &Path) {
     let is_gone = || {
         let mut entries = std::fs::read_dir(folder).unwrap().flatten();
-        !folder.join(FIRST_SEGMENT).exists() && !entries.any(|entry| entry.file_name().to_string_lossy().ends_with("-delete"))
+        !folder.join(FIRST_SEGMENT).exists()
+            && !entries.any(|entry| entry.file_name().to_string_lossy().ends_with("-delete"))
     };
-    until("the segment is deleted and closed", async || is_gone() && !holds_deleted_files(folder)).await;
+    until("the segment is deleted and closed", async || is_gone() && !holds_deleted_files(folder))
+        .await;
 }
 
 /// A child process that is killed when this is dropped.
 struct Process(Child);
 
 impl Process {
-    /// Starts it and returns the first line of its output that contains `marker`, from the marker on.
+    /// Starts it and returns the first line of its output that contains `marker`, from the marker
+    /// on.
     fn start(command: &mut Command, marker: &str) -> (Self, String) {
-        let mut process = Self(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("the program is installed"));
+        let mut process = Self(
+            command
+                .stdin(Stdio::piped())
+                .stdout(Stdio::piped())
+                .spawn()
+                .expect("the program is installed"),
+        );
         let mut lines = BufReader::new(process.0.stdout.as_mut().unwrap()).lines();
-        let line = lines.find_map(|line| Some(line.ok()?.split_once(marker)?.1.to_owned())).expect("it starts");
+        let line = lines
+            .find_map(|line| Some(line.ok()?.split_once(marker)?.1.to_owned()))
+            .expect("it starts");
         (process, line)
     }
 }
@@ -133,9 +230,15 @@ impl Drop for Process {
 /// Runs `klamm serve` with a descriptor limit. It logs to the file `log` in the folder.
 fn serve(folder: &Folder, descriptors: u32) -> (Process, String) {
     std::fs::create_dir_all(folder.path()).unwrap();
-    let script = format!("ulimit -n {descriptors} && exec \"$0\" serve --data data -o listeners=PLAINTEXT://127.0.0.1:0 2>>log");
+    let script = format!(
+        "ulimit -n {descriptors} && exec \"$0\" serve --data data -o \
+         listeners=PLAINTEXT://127.0.0.1:0 2>>log"
+    );
     let mut command = Command::new("sh");
-    let (process, line) = Process::start(command.args(["-c", &script, KLAMM]).current_dir(folder.path()), "PLAINTEXT://");
+    let (process, line) = Process::start(
+        command.args(["-c", &script, KLAMM]).current_dir(folder.path()),
+        "PLAINTEXT://",
+    );
     (process, line.split_whitespace().next().unwrap().to_owned())
 }
 
@@ -151,8 +254,13 @@ async fn use_partitions(folder: &Folder, descriptors: u32, partitions: i32) {
     drop(node);
     let (_node, address) = serve(folder, descriptors);
     online(&address, partitions).await;
-    let Response::Fetch(fetched) = ask(&address, 11, fetch(partitions)).await else { panic!("another response") };
-    let served = fetched.responses[0].partitions.iter().filter(|partition| partition.records.as_ref().is_some_and(|r| !r.is_empty()));
+    let Response::Fetch(fetched) = ask(&address, 11, fetch(partitions)).await else {
+        panic!("another response")
+    };
+    let served = fetched.responses[0]
+        .partitions
+        .iter()
+        .filter(|partition| partition.records.as_ref().is_some_and(|r| !r.is_empty()));
     assert_eq!(served.count(), usize::try_from(partitions).unwrap());
     produce(&address, partitions, Timestamp(1), 10).await;
     assert_eq!(dir_codes(&address).await, [E::NONE]);
@@ -169,7 +277,11 @@ async fn more_partitions_than_descriptors_stay_within_the_limit() {
 async fn running_out_of_descriptors_is_not_a_disk_failure() {
     let folder = Folder::new("no-descriptors");
     use_partitions(&folder, 24, 60).await;
-    assert!(log_of(&folder).contains("Raise the file descriptor limit (ulimit -n)"), "{}", log_of(&folder));
+    assert!(
+        log_of(&folder).contains("Raise the file descriptor limit (ulimit -n)"),
+        "{}",
+        log_of(&folder)
+    );
 }
 
 #[tokio::test]
@@ -180,7 +292,10 @@ async fn connections_above_the_descriptor_limit_are_rejected_with_its_name() {
     for _ in 0..33 {
         connections.push(TcpStream::connect(&address).await.unwrap());
     }
-    until("a connection is rejected", async || log_of(&folder).contains("(ulimit -n 128) allows 32")).await;
+    until("a connection is rejected", async || {
+        log_of(&folder).contains("(ulimit -n 128) allows 32")
+    })
+    .await;
     assert!(!log_of(&folder).contains("max.connections"));
 }
 
@@ -210,7 +325,12 @@ async fn a_stalled_consumer_does_not_keep_a_deleted_segment_open() {
     socket.set_recv_buffer_size(8_192).unwrap();
     let mut consumer = socket.connect(address.parse().unwrap()).await.unwrap();
     let body = fetch(1);
-    let header = RequestHeader { api: body.api(), version: 11, correlation: CorrelationId(1), client_id: None };
+    let header = RequestHeader {
+        api: body.api(),
+        version: 11,
+        correlation: CorrelationId(1),
+        client_id: None,
+    };
     consumer.write_all(&encode_request(&header, &body).bytes().unwrap()).await.unwrap();
     let announced = usize::try_from(consumer.read_i32().await.unwrap()).unwrap();
     delete(&address).await;
@@ -226,8 +346,12 @@ async fn deleting_all_records_frees_the_active_segment() {
     let (node, address) = start(&folder, &[]).await;
     create(&address, 1, &[("retention.ms", "-1")]).await;
     produce(&address, 1, Timestamp(1), 1_000).await;
-    let partitions = vec![DeleteRecordsPartition { partition_index: PartitionIndex(0), offset: Offset(1) }];
-    let request = DeleteRecordsRequest { topics: vec![DeleteRecordsTopic { name: "t".to_owned(), partitions }], timeout_ms: 120_000 };
+    let partitions =
+        vec![DeleteRecordsPartition { partition_index: PartitionIndex(0), offset: Offset(1) }];
+    let request = DeleteRecordsRequest {
+        topics: vec![DeleteRecordsTopic { name: "t".to_owned(), partitions }],
+        timeout_ms: 120_000,
+    };
     ask(&address, 2, request.into()).await;
     first_segment_is_freed(folder.path()).await;
     produce(&address, 1, Timestamp(1), 10).await;
@@ -243,11 +367,18 @@ async fn records_without_timestamps_expire_by_the_file_time_after_a_restart() {
     produce(&address, 2, Timestamp::NONE, 10).await;
     stop(node).await;
     for file in ["t-0/partition.metadata", FIRST_SEGMENT] {
-        std::fs::File::open(folder.path().join(file)).unwrap().set_modified(UNIX_EPOCH + Duration::from_secs(1)).unwrap();
+        std::fs::File::open(folder.path().join(file))
+            .unwrap()
+            .set_modified(UNIX_EPOCH + Duration::from_secs(1))
+            .unwrap();
     }
     let (node, address) = start(&folder, &[QUICK_RETENTION]).await;
     first_segment_is_freed(folder.path()).await;
-    assert_eq!(offsets(&address, 2, -2).await, [(E::NONE, Offset(1)), (E::NONE, Offset(0))], "the recent file stays");
+    assert_eq!(
+        offsets(&address, 2, -2).await,
+        [(E::NONE, Offset(1)), (E::NONE, Offset(0))],
+        "the recent file stays"
+    );
     stop(node).await;
 }
 
@@ -265,8 +396,12 @@ async fn a_broken_first_directory_is_offline_when_the_second_holds_the_metadata_
     stop(node).await;
 
     let disks = dirs.map(|dir| (dir.clone(), klamm_sys::fs::Disk::as_is(dir)));
-    let found = klamm_server::bootstrap::identity::read_with(&disks, klamm_protocol::id::DirId(1)).await;
-    assert!(matches!(found, Ok(klamm_server::bootstrap::identity::Found::Formatted(_))), "{found:?}");
+    let found =
+        klamm_server::bootstrap::identity::read_with(&disks, klamm_protocol::id::DirId(1)).await;
+    assert!(
+        matches!(found, Ok(klamm_server::bootstrap::identity::Found::Formatted(_))),
+        "{found:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -287,15 +422,25 @@ async fn a_partition_folder_may_be_a_symbolic_link() {
     std::fs::create_dir(target.join("lost+found")).unwrap();
     symlink(folder.path().join("nowhere"), dirs[0].join("unrelated")).unwrap();
     let (node, address) = start_in(&dirs, &[]).await.unwrap();
-    until("the record is served", async || offsets(&address, 1, -1).await == [(E::NONE, Offset(1))]).await;
+    until("the record is served", async || {
+        offsets(&address, 1, -1).await == [(E::NONE, Offset(1))]
+    })
+    .await;
     delete(&address).await;
     first_segment_is_freed(&dirs[0]).await;
-    assert_eq!(std::fs::read_dir(&target).unwrap().map(|entry| entry.unwrap().file_name()).collect::<Vec<_>>(), ["lost+found"]);
+    assert_eq!(
+        std::fs::read_dir(&target)
+            .unwrap()
+            .map(|entry| entry.unwrap().file_name())
+            .collect::<Vec<_>>(),
+        ["lost+found"]
+    );
     assert_eq!(dir_codes(&address).await, [E::NONE]);
     stop(node).await;
 }
 
-/// Tries to lock a log directory with `lockf`, as Kafka does, or with `flock`. The lock is held until the process is dropped.
+/// Tries to lock a log directory with `lockf`, as Kafka does, or with `flock`. The lock is held
+/// until the process is dropped.
 fn try_lock(dir: &Path, call: &str) -> (Process, bool) {
     let script = format!(
         "import fcntl, sys
@@ -307,7 +452,8 @@ except OSError:
     print('locked: no', flush=True)
 sys.stdin.read()"
     );
-    let (process, answer) = Process::start(Command::new("python3").args(["-c", &script]).current_dir(dir), "locked: ");
+    let (process, answer) =
+        Process::start(Command::new("python3").args(["-c", &script]).current_dir(dir), "locked: ");
     (process, answer == "yes")
 }
 
@@ -316,14 +462,19 @@ async fn the_locks_of_kafka_and_klamm_exclude_each_other() {
     let folder = Folder::new("locks");
     let dirs = [folder.path().join("a"), folder.path().join("b")];
     let (node, _) = start_in(&dirs, &[]).await.unwrap();
-    start_in(&dirs, &[]).await.expect_err("a second attempt in this process fails, and leaves the locks in place");
+    start_in(&dirs, &[])
+        .await
+        .expect_err("a second attempt in this process fails, and leaves the locks in place");
     assert!(!try_lock(&dirs[0], "lockf").1 && !try_lock(&dirs[1], "flock").1);
     stop(node).await;
     for (dir, call) in [(&dirs[0], "lockf"), (&dirs[1], "lockf"), (&dirs[1], "flock")] {
         let (_holder, is_locked) = try_lock(dir, call);
         assert!(is_locked);
         let why = start_in(&dirs, &[]).await.expect_err("it is locked");
-        assert!(why.contains(&format!("{}: another process holds its lock", dir.display())), "{why}");
+        assert!(
+            why.contains(&format!("{}: another process holds its lock", dir.display())),
+            "{why}"
+        );
         assert!(dirs.iter().all(|dir| dir.join(CLEAN_FILE).is_file()), "no directory was opened");
     }
 }
@@ -334,7 +485,14 @@ fn a_locked_directory_is_not_formatted() {
     std::fs::create_dir_all(folder.path().join("data")).unwrap();
     std::fs::write(folder.path().join("server.properties"), "log.dirs=data\n").unwrap();
     let _holder = try_lock(&folder.path().join("data"), "lockf");
-    let output = Command::new(KLAMM).args(["format", "server.properties"]).current_dir(folder.path()).output().unwrap();
-    assert!(String::from_utf8_lossy(&output.stderr).contains("another process holds its lock"), "{output:?}");
+    let output = Command::new(KLAMM)
+        .args(["format", "server.properties"])
+        .current_dir(folder.path())
+        .output()
+        .unwrap();
+    assert!(
+        String::from_utf8_lossy(&output.stderr).contains("another process holds its lock"),
+        "{output:?}"
+    );
     assert!(!folder.path().join("data/meta.properties").exists());
 }

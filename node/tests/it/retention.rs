@@ -13,20 +13,28 @@ fn age_files(site: &Site, topic: &str, suffix: &str) {
         if path.to_string_lossy().ends_with(suffix) {
             let file = File::open(&path).expect("a readable file");
             let modified = file.metadata().and_then(|it| it.modified()).expect("a file has a time");
-            file.set_modified(modified - Duration::from_secs(7_200)).expect("it is this user's file");
+            file.set_modified(modified - Duration::from_secs(7_200))
+                .expect("it is this user's file");
         }
     }
 }
 
 #[test]
 fn records_with_old_timestamps_expire_by_their_append_across_a_restart() {
-    let site = Site::new("append-retention", format!("{PLAIN}log.retention.check.interval.ms=100\n"));
+    let site =
+        Site::new("append-retention", format!("{PLAIN}log.retention.check.interval.ms=100\n"));
     site.format().unwrap();
     let mut node = site.serve();
     let address = node.address();
     for topic in ["fresh", "misdated", "old"] {
-        klamm(&site, &format!("topic create {topic} -c retention.ms=3600000 -b {address}"), "").unwrap();
-        klamm(&site, &format!("produce {topic} -f json -b {address}"), "{\"value\":\"v\",\"timestamp\":1600000000000}\n").unwrap();
+        klamm(&site, &format!("topic create {topic} -c retention.ms=3600000 -b {address}"), "")
+            .unwrap();
+        klamm(
+            &site,
+            &format!("produce {topic} -f json -b {address}"),
+            "{\"value\":\"v\",\"timestamp\":1600000000000}\n",
+        )
+        .unwrap();
     }
     node.signal(Signal::TERM);
     node.wait();
@@ -36,8 +44,15 @@ fn records_with_old_timestamps_expire_by_their_append_across_a_restart() {
 
     let mut node = site.serve();
     let address = node.address();
-    assert_eq!(node.line_after("old-0: deleting the segments from offset 0 to 1: "), "retention.ms (3600000) exceeded");
+    assert_eq!(
+        node.line_after("old-0: deleting the segments from offset 0 to 1: "),
+        "retention.ms (3600000) exceeded"
+    );
     for topic in ["fresh", "misdated"] {
-        assert_eq!(klamm(&site, &format!("consume {topic} --from-beginning -e -b {address}"), ""), Ok("v\n".to_owned()), "{topic}");
+        assert_eq!(
+            klamm(&site, &format!("consume {topic} --from-beginning -e -b {address}"), ""),
+            Ok("v\n".to_owned()),
+            "{topic}"
+        );
     }
 }

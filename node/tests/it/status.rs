@@ -16,7 +16,10 @@ async fn a_node_shows_whether_it_serves_and_what_goes_through_it() {
     let status = Arc::new(Status::default());
     tokio::spawn(http::serve(listener, status.clone()));
     assert_eq!(http_ask(&at, "GET", "/healthz").await.0, 200);
-    assert_eq!(http_ask(&at, "GET", "/readyz").await, (503, "the node is opening its logs\n".to_owned()));
+    assert_eq!(
+        http_ask(&at, "GET", "/readyz").await,
+        (503, "the node is opening its logs\n".to_owned())
+    );
 
     let folder = Folder::new("status");
     let (node, broker) = start(&folder, &[]).await;
@@ -45,7 +48,11 @@ async fn a_node_shows_whether_it_serves_and_what_goes_through_it() {
     assert!(commits.is_some_and(|line| !line.ends_with(" 0")), "{metrics}");
     // A request is timed when its answer has left, and its client may be quicker than that.
     let timed = async {
-        while !http_ask(&at, "GET", "/metrics").await.1.contains("klamm_request_seconds_count{request=\"Produce\"}") {
+        while !http_ask(&at, "GET", "/metrics")
+            .await
+            .1
+            .contains("klamm_request_seconds_count{request=\"Produce\"}")
+        {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };

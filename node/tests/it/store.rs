@@ -12,16 +12,18 @@ fn owner() -> Identity {
     Identity { cluster: "a-cluster".to_owned(), node: BrokerId(1) }
 }
 
-/// A store that is dropped leaves the operations behind that it has begun on other threads, where a killed process would not. One thread for all of
-/// them ends those before the next store's first.
+/// A store that is dropped leaves the operations behind that it has begun on other threads, where a
+/// killed process would not. One thread for all of them ends those before the next store's first.
 #[test]
 fn the_contract_holds_on_the_real_disk() {
     let dir = TempDir::new("contract");
-    let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).build().unwrap();
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).build().unwrap();
     runtime.block_on(contract::suite(|name| Disk::new(dir.0.join(name)).unwrap()));
 }
 
-/// A runtime gives each poll a budget; the store, which does all its work in one, must not wait for more of it.
+/// A runtime gives each poll a budget; the store, which does all its work in one, must not wait for
+/// more of it.
 #[test]
 fn many_operations_end_in_one_poll_of_a_runtime() {
     let dir = TempDir::new("budget");
@@ -29,9 +31,15 @@ fn many_operations_end_in_one_poll_of_a_runtime() {
         let disk = Disk::new(&dir.0).unwrap();
         let properties = MetaProperties { owner: owner(), directory: Uuid([1; 16]) };
         format(&disk, &properties).await.unwrap();
-        let Opened { mut store, .. } = open(vec![(DirId(0), disk)], &owner(), Options::default()).await;
+        let Opened { mut store, .. } =
+            open(vec![(DirId(0), disk)], &owner(), Options::default()).await;
         for n in 0..300 {
-            let op = StoreOp::Create { log: LogId(n), dir: DirId(0), name: format!("t-{n}"), topic: Uuid::ZERO };
+            let op = StoreOp::Create {
+                log: LogId(n),
+                dir: DirId(0),
+                name: format!("t-{n}"),
+                topic: Uuid::ZERO,
+            };
             store.start(Ticket(n), op);
         }
         for _ in 0..300 {
@@ -39,7 +47,8 @@ fn many_operations_end_in_one_poll_of_a_runtime() {
         }
         for n in 0..300 {
             let batches = vec![contract::batch(0, 0, 1, 0, 10)];
-            store.start(Ticket(1000 + n), StoreOp::Append { log: LogId(n), at: Offset(0), batches });
+            store
+                .start(Ticket(1000 + n), StoreOp::Append { log: LogId(n), at: Offset(0), batches });
             store.start(Ticket(2000 + n), StoreOp::Sync { log: LogId(n) });
         }
         for _ in 0..600 {
@@ -49,7 +58,8 @@ fn many_operations_end_in_one_poll_of_a_runtime() {
     });
 }
 
-/// A snapshot of the metadata is read whole by whoever starts from it, however large the cluster is.
+/// A snapshot of the metadata is read whole by whoever starts from it, however large the cluster
+/// is.
 #[test]
 fn snapshots_of_any_size_and_the_quorums_state_are_handed_over_and_left_alone() {
     const FOLDER: &str = "__cluster_metadata-0";
@@ -63,18 +73,27 @@ fn snapshots_of_any_size_and_the_quorums_state_are_handed_over_and_left_alone() 
     ];
     block_on(async {
         let disk = Disk::new(&dir.0).unwrap();
-        let properties = MetaProperties { owner: Identity { cluster: "c".into(), node: BrokerId(1) }, directory: Uuid([1; 16]) };
+        let properties = MetaProperties {
+            owner: Identity { cluster: "c".into(), node: BrokerId(1) },
+            directory: Uuid([1; 16]),
+        };
         format(&disk, &properties).await.unwrap();
         std::fs::create_dir(dir.0.join(FOLDER)).unwrap();
-        files.iter().for_each(|(name, bytes)| std::fs::write(dir.0.join(FOLDER).join(name), bytes).unwrap());
+        files.iter().for_each(|(name, bytes)| {
+            std::fs::write(dir.0.join(FOLDER).join(name), bytes).unwrap()
+        });
         for _ in 0..2 {
             let disk = Disk::new(&dir.0).unwrap();
             let identity = Identity { cluster: "c".into(), node: BrokerId(1) };
-            let Opened { store, dirs } = open(vec![(DirId(0), disk)], &identity, Options::default()).await;
+            let Opened { store, dirs } =
+                open(vec![(DirId(0), disk)], &identity, Options::default()).await;
             let found = dirs[0].1.as_ref().unwrap();
             assert_eq!(found.logs[0].name, FOLDER);
-            let saved: Vec<(&str, usize)> =
-                found.saved.iter().map(|(name, bytes)| (name.rsplit('/').next().unwrap(), bytes.len())).collect();
+            let saved: Vec<(&str, usize)> = found
+                .saved
+                .iter()
+                .map(|(name, bytes)| (name.rsplit('/').next().unwrap(), bytes.len()))
+                .collect();
             assert_eq!(saved, [(files[0].0, 5), (files[1].0, large.len()), (files[3].0, 2)]);
             assert_eq!(store.close(Bytes::new()).await, [(DirId(0), Ok(()))]);
         }
@@ -90,7 +109,11 @@ impl Fs for Nfs {
     type File = DiskFile;
 
     async fn remove_file(&self, path: &str) -> io::Result<()> {
-        if path.contains("/.nfs") { Err(io::ErrorKind::ResourceBusy.into()) } else { self.0.remove_file(path).await }
+        if path.contains("/.nfs") {
+            Err(io::ErrorKind::ResourceBusy.into())
+        } else {
+            self.0.remove_file(path).await
+        }
     }
     async fn open(&self, path: &str, how: Open) -> io::Result<DiskFile> {
         self.0.open(path, how).await

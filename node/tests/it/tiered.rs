@@ -1,4 +1,5 @@
-//! Tiered storage in a real process, with a folder as its bucket. `.ci/checks/tiered.py` has a real S3 server.
+//! Tiered storage in a real process, with a folder as its bucket. `.ci/checks/tiered.py` has a real
+//! S3 server.
 
 mod brokers;
 mod commands;
@@ -21,7 +22,9 @@ use crate::security::klamm;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::BrokerId;
 use klamm_protocol::time::Timestamp;
-use klamm_protocol::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
+use klamm_protocol::wire::api::list_offsets::{
+    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
+};
 use klamm_protocol::{Request, Response};
 use rustix::process::Signal;
 use std::io::Write as _;
@@ -40,17 +43,12 @@ const PENDING_UPLOAD: i64 = -6;
 const FIRST_TIME: i64 = 1_600_000_000_000;
 
 const FAST: &str = "\
-    remote.log.segment.bytes=2048\n\
-    remote.log.upload.interval.ms=20\n\
-    remote.log.manager.task.interval.ms=20\n\
-    remote.log.manager.task.retry.backoff.ms=10\n\
-    remote.log.manager.task.retry.backoff.max.ms=50\n\
-    log.retention.ms=-1\n\
-    log.cleaner.backoff.ms=20\n\
-    share.coordinator.state.topic.num.partitions=1\n\
-    offsets.topic.num.partitions=1\n\
-    transaction.state.log.num.partitions=1\n\
-    group.initial.rebalance.delay.ms=0\n";
+    remote.log.segment.bytes=2048\nremote.log.upload.interval.ms=20\nremote.log.manager.task.\
+                    interval.ms=20\nremote.log.manager.task.retry.backoff.ms=10\nremote.log.\
+                    manager.task.retry.backoff.max.ms=50\nlog.retention.ms=-1\nlog.cleaner.\
+                    backoff.ms=20\nshare.coordinator.state.topic.num.partitions=1\noffsets.topic.\
+                    num.partitions=1\ntransaction.state.log.num.partitions=1\ngroup.initial.\
+                    rebalance.delay.ms=0\n";
 
 /// A node with the topic `t`, which keeps no uploaded record on the local disk.
 struct Tiered {
@@ -65,11 +63,21 @@ impl Tiered {
         let site = Site::new(name, "");
         std::fs::create_dir(site.path("bucket")).expect("a temporary folder");
         let url = format!("file://{}", site.path("bucket").display());
-        site.write("server.properties", format!("{PLAIN}{FAST}http.listen=127.0.0.1:0\nremote.log.storage.url={url}\n"));
+        site.write(
+            "server.properties",
+            format!("{PLAIN}{FAST}http.listen=127.0.0.1:0\nremote.log.storage.url={url}\n"),
+        );
         site.format().expect("the settings are valid");
         let mut node = site.serve();
-        let tiered = Self { address: node.address(), node, site, terminal: Site::new(&format!("{name}-terminal"), "") };
-        tiered.run("topic create t -P 1 -c remote.storage.enable=true -c local.retention.bytes=0").expect("it can be tiered");
+        let tiered = Self {
+            address: node.address(),
+            node,
+            site,
+            terminal: Site::new(&format!("{name}-terminal"), ""),
+        };
+        tiered
+            .run("topic create t -P 1 -c remote.storage.enable=true -c local.retention.bytes=0")
+            .expect("it can be tiered");
         tiered.until("the partition has a leader", || tiered.offset(EARLIEST) == Some(0));
         tiered
     }
@@ -96,8 +104,14 @@ impl Tiered {
 
     /// Writes the records with these offsets, a few to a batch.
     fn produce(&self, offsets: Range<i64>) {
-        let record = |n| format!("{}\n", serde_json::json!({ "value": value(n), "timestamp": FIRST_TIME + n * 1000 }));
-        self.feed("produce t -f json --batch-size 300", &offsets.map(record).collect::<String>()).expect("it is acknowledged");
+        let record = |n| {
+            format!(
+                "{}\n",
+                serde_json::json!({ "value": value(n), "timestamp": FIRST_TIME + n * 1000 })
+            )
+        };
+        self.feed("produce t -f json --batch-size 300", &offsets.map(record).collect::<String>())
+            .expect("it is acknowledged");
     }
 
     fn assert_reads(&self, from: &str, offsets: Range<i64>) {
@@ -111,20 +125,39 @@ impl Tiered {
     }
 
     fn offset_within(&self, time: i64, timeout_ms: i32) -> Result<i64, ErrorCode> {
-        let partitions = vec![ListOffsetsPartition { timestamp: Timestamp(time), ..Default::default() }];
+        let partitions =
+            vec![ListOffsetsPartition { timestamp: Timestamp(time), ..Default::default() }];
         let topics = vec![ListOffsetsTopic { name: "t".to_owned(), partitions }];
-        let request = Request::ListOffsets(ListOffsetsRequest { replica_id: BrokerId(-1), isolation_level: 0, topics, timeout_ms });
-        let response = block_on(async { tokio::time::timeout(Duration::from_secs(120), ask(&self.address, 11, request)).await });
-        let Ok(Response::ListOffsets(response)) = response else { panic!("unexpected response: {response:?}") };
+        let request = Request::ListOffsets(ListOffsetsRequest {
+            replica_id: BrokerId(-1),
+            isolation_level: 0,
+            topics,
+            timeout_ms,
+        });
+        let response = block_on(async {
+            tokio::time::timeout(Duration::from_secs(120), ask(&self.address, 11, request)).await
+        });
+        let Ok(Response::ListOffsets(response)) = response else {
+            panic!("unexpected response: {response:?}")
+        };
         let partition = &response.topics[0].partitions[0];
-        if partition.error_code == ErrorCode::NONE { Ok(partition.offset.0) } else { Err(partition.error_code) }
+        if partition.error_code == ErrorCode::NONE {
+            Ok(partition.offset.0)
+        } else {
+            Err(partition.error_code)
+        }
     }
 
     fn metric(&self, name: &str) -> u64 {
         let output = self.node.output();
-        let address = output.split_once("http://").and_then(|(_, rest)| rest.split([' ', ',', '/']).next()).expect("it is printed");
+        let address = output
+            .split_once("http://")
+            .and_then(|(_, rest)| rest.split([' ', ',', '/']).next())
+            .expect("it is printed");
         let (_, page) = block_on(http_ask(address, "GET", "/metrics"));
-        page.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok()).expect("the metric is exported")
+        page.lines()
+            .find_map(|line| line.strip_prefix(name)?.trim().parse().ok())
+            .expect("the metric is exported")
     }
 
     /// The objects whose key contains `part`.
@@ -133,7 +166,9 @@ impl Tiered {
     }
 
     fn await_only_remote(&self, end: i64) {
-        self.until("the records are only in the bucket", || self.offset(EARLIEST_LOCAL) == Some(end));
+        self.until("the records are only in the bucket", || {
+            self.offset(EARLIEST_LOCAL) == Some(end)
+        });
     }
 
     fn until(&self, what: &str, condition: impl Fn() -> bool) {
@@ -146,7 +181,11 @@ impl Tiered {
 }
 
 pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
-    tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime").block_on(future)
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .expect("a runtime")
+        .block_on(future)
 }
 
 fn value(offset: i64) -> String {
@@ -155,7 +194,15 @@ fn value(offset: i64) -> String {
 
 fn count_files(dir: &Path, part: &str) -> usize {
     let paths = std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
-    paths.map(|path| if path.is_dir() { count_files(&path, part) } else { usize::from(path.to_string_lossy().contains(part)) }).sum()
+    paths
+        .map(|path| {
+            if path.is_dir() {
+                count_files(&path, part)
+            } else {
+                usize::from(path.to_string_lossy().contains(part))
+            }
+        })
+        .sum()
 }
 
 #[test]
@@ -165,7 +212,9 @@ fn clients_read_one_log_by_offset_and_by_time_also_after_a_crash() {
     tiered.produce(0..100);
     tiered.await_only_remote(100);
     assert!(tiered.objects("/segments/") > 1);
-    tiered.run("topic configure t --set remote.log.copy.disable=true --unset local.retention.bytes").unwrap();
+    tiered
+        .run("topic configure t --set remote.log.copy.disable=true --unset local.retention.bytes")
+        .unwrap();
     tiered.produce(100..120);
 
     for is_restarted in [false, true] {
@@ -188,7 +237,8 @@ fn read_committed_hides_aborted_records_in_the_bucket() {
     let tiered = Tiered::start("tiered-transactions");
     tiered.feed("produce t --transactional-id a", "first\n").unwrap();
     let (input, mut pipe) = std::io::pipe().unwrap();
-    let arguments = ["produce", "t", "--transactional-id", "a", "--batch-size", "100", "-b", &tiered.address];
+    let arguments =
+        ["produce", "t", "--transactional-id", "a", "--batch-size", "100", "-b", &tiered.address];
     let mut producer = tiered.terminal.spawn(Command::new(KLAMM).args(arguments).stdin(input));
     pipe.write_all("aborted\n".repeat(100).as_bytes()).unwrap();
     tiered.until("the transaction is written", || tiered.offset(LATEST) == Some(102));
@@ -198,8 +248,13 @@ fn read_committed_hides_aborted_records_in_the_bucket() {
     tiered.feed("produce t --transactional-id a", "last\n").unwrap();
     tiered.await_only_remote(105);
 
-    assert!(tiered.run("consume t --from-beginning -e --read-uncommitted").unwrap().contains("aborted"));
-    assert_eq!(tiered.run("consume t --from-beginning -e --read-committed").unwrap(), "first\nlast\n");
+    assert!(
+        tiered.run("consume t --from-beginning -e --read-uncommitted").unwrap().contains("aborted")
+    );
+    assert_eq!(
+        tiered.run("consume t --from-beginning -e --read-committed").unwrap(),
+        "first\nlast\n"
+    );
     assert_eq!(tiered.run("consume t --from 90 -e --read-committed").unwrap(), "last\n");
 }
 
@@ -239,7 +294,8 @@ fn delete_records_retention_and_topic_deletion_reach_the_bucket() {
 #[test]
 fn disabling_needs_consent_to_delete_and_kafka_gets_no_tiered_topic() {
     let mut tiered = Tiered::start("tiered-disable");
-    let compacted = tiered.run("topic create c -c remote.storage.enable=true -c cleanup.policy=compact");
+    let compacted =
+        tiered.run("topic create c -c remote.storage.enable=true -c cleanup.policy=compact");
     for refused in [compacted, tiered.run("topic configure t --set cleanup.policy=compact")] {
         assert!(refused.unwrap_err().contains("A compacted topic cannot be tiered"));
     }
@@ -248,8 +304,16 @@ fn disabling_needs_consent_to_delete_and_kafka_gets_no_tiered_topic() {
     let offline = |line: &str| klamm(&tiered.site, &format!("{line} server.properties"), "");
     assert!(offline("prepare-for-kafka").unwrap_err().contains("topic t uses tiered storage"));
     let report = offline("check").unwrap();
-    assert!(report.contains("tiered storage: 1 topic(s) in file://") && !report.contains("klamm.remote"), "{report}");
-    assert!(offline("check -o remote.log.storage.url=").unwrap_err().contains("this broker needs `remote.log.storage.url`"));
+    assert!(
+        report.contains("tiered storage: 1 topic(s) in file://")
+            && !report.contains("klamm.remote"),
+        "{report}"
+    );
+    assert!(
+        offline("check -o remote.log.storage.url=")
+            .unwrap_err()
+            .contains("this broker needs `remote.log.storage.url`")
+    );
 
     let disable = "topic configure t --set remote.storage.enable=false";
     assert!(tiered.run(disable).unwrap_err().contains("remote.log.delete.on.disable"));
@@ -275,8 +339,13 @@ fn an_outage_stops_neither_producers_nor_tailing_consumers() {
 
     tiered.produce(50..100);
     tiered.assert_reads("--from 50", 50..100);
-    tiered.until("the metrics show the outage", || tiered.metric("klamm_remote_failing_partitions") == 1);
-    assert!(tiered.metric("klamm_remote_backlog_bytes") > 2000 && tiered.metric("klamm_remote_errors_total") > 0);
+    tiered.until("the metrics show the outage", || {
+        tiered.metric("klamm_remote_failing_partitions") == 1
+    });
+    assert!(
+        tiered.metric("klamm_remote_backlog_bytes") > 2000
+            && tiered.metric("klamm_remote_errors_total") > 0
+    );
     assert!(tiered.node.output().contains("its volume"), "{}", tiered.node.output());
     assert_eq!((tiered.offset(EARLIEST_LOCAL), tiered.objects("/segments/")), (Some(50), 0));
 

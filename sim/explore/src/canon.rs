@@ -1,14 +1,17 @@
-//! The canonical form of a state machine of core's: what its `Debug` shows, without what differs between states that are the same.
+//! The canonical form of a state machine of core's: what its `Debug` shows, without what differs
+//! between states that are the same.
 //!
-//! `derive(Debug)` visits each field, a new one too: so nothing that could matter is forgotten, and two states that differ are never taken for one.
-//! An instant counts by how far off it is, a name (of a call, of a ticket) by what it stands for, and what only counts up not at all. Which words of
-//! the text are which, the model says.
+//! `derive(Debug)` visits each field, a new one too: so nothing that could matter is forgotten, and
+//! two states that differ are never taken for one. An instant counts by how far off it is, a name
+//! (of a call, of a ticket) by what it stands for, and what only counts up not at all. Which words
+//! of the text are which, the model says.
 
 use std::collections::{HashMap, HashSet};
 use std::fmt::{Debug, Write as _};
 use std::hash::{BuildHasherDefault, Hasher};
 
-/// How a value is taken, by the word before it: a type's name (`CallId(7)`), or a field's (`next_call: 7`); `(` is that of a tuple (`(7, …)`).
+/// How a value is taken, by the word before it: a type's name (`CallId(7)`), or a field's
+/// (`next_call: 7`); `(` is that of a tuple (`(7, …)`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Take {
     /// As it is.
@@ -17,7 +20,8 @@ pub enum Take {
     Instant,
     /// Of a field: its instant, of which does not matter how long it has been over.
     Due,
-    /// A number of which only matters which others of its kind it is the same as: by the order in which they come.
+    /// A number of which only matters which others of its kind it is the same as: by the order in
+    /// which they come.
     Name(u8),
     /// As it is; and the names that follow are its own.
     Scope,
@@ -61,7 +65,8 @@ impl Digest {
     /// Takes in one word.
     pub fn word(&mut self, word: u64) {
         self.0 = fold(self.0 ^ word, 0xa076_1d64_78bd_642f) ^ self.0.rotate_left(23);
-        self.1 = fold(self.1 ^ word.rotate_left(32), 0xe703_7ed1_a0b4_28db) ^ self.1.rotate_left(29);
+        self.1 =
+            fold(self.1 ^ word.rotate_left(32), 0xe703_7ed1_a0b4_28db) ^ self.1.rotate_left(29);
     }
 
     /// Takes in a value of 128 bits.
@@ -148,7 +153,15 @@ pub fn write(value: &impl Debug, text: &mut String) {
 
 /// What of a value matters: the form of its text, seen at `now` of its own clock.
 pub fn form(text: &str, now: u64, take: impl Fn(&str) -> Take) -> Form {
-    let mut scan = Scan { now, take, out: Form::new(), digest: Digest::default(), dirty: false, scope: 0, names: Vec::new() };
+    let mut scan = Scan {
+        now,
+        take,
+        out: Form::new(),
+        digest: Digest::default(),
+        dirty: false,
+        scope: 0,
+        names: Vec::new(),
+    };
     scan.run(text.as_bytes());
     scan.out
 }
@@ -169,9 +182,11 @@ fn is_word(byte: u8) -> bool {
 }
 
 impl<F: Fn(&str) -> Take> Scan<F> {
-    /// A word says how the value behind it is taken: `Name(7)`, `field: 7`; and a bracket without a word is that of a tuple. What is in between is plain.
+    /// A word says how the value behind it is taken: `Name(7)`, `field: 7`; and a bracket without a
+    /// word is that of a tuple. What is in between is plain.
     fn run(&mut self, text: &[u8]) {
-        // Text from there on is not taken in yet; and where the value of a field begins whose instant is taken as due.
+        // Text from there on is not taken in yet; and where the value of a field begins whose
+        // instant is taken as due.
         let (mut from, mut at, mut due_at) = (0, 0, usize::MAX);
         while at < text.len() {
             let opening = match text[at] {
@@ -186,7 +201,8 @@ impl<F: Fn(&str) -> Take> Scan<F> {
                     continue;
                 }
             };
-            let begins = text[..at].iter().rposition(|byte| !is_word(*byte)).map_or(0, |before| before + 1);
+            let begins =
+                text[..at].iter().rposition(|byte| !is_word(*byte)).map_or(0, |before| before + 1);
             let how = match std::str::from_utf8(&text[begins..at]).expect("ASCII") {
                 "" if opening == 1 => (self.take)("("),
                 "" => Take::Plain,
@@ -205,8 +221,13 @@ impl<F: Fn(&str) -> Take> Scan<F> {
                 Take::Due => due_at = at,
                 Take::Instant | Take::Name(_) | Take::Scope | Take::Scoped | Take::Open(_) => {}
             }
-            let end = text[at..].iter().position(|byte| !is_word(*byte)).map_or(text.len(), |len| at + len);
-            if let Some(number) = std::str::from_utf8(&text[at..end]).ok().and_then(|word| word.parse().ok()) {
+            let end = text[at..]
+                .iter()
+                .position(|byte| !is_word(*byte))
+                .map_or(text.len(), |len| at + len);
+            if let Some(number) =
+                std::str::from_utf8(&text[at..end]).ok().and_then(|word| word.parse().ok())
+            {
                 self.plain(&text[from..at]);
                 self.number(number, how);
                 (from, at) = (end, end);
@@ -311,7 +332,13 @@ mod tests {
     }
 
     fn machine() -> Machine {
-        Machine { due: Some(Instant(120)), calls: vec![(Call(7), "a, }b\""), (Call(9), "c")], newest: Call(9), next: 10, end: 3 }
+        Machine {
+            due: Some(Instant(120)),
+            calls: vec![(Call(7), "a, }b\""), (Call(9), "c")],
+            newest: Call(9),
+            next: 10,
+            end: 3,
+        }
     }
 
     fn form_at(machine: &Machine, now: u64) -> Form {
@@ -326,8 +353,13 @@ mod tests {
 
     #[test]
     fn what_only_counts_up_and_when_it_is_do_not_matter() {
-        let other =
-            Machine { due: Some(Instant(220)), calls: vec![(Call(1), "a, }b\""), (Call(5), "c")], newest: Call(5), next: 6, end: 3 };
+        let other = Machine {
+            due: Some(Instant(220)),
+            calls: vec![(Call(1), "a, }b\""), (Call(5), "c")],
+            newest: Call(5),
+            next: 6,
+            end: 3,
+        };
         assert_eq!(form_at(&machine(), 100), form_at(&other, 200));
     }
 
@@ -335,7 +367,11 @@ mod tests {
     fn what_differs_in_anything_else_is_another_state() {
         let first = form_at(&machine(), 100);
         assert_ne!(first, form_at(&machine(), 101), "it is due sooner");
-        assert_ne!(first, form_at(&Machine { newest: Call(7), ..machine() }, 100), "another call is the newest");
+        assert_ne!(
+            first,
+            form_at(&Machine { newest: Call(7), ..machine() }, 100),
+            "another call is the newest"
+        );
         assert_ne!(first, form_at(&Machine { end: 4, ..machine() }, 100));
         assert_ne!(first, form_at(&Machine { due: None, ..machine() }, 100));
         let swapped = vec![(Call(7), "c"), (Call(9), "a, }b\"")];
@@ -344,7 +380,12 @@ mod tests {
 
     #[test]
     fn what_the_model_resolves_stands_open() {
-        let form = form("(Call(7), Call(8))", 0, |word| if word == "Call" { Take::Open(1) } else { Take::Plain });
+        let form =
+            form(
+                "(Call(7), Call(8))",
+                0,
+                |word| if word == "Call" { Take::Open(1) } else { Take::Plain },
+            );
         let open: Vec<&Word> = form.iter().filter(|word| matches!(word, Word::Open(..))).collect();
         assert_eq!(open, [&Word::Open(1, 7), &Word::Open(1, 8)]);
     }

@@ -1,6 +1,7 @@
 //! Every state that can be reached, the nearest first, each looked at once.
 //!
-//! Of a state only its key is kept, and the last step of the way to it. Who is to look at one goes that way again: neighbours in the order share most of theirs.
+//! Of a state only its key is kept, and the last step of the way to it. Who is to look at one goes
+//! that way again: neighbours in the order share most of theirs.
 
 use super::canon::Digests;
 use std::ops::Range;
@@ -110,10 +111,12 @@ impl Ways {
     }
 }
 
-/// So many states are looked at by one thread before what they lead to is compared with what was seen.
+/// So many states are looked at by one thread before what they lead to is compared with what was
+/// seen.
 const AT_ONCE: u32 = 2048;
 
-/// All states that were seen. They are numbered in that order, so that those of one depth follow each other.
+/// All states that were seen. They are numbered in that order, so that those of one depth follow
+/// each other.
 #[derive(Default)]
 struct Seen {
     keys: Digests,
@@ -141,7 +144,8 @@ pub(super) fn workers() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// Explores `model` to the end, or to a limit, or to the first thing that must not be. `tell` hears now and then how far it is.
+/// Explores `model` to the end, or to a limit, or to the first thing that must not be. `tell` hears
+/// now and then how far it is.
 pub fn explore<M: Model>(model: &M, limits: Limits, tell: impl FnMut(&Count)) -> (Count, End) {
     let mut seen = Seen::default();
     seen.keys.insert(model.key(&model.start()));
@@ -153,20 +157,37 @@ pub fn explore<M: Model>(model: &M, limits: Limits, tell: impl FnMut(&Count)) ->
             scope.spawn(move || {
                 inherit();
                 let mut walker = Walker::new(model);
-                parts.iter().try_for_each(|part| answer.send(walker.look_at(&part, &seen.read().expect("nobody panics writing")))).ok();
+                parts
+                    .iter()
+                    .try_for_each(|part| {
+                        answer.send(
+                            walker.look_at(&part, &seen.read().expect("nobody panics writing")),
+                        )
+                    })
+                    .ok();
             });
             (ask, sights)
         };
-        let hired: Vec<(mpsc::Sender<Part>, mpsc::Receiver<Sight>)> = (0..workers()).map(hire).collect();
+        let hired: Vec<(mpsc::Sender<Part>, mpsc::Receiver<Sight>)> =
+            (0..workers()).map(hire).collect();
         let look_at = |parts: &mut dyn Iterator<Item = Part>| {
-            let busy = hired.iter().zip(parts).map(|((ask, _), part)| ask.send(part)).filter(Result::is_ok).count();
-            hired[..busy].iter().map(|(_, sights)| sights.recv().expect("a model does not panic")).collect()
+            let busy = hired
+                .iter()
+                .zip(parts)
+                .map(|((ask, _), part)| ask.send(part))
+                .filter(Result::is_ok)
+                .count();
+            hired[..busy]
+                .iter()
+                .map(|(_, sights)| sights.recv().expect("a model does not panic"))
+                .collect()
         };
         levels(model, limits, seen, look_at, tell)
     })
 }
 
-/// One depth after the other. `look_at` takes the next few parts, and tells of them in their order: so the same comes out on any number of cores.
+/// One depth after the other. `look_at` takes the next few parts, and tells of them in their order:
+/// so the same comes out on any number of cores.
 fn levels<M: Model>(
     model: &M,
     limits: Limits,
@@ -178,17 +199,32 @@ fn levels<M: Model>(
     let mut level = 0..1;
     while !level.is_empty() {
         let (end, depth) = (level.end, count.depth);
-        let mut parts = level.step_by(AT_ONCE as usize).map(|from| Part { states: from..end.min(from + AT_ONCE), depth }).peekable();
+        let mut parts = level
+            .step_by(AT_ONCE as usize)
+            .map(|from| Part { states: from..end.min(from + AT_ONCE), depth })
+            .peekable();
         while let Some(mut looked_at) = parts.peek().map(|part| part.states.start) {
             for sight in look_at(&mut parts) {
                 let Seen { keys, ways } = &mut *seen.write().expect("nobody panics writing");
-                sight.new.into_iter().filter(|(_, _, key)| keys.insert(*key)).for_each(|(from, choice, _)| ways.add(from, choice));
+                sight
+                    .new
+                    .into_iter()
+                    .filter(|(_, _, key)| keys.insert(*key))
+                    .for_each(|(from, choice, _)| ways.add(from, choice));
                 looked_at = end.min(looked_at + AT_ONCE);
-                (count.transitions, count.beyond) = (count.transitions + sight.transitions, count.beyond + sight.beyond);
-                (count.states, count.frontier) = (u64::from(ways.len()), u64::from(ways.len() - looked_at));
+                (count.transitions, count.beyond) =
+                    (count.transitions + sight.transitions, count.beyond + sight.beyond);
+                (count.states, count.frontier) =
+                    (u64::from(ways.len()), u64::from(ways.len() - looked_at));
                 if let Some((from, choice, what)) = sight.broken {
                     count.depth += 1;
-                    return (count, End::Broken { what, steps: steps(model, &[ways.to(from), vec![choice]].concat()) });
+                    return (
+                        count,
+                        End::Broken {
+                            what,
+                            steps: steps(model, &[ways.to(from), vec![choice]].concat()),
+                        },
+                    );
                 }
                 if count.states >= limits.states {
                     return (count, End::Short("states"));
@@ -237,7 +273,9 @@ impl<'a, M: Model> Walker<'a, M> {
         self.way.truncate(depth + 1);
         for (number, choice) in ahead.into_iter().rev() {
             let here = &self.way[depth];
-            let Taken::To(state) = self.model.take(&here.state, &here.choices[choice]) else { panic!("a way leads where it led before") };
+            let Taken::To(state) = self.model.take(&here.state, &here.choices[choice]) else {
+                panic!("a way leads where it led before")
+            };
             self.way.push(Stop { number, choices: self.model.choices(&state), state });
             depth += 1;
         }
@@ -252,7 +290,9 @@ impl<'a, M: Model> Walker<'a, M> {
                 sight.transitions += 1;
                 match model.take(&here.state, choice) {
                     Taken::Beyond => sight.beyond += 1,
-                    Taken::Broken(what) => return Sight { broken: Some((number, at, what)), ..sight },
+                    Taken::Broken(what) => {
+                        return Sight { broken: Some((number, at, what)), ..sight };
+                    }
                     Taken::To(state) => {
                         let key = model.key(&state);
                         sight.new.extend((!seen.keys.contains(&key)).then_some((number, at, key)));
@@ -271,7 +311,9 @@ fn steps<M: Model>(model: &M, way: &[usize]) -> Vec<String> {
     for at in way {
         let choice = &model.choices(&state)[*at];
         let told = model.tell(&state, choice);
-        let Taken::To(next) = model.take(&state, choice) else { return [steps, vec![told]].concat() };
+        let Taken::To(next) = model.take(&state, choice) else {
+            return [steps, vec![told]].concat();
+        };
         steps.push(format!("{told}\n{}", model.show(&next)));
         state = next;
     }
@@ -332,7 +374,10 @@ mod tests {
     fn each_state_is_looked_at_once() {
         let (count, end) = explore(&Counters { bad: false }, NO_LIMIT, |_| {});
         assert_eq!(end, End::Whole);
-        assert_eq!(count, Count { states: 16, transitions: 32, beyond: 8, depth: 6, frontier: 0, widest: 4 });
+        assert_eq!(
+            count,
+            Count { states: 16, transitions: 32, beyond: 8, depth: 6, frontier: 0, widest: 4 }
+        );
     }
 
     #[test]
@@ -342,7 +387,8 @@ mod tests {
         assert_eq!((what.as_str(), steps.len()), ("2 and 3", 5));
     }
 
-    /// Each number leads to two others: the widest depths have more states than all threads take at once.
+    /// Each number leads to two others: the widest depths have more states than all threads take at
+    /// once.
     struct Tree;
 
     impl Model for Tree {
@@ -378,12 +424,23 @@ mod tests {
     fn states_are_found_again_by_their_ways_whoever_looks_at_them() {
         let (count, end) = explore(&Tree, NO_LIMIT, |_| {});
         assert_eq!(end, End::Whole);
-        assert_eq!(count, Count { states: 99_999, transitions: 199_998, beyond: 100_000, depth: 16, frontier: 0, widest: 34_464 });
+        assert_eq!(
+            count,
+            Count {
+                states: 99_999,
+                transitions: 199_998,
+                beyond: 100_000,
+                depth: 16,
+                frontier: 0,
+                widest: 34_464
+            }
+        );
     }
 
     #[test]
     fn a_limit_ends_it() {
-        let (count, end) = explore(&Counters { bad: false }, Limits { states: 5, ..NO_LIMIT }, |_| {});
+        let (count, end) =
+            explore(&Counters { bad: false }, Limits { states: 5, ..NO_LIMIT }, |_| {});
         assert_eq!(end, End::Short("states"));
         assert!(count.frontier > 0);
     }

@@ -1,5 +1,5 @@
-//! Exhaustive exploration: [`partition`] and [`quorum`] are small clusters of the core's state machines, and [`explore`] visits each of
-//! their schedules within a bound.
+//! Exhaustive exploration: [`partition`] and [`quorum`] are small clusters of the core's state
+//! machines, and [`explore`] visits each of their schedules within a bound.
 //!
 //! It never touches a disk, and contains no broker logic.
 #![forbid(unsafe_code)]
@@ -14,5 +14,7 @@ pub mod show;
 /// What a panic says.
 fn words_of(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().map(String::as_str);
-    text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("panic without a message").to_owned()
+    text.or_else(|| panic.downcast_ref::<&str>().copied())
+        .unwrap_or("panic without a message")
+        .to_owned()
 }

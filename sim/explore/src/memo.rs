@@ -1,7 +1,8 @@
 //! A state machine of core's whose steps are remembered.
 //!
-//! A world has far more states than any of its machines, so nearly every step of one was taken before, in another state of the whole. A machine is
-//! deterministic: what it became and wanted then is looked up, and so it is neither copied nor put into its canonical form again.
+//! A world has far more states than any of its machines, so nearly every step of one was taken
+//! before, in another state of the whole. A machine is deterministic: what it became and wanted
+//! then is looked up, and so it is neither copied nor put into its canonical form again.
 
 use super::canon::{self, Digest, Form, Take};
 use klamm_protocol::rng::{self, Rng};
@@ -30,7 +31,8 @@ pub(super) trait Machine: Clone + Debug {
     fn take(word: &str) -> Take;
 }
 
-/// Chance is the same in each step, so that equal states have equal futures: what it decides is by how much a node's own timers are apart.
+/// Chance is the same in each step, so that equal states have equal futures: what it decides is by
+/// how much a node's own timers are apart.
 pub(super) fn chance() -> Rng {
     rng::stream(0, "model")
 }
@@ -97,7 +99,8 @@ impl<M: Machine> Memory<M> {
                 self.known.age();
                 self.steps.age();
             }
-            let known = Rc::new(Known { machine, identity, form: canon::form(&self.text, now.0, M::take) });
+            let known =
+                Rc::new(Known { machine, identity, form: canon::form(&self.text, now.0, M::take) });
             self.known.new.insert(identity, Rc::clone(&known));
             known
         })
@@ -114,7 +117,13 @@ pub(super) struct Memo<M: Machine> {
 impl<M: Machine> Memo<M> {
     pub(super) fn new(machine: M, now: Instant) -> Self {
         let room = M::KEPT / super::explore::workers();
-        let mut memory = Memory { known: Lately::default(), steps: Lately::default(), made: 0, room, text: String::new() };
+        let mut memory = Memory {
+            known: Lately::default(),
+            steps: Lately::default(),
+            made: 0,
+            room,
+            text: String::new(),
+        };
         Self { known: memory.know(machine, now), memory: Rc::new(RefCell::new(memory)) }
     }
 
@@ -128,7 +137,8 @@ impl<M: Machine> Memo<M> {
         &self.known.form
     }
 
-    /// Takes one step: its answer, and what else came of it. `act` is no closure, so that `what` is all that it can know.
+    /// Takes one step: its answer, and what else came of it. `act` is no closure, so that `what` is
+    /// all that it can know.
     pub(super) fn tell<A: Hash, T: Copy + 'static>(
         &mut self,
         now: Instant,
@@ -201,7 +211,9 @@ mod tests {
 
     fn after(start: &Memo<Sum>, steps: &[u64]) -> Memo<Sum> {
         let mut memo = start.clone();
-        steps.iter().for_each(|more| assert_eq!(memo.tell(Instant(0), more, add).1.effects, [*more]));
+        steps
+            .iter()
+            .for_each(|more| assert_eq!(memo.tell(Instant(0), more, add).1.effects, [*more]));
         memo
     }
 

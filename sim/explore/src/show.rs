@@ -1,6 +1,7 @@
 //! Formats values for violation messages and reports.
 //!
-//! Lists and details that vary between runs are put in square brackets, because `outcome::rule_of` ignores those when it compares violations.
+//! Lists and details that vary between runs are put in square brackets, because `outcome::rule_of`
+//! ignores those when it compares violations.
 
 use klamm_client::producer::Why;
 use klamm_core::broker::io::Halt;
@@ -32,23 +33,39 @@ pub fn voters<'a>(voters: impl IntoIterator<Item = &'a Replica>) -> String {
 /// A partition's state in the metadata.
 pub fn partition(partition: &Partition) -> String {
     let Partition { leader, leader_epoch, replicas, isr, elr, adding, removing, .. } = partition;
-    let mut parts = vec![format!("leader {}", or_none(*leader)), format!("leader epoch {leader_epoch}")];
-    parts.extend([("replicas", replicas), ("ISR", isr)].map(|(name, ids)| format!("{name} {}", list(ids))));
+    let mut parts =
+        vec![format!("leader {}", or_none(*leader)), format!("leader epoch {leader_epoch}")];
+    parts.extend(
+        [("replicas", replicas), ("ISR", isr)].map(|(name, ids)| format!("{name} {}", list(ids))),
+    );
     let optional = [("ELR", elr), ("adding", adding), ("removing", removing)];
-    parts.extend(optional.into_iter().filter(|(_, ids)| !ids.is_empty()).map(|(name, ids)| format!("{name} {}", list(ids))));
+    parts.extend(
+        optional
+            .into_iter()
+            .filter(|(_, ids)| !ids.is_empty())
+            .map(|(name, ids)| format!("{name} {}", list(ids))),
+    );
     list(parts)
 }
 
 /// A voter's persistent quorum state.
 pub(crate) fn election(election: &Election) -> String {
-    format!("epoch {}, leader {}, voted for {}", election.epoch, or_none(election.leader), or_none(election.voted.map(|(id, _)| id)))
+    format!(
+        "epoch {}, leader {}, voted for {}",
+        election.epoch,
+        or_none(election.leader),
+        or_none(election.voted.map(|(id, _)| id))
+    )
 }
 
 /// Why a broker halted.
 pub(crate) fn halt(halt: &Halt) -> &str {
     match halt {
         Halt::Stopped => "shutdown was requested",
-        Halt::Unregistered { why } | Halt::Misconfigured { why } | Halt::DirsOffline { why } | Halt::Metadata { why } => why,
+        Halt::Unregistered { why }
+        | Halt::Misconfigured { why }
+        | Halt::DirsOffline { why }
+        | Halt::Metadata { why } => why,
     }
 }
 

@@ -1,7 +1,8 @@
 //! An executable specification of Kafka's client protocol.
 //!
-//! A seeded [`Sequence`] sends requests through a [`Transport`], and a model checks every field of every response. The model follows
-//! Apache Kafka's behavior, and shares only the codec with klamm's broker. This crate does no I/O and reads no clock.
+//! A seeded [`Sequence`] sends requests through a [`Transport`], and a model checks every field of
+//! every response. The model follows Apache Kafka's behavior, and shares only the codec with
+//! klamm's broker. This crate does no I/O and reads no clock.
 #![forbid(unsafe_code)]
 
 mod checker;

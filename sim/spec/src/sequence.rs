@@ -16,7 +16,8 @@ use std::time::Duration;
 /// The steps that are drawn. A share group's step follows them.
 const STEPS: usize = 120;
 
-/// The steps that a seed gives. Each step has its own random stream, so removing one does not change the decisions of the others.
+/// The steps that a seed gives. Each step has its own random stream, so removing one does not
+/// change the decisions of the others.
 #[derive(Clone, Debug)]
 pub struct Sequence {
     seed: u64,
@@ -38,10 +39,15 @@ impl Sequence {
         let draw = Draw::new(seed, u64::MAX);
         let mut choices = Vec::new();
         for (area, weight, actions) in AREAS {
-            let (share, total) = (100 * weight * draw.pick(&[1, 1, 4]), actions.iter().map(|it| it.weight).sum::<usize>());
+            let (share, total) = (
+                100 * weight * draw.pick(&[1, 1, 4]),
+                actions.iter().map(|it| it.weight).sum::<usize>(),
+            );
             for action in actions {
-                choices
-                    .extend(std::iter::repeat_n((area, action), (share * action.weight * draw.pick(&[0, 1, 1, 1, 1, 3])).div_ceil(total)));
+                choices.extend(std::iter::repeat_n(
+                    (area, action),
+                    (share * action.weight * draw.pick(&[0, 1, 1, 1, 1, 3])).div_ceil(total),
+                ));
             }
         }
         let step = |number| {
@@ -49,11 +55,16 @@ impl Sequence {
             Some(Step { number, area, action })
         };
         let last = Step { number: STEPS + 1, area: "share", action: &generate::share::ACTIONS[0] };
-        Self { seed, steps: (1..=STEPS).filter_map(step).chain([last]).collect(), is_simulated: false }
+        Self {
+            seed,
+            steps: (1..=STEPS).filter_map(step).chain([last]).collect(),
+            is_simulated: false,
+        }
     }
 
-    /// Adds requests that a real cluster does not get. They give the consumer groups the longest session timeout, by configs that are not
-    /// removed, and read the id of each automatically created topic.
+    /// Adds requests that a real cluster does not get. They give the consumer groups the longest
+    /// session timeout, by configs that are not removed, and read the id of each automatically
+    /// created topic.
     #[must_use]
     pub fn for_simulation(self) -> Self {
         Self { is_simulated: true, ..self }
@@ -69,9 +80,15 @@ impl Sequence {
         self.steps.retain(|step| keep(step.number, step.area));
     }
 
-    /// Runs the sequence and cleans up. Its resources are named `klamm-spec-{name}-…`, so `name` must be new to the cluster.
-    // An unboxed future, and with it most of this crate, would be compiled by each crate that polls it.
-    pub fn run<'a>(&'a self, transport: &'a dyn Transport, name: &'a str) -> LocalFuture<'a, Report> {
+    /// Runs the sequence and cleans up. Its resources are named `klamm-spec-{name}-…`, so `name`
+    /// must be new to the cluster.
+    // An unboxed future, and with it most of this crate, would be compiled by each crate that polls
+    // it.
+    pub fn run<'a>(
+        &'a self,
+        transport: &'a dyn Transport,
+        name: &'a str,
+    ) -> LocalFuture<'a, Report> {
         Box::pin(self.run_and_clean_up(transport, name))
     }
 
@@ -81,7 +98,9 @@ impl Sequence {
         if outcome.is_ok() {
             outcome = self.run_steps(&mut client).await;
             match (&mut outcome, Box::pin(generate::clean_up(&mut client)).await) {
-                (Err(Failure::Violation(why) | Failure::Undecided(why)), Err(also)) => *why += &format!("; the cleanup failed too: {also}"),
+                (Err(Failure::Violation(why) | Failure::Undecided(why)), Err(also)) => {
+                    *why += &format!("; the cleanup failed too: {also}")
+                }
                 (_, cleaned) => outcome = outcome.and(cleaned),
             }
         }
@@ -89,7 +108,12 @@ impl Sequence {
             outcome = outcome.and(client.disconnect().await);
         }
         let failure = outcome.err();
-        Report { sequence: self.clone(), prefix: client.model().prefix.clone(), history: client.into_history(), failure }
+        Report {
+            sequence: self.clone(),
+            prefix: client.model().prefix.clone(),
+            history: client.into_history(),
+            failure,
+        }
     }
 
     async fn run_steps(&self, client: &mut Client<'_>) -> Outcome {
@@ -105,7 +129,9 @@ impl Sequence {
             if client.model().cluster.versions(step.action.api).is_some() {
                 client.begin_step(self.seed, step.number);
                 (step.action.run)(client).await?;
-                if self.is_simulated && client.model().topics.values().any(|topic| topic.id == Uuid::ZERO) {
+                if self.is_simulated
+                    && client.model().topics.values().any(|topic| topic.id == Uuid::ZERO)
+                {
                     Box::pin(client.settle()).await?;
                 }
             }
@@ -140,17 +166,28 @@ impl Report {
     /// The API and the error codes of each checked response.
     #[must_use]
     pub fn responses(&self) -> Vec<(ApiKey, Vec<ErrorCode>)> {
-        self.history.iter().filter_map(|it| Some((it.request.api(), errors(it.call.version, it.response.as_ref().ok()?)))).collect()
+        self.history
+            .iter()
+            .filter_map(|it| {
+                Some((it.request.api(), errors(it.call.version, it.response.as_ref().ok()?)))
+            })
+            .collect()
     }
 
-    /// Tests the model itself: alters each API's largest response of up to `max_bytes`, and returns the fields in which that is accepted.
+    /// Tests the model itself: alters each API's largest response of up to `max_bytes`, and returns
+    /// the fields in which that is accepted.
     #[must_use]
     pub fn free_fields(&self, max_bytes: usize) -> BTreeSet<String> {
-        let mut all: Vec<_> = self.history.iter().filter_map(|it| Some((it, it.response.as_ref().ok()?))).collect();
+        let mut all: Vec<_> =
+            self.history.iter().filter_map(|it| Some((it, it.response.as_ref().ok()?))).collect();
         all.retain(|(it, response)| encoded(it.call.version, response).len() <= max_bytes);
-        all.sort_by_cached_key(|(it, response)| (response.api(), Reverse(encoded(it.call.version, response).len())));
+        all.sort_by_cached_key(|(it, response)| {
+            (response.api(), Reverse(encoded(it.call.version, response).len()))
+        });
         all.dedup_by_key(|(_, response)| response.api());
-        all.iter().flat_map(|(it, response)| free_fields(&it.before, &it.request, &it.call, response)).collect()
+        all.iter()
+            .flat_map(|(it, response)| free_fields(&it.before, &it.request, &it.call, response))
+            .collect()
     }
 
     /// The checked requests and their responses, with the prefix removed from names.
@@ -165,12 +202,17 @@ impl Report {
                 .find(|it| it.number == *step)
                 .map_or(if *step == 0 { "set_up" } else { "conclude" }, |it| it.action.name);
             let response = response.as_ref().map_or_else(Clone::clone, |it| format!("{it:?}"));
-            let _ = writeln!(text, "step {step} ({action}), broker {}, v{}\n  > {request:?}\n  < {response}", call.broker, call.version);
+            let _ = writeln!(
+                text,
+                "step {step} ({action}), broker {}, v{}\n  > {request:?}\n  < {response}",
+                call.broker, call.version
+            );
         }
         text.replace(&self.prefix, "")
     }
 
-    /// Removes steps as long as the same API's response is rejected, for at most `limit`. `name` is as for [`Sequence::run`].
+    /// Removes steps as long as the same API's response is rejected, for at most `limit`. `name` is
+    /// as for [`Sequence::run`].
     pub async fn shrink(mut self, transport: &dyn Transport, name: &str, limit: Duration) -> Self {
         let deadline = transport.now().at.after(limit);
         let (mut size, mut runs) = (self.steps().len() / 2, 0);
@@ -194,6 +236,9 @@ impl Report {
     }
 
     fn violated_api(&self) -> Option<ApiKey> {
-        self.history.last().filter(|_| matches!(self.failure, Some(Failure::Violation(_)))).map(|it| it.request.api())
+        self.history
+            .last()
+            .filter(|_| matches!(self.failure, Some(Failure::Violation(_))))
+            .map(|it| it.request.api())
     }
 }

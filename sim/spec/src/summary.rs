@@ -10,7 +10,8 @@ use std::fmt;
 /// Longer lines are cut, unless the output is verbose.
 const LINE_MAX: usize = 600;
 
-/// The totals of several sequences. The alternate form (`{:#}`) also lists the errors that each API returned.
+/// The totals of several sequences. The alternate form (`{:#}`) also lists the errors that each API
+/// returned.
 #[derive(Debug, Default)]
 pub struct Summary {
     passed: usize,
@@ -20,7 +21,8 @@ pub struct Summary {
 }
 
 impl Summary {
-    /// Counts a sequence, and returns what to print about it: its failure, and its transcript if `is_verbose`.
+    /// Counts a sequence, and returns what to print about it: its failure, and its transcript if
+    /// `is_verbose`.
     pub fn add(&mut self, seed: u64, report: &Report, is_verbose: bool) -> String {
         for (api, errors) in report.responses() {
             let (count, seen) = self.apis.entry(api).or_default();
@@ -29,10 +31,14 @@ impl Summary {
         }
         let (count, verdict) = match report.failure() {
             None => (&mut self.passed, String::new()),
-            Some(Failure::Undecided(why)) => (&mut self.undecided, format!("seed {seed} is undecided: {why}\n")),
+            Some(Failure::Undecided(why)) => {
+                (&mut self.undecided, format!("seed {seed} is undecided: {why}\n"))
+            }
             Some(Failure::Violation(why)) => {
-                let steps: Vec<_> = [0].iter().chain(&report.steps()).map(usize::to_string).collect();
-                let replay = format!("--seeds {seed}..{} --steps {} --verbose", seed + 1, steps.join(","));
+                let steps: Vec<_> =
+                    [0].iter().chain(&report.steps()).map(usize::to_string).collect();
+                let replay =
+                    format!("--seeds {seed}..{} --steps {} --verbose", seed + 1, steps.join(","));
                 (&mut self.failed, format!("seed {seed} FAILED: {why}\nreplay with: {replay}\n"))
             }
         };
@@ -59,13 +65,19 @@ impl fmt::Display for Summary {
         let Self { passed, failed, undecided, apis } = self;
         if f.alternate() {
             for (api, (count, errors)) in apis {
-                writeln!(f, "{:<29}{count:>6}  {}", api.name(), errors.iter().map(|it| it.name()).collect::<Vec<_>>().join(" "))?;
+                writeln!(
+                    f,
+                    "{:<29}{count:>6}  {}",
+                    api.name(),
+                    errors.iter().map(|it| it.name()).collect::<Vec<_>>().join(" ")
+                )?;
             }
         }
         let responses: usize = apis.values().map(|it| it.0).sum();
         write!(
             f,
-            "sequences: {passed} passed, {failed} failed, {undecided} undecided; checked {responses} responses of {} APIs",
+            "sequences: {passed} passed, {failed} failed, {undecided} undecided; checked \
+             {responses} responses of {} APIs",
             apis.len()
         )
     }

@@ -1,7 +1,9 @@
-//! A node decides on logins, operations and throttle times by the metadata that it has applied, and never by older metadata than it had before a restart.
+//! A node decides on logins, operations and throttle times by the metadata that it has applied, and
+//! never by older metadata than it had before a restart.
 //!
-//! The model replays the committed metadata log by itself, so it depends neither on snapshots nor on the broker's index of ACLs. A decision is right if
-//! any state between the request and its response gives it.
+//! The model replays the committed metadata log by itself, so it depends neither on snapshots nor
+//! on the broker's index of ACLs. A decision is right if any state between the request and its
+//! response gives it.
 
 use super::producer_ids::Call;
 use super::quotas::{Quotas, Transfer, Usage};
@@ -42,8 +44,11 @@ impl State {
         };
         let of_topic = || self.acls.values().filter(applies);
         let has = |permission: Permission, operations: &[Operation]| {
-            let own = of_topic().filter(|acl| acl.host == "*" && ["*", user].contains(&acl.principal.trim_start_matches("User:")));
-            own.filter(|acl| acl.permission_type == permission.0).any(|acl| operations.contains(&Operation(acl.operation)))
+            let own = of_topic().filter(|acl| {
+                acl.host == "*" && ["*", user].contains(&acl.principal.trim_start_matches("User:"))
+            });
+            own.filter(|acl| acl.permission_type == permission.0)
+                .any(|acl| operations.contains(&Operation(acl.operation)))
         };
         let implying: &[Operation] = match operation {
             Operation::DESCRIBE => &[Operation::READ, Operation::WRITE],
@@ -51,7 +56,8 @@ impl State {
             _ => &[],
         };
         let is_allowed = has(Permission::ALLOW, &[operation]) || has(Permission::ALLOW, implying);
-        !has(Permission::DENY, &[operation, Operation::ALL]) && (is_allowed || (by_default && of_topic().next().is_none()))
+        !has(Permission::DENY, &[operation, Operation::ALL])
+            && (is_allowed || (by_default && of_topic().next().is_none()))
     }
 }
 
@@ -125,42 +131,71 @@ impl Access {
     }
 
     pub(super) fn on_request(&mut self, node: u32, conn: ConnId, header: &RequestHeader) {
-        if let Some(client) = header.client_id.as_deref().and_then(|id| id.strip_prefix("client-")?.parse().ok())
+        if let Some(client) =
+            header.client_id.as_deref().and_then(|id| id.strip_prefix("client-")?.parse().ok())
             && let Some(user) = user_of(client)
         {
-            self.pending.insert((node, conn, header.correlation), (client, user, self.reached.get(&node).copied().unwrap_or_default()));
+            self.pending.insert(
+                (node, conn, header.correlation),
+                (client, user, self.reached.get(&node).copied().unwrap_or_default()),
+            );
         }
     }
 
-    pub(super) fn on_response(&mut self, call @ (node, conn, _): Call, life: u64, view: View<'_>, response: &Response) {
+    pub(super) fn on_response(
+        &mut self,
+        call @ (node, conn, _): Call,
+        life: u64,
+        view: View<'_>,
+        response: &Response,
+    ) {
         let Some((client, user, from)) = self.pending.remove(&call) else { return };
         let by_default = self.allows_by_default;
-        let operation = |(operation, topic, code)| Decision::Operation { operation, topic, is_allowed: code != DENIED, by_default };
+        let operation = |(operation, topic, code)| Decision::Operation {
+            operation,
+            topic,
+            is_allowed: code != DENIED,
+            by_default,
+        };
         let transfer = transferred(response).map(|(key, bytes, throttle_ms)| {
             let (at, throttle) = (self.now as f64 / 1e9, f64::from(throttle_ms) / 1e3);
             Decision::Throttle(Transfer { key, client, process: (node, life), at, bytes, throttle })
         });
-        let decisions = operations(response).into_iter().map(operation).chain(transfer).chain(self.login((node, conn), response));
-        self.observations.extend(decisions.map(|decision| Observation { node, user, decision, during: from..=view.applied().max(from) }));
+        let decisions = operations(response)
+            .into_iter()
+            .map(operation)
+            .chain(transfer)
+            .chain(self.login((node, conn), response));
+        self.observations.extend(decisions.map(|decision| Observation {
+            node,
+            user,
+            decision,
+            during: from..=view.applied().max(from),
+        }));
         // A request that was waiting when its credential changed must get no response either.
-        if let Some(salt) =
-            self.sessions.get(&(node, conn)).filter(|_| !matches!(response, Response::SaslHandshake(_) | Response::SaslAuthenticate(_)))
-        {
+        if let Some(salt) = self.sessions.get(&(node, conn)).filter(|_| {
+            !matches!(response, Response::SaslHandshake(_) | Response::SaslAuthenticate(_))
+        }) {
             let before = self.reached.get(&node).copied().unwrap_or_default();
-            let (decision, during) = (Decision::Served { salt: salt.clone() }, before..=view.applied().max(before));
+            let (decision, during) =
+                (Decision::Served { salt: salt.clone() }, before..=view.applied().max(before));
             self.observations.push(Observation { node, user, decision, during });
         }
     }
 
     fn login(&mut self, conn: (u32, ConnId), response: &Response) -> Option<Decision> {
         let Response::SaslAuthenticate(response) = response else { return None };
-        let (challenged, text) = (self.challenges.remove(&conn), std::str::from_utf8(&response.auth_bytes).ok()?);
+        let (challenged, text) =
+            (self.challenges.remove(&conn), std::str::from_utf8(&response.auth_bytes).ok()?);
         if text.starts_with("v=") {
             let salt = challenged.unwrap_or_default();
             self.sessions.insert(conn, salt.clone());
             return Some(Decision::Login { salt });
         }
-        self.challenges.insert(conn, STANDARD.decode(text.split(',').find_map(|part| part.strip_prefix("s="))?).ok()?.into());
+        self.challenges.insert(
+            conn,
+            STANDARD.decode(text.split(',').find_map(|part| part.strip_prefix("s="))?).ok()?.into(),
+        );
         None
     }
 
@@ -186,18 +221,24 @@ impl Access {
     /// The wrong decisions among those that were made with metadata up to `committed`.
     pub(super) fn judge(&mut self, committed: Offset) -> Vec<String> {
         let (history, empty) = (&self.history, State::default());
-        let due = self.observations.extract_if(.., |observation| *observation.during.end() <= committed);
+        let due =
+            self.observations.extract_if(.., |observation| *observation.during.end() <= committed);
         let wrong = due.filter(|Observation { user, decision, during, .. }| {
-            let first = history.range(..=during.start()).next_back().map_or(&empty, |(_, state)| state);
-            let mut states = [first].into_iter().chain(history.range(during.clone()).map(|(_, state)| state));
+            let first =
+                history.range(..=during.start()).next_back().map_or(&empty, |(_, state)| state);
+            let mut states =
+                [first].into_iter().chain(history.range(during.clone()).map(|(_, state)| state));
             match decision {
                 Decision::Operation { operation, topic, is_allowed, by_default } => {
                     !states.any(|it| it.allows(user, *operation, topic, *by_default) == *is_allowed)
                 }
-                Decision::Login { salt } | Decision::Served { salt } => !states.any(|it| it.salts.get(*user) == Some(salt)),
-                Decision::Throttle(transfer) => {
-                    !self.usage.charge(transfer, states.map(|it| it.quotas.allowance(user, transfer)).collect())
+                Decision::Login { salt } | Decision::Served { salt } => {
+                    !states.any(|it| it.salts.get(*user) == Some(salt))
                 }
+                Decision::Throttle(transfer) => !self.usage.charge(
+                    transfer,
+                    states.map(|it| it.quotas.allowance(user, transfer)).collect(),
+                ),
             }
         });
         wrong.map(describe).collect()
@@ -210,40 +251,81 @@ fn describe(Observation { node, user, decision, during }: Observation) -> String
             if is_allowed { "allowed what its ACLs forbid" } else { "denied what its ACLs allow" },
             format!("{} on {topic}", operation.name()),
         ),
-        Decision::Login { .. } => ("accepted a password that its metadata does not have", "SCRAM".to_owned()),
-        Decision::Served { .. } => ("served a session whose user was deleted or has a new password", "SCRAM".to_owned()),
+        Decision::Login { .. } => {
+            ("accepted a password that its metadata does not have", "SCRAM".to_owned())
+        }
+        Decision::Served { .. } => {
+            ("served a session whose user was deleted or has a new password", "SCRAM".to_owned())
+        }
         Decision::Throttle(it) => (
             "did not throttle a client as its quota requires",
             format!("{}, {} bytes, throttled for {} s", it.key, it.bytes.end(), it.throttle),
         ),
     };
-    format!("security: node {node} {what} [{user}: {details}, at metadata offsets {} to {}]", during.start(), during.end())
+    format!(
+        "security: node {node} {what} [{user}: {details}, at metadata offsets {} to {}]",
+        during.start(),
+        during.end()
+    )
 }
 
 /// The operation, the topic and the error code of each result in a response.
 fn operations(response: &Response) -> Vec<(Operation, String, ErrorCode)> {
     if let Response::DescribeConfigs(response) = response {
-        response.results.iter().map(|it| (Operation::DESCRIBE_CONFIGS, it.resource_name.clone(), it.error_code)).collect()
+        response
+            .results
+            .iter()
+            .map(|it| (Operation::DESCRIBE_CONFIGS, it.resource_name.clone(), it.error_code))
+            .collect()
     } else if let Response::Metadata(response) = response {
-        response.topics.iter().map(|it| (Operation::DESCRIBE, it.name.clone().unwrap_or_default(), it.error_code)).collect()
+        response
+            .topics
+            .iter()
+            .map(|it| (Operation::DESCRIBE, it.name.clone().unwrap_or_default(), it.error_code))
+            .collect()
     } else if let Response::Fetch(response) = response {
         let topics = response.responses.iter();
-        topics.flat_map(|topic| topic.partitions.iter().map(|it| (Operation::READ, topic.topic.clone(), it.error_code))).collect()
+        topics
+            .flat_map(|topic| {
+                topic
+                    .partitions
+                    .iter()
+                    .map(|it| (Operation::READ, topic.topic.clone(), it.error_code))
+            })
+            .collect()
     } else if let Response::Produce(response) = response {
         let topics = response.responses.iter();
-        topics.flat_map(|topic| topic.partition_responses.iter().map(|it| (Operation::WRITE, topic.name.clone(), it.error_code))).collect()
+        topics
+            .flat_map(|topic| {
+                topic
+                    .partition_responses
+                    .iter()
+                    .map(|it| (Operation::WRITE, topic.name.clone(), it.error_code))
+            })
+            .collect()
     } else {
         Vec::new()
     }
 }
 
-/// The quota that a response is subject to, the bytes that count, and its throttle time. A denied batch need not count.
+/// The quota that a response is subject to, the bytes that count, and its throttle time. A denied
+/// batch need not count.
 fn transferred(response: &Response) -> Option<(&'static str, RangeInclusive<usize>, i32)> {
     if let Response::Fetch(fetch) = response {
-        let bytes = fetch.responses.iter().flat_map(|topic| &topic.partitions).flat_map(|it| &it.records).map(|it| it.len()).sum();
+        let bytes = fetch
+            .responses
+            .iter()
+            .flat_map(|topic| &topic.partitions)
+            .flat_map(|it| &it.records)
+            .map(|it| it.len())
+            .sum();
         return Some((CONSUMER_BYTE_RATE, bytes..=bytes, fetch.throttle_time_ms));
     }
     let Response::Produce(produce) = response else { return None };
     let is_denied = operations(response).iter().any(|(.., code)| *code == DENIED);
-    Some((PRODUCER_BYTE_RATE, if is_denied { 0 } else { BATCH_BYTES }..=BATCH_BYTES, produce.throttle_time_ms))
+    Some((
+        PRODUCER_BYTE_RATE,
+        if is_denied { 0 } else { BATCH_BYTES }..=BATCH_BYTES,
+        produce.throttle_time_ms,
+    ))
 }

@@ -15,7 +15,11 @@ impl Oracle {
     /// A client has the answer of a node.
     pub(crate) fn answered(&mut self, node: u32, question: &Question, response: &Response) {
         let mut reference = std::mem::take(&mut self.reference);
-        let verdict = reference.judge(question, response, &Node { oracle: self, node, asked: question.asked });
+        let verdict = reference.judge(
+            question,
+            response,
+            &Node { oracle: self, node, asked: question.asked },
+        );
         self.reference = reference;
         self.found.extend(verdict.err().map(|what| format!("model: node {node}: {what}")));
     }
@@ -36,7 +40,10 @@ impl Answerer for Node<'_> {
         let image = self.oracle.image();
         // By the name of a topic that was deleted once, a node may still mean the former one.
         let named = || image.topic(name).filter(|_| !self.oracle.deleted.contains(name));
-        let id = PartitionId { topic: if name.is_empty() { image.topic_by_id(id) } else { named() }?.id, index };
+        let id = PartitionId {
+            topic: if name.is_empty() { image.topic_by_id(id) } else { named() }?.id,
+            index,
+        };
         (!self.oracle.may_lose(image, id)).then_some(id)
     }
 
@@ -46,7 +53,8 @@ impl Answerer for Node<'_> {
 
     fn leads(&self, id: PartitionId) -> Option<LeaderEpoch> {
         let led = self.oracle.nodes.get(&self.node)?.led.get(&id)?;
-        (led.since < self.asked && led.epoch == self.oracle.image().partition(id)?.leader_epoch).then_some(led.epoch)
+        (led.since < self.asked && led.epoch == self.oracle.image().partition(id)?.leader_epoch)
+            .then_some(led.epoch)
     }
 
     fn uploaded(&self, id: PartitionId) -> Offset {

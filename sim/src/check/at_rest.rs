@@ -23,31 +23,50 @@ pub(crate) struct Resources {
 impl Resources {
     pub(crate) fn of(view: View<'_>) -> Self {
         let open: SortedSet<ConnId> = view.connections().collect();
-        let stale = view.connection_tables().into_iter().filter(|(_, entries)| entries.iter().any(|conn| !open.contains(conn)));
-        Self { connections: open.len(), stale_tables: stale.map(|(name, _)| name).collect(), ..Self::default() }
+        let stale = view
+            .connection_tables()
+            .into_iter()
+            .filter(|(_, entries)| entries.iter().any(|conn| !open.contains(conn)));
+        Self {
+            connections: open.len(),
+            stale_tables: stale.map(|(name, _)| name).collect(),
+            ..Self::default()
+        }
     }
 
     pub(crate) fn deleted_files(&self) -> Vec<String> {
         self.disks.iter().flat_map(Disk::deleted_but_open).collect()
     }
 
-    /// What is not at its baseline. Nodes keep talking to each other, so this must be `None` only at some moment. Retention keeps
-    /// deleting files too, so only those count that were `deleted` at the start.
+    /// What is not at its baseline. Nodes keep talking to each other, so this must be `None` only
+    /// at some moment. Retention keeps deleting files too, so only those count that were `deleted`
+    /// at the start.
     pub(crate) fn excess(&self, plan: &Plan, deleted: &[String]) -> Option<String> {
         if let Some(table) = self.stale_tables.first() {
             return Some(format!("still has {table} of closed connections"));
         }
-        if let Some((who, count)) = self.connection_counts.iter().find(|(_, count)| *count != self.connections) {
-            return Some(format!("has {} connections in the broker, but {count} in {who}", self.connections));
+        if let Some((who, count)) =
+            self.connection_counts.iter().find(|(_, count)| *count != self.connections)
+        {
+            return Some(format!(
+                "has {} connections in the broker, but {count} in {who}",
+                self.connections
+            ));
         }
         if self.budgeted_bytes > 0 {
-            return Some(format!("still holds {} bytes of its memory budgets", self.budgeted_bytes));
+            return Some(format!(
+                "still holds {} bytes of its memory budgets",
+                self.budgeted_bytes
+            ));
         }
         if let Some(path) = self.deleted_files().into_iter().find(|path| deleted.contains(path)) {
             return Some(format!("keeps a deleted file open [{path}]"));
         }
         // The file cache, the operations in progress, and retired segments.
-        let ((peak, path), limit) = (self.disks.iter().map(Disk::peak_descriptors).max()?, plan.open_files * 3 / 2 + 80);
-        (peak > limit).then(|| format!("had {peak} files open at once, with a limit of {limit} [the last was {path}]"))
+        let ((peak, path), limit) =
+            (self.disks.iter().map(Disk::peak_descriptors).max()?, plan.open_files * 3 / 2 + 80);
+        (peak > limit).then(|| {
+            format!("had {peak} files open at once, with a limit of {limit} [the last was {path}]")
+        })
     }
 }

@@ -1,5 +1,5 @@
-//! Each committed record of a tiered partition is on its replicas or in the bucket, until retention or DeleteRecords removes it. At rest the bucket has
-//! all records, and nothing else.
+//! Each committed record of a tiered partition is on its replicas or in the bucket, until retention
+//! or DeleteRecords removes it. At rest the bucket has all records, and nothing else.
 
 use super::Oracle;
 use super::replica::Held;
@@ -12,7 +12,9 @@ use klamm_config::remote::{ORIGIN, Origin, RemoteTopicId};
 use klamm_core::broker::View;
 use klamm_log::partition::Partition;
 use klamm_log::remote::layout::{self, PartitionDir, SegmentName};
-use klamm_log::remote::{Catalog, Generation, GroupOffset, LoadStep, Manifest, ManifestLoader, RemoteSegment};
+use klamm_log::remote::{
+    Catalog, Generation, GroupOffset, LoadStep, Manifest, ManifestLoader, RemoteSegment,
+};
 use klamm_metadata::controller::image::Resource;
 use klamm_metadata::invariant::Verdict;
 use klamm_protocol::collections::{SortedMap, SortedSet};
@@ -73,7 +75,8 @@ struct Folder {
 #[derive(Debug, Default)]
 struct History {
     config: Option<TopicConfig>,
-    /// The size of each batch that any replica has had. Retention also counts those that are not committed.
+    /// The size of each batch that any replica has had. Retention also counts those that are not
+    /// committed.
     sizes: SortedMap<(Offset, LeaderEpoch), u32>,
 }
 
@@ -99,14 +102,25 @@ fn load_manifest(objects: &mut Objects, dir: PartitionDir) -> Result<Option<Mani
 /// The offsets in the newest file of each partition of `__consumer_offsets`.
 pub(super) fn published_offsets(objects: &Objects) -> Result<Vec<GroupOffset>, String> {
     let files = objects.keys().filter(|key| key.contains("/groups/"));
-    let newest: SortedMap<_, _> = files.filter_map(|key| Some((key.rsplit_once('/')?.0, objects.get(key)?))).collect();
-    Ok(newest.values().map(|file| GroupOffset::decode_all(file)).collect::<Result<Vec<_>, _>>()?.concat())
+    let newest: SortedMap<_, _> =
+        files.filter_map(|key| Some((key.rsplit_once('/')?.0, objects.get(key)?))).collect();
+    Ok(newest
+        .values()
+        .map(|file| GroupOffset::decode_all(file))
+        .collect::<Result<Vec<_>, _>>()?
+        .concat())
 }
 
-fn batches_of(objects: &Objects, dir: PartitionDir, segment: &RemoteSegment) -> Result<Vec<Batch>, String> {
-    let object =
-        objects.get(&dir.segment(segment.name)).ok_or_else(|| format!("the manifest lists a missing segment [{}]", segment.name))?;
-    let batches = Batch::all(&object.slice(..segment.bytes as usize)).map_err(|why| format!("a corrupt batch was uploaded [{why}]"))?;
+fn batches_of(
+    objects: &Objects,
+    dir: PartitionDir,
+    segment: &RemoteSegment,
+) -> Result<Vec<Batch>, String> {
+    let object = objects
+        .get(&dir.segment(segment.name))
+        .ok_or_else(|| format!("the manifest lists a missing segment [{}]", segment.name))?;
+    let batches = Batch::all(&object.slice(..segment.bytes as usize))
+        .map_err(|why| format!("a corrupt batch was uploaded [{why}]"))?;
     Ok(batches.into_iter().filter(|batch| batch.header().base_offset < segment.end).collect())
 }
 
@@ -116,10 +130,15 @@ impl Oracle {
         plan.tiering.iter().for_each(|_| uploaded.add_bucket());
         let bucket = |knobs: TieringKnobs| {
             // Nobody else frees space.
-            let expires = plan.trim.is_some_and(|trim| matches!(trim.retention, Some(Retention::Ms(_))));
+            let expires =
+                plan.trim.is_some_and(|trim| matches!(trim.retention, Some(Retention::Ms(_))));
             let mut objects = Objects::default();
             objects.damages_manifest_at = knobs.damaged_at.filter(|_| !knobs.damages_segment());
-            Bucket::new(plan.seed, TieringKnobs { full_at: knobs.full_at.filter(|_| expires), ..knobs }, objects)
+            Bucket::new(
+                plan.seed,
+                TieringKnobs { full_at: knobs.full_at.filter(|_| expires), ..knobs },
+                objects,
+            )
         };
         let tiers = |knobs: TieringKnobs| Tiers {
             bucket: bucket(knobs),
@@ -152,10 +171,17 @@ impl Oracle {
     }
 
     pub(super) fn on_tiered_append(&mut self, partition: &Partition, batches: &[Batch]) {
-        let Some(tiers) = self.tiers.as_mut().filter(|_| !partition.topic.starts_with("__")) else { return };
+        let Some(tiers) = self.tiers.as_mut().filter(|_| !partition.topic.starts_with("__")) else {
+            return;
+        };
         let history = tiers.partitions.entry(partition.id).or_default();
         history.config.get_or_insert_with(|| (*partition.config).clone());
-        history.sizes.extend(batches.iter().map(Batch::header).map(|it| ((it.base_offset, it.leader_epoch), it.bytes)));
+        history.sizes.extend(
+            batches
+                .iter()
+                .map(Batch::header)
+                .map(|it| ((it.base_offset, it.leader_epoch), it.bytes)),
+        );
     }
 
     pub(super) fn on_wall(&mut self, wall: Timestamp) {
@@ -167,41 +193,83 @@ impl Oracle {
         self.newest.1.tiered_start(id).map_or(Offset::ZERO, |start| start.offset)
     }
 
-    /// The log start offset in the metadata only rises, and only as far as retention or DeleteRecords allows.
-    pub(super) fn see_recorded_start(&self, topic: &str, id: PartitionId, before: &KlammTieredStart, after: &KlammTieredStart) -> Verdict {
-        let Some(tiers) = self.tiers.as_ref().filter(|_| before != after && !self.may_lose(&self.newest.1, id)) else { return Ok(()) };
-        if before.folder == after.folder && (after.offset < before.offset || (before.has_manifest && !after.has_manifest)) {
-            return Err(format!("the recorded log start went back from [{before:?}] to [{after:?}]"));
+    /// The log start offset in the metadata only rises, and only as far as retention or
+    /// DeleteRecords allows.
+    pub(super) fn see_recorded_start(
+        &self,
+        topic: &str,
+        id: PartitionId,
+        before: &KlammTieredStart,
+        after: &KlammTieredStart,
+    ) -> Verdict {
+        let Some(tiers) =
+            self.tiers.as_ref().filter(|_| before != after && !self.may_lose(&self.newest.1, id))
+        else {
+            return Ok(());
+        };
+        if before.folder == after.folder
+            && (after.offset < before.offset || (before.has_manifest && !after.has_manifest))
+        {
+            return Err(format!(
+                "the recorded log start went back from [{before:?}] to [{after:?}]"
+            ));
         }
-        let requested = tiers.deletions.get(&(topic.to_owned(), id.index)).copied().unwrap_or_default();
+        let requested =
+            tiers.deletions.get(&(topic.to_owned(), id.index)).copied().unwrap_or_default();
         let from = before.offset.max(requested);
         if after.offset > from && !self.is_expired(tiers, id, from..after.offset) {
-            return Err(format!("the recorded log start moved to {}, which neither retention nor DeleteRecords allows", after.offset));
+            return Err(format!(
+                "the recorded log start moved to {}, which neither retention nor DeleteRecords \
+                 allows",
+                after.offset
+            ));
         }
         Ok(())
     }
 
     /// A replica of a topic that was always tiered lacks only what is uploaded or deleted.
-    pub(super) fn see_local_start(&self, view: View<'_>, partition: &Partition, start: Offset) -> Verdict {
-        let is_current = self.tiers.is_some() && self.newest.1.topic_by_id(partition.id.topic).is_some();
-        let is_tiered = || view.image().properties(&Resource::topic(&partition.topic)).get(ORIGIN) == Some(&Origin::Created.to_string());
+    pub(super) fn see_local_start(
+        &self,
+        view: View<'_>,
+        partition: &Partition,
+        start: Offset,
+    ) -> Verdict {
+        let is_current =
+            self.tiers.is_some() && self.newest.1.topic_by_id(partition.id.topic).is_some();
+        let is_tiered = || {
+            view.image().properties(&Resource::topic(&partition.topic)).get(ORIGIN)
+                == Some(&Origin::Created.to_string())
+        };
         let end = self.uploaded(partition.id);
         let recorded = self.recorded_start(partition.id);
         let tiers = self.tiers.as_ref().filter(|_| is_current && start > end.max(recorded));
-        if let Some(tiers) = tiers.filter(|tiers| !is_tiered() && self.is_expired(tiers, partition.id, end..start)) {
-            // If the topic is tiered later, a fetch of these records waits for the first manifest, like one of uploaded records.
+        if let Some(tiers) =
+            tiers.filter(|tiers| !is_tiered() && self.is_expired(tiers, partition.id, end..start))
+        {
+            // If the topic is tiered later, a fetch of these records waits for the first manifest,
+            // like one of uploaded records.
             tiers.uploaded.raise(&partition.topic, partition.id.index, start);
         } else if tiers.is_some() && is_tiered() && !self.may_lose(&self.newest.1, partition.id) {
-            return Err(format!("the local log starts at {start}, but the bucket has only the records below {end}"));
+            return Err(format!(
+                "the local log starts at {start}, but the bucket has only the records below {end}"
+            ));
         }
         let mut folders = self.tiers.iter().flat_map(|tiers| tiers.folders.iter());
-        let is_live = |remote: RemoteTopicId| view.image().remote_id(&partition.topic) == Some(remote);
+        let is_live =
+            |remote: RemoteTopicId| view.image().remote_id(&partition.topic) == Some(remote);
         let damaged = folders.find_map(|((remote, _), folder)| {
-            let is_lost = |segment: &RemoteSegment| start.min(segment.end) > segment.base.max(recorded);
-            folder.damaged.filter(|segment| folder.id == partition.id && is_live(*remote) && is_lost(segment))
+            let is_lost =
+                |segment: &RemoteSegment| start.min(segment.end) > segment.base.max(recorded);
+            folder
+                .damaged
+                .filter(|segment| folder.id == partition.id && is_live(*remote) && is_lost(segment))
         });
         if let Some(segment) = damaged {
-            return Err(format!("the local log starts at {start}, but the segment at offset {} is missing or corrupt", segment.base));
+            return Err(format!(
+                "the local log starts at {start}, but the segment at offset {} is missing or \
+                 corrupt",
+                segment.base
+            ));
         }
         Ok(())
     }
@@ -217,9 +285,14 @@ impl Oracle {
             }
             // The operator raises the quota if no segment will expire.
             let will_expire = |((remote, index), folder): (&(RemoteTopicId, _), &Folder)| {
-                let exists = |segment: &RemoteSegment| objects.get(&PartitionDir::new(*remote, *index).segment(segment.name)).is_some();
+                let exists = |segment: &RemoteSegment| {
+                    objects.get(&PartitionDir::new(*remote, *index).segment(segment.name)).is_some()
+                };
                 let is_live = self.newest.1.tiered_topics().any(|(_, id)| id == *remote);
-                let retention = tiers.partitions.get(&folder.id).and_then(|it| it.config.as_ref()?.retention_ms);
+                let retention = tiers
+                    .partitions
+                    .get(&folder.id)
+                    .and_then(|it| it.config.as_ref()?.retention_ms);
                 is_live
                     && retention.is_some_and(|ms| ms < 60_000)
                     && folder.manifest.segments().iter().any(exists)
@@ -233,12 +306,25 @@ impl Oracle {
         self.tiers = Some(tiers);
     }
 
-    fn see_change(&mut self, tiers: &mut Tiers, objects: &mut Objects, key: &str, change: Change) -> Verdict {
+    fn see_change(
+        &mut self,
+        tiers: &mut Tiers,
+        objects: &mut Objects,
+        key: &str,
+        change: Change,
+    ) -> Verdict {
         let Some((folder, kind, name)) = parse_key(key) else { return Ok(()) };
-        let Some((topic, _)) = self.newest.1.tiered_topics().find(|(_, id)| *id == folder.0) else { return Ok(()) };
-        let (topic, is_needed) = (topic.to_owned(), tiers.folders.get(&folder).is_some_and(|it| is_needed(&it.manifest, kind, name)));
+        let Some((topic, _)) = self.newest.1.tiered_topics().find(|(_, id)| *id == folder.0) else {
+            return Ok(());
+        };
+        let (topic, is_needed) = (
+            topic.to_owned(),
+            tiers.folders.get(&folder).is_some_and(|it| is_needed(&it.manifest, kind, name)),
+        );
         let verdict = match change {
-            Change::Created if kind == "manifests" => self.see_manifest(tiers, objects, &topic, folder),
+            Change::Created if kind == "manifests" => {
+                self.see_manifest(tiers, objects, &topic, folder)
+            }
             Change::Replaced => Err(format!("an object was overwritten [{key}]")),
             Change::Deleted if is_needed && !self.frees_space(tiers, objects, folder, name) => {
                 Err(format!("an object was deleted that the newest manifest needs [{key}]"))
@@ -253,18 +339,39 @@ impl Oracle {
         verdict.map_err(|what| format!("{topic}-{}: {what}", folder.1))
     }
 
-    /// Whether a listed segment may go because the bucket seems full, and the log start offset has passed it.
-    fn frees_space(&self, tiers: &Tiers, objects: &Objects, key: (RemoteTopicId, PartitionIndex), name: &str) -> bool {
+    /// Whether a listed segment may go because the bucket seems full, and the log start offset has
+    /// passed it.
+    fn frees_space(
+        &self,
+        tiers: &Tiers,
+        objects: &Objects,
+        key: (RemoteTopicId, PartitionIndex),
+        name: &str,
+    ) -> bool {
         let Folder { id, manifest, .. } = &tiers.folders[&key];
-        let segment = manifest.segments().iter().find(|segment| Some(segment.name) == SegmentName::parse(name));
+        let segment = manifest
+            .segments()
+            .iter()
+            .find(|segment| Some(segment.name) == SegmentName::parse(name));
         let is_deleted = |segment: &RemoteSegment| segment.end <= self.recorded_start(*id);
         objects.refusals(&PartitionDir::new(key.0, key.1).manifests()) >= REFUSALS
-            && segment.is_some_and(|segment| self.may_lose(&self.newest.1, *id) || is_deleted(segment))
+            && segment
+                .is_some_and(|segment| self.may_lose(&self.newest.1, *id) || is_deleted(segment))
     }
 
-    fn see_manifest(&mut self, tiers: &mut Tiers, objects: &mut Objects, topic: &str, key: (RemoteTopicId, PartitionIndex)) -> Verdict {
-        let id = PartitionId { topic: self.newest.1.topic(topic).expect("it is tiered").id, index: key.1 };
-        let manifest = load_manifest(objects, PartitionDir::new(key.0, key.1))?.ok_or("all manifests were deleted")?;
+    fn see_manifest(
+        &mut self,
+        tiers: &mut Tiers,
+        objects: &mut Objects,
+        topic: &str,
+        key: (RemoteTopicId, PartitionIndex),
+    ) -> Verdict {
+        let id = PartitionId {
+            topic: self.newest.1.topic(topic).expect("it is tiered").id,
+            index: key.1,
+        };
+        let manifest = load_manifest(objects, PartitionDir::new(key.0, key.1))?
+            .ok_or("all manifests were deleted")?;
         // What a topic has deleted before its first manifest is checked as a local start.
         let first = || Folder {
             id,
@@ -287,33 +394,56 @@ impl Oracle {
         key: (RemoteTopicId, PartitionIndex),
         (folder, manifest): (&mut Folder, Manifest),
     ) -> Verdict {
-        let (id, dir, may_lose) = (folder.id, PartitionDir::new(key.0, key.1), self.may_lose(&self.newest.1, folder.id));
+        let (id, dir, may_lose) =
+            (folder.id, PartitionDir::new(key.0, key.1), self.may_lose(&self.newest.1, folder.id));
         let before = std::mem::replace(&mut folder.manifest, manifest.clone());
         // An older manifest may be all that remains.
-        let was_damaged =
-            folder.damaged.take_if(|segment| !manifest.lists(segment.name)).is_some() || objects.has_damaged(&dir.manifests());
+        let was_damaged = folder.damaged.take_if(|segment| !manifest.lists(segment.name)).is_some()
+            || objects.has_damaged(&dir.manifests());
         let mut next = None;
         for segment in manifest.segments() {
             let expected = next.replace(segment.end).unwrap_or(manifest.start().min(segment.base));
             if segment.base < expected || (segment.base > expected && !may_lose) {
-                return Err(format!("a segment begins at offset {}, but the records before it end at {expected}", segment.base));
+                return Err(format!(
+                    "a segment begins at offset {}, but the records before it end at {expected}",
+                    segment.base
+                ));
             }
             // The swap has ended before a listing could reveal it.
-            if objects.is_misplaced(&dir.segment(segment.name)) && folder.verified.insert(segment.name) {
+            if objects.is_misplaced(&dir.segment(segment.name))
+                && folder.verified.insert(segment.name)
+            {
                 folder.damaged.get_or_insert(*segment);
                 tiers.copy.0 = None;
             }
-            for batch in if folder.verified.insert(segment.name) { batches_of(objects, dir, segment)? } else { Vec::new() } {
+            for batch in if folder.verified.insert(segment.name) {
+                batches_of(objects, dir, segment)?
+            } else {
+                Vec::new()
+            } {
                 let (base, held) = (batch.header().base_offset, Held::of(&batch));
                 folder.batches.insert(base, held.crc);
-                if !may_lose && !self.truths.get(&id).and_then(|truth| truth.content.get(&base)).is_some_and(|it| it.is(&held)) {
-                    return Err(format!("offset {base} was uploaded as [{held}], which is not committed"));
+                if !may_lose
+                    && !self
+                        .truths
+                        .get(&id)
+                        .and_then(|truth| truth.content.get(&base))
+                        .is_some_and(|it| it.is(&held))
+                {
+                    return Err(format!(
+                        "offset {base} was uploaded as [{held}], which is not committed"
+                    ));
                 }
             }
         }
         // The copy for the restore must be intact.
-        let added = manifest.segments().back().filter(|last| last.base >= before.end() && tiers.copy.0.is_none());
-        if let Some((segment, at)) = added.and_then(|last| Some((last, tiers.damaged_at.take_if(|at| *at <= tiers.now)?))) {
+        let added = manifest
+            .segments()
+            .back()
+            .filter(|last| last.base >= before.end() && tiers.copy.0.is_none());
+        if let Some((segment, at)) =
+            added.and_then(|last| Some((last, tiers.damaged_at.take_if(|at| *at <= tiers.now)?)))
+        {
             objects.damage(&dir.segment(segment.name), at);
             folder.damaged = Some(*segment);
         }
@@ -326,80 +456,153 @@ impl Oracle {
             || (manifest.end() < before.end() && !was_damaged)
             || manifest.end() != next.unwrap_or(manifest.start())
         {
-            return Err(format!("the manifest went from {}..{} to {}..{}", before.start(), before.end(), manifest.start(), manifest.end()));
+            return Err(format!(
+                "the manifest went from {}..{} to {}..{}",
+                before.start(),
+                before.end(),
+                manifest.start(),
+                manifest.end()
+            ));
         }
-        let requested = tiers.deletions.get(&(topic.to_owned(), key.1)).copied().unwrap_or_default();
+        let requested =
+            tiers.deletions.get(&(topic.to_owned(), key.1)).copied().unwrap_or_default();
         if manifest.start() > before.start().max(requested) {
             self.features.on_retention(&self.newest.1, id);
             if !self.is_expired(tiers, id, before.start().max(requested)..manifest.start()) {
-                return Err(format!("the start moved to {}, which neither retention nor DeleteRecords allows", manifest.start()));
+                return Err(format!(
+                    "the start moved to {}, which neither retention nor DeleteRecords allows",
+                    manifest.start()
+                ));
             }
         }
         Ok(())
     }
 
-    /// After an unclean election, a leader must not write other records at offsets that the bucket has.
+    /// After an unclean election, a leader must not write other records at offsets that the bucket
+    /// has.
     fn see_continuation(&self, folder: &Folder) -> Verdict {
         let (id, manifest) = (folder.id, &folder.manifest);
-        let leader = self.newest.1.partition(id).filter(|it| it.leader_epoch == manifest.leader_epoch()).and_then(|it| it.leader);
-        let Some(replica) = leader.and_then(|leader| self.nodes.get(&leader.0.cast_unsigned())?.replicas.get(&id)) else { return Ok(()) };
-        let mut own = replica.content.range(manifest.start()..manifest.end()).filter(|(_, held)| held.epoch == manifest.leader_epoch());
+        let leader = self
+            .newest
+            .1
+            .partition(id)
+            .filter(|it| it.leader_epoch == manifest.leader_epoch())
+            .and_then(|it| it.leader);
+        let Some(replica) =
+            leader.and_then(|leader| self.nodes.get(&leader.0.cast_unsigned())?.replicas.get(&id))
+        else {
+            return Ok(());
+        };
+        let mut own = replica
+            .content
+            .range(manifest.start()..manifest.end())
+            .filter(|(_, held)| held.epoch == manifest.leader_epoch());
         let differing = own.find(|(base, held)| folder.batches.get(*base) != Some(&held.crc));
-        differing.map_or(Ok(()), |(base, _)| Err(format!("the leader and the bucket have different records at offset {base}")))
+        differing.map_or(Ok(()), |(base, _)| {
+            Err(format!("the leader and the bucket have different records at offset {base}"))
+        })
     }
 
     fn is_expired(&self, tiers: &Tiers, id: PartitionId, offsets: Range<Offset>) -> bool {
-        let (Some(truth), Some(History { config: Some(config), sizes })) = (self.truths.get(&id), tiers.partitions.get(&id)) else {
+        let (Some(truth), Some(History { config: Some(config), sizes })) =
+            (self.truths.get(&id), tiers.partitions.get(&id))
+        else {
             return false;
         };
-        let remaining: u64 = sizes.range((offsets.end, LeaderEpoch(-1))..).map(|(_, bytes)| u64::from(*bytes)).sum();
+        let remaining: u64 =
+            sizes.range((offsets.end, LeaderEpoch(-1))..).map(|(_, bytes)| u64::from(*bytes)).sum();
         let mut deleted = truth.content.range(offsets).filter_map(|(_, held)| held.batch.as_ref());
-        let age = |batch: &Batch| tiers.wall.0 - self.true_timestamp(id, batch, batch.header().max_timestamp).0;
-        config.retention_ms.is_some_and(|keep| deleted.all(|it| age(it) > keep && self.has_stayed(id, it, config)))
+        let age = |batch: &Batch| {
+            tiers.wall.0 - self.true_timestamp(id, batch, batch.header().max_timestamp).0
+        };
+        config
+            .retention_ms
+            .is_some_and(|keep| deleted.all(|it| age(it) > keep && self.has_stayed(id, it, config)))
             || config.retention_bytes.is_some_and(|keep| remaining >= keep)
     }
 
     /// What the bucket lacks, or has too much, although nothing is written any more.
     pub(crate) fn unsettled_bucket(&self) -> Option<String> {
         let (tiers, image) = (self.tiers.as_ref()?, &self.newest.1);
-        let live: SortedMap<RemoteTopicId, &str> = image.tiered_topics().map(|(name, id)| (id, name)).collect();
-        for (remote, topic) in live.iter().filter_map(|(remote, name)| Some((remote, image.topic(name)?))) {
+        let live: SortedMap<RemoteTopicId, &str> =
+            image.tiered_topics().map(|(name, id)| (id, name)).collect();
+        for (remote, topic) in
+            live.iter().filter_map(|(remote, name)| Some((remote, image.topic(name)?)))
+        {
             for (&index, state) in &topic.partitions {
                 let leader = self.nodes.get(&state.leader?.0.cast_unsigned())?;
-                let end = leader.replicas.get(&PartitionId { topic: topic.id, index }).map_or(Offset::ZERO, |replica| replica.end);
-                if tiers.folders.get(&(*remote, index)).is_none_or(|folder| folder.manifest.end() != end) {
-                    return Some(format!("{}-{index} is not uploaded up to its end [{end}]", topic.name));
+                let end = leader
+                    .replicas
+                    .get(&PartitionId { topic: topic.id, index })
+                    .map_or(Offset::ZERO, |replica| replica.end);
+                if tiers
+                    .folders
+                    .get(&(*remote, index))
+                    .is_none_or(|folder| folder.manifest.end() != end)
+                {
+                    return Some(format!(
+                        "{}-{index} is not uploaded up to its end [{end}]",
+                        topic.name
+                    ));
                 }
             }
         }
         tiers.bucket.at(tiers.now, |objects| {
             let (mut versions, mut generations) = (SortedMap::new(), 0);
             let mut is_leaked = |key: &&String| match parse_key(key) {
-                Some((folder, kind, name)) => !live.contains_key(&folder.0) || !is_needed(&tiers.folders[&folder].manifest, kind, name),
-                None if key.split_once('/').is_some_and(|(_, name)| Generation::parse(name).is_some()) => {
+                Some((folder, kind, name)) => {
+                    !live.contains_key(&folder.0)
+                        || !is_needed(&tiers.folders[&folder].manifest, kind, name)
+                }
+                None if key
+                    .split_once('/')
+                    .is_some_and(|(_, name)| Generation::parse(name).is_some()) =>
+                {
                     generations += 1;
                     generations > GENERATIONS_MAX
                 }
                 None if key.contains("/uploads/") => false,
                 None => key.rsplit_once('/').is_some_and(|(dir, name)| {
-                    *versions.entry(dir.to_owned()).or_insert_with(|| layout::version(name).to_owned()) != layout::version(name)
+                    *versions
+                        .entry(dir.to_owned())
+                        .or_insert_with(|| layout::version(name).to_owned())
+                        != layout::version(name)
                 }),
             };
             if let Some(key) = objects.keys().find(&mut is_leaked) {
                 return Some(format!("the bucket has an object that nothing needs [{key}]"));
             }
             let rows = published_offsets(objects).unwrap_or_default();
-            let published = rows.iter().filter_map(|it| Some((it.group.as_str(), *live.get(&it.topic)?, it.partition, it.offset)));
-            let committed = self.reference.committed_offsets().filter(|(_, topic, ..)| image.remote_id(topic).is_some());
-            let (published, committed): (SortedSet<_>, SortedSet<_>) = (published.collect(), committed.collect());
-            if let Some(row) = published.difference(&committed).chain(committed.difference(&published)).next() {
-                return Some(format!("the bucket does not have exactly the committed offsets [{row:?}]"));
+            let published = rows.iter().filter_map(|it| {
+                Some((it.group.as_str(), *live.get(&it.topic)?, it.partition, it.offset))
+            });
+            let committed = self
+                .reference
+                .committed_offsets()
+                .filter(|(_, topic, ..)| image.remote_id(topic).is_some());
+            let (published, committed): (SortedSet<_>, SortedSet<_>) =
+                (published.collect(), committed.collect());
+            if let Some(row) =
+                published.difference(&committed).chain(committed.difference(&published)).next()
+            {
+                return Some(format!(
+                    "the bucket does not have exactly the committed offsets [{row:?}]"
+                ));
             }
             let dir = layout::catalog_dir(live.keys().next()?.owner());
-            let catalog = objects.keys().find(|key| key.starts_with(&dir)).and_then(|key| Catalog::decode(objects.get(key)?).ok());
-            let listed = catalog.iter().flat_map(|it| &it.topics).filter_map(|it| Some((it.remote?, it.partitions as usize)));
-            let expected = live.iter().filter_map(|(remote, name)| Some((*remote, image.topic(name)?.partitions.len())));
-            (listed.collect::<SortedSet<_>>() != expected.collect()).then(|| "the catalog does not list the tiered topics".to_owned())
+            let catalog = objects
+                .keys()
+                .find(|key| key.starts_with(&dir))
+                .and_then(|key| Catalog::decode(objects.get(key)?).ok());
+            let listed = catalog
+                .iter()
+                .flat_map(|it| &it.topics)
+                .filter_map(|it| Some((it.remote?, it.partitions as usize)));
+            let expected = live
+                .iter()
+                .filter_map(|(remote, name)| Some((*remote, image.topic(name)?.partitions.len())));
+            (listed.collect::<SortedSet<_>>() != expected.collect())
+                .then(|| "the catalog does not list the tiered topics".to_owned())
         })
     }
 }

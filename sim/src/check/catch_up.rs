@@ -1,6 +1,8 @@
-//! A follower that keeps older records accepts a compacted range only if its leader had to keep the tombstones and markers there (docs/adr/0007).
+//! A follower that keeps older records accepts a compacted range only if its leader had to keep the
+//! tombstones and markers there (docs/adr/0007).
 //!
-//! This is checked at the append, whether or not the range held a tombstone. The state here survives restarts, as the broker's must.
+//! This is checked at the append, whether or not the range held a tombstone. The state here
+//! survives restarts, as the broker's must.
 
 use super::Oracle;
 use super::corruption::names_log;
@@ -14,9 +16,11 @@ use klamm_protocol::wire::batch::{Batch, BatchHeader};
 #[derive(Clone, Debug, Default)]
 pub(super) struct CatchUp {
     has_begun: bool,
-    /// Below this offset they need not keep anything for it: it once had those records, or they were committed before it began.
+    /// Below this offset they need not keep anything for it: it once had those records, or they
+    /// were committed before it began.
     protected_from: Offset,
-    /// The leader epoch in which a running copy began. Within it, all batches come from one consistent log.
+    /// The leader epoch in which a running copy began. Within it, all batches come from one
+    /// consistent log.
     source: Option<LeaderEpoch>,
 }
 
@@ -33,7 +37,8 @@ impl CatchUp {
         let is_compacted = header.base_offset > end || header.records <= header.last_offset_delta;
         if is_compacted && end < self.protected_from && self.source != Some(epoch) {
             return Err(format!(
-                "the log continues at offset {end} with compacted batches, but no replica had to keep tombstones for it below offset {}",
+                "the log continues at offset {end} with compacted batches, but no replica had to \
+                 keep tombstones for it below offset {}",
                 self.protected_from
             ));
         }
@@ -43,31 +48,55 @@ impl CatchUp {
 
 impl Oracle {
     /// A node is about to append these batches to a compacted log.
-    pub(super) fn see_catch_up(&mut self, node: u32, view: View<'_>, partition: &Partition, batches: &[Batch]) -> Verdict {
+    pub(super) fn see_catch_up(
+        &mut self,
+        node: u32,
+        view: View<'_>,
+        partition: &Partition,
+        batches: &[Batch],
+    ) -> Verdict {
         let id = partition.id;
-        let (may_lose, committed) = (self.may_lose(view.image(), id), self.truths.get(&id).map_or(Offset::ZERO, |truth| truth.high));
-        let deleted_below = self.nodes.values().filter_map(|seen| Some(seen.replicas.get(&id)?.known_from())).max().unwrap_or_default();
+        let (may_lose, committed) = (
+            self.may_lose(view.image(), id),
+            self.truths.get(&id).map_or(Offset::ZERO, |truth| truth.high),
+        );
+        let deleted_below = self
+            .nodes
+            .values()
+            .filter_map(|seen| Some(seen.replicas.get(&id)?.known_from()))
+            .max()
+            .unwrap_or_default();
         let replica = self.seen(node).replicas.entry(id).or_default();
-        let (end, catch_up) = (replica.content.last_key_value().map_or(Offset::ZERO, |(_, last)| last.next), &mut replica.catch_up);
+        let (end, catch_up) = (
+            replica.content.last_key_value().map_or(Offset::ZERO, |(_, last)| last.next),
+            &mut replica.catch_up,
+        );
         let has_begun = std::mem::replace(&mut catch_up.has_begun, true);
         let Some(follower) = partition.follower().filter(|_| !may_lose) else { return Ok(()) };
-        if !has_begun && view.image().partition(id).is_some_and(|state| !state.isr.contains(&view.id())) {
+        if !has_begun
+            && view.image().partition(id).is_some_and(|state| !state.isr.contains(&view.id()))
+        {
             catch_up.protected_from = committed;
         }
         if end <= deleted_below {
             catch_up.source = Some(follower.epoch);
         }
-        let ends = std::iter::once(end).chain(batches.iter().map(|batch| batch.header().next_offset()));
-        let verdict = ends.zip(batches).try_for_each(|(end, batch)| catch_up.check(end, follower.epoch, batch.header()));
+        let ends =
+            std::iter::once(end).chain(batches.iter().map(|batch| batch.header().next_offset()));
+        let verdict = ends
+            .zip(batches)
+            .try_for_each(|(end, batch)| catch_up.check(end, follower.epoch, batch.header()));
         verdict.map_err(|what| format!("{}: {what}", partition.folder()))
     }
 
     /// A follower that cannot read its leader's copy continues its own log, and logs an error.
     pub(super) fn see_kept_log(&mut self, node: u32, view: View<'_>, text: &str) {
         if text.contains("It may have missed tombstones")
-            && let Some(partition) = view.partitions().find(|partition| names_log(text, &partition.folder()))
+            && let Some(partition) =
+                view.partitions().find(|partition| names_log(text, &partition.folder()))
         {
-            self.seen(node).replicas.entry(partition.id).or_default().catch_up.source = partition.follower().map(|it| it.epoch);
+            self.seen(node).replicas.entry(partition.id).or_default().catch_up.source =
+                partition.follower().map(|it| it.epoch);
         }
     }
 }
@@ -79,8 +108,10 @@ mod tests {
 
     /// Whether a log that ends at `end` may append a batch of two offsets with this many records.
     fn accepts(catch_up: &CatchUp, end: i64, epoch: i32, (base, records): (i64, i32)) -> bool {
-        let any = *keyed(&[("a", "1")]).content.values().next().unwrap().batch.as_ref().unwrap().header();
-        let header = BatchHeader { base_offset: Offset(base), last_offset_delta: 1, records, ..any };
+        let any =
+            *keyed(&[("a", "1")]).content.values().next().unwrap().batch.as_ref().unwrap().header();
+        let header =
+            BatchHeader { base_offset: Offset(base), last_offset_delta: 1, records, ..any };
         catch_up.check(Offset(end), LeaderEpoch(epoch), &header).is_ok()
     }
 
@@ -88,13 +119,17 @@ mod tests {
     fn a_lost_tail_is_replaced_only_by_complete_batches() {
         let mut catch_up = CatchUp::default();
         [5, 3].into_iter().for_each(|offset| catch_up.on_replicated(Offset(offset)));
-        assert_eq!([(3, 2), (3, 1), (4, 2)].map(|batch| accepts(&catch_up, 3, 1, batch)), [true, false, false]);
+        assert_eq!(
+            [(3, 2), (3, 1), (4, 2)].map(|batch| accepts(&catch_up, 3, 1, batch)),
+            [true, false, false]
+        );
         assert!(accepts(&catch_up, 5, 1, (8, 1)));
     }
 
     #[test]
     fn a_copy_takes_compacted_batches_from_one_leader_and_only_once() {
-        let mut catch_up = CatchUp { has_begun: true, protected_from: Offset(9), source: Some(LeaderEpoch(1)) };
+        let mut catch_up =
+            CatchUp { has_begun: true, protected_from: Offset(9), source: Some(LeaderEpoch(1)) };
         catch_up.on_replicated(Offset(3));
         assert_eq!([1, 2].map(|epoch| accepts(&catch_up, 3, epoch, (5, 2))), [true, false]);
         catch_up.on_replicated(Offset(9));

@@ -1,6 +1,8 @@
-//! What may be missing from a compacted log, exactly: records with a newer one of their key that is committed, and tombstones that were there for
-//! `delete.retention.ms` after a cleaner had first come by. Each replica cleans by itself, so that no two need hold the same; but each holds what it was given,
-//! less what its own cleaner was allowed to take, and the groups of `__consumer_offsets` are those that the whole log rebuilds.
+//! What may be missing from a compacted log, exactly: records with a newer one of their key that is
+//! committed, and tombstones that were there for `delete.retention.ms` after a cleaner had first
+//! come by. Each replica cleans by itself, so that no two need hold the same; but each holds what
+//! it was given, less what its own cleaner was allowed to take, and the groups of
+//! `__consumer_offsets` are those that the whole log rebuilds.
 
 use super::Oracle;
 use super::replica::{Content, Held, Replica};
@@ -65,7 +67,10 @@ impl Keys {
             };
         };
         let batches = self.open.remove(&marker.producer).unwrap_or_default();
-        self.markers.insert(header.base_offset, batches.iter().map(|batch| batch.header().base_offset).collect());
+        self.markers.insert(
+            header.base_offset,
+            batches.iter().map(|batch| batch.header().base_offset).collect(),
+        );
         for batch in &batches {
             if marker.is_commit {
                 self.note(batch);
@@ -76,34 +81,63 @@ impl Keys {
     }
 
     fn note(&mut self, batch: &Batch) {
-        for (key, offset) in records_of(batch).into_iter().filter_map(|record| Some((record.payload.key?, record.offset))) {
-            self.newest.entry(key).and_modify(|newest| *newest = offset.max(*newest)).or_insert(offset);
+        for (key, offset) in records_of(batch)
+            .into_iter()
+            .filter_map(|record| Some((record.payload.key?, record.offset)))
+        {
+            self.newest
+                .entry(key)
+                .and_modify(|newest| *newest = offset.max(*newest))
+                .or_insert(offset);
         }
     }
 
     /// A batch that is still there although the marker of its transaction is gone.
     fn orphan(&self, found: &Content, offsets: Range<Offset>) -> Option<Offset> {
         // A tail that has diverged holds other batches in the marker's place.
-        let is_in_gap = |marker: Offset| found.range(..=marker).next_back().is_none_or(|(_, held)| held.next <= marker);
+        let is_in_gap = |marker: Offset| {
+            found.range(..=marker).next_back().is_none_or(|(_, held)| held.next <= marker)
+        };
         let gone = self.markers.range(offsets.clone()).filter(|(marker, _)| is_in_gap(**marker));
-        gone.flat_map(|(_, batches)| batches).find(|base| offsets.contains(base) && found.contains_key(base)).copied()
+        gone.flat_map(|(_, batches)| batches)
+            .find(|base| offsets.contains(base) && found.contains_key(base))
+            .copied()
     }
 
     /// A value that is still there although the tombstone that deleted it is gone.
     fn survivor(&self, found: &Content, offsets: Range<Offset>) -> Option<Offset> {
         self.expired.first()?;
-        let batches = found.range(offsets.clone()).filter_map(|(_, held)| held.batch.as_ref()).filter(|batch| !batch.header().is_control());
-        let records: SortedMap<Offset, Record> = batches.flat_map(records_of).map(|record| (record.offset, record)).collect();
-        let is_gone = |newest: &Offset| offsets.contains(newest) && self.expired.contains(newest) && !records.contains_key(newest);
+        let batches = found
+            .range(offsets.clone())
+            .filter_map(|(_, held)| held.batch.as_ref())
+            .filter(|batch| !batch.header().is_control());
+        let records: SortedMap<Offset, Record> =
+            batches.flat_map(records_of).map(|record| (record.offset, record)).collect();
+        let is_gone = |newest: &Offset| {
+            offsets.contains(newest)
+                && self.expired.contains(newest)
+                && !records.contains_key(newest)
+        };
         let is_deleted = |record: &&Record| {
             let newest = record.payload.key.as_ref().and_then(|key| self.newest.get(key));
-            record.payload.value.is_some() && newest.is_some_and(|newest| record.offset < *newest && is_gone(newest))
+            record.payload.value.is_some()
+                && newest.is_some_and(|newest| record.offset < *newest && is_gone(newest))
         };
-        records.values().filter(is_deleted).map(|record| record.offset).find(|offset| !self.aborted.contains(offset))
+        records
+            .values()
+            .filter(is_deleted)
+            .map(|record| record.offset)
+            .find(|offset| !self.aborted.contains(offset))
     }
 
-    /// Whether a cleaner may have left `left` of a committed batch; `None`: nothing. `expired`: the tombstones that it was allowed to take.
-    pub(super) fn allow(&self, whole: &Held, left: Option<&Held>, expired: &SortedSet<Offset>) -> bool {
+    /// Whether a cleaner may have left `left` of a committed batch; `None`: nothing. `expired`: the
+    /// tombstones that it was allowed to take.
+    pub(super) fn allow(
+        &self,
+        whole: &Held,
+        left: Option<&Held>,
+        expired: &SortedSet<Offset>,
+    ) -> bool {
         let Some(batch) = &whole.batch else { return false };
         let left = match left {
             // Its producer's next batch is judged by it.
@@ -113,31 +147,54 @@ impl Keys {
             Some(_) => return false,
         };
         let mut left = left.into_iter().peekable();
-        let is_right = |record: Record| left.next_if_eq(&record).is_some() || self.may_go(&record, expired);
+        let is_right =
+            |record: Record| left.next_if_eq(&record).is_some() || self.may_go(&record, expired);
         records_of(batch).into_iter().all(is_right) && left.next().is_none()
     }
 
     /// The largest timestamp among the records of a committed batch that no cleaner may remove.
     pub(super) fn newest_kept(&self, batch: &Batch) -> Option<Timestamp> {
-        records_of(batch).iter().filter(|record| !self.may_go(record, &self.expired)).map(|record| record.timestamp).max()
+        records_of(batch)
+            .iter()
+            .filter(|record| !self.may_go(record, &self.expired))
+            .map(|record| record.timestamp)
+            .max()
     }
 
     /// In words, the first record of `whole` that is not in `left`, and may not go.
-    fn missed(&self, whole: &Held, left: Option<&Held>, expired: &SortedSet<Offset>) -> Option<String> {
+    fn missed(
+        &self,
+        whole: &Held,
+        left: Option<&Held>,
+        expired: &SortedSet<Offset>,
+    ) -> Option<String> {
         let left = left.and_then(|left| left.batch.as_ref()).map(records_of).unwrap_or_default();
-        let missed =
-            records_of(whole.batch.as_ref()?).into_iter().find(|record| !left.contains(record) && !self.may_go(record, expired))?;
+        let missed = records_of(whole.batch.as_ref()?)
+            .into_iter()
+            .find(|record| !left.contains(record) && !self.may_go(record, expired))?;
         Some(match missed.payload.value {
-            Some(_) => format!("; the latest record of a key, at offset {}, was removed", missed.offset),
-            None => format!("; the tombstone at offset {} was removed too early, or while a replica was out of sync", missed.offset),
+            Some(_) => {
+                format!("; the latest record of a key, at offset {}, was removed", missed.offset)
+            }
+            None => format!(
+                "; the tombstone at offset {} was removed too early, or while a replica was out \
+                 of sync",
+                missed.offset
+            ),
         })
     }
 
     fn is_remembered(&self, batch: &Batch) -> bool {
         let header = batch.header();
-        let producer = self.producers.get(header.producer_id).filter(|producer| producer.epoch == header.producer_epoch);
-        let producer = producer.filter(|_| self.cleaned_at < header.max_timestamp.0 + PRODUCER_EXPIRATION_MS);
-        producer.is_some_and(|producer| producer.batches.iter().any(|batch| batch.last_offset == header.last_offset()))
+        let producer = self
+            .producers
+            .get(header.producer_id)
+            .filter(|producer| producer.epoch == header.producer_epoch);
+        let producer =
+            producer.filter(|_| self.cleaned_at < header.max_timestamp.0 + PRODUCER_EXPIRATION_MS);
+        producer.is_some_and(|producer| {
+            producer.batches.iter().any(|batch| batch.last_offset == header.last_offset())
+        })
     }
 
     fn may_go(&self, record: &Record, expired: &SortedSet<Offset>) -> bool {
@@ -183,18 +240,32 @@ impl Tombstones {
         self.gone.split_off(&header.base_offset);
         self.cleaned = self.cleaned.min(header.base_offset);
         let horizon = header.delete_horizon().map(|horizon| horizon.0);
-        let tombstones = records_of(batch).into_iter().filter(|record| record.payload.value.is_none() || header.is_control());
+        let tombstones = records_of(batch)
+            .into_iter()
+            .filter(|record| record.payload.value.is_none() || header.is_control());
         self.waiting.extend(tombstones.map(|record| (record.offset, horizon)));
     }
 
-    /// The log is to be cleaned below `until`, and gets new delete horizons only below `dated`. Returns those that may go.
-    pub(super) fn clean(&mut self, (until, dated): (Offset, Offset), terms: &Terms) -> SortedSet<Offset> {
+    /// The log is to be cleaned below `until`, and gets new delete horizons only below `dated`.
+    /// Returns those that may go.
+    pub(super) fn clean(
+        &mut self,
+        (until, dated): (Offset, Offset),
+        terms: &Terms,
+    ) -> SortedSet<Offset> {
         self.cleaned = self.cleaned.max(until);
         let mut gone = SortedSet::new();
-        for (offset, horizon) in self.waiting.range_mut(..until).filter(|(offset, horizon)| **offset < dated || horizon.is_some()) {
-            // A cleaning that ends early dates nothing, and the next one may do so by a clock that has gone back.
+        for (offset, horizon) in self
+            .waiting
+            .range_mut(..until)
+            .filter(|(offset, horizon)| **offset < dated || horizon.is_some())
+        {
+            // A cleaning that ends early dates nothing, and the next one may do so by a clock that
+            // has gone back.
             let fresh = terms.wall.0.saturating_add(terms.delete_retention_ms);
-            if terms.wall.0 >= *horizon.insert(horizon.map_or(fresh, |known| known.min(fresh))) && !terms.keeps_tombstones {
+            if terms.wall.0 >= *horizon.insert(horizon.map_or(fresh, |known| known.min(fresh)))
+                && !terms.keeps_tombstones
+            {
                 gone.insert(*offset);
             }
         }
@@ -205,9 +276,14 @@ impl Tombstones {
 }
 
 impl Truth {
-    /// Whether a replica has a committed batch, or what cleaners may have left of it, here or where it was fetched from.
+    /// Whether a replica has a committed batch, or what cleaners may have left of it, here or where
+    /// it was fetched from.
     pub(super) fn is_in(&self, replica: &Replica, base: Offset, whole: &Held) -> bool {
-        replica.holds(base, whole) || self.keys.as_ref().is_some_and(|keys| keys.allow(whole, replica.content.get(&base), &keys.expired))
+        replica.holds(base, whole)
+            || self
+                .keys
+                .as_ref()
+                .is_some_and(|keys| keys.allow(whole, replica.content.get(&base), &keys.expired))
     }
 
     /// Whether a batch is what cleaners may have left of the committed one at its place.
@@ -237,31 +313,56 @@ impl Oracle {
             keys.expired.extend(expired);
             keys.cleaned_at = keys.cleaned_at.max(terms.wall.0);
             keys.cleaned_until = keys.cleaned_until.max(until);
-            keys.cleaned_by.entry(node).and_modify(|cleaned| *cleaned = until.max(*cleaned)).or_insert(until);
-            let cleaned = |peer: &BrokerId| keys.cleaned_by.get(&peer.0.cast_unsigned()).copied().unwrap_or_default();
-            let is_klamm = |peer: &BrokerId| {
-                view.image().brokers().get(peer).is_some_and(|it| it.features.keys().any(|name| name.starts_with("klamm.")))
+            keys.cleaned_by
+                .entry(node)
+                .and_modify(|cleaned| *cleaned = until.max(*cleaned))
+                .or_insert(until);
+            let cleaned = |peer: &BrokerId| {
+                keys.cleaned_by.get(&peer.0.cast_unsigned()).copied().unwrap_or_default()
             };
-            let mut peers = view.image().partition(id).into_iter().flat_map(|state| &state.replicas);
-            if let Some(peer) = peers.find(|peer| cleaned(peer) < dated.min(until) && is_klamm(peer)) {
-                let what = format!("set delete horizons for offsets that another replica has not compacted [broker {peer}]");
+            let is_klamm = |peer: &BrokerId| {
+                view.image()
+                    .brokers()
+                    .get(peer)
+                    .is_some_and(|it| it.features.keys().any(|name| name.starts_with("klamm.")))
+            };
+            let mut peers =
+                view.image().partition(id).into_iter().flat_map(|state| &state.replicas);
+            if let Some(peer) =
+                peers.find(|peer| cleaned(peer) < dated.min(until) && is_klamm(peer))
+            {
+                let what = format!(
+                    "set delete horizons for offsets that another replica has not compacted \
+                     [broker {peer}]"
+                );
                 return Err(format!("{}: {what}", partition.folder()));
             }
         }
         if until > high.min(active) {
-            let what =
-                format!("compacted up to offset {until}, but the high watermark is {high} and the active segment starts at {active}");
+            let what = format!(
+                "compacted up to offset {until}, but the high watermark is {high} and the active \
+                 segment starts at {active}"
+            );
             return Err(format!("{}: {what}", partition.folder()));
         }
         Ok(())
     }
 
-    /// The records of a topic's partition 0 that are obsolete now, and that some replica's cleaner has passed.
+    /// The records of a topic's partition 0 that are obsolete now, and that some replica's cleaner
+    /// has passed.
     pub(crate) fn removable(&self, topic: &str) -> Vec<Offset> {
-        let truth = self.image().topic(topic).and_then(|topic| self.truths.get(&PartitionId { topic: topic.id, index: PartitionIndex(0) }));
+        let truth = self.image().topic(topic).and_then(|topic| {
+            self.truths.get(&PartitionId { topic: topic.id, index: PartitionIndex(0) })
+        });
         let Some(Truth { content, keys: Some(keys), .. }) = truth else { return Vec::new() };
-        let records = content.range(..keys.cleaned_until).filter_map(|(_, held)| held.batch.as_ref()).flat_map(records_of);
-        records.filter(|record| keys.may_go(record, &keys.expired)).map(|record| record.offset).collect()
+        let records = content
+            .range(..keys.cleaned_until)
+            .filter_map(|(_, held)| held.batch.as_ref())
+            .flat_map(records_of);
+        records
+            .filter(|record| keys.may_go(record, &keys.expired))
+            .map(|record| record.offset)
+            .collect()
     }
 
     /// The log that a node has cleaned, if that is what its store has done.
@@ -269,9 +370,18 @@ impl Oracle {
         self.seen(node).cleaning.remove(&ticket)
     }
 
-    /// Compares the files of the node's compacted logs with what each was given; `only` one of them, if it is named.
-    pub(crate) fn compare_files(&mut self, node: u32, view: View<'_>, disks: &[Disk], only: Option<LogId>) {
-        let is_meant = |partition: &&Partition| partition.config.cleanup.compact && only.is_none_or(|log| partition.log == log);
+    /// Compares the files of the node's compacted logs with what each was given; `only` one of
+    /// them, if it is named.
+    pub(crate) fn compare_files(
+        &mut self,
+        node: u32,
+        view: View<'_>,
+        disks: &[Disk],
+        only: Option<LogId>,
+    ) {
+        let is_meant = |partition: &&Partition| {
+            partition.config.cleanup.compact && only.is_none_or(|log| partition.log == log)
+        };
         for partition in view.partitions().filter(is_meant) {
             let disk = &disks[usize::from(partition.dir.0)];
             // Of what may be lost nobody says what must be there.
@@ -287,20 +397,41 @@ impl Oracle {
                 self.seen(node).replicas.entry(partition.id).or_default().tombstones.gone = gone;
                 Ok(())
             });
-            self.judge(node, verdict.map_err(|what| format!("{} on disk: {what}", partition.folder())));
+            self.judge(
+                node,
+                verdict.map_err(|what| format!("{} on disk: {what}", partition.folder())),
+            );
         }
     }
 
     /// What is known of a log that is open.
-    fn known_of<'a>(&'a self, node: u32, partition: &'a Partition) -> Option<(&'a Log, &'a Replica, &'a Truth, &'a Keys)> {
+    fn known_of<'a>(
+        &'a self,
+        node: u32,
+        partition: &'a Partition,
+    ) -> Option<(&'a Log, &'a Replica, &'a Truth, &'a Keys)> {
         let (log, truth) = (partition.open_log()?, self.truths.get(&partition.id)?);
-        Some((log, self.nodes.get(&node)?.replicas.get(&partition.id)?, truth, truth.keys.as_ref()?))
+        Some((
+            log,
+            self.nodes.get(&node)?.replicas.get(&partition.id)?,
+            truth,
+            truth.keys.as_ref()?,
+        ))
     }
 
-    /// Compares what a log holds with what it was given. Returns the batches that are gone by right.
-    fn compare_log(&self, node: u32, partition: &Partition, found: &Content) -> Result<SortedSet<Offset>, String> {
-        let Some((log, replica, truth, keys)) = self.known_of(node, partition) else { return Ok(SortedSet::new()) };
-        let (Tombstones { expired, gone, .. }, mut gone_now) = (&replica.tombstones, SortedSet::new());
+    /// Compares what a log holds with what it was given. Returns the batches that are gone by
+    /// right.
+    fn compare_log(
+        &self,
+        node: u32,
+        partition: &Partition,
+        found: &Content,
+    ) -> Result<SortedSet<Offset>, String> {
+        let Some((log, replica, truth, keys)) = self.known_of(node, partition) else {
+            return Ok(SortedSet::new());
+        };
+        let (Tombstones { expired, gone, .. }, mut gone_now) =
+            (&replica.tombstones, SortedSet::new());
         let all = log.start().max(replica.known_from())..log.written();
         for (base, given) in replica.content.range(all.clone()) {
             let left = found.get(base);
@@ -309,21 +440,31 @@ impl Oracle {
             }
             let is_known = left.map_or_else(|| gone.contains(base), |left| left.is(given));
             if !is_known && (*base >= truth.high || !keys.allow(given, left, expired)) {
-                let (high, missed) = (truth.high, keys.missed(given, left, expired).unwrap_or_default());
+                let (high, missed) =
+                    (truth.high, keys.missed(given, left, expired).unwrap_or_default());
                 return Err(format!(
-                    "offset {base} was written as [{given}] but holds [{}] (high watermark {high}){missed}",
+                    "offset {base} was written as [{given}] but holds [{}] (high watermark \
+                     {high}){missed}",
                     show::or_none(left)
                 ));
             }
         }
         if let Some(base) = keys.orphan(found, all.clone()) {
-            return Err(format!("the batch at offset {base} has outlived the marker of its transaction"));
+            return Err(format!(
+                "the batch at offset {base} has outlived the marker of its transaction"
+            ));
         }
-        if let Some(offset) = keys.survivor(found, all.start..all.end.min(partition.high()).max(all.start)) {
-            return Err(format!("the record at offset {offset} has outlived the tombstone of its key"));
+        if let Some(offset) =
+            keys.survivor(found, all.start..all.end.min(partition.high()).max(all.start))
+        {
+            return Err(format!(
+                "the record at offset {offset} has outlived the tombstone of its key"
+            ));
         }
         match found.range(all).find(|(base, _)| !replica.content.contains_key(base)) {
-            Some((base, stray)) => Err(format!("offset {base} holds a batch that was never appended [{stray}]")),
+            Some((base, stray)) => {
+                Err(format!("offset {base} holds a batch that was never appended [{stray}]"))
+            }
             None => Ok(gone_now),
         }
     }
@@ -339,7 +480,8 @@ impl Oracle {
             Ok(())
         } else {
             Err(format!(
-                "replaying the compacted log gives a different group state than the full log [compacted: {left:?}] [full: {whole:?}]"
+                "replaying the compacted log gives a different group state than the full log \
+                 [compacted: {left:?}] [full: {whole:?}]"
             ))
         }
     }
@@ -350,12 +492,21 @@ fn on_disk(disk: &Disk, folder: &str) -> Result<Content, String> {
     let mut found = Content::default();
     let files = disk.written_contents(folder);
     // Once a cleaned segment is `BASE.END.swap`, those that it stands for go one by one.
-    let swap = files.iter().find_map(|(path, _)| path.strip_suffix(".swap")?.rsplit('/').next()?.split_once('.'));
-    let is_replaced = |stem: &str| swap.zip(stem.rsplit('/').next()).is_some_and(|((base, end), name)| (base..end).contains(&name));
-    let counts = |path: &str| path.ends_with(".swap") || path.strip_suffix(".log").is_some_and(|stem| !is_replaced(stem));
+    let swap = files
+        .iter()
+        .find_map(|(path, _)| path.strip_suffix(".swap")?.rsplit('/').next()?.split_once('.'));
+    let is_replaced = |stem: &str| {
+        swap.zip(stem.rsplit('/').next())
+            .is_some_and(|((base, end), name)| (base..end).contains(&name))
+    };
+    let counts = |path: &str| {
+        path.ends_with(".swap") || path.strip_suffix(".log").is_some_and(|stem| !is_replaced(stem))
+    };
     for (path, bytes) in files.iter().filter(|(path, _)| counts(path)) {
         let batches = Batch::all(bytes).map_err(|bad| format!("{path}: corrupt batch [{bad}]"))?;
-        found.extend(batches.into_iter().map(|batch| (batch.header().base_offset, Held::of(&batch))));
+        found.extend(
+            batches.into_iter().map(|batch| (batch.header().base_offset, Held::of(&batch))),
+        );
     }
     Ok(found)
 }
@@ -372,7 +523,12 @@ mod tests {
     use klamm_protocol::wire::records::coordinator::{CoordinatorRecord, OffsetCommitValue};
 
     fn without(whole: &Replica, gone: i64) -> Content {
-        whole.content.iter().filter(|(base, _)| base.0 != gone).map(|(base, held)| (*base, held.clone())).collect()
+        whole
+            .content
+            .iter()
+            .filter(|(base, _)| base.0 != gone)
+            .map(|(base, held)| (*base, held.clone()))
+            .collect()
     }
 
     #[test]
@@ -380,7 +536,10 @@ mod tests {
         let whole = keyed(&[("a", "1"), ("b", "1"), ("a", "2")]);
         let (mut oracle, partition) = (compacting(&whole), following(3, 3));
         assert_eq!(oracle.compare_log(1, &partition, &without(&whole, 0)), Ok([Offset(0)].into()));
-        says("the latest record of a key, at offset 1, was removed", oracle.compare_log(1, &partition, &without(&whole, 1)));
+        says(
+            "the latest record of a key, at offset 1, was removed",
+            oracle.compare_log(1, &partition, &without(&whole, 1)),
+        );
         oracle.seen(1).replicas.get_mut(&T).unwrap().content = without(&whole, 0);
         says("a batch that was never appended", oracle.compare_log(1, &partition, &whole.content));
     }
@@ -390,15 +549,23 @@ mod tests {
         let whole = keyed(&[("a", "1"), ("b", "1"), ("c", "1"), ("d", "1")]);
         let keys = Keys { markers: [(Offset(2), [Offset(0)].into())].into(), ..Keys::default() };
         let (compacted, mut diverged) = (without(&whole, 2), without(&whole, 2));
-        diverged.insert(Offset(1), Held { next: Offset(3), ..whole.content.get(&Offset(1)).unwrap().clone() });
-        let orphans = [&whole.content, &compacted, &diverged].map(|found| keys.orphan(found, Offset(0)..Offset(4)));
+        diverged.insert(
+            Offset(1),
+            Held { next: Offset(3), ..whole.content.get(&Offset(1)).unwrap().clone() },
+        );
+        let orphans = [&whole.content, &compacted, &diverged]
+            .map(|found| keys.orphan(found, Offset(0)..Offset(4)));
         assert_eq!(orphans, [None, Some(Offset(0)), None]);
     }
 
     #[test]
     fn a_value_does_not_outlive_its_tombstone() {
         let whole = keyed(&[("a", "1"), ("a", ""), ("b", "1")]);
-        let keys = Keys { newest: [("a".into(), Offset(1))].into(), expired: [Offset(1)].into(), ..Keys::default() };
+        let keys = Keys {
+            newest: [("a".into(), Offset(1))].into(),
+            expired: [Offset(1)].into(),
+            ..Keys::default()
+        };
         let survivor = |gone, end| keys.survivor(&without(&whole, gone), Offset(0)..Offset(end));
         assert_eq!([survivor(1, 3), survivor(1, 1), survivor(2, 3)], [Some(Offset(0)), None, None]);
     }
@@ -408,13 +575,20 @@ mod tests {
         let mut whole = Replica { end: Offset(2), ..Replica::default() };
         for at in [0, 1].map(Offset) {
             let value = OffsetCommitValue { offset: at, ..Default::default() };
-            let (key, value) = CoordinatorRecord::OffsetCommit(Default::default(), Some(value)).encode();
+            let (key, value) =
+                CoordinatorRecord::OffsetCommit(Default::default(), Some(value)).encode();
             let mut builder = BatchBuilder::new(Compression::None, None);
             builder.push(Timestamp(0), &Payload { key: Some(key), value, headers: Vec::new() });
-            whole.append(&[builder.finish(Identity::NONE).stamp(at, LeaderEpoch(1))], Kind::Compacted);
+            whole.append(
+                &[builder.finish(Identity::NONE).stamp(at, LeaderEpoch(1))],
+                Kind::Compacted,
+            );
         }
         let (oracle, partition) = (compacting(&whole), following(2, 2));
         oracle.compare_groups(1, &partition, &without(&whole, 0)).unwrap();
-        says("gives a different group state", oracle.compare_groups(1, &partition, &without(&whole, 1)));
+        says(
+            "gives a different group state",
+            oracle.compare_groups(1, &partition, &without(&whole, 1)),
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! The dynamic configs that a broker uses are those of its metadata, whether a record or a snapshot changed them.
+//! The dynamic configs that a broker uses are those of its metadata, whether a record or a snapshot
+//! changed them.
 
 use super::{IMAGES_COMPARED_UP_TO, Oracle};
 use crate::world::trace::Trace;
@@ -11,7 +12,8 @@ use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::Uuid;
 use std::hash::{Hash, Hasher as _};
 
-/// What one node's configs were last compared with. Deriving a config is expensive, so each is kept with the hash of its sources.
+/// What one node's configs were last compared with. Deriving a config is expensive, so each is kept
+/// with the hash of its sources.
 #[derive(Debug, Default)]
 pub(super) struct Expected {
     /// The hash of all overrides and the number of replicas.
@@ -27,13 +29,19 @@ impl Oracle {
         if view.image().counts().0.pow(2) > IMAGES_COMPARED_UP_TO || !view.is_serving() {
             return Ok(());
         }
-        let outdated = self.nodes.entry(node).or_default().configs.outdated(view, self.correct_file.as_ref());
-        outdated.map_or(Ok(()), |what| Err(format!("a config in use differs from the metadata [{what}]")))
+        let outdated =
+            self.nodes.entry(node).or_default().configs.outdated(view, self.correct_file.as_ref());
+        outdated.map_or(Ok(()), |what| {
+            Err(format!("a config in use differs from the metadata [{what}]"))
+        })
     }
 
-    /// The config that a replica would have if the file of every node were correct. Plans set no retention for single brokers.
+    /// The config that a replica would have if the file of every node were correct. Plans set no
+    /// retention for single brokers.
     pub(super) fn intended_config(&self, view: View<'_>, partition: &Partition) -> TopicConfig {
-        let (Some(fixed), Some(_)) = (&self.correct_file, view.image().topic_by_id(partition.id.topic)) else {
+        let (Some(fixed), Some(_)) =
+            (&self.correct_file, view.image().topic_by_id(partition.id.topic))
+        else {
             return (*partition.config).clone();
         };
         let layers = Layers { broker: &Properties::new(), fixed, ..view.layers() };
@@ -44,7 +52,8 @@ impl Oracle {
 impl Expected {
     fn outdated(&mut self, view: View<'_>, correct_file: Option<&Properties>) -> Option<String> {
         let (image, layers) = (view.image(), view.layers());
-        let overrides: Vec<(&Resource, &Properties)> = image.configured().map(|it| (it, image.properties(it))).collect();
+        let overrides: Vec<(&Resource, &Properties)> =
+            image.configured().map(|it| (it, image.properties(it))).collect();
         let all = hash(&(overrides, layers.broker, view.incarnation(), view.partitions().count()));
         if self.all.replace(all) == Some(all) {
             return None;
@@ -53,13 +62,20 @@ impl Expected {
         if self.broker.replace(broker) != Some(broker) {
             self.topics.clear();
         }
-        for partition in view.partitions().filter(|partition| image.topic_by_id(partition.id.topic).is_some()) {
+        for partition in
+            view.partitions().filter(|partition| image.topic_by_id(partition.id.topic).is_some())
+        {
             let own = image.properties(&Resource::topic(&partition.topic));
             let (topic, sources) = (partition.id.topic, hash(own));
             if self.topics.get(&topic).is_none_or(|(known, _)| *known != sources) {
                 let config = TopicConfig::new(own, layers);
-                if correct_file.is_some_and(|fixed| !deletes_as_intended(&config, own, layers, fixed)) {
-                    return Some(format!("{} would be deleted by the settings of one wrong file", partition.folder()));
+                if correct_file
+                    .is_some_and(|fixed| !deletes_as_intended(&config, own, layers, fixed))
+                {
+                    return Some(format!(
+                        "{} would be deleted by the settings of one wrong file",
+                        partition.folder()
+                    ));
                 }
                 self.topics.insert(topic, (sources, config));
             }
@@ -71,10 +87,19 @@ impl Expected {
     }
 }
 
-/// A restarted broker seldom leads before its file is corrected, so the rule about log start offsets alone would rarely see a wrong retention.
-fn deletes_as_intended(config: &TopicConfig, own: &Properties, layers: Layers<'_>, correct_file: &Properties) -> bool {
+/// A restarted broker seldom leads before its file is corrected, so the rule about log start
+/// offsets alone would rarely see a wrong retention.
+fn deletes_as_intended(
+    config: &TopicConfig,
+    own: &Properties,
+    layers: Layers<'_>,
+    correct_file: &Properties,
+) -> bool {
     let none = Properties::new();
-    let intended = TopicConfig::new(own, Layers { broker: &none, cluster: layers.cluster, fixed: correct_file });
+    let intended = TopicConfig::new(
+        own,
+        Layers { broker: &none, cluster: layers.cluster, fixed: correct_file },
+    );
     (config.retention_ms, config.retention_bytes, config.unclean_election)
         == (intended.retention_ms, intended.retention_bytes, intended.unclean_election)
 }

@@ -1,4 +1,5 @@
-//! When a replica switches to its copy in another log directory, the files of the copy hold all that belongs to the log.
+//! When a replica switches to its copy in another log directory, the files of the copy hold all
+//! that belongs to the log.
 
 use super::Oracle;
 use crate::world::disk::Disk;
@@ -24,28 +25,46 @@ impl Switch {
     /// The switch that saves `path` in `dir`, if any.
     pub(super) fn of(view: View<'_>, dir: DirId, path: &str) -> Option<Self> {
         let (folder, at) = path.strip_suffix(".snapshot")?.split_once('/')?;
-        let partition = view.partitions().find(|p| p.dir != dir && p.open_log().is_none() && p.folder() == folder)?;
+        let partition = view
+            .partitions()
+            .find(|p| p.dir != dir && p.open_log().is_none() && p.folder() == folder)?;
         let log = view.log(partition).filter(|log| at.parse() == Ok(log.end().0))?;
-        Some(Self { folder: folder.to_owned(), dirs: [partition.dir, dir], offsets: log.start()..log.end() })
+        Some(Self {
+            folder: folder.to_owned(),
+            dirs: [partition.dir, dir],
+            offsets: log.start()..log.end(),
+        })
     }
 
     /// The move has failed, and the replica is back online in its former directory.
     pub(super) fn is_abandoned(&self, view: View<'_>) -> bool {
-        view.partitions().any(|p| p.dir == self.dirs[0] && p.open_log().is_some() && p.folder() == self.folder)
+        view.partitions()
+            .any(|p| p.dir == self.dirs[0] && p.open_log().is_some() && p.folder() == self.folder)
     }
 }
 
 impl Oracle {
     /// A node's store has completed an operation, which may have been the last one of a copy.
     pub(super) fn see_copy(&mut self, node: u32, ticket: Ticket, is_ok: bool, disks: &[Disk]) {
-        let Some(Switch { folder, dirs, offsets }) = self.seen(node).switches.remove(&ticket).filter(|_| is_ok) else { return };
+        let Some(Switch { folder, dirs, offsets }) =
+            self.seen(node).switches.remove(&ticket).filter(|_| is_ok)
+        else {
+            return;
+        };
         let disks = dirs.map(|dir| &disks[usize::from(dir.0)]);
         let [source, copy] = disks.map(|disk| Folder(disk.written_contents(&folder)));
         // The replica may have been deleted meanwhile.
         if !source.0.is_empty() && !copy.0.is_empty() {
-            let verdict = copy.has_batches_of(&source, &offsets).and(copy.has_indexes(offsets.end)).and(copy.has_old_producers());
+            let verdict = copy
+                .has_batches_of(&source, &offsets)
+                .and(copy.has_indexes(offsets.end))
+                .and(copy.has_old_producers());
             let verdict = verdict.and(self.stores.check_copy(node, &folder, dirs, offsets.end));
-            self.judge(node, verdict.map_err(|what| format!("{folder}: the copy in another log directory {what}")));
+            self.judge(
+                node,
+                verdict
+                    .map_err(|what| format!("{folder}: the copy in another log directory {what}")),
+            );
         }
     }
 }
@@ -56,7 +75,10 @@ struct Folder(Vec<(String, Bytes)>);
 impl Folder {
     fn files(&self, suffix: &str) -> SortedMap<Offset, Bytes> {
         let offset = |path: &str| path.strip_suffix(suffix)?.rsplit('/').next()?.parse().ok();
-        self.0.iter().filter_map(|(path, bytes)| Some((Offset(offset(path)?), bytes.clone()))).collect()
+        self.0
+            .iter()
+            .filter_map(|(path, bytes)| Some((Offset(offset(path)?), bytes.clone())))
+            .collect()
     }
 
     fn batches(&self) -> impl Iterator<Item = Batch> {
@@ -64,36 +86,60 @@ impl Folder {
     }
 
     fn has_batches_of(&self, source: &Self, offsets: &Range<Offset>) -> Verdict {
-        let [ours, theirs] =
-            [self, source].map(|log| log.batches().map(|batch| *batch.header()).filter(|header| offsets.contains(&header.last_offset())));
-        if ours.eq(theirs) { Ok(()) } else { Err("does not have the same batches as its source".to_owned()) }
+        let [ours, theirs] = [self, source].map(|log| {
+            log.batches()
+                .map(|batch| *batch.header())
+                .filter(|header| offsets.contains(&header.last_offset()))
+        });
+        if ours.eq(theirs) {
+            Ok(())
+        } else {
+            Err("does not have the same batches as its source".to_owned())
+        }
     }
 
     /// Reads the transaction indexes as Kafka would.
     fn has_indexes(&self, end: Offset) -> Verdict {
         let (segments, indexes) = (self.files(".log"), self.files(".txnindex"));
         let spans = segments.keys().zip(segments.keys().skip(1).chain([&end]));
-        let files: Vec<_> = spans.filter_map(|(base, end)| Some((*base, *end, indexes.get(base)?.clone()))).collect();
+        let files: Vec<_> = spans
+            .filter_map(|(base, end)| Some((*base, *end, indexes.get(base)?.clone())))
+            .collect();
         let listed = Aborted::import(&files, end).ok_or("has a malformed transaction index")?;
         let mut replayed = Producers::default();
         self.batches().for_each(|batch| replayed.replay_batch(&batch));
-        let missing = replayed
-            .transactions()
-            .aborted()
-            .iter()
-            .find(|aborted| listed.iter().all(|entry| entry.last != aborted.last || entry.first > aborted.first));
-        missing.map_or(Ok(()), |aborted| Err(format!("has no index entry for the transaction aborted at offset {}", aborted.last)))
+        let missing = replayed.transactions().aborted().iter().find(|aborted| {
+            listed.iter().all(|entry| entry.last != aborted.last || entry.first > aborted.first)
+        });
+        missing.map_or(Ok(()), |aborted| {
+            Err(format!(
+                "has no index entry for the transaction aborted at offset {}",
+                aborted.last
+            ))
+        })
     }
 
     /// A truncation may go back to any snapshot, or to the start of the first segment.
     fn has_old_producers(&self) -> Verdict {
         let first = self.files(".log").into_keys().next().unwrap_or_default();
-        let decoded = self.files(".snapshot").into_iter().filter_map(|(at, bytes)| Some((at, Producers::decode(bytes).ok()?)));
+        let decoded = self
+            .files(".snapshot")
+            .into_iter()
+            .filter_map(|(at, bytes)| Some((at, Producers::decode(bytes).ok()?)));
         let snapshots: SortedMap<Offset, Producers> = decoded.collect();
         let (_, newest) = snapshots.last_key_value().ok_or("has no producer snapshot")?;
-        let deleted_batch = |of: &Producers, id| of.get(id)?.batches.iter().rfind(|batch| batch.last_offset < first).copied();
-        let is_kept = |id, batch| snapshots.contains_key(&first) && snapshots.values().all(|it| deleted_batch(it, id) == Some(batch));
-        let missing = newest.ids().find(|id| deleted_batch(newest, *id).is_some_and(|batch| !is_kept(*id, batch)));
-        missing.map_or(Ok(()), |id| Err(format!("would forget the deleted batches of producer {} in a truncation", id.0)))
+        let deleted_batch = |of: &Producers, id| {
+            of.get(id)?.batches.iter().rfind(|batch| batch.last_offset < first).copied()
+        };
+        let is_kept = |id, batch| {
+            snapshots.contains_key(&first)
+                && snapshots.values().all(|it| deleted_batch(it, id) == Some(batch))
+        };
+        let missing = newest
+            .ids()
+            .find(|id| deleted_batch(newest, *id).is_some_and(|batch| !is_kept(*id, batch)));
+        missing.map_or(Ok(()), |id| {
+            Err(format!("would forget the deleted batches of producer {} in a truncation", id.0))
+        })
     }
 }

@@ -1,5 +1,5 @@
-//! Recovery reads only what stands behind a log's newest producer snapshot, and believes the file of leader epochs for all before: so that file must
-//! tell of it by the time a snapshot is there.
+//! Recovery reads only what stands behind a log's newest producer snapshot, and believes the file
+//! of leader epochs for all before: so that file must tell of it by the time a snapshot is there.
 
 use super::Oracle;
 use super::replica::Replica;
@@ -23,31 +23,53 @@ impl Snapshot {
     /// The one that a small file is, if it is one of a replica.
     pub(super) fn of(view: View<'_>, dir: DirId, path: &str) -> Option<Self> {
         let (folder, at) = path.strip_suffix(".snapshot")?.split_once('/')?;
-        let partition = view.partitions().find(|p| p.dir == dir && p.open_log().is_some_and(|log| log.name() == folder))?;
-        Some(Self { partition: partition.id, dir, folder: folder.to_owned(), at: Offset(at.parse().ok()?) })
+        let partition = view
+            .partitions()
+            .find(|p| p.dir == dir && p.open_log().is_some_and(|log| log.name() == folder))?;
+        Some(Self {
+            partition: partition.id,
+            dir,
+            folder: folder.to_owned(),
+            at: Offset(at.parse().ok()?),
+        })
     }
 }
 
 impl Oracle {
-    /// A node's store has done something: if it has saved a snapshot, the file of the epochs is looked at.
+    /// A node's store has done something: if it has saved a snapshot, the file of the epochs is
+    /// looked at.
     pub(crate) fn see_epochs(&mut self, node: u32, ticket: Ticket, is_ok: bool, disks: &[Disk]) {
         let seen = self.seen(node);
-        let Some(Snapshot { partition, dir, folder, at }) = seen.snapshots.remove(&ticket).filter(|_| is_ok) else { return };
+        let Some(Snapshot { partition, dir, folder, at }) =
+            seen.snapshots.remove(&ticket).filter(|_| is_ok)
+        else {
+            return;
+        };
         // Without the file, recovery reads everything.
         let file = disks[usize::from(dir.0)].content(&format!("{folder}/leader-epoch-checkpoint"));
         let Some((file, replica)) = file.zip(seen.replicas.get(&partition)) else { return };
-        let verdict = reach(&Epochs::decode(&String::from_utf8_lossy(&file)).unwrap_or_default(), replica, at);
+        let verdict = reach(
+            &Epochs::decode(&String::from_utf8_lossy(&file)).unwrap_or_default(),
+            replica,
+            at,
+        );
         self.judge(node, verdict.map_err(|what| format!("{folder}: {what}")));
     }
 }
 
 /// Whether the epochs know that of the last batch before `at`.
 pub(super) fn reach(epochs: &Epochs, replica: &Replica, at: Offset) -> Verdict {
-    let Some((_, last)) = replica.content.range(..at).next_back().filter(|(_, last)| last.next == at) else { return Ok(()) };
+    let Some((_, last)) =
+        replica.content.range(..at).next_back().filter(|(_, last)| last.next == at)
+    else {
+        return Ok(());
+    };
     match epochs.at(at.plus(-1)) {
-        Some(told) if told != last.epoch => {
-            Err(format!("a producer snapshot covers leader epoch {}, but the leader epoch checkpoint has {told}", last.epoch))
-        }
+        Some(told) if told != last.epoch => Err(format!(
+            "a producer snapshot covers leader epoch {}, but the leader epoch checkpoint has \
+             {told}",
+            last.epoch
+        )),
         Some(_) | None => Ok(()),
     }
 }

@@ -1,4 +1,5 @@
-//! Records which features were used on each data partition during the load, for the report of the pairs that never met.
+//! Records which features were used on each data partition during the load, for the report of the
+//! pairs that never met.
 //!
 //! It goes by what the nodes did, not by what the plan intended.
 
@@ -69,7 +70,14 @@ impl Features {
     /// The names of the features of each partition, without repeating a combination.
     pub(crate) fn combinations(&self) -> Vec<Vec<&'static str>> {
         let distinct: SortedSet<Set> = self.partitions.values().copied().collect();
-        let names = |set: &Set| NAMES.iter().zip(0..).filter(|(_, bit)| set >> bit & 1 == 1).map(|(name, _)| *name).collect();
+        let names = |set: &Set| {
+            NAMES
+                .iter()
+                .zip(0..)
+                .filter(|(_, bit)| set >> bit & 1 == 1)
+                .map(|(name, _)| *name)
+                .collect()
+        };
         distinct.iter().map(names).collect()
     }
 
@@ -78,23 +86,52 @@ impl Features {
     }
 
     fn note(&mut self, image: &Image, id: PartitionId, features: &[(Feature, bool)]) {
-        let set = features.iter().fold(0, |set, (feature, is_used)| set | Set::from(*is_used) << *feature as u32);
-        if set != 0 && !self.is_closed && image.topic_by_id(id.topic).is_some_and(|topic| !topic.name.starts_with("__")) {
+        let set = features
+            .iter()
+            .fold(0, |set, (feature, is_used)| set | Set::from(*is_used) << *feature as u32);
+        if set != 0
+            && !self.is_closed
+            && image.topic_by_id(id.topic).is_some_and(|topic| !topic.name.starts_with("__"))
+        {
             *self.partitions.entry(id).or_default() |= set;
         }
     }
 
     /// Requests count on the leader only.
-    fn note_request(&mut self, (node, image): (u32, &Image), id: Option<PartitionId>, features: &[(Feature, bool)]) {
-        let leads = |id: &PartitionId| image.partition(*id).and_then(|it| it.leader).is_some_and(|it| it.0.cast_unsigned() == node);
+    fn note_request(
+        &mut self,
+        (node, image): (u32, &Image),
+        id: Option<PartitionId>,
+        features: &[(Feature, bool)],
+    ) {
+        let leads = |id: &PartitionId| {
+            image
+                .partition(*id)
+                .and_then(|it| it.leader)
+                .is_some_and(|it| it.0.cast_unsigned() == node)
+        };
         id.filter(leads).into_iter().for_each(|id| self.note(image, id, features));
     }
 
-    pub(super) fn on_request(&mut self, at @ (_, image): (u32, &Image), version: i16, request: &Request) {
+    pub(super) fn on_request(
+        &mut self,
+        at @ (_, image): (u32, &Image),
+        version: i16,
+        request: &Request,
+    ) {
         if let Request::Produce(request) = request {
-            let features = [(Feature::WeakAcks, request.acks != -1), (Feature::OldProduce, version < 9)];
-            for (topic, data) in request.topic_data.iter().flat_map(|topic| topic.partition_data.iter().map(move |it| (topic, it))) {
-                self.note_request(at, resolve(image, &topic.name, topic.topic_id, data.index), &features);
+            let features =
+                [(Feature::WeakAcks, request.acks != -1), (Feature::OldProduce, version < 9)];
+            for (topic, data) in request
+                .topic_data
+                .iter()
+                .flat_map(|topic| topic.partition_data.iter().map(move |it| (topic, it)))
+            {
+                self.note_request(
+                    at,
+                    resolve(image, &topic.name, topic.topic_id, data.index),
+                    &features,
+                );
             }
         } else if let Request::Fetch(request) = request
             && request.replica_id.0.max(request.replica_state.replica_id.0) < 0
@@ -104,17 +141,37 @@ impl Features {
                 (Feature::Sessions, request.session_epoch > 0),
                 (Feature::ReadCommitted, request.isolation_level == 1),
             ];
-            for (topic, wanted) in request.topics.iter().flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it))) {
-                self.note_request(at, resolve(image, &topic.topic, topic.topic_id, wanted.partition), &features);
+            for (topic, wanted) in request
+                .topics
+                .iter()
+                .flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it)))
+            {
+                self.note_request(
+                    at,
+                    resolve(image, &topic.topic, topic.topic_id, wanted.partition),
+                    &features,
+                );
             }
         } else if let Request::ListOffsets(request) = request {
-            for (topic, wanted) in request.topics.iter().flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it))) {
+            for (topic, wanted) in request
+                .topics
+                .iter()
+                .flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it)))
+            {
                 let id = resolve(image, &topic.name, Uuid::ZERO, wanted.partition_index);
                 self.note_request(at, id, &[(Feature::TimeLookups, wanted.timestamp.0 >= 0)]);
             }
         } else if let Request::DeleteRecords(request) = request {
-            for (topic, wanted) in request.topics.iter().flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it))) {
-                self.note_request(at, resolve(image, &topic.name, Uuid::ZERO, wanted.partition_index), &[(Feature::DeleteRecords, true)]);
+            for (topic, wanted) in request
+                .topics
+                .iter()
+                .flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it)))
+            {
+                self.note_request(
+                    at,
+                    resolve(image, &topic.name, Uuid::ZERO, wanted.partition_index),
+                    &[(Feature::DeleteRecords, true)],
+                );
             }
         }
     }
@@ -128,11 +185,22 @@ impl Features {
     }
 
     fn on_fetched(&mut self, view: View<'_>, response: &FetchResponse) {
-        for (topic, data) in response.responses.iter().flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it))) {
-            let Some(id) = resolve(view.image(), &topic.topic, topic.topic_id, data.partition_index) else { continue };
+        for (topic, data) in response
+            .responses
+            .iter()
+            .flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it)))
+        {
+            let Some(id) =
+                resolve(view.image(), &topic.topic, topic.topic_id, data.partition_index)
+            else {
+                continue;
+            };
             let has_records = data.records.as_ref().is_some_and(|records| !records.is_empty());
             let features = [
-                (Feature::FollowerReads, has_records && view.partition(id).is_some_and(|it| it.follower().is_some())),
+                (
+                    Feature::FollowerReads,
+                    has_records && view.partition(id).is_some_and(|it| it.follower().is_some()),
+                ),
                 (Feature::Denials, data.error_code == ErrorCode::TOPIC_AUTHORIZATION_FAILED),
                 (Feature::Quotas, response.throttle_time_ms > 0),
             ];
@@ -144,14 +212,18 @@ impl Features {
     fn on_store(&mut self, view: View<'_>, op: &StoreOp) {
         let (log, feature) = match op {
             StoreOp::Append { log, batches, .. } => {
-                return view.by_log(*log).into_iter().for_each(|it| batches.iter().for_each(|batch| self.on_appended(view, it, batch)));
+                return view.by_log(*log).into_iter().for_each(|it| {
+                    batches.iter().for_each(|batch| self.on_appended(view, it, batch))
+                });
             }
             StoreOp::Clean { log, .. } => (log, Feature::Compaction),
             StoreOp::Truncate { log, .. } => (log, Feature::Truncation),
             StoreOp::Restart { log, .. } => (log, Feature::LogRestarts),
             _ => return,
         };
-        view.by_log(*log).into_iter().for_each(|partition| self.note(view.image(), partition.id, &[(feature, true)]));
+        view.by_log(*log)
+            .into_iter()
+            .for_each(|partition| self.note(view.image(), partition.id, &[(feature, true)]));
     }
 
     fn on_appended(&mut self, view: View<'_>, partition: &Partition, batch: &Batch) {
@@ -176,18 +248,29 @@ impl Features {
     }
 
     pub(super) fn on_metadata(&mut self, before: &Image, image: &Image) {
-        for (topic, (index, now)) in image.changed_topics(before).flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it))) {
+        for (topic, (index, now)) in image
+            .changed_topics(before)
+            .flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it)))
+        {
             let id = PartitionId { topic: topic.id, index: *index };
             let Some(was) = before.partition(id) else { continue };
             let elected = now.leader.filter(|leader| was.leader != Some(*leader));
-            let has_moved = |broker: &_| was.replicas == now.replicas && was.directory(*broker) != now.directory(*broker);
+            let has_moved = |broker: &_| {
+                was.replicas == now.replicas && was.directory(*broker) != now.directory(*broker)
+            };
             let is_known = |dir: Uuid| u128::from_be_bytes(dir.0) >= RESERVED_DIRECTORY_IDS;
-            let is_move = |broker: &_| has_moved(broker) && [was, now].iter().all(|it| it.directory(*broker).is_some_and(is_known));
+            let is_move = |broker: &_| {
+                has_moved(broker)
+                    && [was, now].iter().all(|it| it.directory(*broker).is_some_and(is_known))
+            };
             let features = [
                 (Feature::Reassignments, now.is_moving()),
                 (Feature::DirectoryMoves, now.replicas.iter().any(is_move)),
                 (Feature::LeaderChanges, elected.is_some()),
-                (Feature::UncleanElections, elected.is_some_and(|it| !was.isr.contains(&it) && !was.elr.contains(&it))),
+                (
+                    Feature::UncleanElections,
+                    elected.is_some_and(|it| !was.isr.contains(&it) && !was.elr.contains(&it)),
+                ),
                 (Feature::Elr, !now.elr.is_empty()),
             ];
             self.note(image, id, &features);

@@ -14,10 +14,14 @@ impl Oracle {
     /// Switches the rules on.
     pub(crate) fn follow(&mut self, plan: &Plan, operations: Operations) {
         self.rules = Some(Box::new(Rules::new(Run::new(plan, operations))));
-        self.loses_page_cache = plan.durability == Durability::PageCache && plan.faults.iter().any(|(_, fault)| fault.takes_power());
+        self.loses_page_cache = plan.durability == Durability::PageCache
+            && plan.faults.iter().any(|(_, fault)| fault.takes_power());
         self.keeps_producers = true;
-        self.access.allows_by_default = plan.security().is_some_and(|knobs| knobs.allows_by_default);
-        let correct = crate::plan::nodes::properties(plan, plan.nodes).into_iter().map(|(key, value)| (key.to_owned(), value));
+        self.access.allows_by_default =
+            plan.security().is_some_and(|knobs| knobs.allows_by_default);
+        let correct = crate::plan::nodes::properties(plan, plan.nodes)
+            .into_iter()
+            .map(|(key, value)| (key.to_owned(), value));
         self.correct_file = Some(correct.collect());
     }
 
@@ -40,16 +44,23 @@ impl Oracle {
         self.nodes.get(&node).is_some_and(|seen| !seen.has_exited)
     }
 
-    /// What a recovered cluster still lacks: an active controller, nodes that have the metadata up to `applied`, and complete ISRs.
+    /// What a recovered cluster still lacks: an active controller, nodes that have the metadata up
+    /// to `applied`, and complete ISRs.
     pub(crate) fn unrecovered(&self, plan: &Plan, applied: Offset) -> Option<String> {
         let run = &self.rules.as_ref()?.run;
         // An active controller gets heartbeats and fetches several times per second.
-        if run.controller.is_none_or(|active| Duration::from_nanos(run.now - active.last_seen) > Duration::from_secs(2)) {
+        if run.controller.is_none_or(|active| {
+            Duration::from_nanos(run.now - active.last_seen) > Duration::from_secs(2)
+        }) {
             return Some("there is no active controller".to_owned());
         }
-        let behind = plan.nodes().find(|node| self.nodes.get(node).is_none_or(|seen| seen.has_exited || seen.applied < applied));
+        let behind = plan.nodes().find(|node| {
+            self.nodes.get(node).is_none_or(|seen| seen.has_exited || seen.applied < applied)
+        });
         let incomplete = || self.incomplete(&plan.brokers().collect::<Vec<_>>()).into_iter().next();
-        behind.map(|node| format!("node {node} has not caught up with the metadata log")).or_else(incomplete)
+        behind
+            .map(|node| format!("node {node} has not caught up with the metadata log"))
+            .or_else(incomplete)
     }
 
     /// The load and its faults have ended.

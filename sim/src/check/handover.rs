@@ -16,13 +16,18 @@ const MARKER_AT: usize = 18;
 /// Kafka's fetch sessions add partitions first, and then forget.
 pub(super) fn check_fetch(fetch: &FetchRequest) -> Verdict {
     let both = fetch.forgotten_topics_data.iter().find_map(|forgotten| {
-        let added = fetch.topics.iter().filter(|topic| topic.topic_id == forgotten.topic_id).flat_map(|topic| &topic.partitions);
+        let added = fetch
+            .topics
+            .iter()
+            .filter(|topic| topic.topic_id == forgotten.topic_id)
+            .flat_map(|topic| &topic.partitions);
         added.map(|it| it.partition).find(|index| forgotten.partitions.contains(index))
     });
     both.map_or(Ok(()), |index| Err(format!("forgets and adds partition {index} in one fetch")))
 }
 
-/// The files of logs that a node saves while it shuts down. The store withholds the marker from a directory that has refused one.
+/// The files of logs that a node saves while it shuts down. The store withholds the marker from a
+/// directory that has refused one.
 #[derive(Debug, Default)]
 pub(super) struct LastSaves {
     in_flight: SortedMap<Ticket, DirId>,
@@ -42,30 +47,50 @@ impl LastSaves {
 }
 
 impl Oracle {
-    /// A broker halts cleanly, and its store is about to write the marker after which Kafka trusts the files of each log.
+    /// A broker halts cleanly, and its store is about to write the marker after which Kafka trusts
+    /// the files of each log.
     pub(crate) fn see_clean_halt(&mut self, node: u32, view: View<'_>, disks: &[Disk]) {
         if self.rules.is_none() {
             return;
         }
-        for (partition, log) in view.partitions().filter(|it| it.id != View::METADATA).filter_map(|it| Some((it, it.open_log()?))) {
+        for (partition, log) in view
+            .partitions()
+            .filter(|it| it.id != View::METADATA)
+            .filter_map(|it| Some((it, it.open_log()?)))
+        {
             let seen = self.seen(node);
             if !seen.last_saves.refused.contains(&partition.dir) {
                 let is_compacting = seen.cleaning.values().any(|id| *id == log.id());
                 let from = if is_compacting { log.segments().active().base } else { log.start() };
                 let verdict = check_files(log, from, &disks[usize::from(partition.dir.0)]);
-                self.judge(node, verdict.map_err(|what| format!("{}: a clean shutdown leaves {what}", partition.folder())));
+                self.judge(
+                    node,
+                    verdict.map_err(|what| {
+                        format!("{}: a clean shutdown leaves {what}", partition.folder())
+                    }),
+                );
             }
         }
     }
 }
 
 fn check_files(log: &Log, from: Offset, disk: &Disk) -> Verdict {
-    if log.end() > Offset::ZERO && disk.content(&format!("{}/{:020}.snapshot", log.name(), log.end().0)).is_none() {
+    if log.end() > Offset::ZERO
+        && disk.content(&format!("{}/{:020}.snapshot", log.name(), log.end().0)).is_none()
+    {
         return Err(format!("no producer snapshot at the log end offset {}", log.end()));
     }
-    let indexes = log.segments().all().iter().filter_map(|segment| disk.content(&index_path(log.name(), segment.base)));
-    let marker = |entry: &[u8; ENTRY_BYTES]| entry[MARKER_AT..].first_chunk().map(|bytes| Offset(i64::from_be_bytes(*bytes)));
-    let listed = indexes.flat_map(|bytes| bytes.as_chunks::<ENTRY_BYTES>().0.iter().filter_map(marker).collect::<Vec<_>>());
+    let indexes = log
+        .segments()
+        .all()
+        .iter()
+        .filter_map(|segment| disk.content(&index_path(log.name(), segment.base)));
+    let marker = |entry: &[u8; ENTRY_BYTES]| {
+        entry[MARKER_AT..].first_chunk().map(|bytes| Offset(i64::from_be_bytes(*bytes)))
+    };
+    let listed = indexes.flat_map(|bytes| {
+        bytes.as_chunks::<ENTRY_BYTES>().0.iter().filter_map(marker).collect::<Vec<_>>()
+    });
     let listed: SortedSet<Offset> = listed.filter(|marker| *marker >= from).collect();
     let aborted = log.producers().transactions().aborted().iter().map(|aborted| aborted.last);
     let aborted: SortedSet<Offset> = aborted.filter(|marker| *marker >= from).collect();
@@ -73,5 +98,7 @@ fn check_files(log: &Log, from: Offset, disk: &Disk) -> Verdict {
         return Err(format!("no index entry for the transaction aborted at offset {marker}"));
     }
     let stale = listed.iter().find(|marker| !aborted.contains(marker) && **marker >= log.cleaned());
-    stale.map_or(Ok(()), |marker| Err(format!("an index entry for offset {marker}, where no transaction is aborted")))
+    stale.map_or(Ok(()), |marker| {
+        Err(format!("an index entry for offset {marker}, where no transaction is aborted"))
+    })
 }

@@ -1,4 +1,5 @@
-//! A transaction coordinator sends markers only after its decision is committed. Otherwise its successor could decide differently.
+//! A transaction coordinator sends markers only after its decision is committed. Otherwise its
+//! successor could decide differently.
 
 use super::Oracle;
 use crate::model::reference::records_of;
@@ -20,21 +21,27 @@ pub(super) struct Decision {
     partition: PartitionId,
     epoch: LeaderEpoch,
     offset: Offset,
-    /// What its markers say. If a full disk refuses the record, the coordinator reloads, and may resend those of the previous transaction.
+    /// What its markers say. If a full disk refuses the record, the coordinator reloads, and may
+    /// resend those of the previous transaction.
     producer_epoch: ProducerEpoch,
     is_commit: bool,
 }
 
 impl Decision {
     fn is_uncommitted(self, partition: &Partition) -> bool {
-        partition.leader().is_some_and(|leader| leader.epoch == self.epoch && leader.high() <= self.offset)
+        partition
+            .leader()
+            .is_some_and(|leader| leader.epoch == self.epoch && leader.high() <= self.offset)
     }
 }
 
 impl Oracle {
     /// A node appends batches to any log.
     pub(super) fn see_decisions(&mut self, node: u32, partition: &Partition, batches: &[Batch]) {
-        let Some(leader) = partition.leader().filter(|_| &*partition.topic == TRANSACTIONS_TOPIC) else { return };
+        let Some(leader) = partition.leader().filter(|_| &*partition.topic == TRANSACTIONS_TOPIC)
+        else {
+            return;
+        };
         for record in batches.iter().flat_map(records_of) {
             if let Ok((_, Some(state))) = transaction::decode(&record.payload)
                 && PREPARE_STATES.contains(&state.transaction_status)
@@ -52,12 +59,30 @@ impl Oracle {
     }
 
     /// Only the first markers after a decision are checked, since it stays committed.
-    pub(super) fn see_markers(&mut self, node: u32, view: View<'_>, request: &WriteTxnMarkersRequest) {
+    pub(super) fn see_markers(
+        &mut self,
+        node: u32,
+        view: View<'_>,
+        request: &WriteTxnMarkersRequest,
+    ) {
         for marker in &request.markers {
-            let (producer, content) = (marker.producer_id, (marker.producer_epoch, marker.transaction_result));
-            let decision = self.seen(node).decisions.remove(&producer).filter(|it| (it.producer_epoch, it.is_commit) == content);
-            if decision.is_some_and(|it| view.partition(it.partition).is_some_and(|partition| it.is_uncommitted(partition))) {
-                self.judge(node, Err(format!("sent the markers of producer {} before their decision was committed", producer.0)));
+            let (producer, content) =
+                (marker.producer_id, (marker.producer_epoch, marker.transaction_result));
+            let decision = self
+                .seen(node)
+                .decisions
+                .remove(&producer)
+                .filter(|it| (it.producer_epoch, it.is_commit) == content);
+            if decision.is_some_and(|it| {
+                view.partition(it.partition).is_some_and(|partition| it.is_uncommitted(partition))
+            }) {
+                self.judge(
+                    node,
+                    Err(format!(
+                        "sent the markers of producer {} before their decision was committed",
+                        producer.0
+                    )),
+                );
             }
         }
     }

@@ -1,5 +1,6 @@
-//! Watches the nodes of both tiers from within: what they give to their stores, what they answer, and what they show after every event. The rules are
-//! those of `klamm_metadata::invariant`; here is what they need to know of the past and of the other nodes.
+//! Watches the nodes of both tiers from within: what they give to their stores, what they answer,
+//! and what they show after every event. The rules are those of `klamm_metadata::invariant`; here
+//! is what they need to know of the past and of the other nodes.
 
 mod access;
 mod answers;
@@ -59,7 +60,9 @@ use klamm_metadata::invariant::{self, Given, Rising, Verdict};
 use klamm_metadata::quorum::{Election, Replica as Voter};
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::id::PartitionId;
-use klamm_protocol::id::{BrokerId, LeaderEpoch, LogId, Offset, PartitionIndex, ProducerId, Ticket, Uuid};
+use klamm_protocol::id::{
+    BrokerId, LeaderEpoch, LogId, Offset, PartitionIndex, ProducerId, Ticket, Uuid,
+};
 use klamm_protocol::topic::name::TRANSACTIONS_TOPIC;
 use klamm_protocol::wire::api::fetch::PartitionData;
 use klamm_protocol::{Request, Response};
@@ -79,7 +82,8 @@ const MIN_ISR: &str = "min.insync.replicas";
 const IMAGES_COMPARED_UP_TO: usize = 100_000;
 
 /// What was last seen of a replica: while that stays the same, there is nothing to look at.
-type Fingerprint = (Offset, Offset, Offset, Offset, Option<(LeaderEpoch, i32, u64)>, Option<Offset>);
+type Fingerprint =
+    (Offset, Offset, Offset, Offset, Option<(LeaderEpoch, i32, u64)>, Option<Offset>);
 
 /// A partition that a node leads.
 #[derive(Debug)]
@@ -118,7 +122,8 @@ struct Seen {
     deleting: SortedMap<Ticket, (PartitionId, Replica)>,
     applied: Offset,
     configs: configs::Expected,
-    /// It lost what was durable. The registration of a process that began since then says so; one of a process before may still be decided.
+    /// It lost what was durable. The registration of a process that began since then says so; one
+    /// of a process before may still be decided.
     has_lost: bool,
     /// It has started on an earlier copy of its disks.
     has_old_disks: bool,
@@ -143,7 +148,8 @@ struct Seen {
     last_saves: handover::LastSaves,
     has_exited: bool,
     corruptions: Vec<corruption::Corruption>,
-    /// The logs that are re-replicated after corruption, each with the end of the committed records that it had.
+    /// The logs that are re-replicated after corruption, each with the end of the committed records
+    /// that it had.
     replacing: SortedMap<PartitionId, Offset>,
     /// Its current process, and the logs that this one has open.
     incarnation: Uuid,
@@ -169,7 +175,8 @@ pub struct Oracle {
     /// What was durable of the metadata log on disks that are lost.
     lost_disks: SortedMap<Voter, Offset>,
     producer_ids: producer_ids::ProducerIds,
-    /// No last replica has lost its producer snapshots, which are the only record of the producers of deleted batches.
+    /// No last replica has lost its producer snapshots, which are the only record of the producers
+    /// of deleted batches.
     keeps_producers: bool,
     /// One machine will lose the records that it has not synced.
     loses_page_cache: bool,
@@ -179,7 +186,8 @@ pub struct Oracle {
     /// The partitions of which corrupt files may have made a replica unusable.
     destroyed: BTreeSet<PartitionId>,
     access: access::Access,
-    /// The plan's properties of a broker. A node may run with a wrong file, and must not delete by it.
+    /// The plan's properties of a broker. A node may run with a wrong file, and must not delete by
+    /// it.
     correct_file: Option<klamm_config::Properties>,
     stores: store::Stores,
     coordinators: Option<Box<coordinators::Coordinators>>,
@@ -200,7 +208,8 @@ pub struct Oracle {
 }
 
 impl Oracle {
-    /// Nothing was seen yet of a cluster with these voters at first, whose brokers count appends as done by `durability`.
+    /// Nothing was seen yet of a cluster with these voters at first, whose brokers count appends as
+    /// done by `durability`.
     #[must_use]
     pub fn new(first_voters: BTreeSet<Voter>, durability: Durability) -> Self {
         Self {
@@ -243,8 +252,12 @@ impl Oracle {
         let has_lost = self.newest.1.brokers().contains_key(&BrokerId(node as i32));
         self.access.on_formatted(node);
         let before = self.nodes.insert(node, Seen { directory, has_lost, ..Seen::default() });
-        let metadata = before.as_ref().and_then(|seen| Some((seen.directory, seen.replicas.get(&View::METADATA)?)));
-        self.lost_disks.extend(metadata.map(|(lost, replica)| ((BrokerId(node as i32), lost), replica.durable)));
+        let metadata = before
+            .as_ref()
+            .and_then(|seen| Some((seen.directory, seen.replicas.get(&View::METADATA)?)));
+        self.lost_disks.extend(
+            metadata.map(|(lost, replica)| ((BrokerId(node as i32), lost), replica.durable)),
+        );
     }
 
     /// A node has lost these replicas, with the disk on which they lay.
@@ -309,13 +322,21 @@ impl Oracle {
         }
     }
 
-    // --- what a node does -----------------------------------------------------------------------------------------------------------------
+    // --- what a node does
+    // -----------------------------------------------------------------------------------------------------------------
 
     /// A node is about to get an input.
     pub(crate) fn input(&mut self, node: u32, input: &Input) {
         if let Input::Produce { conn, header, body, .. } = input {
-            return self
-                .input(node, &Input::Request { conn: *conn, header: header.clone(), body: body.clone().into(), batches: Vec::new() });
+            return self.input(
+                node,
+                &Input::Request {
+                    conn: *conn,
+                    header: header.clone(),
+                    body: body.clone().into(),
+                    batches: Vec::new(),
+                },
+            );
         }
         if let Input::Request { conn, header, body, .. } = input {
             self.access.on_request(node, *conn, header);
@@ -339,12 +360,17 @@ impl Oracle {
     }
 
     /// A node does something.
-    #[expect(clippy::wildcard_enum_match_arm, reason = "of all effects, those that say something of what must hold across nodes")]
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "of all effects, those that say something of what must hold across nodes"
+    )]
     pub(crate) fn on_effect(&mut self, node: u32, life: u64, view: View<'_>, effect: &Effect) {
         self.enter(node, life, view);
         if let Effect::Reply { conn, correlation, body, .. } = effect {
             self.access.on_response((node, *conn, *correlation), life, view, body);
-            self.rules.iter_mut().for_each(|rules| rules.on_response((node, *conn, *correlation), view, &self.newest.1, body));
+            self.rules.iter_mut().for_each(|rules| {
+                rules.on_response((node, *conn, *correlation), view, &self.newest.1, body)
+            });
         }
         self.rules.iter_mut().for_each(|rules| rules.on_effect(node, view, effect));
         self.features.on_effect(view, effect);
@@ -353,28 +379,42 @@ impl Oracle {
             self.on_exit(node);
         }
         match effect {
-            Effect::Close { conn, .. } => self.rules.iter_mut().for_each(|rules| rules.on_closed(node, *conn)),
+            Effect::Close { conn, .. } => {
+                self.rules.iter_mut().for_each(|rules| rules.on_closed(node, *conn))
+            }
             Effect::Note { text, .. } => {
                 self.see_note(node, text);
                 self.see_replacement_on_full_disk(node, view, text);
-                self.keeps_producers &= !text.contains("opening the log without producer snapshots");
+                self.keeps_producers &=
+                    !text.contains("opening the log without producer snapshots");
                 self.see_kept_log(node, view, text);
             }
             Effect::Store { ticket, op } => self.store(node, view, *ticket, op),
             Effect::Reply { body: Response::Fetch(fetch), .. } => {
                 clients::fetched(view, fetch).for_each(|verdict| self.judge(node, verdict));
             }
-            Effect::Reply { body: Response::FetchSnapshot(response), .. } => self.see_producers_sent(view, response),
-            Effect::Reply { body: Response::DeleteRecords(response), .. } => self.on_records_deleted(node, view, response),
+            Effect::Reply { body: Response::FetchSnapshot(response), .. } => {
+                self.see_producers_sent(view, response)
+            }
+            Effect::Reply { body: Response::DeleteRecords(response), .. } => {
+                self.on_records_deleted(node, view, response)
+            }
             Effect::Call { body: Request::BrokerRegistration(asked), .. } => {
                 let verdict = claims::registers(asked.previous_broker_epoch, self.seen(node).died);
                 self.judge(node, verdict);
             }
-            Effect::Call { body: Request::AssignReplicasToDirs(told), .. } => self.judge(node, claims::assigns(view, told)),
-            Effect::Call { body: Request::Fetch(fetch), .. } => self.judge(node, handover::check_fetch(fetch)),
-            Effect::Call { body: Request::WriteTxnMarkers(request), .. } => self.see_markers(node, view, request),
+            Effect::Call { body: Request::AssignReplicasToDirs(told), .. } => {
+                self.judge(node, claims::assigns(view, told))
+            }
+            Effect::Call { body: Request::Fetch(fetch), .. } => {
+                self.judge(node, handover::check_fetch(fetch))
+            }
+            Effect::Call { body: Request::WriteTxnMarkers(request), .. } => {
+                self.see_markers(node, view, request)
+            }
             Effect::Halt { why: Halt::Stopped } if !self.seen(node).has_failed => {
-                self.seen(node).stopped = view.partitions().filter_map(|p| Some((p.id, p.open_log()?.start()))).collect();
+                self.seen(node).stopped =
+                    view.partitions().filter_map(|p| Some((p.id, p.open_log()?.start()))).collect();
             }
             Effect::Reply { conn, correlation, body: Response::InitProducerId(given), .. } => {
                 let verdict = self.producer_ids.on_response((node, *conn, *correlation), given);
@@ -384,7 +424,10 @@ impl Oracle {
         }
     }
 
-    #[expect(clippy::wildcard_enum_match_arm, reason = "of all operations, those that change what a log holds")]
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "of all operations, those that change what a log holds"
+    )]
     fn store(&mut self, node: u32, view: View<'_>, ticket: Ticket, op: &StoreOp) {
         self.stores.on_issued(node, ticket, op);
         self.see_replacement(node, view, op);
@@ -420,16 +463,21 @@ impl Oracle {
                 }
             }
             StoreOp::Clean { log, until, terms, peers_cleaned, .. } => {
-                let verdict = self.see_cleaning(node, view, (ticket, *log), (*until, *peers_cleaned), terms);
+                let verdict =
+                    self.see_cleaning(node, view, (ticket, *log), (*until, *peers_cleaned), terms);
                 self.judge(node, verdict);
             }
             StoreOp::Truncate { log, to } => {
-                if let Some(replica) = view.by_log(*log).and_then(|partition| seen.replicas.get_mut(&partition.id)) {
+                if let Some(replica) =
+                    view.by_log(*log).and_then(|partition| seen.replicas.get_mut(&partition.id))
+                {
                     replica.cut(*to);
                 }
             }
             StoreOp::Restart { log, at } => {
-                if let Some(replica) = view.by_log(*log).and_then(|partition| seen.replicas.get_mut(&partition.id)) {
+                if let Some(replica) =
+                    view.by_log(*log).and_then(|partition| seen.replicas.get_mut(&partition.id))
+                {
                     replica.restart(*at);
                     let partition = view.by_log(*log).expect("found above");
                     seen.stopped.remove(&partition.id);
@@ -438,7 +486,9 @@ impl Oracle {
             }
             StoreOp::Delete { log, .. } => {
                 // Of a replica that has moved to another directory the old log goes.
-                let has_moved = |id: &PartitionId| view.partitions().any(|partition| partition.id == *id && partition.log != *log);
+                let has_moved = |id: &PartitionId| {
+                    view.partitions().any(|partition| partition.id == *id && partition.log != *log)
+                };
                 if let Some(id) = seen.logs.remove(log).filter(|id| !has_moved(id)) {
                     seen.fingerprints.remove(&id);
                     if let Some(replica) = seen.replicas.remove(&id) {
@@ -453,7 +503,8 @@ impl Oracle {
             }
             StoreOp::Save { dir, name, .. } => {
                 seen.last_saves.on_issued(view, ticket, *dir, name);
-                seen.snapshots.extend(epochs::Snapshot::of(view, *dir, name).map(|it| (ticket, it)));
+                seen.snapshots
+                    .extend(epochs::Snapshot::of(view, *dir, name).map(|it| (ticket, it)));
                 seen.switches.extend(copies::Switch::of(view, *dir, name).map(|it| (ticket, it)));
             }
             _ => {}
@@ -469,7 +520,12 @@ impl Oracle {
         if is_ok {
             seen.deleting.remove(&ticket);
         }
-        if let Some(replica) = seen.restarting.remove(&ticket).filter(|_| is_ok).and_then(|id| seen.replicas.get_mut(&id)) {
+        if let Some(replica) = seen
+            .restarting
+            .remove(&ticket)
+            .filter(|_| is_ok)
+            .and_then(|id| seen.replicas.get_mut(&id))
+        {
             replica.former = None;
         }
         if let Some(election) = seen.saving.remove(&ticket).filter(|_| is_ok) {
@@ -477,11 +533,19 @@ impl Oracle {
         }
     }
 
-    /// A node has recovered from this disk. A vote counts that is durable there, though the process that saved it did not live to hear of that.
+    /// A node has recovered from this disk. A vote counts that is durable there, though the process
+    /// that saved it did not live to hear of that.
     pub fn opened(&mut self, node: u32, disk: &Disk) {
         let corrupt = corruption::ESSENTIAL_FILES.into_iter().find(|path| disk.is_spoilt(path));
-        self.judge(node, corrupt.map_or(Ok(()), |path| Err(format!("started with a corrupt state file [{path}]"))));
-        if let Some(Ok(election)) = disk.durable_content(ELECTION_FILE).map(|file| Election::decode(&String::from_utf8_lossy(&file))) {
+        self.judge(
+            node,
+            corrupt
+                .map_or(Ok(()), |path| Err(format!("started with a corrupt state file [{path}]"))),
+        );
+        if let Some(Ok(election)) = disk
+            .durable_content(ELECTION_FILE)
+            .map(|file| Election::decode(&String::from_utf8_lossy(&file)))
+        {
             self.see_election(node, election);
         }
     }
@@ -492,14 +556,20 @@ impl Oracle {
         self.judge(node, risen);
         if let Some(voted) = election.voted {
             let verdict = self.votes.give((directory, election.epoch), voted).map_err(|_| {
-                let first = show::or_none(self.votes.get(&(directory, election.epoch)).map(show::voter));
-                format!("voted twice in quorum epoch {}: for [{first}], then for [{}]", election.epoch, show::voter(&voted))
+                let first =
+                    show::or_none(self.votes.get(&(directory, election.epoch)).map(show::voter));
+                format!(
+                    "voted twice in quorum epoch {}: for [{first}], then for [{}]",
+                    election.epoch,
+                    show::voter(&voted)
+                )
             });
             self.judge(node, verdict);
         }
     }
 
-    // --- what a node shows ----------------------------------------------------------------------------------------------------------------
+    // --- what a node shows
+    // ----------------------------------------------------------------------------------------------------------------
 
     /// A new process numbers its logs anew, and does something before it shows anything.
     fn enter(&mut self, node: u32, life: u64, view: View<'_>) {
@@ -525,7 +595,8 @@ impl Oracle {
             seen.applied = Offset(-1);
             (seen.has_failed, seen.has_exited) = (false, false);
             seen.last_saves = handover::LastSaves::default();
-            // It died before they were gone. It finds them, and takes them up until it has read again that they are to go.
+            // It died before they were gone. It finds them, and takes them up until it has read
+            // again that they are to go.
             for (id, replica) in std::mem::take(&mut seen.deleting).into_values() {
                 seen.replicas.entry(id).or_insert(replica);
             }
@@ -535,7 +606,8 @@ impl Oracle {
         }
     }
 
-    /// Whether this may tell that more is committed than any leader was seen to know: its log may be offline before the event is over.
+    /// Whether this may tell that more is committed than any leader was seen to know: its log may
+    /// be offline before the event is over.
     #[must_use]
     pub(crate) fn tells_news(&self, answer: &Response) -> bool {
         let Response::Fetch(answer) = answer else { return true };
@@ -543,7 +615,10 @@ impl Oracle {
             let known = self.truths.get(&PartitionId { topic, index: data.partition_index });
             known.is_some_and(|known| data.high_watermark > known.high)
         };
-        answer.responses.iter().any(|topic| topic.partitions.iter().any(|data| is_more(topic.topic_id, data)))
+        answer
+            .responses
+            .iter()
+            .any(|topic| topic.partitions.iter().any(|data| is_more(topic.topic_id, data)))
     }
 
     /// An event of a node is over: what it shows now, of the replicas that it may have changed.
@@ -558,7 +633,9 @@ impl Oracle {
         let applied = view.applied();
         if std::mem::replace(&mut self.seen(node).applied, applied) != applied {
             self.access.on_applied(node, applied);
-            let verdict = self.see_image(node, applied, view.image()).and_then(|()| self.see_configs(node, view));
+            let verdict = self
+                .see_image(node, applied, view.image())
+                .and_then(|()| self.see_configs(node, view));
             self.judge(node, verdict);
         }
         for partition in view.touched() {
@@ -573,21 +650,37 @@ impl Oracle {
             let before = seen.fingerprints.insert(partition.id, fingerprint);
             if before != Some(fingerprint) {
                 seen.logs.insert(partition.log, partition.id);
-                if let Some(start) = fingerprint.5.filter(|_| before.is_none_or(|before| before.5 != fingerprint.5)) {
+                if let Some(start) =
+                    fingerprint.5.filter(|_| before.is_none_or(|before| before.5 != fingerprint.5))
+                {
                     self.reference.on_log_start(node, partition.id, start);
                 } else if before.is_none() {
                     self.reference.on_local_start(node, partition.id, fingerprint.0);
                 }
-                // It may have led, learned what is committed, and stepped down within one event, and even have been elected in that one.
-                let led =
-                    partition.leader().is_some() || before.is_some_and(|(.., leads, _)| leads.is_some()) || view.was_elected(partition.id);
-                let kept_leading = before.and_then(|it| it.4).zip(fingerprint.4).is_some_and(|(before, now)| before.0 == now.0);
-                let verdict = if kept_leading { self.see_log_start(node, view, partition, fingerprint.0) } else { Ok(()) };
-                let verdict = verdict.and(self.see_local_start(view, partition, fingerprint.0)).and(self.see(node, view, partition, led));
+                // It may have led, learned what is committed, and stepped down within one event,
+                // and even have been elected in that one.
+                let led = partition.leader().is_some()
+                    || before.is_some_and(|(.., leads, _)| leads.is_some())
+                    || view.was_elected(partition.id);
+                let kept_leading = before
+                    .and_then(|it| it.4)
+                    .zip(fingerprint.4)
+                    .is_some_and(|(before, now)| before.0 == now.0);
+                let verdict = if kept_leading {
+                    self.see_log_start(node, view, partition, fingerprint.0)
+                } else {
+                    Ok(())
+                };
+                let verdict = verdict
+                    .and(self.see_local_start(view, partition, fingerprint.0))
+                    .and(self.see(node, view, partition, led));
                 self.judge(node, verdict.map_err(|what| format!("{}: {what}", partition.folder())));
             }
         }
-        self.found.extend(self.access.judge(self.truths.get(&View::METADATA).map_or(Offset::ZERO, |truth| truth.high)));
+        self.found.extend(
+            self.access
+                .judge(self.truths.get(&View::METADATA).map_or(Offset::ZERO, |truth| truth.high)),
+        );
         self.check_coordinators(node, |it, oracle| it.on_settled(oracle, node, view));
         if let Some(epoch) = view.quorum_led() {
             let is_new = self.quorum_leaders.get(&epoch).is_none();
@@ -605,17 +698,26 @@ impl Oracle {
         }
     }
 
-    /// Of a topic that allows an unclean election, committed records may be lost with its leader; and where an operator had one.
+    /// Of a topic that allows an unclean election, committed records may be lost with its leader;
+    /// and where an operator had one.
     fn may_lose(&self, image: &Image, id: PartitionId) -> bool {
         if self.given_up.contains(&id) {
             return true;
         }
         let topic = image.topic_by_id(id.topic);
-        let setting = topic.and_then(|topic| image.properties(&Resource::topic(&topic.name)).get("unclean.leader.election.enable"));
+        let setting = topic.and_then(|topic| {
+            image.properties(&Resource::topic(&topic.name)).get("unclean.leader.election.enable")
+        });
         setting.is_some_and(|value| value == "true")
     }
 
-    fn see<'a>(&mut self, node: u32, view: View<'a>, partition: &'a Partition, led: bool) -> Verdict {
+    fn see<'a>(
+        &mut self,
+        node: u32,
+        view: View<'a>,
+        partition: &'a Partition,
+        led: bool,
+    ) -> Verdict {
         let (id, high) = (partition.id, partition.high());
         let log = view.log(partition).expect("looked at above");
         let committed = self.truths.get(&id).map_or(Offset::ZERO, |truth| truth.high);
@@ -626,21 +728,40 @@ impl Oracle {
         let seen = self.seen(node);
         seen.missing.remove(&id);
         let has_lost = seen.has_lost;
-        if let Some(start) = seen.stopped.remove(&id).filter(|start| log.start() < *start && !has_lost && !seen.lost.contains(&id)) {
-            return Err(format!("the log start offset is {}, but was {start} at the clean shutdown", log.start()));
+        if let Some(start) = seen
+            .stopped
+            .remove(&id)
+            .filter(|start| log.start() < *start && !has_lost && !seen.lost.contains(&id))
+        {
+            return Err(format!(
+                "the log start offset is {}, but was {start} at the clean shutdown",
+                log.start()
+            ));
         }
         let replica = seen.replicas.entry(id).or_default();
         let (before, known, high_before) = (replica.durable, replica.end, replica.high);
         replica.see(log, has_lost)?;
         // What could not be written is taken back, and its offsets are given anew.
         let replica = &self.nodes[&node].replicas[&id];
-        for (base, held) in replica.content.range(before..).take_while(|(_, held)| held.next <= replica.durable) {
+        for (base, held) in
+            replica.content.range(before..).take_while(|(_, held)| held.next <= replica.durable)
+        {
             let given = self.batches.entry((id, held.epoch)).or_default();
             match given.get(base) {
                 None => given.insert(*base, held.crc),
                 // What was fetched of a compacted log may be what a cleaner has left of the batch.
-                Some(crc) if *crc == held.crc || self.truths.get(&id).is_some_and(|truth| truth.has_whole(*base, held)) => {}
-                Some(crc) => return Err(format!("offset {base} was durable as a batch with checksum {crc}, but now holds [{held}]")),
+                Some(crc)
+                    if *crc == held.crc
+                        || self
+                            .truths
+                            .get(&id)
+                            .is_some_and(|truth| truth.has_whole(*base, held)) => {}
+                Some(crc) => {
+                    return Err(format!(
+                        "offset {base} was durable as a batch with checksum {crc}, but now holds \
+                         [{held}]"
+                    ));
+                }
             }
         }
         let is_metadata = id == View::METADATA;
@@ -668,8 +789,15 @@ impl Oracle {
         if high > committed && !is_metadata { self.see_candidates(id) } else { Ok(()) }
     }
 
-    /// A replica counts everything below `high` as committed. What is new of that the reference model takes in.
-    fn see_committed(&mut self, node: u32, partition: &Partition, high: Offset, led: bool) -> Verdict {
+    /// A replica counts everything below `high` as committed. What is new of that the reference
+    /// model takes in.
+    fn see_committed(
+        &mut self,
+        node: u32,
+        partition: &Partition,
+        high: Offset,
+        led: bool,
+    ) -> Verdict {
         let replica = self.nodes.entry(node).or_default().replicas.entry(partition.id).or_default();
         let truth = self.truths.entry(partition.id).or_default();
         if Kind::of(partition) == Kind::Compacted {
@@ -678,20 +806,35 @@ impl Oracle {
         let before = truth.high;
         truth.compare(replica, high, led)?;
         replica.catch_up.on_replicated(high.min(replica.durable));
-        let committed = || truth.content.range(before..).filter_map(|(_, held)| held.batch.as_ref());
+        let committed =
+            || truth.content.range(before..).filter_map(|(_, held)| held.batch.as_ref());
         if partition.id == View::METADATA {
             committed().for_each(|batch| self.access.on_committed(batch));
         }
         self.coordinators.iter_mut().for_each(|it| it.on_changed(node, partition, committed()));
         // To the model, the logs of the transaction and share coordinators are like any other.
-        let owner = if matches!(&*partition.topic, TRANSACTIONS_TOPIC | SHARE_STATE) { Owner::Clients } else { partition.owner };
+        let owner = if matches!(&*partition.topic, TRANSACTIONS_TOPIC | SHARE_STATE) {
+            Owner::Clients
+        } else {
+            partition.owner
+        };
         committed().try_for_each(|batch| self.reference.commit(partition.id, owner, batch))
     }
 
-    fn see_leader(&mut self, node: u32, partition: &Partition, leader: &Leader, isr: &Isr) -> Verdict {
+    fn see_leader(
+        &mut self,
+        node: u32,
+        partition: &Partition,
+        leader: &Leader,
+        isr: &Isr,
+    ) -> Verdict {
         let id = partition.id;
         self.leaders.give((id, leader.epoch), node).map_err(|_| {
-            format!("two leaders in epoch {}: {} and {node}", leader.epoch, show::or_none(self.leaders.get(&(id, leader.epoch))))
+            format!(
+                "two leaders in epoch {}: {} and {node}",
+                leader.epoch,
+                show::or_none(self.leaders.get(&(id, leader.epoch)))
+            )
         })?;
         let (epoch, now) = (leader.epoch, self.reference.now());
         let anew = || Led { epoch, since: now, counted: BTreeSet::new(), is_below_min: false };
@@ -705,34 +848,53 @@ impl Oracle {
         self.see_counted(id)?;
         // Whoever the controller has put out meanwhile does not count any more.
         let decided = self.newest.1.partition(id);
-        let members = isr.confirmed().iter().filter(|member| decided.is_some_and(|decided| decided.isr.contains(member)));
-        // Nor does who has given up its log, by leave of the controller, which refuses now what its leader proposed before.
-        let gives_up = |member: &&BrokerId| decided.and_then(|decided| decided.directory(**member)) == Some(directory::LOST);
+        let members = isr
+            .confirmed()
+            .iter()
+            .filter(|member| decided.is_some_and(|decided| decided.isr.contains(member)));
+        // Nor does who has given up its log, by leave of the controller, which refuses now what its
+        // leader proposed before.
+        let gives_up = |member: &&BrokerId| {
+            decided.and_then(|decided| decided.directory(**member)) == Some(directory::LOST)
+        };
         // And what a leader proposes that is none any more is refused.
-        let proposed = isr.proposed().filter(|_| decided.is_some_and(|decided| decided.leader_epoch == leader.epoch));
-        // Nor can a leader know at once that whom it proposes has come back with less: the controller refuses what names the former life (KIP-903).
+        let proposed = isr
+            .proposed()
+            .filter(|_| decided.is_some_and(|decided| decided.leader_epoch == leader.epoch));
+        // Nor can a leader know at once that whom it proposes has come back with less: the
+        // controller refuses what names the former life (KIP-903).
         let is_void = |member: &BrokerId| names_former_life(&self.newest.1, isr, *member);
-        let is_out = |member: &BrokerId| isr.confirmed().contains(member) || gives_up(&member) || is_void(member);
+        let is_out = |member: &BrokerId| {
+            isr.confirmed().contains(member) || gives_up(&member) || is_void(member)
+        };
         let joining = proposed.into_iter().flatten().filter(|member| !is_out(member));
         let all = members.chain(joining).copied();
-        invariant::committed_by_all(leader.high(), all.filter_map(|member| Some((member, self.end_of(member, id)?))))
+        invariant::committed_by_all(
+            leader.high(),
+            all.filter_map(|member| Some((member, self.end_of(member, id)?))),
+        )
     }
 
     /// Whom the controller has in sync, as far as anybody knows, counts for the leader.
     fn see_counted(&self, id: PartitionId) -> Verdict {
         let Some(decided) = self.newest.1.partition(id) else { return Ok(()) };
-        let leader = decided.leader.and_then(|leader| self.nodes.get(&u32::try_from(leader.0).ok()?));
+        let leader =
+            decided.leader.and_then(|leader| self.nodes.get(&u32::try_from(leader.0).ok()?));
         match leader.and_then(|seen| seen.led.get(&id)) {
-            Some(led) if led.epoch == decided.leader_epoch => invariant::counts_for_leader(&decided.isr, &led.counted),
+            Some(led) if led.epoch == decided.leader_epoch => {
+                invariant::counts_for_leader(&decided.isr, &led.counted)
+            }
             Some(_) | None => Ok(()),
         }
     }
 
     /// The durable end of a replica of which something may be expected.
     fn end_of(&self, member: BrokerId, id: PartitionId) -> Option<Offset> {
-        let is_replica = self.newest.1.partition(id).is_some_and(|decided| decided.replicas.contains(&member));
+        let is_replica =
+            self.newest.1.partition(id).is_some_and(|decided| decided.replicas.contains(&member));
         let seen = self.nodes.get(&u32::try_from(member.0).ok()?)?;
-        let replica = seen.replicas.get(&id).filter(|_| is_replica && !self.has_lost(member, seen, id))?;
+        let replica =
+            seen.replicas.get(&id).filter(|_| is_replica && !self.has_lost(member, seen, id))?;
         Some(replica.durable)
     }
 
@@ -743,10 +905,18 @@ impl Oracle {
             || (lay_on_lost_disk && self.names_lost_disk(member, seen))
     }
 
-    /// Whether the process that is registered names a lost disk, since it could not open the new one and took it for that (adr/0006).
+    /// Whether the process that is registered names a lost disk, since it could not open the new
+    /// one and took it for that (adr/0006).
     fn names_lost_disk(&self, member: BrokerId, seen: &Seen) -> bool {
-        let registered = self.newest.1.brokers().get(&member).filter(|broker| seen.mistaken.contains(&broker.incarnation));
-        registered.is_some_and(|broker| broker.directories.iter().any(|dir| seen.lost_directories.contains(dir)))
+        let registered = self
+            .newest
+            .1
+            .brokers()
+            .get(&member)
+            .filter(|broker| seen.mistaken.contains(&broker.incarnation));
+        registered.is_some_and(|broker| {
+            broker.directories.iter().any(|dir| seen.lost_directories.contains(dir))
+        })
     }
 
     fn is_yet_to_tell(&self, member: BrokerId, seen: &Seen) -> bool {
@@ -760,9 +930,9 @@ impl Oracle {
         if stride == 1 || (applied.0 % stride == 0 && node.is_multiple_of(16)) {
             let mut hasher = crate::world::trace::Trace::default();
             image.hash(&mut hasher);
-            self.images
-                .give(applied, hasher.finish())
-                .map_err(|_| format!("the metadata image at offset {applied} differs between nodes"))?;
+            self.images.give(applied, hasher.finish()).map_err(|_| {
+                format!("the metadata image at offset {applied} differs between nodes")
+            })?;
         }
         if applied <= self.newest.0 {
             return Ok(());
@@ -770,19 +940,34 @@ impl Oracle {
         for (id, broker) in image.brokers() {
             self.registrations.reach(id.0, broker.epoch)?;
         }
-        let is_orphan = |of: &&Resource| of.kind == ResourceKind::Topic && image.topic(&of.name).is_none();
+        let is_orphan =
+            |of: &&Resource| of.kind == ResourceKind::Topic && image.topic(&of.name).is_none();
         if let Some(of) = image.configured().find(is_orphan) {
-            return Err(format!("topic {} has configuration overrides, but does not exist", of.name));
+            return Err(format!(
+                "topic {} has configuration overrides, but does not exist",
+                of.name
+            ));
         }
         let before = std::mem::replace(&mut self.newest, (applied, image.clone())).1;
         self.rules.iter_mut().for_each(|rules| rules.on_metadata(&before, image));
         self.features.on_metadata(&before, image);
         let mut changed: Vec<_> = image.changed_topics(&before).collect();
-        if before.counts().0 + changed.iter().filter(|topic| before.topic_by_id(topic.id).is_none()).count() != image.counts().0 {
-            self.deleted.extend(before.topics().filter(|topic| image.topic_by_id(topic.id).is_none()).map(|topic| topic.name.to_string()));
+        if before.counts().0
+            + changed.iter().filter(|topic| before.topic_by_id(topic.id).is_none()).count()
+            != image.counts().0
+        {
+            self.deleted.extend(
+                before
+                    .topics()
+                    .filter(|topic| image.topic_by_id(topic.id).is_none())
+                    .map(|topic| topic.name.to_string()),
+            );
         }
-        let is_reconfigured = |of: &Resource| image.properties(of).get(MIN_ISR) != before.properties(of).get(MIN_ISR);
-        if image.has_elr() != before.has_elr() || image.configured().chain(before.configured()).any(is_reconfigured) {
+        let is_reconfigured =
+            |of: &Resource| image.properties(of).get(MIN_ISR) != before.properties(of).get(MIN_ISR);
+        if image.has_elr() != before.has_elr()
+            || image.configured().chain(before.configured()).any(is_reconfigured)
+        {
             changed = image.topics().collect();
         }
         for topic in changed {
@@ -795,19 +980,40 @@ impl Oracle {
                     continue;
                 }
                 let words = |what| format!("{}-{index}: {what}", topic.name);
-                let both = [&before, image].into_iter().filter_map(|of| of.topic_by_id(topic.id)).flat_map(|of| &of.partitions);
-                let fewest = both.filter(|(other, _)| *other != index).map(|(_, other)| other.replicas.len()).min();
-                if former.is_none() && fewest.is_some_and(|fewest| decided.replicas.len() < fewest) {
-                    return Err(words("the partition was created with fewer replicas than the topic's other partitions".to_owned()));
+                let both = [&before, image]
+                    .into_iter()
+                    .filter_map(|of| of.topic_by_id(topic.id))
+                    .flat_map(|of| &of.partitions);
+                let fewest = both
+                    .filter(|(other, _)| *other != index)
+                    .map(|(_, other)| other.replicas.len())
+                    .min();
+                if former.is_none() && fewest.is_some_and(|fewest| decided.replicas.len() < fewest)
+                {
+                    return Err(words(
+                        "the partition was created with fewer replicas than the topic's other \
+                         partitions"
+                            .to_owned(),
+                    ));
                 }
-                former.map_or(Ok(()), |former| invariant::succession(former, decided)).map_err(words)?;
                 former
-                    .map_or(Ok(()), |it| self.see_recorded_start(&topic.name, id, &it.tiered_start, &decided.tiered_start))
+                    .map_or(Ok(()), |former| invariant::succession(former, decided))
+                    .map_err(words)?;
+                former
+                    .map_or(Ok(()), |it| {
+                        self.see_recorded_start(
+                            &topic.name,
+                            id,
+                            &it.tiered_start,
+                            &decided.tiered_start,
+                        )
+                    })
                     .map_err(words)?;
                 if is_min_unchanged {
                     self.check_written_off((&before, image), &topic.name, id).map_err(words)?;
                 }
-                let min = min.filter(|_| former.is_some_and(|former| must_be_confirmed(former, decided)));
+                let min =
+                    min.filter(|_| former.is_some_and(|former| must_be_confirmed(former, decided)));
                 invariant::partition(decided, min, |id| image.is_active(id)).map_err(words)?;
                 self.see_candidates(id).map_err(words)?;
                 self.see_counted(id).map_err(words)?;
@@ -819,14 +1025,21 @@ impl Oracle {
     /// Whoever may be elected holds everything that is committed.
     fn see_candidates(&self, id: PartitionId) -> Verdict {
         let image = &self.newest.1;
-        let Some(decided) = image.partition(id).filter(|_| !self.may_lose(image, id)) else { return Ok(()) };
+        let Some(decided) = image.partition(id).filter(|_| !self.may_lose(image, id)) else {
+            return Ok(());
+        };
         let Decided { isr, elr, .. } = decided;
         let Some(truth) = self.truths.get(&id) else { return Ok(()) };
         let none = Replica::default();
         for member in isr.iter().chain(elr) {
-            let Some(seen) = u32::try_from(member.0).ok().and_then(|node| self.nodes.get(&node)) else { continue };
+            let Some(seen) = u32::try_from(member.0).ok().and_then(|node| self.nodes.get(&node))
+            else {
+                continue;
+            };
             // What lay in a directory that its broker has no more cannot be elected.
-            if self.has_lost(*member, seen, id) || (seen.lost.contains(&id) && !is_at_hand(image, decided, *member)) {
+            if self.has_lost(*member, seen, id)
+                || (seen.lost.contains(&id) && !is_at_hand(image, decided, *member))
+            {
                 continue;
             }
             // It is elected only if no other member has a longer log.
@@ -834,15 +1047,24 @@ impl Oracle {
                 continue;
             }
             let replica = seen.replicas.get(&id).unwrap_or(&none);
-            let held = truth.is_held_by(replica).and_then(|()| invariant::placed(decided, *member, truth.high));
-            held.map_err(|what| format!("broker {member} is electable (ISR {}, ELR {}): {what}", show::list(isr), show::list(elr)))?;
+            let held = truth
+                .is_held_by(replica)
+                .and_then(|()| invariant::placed(decided, *member, truth.high));
+            held.map_err(|what| {
+                format!(
+                    "broker {member} is electable (ISR {}, ELR {}): {what}",
+                    show::list(isr),
+                    show::list(elr)
+                )
+            })?;
         }
         Ok(())
     }
 }
 
-/// Whether a sufficient ISR must have an empty ELR after this step: the leader expanded the ISR, or only `min.insync.replicas` changed. After a change
-/// by the controller the ELR stays until the leader confirms the ISR, and `see_candidates` checks that nothing is committed without it.
+/// Whether a sufficient ISR must have an empty ELR after this step: the leader expanded the ISR, or
+/// only `min.insync.replicas` changed. After a change by the controller the ELR stays until the
+/// leader confirms the ISR, and `see_candidates` checks that nothing is committed without it.
 fn must_be_confirmed(before: &Decided, after: &Decided) -> bool {
     let is_expanded = before.leader == after.leader && before.isr.len() < after.isr.len();
     before == after || (is_expanded && after.partition_epoch == before.partition_epoch + 1)
@@ -850,7 +1072,10 @@ fn must_be_confirmed(before: &Decided, after: &Decided) -> bool {
 
 /// Whether a leader proposes a broker by a registration that is not its last one.
 fn names_former_life(image: &Image, isr: &Isr, member: BrokerId) -> bool {
-    image.brokers().get(&member).is_some_and(|broker| (0..broker.epoch).contains(&isr.proposed_epoch(member)))
+    image
+        .brokers()
+        .get(&member)
+        .is_some_and(|broker| (0..broker.epoch).contains(&isr.proposed_epoch(member)))
 }
 
 /// Whether a replica lies in a directory that its broker has, as far as the metadata know.
@@ -868,9 +1093,18 @@ fn fingerprint<'a>(view: View<'a>, partition: &'a Partition) -> Option<Fingerpri
     let log = view.log(partition)?;
     let leads = partition.leader().map(|leader| {
         let with = |all: u64, member: &BrokerId| all | 1 << (member.0 % 32);
-        let asks = |isr: &Isr| isr.counting().fold(0, with) << 32 | isr.proposed().into_iter().flatten().fold(0, with);
+        let asks = |isr: &Isr| {
+            isr.counting().fold(0, with) << 32 | isr.proposed().into_iter().flatten().fold(0, with)
+        };
         let isr = leader.isr().map_or((0, 0), |isr| (isr.partition_epoch(), asks(isr)));
         (leader.epoch, isr.0, isr.1)
     });
-    Some((log.start(), log.end(), log.durable(), partition.high(), leads, view.log_start(partition)))
+    Some((
+        log.start(),
+        log.end(),
+        log.durable(),
+        partition.high(),
+        leads,
+        view.log_start(partition),
+    ))
 }

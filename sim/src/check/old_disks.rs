@@ -1,4 +1,5 @@
-//! What the oracle knows of a node whose disks are replaced by an earlier copy, and when the cluster can be expected to survive that.
+//! What the oracle knows of a node whose disks are replaced by an earlier copy, and when the
+//! cluster can be expected to survive that.
 
 use super::replica::Replica;
 use super::{Oracle, Seen};
@@ -15,7 +16,11 @@ impl Oracle {
     pub(crate) fn on_disks_copied(&self, node: u32) -> CopiedReplicas {
         let seen = &self.nodes[&node];
         let deleting = seen.deleting.values().cloned();
-        CopiedReplicas(deleting.chain(seen.replicas.iter().map(|(id, replica)| (*id, replica.clone()))).collect())
+        CopiedReplicas(
+            deleting
+                .chain(seen.replicas.iter().map(|(id, replica)| (*id, replica.clone())))
+                .collect(),
+        )
     }
 
     /// The node is down, and keeps its directory ids.
@@ -28,28 +33,46 @@ impl Oracle {
         seen.has_old_disks = true;
     }
 
-    /// Whether nothing rests on these nodes alone: another node is eligible for each of their partitions, and the other voters know all that they
-    /// have promised in the quorum.
+    /// Whether nothing rests on these nodes alone: another node is eligible for each of their
+    /// partitions, and the other voters know all that they have promised in the quorum.
     pub(crate) fn can_roll_back(&self, nodes: &[u32]) -> bool {
         let image = &self.newest.1;
         let is_victim = |id: &BrokerId| nodes.contains(&(id.0 as u32));
-        let mut partitions = image.topics().flat_map(|topic| topic.partitions.iter().map(|(index, state)| (topic.id, *index, state)));
-        let are_held = partitions.all(|(topic, index, state)| {
-            let has_other = state.isr.iter().chain(&state.elr).any(|id| !is_victim(id) && !state.removing.contains(id));
-            has_other || !state.replicas.iter().any(is_victim) || self.may_lose(image, PartitionId { topic, index })
+        let mut partitions = image.topics().flat_map(|topic| {
+            topic.partitions.iter().map(|(index, state)| (topic.id, *index, state))
         });
-        let (victims, others): (Vec<_>, Vec<_>) = self.first_voters.iter().map(|(id, _)| *id).partition(is_victim);
-        let knows =
-            |other: &BrokerId, victim: &BrokerId| self.knows_promises_of(&self.nodes[&(other.0 as u32)], &self.nodes[&(victim.0 as u32)]);
-        are_held && victims.iter().all(|victim| !others.is_empty() && others.iter().all(|other| knows(other, victim)))
+        let are_held = partitions.all(|(topic, index, state)| {
+            let has_other = state
+                .isr
+                .iter()
+                .chain(&state.elr)
+                .any(|id| !is_victim(id) && !state.removing.contains(id));
+            has_other
+                || !state.replicas.iter().any(is_victim)
+                || self.may_lose(image, PartitionId { topic, index })
+        });
+        let (victims, others): (Vec<_>, Vec<_>) =
+            self.first_voters.iter().map(|(id, _)| *id).partition(is_victim);
+        let knows = |other: &BrokerId, victim: &BrokerId| {
+            self.knows_promises_of(&self.nodes[&(other.0 as u32)], &self.nodes[&(victim.0 as u32)])
+        };
+        are_held
+            && victims
+                .iter()
+                .all(|victim| !others.is_empty() && others.iter().all(|other| knows(other, victim)))
     }
 
     fn knows_promises_of(&self, other: &Seen, victim: &Seen) -> bool {
         let high = self.truths.get(&View::METADATA).map_or(Offset::ZERO, |truth| truth.high);
         let log = |seen: &Seen| {
-            seen.replicas.get(&View::METADATA).map_or((Offset::ZERO, Offset::ZERO), |it| (it.compared.min(it.durable), it.end))
+            seen.replicas
+                .get(&View::METADATA)
+                .map_or((Offset::ZERO, Offset::ZERO), |it| (it.compared.min(it.durable), it.end))
         };
-        let is_elected = self.voter_epochs.get(&other.directory).is_some_and(|epoch| self.quorum_leaders.keys().any(|led| led.0 == *epoch));
+        let is_elected = self
+            .voter_epochs
+            .get(&other.directory)
+            .is_some_and(|epoch| self.quorum_leaders.keys().any(|led| led.0 == *epoch));
         log(other).0 >= high.max(log(victim).1)
             && is_elected
             && victim.saving.is_empty()

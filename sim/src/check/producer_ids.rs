@@ -1,4 +1,5 @@
-//! A producer id is assigned once: to one idempotent producer, or to one transactional id. Each new instance of that gets an epoch of its own.
+//! A producer id is assigned once: to one idempotent producer, or to one transactional id. Each new
+//! instance of that gets an epoch of its own.
 
 use klamm_metadata::invariant::{Given, Verdict};
 use klamm_protocol::collections::SortedMap;
@@ -10,7 +11,8 @@ pub(super) type Call = (u32, ConnId, CorrelationId);
 
 #[derive(Debug)]
 pub(super) struct ProducerIds {
-    /// The transactional id of each pending request that has one, and whether it starts a new instance.
+    /// The transactional id of each pending request that has one, and whether it starts a new
+    /// instance.
     pending: SortedMap<Call, (String, bool)>,
     /// The node that assigned each id.
     ids: Given<i64, u32>,
@@ -21,24 +23,45 @@ pub(super) struct ProducerIds {
 
 impl ProducerIds {
     pub(super) fn new() -> Self {
-        Self { pending: SortedMap::new(), ids: Given::new("producer id"), owners: SortedMap::new(), epochs: SortedMap::new() }
+        Self {
+            pending: SortedMap::new(),
+            ids: Given::new("producer id"),
+            owners: SortedMap::new(),
+            epochs: SortedMap::new(),
+        }
     }
 
     pub(super) fn on_request(&mut self, call: Call, request: &InitProducerIdRequest) {
         self.pending.remove(&call);
-        self.pending.extend(request.transactional_id.clone().map(|id| (call, (id, request.producer_id == ProducerId::NONE))));
+        self.pending.extend(
+            request
+                .transactional_id
+                .clone()
+                .map(|id| (call, (id, request.producer_id == ProducerId::NONE))),
+        );
     }
 
-    pub(super) fn on_response(&mut self, call @ (node, ..): Call, response: &InitProducerIdResponse) -> Verdict {
+    pub(super) fn on_response(
+        &mut self,
+        call @ (node, ..): Call,
+        response: &InitProducerIdResponse,
+    ) -> Verdict {
         let (pending, id) = (self.pending.remove(&call), response.producer_id);
         if !response.error_code.is_none() {
             return Ok(());
         }
         let Some((owner, is_new_instance)) = pending else { return self.ids.give_once(id.0, node) };
         if is_new_instance {
-            let epochs = self.epochs.entry(id).or_insert_with(|| Given::new("a transactional producer's epoch"));
+            let epochs = self
+                .epochs
+                .entry(id)
+                .or_insert_with(|| Given::new("a transactional producer's epoch"));
             epochs.give_once(response.producer_epoch.0.into(), node)?;
         }
-        if self.owners.insert(id, owner.clone()) == Some(owner) { Ok(()) } else { self.ids.give_once(id.0, node) }
+        if self.owners.insert(id, owner.clone()) == Some(owner) {
+            Ok(())
+        } else {
+            self.ids.give_once(id.0, node)
+        }
     }
 }

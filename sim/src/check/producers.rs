@@ -1,4 +1,5 @@
-//! A new leader knows the last batch of every recent producer, even if its own log never had that batch. Otherwise it would append a retry again.
+//! A new leader knows the last batch of every recent producer, even if its own log never had that
+//! batch. Otherwise it would append a retry again.
 
 use super::Oracle;
 use klamm_core::broker::View;
@@ -11,7 +12,8 @@ use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::api::fetch_snapshot::FetchSnapshotResponse;
 use klamm_protocol::wire::batch::BatchHeader;
 
-/// Half of `producer.id.expiration.ms`, which leaves room for any difference between the nodes' clocks.
+/// Half of `producer.id.expiration.ms`, which leaves room for any difference between the nodes'
+/// clocks.
 const RECENT_MS: i64 = 12 * 3_600_000;
 
 impl Oracle {
@@ -20,43 +22,83 @@ impl Oracle {
         self.keeps_producers = false;
     }
 
-    /// A leader sends its producer state to an empty replica. A producer with a new epoch, or five batches after the deleted ones, has had its responses
-    /// to those, even if the later batches are never committed.
+    /// A leader sends its producer state to an empty replica. A producer with a new epoch, or five
+    /// batches after the deleted ones, has had its responses to those, even if the later batches
+    /// are never committed.
     pub(super) fn see_producers_sent(&mut self, view: View<'_>, response: &FetchSnapshotResponse) {
-        for (name, sent) in response.topics.iter().flat_map(|topic| topic.partitions.iter().map(|sent| (&topic.name, sent))) {
-            let is_sent = |partition: &&Partition| *partition.topic == **name && partition.id.index == sent.index;
-            let Some((id, leader)) = view.partitions().find(is_sent).and_then(|it| Some((it.id, it.leader()?))) else { continue };
+        for (name, sent) in response
+            .topics
+            .iter()
+            .flat_map(|topic| topic.partitions.iter().map(|sent| (&topic.name, sent)))
+        {
+            let is_sent = |partition: &&Partition| {
+                *partition.topic == **name && partition.id.index == sent.index
+            };
+            let Some((id, leader)) =
+                view.partitions().find(is_sent).and_then(|it| Some((it.id, it.leader()?)))
+            else {
+                continue;
+            };
             // With tiered storage, the replica may start above the leader's local log.
-            let (known, start) = (leader.log.producers(), sent.snapshot_id.end_offset.max(leader.log.start()));
-            let has_moved_on = |producer: &Producer| producer.batches.front().is_some_and(|oldest| oldest.last_offset >= start);
-            for producer in known.ids().filter(|producer| known.get(*producer).is_some_and(has_moved_on)) {
+            let (known, start) =
+                (leader.log.producers(), sent.snapshot_id.end_offset.max(leader.log.start()));
+            let has_moved_on = |producer: &Producer| {
+                producer.batches.front().is_some_and(|oldest| oldest.last_offset >= start)
+            };
+            for producer in
+                known.ids().filter(|producer| known.get(*producer).is_some_and(has_moved_on))
+            {
                 let from = self.retries_from.entry((id, producer)).or_insert(start);
                 *from = start.max(*from);
             }
         }
     }
 
-    pub(super) fn see_producers(&self, partition: &Partition, log: &Log, wall: Timestamp) -> Verdict {
-        let Some(truth) = self.truths.get(&partition.id).filter(|_| self.keeps_producers && partition.owner == Owner::Clients) else {
+    pub(super) fn see_producers(
+        &self,
+        partition: &Partition,
+        log: &Log,
+        wall: Timestamp,
+    ) -> Verdict {
+        let Some(truth) = self
+            .truths
+            .get(&partition.id)
+            .filter(|_| self.keeps_producers && partition.owner == Owner::Clients)
+        else {
             return Ok(());
         };
         // The store's checks cover the batches that the log still has.
-        let deleted = truth.content.range(..log.start()).filter_map(|(_, held)| Some(held.batch.as_ref()?.header()));
-        let mut last: SortedMap<_, _> = deleted.filter(|it| it.producer_id.0 >= 0).map(|it| (it.producer_id, it)).collect();
+        let deleted = truth
+            .content
+            .range(..log.start())
+            .filter_map(|(_, held)| Some(held.batch.as_ref()?.header()));
+        let mut last: SortedMap<_, _> =
+            deleted.filter(|it| it.producer_id.0 >= 0).map(|it| (it.producer_id, it)).collect();
         if !last.is_empty() {
-            let kept = truth.content.range(log.start()..).filter_map(|(_, held)| held.batch.as_ref());
+            let kept =
+                truth.content.range(log.start()..).filter_map(|(_, held)| held.batch.as_ref());
             kept.for_each(|batch| _ = last.remove(&batch.header().producer_id));
         }
-        let can_be_retried =
-            |it: &BatchHeader| self.retries_from.get(&(partition.id, it.producer_id)).is_none_or(|from| *from <= it.base_offset);
-        let mut recent = last.values().filter(|it| !it.is_control() && wall.0 - it.max_timestamp.0 < RECENT_MS && can_be_retried(it));
+        let can_be_retried = |it: &BatchHeader| {
+            self.retries_from
+                .get(&(partition.id, it.producer_id))
+                .is_none_or(|from| *from <= it.base_offset)
+        };
+        let mut recent = last.values().filter(|it| {
+            !it.is_control() && wall.0 - it.max_timestamp.0 < RECENT_MS && can_be_retried(it)
+        });
         let is_known = |batch: &BatchHeader| {
-            let has_batch = |producer: &Producer| producer.batches.back().is_some_and(|last| last.last_offset >= batch.last_offset());
-            log.producers().get(batch.producer_id).is_some_and(|producer| has_batch(producer) || producer.epoch > batch.producer_epoch)
+            let has_batch = |producer: &Producer| {
+                producer.batches.back().is_some_and(|last| last.last_offset >= batch.last_offset())
+            };
+            log.producers().get(batch.producer_id).is_some_and(|producer| {
+                has_batch(producer) || producer.epoch > batch.producer_epoch
+            })
         };
         recent.find(|it| !is_known(it)).map_or(Ok(()), |it| {
             Err(format!(
-                "the new leader does not know the last batch of producer {}, which was deleted at offset {}",
+                "the new leader does not know the last batch of producer {}, which was deleted at \
+                 offset {}",
                 it.producer_id.0, it.base_offset
             ))
         })

@@ -1,4 +1,5 @@
-//! The metadata quorum: who votes by which log, who was elected by whom, and whether a voter's disk can be spared.
+//! The metadata quorum: who votes by which log, who was elected by whom, and whether a voter's disk
+//! can be spared.
 
 use super::replica::{Replica, Voters};
 use super::{Oracle, Seen};
@@ -12,15 +13,26 @@ use klamm_protocol::id::{BrokerId, LeaderEpoch, Offset};
 use std::collections::BTreeSet;
 
 impl Oracle {
-    /// Who votes by a replica's log below `to`: what it does not hold any more, or never did, is committed.
+    /// Who votes by a replica's log below `to`: what it does not hold any more, or never did, is
+    /// committed.
     fn voters_below<'a>(&'a self, replica: &'a Replica, to: Offset) -> &'a Voters {
         self.named_below(replica, to).unwrap_or(&self.first_voters)
     }
 
     /// The same; `None` if that is nowhere said in a log.
     fn named_below<'a>(&'a self, replica: &'a Replica, to: Offset) -> Option<&'a Voters> {
-        let of_truth = || self.truths.get(&View::METADATA)?.voters.range(..to.min(replica.known_from())).next_back();
-        replica.voters(..to).next_back().map(|(_, voters)| voters).or_else(|| of_truth().map(|(_, voters)| voters))
+        let of_truth = || {
+            self.truths
+                .get(&View::METADATA)?
+                .voters
+                .range(..to.min(replica.known_from()))
+                .next_back()
+        };
+        replica
+            .voters(..to)
+            .next_back()
+            .map(|(_, voters)| voters)
+            .or_else(|| of_truth().map(|(_, voters)| voters))
     }
 
     /// Whether the log of the metadata says who votes, as far as it is committed.
@@ -39,10 +51,12 @@ impl Oracle {
         for (at, voters) in replica.voters(from..) {
             invariant::voter_change(self.voters_below(replica, at), voters)?;
             let Some(leader) = partition.leader() else { continue };
-            let before = replica.voters(..at).next_back().map_or(Offset::UNKNOWN, |(before, _)| before);
+            let before =
+                replica.voters(..at).next_back().map_or(Offset::UNKNOWN, |(before, _)| before);
             if leader.high() <= leader.epoch_start.max(before) {
                 return Err(format!(
-                    "voter change at offset {at} is too early: the high watermark is {}, the leader's epoch started at {}, the previous change is at {before}",
+                    "voter change at offset {at} is too early: the high watermark is {}, the \
+                     leader's epoch started at {}, the previous change is at {before}",
                     leader.high(),
                     leader.epoch_start
                 ));
@@ -51,69 +65,107 @@ impl Oracle {
         Ok(())
     }
 
-    /// A leader counts everything below its high watermark as committed. When that rises, a majority of those who vote then has it durable: by the
-    /// newest change in its log, or by an earlier one if that came with the same event. `known` is where its log ended before.
-    pub(super) fn see_quorum_high(&self, node: u32, leader: &Leader, known: Offset, rose: bool) -> Verdict {
+    /// A leader counts everything below its high watermark as committed. When that rises, a
+    /// majority of those who vote then has it durable: by the newest change in its log, or by an
+    /// earlier one if that came with the same event. `known` is where its log ended before.
+    pub(super) fn see_quorum_high(
+        &self,
+        node: u32,
+        leader: &Leader,
+        known: Offset,
+        rose: bool,
+    ) -> Verdict {
         let Some(replica) = self.metadata_of(node) else { return Ok(()) };
         let at_last = self.voters_below(replica, Offset(i64::MAX));
-        // What was committed by other voters a majority of these need not have yet; and some of those who had it may have lost their disks since.
-        let is_as_at_first =
-            self.named_below(replica, Offset(i64::MAX)).is_none() && at_last.iter().all(|voter| self.on_its_disk(voter).is_some());
+        // What was committed by other voters a majority of these need not have yet; and some of
+        // those who had it may have lost their disks since.
+        let is_as_at_first = self.named_below(replica, Offset(i64::MAX)).is_none()
+            && at_last.iter().all(|voter| self.on_its_disk(voter).is_some());
         if !rose && !is_as_at_first {
             return Ok(());
         }
         if rose {
             invariant::committed_in_own_epoch(leader.high(), leader.epoch_start)?;
         }
-        let ends = |voters: &Voters| voters.iter().filter_map(|voter| self.durable_of(voter)).collect::<Vec<_>>();
-        let judge = |voters: &Voters| invariant::committed_by_majority(leader.high(), voters.len(), ends(voters));
+        let ends = |voters: &Voters| {
+            voters.iter().filter_map(|voter| self.durable_of(voter)).collect::<Vec<_>>()
+        };
+        let judge = |voters: &Voters| {
+            invariant::committed_by_majority(leader.high(), voters.len(), ends(voters))
+        };
         let before = self.voters_below(replica, known);
         let words = |what: String| {
-            format!("{what}: the voters are {} at the log end and {} below offset {known}", show::voters(at_last), show::voters(before))
+            format!(
+                "{what}: the voters are {} at the log end and {} below offset {known}",
+                show::voters(at_last),
+                show::voters(before)
+            )
         };
-        judge(at_last).or_else(|what| if before == at_last { Err(what) } else { judge(before) }).map_err(words)
+        judge(at_last)
+            .or_else(|what| if before == at_last { Err(what) } else { judge(before) })
+            .map_err(words)
     }
 
-    /// A node leads the quorum: a majority of the voters has elected it, and it holds all that is committed.
+    /// A node leads the quorum: a majority of the voters has elected it, and it holds all that is
+    /// committed.
     pub(super) fn see_elected(&self, node: u32, epoch: LeaderEpoch) -> Verdict {
-        let (Some(seen), Some(replica)) = (self.nodes.get(&node), self.metadata_of(node)) else { return Ok(()) };
+        let (Some(seen), Some(replica)) = (self.nodes.get(&node), self.metadata_of(node)) else {
+            return Ok(());
+        };
         let me = (BrokerId(node as i32), seen.directory);
         let vote = |voter: &Voter| self.votes.get(&(voter.1, epoch)).copied();
-        invariant::elected(me, self.voters_below(replica, Offset(i64::MAX)), vote).map_err(|what| format!("epoch {epoch}: {what}"))?;
+        invariant::elected(me, self.voters_below(replica, Offset(i64::MAX)), vote)
+            .map_err(|what| format!("epoch {epoch}: {what}"))?;
         // What later leaders committed this one need not know.
         if self.quorum_leaders.keys().next_back() > Some(&epoch) {
             return Ok(());
         }
         let truth = self.truths.get(&View::METADATA);
-        truth
-            .map_or(Ok(()), |truth| truth.is_known_to(replica))
-            .map_err(|what| format!("elected leader of the metadata quorum in epoch {epoch}: {what}"))
+        truth.map_or(Ok(()), |truth| truth.is_known_to(replica)).map_err(|what| {
+            format!("elected leader of the metadata quorum in epoch {epoch}: {what}")
+        })
     }
 
     /// A node takes those for the voters that its log names.
     pub(super) fn see_voters(&self, node: u32, view: View<'_>) -> Verdict {
-        let (Some(known), Some(replica)) = (view.quorum_voters(), self.metadata_of(node)) else { return Ok(()) };
-        let is_named = |voter: &klamm_metadata::quorum::Voter| voter.directory != klamm_protocol::id::Uuid::ZERO;
+        let (Some(known), Some(replica)) = (view.quorum_voters(), self.metadata_of(node)) else {
+            return Ok(());
+        };
+        let is_named = |voter: &klamm_metadata::quorum::Voter| {
+            voter.directory != klamm_protocol::id::Uuid::ZERO
+        };
         let named = self.named_below(replica, Offset(i64::MAX));
-        // Whoever was not told of the first voters learns of them by a change only; and fixed voters are in no log.
+        // Whoever was not told of the first voters learns of them by a change only; and fixed
+        // voters are in no log.
         if (known.is_empty() && named.is_none()) || !known.iter().all(is_named) {
             return Ok(());
         }
-        let known: BTreeSet<Voter> = known.iter().map(klamm_metadata::quorum::Voter::replica).collect();
+        let known: BTreeSet<Voter> =
+            known.iter().map(klamm_metadata::quorum::Voter::replica).collect();
         let voters = named.unwrap_or(&self.first_voters);
         if known == *voters {
             Ok(())
         } else {
-            Err(format!("the node uses the voters {}, but its metadata log has {}", show::voters(&known), show::voters(voters)))
+            Err(format!(
+                "the node uses the voters {}, but its metadata log has {}",
+                show::voters(&known),
+                show::voters(voters)
+            ))
         }
     }
 
-    /// What a voter has durable, or had on a disk that is lost: a leader may hear of that only then, and counts it rightly. A majority keeps its
-    /// disks (`can_spare_voter`), and cannot elect one of them that lacks what another one holds.
+    /// What a voter has durable, or had on a disk that is lost: a leader may hear of that only
+    /// then, and counts it rightly. A majority keeps its disks (`can_spare_voter`), and cannot
+    /// elect one of them that lacks what another one holds.
     pub(super) fn durable_of(&self, voter: &Voter) -> Option<Offset> {
         let lost = self.lost_disks.get(voter).copied();
         match self.on_its_disk(voter) {
-            Some(seen) => seen.replicas.get(&View::METADATA).map(|replica| replica.durable).max(seen.metadata_floor).max(lost),
+            Some(seen) => seen
+                .replicas
+                .get(&View::METADATA)
+                .map(|replica| replica.durable)
+                .max(seen.metadata_floor)
+                .max(lost),
             None => lost,
         }
     }
@@ -123,13 +175,16 @@ impl Oracle {
         self.nodes.get(&u32::try_from(voter.0.0).ok()?).filter(|seen| seen.directory == voter.1)
     }
 
-    /// Whether a node votes, and the quorum goes on without its disk and loses nothing: of those who vote by what is committed, and of those who may
-    /// come to by what some log holds, nobody has lost a disk yet, and a majority keeps theirs.
+    /// Whether a node votes, and the quorum goes on without its disk and loses nothing: of those
+    /// who vote by what is committed, and of those who may come to by what some log holds, nobody
+    /// has lost a disk yet, and a majority keeps theirs.
     #[must_use]
     pub(crate) fn can_spare_voter(&self, node: u32) -> bool {
         let truth = self.truths.get(&View::METADATA);
         let high = truth.map_or(Offset::ZERO, |truth| truth.high);
-        let committed = truth.and_then(|truth| truth.voters.last_key_value()).map_or(&self.first_voters, |(_, voters)| voters);
+        let committed = truth
+            .and_then(|truth| truth.voters.last_key_value())
+            .map_or(&self.first_voters, |(_, voters)| voters);
         let replicas = self.nodes.values().filter_map(|seen| seen.replicas.get(&View::METADATA));
         let planned = replicas.flat_map(|replica| replica.voters(high..)).map(|(_, voters)| voters);
         let mut all = std::iter::once(committed).chain(planned);
@@ -138,7 +193,8 @@ impl Oracle {
         votes
             && all.all(|voters| {
                 let left = voters.iter().filter(|voter| voter.0 != id).count();
-                voters.iter().all(|voter| self.on_its_disk(voter).is_some()) && left > voters.len() / 2
+                voters.iter().all(|voter| self.on_its_disk(voter).is_some())
+                    && left > voters.len() / 2
             })
     }
 }

@@ -1,4 +1,5 @@
-//! Byte rate quotas: each throttle time must follow from the bytes of all connections that share the allowance on that node.
+//! Byte rate quotas: each throttle time must follow from the bytes of all connections that share
+//! the allowance on that node.
 
 use klamm_metadata::security::quota::{CLIENT_ID, CONSUMER_BYTE_RATE, USER};
 use klamm_protocol::wire::records::security::ClientQuotaRecord;
@@ -28,7 +29,9 @@ pub(super) struct Allowance(u64, Option<&'static str>, Option<u32>);
 
 impl Quotas {
     pub(super) fn apply(&mut self, record: ClientQuotaRecord) {
-        let part = |kind| record.entity.iter().find(|it| it.entity_type == kind).map(|it| it.entity_name.clone());
+        let part = |kind| {
+            record.entity.iter().find(|it| it.entity_type == kind).map(|it| it.entity_name.clone())
+        };
         let key = (record.key.clone(), part(USER), part(CLIENT_ID));
         if record.remove {
             self.0.remove(&key);
@@ -40,10 +43,14 @@ impl Quotas {
     /// The most specific quota applies, and the user is more significant than the client id.
     pub(super) fn allowance(&self, user: &'static str, transfer: &Transfer) -> Option<Allowance> {
         let parts = |name: String| [Some(Some(name)), Some(None), None];
-        let with_clients =
-            |user: Part| parts(format!("client-{}", transfer.client)).map(|client| (transfer.key.to_owned(), user.clone(), client));
+        let with_clients = |user: Part| {
+            parts(format!("client-{}", transfer.client))
+                .map(|client| (transfer.key.to_owned(), user.clone(), client))
+        };
         let mut entities = parts(user.to_owned()).into_iter().flat_map(with_clients);
-        entities.find_map(|it| Some(Allowance(*self.0.get(&it)?, it.1.map(|_| user), it.2.map(|_| transfer.client))))
+        entities.find_map(|it| {
+            Some(Allowance(*self.0.get(&it)?, it.1.map(|_| user), it.2.map(|_| transfer.client)))
+        })
     }
 }
 
@@ -71,8 +78,13 @@ struct Debt {
 pub(super) struct Usage(BTreeMap<((u32, u64), &'static str, Allowance), Debt>);
 
 impl Usage {
-    /// Charges a transfer to the allowances that may have applied. Returns whether one of them explains the response.
-    pub(super) fn charge(&mut self, transfer: &Transfer, mut candidates: Vec<Option<Allowance>>) -> bool {
+    /// Charges a transfer to the allowances that may have applied. Returns whether one of them
+    /// explains the response.
+    pub(super) fn charge(
+        &mut self,
+        transfer: &Transfer,
+        mut candidates: Vec<Option<Allowance>>,
+    ) -> bool {
         candidates.sort();
         candidates.dedup();
         let (is_certain, is_fetch) = (candidates.len() == 1, transfer.key == CONSUMER_BYTE_RATE);
@@ -81,12 +93,19 @@ impl Usage {
             let rate = allowance.0 as f64;
             let debt = self.0.entry((transfer.process, transfer.key, allowance)).or_default();
             let elapsed = transfer.at - debt.at;
-            let before = ((debt.least - elapsed * DRIFT).max(0.0), (debt.most - elapsed / DRIFT).max(0.0));
-            let least = before.0 + if is_certain { *transfer.bytes.start() as f64 / rate } else { 0.0 };
-            *debt = Debt { at: transfer.at, least: least.min(THROTTLE_MAX), most: before.1 + *transfer.bytes.end() as f64 / rate };
+            let before =
+                ((debt.least - elapsed * DRIFT).max(0.0), (debt.most - elapsed / DRIFT).max(0.0));
+            let least =
+                before.0 + if is_certain { *transfer.bytes.start() as f64 / rate } else { 0.0 };
+            *debt = Debt {
+                at: transfer.at,
+                least: least.min(THROTTLE_MAX),
+                most: before.1 + *transfer.bytes.end() as f64 / rate,
+            };
             // The records of a fetch count against the next one.
             let (least, most) = if is_fetch { before } else { (debt.least, debt.most) };
-            is_explained |= (least - BURST - ROUNDING..=(most - BURST + JITTER).max(0.0)).contains(&transfer.throttle);
+            is_explained |= (least - BURST - ROUNDING..=(most - BURST + JITTER).max(0.0))
+                .contains(&transfer.throttle);
         }
         is_explained && !(is_fetch && transfer.throttle > 0.0 && *transfer.bytes.end() > 0)
     }

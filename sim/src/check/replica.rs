@@ -1,4 +1,5 @@
-//! What is known of one replica: every batch that its log holds, as it was given to the store, and the log's watermarks.
+//! What is known of one replica: every batch that its log holds, as it was given to the store, and
+//! the log's watermarks.
 
 use super::catch_up::CatchUp;
 use super::compacted::Tombstones;
@@ -32,7 +33,11 @@ impl fmt::Debug for Held {
 
 impl fmt::Display for Held {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "batch ending at offset {}, epoch {}, checksum {}", self.next, self.epoch, self.crc)
+        write!(
+            f,
+            "batch ending at offset {}, epoch {}, checksum {}",
+            self.next, self.epoch, self.crc
+        )
     }
 }
 
@@ -40,7 +45,12 @@ impl Held {
     /// A batch as it was given to a store, or is there.
     pub(super) fn of(batch: &Batch) -> Self {
         let header = batch.header();
-        Self { next: header.next_offset(), epoch: header.leader_epoch, crc: header.crc, batch: Some(batch.clone()) }
+        Self {
+            next: header.next_offset(),
+            epoch: header.leader_epoch,
+            crc: header.crc,
+            batch: Some(batch.clone()),
+        }
     }
 
     /// Two batches that begin at the same offset are the same.
@@ -58,7 +68,8 @@ pub(super) type Voters = BTreeSet<Voter>;
 /// The voters that a batch of the metadata log names, if it does.
 fn voters_of(batch: &Batch) -> Option<Voters> {
     let records = batch.header().is_control().then(|| ControlRecord::all(batch).ok()).flatten()?;
-    let named = |record| if let ControlRecord::KRaftVoters(named) = record { Some(named) } else { None };
+    let named =
+        |record| if let ControlRecord::KRaftVoters(named) = record { Some(named) } else { None };
     let named = records.into_iter().find_map(named)?;
     Some(named.voters.iter().map(|voter| (voter.voter_id, voter.voter_directory_id)).collect())
 }
@@ -91,11 +102,13 @@ pub(super) struct Replica {
     /// Who votes from which of them on. One that is not among the batches any more does not count.
     pub(super) voters: SortedMap<Offset, Voters>,
     pub(super) start: Offset,
-    /// What lies below was let go when the log began later. After a crash it may begin earlier again, since a deletion is durable only after its answer.
+    /// What lies below was let go when the log began later. After a crash it may begin earlier
+    /// again, since a deletion is durable only after its answer.
     pub(super) forgotten: Offset,
     /// Where the batches began and ended that were let go: one that has come back may be cut into.
     pub(super) let_go: SortedMap<Offset, Offset>,
-    /// It is being cut where a cleaner has been at work: it ends with whichever batch that has left.
+    /// It is being cut where a cleaner has been at work: it ends with whichever batch that has
+    /// left.
     pub(super) is_cut_in_cleaned: bool,
     pub(super) end: Offset,
     pub(super) durable: Offset,
@@ -149,11 +162,24 @@ impl Replica {
         }
     }
 
-    /// It is to begin anew, empty: from now on it promises no more. Where that was asked before and could not be done, what was there then still is.
+    /// It is to begin anew, empty: from now on it promises no more. Where that was asked before and
+    /// could not be done, what was there then still is.
     pub(super) fn restart(&mut self, at: Offset) {
         let there = self.former.take().map_or_else(|| std::mem::take(self), |former| *former);
-        let former = Self { durable: Offset::ZERO, high: Offset::ZERO, compared: Offset::ZERO, former: None, ..there };
-        *self = Self { start: at, end: at, durable: at, former: Some(Box::new(former)), ..Self::default() };
+        let former = Self {
+            durable: Offset::ZERO,
+            high: Offset::ZERO,
+            compared: Offset::ZERO,
+            former: None,
+            ..there
+        };
+        *self = Self {
+            start: at,
+            end: at,
+            durable: at,
+            former: Some(Box::new(former)),
+            ..Self::default()
+        };
     }
 
     /// The log as its broker shows it. `may_lose`: what was durable need not be there.
@@ -162,7 +188,8 @@ impl Replica {
     /// It holds something else than what was appended to it, or has lost what was durable.
     pub(super) fn see(&mut self, log: &Log, may_lose: bool) -> Result<(), String> {
         let (start, end) = (log.start(), log.end());
-        if let Some(former) = self.former.take().filter(|_| (start, end) != (self.start, self.end)) {
+        if let Some(former) = self.former.take().filter(|_| (start, end) != (self.start, self.end))
+        {
             *self = *former;
             // The crash came after it was emptied, and before its new start was saved.
             if start == end {
@@ -170,14 +197,24 @@ impl Replica {
             }
         }
         let is_cut_in_cleaned = std::mem::take(&mut self.is_cut_in_cleaned);
-        if may_lose || (is_cut_in_cleaned && (end == start || self.let_go.values().any(|next| *next == end))) {
+        if may_lose
+            || (is_cut_in_cleaned
+                && (end == start || self.let_go.values().any(|next| *next == end)))
+        {
             self.forget_no_further(end);
         }
-        while let Some((base, last)) = self.content.last_key_value().filter(|(_, last)| last.next > end) {
+        while let Some((base, last)) =
+            self.content.last_key_value().filter(|(_, last)| last.next > end)
+        {
             let base = *base;
-            // A start is kept on the disk beside the log: of a log that has lost everything it is left, though it may lie inside of a batch.
+            // A start is kept on the disk beside the log: of a log that has lost everything it is
+            // left, though it may lie inside of a batch.
             if base < end && start < end {
-                return Err(format!("{} ends at offset {end}, inside the batch {base}..{}", log.name(), last.next));
+                return Err(format!(
+                    "{} ends at offset {end}, inside the batch {base}..{}",
+                    log.name(),
+                    last.next
+                ));
             }
             self.content.truncate(base);
         }
@@ -185,19 +222,29 @@ impl Replica {
             self.let_go.insert(base, held.next);
             self.forgotten = self.forgotten.max(held.next);
         }
-        let reach = self.content.last_key_value().map_or(self.forgotten.max(start), |(_, last)| last.next);
+        let reach =
+            self.content.last_key_value().map_or(self.forgotten.max(start), |(_, last)| last.next);
         if reach != end {
-            return Err(format!("{} ends at offset {end}, but the appended batches end at {reach}", log.name()));
+            return Err(format!(
+                "{} ends at offset {end}, but the appended batches end at {reach}",
+                log.name()
+            ));
         }
         if log.durable() < self.durable && !may_lose {
-            return Err(format!("the durable offset of {} went back to {} from {}", log.name(), log.durable(), self.durable));
+            return Err(format!(
+                "the durable offset of {} went back to {} from {}",
+                log.name(),
+                log.durable(),
+                self.durable
+            ));
         }
         (self.start, self.end, self.durable) = (start, end, log.durable());
         self.compared = self.compared.min(end);
         Ok(())
     }
 
-    /// Its broker counts everything below `high` as committed. A follower's copy may end below: what was not durable can still be taken back.
+    /// Its broker counts everything below `high` as committed. A follower's copy may end below:
+    /// what was not durable can still be taken back.
     ///
     /// # Errors
     /// It was more before, in the same life and of the same log.
@@ -210,8 +257,14 @@ impl Replica {
     }
 
     /// Who votes by the batches that it holds of `range`, the newest last.
-    pub(super) fn voters(&self, range: impl RangeBounds<Offset>) -> impl DoubleEndedIterator<Item = (Offset, &Voters)> {
-        self.voters.range(range).map(|(at, voters)| (*at, voters)).filter(|(at, _)| self.content.contains_key(at))
+    pub(super) fn voters(
+        &self,
+        range: impl RangeBounds<Offset>,
+    ) -> impl DoubleEndedIterator<Item = (Offset, &Voters)> {
+        self.voters
+            .range(range)
+            .map(|(at, voters)| (*at, voters))
+            .filter(|(at, _)| self.content.contains_key(at))
     }
 
     /// From where on its content is known here.

@@ -16,7 +16,8 @@ pub(crate) struct Expected {
     pub(crate) topic: String,
     pub(crate) index: PartitionIndex,
     pub(crate) offsets: Range<Offset>,
-    /// The batches that `read_committed` shows. `None` if an unclean election may have replaced some.
+    /// The batches that `read_committed` shows. `None` if an unclean election may have replaced
+    /// some.
     pub(crate) visible: Option<Vec<BatchHeader>>,
     pub(crate) groups: Vec<(String, Offset)>,
 }
@@ -32,31 +33,58 @@ fn rebuild_manifest(objects: &mut Objects, dir: PartitionDir) -> Result<Option<M
 }
 
 impl Oracle {
-    /// The bucket at that moment, and its partitions. `None` if the run restores nothing, or the bucket had no catalog yet.
+    /// The bucket at that moment, and its partitions. `None` if the run restores nothing, or the
+    /// bucket had no catalog yet.
     pub(crate) fn take_lost_bucket(&mut self) -> Result<Option<(Objects, Vec<Expected>)>, String> {
-        let Some(mut objects) = self.tiers.as_mut().and_then(|tiers| tiers.take_copy()) else { return Ok(None) };
-        let Some(catalog) = objects.keys().filter(|key| key.contains("/catalog/")).max().and_then(|key| objects.get(key)) else {
+        let Some(mut objects) = self.tiers.as_mut().and_then(|tiers| tiers.take_copy()) else {
             return Ok(None);
         };
-        let (catalog, groups, mut all) = (Catalog::decode(catalog)?, published_offsets(&objects)?, Vec::new());
-        for (topic, remote) in catalog.topics.iter().filter_map(|topic| Some((topic, topic.remote?))) {
+        let Some(catalog) = objects
+            .keys()
+            .filter(|key| key.contains("/catalog/"))
+            .max()
+            .and_then(|key| objects.get(key))
+        else {
+            return Ok(None);
+        };
+        let (catalog, groups, mut all) =
+            (Catalog::decode(catalog)?, published_offsets(&objects)?, Vec::new());
+        for (topic, remote) in
+            catalog.topics.iter().filter_map(|topic| Some((topic, topic.remote?)))
+        {
             for index in (0..topic.partitions).map(PartitionIndex) {
                 let manifest = rebuild_manifest(&mut objects, PartitionDir::new(remote, index))?;
-                let offsets = manifest.map_or(Offset::ZERO..Offset::ZERO, |it| it.start()..it.end());
-                let groups = groups.iter().filter(|row| (row.topic, row.partition) == (remote, index));
-                let groups = groups.map(|row| (row.group.clone(), row.offset.min(offsets.end))).collect();
+                let offsets =
+                    manifest.map_or(Offset::ZERO..Offset::ZERO, |it| it.start()..it.end());
+                let groups =
+                    groups.iter().filter(|row| (row.topic, row.partition) == (remote, index));
+                let groups =
+                    groups.map(|row| (row.group.clone(), row.offset.min(offsets.end))).collect();
                 let id = self.tiers.as_ref().and_then(|tiers| tiers.partition((remote, index)));
-                let truth = id.filter(|id| !self.may_lose(&self.newest.1, *id)).and_then(|id| self.truths.get(&id));
+                let truth = id
+                    .filter(|id| !self.may_lose(&self.newest.1, *id))
+                    .and_then(|id| self.truths.get(&id));
                 let visible = truth.map(|truth| {
-                    let from = |offset| truth.content.range(offset..).filter_map(|(_, held)| held.batch.as_ref());
+                    let from = |offset| {
+                        truth.content.range(offset..).filter_map(|(_, held)| held.batch.as_ref())
+                    };
                     let is_committed = |it: &BatchHeader| {
-                        let marker = from(it.base_offset).filter_map(Marker::of).find(|marker| marker.producer == it.producer_id);
+                        let marker = from(it.base_offset)
+                            .filter_map(Marker::of)
+                            .find(|marker| marker.producer == it.producer_id);
                         marker.is_some_and(|marker| marker.is_commit)
                     };
                     let restored = from(Offset::ZERO).map(|batch| *batch.header());
-                    let restored =
-                        restored.filter(|it| it.next_offset() > offsets.start && it.base_offset < offsets.end && !offsets.is_empty());
-                    restored.filter(|it| !it.is_control() && (!it.is_transactional() || is_committed(it))).collect()
+                    let restored = restored.filter(|it| {
+                        it.next_offset() > offsets.start
+                            && it.base_offset < offsets.end
+                            && !offsets.is_empty()
+                    });
+                    restored
+                        .filter(|it| {
+                            !it.is_control() && (!it.is_transactional() || is_committed(it))
+                        })
+                        .collect()
                 });
                 all.push(Expected { topic: topic.name.clone(), index, offsets, visible, groups });
             }

@@ -1,5 +1,5 @@
-//! A leader advances its log start offset only as far as a DeleteRecords request or the topic's retention allows, and acknowledges such a
-//! request only when the new offset is durable.
+//! A leader advances its log start offset only as far as a DeleteRecords request or the topic's
+//! retention allows, and acknowledges such a request only when the new offset is durable.
 
 use super::Oracle;
 use super::compacted::Keys;
@@ -25,40 +25,86 @@ const UNTIL_ANSWERED: Offset = Offset(i64::MAX);
 
 impl Oracle {
     pub(super) fn on_delete_records(&mut self, node: u32, request: &DeleteRecordsRequest) {
-        for (topic, partition) in request.topics.iter().flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it))) {
-            let below = if partition.offset == HIGH_WATERMARK { UNTIL_ANSWERED } else { partition.offset };
-            let known = self.seen(node).deletions.entry((topic.name.clone(), partition.partition_index)).or_default();
+        for (topic, partition) in request
+            .topics
+            .iter()
+            .flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it)))
+        {
+            let below =
+                if partition.offset == HIGH_WATERMARK { UNTIL_ANSWERED } else { partition.offset };
+            let known = self
+                .seen(node)
+                .deletions
+                .entry((topic.name.clone(), partition.partition_index))
+                .or_default();
             *known = below.max(*known);
             self.on_remote_deletion(&topic.name, partition.partition_index, below);
         }
     }
 
-    pub(super) fn on_records_deleted(&mut self, node: u32, view: View<'_>, response: &DeleteRecordsResponse) {
-        for (name, result) in response.topics.iter().flat_map(|topic| topic.partitions.iter().map(|it| (&topic.name, it))) {
+    pub(super) fn on_records_deleted(
+        &mut self,
+        node: u32,
+        view: View<'_>,
+        response: &DeleteRecordsResponse,
+    ) {
+        for (name, result) in response
+            .topics
+            .iter()
+            .flat_map(|topic| topic.partitions.iter().map(|it| (&topic.name, it)))
+        {
             let (index, low) = (result.partition_index, result.low_watermark);
             let replica = view.partitions().find(|it| *it.topic == **name && it.id.index == index);
             // Another partition may have held up the response, and this one may have changed since.
-            let is_alone = response.topics.iter().map(|topic| topic.partitions.len()).sum::<usize>() == 1;
-            let durable = replica.filter(|_| is_alone).and_then(|it| self.stores.durable_start(node, it.dir, &it.folder()));
+            let is_alone =
+                response.topics.iter().map(|topic| topic.partitions.len()).sum::<usize>() == 1;
+            let durable = replica
+                .filter(|_| is_alone)
+                .and_then(|it| self.stores.durable_start(node, it.dir, &it.folder()));
             if let Some(durable) = durable.filter(|durable| *durable < low) {
                 self.judge(
                     node,
-                    Err(format!("{name}-{index}: DeleteRecords was acknowledged up to {low}, but the checkpoint has {durable}")),
+                    Err(format!(
+                        "{name}-{index}: DeleteRecords was acknowledged up to {low}, but the \
+                         checkpoint has {durable}"
+                    )),
                 );
             }
-            if let Some(below) = self.seen(node).deletions.get_mut(&(name.clone(), index)).filter(|below| **below == UNTIL_ANSWERED) {
+            if let Some(below) = self
+                .seen(node)
+                .deletions
+                .get_mut(&(name.clone(), index))
+                .filter(|below| **below == UNTIL_ANSWERED)
+            {
                 *below = replica.and_then(|it| view.log(it)).map_or(Offset::ZERO, |log| log.end());
             }
         }
     }
 
     /// A replica that was leader before this event now starts at `start`.
-    pub(super) fn see_log_start(&mut self, node: u32, view: View<'_>, partition: &Partition, start: Offset) -> Verdict {
+    pub(super) fn see_log_start(
+        &mut self,
+        node: u32,
+        view: View<'_>,
+        partition: &Partition,
+        start: Offset,
+    ) -> Verdict {
         let (seen, id) = (&self.nodes[&node], partition.id);
-        let Some(replica) = seen.replicas.get(&id).filter(|it| it.start < start && id != View::METADATA) else { return Ok(()) };
-        let requested = seen.deletions.get(&(partition.topic.to_string(), id.index)).copied().unwrap_or_default();
+        let Some(replica) =
+            seen.replicas.get(&id).filter(|it| it.start < start && id != View::METADATA)
+        else {
+            return Ok(());
+        };
+        let requested = seen
+            .deletions
+            .get(&(partition.topic.to_string(), id.index))
+            .copied()
+            .unwrap_or_default();
         // The leader may not know yet that its topic was deleted, or is no longer tiered.
-        let is_outdated = view.image().remote_id(&partition.topic).is_some_and(|it| Some(it) != self.newest.1.remote_id(&partition.topic));
+        let is_outdated = view
+            .image()
+            .remote_id(&partition.topic)
+            .is_some_and(|it| Some(it) != self.newest.1.remote_id(&partition.topic));
         if start <= requested || start <= self.uploaded(id) || is_outdated {
             return Ok(());
         }
@@ -68,20 +114,28 @@ impl Oracle {
         let keys = self.truths.get(&id).and_then(|truth| truth.keys.as_ref());
         let config = self.intended_config(view, partition);
         let is_older = |batch: &Batch, time, keep| {
-            self.expiry_time(view).0.saturating_sub(self.true_timestamp(id, batch, time).0) > keep && self.has_stayed(id, batch, &config)
+            self.expiry_time(view).0.saturating_sub(self.true_timestamp(id, batch, time).0) > keep
+                && self.has_stayed(id, batch, &config)
         };
         if is_expired(replica, keys, requested.max(replica.start)..start, &config, &is_older) {
             self.features.on_retention(view.image(), id);
             return Ok(());
         }
-        Err(format!("the log start offset moved from {} to {start}, which neither retention nor DeleteRecords allows", replica.start))
+        Err(format!(
+            "the log start offset moved from {} to {start}, which neither retention nor \
+             DeleteRecords allows",
+            replica.start
+        ))
     }
 }
 
-/// A share coordinator may delete a share partition's records only if a tombstone ends them, or the committed records that are `kept` have a snapshot.
+/// A share coordinator may delete a share partition's records only if a tombstone ends them, or the
+/// committed records that are `kept` have a snapshot.
 fn check_pruned(replica: &Replica, kept: Range<Offset>) -> Verdict {
     let mut needed = SortedMap::new();
-    for record in replica.content.values().filter_map(|held| held.batch.as_ref()).flat_map(records_of) {
+    for record in
+        replica.content.values().filter_map(|held| held.batch.as_ref()).flat_map(records_of)
+    {
         let key = record.payload.key.unwrap_or_default();
         let (is_snapshot, share_partition) = (key.starts_with(&[0, 0]), key.slice(2..));
         if record.offset < kept.start && record.payload.value.is_some() {
@@ -90,10 +144,13 @@ fn check_pruned(replica: &Replica, kept: Range<Offset>) -> Verdict {
             needed.remove(&share_partition);
         }
     }
-    needed.values().min().map_or(Ok(()), |offset| Err(format!("share state was pruned without a committed snapshot [offset {offset}]")))
+    needed.values().min().map_or(Ok(()), |offset| {
+        Err(format!("share state was pruned without a committed snapshot [offset {offset}]"))
+    })
 }
 
-/// Whether retention may delete these offsets. `keys` says what compaction may have removed already.
+/// Whether retention may delete these offsets. `keys` says what compaction may have removed
+/// already.
 fn is_expired(
     replica: &Replica,
     keys: Option<&Keys>,
@@ -102,10 +159,19 @@ fn is_expired(
     is_older: &dyn Fn(&Batch, Timestamp, i64) -> bool,
 ) -> bool {
     let batches = || replica.content.values().filter_map(|held| held.batch.as_ref());
-    let remaining: u64 = batches().map(Batch::header).filter(|it| it.next_offset() > offsets.end).map(|it| u64::from(it.bytes)).sum();
-    let newest = |batch: &Batch| keys.map_or(Some(batch.header().max_timestamp), |keys| keys.newest_kept(batch));
-    let mut deleted = batches().filter(|it| it.header().next_offset() > offsets.start && it.header().base_offset < offsets.end);
+    let remaining: u64 = batches()
+        .map(Batch::header)
+        .filter(|it| it.next_offset() > offsets.end)
+        .map(|it| u64::from(it.bytes))
+        .sum();
+    let newest = |batch: &Batch| {
+        keys.map_or(Some(batch.header().max_timestamp), |keys| keys.newest_kept(batch))
+    };
+    let mut deleted = batches().filter(|it| {
+        it.header().next_offset() > offsets.start && it.header().base_offset < offsets.end
+    });
     let is_old = |batch: &Batch, keep| newest(batch).is_none_or(|time| is_older(batch, time, keep));
     let by_time = config.retention_ms.is_some_and(|keep| deleted.all(|batch| is_old(batch, keep)));
-    config.cleanup.delete && (by_time || config.retention_bytes.is_some_and(|keep| remaining >= keep))
+    config.cleanup.delete
+        && (by_time || config.retention_bytes.is_some_and(|keep| remaining >= keep))
 }

@@ -14,8 +14,9 @@ use klamm_protocol::id::{BrokerId, Offset, PartitionIndex};
 use std::collections::BTreeMap;
 use std::hash::{Hash as _, Hasher as _};
 
-/// How far all replicas have come towards where their logs ended at first. What is written meanwhile does not count, nor what a replica is given for a
-/// second time: who waits as long as this grows is done at some time.
+/// How far all replicas have come towards where their logs ended at first. What is written
+/// meanwhile does not count, nor what a replica is given for a second time: who waits as long as
+/// this grows is done at some time.
 #[derive(Debug, Default)]
 pub struct Progress {
     pub(super) goals: SortedMap<PartitionId, Offset>,
@@ -34,7 +35,10 @@ impl Progress {
     }
 
     /// Looks how many records all of them have by now.
-    pub fn look(&mut self, ends: impl IntoIterator<Item = (PartitionId, BrokerId, Offset)>) -> usize {
+    pub fn look(
+        &mut self,
+        ends: impl IntoIterator<Item = (PartitionId, BrokerId, Offset)>,
+    ) -> usize {
         for (id, node, end) in ends {
             self.reach(id, node, end);
         }
@@ -53,68 +57,109 @@ impl Progress {
 }
 
 impl Oracle {
-    /// Whether everything that is committed is elsewhere too, should this node lose its disk: on another one that may be elected.
+    /// Whether everything that is committed is elsewhere too, should this node lose its disk: on
+    /// another one that may be elected.
     #[must_use]
     pub fn can_spare(&self, node: u32) -> bool {
         let image = &self.newest.1;
         // Who leaves at the end of a move keeps nothing.
-        let keeps =
-            |p: &Decided, member: BrokerId| member.0 as u32 != node && !p.removing.contains(&member) && is_at_hand(image, p, member);
+        let keeps = |p: &Decided, member: BrokerId| {
+            member.0 as u32 != node && !p.removing.contains(&member) && is_at_hand(image, p, member)
+        };
         let of = |topic: &'_ Topic, index: PartitionIndex| PartitionId { topic: topic.id, index };
         // Of a topic that allows unclean elections nothing is promised.
-        let partitions = image.topics().flat_map(|topic| topic.partitions.iter().map(move |(index, p)| (of(topic, *index), p)));
+        let partitions = image.topics().flat_map(|topic| {
+            topic.partitions.iter().map(move |(index, p)| (of(topic, *index), p))
+        });
         let partitions = partitions.filter(|(id, _)| !self.may_lose(image, *id));
         // Who has moved it to a disk that was lost is taken to have it, until another one can lead.
-        let has_log = |id, member: BrokerId| self.nodes.get(&(member.0 as u32)).is_none_or(|seen| !seen.missing.contains(&id));
+        let has_log = |id, member: BrokerId| {
+            self.nodes.get(&(member.0 as u32)).is_none_or(|seen| !seen.missing.contains(&id))
+        };
         let mut held = partitions.filter(|(_, p)| p.replicas.contains(&BrokerId(node as i32)));
-        !self.is_loss_untold(node) && held.all(|(id, p)| p.isr.iter().chain(&p.elr).any(|member| keeps(p, *member) && has_log(id, *member)))
+        !self.is_loss_untold(node)
+            && held.all(|(id, p)| {
+                p.isr.iter().chain(&p.elr).any(|member| keeps(p, *member) && has_log(id, *member))
+            })
     }
 
-    /// The node's replicas whose committed records another member of the ISR or ELR has too, by folder.
+    /// The node's replicas whose committed records another member of the ISR or ELR has too, by
+    /// folder.
     pub(crate) fn replicated(&self, node: u32) -> BTreeMap<String, PartitionId> {
         let (image, me) = (&self.newest.1, BrokerId(node as i32));
-        let is_held = |p: &Decided| p.isr.iter().chain(&p.elr).any(|it| *it != me && !p.removing.contains(it) && is_at_hand(image, p, *it));
-        let partitions = image.topics().flat_map(|topic| topic.partitions.iter().map(move |(index, p)| (topic, *index, p)));
-        let replicated = partitions.filter(|(.., p)| p.replicas.contains(&me) && is_held(p) && !self.is_loss_untold(node));
-        replicated.map(|(topic, index, _)| (format!("{}-{index}", topic.name), PartitionId { topic: topic.id, index })).collect()
+        let is_held = |p: &Decided| {
+            p.isr
+                .iter()
+                .chain(&p.elr)
+                .any(|it| *it != me && !p.removing.contains(it) && is_at_hand(image, p, *it))
+        };
+        let partitions = image
+            .topics()
+            .flat_map(|topic| topic.partitions.iter().map(move |(index, p)| (topic, *index, p)));
+        let replicated = partitions
+            .filter(|(.., p)| p.replicas.contains(&me) && is_held(p) && !self.is_loss_untold(node));
+        replicated
+            .map(|(topic, index, _)| {
+                (format!("{}-{index}", topic.name), PartitionId { topic: topic.id, index })
+            })
+            .collect()
     }
 
     /// Whether another node than this one has lost something, and the controller does not know yet.
     #[must_use]
     pub(crate) fn is_loss_untold(&self, node: u32) -> bool {
-        let has_lost = |id, seen: &Seen| (seen.has_lost || !seen.lost.is_empty()) && self.is_yet_to_tell(id, seen);
+        let has_lost = |id, seen: &Seen| {
+            (seen.has_lost || !seen.lost.is_empty()) && self.is_yet_to_tell(id, seen)
+        };
         self.nodes.iter().any(|(id, seen)| *id != node && has_lost(BrokerId(*id as i32), seen))
     }
 
-    /// Partitions that nobody may lead until an operator says who: whoever was in sync or eligible may have lost something, and the last leader has
-    /// another disk. With the names of their topics.
+    /// Partitions that nobody may lead until an operator says who: whoever was in sync or eligible
+    /// may have lost something, and the last leader has another disk. With the names of their
+    /// topics.
     #[must_use]
     pub(crate) fn stranded(&self) -> BTreeMap<PartitionId, String> {
-        let has_lost =
-            |id, member: &BrokerId| self.nodes.get(&(member.0 as u32)).is_some_and(|seen| seen.has_lost || seen.lost.contains(&id));
+        let has_lost = |id, member: &BrokerId| {
+            self.nodes
+                .get(&(member.0 as u32))
+                .is_some_and(|seen| seen.has_lost || seen.lost.contains(&id))
+        };
         let is_stranded = |id: PartitionId, p: &Decided| {
-            let has_candidates = p.leader.is_some() || !p.isr.is_empty() || !p.elr.is_empty() || !p.last_known_elr.is_empty();
+            let has_candidates = p.leader.is_some()
+                || !p.isr.is_empty()
+                || !p.elr.is_empty()
+                || !p.last_known_elr.is_empty();
             !has_candidates && p.replicas.iter().any(|member| has_lost(id, member))
         };
         let of = |topic: &Topic| -> BTreeMap<PartitionId, String> {
-            let ids = topic.partitions.iter().map(|(index, decided)| (PartitionId { topic: topic.id, index: *index }, decided));
-            ids.filter(|(id, decided)| is_stranded(*id, decided)).map(|(id, _)| (id, topic.name.to_string())).collect()
+            let ids = topic
+                .partitions
+                .iter()
+                .map(|(index, decided)| (PartitionId { topic: topic.id, index: *index }, decided));
+            ids.filter(|(id, decided)| is_stranded(*id, decided))
+                .map(|(id, _)| (id, topic.name.to_string()))
+                .collect()
         };
         self.newest.1.topics().flat_map(of).collect()
     }
 
-    /// Whether nothing was ever committed of a partition, as where a topic was made while its only live replica had just died: whoever leads loses nothing.
+    /// Whether nothing was ever committed of a partition, as where a topic was made while its only
+    /// live replica had just died: whoever leads loses nothing.
     #[must_use]
     pub fn is_empty(&self, id: PartitionId) -> bool {
         self.truths.get(&id).is_none_or(|truth| truth.high == Offset::ZERO)
     }
 
-    /// Up to where the partition is committed whose logs lie in folders of that name, `TOPIC-PARTITION`.
+    /// Up to where the partition is committed whose logs lie in folders of that name,
+    /// `TOPIC-PARTITION`.
     #[must_use]
     pub fn committed(&self, folder: &str) -> Offset {
-        let named = folder.rsplit_once('-').and_then(|(topic, index)| Some((topic, PartitionIndex(index.parse().ok()?))));
+        let named = folder
+            .rsplit_once('-')
+            .and_then(|(topic, index)| Some((topic, PartitionIndex(index.parse().ok()?))));
         let topic = |name: &str| self.newest.1.topic(name);
-        let id = named.and_then(|(name, index)| Some(PartitionId { topic: topic(name)?.id, index }));
+        let id =
+            named.and_then(|(name, index)| Some(PartitionId { topic: topic(name)?.id, index }));
         let id = if folder == METADATA_FOLDER { Some(View::METADATA) } else { id };
         id.and_then(|id| self.truths.get(&id)).map_or(Offset::ZERO, |truth| truth.high)
     }
@@ -127,7 +172,9 @@ impl Oracle {
     /// Partitions that a broker holds while another one is in sync.
     #[must_use]
     pub(crate) fn held_with_others(&self, broker: BrokerId) -> Vec<PartitionId> {
-        let is_meant = |p: &Decided| p.replicas.contains(&broker) && p.isr.iter().any(|member| *member != broker);
+        let is_meant = |p: &Decided| {
+            p.replicas.contains(&broker) && p.isr.iter().any(|member| *member != broker)
+        };
         let of = |topic: &Topic| -> Vec<PartitionId> {
             let meant = topic.partitions.iter().filter(|(_, decided)| is_meant(decided));
             meant.map(|(index, _)| PartitionId { topic: topic.id, index: *index }).collect()
@@ -138,7 +185,9 @@ impl Oracle {
     /// Where the log of each replica ends.
     pub fn ends(&self) -> impl Iterator<Item = (PartitionId, BrokerId, Offset)> {
         let nodes = self.nodes.iter().map(|(node, seen)| (BrokerId(*node as i32), seen));
-        nodes.flat_map(|(node, seen)| seen.replicas.iter().map(move |(id, replica)| (*id, node, replica.end)))
+        nodes.flat_map(|(node, seen)| {
+            seen.replicas.iter().map(move |(id, replica)| (*id, node, replica.end))
+        })
     }
 
     /// What is not yet as it must be in the end: everybody is in, in sync, and holds the same.
@@ -150,8 +199,12 @@ impl Oracle {
             return found;
         }
         for topic in self.newest.1.topics() {
-            for (index, decided) in topic.partitions.iter().filter(|(_, decided)| is_complete(decided)) {
-                if let Err(what) = self.differs(PartitionId { topic: topic.id, index: *index }, decided) {
+            for (index, decided) in
+                topic.partitions.iter().filter(|(_, decided)| is_complete(decided))
+            {
+                if let Err(what) =
+                    self.differs(PartitionId { topic: topic.id, index: *index }, decided)
+                {
                     found.push(format!("{}-{index}: {what}", topic.name));
                 }
             }
@@ -164,9 +217,16 @@ impl Oracle {
     pub(crate) fn unbalanced(&self) -> Vec<String> {
         let mut found = Vec::new();
         for topic in self.newest.1.topics() {
-            let others = topic.partitions.iter().filter(|(_, decided)| decided.leader.as_ref() != decided.replicas.first());
+            let others = topic
+                .partitions
+                .iter()
+                .filter(|(_, decided)| decided.leader.as_ref() != decided.replicas.first());
             found.extend(others.map(|(index, decided)| {
-                format!("{}-{index} is not led by its preferred replica {}", topic.name, show::partition(decided))
+                format!(
+                    "{}-{index} is not led by its preferred replica {}",
+                    topic.name,
+                    show::partition(decided)
+                )
             }));
         }
         found
@@ -177,52 +237,74 @@ impl Oracle {
     pub fn incomplete(&self, brokers: &[u32]) -> Vec<String> {
         let image = &self.newest.1;
         let mut found = Vec::new();
-        for id in brokers.iter().map(|node| BrokerId(*node as i32)).filter(|id| !image.is_active(*id)) {
+        for id in
+            brokers.iter().map(|node| BrokerId(*node as i32)).filter(|id| !image.is_active(*id))
+        {
             found.push(format!("broker {id} is not an active member of the cluster"));
         }
         for topic in image.topics() {
             let partitions = topic.partitions.iter().filter(|(_, decided)| !is_complete(decided));
-            found.extend(
-                partitions.map(|(index, decided)| format!("{}-{index} has not recovered {}", topic.name, show::partition(decided))),
-            );
+            found.extend(partitions.map(|(index, decided)| {
+                format!("{}-{index} has not recovered {}", topic.name, show::partition(decided))
+            }));
         }
         found
     }
 
     pub(super) fn differs(&self, id: PartitionId, decided: &Decided) -> Result<(), String> {
         let none = Replica::default();
-        let of = |id_of: &BrokerId| self.nodes.get(&(id_of.0 as u32)).and_then(|seen| seen.replicas.get(&id)).unwrap_or(&none);
+        let of = |id_of: &BrokerId| {
+            self.nodes
+                .get(&(id_of.0 as u32))
+                .and_then(|seen| seen.replicas.get(&id))
+                .unwrap_or(&none)
+        };
         let replicas = &decided.replicas;
         if let Some(leader) = &decided.leader
             && let Some(late) = replicas.iter().find(|other| of(other).start < of(leader).start)
         {
             let (start, others) = (of(leader).start, of(late).start);
             return Err(format!(
-                "broker {late} still has deleted records: its log starts at {others}, but that of leader {leader} starts at {start}"
+                "broker {late} still has deleted records: its log starts at {others}, but that of \
+                 leader {leader} starts at {start}"
             ));
         }
         let first = of(&replicas[0]);
         let known = self.truths.get(&id);
         let is_compacted = known.is_some_and(|truth| truth.keys.is_some());
         let truth = known.filter(|_| !self.may_lose(&self.newest.1, id));
-        // Each replica of a compacted log cleans by itself: what is committed must be there, or be gone by right.
+        // Each replica of a compacted log cleans by itself: what is committed must be there, or be
+        // gone by right.
         if let Some(truth) = truth.filter(|_| is_compacted) {
-            return Self::differs_compacted(truth, replicas.iter().map(|other| (*other, of(other))));
+            return Self::differs_compacted(
+                truth,
+                replicas.iter().map(|other| (*other, of(other))),
+            );
         }
         for other in &replicas[1..] {
             let replica = of(other);
             let start = first.known_from().max(replica.known_from());
-            // Where some of a compacted log may be lost as well, nobody says what is left of it; but they end alike.
-            let differing = if is_compacted { None } else { first_difference(from(first, start), from(replica, start)) };
+            // Where some of a compacted log may be lost as well, nobody says what is left of it;
+            // but they end alike.
+            let differing = if is_compacted {
+                None
+            } else {
+                first_difference(from(first, start), from(replica, start))
+            };
             if first.end != replica.end || differing.is_some() {
                 let batch = |batch: Option<(Offset, Offset, u32)>| {
-                    show::or_none(batch.map(|(base, next, crc)| format!("{base}..{next}, checksum {crc}")))
+                    show::or_none(
+                        batch.map(|(base, next, crc)| format!("{base}..{next}, checksum {crc}")),
+                    )
                 };
                 let difference = differing
-                    .map(|(one, two)| format!("; first differing batch [{}] and [{}]", batch(one), batch(two)))
+                    .map(|(one, two)| {
+                        format!("; first differing batch [{}] and [{}]", batch(one), batch(two))
+                    })
                     .unwrap_or_default();
                 return Err(format!(
-                    "replicas differ: broker {} ends at offset {}, broker {other} at {}{difference}",
+                    "replicas differ: broker {} ends at offset {}, broker {other} at \
+                     {}{difference}",
                     replicas[0], first.end, replica.end
                 ));
             }
@@ -230,17 +312,24 @@ impl Oracle {
         truth.map_or(Ok(()), |truth| truth.is_held_wholly_by(first))
     }
 
-    fn differs_compacted<'a>(truth: &Truth, replicas: impl Iterator<Item = (BrokerId, &'a Replica)>) -> Result<(), String> {
+    fn differs_compacted<'a>(
+        truth: &Truth,
+        replicas: impl Iterator<Item = (BrokerId, &'a Replica)>,
+    ) -> Result<(), String> {
         for (id, replica) in replicas {
             truth.is_held_wholly_by(replica).map_err(|what| format!("broker {id}: {what}"))?;
             if replica.end != truth.high {
-                return Err(format!("the log of broker {id} ends at offset {}, but the high watermark is {}", replica.end, truth.high));
+                return Err(format!(
+                    "the log of broker {id} ends at offset {}, but the high watermark is {}",
+                    replica.end, truth.high
+                ));
             }
         }
         Ok(())
     }
 
-    /// Whether a replay of the committed metadata log, by itself, gives the metadata that nodes act on.
+    /// Whether a replay of the committed metadata log, by itself, gives the metadata that nodes act
+    /// on.
     ///
     /// # Errors
     /// It does not.
@@ -266,7 +355,8 @@ impl Oracle {
                 };
                 if hash(controller.image()) != hash(&self.newest.1) {
                     return Err(format!(
-                        "replaying the metadata log up to offset {} gives a different image than the nodes have",
+                        "replaying the metadata log up to offset {} gives a different image than \
+                         the nodes have",
                         self.newest.0
                     ));
                 }
@@ -287,7 +377,10 @@ fn is_complete(decided: &Decided) -> bool {
     decided.leader.is_some() && is_full && !decided.is_moving() && decided.elr.is_empty()
 }
 
-fn first_difference<T: PartialEq>(mut one: impl Iterator<Item = T>, mut two: impl Iterator<Item = T>) -> Option<(Option<T>, Option<T>)> {
+fn first_difference<T: PartialEq>(
+    mut one: impl Iterator<Item = T>,
+    mut two: impl Iterator<Item = T>,
+) -> Option<(Option<T>, Option<T>)> {
     loop {
         match (one.next(), two.next()) {
             (None, None) => return None,

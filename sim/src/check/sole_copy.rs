@@ -1,4 +1,5 @@
-//! In page-cache mode, a replica discards committed records only if they would still survive one power loss.
+//! In page-cache mode, a replica discards committed records only if they would still survive one
+//! power loss.
 
 use super::Oracle;
 use klamm_core::broker::View;
@@ -17,17 +18,36 @@ impl Oracle {
     pub(super) fn see_discard(&self, node: u32, view: View<'_>, op: &StoreOp) -> Verdict {
         let StoreOp::Restart { log, at } = op else { return Ok(()) };
         let is_loss_ahead = self.loses_page_cache && !self.nodes.values().any(|seen| seen.has_lost);
-        let Some(partition) = view.by_log(*log).filter(|it| is_loss_ahead && it.id != View::METADATA) else { return Ok(()) };
+        let Some(partition) =
+            view.by_log(*log).filter(|it| is_loss_ahead && it.id != View::METADATA)
+        else {
+            return Ok(());
+        };
         let id = partition.id;
-        let durable = |of: &u32| self.nodes[of].replicas.get(&id).map_or(Offset::ZERO, |replica| replica.durable);
-        let needed = durable(&node).min(self.truths.get(&id).map_or(Offset::ZERO, |truth| truth.high));
-        let holders: Vec<u32> = self.nodes.keys().copied().filter(|other| *other != node && durable(other) >= needed).collect();
-        let is_synced = |holder: &u32| self.nodes[holder].synced.get(&id).is_some_and(|synced| *synced >= needed);
-        if needed <= *at || holders.len() > 1 || holders.iter().any(is_synced) || self.may_lose(view.image(), id) {
+        let durable = |of: &u32| {
+            self.nodes[of].replicas.get(&id).map_or(Offset::ZERO, |replica| replica.durable)
+        };
+        let needed =
+            durable(&node).min(self.truths.get(&id).map_or(Offset::ZERO, |truth| truth.high));
+        let holders: Vec<u32> = self
+            .nodes
+            .keys()
+            .copied()
+            .filter(|other| *other != node && durable(other) >= needed)
+            .collect();
+        let is_synced = |holder: &u32| {
+            self.nodes[holder].synced.get(&id).is_some_and(|synced| *synced >= needed)
+        };
+        if needed <= *at
+            || holders.len() > 1
+            || holders.iter().any(is_synced)
+            || self.may_lose(view.image(), id)
+        {
             return Ok(());
         }
         Err(format!(
-            "{}: discarded committed records that only one other replica has, and not synced [up to offset {needed}]",
+            "{}: discarded committed records that only one other replica has, and not synced [up \
+             to offset {needed}]",
             partition.folder()
         ))
     }

@@ -1,5 +1,6 @@
-//! An offline directory may hold an older log of any replica, and its broker cannot look. So a new log is created only after `void-logs` durably
-//! marks that one as stale. Otherwise a restart could find two logs and keep the wrong one (docs/adr/0006).
+//! An offline directory may hold an older log of any replica, and its broker cannot look. So a new
+//! log is created only after `void-logs` durably marks that one as stale. Otherwise a restart could
+//! find two logs and keep the wrong one (docs/adr/0006).
 
 use super::Oracle;
 use crate::world::disk::Disk;
@@ -15,7 +16,8 @@ const FILE: &str = "void-logs";
 #[derive(Debug, Default)]
 pub(super) struct Creations {
     pending: SortedMap<Ticket, Creation>,
-    /// A retry in the same directory needs no entry for one that was online at the first attempt, and so had no log.
+    /// A retry in the same directory needs no entry for one that was online at the first attempt,
+    /// and so had no log.
     failed: SortedMap<PartitionId, Creation>,
 }
 
@@ -23,12 +25,19 @@ impl Creations {
     pub(super) fn on_issued(&mut self, ticket: Ticket, view: View<'_>, partition: &Partition) {
         self.begin(
             ticket,
-            Creation { folder: partition.folder(), id: partition.id, dir: partition.dir, offline: view.offline_directories() },
+            Creation {
+                folder: partition.folder(),
+                id: partition.id,
+                dir: partition.dir,
+                offline: view.offline_directories(),
+            },
         );
     }
 
     fn begin(&mut self, ticket: Ticket, mut creation: Creation) {
-        if let Some(earlier) = self.failed.remove(&creation.id).filter(|earlier| earlier.dir == creation.dir) {
+        if let Some(earlier) =
+            self.failed.remove(&creation.id).filter(|earlier| earlier.dir == creation.dir)
+        {
             creation.offline.retain(|dir| earlier.offline.contains(dir));
         }
         self.pending.insert(ticket, creation);
@@ -70,8 +79,15 @@ impl Oracle {
         let Some(creation) = self.seen(node).creations.complete(ticket, is_ok) else { return };
         // While the file is being replaced, a power loss can leave either version.
         let versions = disks[0].synced_versions(FILE);
-        let unlisted = versions.into_iter().find_map(|file| creation.unlisted(&String::from_utf8_lossy(&file.unwrap_or_default())));
-        let describe = |dir| format!("{}: a new log was created, but an offline directory may hold one too [{dir}]", creation.folder);
+        let unlisted = versions.into_iter().find_map(|file| {
+            creation.unlisted(&String::from_utf8_lossy(&file.unwrap_or_default()))
+        });
+        let describe = |dir| {
+            format!(
+                "{}: a new log was created, but an offline directory may hold one too [{dir}]",
+                creation.folder
+            )
+        };
         self.judge(node, unlisted.map(describe).map_or(Ok(()), Err));
     }
 }
@@ -87,7 +103,12 @@ mod tests {
 
     fn creation(offline: &[u128]) -> Creation {
         let partition = PartitionId { topic: id(1), index: PartitionIndex(0) };
-        Creation { folder: "t-0".to_owned(), id: partition, dir: DirId(0), offline: offline.iter().copied().map(id).collect() }
+        Creation {
+            folder: "t-0".to_owned(),
+            id: partition,
+            dir: DirId(0),
+            offline: offline.iter().copied().map(id).collect(),
+        }
     }
 
     #[test]
@@ -116,6 +137,9 @@ mod tests {
         let creation = creation(&[2]);
         let file = |folder, topic: u32, dir: u32| format!("{folder} {topic:032x} {dir:032x}\n");
         assert_eq!(creation.unlisted(&file("t-0", 1, 2)), None);
-        assert_eq!(creation.unlisted(&[file("t-1", 1, 2), file("t-0", 3, 2), file("t-0", 1, 3)].concat()), Some(id(2)));
+        assert_eq!(
+            creation.unlisted(&[file("t-1", 1, 2), file("t-0", 3, 2), file("t-0", 1, 3)].concat()),
+            Some(id(2))
+        );
     }
 }

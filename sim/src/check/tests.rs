@@ -22,13 +22,18 @@ use klamm_metadata::controller::{Image, Record, record};
 use klamm_metadata::invariant::Verdict;
 use klamm_metadata::quorum::Election;
 use klamm_protocol::id::PartitionId;
-use klamm_protocol::id::{BrokerId, ConnId, CorrelationId, DirId, LeaderEpoch, LogId, Offset, PartitionIndex, ProducerId, Ticket, Uuid};
+use klamm_protocol::id::{
+    BrokerId, ConnId, CorrelationId, DirId, LeaderEpoch, LogId, Offset, PartitionIndex, ProducerId,
+    Ticket, Uuid,
+};
 use klamm_protocol::time::{Instant, Timestamp};
 use klamm_protocol::wire::api::init_producer_id::InitProducerIdResponse;
 use klamm_protocol::wire::batch::Compression;
 use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload};
 use klamm_protocol::wire::records::control::{self, QuorumOf};
-use klamm_protocol::wire::records::metadata::{ConfigRecord, PartitionRecord, RegisterBrokerRecord, TopicRecord};
+use klamm_protocol::wire::records::metadata::{
+    ConfigRecord, PartitionRecord, RegisterBrokerRecord, TopicRecord,
+};
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 
@@ -62,8 +67,12 @@ fn a_log_holds_what_was_appended_and_keeps_what_was_durable() {
 /// Seed 249: all of a log was deleted, and its power went before that was durable.
 #[test]
 fn what_was_let_go_of_may_be_there_again() {
-    let gone =
-        Log::new(LogId(0), "t-0".to_owned(), Durability::Fsync, Recovered { start: Offset(5), end: Offset(5), ..Recovered::empty() });
+    let gone = Log::new(
+        LogId(0),
+        "t-0".to_owned(),
+        Durability::Fsync,
+        Recovered { start: Offset(5), end: Offset(5), ..Recovered::empty() },
+    );
     let mut replica = replica();
     replica.see(&gone, false).unwrap();
     replica.see(&log(5), false).unwrap();
@@ -74,8 +83,12 @@ fn what_was_let_go_of_may_be_there_again() {
 /// Seed 50486: the same in a log that was cleaned, of which nobody knows which batches are left.
 #[test]
 fn a_cleaned_log_that_is_cut_ends_with_a_batch_though_that_was_let_go_of() {
-    let gone =
-        Log::new(LogId(0), "t-0".to_owned(), Durability::Fsync, Recovered { start: Offset(2), end: Offset(5), ..Recovered::empty() });
+    let gone = Log::new(
+        LogId(0),
+        "t-0".to_owned(),
+        Durability::Fsync,
+        Recovered { start: Offset(2), end: Offset(5), ..Recovered::empty() },
+    );
     let mut replica = replica();
     replica.tombstones.cleaned = Offset(5);
     replica.see(&gone, false).unwrap();
@@ -87,11 +100,16 @@ fn a_cleaned_log_that_is_cut_ends_with_a_batch_though_that_was_let_go_of() {
     }
 }
 
-/// Seed 13326: a deletion was undone by a crash, and an unclean leader had the log cut into a batch that had come back.
+/// Seed 13326: a deletion was undone by a crash, and an unclean leader had the log cut into a batch
+/// that had come back.
 #[test]
 fn a_batch_that_was_let_go_of_goes_whole_when_it_is_cut_into() {
-    let gone =
-        Log::new(LogId(0), "t-0".to_owned(), Durability::Fsync, Recovered { start: Offset(5), end: Offset(5), ..Recovered::empty() });
+    let gone = Log::new(
+        LogId(0),
+        "t-0".to_owned(),
+        Durability::Fsync,
+        Recovered { start: Offset(5), end: Offset(5), ..Recovered::empty() },
+    );
     let mut replica = replica();
     replica.see(&gone, false).unwrap();
     replica.see(&log(5), false).unwrap();
@@ -102,7 +120,8 @@ fn a_batch_that_was_let_go_of_goes_whole_when_it_is_cut_into() {
     replica.see(&log(2), false).unwrap();
 }
 
-/// Seed 93 of three nodes: a copy was to be filled anew, and its process died before the old one was gone.
+/// Seed 93 of three nodes: a copy was to be filled anew, and its process died before the old one
+/// was gone.
 #[test]
 fn a_log_that_was_to_begin_anew_may_be_the_old_one_after_a_crash() {
     let mut begun = replica();
@@ -123,7 +142,12 @@ fn a_log_that_was_to_begin_anew_may_be_the_old_one_after_a_crash() {
 #[test]
 fn a_crash_can_leave_a_restarted_log_empty_at_an_earlier_start() {
     let empty = |at| {
-        Log::new(LogId(0), "t-0".to_owned(), Durability::Fsync, Recovered { start: Offset(at), end: Offset(at), ..Recovered::empty() })
+        Log::new(
+            LogId(0),
+            "t-0".to_owned(),
+            Durability::Fsync,
+            Recovered { start: Offset(at), end: Offset(at), ..Recovered::empty() },
+        )
     };
     let mut replica = replica();
     replica.see(&empty(5), false).unwrap();
@@ -141,11 +165,16 @@ fn a_log_that_was_to_begin_anew_where_it_ended_is_known_by_its_start() {
     assert_eq!(begun.content.iter().count(), 2);
 }
 
-/// Seed 811 of three nodes: records were deleted up to 3, inside of the batch `2..5`, and then the machine lost its power.
+/// Seed 811 of three nodes: records were deleted up to 3, inside of the batch `2..5`, and then the
+/// machine lost its power.
 #[test]
 fn a_log_that_has_lost_everything_ends_where_it_starts() {
-    let empty =
-        Log::new(LogId(0), "t-0".to_owned(), Durability::Fsync, Recovered { start: Offset(3), end: Offset(3), ..Recovered::empty() });
+    let empty = Log::new(
+        LogId(0),
+        "t-0".to_owned(),
+        Durability::Fsync,
+        Recovered { start: Offset(3), end: Offset(3), ..Recovered::empty() },
+    );
     replica().see(&empty, true).unwrap();
     replica().see(&empty, false).unwrap_err();
 }
@@ -191,8 +220,14 @@ pub(super) fn keyed(records: &[(&'static str, &'static str)]) -> Replica {
     for (base, (key, value)) in (0..).zip(records) {
         let mut builder = BatchBuilder::new(Compression::None, None);
         let value = Some(Bytes::from_static(value.as_bytes())).filter(|value| !value.is_empty());
-        builder.push(Timestamp(base), &Payload { key: Some(Bytes::from_static(key.as_bytes())), value, headers: Vec::new() });
-        replica.append(&[builder.finish(Identity::NONE).stamp(Offset(base), LeaderEpoch(1))], Kind::Compacted);
+        builder.push(
+            Timestamp(base),
+            &Payload { key: Some(Bytes::from_static(key.as_bytes())), value, headers: Vec::new() },
+        );
+        replica.append(
+            &[builder.finish(Identity::NONE).stamp(Offset(base), LeaderEpoch(1))],
+            Kind::Compacted,
+        );
         (replica.end, replica.durable) = (Offset(base + 1), Offset(base + 1));
     }
     replica
@@ -205,7 +240,12 @@ fn of_a_compacted_log_only_that_may_be_missing_which_a_cleaner_could_take() {
     truth.compare(&mut whole.clone(), Offset(4), true).unwrap();
     let without = |gone: &[i64]| {
         let mut left = whole.clone();
-        left.content = left.content.iter().filter(|(base, _)| !gone.contains(&base.0)).map(|(base, held)| (*base, held.clone())).collect();
+        left.content = left
+            .content
+            .iter()
+            .filter(|(base, _)| !gone.contains(&base.0))
+            .map(|(base, held)| (*base, held.clone()))
+            .collect();
         left
     };
     truth.is_held_wholly_by(&without(&[0, 1])).unwrap();
@@ -235,7 +275,8 @@ fn a_tombstone_may_go_when_a_cleaner_had_found_it_for_long_enough() {
     assert_eq!(tombstones.clean((Offset(3), Offset(3)), &terms(1_200)), [Offset(2)].into());
 }
 
-/// Seed 761 of three nodes: a voter's fetch had told its leader of records, and they became committed when its disk was gone.
+/// Seed 761 of three nodes: a voter's fetch had told its leader of records, and they became
+/// committed when its disk was gone.
 #[test]
 fn what_a_voter_had_on_a_disk_that_is_lost_counts() {
     let disk = |number| (BrokerId(3), Uuid([number; 16]));
@@ -250,33 +291,52 @@ fn what_a_voter_had_on_a_disk_that_is_lost_counts() {
 
 #[test]
 fn a_follower_may_not_keep_what_its_leader_has_deleted() {
-    let (mut oracle, id) =
-        (Oracle::new(BTreeSet::new(), Durability::Fsync), PartitionId { topic: Uuid([1; 16]), index: PartitionIndex(0) });
+    let (mut oracle, id) = (
+        Oracle::new(BTreeSet::new(), Durability::Fsync),
+        PartitionId { topic: Uuid([1; 16]), index: PartitionIndex(0) },
+    );
     for node in [1, 2] {
         oracle.seen(node).replicas.insert(id, replica());
     }
     oracle.seen(1).replicas.get_mut(&id).unwrap().start = Offset(2);
     let both = vec![BrokerId(1), BrokerId(2)];
-    let record = |leader| PartitionRecord { replicas: both.clone(), isr: both.clone(), leader: BrokerId(leader), ..Default::default() };
+    let record = |leader| PartitionRecord {
+        replicas: both.clone(),
+        isr: both.clone(),
+        leader: BrokerId(leader),
+        ..Default::default()
+    };
     let mut image = Image::default();
     image.replay(&Record::Topic(TopicRecord { name: "t".to_owned(), topic_id: id.topic })).unwrap();
     for (leader, is_right) in [(1, false), (2, true)] {
-        image.replay(&Record::Partition(PartitionRecord { topic_id: id.topic, partition_id: id.index, ..record(leader) })).unwrap();
+        image
+            .replay(&Record::Partition(PartitionRecord {
+                topic_id: id.topic,
+                partition_id: id.index,
+                ..record(leader)
+            }))
+            .unwrap();
         let decided = &image.topic_by_id(id.topic).unwrap().partitions[&id.index];
         assert_eq!(oracle.differs(id, decided).is_ok(), is_right, "{leader} leads");
     }
 }
 
-/// A process may die while its registration is on the way, and its disk be lost before that is decided.
+/// A process may die while its registration is on the way, and its disk be lost before that is
+/// decided.
 #[test]
 fn only_a_process_that_began_since_then_tells_of_a_loss() {
     let mut oracle = Oracle::new(BTreeSet::new(), Durability::Fsync);
     let registers = |oracle: &mut Oracle, process: u8, epoch| {
-        let record =
-            RegisterBrokerRecord { broker_id: BrokerId(2), incarnation_id: Uuid([process; 16]), broker_epoch: epoch, ..Default::default() };
+        let record = RegisterBrokerRecord {
+            broker_id: BrokerId(2),
+            incarnation_id: Uuid([process; 16]),
+            broker_epoch: epoch,
+            ..Default::default()
+        };
         oracle.newest.1.replay(&Record::RegisterBroker(record)).unwrap();
     };
-    let has_lost = |oracle: &Oracle| oracle.has_lost(BrokerId(2), &oracle.nodes[&2], View::METADATA);
+    let has_lost =
+        |oracle: &Oracle| oracle.has_lost(BrokerId(2), &oracle.nodes[&2], View::METADATA);
     oracle.formatted(2, Uuid([8; 16]));
     registers(&mut oracle, 1, 10);
     assert!(!has_lost(&oracle));
@@ -295,16 +355,24 @@ fn only_a_process_that_could_not_open_the_new_disk_may_name_the_lost_one() {
     let mut oracle = Oracle::new(BTreeSet::new(), Durability::Fsync);
     oracle.lost(2, lost, [View::METADATA].into());
     oracle.seen(2).mistaken.insert(Uuid([1; 16]));
-    for (process, second, is_untold) in [(1, lost, true), (1, new, false), (2, lost, false), (2, new, false)] {
+    for (process, second, is_untold) in
+        [(1, lost, true), (1, new, false), (2, lost, false), (2, new, false)]
+    {
         let (incarnation_id, log_dirs) = (Uuid([process; 16]), vec![first, second]);
         oracle.seen(2).incarnations.insert(incarnation_id);
-        let record = RegisterBrokerRecord { broker_id: BrokerId(2), incarnation_id, log_dirs, ..Default::default() };
+        let record = RegisterBrokerRecord {
+            broker_id: BrokerId(2),
+            incarnation_id,
+            log_dirs,
+            ..Default::default()
+        };
         oracle.newest.1.replay(&Record::RegisterBroker(record)).unwrap();
         assert_eq!(oracle.has_lost(BrokerId(2), &oracle.nodes[&2], View::METADATA), is_untold);
     }
 }
 
-/// Seed 104 of three nodes: a machine lost its power as its broker was about to be in sync, and the leader heard of that when it was back.
+/// Seed 104 of three nodes: a machine lost its power as its broker was about to be in sync, and the
+/// leader heard of that when it was back.
 #[test]
 fn whom_a_leader_proposes_in_a_former_life_does_not_count() {
     let [me, other] = [1, 2].map(BrokerId);
@@ -313,7 +381,8 @@ fn whom_a_leader_proposes_in_a_former_life_does_not_count() {
     isr.propose([me, other].into());
     let mut image = Image::default();
     let mut names_former_life = |epoch| {
-        let record = RegisterBrokerRecord { broker_id: other, broker_epoch: epoch, ..Default::default() };
+        let record =
+            RegisterBrokerRecord { broker_id: other, broker_epoch: epoch, ..Default::default() };
         image.replay(&Record::RegisterBroker(record)).unwrap();
         super::names_former_life(&image, &isr, other)
     };
@@ -324,8 +393,10 @@ fn whom_a_leader_proposes_in_a_former_life_does_not_count() {
 /// Seed 530 of three nodes: two replicas were to be filled anew with twenty thousand segments.
 #[test]
 fn replicas_get_on_until_they_have_what_there_was_once() {
-    let mut progress = Progress { goals: [(View::METADATA, Offset(5))].into(), ..Progress::default() };
-    for (node, end, records) in [(1, 3, 3), (2, 5, 8), (2, 9, 8), (1, 0, 8), (1, 4, 9), (1, 7, 10)] {
+    let mut progress =
+        Progress { goals: [(View::METADATA, Offset(5))].into(), ..Progress::default() };
+    for (node, end, records) in [(1, 3, 3), (2, 5, 8), (2, 9, 8), (1, 0, 8), (1, 4, 9), (1, 7, 10)]
+    {
         progress.reach(View::METADATA, BrokerId(node), Offset(end));
         assert_eq!(progress.records(), records, "{node} ends at {end}");
     }
@@ -333,9 +404,18 @@ fn replicas_get_on_until_they_have_what_there_was_once() {
 
 #[test]
 fn who_died_with_its_page_cache_presents_no_epoch_of_before() {
-    for (presented, died, is_right) in [(7, None, true), (-1, Some(7), true), (9, Some(7), true), (7, Some(7), false), (5, Some(7), false)]
-    {
-        assert_eq!(super::claims::registers(presented, died).is_ok(), is_right, "{presented} after {died:?}");
+    for (presented, died, is_right) in [
+        (7, None, true),
+        (-1, Some(7), true),
+        (9, Some(7), true),
+        (7, Some(7), false),
+        (5, Some(7), false),
+    ] {
+        assert_eq!(
+            super::claims::registers(presented, died).is_ok(),
+            is_right,
+            "{presented} after {died:?}"
+        );
     }
 }
 
@@ -344,12 +424,25 @@ fn a_follower_keeps_a_copy_that_the_minimum_needs_until_the_others_are_back() {
     let id = PartitionId { topic: Uuid([1; 16]), index: PartitionIndex(0) };
     let mut image = Image::default();
     image.replay(&Record::Topic(TopicRecord { name: "t".to_owned(), topic_id: id.topic })).unwrap();
-    for (in_sync, min, is_right) in [(2, 2, false), (3, 2, true), (3, 3, true), (2, 1, true), (2, 3, true)] {
-        let (replicas, isr) = ((1..=3).map(BrokerId).collect(), (1..=in_sync).map(BrokerId).collect());
-        let record =
-            PartitionRecord { topic_id: id.topic, partition_id: id.index, replicas, isr, leader: BrokerId(1), ..Default::default() };
+    for (in_sync, min, is_right) in
+        [(2, 2, false), (3, 2, true), (3, 3, true), (2, 1, true), (2, 3, true)]
+    {
+        let (replicas, isr) =
+            ((1..=3).map(BrokerId).collect(), (1..=in_sync).map(BrokerId).collect());
+        let record = PartitionRecord {
+            topic_id: id.topic,
+            partition_id: id.index,
+            replicas,
+            isr,
+            leader: BrokerId(1),
+            ..Default::default()
+        };
         image.replay(&Record::Partition(record)).unwrap();
-        assert_eq!(super::claims::gives_up(BrokerId(2), image.partition(id).unwrap(), min).is_ok(), is_right, "{in_sync} of {min}");
+        assert_eq!(
+            super::claims::gives_up(BrokerId(2), image.partition(id).unwrap(), min).is_ok(),
+            is_right,
+            "{in_sync} of {min}"
+        );
     }
 }
 
@@ -382,7 +475,12 @@ fn found(oracle: &mut Oracle) -> Verdict {
 }
 
 fn registered(broker: i32, broker_epoch: i64, fenced: bool) -> Record {
-    Record::RegisterBroker(RegisterBrokerRecord { broker_id: BrokerId(broker), broker_epoch, fenced, ..Default::default() })
+    Record::RegisterBroker(RegisterBrokerRecord {
+        broker_id: BrokerId(broker),
+        broker_epoch,
+        fenced,
+        ..Default::default()
+    })
 }
 
 fn topic() -> Record {
@@ -391,8 +489,16 @@ fn topic() -> Record {
 
 /// A partition of `t` on so many brokers, of which the first one leads and is in sync.
 fn placed(index: i32, replicas: i32) -> Record {
-    let (partition_id, replicas, leader) = (PartitionIndex(index), (1..=replicas).map(BrokerId).collect(), BrokerId(1));
-    Record::Partition(PartitionRecord { topic_id: T.topic, partition_id, replicas, isr: vec![leader], leader, ..Default::default() })
+    let (partition_id, replicas, leader) =
+        (PartitionIndex(index), (1..=replicas).map(BrokerId).collect(), BrokerId(1));
+    Record::Partition(PartitionRecord {
+        topic_id: T.topic,
+        partition_id,
+        replicas,
+        isr: vec![leader],
+        leader,
+        ..Default::default()
+    })
 }
 
 fn image(records: &[Record]) -> Image {
@@ -401,18 +507,34 @@ fn image(records: &[Record]) -> Image {
     image
 }
 
-/// Broker 1, the only voter, which knows of brokers 1 to 4, the last one fenced. Its metadata log begins at 5, and is known to be committed up to there.
+/// Broker 1, the only voter, which knows of brokers 1 to 4, the last one fenced. Its metadata log
+/// begins at 5, and is known to be committed up to there.
 pub(super) fn broker(active: i64, end: i64) -> Broker {
     let dirs = vec![LogDir { path: "/data".to_owned(), id: DISK }];
     let config = BrokerConfig::new(BrokerId(1), "c", Vec::new(), dirs, Properties::new()).unwrap();
     let quorum = QuorumOf { version: 1, voters: vec![voter(BrokerId(1), DISK, &[])] };
     let brokers = record::batch(&[1, 2, 3, 4].map(|id| registered(id, 0, id == 4)), Timestamp(0));
     let id = SnapshotId { end: Offset(5), epoch: LeaderEpoch(0) };
-    let saved = [(id.file(), control::checkpoint(&quorum, id.epoch, Timestamp(0), [brokers]))].into();
-    let state = Ok(Recovered { start: id.end, end: Offset(end), segments: vec![Segment::empty(Offset(active))], ..Recovered::empty() });
-    let logs = vec![FoundLog { log: LogId(0), name: METADATA_FOLDER.to_owned(), topic: View::METADATA.topic, state }];
+    let saved =
+        [(id.file(), control::checkpoint(&quorum, id.epoch, Timestamp(0), [brokers]))].into();
+    let state = Ok(Recovered {
+        start: id.end,
+        end: Offset(end),
+        segments: vec![Segment::empty(Offset(active))],
+        ..Recovered::empty()
+    });
+    let logs = vec![FoundLog {
+        log: LogId(0),
+        name: METADATA_FOLDER.to_owned(),
+        topic: View::METADATA.topic,
+        state,
+    }];
     let dirs = vec![FoundDir { dir: DirId(0), id: DISK, clean: None, logs, saved }];
-    Broker::new(Config::of(config, DirId(0), &dirs).unwrap(), 7, RecoveredNode { dirs, offline: Vec::new() })
+    Broker::new(
+        Config::of(config, DirId(0), &dirs).unwrap(),
+        7,
+        RecoveredNode { dirs, offline: Vec::new() },
+    )
 }
 
 /// A replica of `t-0` in that role.
@@ -462,16 +584,24 @@ fn an_epoch_of_a_partition_has_one_leader_and_one_batch_at_each_offset() {
 #[test]
 fn only_a_topic_that_is_there_has_settings() {
     let (resource_type, resource_name) = (ResourceKind::Topic.wire(), "t".to_owned());
-    let setting =
-        Record::Config(ConfigRecord { resource_type, resource_name, name: "retention.ms".to_owned(), value: Some("1".to_owned()) });
+    let setting = Record::Config(ConfigRecord {
+        resource_type,
+        resource_name,
+        name: "retention.ms".to_owned(),
+        value: Some("1".to_owned()),
+    });
     oracle().see_image(1, Offset(2), &image(&[topic(), setting.clone()])).unwrap();
-    says("has configuration overrides, but does not exist", oracle().see_image(1, Offset(2), &image(&[setting])));
+    says(
+        "has configuration overrides, but does not exist",
+        oracle().see_image(1, Offset(2), &image(&[setting])),
+    );
 }
 
 #[test]
 fn a_new_partition_has_as_many_replicas_as_the_others() {
     let grown = |replicas| {
-        let (mut oracle, mut image) = (oracle(), image(&[registered(1, 0, false), topic(), placed(0, 2)]));
+        let (mut oracle, mut image) =
+            (oracle(), image(&[registered(1, 0, false), topic(), placed(0, 2)]));
         oracle.see_image(1, Offset(3), &image).unwrap();
         image.replay(&placed(1, replicas)).unwrap();
         oracle.see_image(1, Offset(4), &image)
@@ -483,7 +613,9 @@ fn a_new_partition_has_as_many_replicas_as_the_others() {
 #[test]
 fn metadata_is_the_same_everywhere_and_no_broker_epoch_goes_back() {
     let mut oracle = oracle();
-    let mut see = |applied, epoch| oracle.see_image(1, Offset(applied), &image(&[registered(1, epoch, false)]));
+    let mut see = |applied, epoch| {
+        oracle.see_image(1, Offset(applied), &image(&[registered(1, epoch, false)]))
+    };
     see(1, 7).unwrap();
     see(1, 7).unwrap();
     says("differs between nodes", see(1, 8));
@@ -497,7 +629,12 @@ fn a_voter_votes_once_in_an_epoch_and_never_goes_back() {
     let mut votes = |epoch, id| {
         oracle.see_election(
             1,
-            Election { epoch: LeaderEpoch(epoch), leader: None, voted: Some((BrokerId(id), DISK)), is_catching_up: false },
+            Election {
+                epoch: LeaderEpoch(epoch),
+                leader: None,
+                voted: Some((BrokerId(id), DISK)),
+                is_catching_up: false,
+            },
         );
         found(&mut oracle)
     };
@@ -511,8 +648,14 @@ fn a_voter_votes_once_in_an_epoch_and_never_goes_back() {
 fn a_producer_id_is_given_once() {
     let (mut oracle, broker) = (oracle(), broker(5, 5));
     let mut gives = |id| {
-        let body = InitProducerIdResponse { producer_id: ProducerId(id), ..Default::default() }.into();
-        oracle.on_effect(1, 1, broker.view(), &Effect::Reply { conn: ConnId(1), correlation: CorrelationId(0), version: 0, body });
+        let body =
+            InitProducerIdResponse { producer_id: ProducerId(id), ..Default::default() }.into();
+        oracle.on_effect(
+            1,
+            1,
+            broker.view(),
+            &Effect::Reply { conn: ConnId(1), correlation: CorrelationId(0), version: 0, body },
+        );
         found(&mut oracle)
     };
     gives(7).unwrap();
@@ -523,7 +666,9 @@ fn a_producer_id_is_given_once() {
 #[test]
 fn voters_change_only_when_the_leaders_epoch_and_the_last_change_are_committed() {
     let voters = |count| (1..=count).map(|id| (BrokerId(id), DISK)).collect();
-    let content = [(Offset(0), held(2, 10)), (Offset(2), held(4, 11)), (Offset(4), held(5, 12))].into_iter().collect();
+    let content = [(Offset(0), held(2, 10)), (Offset(2), held(4, 11)), (Offset(4), held(5, 12))]
+        .into_iter()
+        .collect();
     let mut oracle = oracle();
     let voters = [(Offset(2), voters(2)), (Offset(4), voters(3))].into();
     oracle.seen(1).replicas.insert(View::METADATA, Replica { content, voters, ..replica() });
@@ -554,42 +699,68 @@ fn who_is_elected_by_the_quorum_holds_all_that_is_committed() {
         let mut oracle = oracle();
         oracle.formatted(1, DISK);
         oracle.votes.give((DISK, LeaderEpoch(2)), (BrokerId(1), DISK)).unwrap();
-        oracle.truths.entry(View::METADATA).or_default().compare(&mut replica(), Offset(5), true).unwrap();
+        oracle
+            .truths
+            .entry(View::METADATA)
+            .or_default()
+            .compare(&mut replica(), Offset(5), true)
+            .unwrap();
         oracle.seen(1).replicas.insert(View::METADATA, Replica { end: Offset(end), ..replica() });
         oracle.see_elected(1, LeaderEpoch(2))
     };
     elected(5).unwrap();
-    says("elected leader of the metadata quorum in epoch 2: its log ends at 2, below the high watermark 5", elected(2));
+    says(
+        "elected leader of the metadata quorum in epoch 2: its log ends at 2, below the high \
+         watermark 5",
+        elected(2),
+    );
 }
 
 #[test]
 fn a_log_is_cleaned_only_where_it_is_committed_and_sealed() {
     let terms = log(0).terms(&following(0, 0).config, Timestamp(0), 0, false);
-    let cleans =
-        |active, until| oracle().see_cleaning(1, broker(active, 9).view(), (Ticket(0), LogId(0)), (Offset(until), Offset::ZERO), &terms);
+    let cleans = |active, until| {
+        oracle().see_cleaning(
+            1,
+            broker(active, 9).view(),
+            (Ticket(0), LogId(0)),
+            (Offset(until), Offset::ZERO),
+            &terms,
+        )
+    };
     cleans(7, 5).unwrap();
     says("compacted up to offset 7, but the high watermark is 5", cleans(7, 7));
-    says("compacted up to offset 5, but the high watermark is 5 and the active segment starts at 3", cleans(3, 5));
+    says(
+        "compacted up to offset 5, but the high watermark is 5 and the active segment starts at 3",
+        cleans(3, 5),
+    );
 }
 
 /// Whether two replicas of `t-0` are as they must be in the end.
 fn settled(mut oracle: Oracle, replicas: [Replica; 2]) -> Verdict {
-    (1..).zip(replicas).for_each(|(node, replica)| drop(oracle.seen(node).replicas.insert(T, replica)));
+    (1..)
+        .zip(replicas)
+        .for_each(|(node, replica)| drop(oracle.seen(node).replicas.insert(T, replica)));
     oracle.differs(T, image(&[topic(), placed(0, 2)]).partition(T).unwrap())
 }
 
 #[test]
 fn in_the_end_all_replicas_hold_the_same() {
     settled(oracle(), [replica(), replica()]).unwrap();
-    says("broker 1 ends at offset 5, broker 2 at 2", settled(oracle(), [replica(), Replica { end: Offset(2), ..replica() }]));
+    says(
+        "broker 1 ends at offset 5, broker 2 at 2",
+        settled(oracle(), [replica(), Replica { end: Offset(2), ..replica() }]),
+    );
     let mut other = replica();
     other.content.insert(Offset(2), held(5, 12));
     says("; first differing batch [", settled(oracle(), [replica(), other]));
 }
 
-/// An oracle that knows all of this compacted log of `t-0` to be committed, and to be what node 1 was given.
+/// An oracle that knows all of this compacted log of `t-0` to be committed, and to be what node 1
+/// was given.
 pub(super) fn compacting(whole: &Replica) -> Oracle {
-    let (mut oracle, mut truth) = (oracle(), Truth { keys: Some(Keys::default()), ..Truth::default() });
+    let (mut oracle, mut truth) =
+        (oracle(), Truth { keys: Some(Keys::default()), ..Truth::default() });
     truth.compare(&mut whole.clone(), whole.end, true).unwrap();
     oracle.truths.insert(T, truth);
     oracle.seen(1).replicas.insert(T, whole.clone());
@@ -600,7 +771,10 @@ pub(super) fn compacting(whole: &Replica) -> Oracle {
 fn in_the_end_a_compacted_log_ends_with_what_is_committed() {
     let (whole, longer) = (keyed(&[("a", "1")]), keyed(&[("a", "1"), ("b", "1")]));
     settled(compacting(&whole), [whole.clone(), whole.clone()]).unwrap();
-    says("the log of broker 2 ends at offset 2, but the high watermark is 1", settled(compacting(&whole), [whole, longer]));
+    says(
+        "the log of broker 2 ends at offset 2, but the high watermark is 1",
+        settled(compacting(&whole), [whole, longer]),
+    );
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! Nothing expires before its true time: whatever a node's clock shows, it expires by a time that is not ahead, and stamps with one that is not behind.
+//! Nothing expires before its true time: whatever a node's clock shows, it expires by a time that
+//! is not ahead, and stamps with one that is not behind.
 
 use super::Oracle;
 use crate::plan::current::Plan;
@@ -69,16 +70,22 @@ impl Oracle {
 
     /// The latest time by which anything may expire. Without a plan, that is the node's.
     pub(super) fn expiry_time(&self, view: View<'_>) -> Timestamp {
-        self.time.as_ref().map_or(view.cluster_time().0, |time| Timestamp(time.now() + time.error_ms() + time.dated_ahead_ms))
+        self.time.as_ref().map_or(view.cluster_time().0, |time| {
+            Timestamp(time.now() + time.error_ms() + time.dated_ahead_ms)
+        })
     }
 
     pub(super) fn see_time(&self, view: View<'_>) -> Verdict {
         let Some(time) = self.time.as_ref().filter(|_| view.is_serving()) else { return Ok(()) };
         let (earliest, latest) = view.cluster_time();
         if earliest.0 > time.now() + time.error_ms() {
-            return Err(format!("the time for expiry is ahead of the true time [by {} ms]", earliest.0 - time.now()));
+            return Err(format!(
+                "the time for expiry is ahead of the true time [by {} ms]",
+                earliest.0 - time.now()
+            ));
         }
-        // A node learns only with its next fetch that all clocks were moved, and a view shows the time of its last input.
+        // A node learns only with its next fetch that all clocks were moved, and a view shows the
+        // time of its last input.
         let behind_ms = time.now() - time.offset_ms - latest.0;
         if behind_ms > time.error_ms() + time.stamp_lag_ms + CLOCK_TOLERANCE_MS {
             return Err(format!("the time for stamps is behind the true time [by {behind_ms} ms]"));
@@ -88,24 +95,44 @@ impl Oracle {
 
     pub(super) fn note_append_times(&mut self, partition: &Partition, batches: &[Batch]) {
         let config = &partition.config;
-        let Some(time) = self.time.as_mut().filter(|_| config.cleanup.delete && config.retention_ms.is_some()) else { return };
+        let Some(time) =
+            self.time.as_mut().filter(|_| config.cleanup.delete && config.retention_ms.is_some())
+        else {
+            return;
+        };
         for header in batches.iter().map(Batch::header) {
             let now = time.now();
-            time.appended.entry((partition.id, header.base_offset, header.leader_epoch)).or_insert(now);
+            time.appended
+                .entry((partition.id, header.base_offset, header.leader_epoch))
+                .or_insert(now);
         }
     }
 
-    /// `time` is that of a record in the batch. If a broker has stamped it, the true time of the append counts, in case its clock was ahead.
-    pub(super) fn true_timestamp(&self, id: PartitionId, batch: &Batch, time: Timestamp) -> Timestamp {
+    /// `time` is that of a record in the batch. If a broker has stamped it, the true time of the
+    /// append counts, in case its clock was ahead.
+    pub(super) fn true_timestamp(
+        &self,
+        id: PartitionId,
+        batch: &Batch,
+        time: Timestamp,
+    ) -> Timestamp {
         let header = batch.header();
-        let appended = self.time.as_ref().and_then(|time| time.appended.get(&(id, header.base_offset, header.leader_epoch)));
-        appended.filter(|_| header.is_log_append_time() || header.is_control()).map_or(time, |at| time.min(Timestamp(*at)))
+        let appended = self
+            .time
+            .as_ref()
+            .and_then(|time| time.appended.get(&(id, header.base_offset, header.leader_epoch)));
+        appended
+            .filter(|_| header.is_log_append_time() || header.is_control())
+            .map_or(time, |at| time.min(Timestamp(*at)))
     }
 
     /// Whether the batch was appended long enough ago to expire, whatever its timestamp.
     pub(super) fn has_stayed(&self, id: PartitionId, batch: &Batch, config: &TopicConfig) -> bool {
         let (Some(time), Some(keep)) = (&self.time, config.retention_ms) else { return true };
-        let appended = time.appended.get(&(id, batch.header().base_offset, batch.header().leader_epoch));
-        appended.is_none_or(|at| time.now() - at + time.error_ms() + time.stamp_lag_ms >= keep.min(DAY_MS))
+        let appended =
+            time.appended.get(&(id, batch.header().base_offset, batch.header().leader_epoch));
+        appended.is_none_or(|at| {
+            time.now() - at + time.error_ms() + time.stamp_lag_ms >= keep.min(DAY_MS)
+        })
     }
 }

@@ -21,10 +21,19 @@ impl Truth {
     /// A replica counts everything below `high` as committed.
     ///
     /// # Errors
-    /// It holds something else there than what is committed; or it follows, and knows of more than any leader.
-    pub(super) fn compare(&mut self, replica: &mut Replica, high: Offset, leads: bool) -> Result<(), String> {
+    /// It holds something else there than what is committed; or it follows, and knows of more than
+    /// any leader.
+    pub(super) fn compare(
+        &mut self,
+        replica: &mut Replica,
+        high: Offset,
+        leads: bool,
+    ) -> Result<(), String> {
         if high > self.high && !leads {
-            return Err(format!("a follower's high watermark is {high}, but leaders have only committed up to {}", self.high));
+            return Err(format!(
+                "a follower's high watermark is {high}, but leaders have only committed up to {}",
+                self.high
+            ));
         }
         let from = replica.compared.max(replica.known_from());
         if from < high {
@@ -33,16 +42,27 @@ impl Truth {
                     Some(other) if held.is(other) || self.has_whole(*base, held) => {}
                     None if *base >= self.high => {
                         self.content.insert(*base, held.clone());
-                        self.keys.iter_mut().zip(&held.batch).for_each(|(keys, batch)| keys.take_in(batch));
-                        self.voters.extend(replica.voters.get(base).map(|voters| (*base, voters.clone())));
+                        self.keys
+                            .iter_mut()
+                            .zip(&held.batch)
+                            .for_each(|(keys, batch)| keys.take_in(batch));
+                        self.voters
+                            .extend(replica.voters.get(base).map(|voters| (*base, voters.clone())));
                     }
                     // Before this leader's log began; whoever committed it told its content.
-                    other => return Err(format!("offset {base} holds [{held}], but the committed batch is [{}]", show::or_none(other))),
+                    other => {
+                        return Err(format!(
+                            "offset {base} holds [{held}], but the committed batch is [{}]",
+                            show::or_none(other)
+                        ));
+                    }
                 }
             }
             // Only a compacted log may lack one that stands between others.
-            let mut all = self.content.range(from..high.min(replica.end)).filter(|_| self.keys.is_some());
-            if let Some((base, held)) = all.find(|(base, held)| !self.is_in(replica, **base, held)) {
+            let mut all =
+                self.content.range(from..high.min(replica.end)).filter(|_| self.keys.is_some());
+            if let Some((base, held)) = all.find(|(base, held)| !self.is_in(replica, **base, held))
+            {
                 return Err(lacking(replica, *base, held));
             }
         }
@@ -51,7 +71,8 @@ impl Truth {
         Ok(())
     }
 
-    /// Whether a replica that may lead holds everything: its end is durable, and the last batch is the same, so that all before are.
+    /// Whether a replica that may lead holds everything: its end is durable, and the last batch is
+    /// the same, so that all before are.
     ///
     /// # Errors
     /// It does not.
@@ -63,7 +84,11 @@ impl Truth {
         if end < self.high {
             return Err(format!("its log ends at {end}, below the high watermark {}", self.high));
         }
-        match self.content.last_key_value().filter(|(base, held)| !self.is_in(replica, **base, held)) {
+        match self
+            .content
+            .last_key_value()
+            .filter(|(base, held)| !self.is_in(replica, **base, held))
+        {
             Some((base, held)) => Err(lacking(replica, *base, held)),
             None => Ok(()),
         }
@@ -90,5 +115,8 @@ impl Truth {
 }
 
 fn lacking(replica: &Replica, base: Offset, held: &Held) -> String {
-    format!("offset {base} holds [{}], but the committed batch is [{held}]", show::or_none(replica.content.get(&base)))
+    format!(
+        "offset {base} holds [{}], but the committed batch is [{held}]",
+        show::or_none(replica.content.get(&base))
+    )
 }

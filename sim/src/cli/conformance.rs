@@ -26,7 +26,9 @@ pub(super) struct Conformance {
     mutant: Option<Mutation>,
 }
 
-pub(super) fn conformance(Conformance { seeds, steps, no_shrink, verbose, mutant }: &Conformance) -> ExitCode {
+pub(super) fn conformance(
+    Conformance { seeds, steps, no_shrink, verbose, mutant }: &Conformance,
+) -> ExitCode {
     super::switch(*mutant);
     let (mut summary, mut is_clean) = (Summary::default(), true);
     for seed in seeds.clone() {
@@ -38,7 +40,9 @@ pub(super) fn conformance(Conformance { seeds, steps, no_shrink, verbose, mutant
             if shrinks { report.shrink(&transport, "shrunk", LIMIT / 4).await } else { report }
         });
         print!("{}", summary.add(seed, &report, *verbose));
-        violations.iter().for_each(|violation| println!("seed {seed} violated an invariant: {violation}"));
+        violations
+            .iter()
+            .for_each(|violation| println!("seed {seed} violated an invariant: {violation}"));
         is_clean &= violations.is_empty();
     }
     println!("{}", if *verbose { format!("{summary:#}") } else { summary.to_string() });

@@ -1,5 +1,5 @@
-//! Which probes a sweep passes, and for which a scenario vouches by `passes!`. A cold one is a rare branch that nothing tests.
-//! Also reports the pairs of features and faults that never met.
+//! Which probes a sweep passes, and for which a scenario vouches by `passes!`. A cold one is a rare
+//! branch that nothing tests. Also reports the pairs of features and faults that never met.
 
 use super::How;
 use super::sweep::run_through;
@@ -43,7 +43,10 @@ pub(super) fn coverage(seeds: Range<u64>, how: How, jobs: Option<usize>) -> Exit
         println!("probe {hits:7} {name}{remark}");
     }
     summary.pairs.report().iter().for_each(|line| println!("{line}"));
-    summary.failed.iter().for_each(|(seed, violations)| println!("seed {seed} failed: {}", violations[0]));
+    summary
+        .failed
+        .iter()
+        .for_each(|(seed, violations)| println!("seed {seed} failed: {}", violations[0]));
     println!(
         "{} seeds, {} failed, {} probes, {scripted} covered only by a test, {cold} not hit",
         summary.seeds.len(),
@@ -57,24 +60,31 @@ pub(super) fn coverage(seeds: Range<u64>, how: How, jobs: Option<usize>) -> Exit
 fn probes_and_scenarios() -> Result<(Named, Named), String> {
     let (known, vouched) = (named("probe", PRODUCT)?, named("passes", TESTS)?);
     let unknown = vouched.iter().filter(|(name, _)| !known.contains_key(*name));
-    let unknown: Vec<String> =
-        unknown.map(|(name, path)| format!("{} claims to cover the probe `{name}`, which does not exist", path.display())).collect();
+    let unknown: Vec<String> = unknown
+        .map(|(name, path)| {
+            format!("{} claims to cover the probe `{name}`, which does not exist", path.display())
+        })
+        .collect();
     if unknown.is_empty() { Ok((known, vouched)) } else { Err(unknown.join("\n")) }
 }
 
 fn named(of_macro: &str, folders: &[&str]) -> Result<Named, String> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the package is in a workspace");
+    let root =
+        Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the package is in a workspace");
     let mut names = Named::new();
     for folder in folders {
-        collect(root, Path::new(folder), of_macro, &mut names).map_err(|error| format!("cannot read the sources in {folder}: {error}"))?;
+        collect(root, Path::new(folder), of_macro, &mut names)
+            .map_err(|error| format!("cannot read the sources in {folder}: {error}"))?;
     }
     Ok(names)
 }
 
-/// Takes in the sources below `folder`, by the order of their names: a file system lists them in any.
+/// Takes in the sources below `folder`, by the order of their names: a file system lists them in
+/// any.
 fn collect(root: &Path, folder: &Path, of_macro: &str, names: &mut Named) -> io::Result<()> {
-    let mut paths =
-        std::fs::read_dir(root.join(folder))?.map(|entry| Ok(folder.join(entry?.file_name()))).collect::<io::Result<Vec<_>>>()?;
+    let mut paths = std::fs::read_dir(root.join(folder))?
+        .map(|entry| Ok(folder.join(entry?.file_name())))
+        .collect::<io::Result<Vec<_>>>()?;
     paths.shared_sort();
     for path in paths {
         if root.join(&path).is_dir() {
@@ -90,9 +100,17 @@ fn collect(root: &Path, folder: &Path, of_macro: &str, names: &mut Named) -> io:
 
 /// What a macro is called with in one source. rustfmt puts a long name on a line of its own.
 fn names_in(source: &str, of_macro: &str) -> Vec<String> {
-    let code: String = source.lines().map(str::trim_start).filter(|line| !line.starts_with("//")).collect();
+    let code: String = source
+        .lines()
+        .map(|line| line.trim_start().trim_end_matches('\\'))
+        .filter(|line| !line.starts_with("//"))
+        .collect();
     let call = format!("{of_macro}!(\"");
-    code.split(&call).skip(1).filter_map(|rest| rest.split_once('"')).map(|(name, _)| name.to_owned()).collect()
+    code.split(&call)
+        .skip(1)
+        .filter_map(|rest| rest.split_once('"'))
+        .map(|(name, _)| name.to_owned())
+        .collect()
 }
 
 #[cfg(test)]
@@ -101,8 +119,8 @@ mod tests {
 
     #[test]
     fn a_name_is_found_however_its_call_is_broken_and_not_in_a_comment() {
-        let source =
-            "passes!(\"one\");\n    // passes!(\"no more\");\n    passes!(\n        \"two, (long)\"\n    );\n    probe!(\"three\");\n";
+        let source = "passes!(\"one\");\n    // passes!(\"no more\");\n    passes!(\n        \
+                      \"two, (long)\"\n    );\n    probe!(\"three\");\n";
         assert_eq!(names_in(source, "passes"), ["one", "two, (long)"]);
         assert_eq!(names_in(source, "probe"), ["three"]);
     }
@@ -110,6 +128,9 @@ mod tests {
     #[test]
     fn each_scenario_vouches_for_a_probe_that_there_is() {
         let (_, vouched) = probes_and_scenarios().unwrap_or_else(|why| panic!("{why}"));
-        assert_eq!(vouched["a produce request names a partition twice"], Path::new("core/tests/it/log.rs"));
+        assert_eq!(
+            vouched["a produce request names a partition twice"],
+            Path::new("core/tests/it/log.rs")
+        );
     }
 }

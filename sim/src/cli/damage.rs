@@ -23,7 +23,8 @@ pub(super) struct Damage {
 }
 
 pub(super) fn damage(Damage { seeds, only, log, mutant }: &Damage) -> ExitCode {
-    let names: Vec<String> = Trial::all(seeds.start).iter().map(|trial| trial.name().to_owned()).collect();
+    let names: Vec<String> =
+        Trial::all(seeds.start).iter().map(|trial| trial.name().to_owned()).collect();
     if let Some(unknown) = only.iter().find(|name| !names.contains(name)) {
         eprintln!("unknown trial `{unknown}`; valid names: {}", names.join(", "));
         return ExitCode::from(2);
@@ -32,13 +33,25 @@ pub(super) fn damage(Damage { seeds, only, log, mutant }: &Damage) -> ExitCode {
     let option = mutant.map(|mutant| format!(" --mutant {}", mutant.name())).unwrap_or_default();
     let (mut trials, mut flips, mut failed) = (0, 0, 0);
     for seed in seeds.clone() {
-        for trial in Trial::all(seed).iter().filter(|trial| only.is_empty() || only.iter().any(|name| name == trial.name())) {
+        for trial in Trial::all(seed)
+            .iter()
+            .filter(|trial| only.is_empty() || only.iter().any(|name| name == trial.name()))
+        {
             let findings = trial.run();
             (trials, flips) = (trials + 1, flips + findings.flips.len());
-            findings.flips.iter().chain(&findings.log).filter(|_| *log).for_each(|line| println!("{line}"));
+            findings
+                .flips
+                .iter()
+                .chain(&findings.log)
+                .filter(|_| *log)
+                .for_each(|line| println!("{line}"));
             if !findings.failures.is_empty() {
                 failed += 1;
-                println!("FAILED: cargo sim damage --seeds {seed}..{} --only {}{option} --log", seed + 1, trial.name());
+                println!(
+                    "FAILED: cargo sim damage --seeds {seed}..{} --only {}{option} --log",
+                    seed + 1,
+                    trial.name()
+                );
                 findings.failures.iter().for_each(|line| println!("  {line}"));
             }
         }

@@ -126,7 +126,10 @@ pub(super) fn explore(how: &Explore) -> ExitCode {
 #[expect(clippy::disallowed_methods, reason = "the wall time is measured from outside")]
 fn walk(model: &impl Model, limits: Limits) -> ExitCode {
     let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr());
-    bar.set_style(ProgressStyle::with_template("{spinner} {pos} states {per_sec} {elapsed} {msg}").expect("a template of ours"));
+    bar.set_style(
+        ProgressStyle::with_template("{spinner} {pos} states {per_sec} {elapsed} {msg}")
+            .expect("a template of ours"),
+    );
     let before = Instant::now();
     let (count, end) = explore::explore(model, limits, |count| {
         bar.set_position(count.states);
@@ -140,7 +143,10 @@ fn walk(model: &impl Model, limits: Limits) -> ExitCode {
 fn tell(count: &Count, end: &End, seconds: f64) {
     let verdict = match end {
         End::Whole => "complete".to_owned(),
-        End::Short(limit) => format!("incomplete: reached the --{limit} limit with {} states unexplored", count.frontier),
+        End::Short(limit) => format!(
+            "incomplete: reached the --{limit} limit with {} states unexplored",
+            count.frontier
+        ),
         End::Broken { what, steps } => {
             for (number, step) in steps.iter().enumerate() {
                 println!("{:4}. {step}", number + 1);
@@ -151,7 +157,7 @@ fn tell(count: &Count, end: &End, seconds: f64) {
     };
     let Count { states, transitions, beyond, depth, widest, .. } = count;
     println!(
-        "{states} states, {transitions} transitions ({beyond} out of bounds), depth {depth}, at most {widest} states per level, \
-         {seconds:.1} s: {verdict}"
+        "{states} states, {transitions} transitions ({beyond} out of bounds), depth {depth}, at \
+         most {widest} states per level, {seconds:.1} s: {verdict}"
     );
 }

@@ -11,7 +11,8 @@ use std::path::{Path, PathBuf};
 /// What the shards of one sweep have in common.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Origin {
-    /// A hash of the simulator's executable: what was clean in another build says nothing of this one.
+    /// A hash of the simulator's executable: what was clean in another build says nothing of this
+    /// one.
     pub(super) build: String,
     pub(super) tier: String,
     pub(super) profile: String,
@@ -47,42 +48,57 @@ pub(super) struct Journal {
 impl Journal {
     /// The journal at `path`, and what was run before; nothing where there is no file yet.
     pub(super) fn open(path: &Path, how: How, shard: Shard) -> Result<(Self, Summary), String> {
-        let program =
-            std::env::current_exe().and_then(std::fs::read).map_err(|error| format!("cannot read the simulator's executable: {error}"))?;
+        let program = std::env::current_exe()
+            .and_then(std::fs::read)
+            .map_err(|error| format!("cannot read the simulator's executable: {error}"))?;
         let mut build = Trace::default();
         build.note(0, 0, "build", &program);
         let (build, tier) = (format!("{:016x}", build.digest()), how.tier.name().to_owned());
-        let origin = Origin { build, tier, profile: word(&how.profile), options: replay_options(how) };
+        let origin =
+            Origin { build, tier, profile: word(&how.profile), options: replay_options(how) };
         let journal = Self { path: path.to_owned(), origin, shard };
-        let summary = journal
-            .read()
-            .map_err(|why| format!("cannot resume from {}: {why}; delete it or pass a different file to --resume", path.display()))?;
+        let summary = journal.read().map_err(|why| {
+            format!(
+                "cannot resume from {}: {why}; delete it or pass a different file to --resume",
+                path.display()
+            )
+        })?;
         // A path that cannot be written is reported before hours are spent.
         journal.keep(&summary, false)?;
         Ok((journal, summary))
     }
 
     fn describe(&self) -> String {
-        let (Origin { build, profile, options, .. }, Shard { index, count }) = (&self.origin, self.shard);
+        let (Origin { build, profile, options, .. }, Shard { index, count }) =
+            (&self.origin, self.shard);
         format!("build {build}, profile {profile}, shard {index}/{count}, options `{options}`")
     }
 
     fn read(&self) -> Result<Summary, Error> {
         match Results::read(&self.path) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Summary::default()),
-            Ok(kept) if kept.of != self.describe() => {
-                Err(Error::other(format!("it was written for {}, but this sweep is {}", kept.of.escape_debug(), self.describe())))
-            }
+            Ok(kept) if kept.of != self.describe() => Err(Error::other(format!(
+                "it was written for {}, but this sweep is {}",
+                kept.of.escape_debug(),
+                self.describe()
+            ))),
             kept => kept.map(|kept| kept.summary),
         }
     }
 
     /// Replaces the file as a whole: a sweep may be ended at any moment.
     pub(super) fn keep(&self, summary: &Summary, is_finished: bool) -> Result<(), String> {
-        let results = Results { of: self.describe(), origin: self.origin.clone(), shard: self.shard, is_finished, summary };
+        let results = Results {
+            of: self.describe(),
+            origin: self.origin.clone(),
+            shard: self.shard,
+            is_finished,
+            summary,
+        };
         let bytes = serde_json::to_vec(&results).expect("a summary has only string keys");
         let next = self.path.with_added_extension("next");
-        let written = std::fs::write(&next, bytes).and_then(|()| std::fs::rename(&next, &self.path));
+        let written =
+            std::fs::write(&next, bytes).and_then(|()| std::fs::rename(&next, &self.path));
         written.map_err(|error| format!("cannot write {}: {error}", self.path.display()))
     }
 }

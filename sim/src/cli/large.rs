@@ -24,16 +24,32 @@ pub(super) struct Large {
 pub(super) fn large(&Large { seed, brokers, topics }: &Large) -> ExitCode {
     let started = Instant::now();
     let mut on_phase = |phase: &str, at: u64| {
-        let memory = peak_memory().map(|kib| format!(", peak memory {:.2} GiB", kib / f64::from(1 << 20))).unwrap_or_default();
-        println!("{:7.1}s {phase} (wall {:.0}s{memory})", at as f64 / 1e9, started.elapsed().as_secs_f64());
+        let memory = peak_memory()
+            .map(|kib| format!(", peak memory {:.2} GiB", kib / f64::from(1 << 20)))
+            .unwrap_or_default();
+        println!(
+            "{:7.1}s {phase} (wall {:.0}s{memory})",
+            at as f64 / 1e9,
+            started.elapsed().as_secs_f64()
+        );
     };
-    let (outcome, wall) = timed(|| caught(None, || run_large(seed, Size { brokers, topics }, &mut on_phase)));
+    let (outcome, wall) =
+        timed(|| caught(None, || run_large(seed, Size { brokers, topics }, &mut on_phase)));
     outcome.iter().for_each(|outcome| on_phase("the run has ended", outcome.virtual_ns));
-    tell(&Job::of_plan(Plan::general(seed), Tier::Mesh), &Ran { outcome, features: Default::default(), wall, cpu: wall })
+    tell(
+        &Job::of_plan(Plan::general(seed), Tier::Mesh),
+        &Ran { outcome, features: Default::default(), wall, cpu: wall },
+    )
 }
 
 /// In KiB, where the system reports it.
 fn peak_memory() -> Option<f64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?.split_whitespace().next()?.parse().ok()
+    status
+        .lines()
+        .find_map(|line| line.strip_prefix("VmHWM:"))?
+        .split_whitespace()
+        .next()?
+        .parse()
+        .ok()
 }

@@ -10,7 +10,8 @@ use std::process::ExitCode;
 #[derive(Default)]
 struct Merged {
     summary: Summary,
-    /// The indexes of the shards that have run seeds and finished, by the count that they were given.
+    /// The indexes of the shards that have run seeds and finished, by the count that they were
+    /// given.
     shards: BTreeMap<u32, BTreeSet<u32>>,
 }
 
@@ -24,10 +25,15 @@ pub(super) fn merge(files: &[PathBuf]) -> ExitCode {
         println!("results of {}, profile {}", origin.options, origin.profile);
         is_clean &= summary.print(&origin.tier, &origin.options);
         for (count, indexes) in shards {
-            let missing: Vec<String> =
-                (0..count).filter(|index| !indexes.contains(index)).map(|index| format!("{index}/{count}")).collect();
+            let missing: Vec<String> = (0..count)
+                .filter(|index| !indexes.contains(index))
+                .map(|index| format!("{index}/{count}"))
+                .collect();
             if !missing.is_empty() {
-                println!("incomplete: these shards are missing, empty or were interrupted: {}", missing.join(", "));
+                println!(
+                    "incomplete: these shards are missing, empty or were interrupted: {}",
+                    missing.join(", ")
+                );
                 is_clean = false;
             }
         }
@@ -39,15 +45,23 @@ fn read(files: &[PathBuf]) -> Result<BTreeMap<Origin, Merged>, String> {
     let mut sweeps: BTreeMap<Origin, Merged> = BTreeMap::new();
     for file in files {
         let refuse = |why: &str| format!("cannot merge {}: {why}", file.display());
-        let Results { origin, shard, is_finished, summary, .. } = Results::read(file).map_err(|error| refuse(&error.to_string()))?;
+        let Results { origin, shard, is_finished, summary, .. } =
+            Results::read(file).map_err(|error| refuse(&error.to_string()))?;
         if sweeps.keys().any(|other| other.build != origin.build) {
-            return Err(refuse(&format!("it is from another build of the simulator than {}", files[0].display())));
+            return Err(refuse(&format!(
+                "it is from another build of the simulator than {}",
+                files[0].display()
+            )));
         }
         let merged = sweeps.entry(origin).or_default();
         if let Some(seed) = merged.summary.seeds.intersection(&summary.seeds).next() {
             return Err(refuse(&format!("seed {seed} is also in an earlier file")));
         }
-        merged.shards.entry(shard.count).or_default().extend((is_finished && !summary.seeds.is_empty()).then_some(shard.index));
+        merged
+            .shards
+            .entry(shard.count)
+            .or_default()
+            .extend((is_finished && !summary.seeds.is_empty()).then_some(shard.index));
         merged.summary.merge(summary);
     }
     Ok(sweeps)

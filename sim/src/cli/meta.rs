@@ -14,7 +14,11 @@ const RECORDS: u64 = 200;
 pub(super) fn meta(seeds: Range<u64>, nodes: u32, against: Option<PathBuf>) -> ExitCode {
     let other = match against.map_or_else(std::env::current_exe, Ok) {
         Ok(other) => other,
-        Err(error) => return failed(&format!("cannot locate the simulator's executable: {error}; pass its path with --against")),
+        Err(error) => {
+            return failed(&format!(
+                "cannot locate the simulator's executable: {error}; pass its path with --against"
+            ));
+        }
     };
     let (count, mut differing) = (seeds.end - seeds.start, 0);
     let bar = ProgressBar::with_draw_target(Some(count), ProgressDrawTarget::stderr());
@@ -33,16 +37,33 @@ pub(super) fn meta(seeds: Range<u64>, nodes: u32, against: Option<PathBuf>) -> E
 fn same_runs(seed: u64, nodes: u32, other: &Path) -> Result<(), String> {
     let broken_on = |tier: Tier| {
         let mut command = Command::new(other);
-        command.args(["run", "--seed", &seed.to_string(), "--nodes", &nodes.to_string(), "--tier", tier.name()]);
+        command.args([
+            "run",
+            "--seed",
+            &seed.to_string(),
+            "--nodes",
+            &nodes.to_string(),
+            "--tier",
+            tier.name(),
+        ]);
         let there = std::thread::spawn(move || command.output());
         let job = Job::of_plan(Plan::general(seed).on(nodes), tier);
         let ran = job.run_apart();
-        let there = there.join().expect("waiting does not panic").map_err(|error| format!("cannot run {}: {error}", other.display()))?;
-        let (here, there) = (job.line(&ran), String::from_utf8_lossy(&[there.stdout, there.stderr].concat()).into_owned());
+        let there = there
+            .join()
+            .expect("waiting does not panic")
+            .map_err(|error| format!("cannot run {}: {error}", other.display()))?;
+        let (here, there) = (
+            job.line(&ran),
+            String::from_utf8_lossy(&[there.stdout, there.stderr].concat()).into_owned(),
+        );
         if there.contains(&here) {
             Ok(ran.broken_rule())
         } else {
-            Err(format!("this process printed `{here}`, but another process printed `{}`", there.trim()))
+            Err(format!(
+                "this process printed `{here}`, but another process printed `{}`",
+                there.trim()
+            ))
         }
     };
     match (broken_on(Tier::Mesh)?, broken_on(Tier::Madsim)?) {
@@ -57,7 +78,9 @@ fn same_logs(seed: u64, nodes: u32) -> Result<(), String> {
     let logs_on = |tier: Tier| {
         let ran = Job::of_plan(Plan::plain(seed, nodes).with_one_sender(RECORDS), tier).run_apart();
         match ran.broken_rule() {
-            Some(rule) => Err(format!("violation on the {} tier without faults: {rule}", tier.name())),
+            Some(rule) => {
+                Err(format!("violation on the {} tier without faults: {rule}", tier.name()))
+            }
             None => ran.outcome.map(|outcome| read(&outcome.history)),
         }
     };
@@ -74,9 +97,14 @@ fn same_logs(seed: u64, nodes: u32) -> Result<(), String> {
 
 /// Lists each key's records as `offset=value`.
 fn describe(logs: &Polled) -> String {
-    let record = |record: &Record| format!("{}={}", record.offset.map_or(-1, |offset| offset.0), record.value.0);
+    let record = |record: &Record| {
+        format!("{}={}", record.offset.map_or(-1, |offset| offset.0), record.value.0)
+    };
     let log = |records: &[Record]| records.iter().map(record).collect::<Vec<_>>().join(" ");
-    logs.iter().map(|(key, records)| format!("key {}: {}", key.0, log(records))).collect::<Vec<_>>().join("; ")
+    logs.iter()
+        .map(|(key, records)| format!("key {}: {}", key.0, log(records)))
+        .collect::<Vec<_>>()
+        .join("; ")
 }
 
 /// All that was read, by key.
@@ -84,7 +112,9 @@ fn read(history: &History) -> Polled {
     let mut all = Polled::new();
     for mop in history.ops().iter().flat_map(|op| op.action.mops()) {
         let Mop::Poll(Some(polled)) = mop else { continue };
-        polled.iter().for_each(|(key, records)| all.entry(*key).or_default().extend_from_slice(records));
+        polled
+            .iter()
+            .for_each(|(key, records)| all.entry(*key).or_default().extend_from_slice(records));
     }
     all
 }

@@ -61,11 +61,13 @@ enum Command {
         how: How,
         #[command(flatten)]
         keep: Keep,
-        /// Dump the state of all nodes at this virtual time (see `--notes`) and keep the messages around it in the report. Mesh tier only.
+        /// Dump the state of all nodes at this virtual time (see `--notes`) and keep the messages
+        /// around it in the report. Mesh tier only.
         #[arg(long, value_name = "SECONDS", value_parser = amount)]
         look_at: Option<f64>,
     },
-    /// Replay a tape (a recorded run). Decisions missing from the tape are drawn from its seed and counted.
+    /// Replay a tape (a recorded run). Decisions missing from the tape are drawn from its seed and
+    /// counted.
     Replay {
         /// The tape file.
         file: PathBuf,
@@ -78,7 +80,8 @@ enum Command {
         #[command(flatten)]
         keep: Keep,
     },
-    /// Minimize a failing run: remove faults, clients, nodes and delays while the same rule is still violated. On the madsim tier only the plan is minimized.
+    /// Minimize a failing run: remove faults, clients, nodes and delays while the same rule is
+    /// still violated. On the madsim tier only the plan is minimized.
     Shrink {
         #[command(flatten)]
         what: tapes::What,
@@ -91,19 +94,24 @@ enum Command {
     },
     /// Run a range of seeds in parallel. The last line is a summary. Exits with 1 on any violation.
     Sweep(sweep::Sweep),
-    /// Merge the result files of a sweep's shards into one report. Exits with 1 on any violation, or if a shard is missing.
+    /// Merge the result files of a sweep's shards into one report. Exits with 1 on any violation,
+    /// or if a shard is missing.
     Merge {
         /// Files written by `sweep --resume`.
         #[arg(required = true)]
         files: Vec<PathBuf>,
     },
-    /// Run a large cluster through a rack failure and a controller failover, on the mesh tier. Exits with 1 on a violation.
+    /// Run a large cluster through a rack failure and a controller failover, on the mesh tier.
+    /// Exits with 1 on a violation.
     Large(large::Large),
-    /// Flip a bit in every kind of file and every batch field of one replica. Exits with 1 if a record is lost or an aborted one is served.
+    /// Flip a bit in every kind of file and every batch field of one replica. Exits with 1 if a
+    /// record is lost or an aborted one is served.
     Damage(damage::Damage),
-    /// Check the responses of a healthy cluster of three nodes against a model of Kafka. Exits with 1 if one is not allowed.
+    /// Check the responses of a healthy cluster of three nodes against a model of Kafka. Exits with
+    /// 1 if one is not allowed.
     Conformance(conformance::Conformance),
-    /// Run a range of seeds and count how many hit each probe in core and node. Exits with 1 if neither a seed nor a test hits a probe.
+    /// Run a range of seeds and count how many hit each probe in core and node. Exits with 1 if
+    /// neither a seed nor a test hits a probe.
     Coverage {
         /// Seed range as START..END; END is excluded.
         #[arg(long, value_parser = seeds, default_value = "0..500")]
@@ -114,11 +122,14 @@ enum Command {
         #[arg(long)]
         jobs: Option<usize>,
     },
-    /// Model-check a small cluster exhaustively. Exits with 1 on a violation (printing the shortest trace) or if a limit is reached.
+    /// Model-check a small cluster exhaustively. Exits with 1 on a violation (printing the shortest
+    /// trace) or if a limit is reached.
     Explore(explore::Explore),
-    /// Enable each mutant (a deliberate bug) in turn and count the seeds needed to detect it. Exits with 1 if one is missed.
+    /// Enable each mutant (a deliberate bug) in turn and count the seeds needed to detect it. Exits
+    /// with 1 if one is missed.
     Mutants(mutants::Search),
-    /// Test the simulator itself: each seed must give the same trace in another process, the same verdict on both tiers and, without faults, the same logs.
+    /// Test the simulator itself: each seed must give the same trace in another process, the same
+    /// verdict on both tiers and, without faults, the same logs.
     Meta {
         /// Seed range as START..END; END is excluded.
         #[arg(long, value_parser = seeds, default_value = "0..10")]
@@ -126,7 +137,8 @@ enum Command {
         /// Number of nodes; 0 lets the seed choose.
         #[arg(long, default_value_t = 3, value_parser = nodes())]
         nodes: u32,
-        /// Compare with this simulator executable, such as an unoptimized build [default: this executable].
+        /// Compare with this simulator executable, such as an unoptimized build [default: this
+        /// executable].
         #[arg(long, value_name = "PROGRAM")]
         against: Option<PathBuf>,
     },
@@ -198,7 +210,11 @@ impl Tier {
 }
 
 fn seeds(text: &str) -> Result<Range<u64>, String> {
-    let wrong = || format!("invalid seed range `{text}`; expected START..END with START < END, such as 0..1000");
+    let wrong = || {
+        format!(
+            "invalid seed range `{text}`; expected START..END with START < END, such as 0..1000"
+        )
+    };
     let (first, last) = text.split_once("..").ok_or_else(wrong)?;
     let range = first.parse().map_err(|_| wrong())?..last.parse().map_err(|_| wrong())?;
     if range.is_empty() { Err(wrong()) } else { Ok(range) }
@@ -240,8 +256,13 @@ fn replay_line(seed: u64, how: How) -> String {
 }
 
 fn replay_options(how: How) -> String {
-    let mutant = how.mutant.map(|mutant| format!(" --mutant {}", mutant.name())).unwrap_or_default();
-    let traffic = if how.traffic == Traffic::Mixed { String::new() } else { format!(" --traffic {}", word(&how.traffic)) };
+    let mutant =
+        how.mutant.map(|mutant| format!(" --mutant {}", mutant.name())).unwrap_or_default();
+    let traffic = if how.traffic == Traffic::Mixed {
+        String::new()
+    } else {
+        format!(" --traffic {}", word(&how.traffic))
+    };
     format!("--tier {} --nodes {}{traffic}{mutant}", how.tier.name(), how.nodes)
 }
 
@@ -259,9 +280,11 @@ impl Ran {
     /// How fast it went.
     fn speed(&self) -> Option<String> {
         let (outcome, cpu) = (self.outcome.as_ref().ok()?, self.cpu.as_secs_f64().max(1e-3));
-        let (inputs, events, seconds) = (outcome.counts.inputs as f64, outcome.events as f64, outcome.virtual_ns as f64 / 1e9);
+        let (inputs, events, seconds) =
+            (outcome.counts.inputs as f64, outcome.events as f64, outcome.virtual_ns as f64 / 1e9);
         Some(format!(
-            "{:.0} inputs, {:.0} events and {:.0} virtual s per CPU-second, {:.0} virtual s per wall second",
+            "{:.0} inputs, {:.0} events and {:.0} virtual s per CPU-second, {:.0} virtual s per \
+             wall second",
             inputs / cpu,
             events / cpu,
             seconds / cpu,
@@ -294,25 +317,48 @@ impl Job {
         let mut plan = Plan::general(seed).on(how.nodes).under(how.traffic);
         plan.look_at = how.look_at;
         let tape = Tape::of(plan, how.mutant.map(|mutant| mutant.name().to_owned()));
-        Self { tier: how.tier, mutant: how.mutant, tape, chance: Chance::of_seed(seed), replay: replay_line(seed, how) }
+        Self {
+            tier: how.tier,
+            mutant: how.mutant,
+            tape,
+            chance: Chance::of_seed(seed),
+            replay: replay_line(seed, how),
+        }
     }
 
     /// A plan that no command line names.
     fn of_plan(plan: Plan, tier: Tier) -> Self {
-        Self { tier, mutant: None, chance: Chance::of_seed(plan.seed), tape: Tape::of(plan, None), replay: String::new() }
+        Self {
+            tier,
+            mutant: None,
+            chance: Chance::of_seed(plan.seed),
+            tape: Tape::of(plan, None),
+            replay: String::new(),
+        }
     }
 
     /// What is the same each time that it is run.
     fn line(&self, ran: &Ran) -> String {
-        let (trace, events, virtual_ns) =
-            ran.outcome.as_ref().map_or((0, 0, 0), |outcome| (outcome.trace, outcome.events, outcome.virtual_ns));
-        let (seed, tier, verdict) = (self.seed(), self.tier.name(), if ran.violations().is_empty() { "clean" } else { "violation" });
-        format!("seed {seed} tier {tier} verdict {verdict} trace {trace:016x} events {events} virtual {:.1}s", virtual_ns as f64 / 1e9)
+        let (trace, events, virtual_ns) = ran
+            .outcome
+            .as_ref()
+            .map_or((0, 0, 0), |outcome| (outcome.trace, outcome.events, outcome.virtual_ns));
+        let (seed, tier, verdict) = (
+            self.seed(),
+            self.tier.name(),
+            if ran.violations().is_empty() { "clean" } else { "violation" },
+        );
+        format!(
+            "seed {seed} tier {tier} verdict {verdict} trace {trace:016x} events {events} virtual \
+             {:.1}s",
+            virtual_ns as f64 / 1e9
+        )
     }
 
     /// Runs it in a thread of its own, so that no thread-local leaks from one run to the next.
     fn run_apart(&self) -> Ran {
-        std::thread::scope(|scope| scope.spawn(|| self.run(&Recorder::default())).join()).expect("a run's panic is caught inside")
+        std::thread::scope(|scope| scope.spawn(|| self.run(&Recorder::default())).join())
+            .expect("a run's panic is caught inside")
     }
 
     fn seed(&self) -> u64 {
@@ -323,8 +369,12 @@ impl Job {
     fn run(&self, recorder: &Recorder) -> Ran {
         let cpu_before = cpu_time();
         let (outcome, wall) = timed(|| caught(self.mutant, || self.run_tier(recorder)));
-        let cpu = cpu_time().zip(cpu_before).map_or(wall, |(after, before)| after.saturating_sub(before));
-        let (outcome, features) = outcome.map_or_else(|panic| (Err(panic), Features::default()), |(it, features)| (Ok(it), features));
+        let cpu =
+            cpu_time().zip(cpu_before).map_or(wall, |(after, before)| after.saturating_sub(before));
+        let (outcome, features) = outcome.map_or_else(
+            |panic| (Err(panic), Features::default()),
+            |(it, features)| (Ok(it), features),
+        );
         Ran { outcome, features, wall, cpu }
     }
 
@@ -352,7 +402,8 @@ fn caught<T>(mutant: Option<Mutation>, work: impl FnOnce() -> T) -> Result<T, St
     switch(None);
     outcome.map_err(|panic| {
         let text = panic.downcast_ref::<String>().cloned();
-        text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned())).unwrap_or_default()
+        text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()))
+            .unwrap_or_default()
     })
 }
 
@@ -381,7 +432,9 @@ fn switch(mutant: Option<Mutation>) {
 #[cfg(not(feature = "sim"))]
 fn switch(mutant: Option<Mutation>) {
     if mutant.is_some() {
-        eprintln!("this build does not include mutants; use `cargo sim` or build with `--features sim`");
+        eprintln!(
+            "this build does not include mutants; use `cargo sim` or build with `--features sim`"
+        );
         std::process::exit(2);
     }
 }
@@ -391,10 +444,18 @@ pub fn main() -> ExitCode {
     std::panic::set_hook(Box::new(|_| {}));
     match Cli::parse().command {
         Command::Run { seed, how, keep, look_at } => {
-            let job = Job::of_seed(seed, How { look_at: look_at.map(|seconds| (seconds * 1e9) as u64), ..how });
-            run_and_tell(&if keep.tape.is_some() { Job { chance: job.tape.chance(), ..job } } else { job }, &keep)
+            let job = Job::of_seed(
+                seed,
+                How { look_at: look_at.map(|seconds| (seconds * 1e9) as u64), ..how },
+            );
+            run_and_tell(
+                &if keep.tape.is_some() { Job { chance: job.tape.chance(), ..job } } else { job },
+                &keep,
+            )
         }
-        Command::Replay { file, clean, tier, keep } => tapes::replay_and_tell(&file, tier, clean, &keep),
+        Command::Replay { file, clean, tier, keep } => {
+            tapes::replay_and_tell(&file, tier, clean, &keep)
+        }
         Command::Shrink { what, out, tries } => tapes::shrink_and_write(what, &out, tries),
         Command::Sweep(options) => sweep::sweep(&options),
         Command::Merge { files } => merge::merge(&files),
@@ -430,10 +491,15 @@ fn run_and_tell(job: &Job, keep: &Keep) -> ExitCode {
 
 impl Keep {
     fn write(&self, job: &Job, ran: &Ran, recorder: &Recorder) -> Result<(), String> {
-        let cannot = |what: &str, path: &Path, error: std::io::Error| format!("cannot write the {what} to {}: {error}", path.display());
+        let cannot = |what: &str, path: &Path, error: std::io::Error| {
+            format!("cannot write the {what} to {}: {error}", path.display())
+        };
         if let Ok(outcome) = &ran.outcome {
             if self.notes {
-                println!("plan: {}", serde_json::to_string(&job.tape.plan).expect("a plan has only string keys"));
+                println!(
+                    "plan: {}",
+                    serde_json::to_string(&job.tape.plan).expect("a plan has only string keys")
+                );
                 for (at, node, level, text) in &outcome.notes {
                     println!("{:10.6}s node {node} {level:?} {text}", *at as f64 / 1e9);
                 }
@@ -443,7 +509,8 @@ impl Keep {
             }
         }
         if let Some(path) = &self.report {
-            report::write(job, ran, recorder, path).map_err(|error| cannot("report", path, error))?;
+            report::write(job, ran, recorder, path)
+                .map_err(|error| cannot("report", path, error))?;
         }
         self.tape.as_ref().map_or(Ok(()), |path| tapes::write(&job.written(ran), path))
     }
@@ -454,7 +521,10 @@ fn tell(job: &Job, ran: &Ran) -> ExitCode {
     let violations = ran.violations();
     violations.iter().take(VIOLATIONS_MAX).for_each(|violation| println!("violation: {violation}"));
     if violations.len() > VIOLATIONS_MAX {
-        println!("{} more violations not shown; use --report to inspect the first", violations.len() - VIOLATIONS_MAX);
+        println!(
+            "{} more violations not shown; use --report to inspect the first",
+            violations.len() - VIOLATIONS_MAX
+        );
     }
     // Apart from what two runs must have in common.
     ran.speed().iter().for_each(|speed| eprintln!("{speed}"));

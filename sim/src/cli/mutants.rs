@@ -1,4 +1,5 @@
-//! Each historic bug is put back, and must be found: how many seeds that takes, over several trials from different first seeds.
+//! Each historic bug is put back, and must be found: how many seeds that takes, over several trials
+//! from different first seeds.
 
 use super::sweep::{run_all, run_through};
 use super::{How, Job, Tier, replay_line, word};
@@ -13,12 +14,18 @@ use std::sync::{Arc, Mutex, OnceLock, mpsc};
 /// Trials begin so many seeds apart.
 const APART: u64 = 1_000_000;
 
-/// Without a mutant, so many times as many seeds as the median one took must be clean: else it may not be the mutants that were found.
+/// Without a mutant, so many times as many seeds as the median one took must be clean: else it may
+/// not be the mutants that were found.
 const SILENT_FOR: u64 = 100;
 
-/// No simulated client sends what these need. The extreme-request property test of the core finds them.
-const NEED_EXTREME_REQUESTS: [Mutation; 4] =
-    [Mutation::HeadersInMemory, Mutation::DecompressionUnbounded, Mutation::FetchCopiesNames, Mutation::UnreadableBatchStored];
+/// No simulated client sends what these need. The extreme-request property test of the core finds
+/// them.
+const NEED_EXTREME_REQUESTS: [Mutation; 4] = [
+    Mutation::HeadersInMemory,
+    Mutation::DecompressionUnbounded,
+    Mutation::FetchCopiesNames,
+    Mutation::UnreadableBatchStored,
+];
 
 /// Bugs in the production driver, which only the madsim tier runs.
 const IN_THE_DRIVER: [Mutation; 7] = [
@@ -31,7 +38,8 @@ const IN_THE_DRIVER: [Mutation; 7] = [
     Mutation::IdleNeverClosed,
 ];
 
-/// Bugs that need a certain bit to flip. They are searched for in the trials of the damage matrix whose names contain the text.
+/// Bugs that need a certain bit to flip. They are searched for in the trials of the damage matrix
+/// whose names contain the text.
 const IN_THE_MATRIX: [(Mutation, &str); 8] = [
     (Mutation::CorruptBatchSent, "running-leader"),
     (Mutation::GapUnverified, "running-leader"),
@@ -92,28 +100,51 @@ pub(super) fn mutants(search: &Search) -> ExitCode {
     let all: Vec<Wanted> = all.map(|&mutant| Wanted { mutant, skipped: 0 }).collect();
     let chosen = if search.only.is_empty() { &all } else { &search.only };
     let (mut missed, mut took) = (0, Vec::new());
-    println!("{:26} nodes {:11}   found  seeds: median   95th  virtual s: median   95th  violation", "mutant", "profile");
+    println!(
+        "{:26} nodes {:11}   found  seeds: median   95th  virtual s: median   95th  violation",
+        "mutant", "profile"
+    );
     search.find_all(chosen, |mutant, found| {
         let (how, in_matrix) = (search.how(mutant), search.matrix_trials(mutant));
         missed += usize::from((found.len() as u64) < *trials);
         took.extend(found.iter().map(|found| found.seeds));
         let spread = |of: fn(&Found) -> u64| {
-            let [median, most] =
-                [50, 95].map(|percent| quantile(found.iter().map(of).collect(), percent).map_or("-".to_owned(), |at| at.to_string()));
+            let [median, most] = [50, 95].map(|percent| {
+                quantile(found.iter().map(of).collect(), percent)
+                    .map_or("-".to_owned(), |at| at.to_string())
+            });
             format!("{median} {most:>6}")
         };
         let profile = if in_matrix.is_some() { "damage".to_owned() } else { word(&how.profile) };
-        let (name, seeds, seconds) = (mutant.name(), spread(|found| found.seeds), spread(|found| found.virtual_s));
-        println!("{name:26} {:>5} {profile:11} {:>3} / {trials} {seeds:>21} {seconds:>25}  {}", how.nodes, found.len(), causes(&found));
+        let (name, seeds, seconds) =
+            (mutant.name(), spread(|found| found.seeds), spread(|found| found.virtual_s));
+        println!(
+            "{name:26} {:>5} {profile:11} {:>3} / {trials} {seeds:>21} {seconds:>25}  {}",
+            how.nodes,
+            found.len(),
+            causes(&found)
+        );
     });
-    let is_silent = !search.only.is_empty() || is_silent(SILENT_FOR * quantile(took, 50).unwrap_or(1), search.jobs);
-    println!("{} of {} mutants found in each of {trials} trials of {seeds} seeds", chosen.len() - missed, chosen.len());
+    let is_silent = !search.only.is_empty()
+        || is_silent(SILENT_FOR * quantile(took, 50).unwrap_or(1), search.jobs);
+    println!(
+        "{} of {} mutants found in each of {trials} trials of {seeds} seeds",
+        chosen.len() - missed,
+        chosen.len()
+    );
     ExitCode::from(u8::from(missed > 0 || !is_silent))
 }
 
 /// Whether so many seeds find nothing where every guard stands.
 fn is_silent(seeds: u64, jobs: Option<usize>) -> bool {
-    let how = How { tier: Tier::Mesh, mutant: None, nodes: 0, profile: Profile::General, traffic: Traffic::Mixed, look_at: None };
+    let how = How {
+        tier: Tier::Mesh,
+        mutant: None,
+        nodes: 0,
+        profile: Profile::General,
+        traffic: Traffic::Mixed,
+        look_at: None,
+    };
     let summary = run_through(0..seeds, how, jobs);
     summary.failed.iter().for_each(|(seed, _)| println!("  replay: {}", replay_line(*seed, how)));
     println!("control sweep without a mutant: {} of {seeds} seeds failed", summary.failed.len());
@@ -121,12 +152,18 @@ fn is_silent(seeds: u64, jobs: Option<usize>) -> bool {
 }
 
 impl Search {
-    /// Searches for several mutants side by side, since most take only one seed. Reports them in order.
+    /// Searches for several mutants side by side, since most take only one seed. Reports them in
+    /// order.
     fn find_all(&self, mutants: &[Wanted], mut report: impl FnMut(Mutation, Vec<Found>)) {
-        let jobs = self.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from)).max(1);
+        let jobs = self
+            .jobs
+            .unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from))
+            .max(1);
         let workers = jobs.min(mutants.len());
-        let (senders, receivers): (Vec<_>, Vec<_>) = mutants.iter().map(|_| mpsc::channel()).unzip();
-        let (queue, controls) = (Arc::new(Mutex::new(mutants.iter().zip(senders))), &Controls::default());
+        let (senders, receivers): (Vec<_>, Vec<_>) =
+            mutants.iter().map(|_| mpsc::channel()).unzip();
+        let (queue, controls) =
+            (Arc::new(Mutex::new(mutants.iter().zip(senders))), &Controls::default());
         std::thread::scope(|scope| {
             // Only the workers hold the senders, so the reports end even if all of them panic.
             for queue in std::iter::repeat_n(queue, workers) {
@@ -143,7 +180,12 @@ impl Search {
         });
     }
 
-    fn find(&self, Wanted { mutant, skipped }: Wanted, jobs: usize, controls: &Controls) -> Vec<Found> {
+    fn find(
+        &self,
+        Wanted { mutant, skipped }: Wanted,
+        jobs: usize,
+        controls: &Controls,
+    ) -> Vec<Found> {
         let find = |trial| match self.matrix_trials(mutant) {
             Some(name) => try_matrix(mutant, name, trial * APART + skipped, self.seeds),
             None => try_once(self.how(mutant), trial * APART + skipped, self.seeds, jobs, controls),
@@ -158,7 +200,14 @@ impl Search {
     fn how(&self, mutant: Mutation) -> How {
         let profile = if self.full { Profile::General } else { profile_of(mutant) };
         let tier = if IN_THE_DRIVER.contains(&mutant) { Tier::Madsim } else { Tier::Mesh };
-        How { tier, mutant: Some(mutant), nodes: nodes_of(mutant), profile, traffic: Traffic::Mixed, look_at: None }
+        How {
+            tier,
+            mutant: Some(mutant),
+            nodes: nodes_of(mutant),
+            profile,
+            traffic: Traffic::Mixed,
+            look_at: None,
+        }
     }
 }
 
@@ -167,29 +216,60 @@ impl Search {
 fn profile_of(mutant: Mutation) -> Profile {
     use Mutation as M;
     match mutant {
-        M::TornTailKept | M::FsyncErrorIgnored | M::RenameNoDirsync | M::RenameNoSync | M::DiscardUnremembered => Profile::Disks,
-        M::JournalNotSynced | M::JournalNotReplayed | M::JournalCheckpointEarly | M::TornTakenForCorruption => Profile::Disks,
-        M::PageCacheTrusted | M::TornTimeIndexTrusted | M::LostSectorTakenForCorruption => Profile::Disks,
-        M::JournalOutlivesTruncation | M::TimeIndexStale | M::OldVoterRefuses | M::SnapshotOvertakesEpochs => Profile::Elections,
+        M::TornTailKept
+        | M::FsyncErrorIgnored
+        | M::RenameNoDirsync
+        | M::RenameNoSync
+        | M::DiscardUnremembered => Profile::Disks,
+        M::JournalNotSynced
+        | M::JournalNotReplayed
+        | M::JournalCheckpointEarly
+        | M::TornTakenForCorruption => Profile::Disks,
+        M::PageCacheTrusted | M::TornTimeIndexTrusted | M::LostSectorTakenForCorruption => {
+            Profile::Disks
+        }
+        M::JournalOutlivesTruncation
+        | M::TimeIndexStale
+        | M::OldVoterRefuses
+        | M::SnapshotOvertakesEpochs => Profile::Elections,
         M::EpochsTakenForSaved => Profile::FullDisks,
         M::OfflineLogCounts => Profile::Returns,
         M::GivenUpInNeed | M::GivenUpFollows => Profile::Rot,
-        M::SameEpochLeader | M::IsrJoinBelowEpochStart | M::EpochUnknownFallback | M::EpochCacheNotCut => Profile::Elections,
-        M::RenounceNoSnapshot | M::SnapshotAboveHigh | M::CommitOldEpoch | M::VoteForgotten | M::FencedInIsr => Profile::Elections,
+        M::SameEpochLeader
+        | M::IsrJoinBelowEpochStart
+        | M::EpochUnknownFallback
+        | M::EpochCacheNotCut => Profile::Elections,
+        M::RenounceNoSnapshot
+        | M::SnapshotAboveHigh
+        | M::CommitOldEpoch
+        | M::VoteForgotten
+        | M::FencedInIsr => Profile::Elections,
         M::IsrStaleBroker | M::ProposalNamesNewest => Profile::Rejoins,
         M::LossForgotten | M::CleanWhileLoading => Profile::PageCache,
         M::LastLeaderElected => Profile::Outages,
         M::SoleCopyUnsynced => Profile::Unreadable,
         M::RestartForgetsProducers => Profile::Deletions,
-        M::EmptiedLeads | M::VoidForgotten | M::MoveUntold | M::StoppedEarly | M::UntoldCounts => Profile::Directories,
-        M::ElrClearedUntold | M::TwoChangesAtOnce | M::WipedVotesTwice | M::HwNotVoters => Profile::Moves,
-        M::StaleGenerationCommit | M::StaticNotFenced | M::OwnedOfOldGeneration | M::OffsetsExpireLive | M::LoadNotFinished => {
-            Profile::Groups
+        M::EmptiedLeads | M::VoidForgotten | M::MoveUntold | M::StoppedEarly | M::UntoldCounts => {
+            Profile::Directories
         }
-        M::StaleEpochCommit | M::RevokedUnheard | M::UnreleasedReplaced | M::HoldingUnwritten => Profile::Consumers,
-        M::SessionsUnresumed | M::TargetsUndated | M::LateJoinRevokes | M::ToldOnce => Profile::Consumers,
+        M::ElrClearedUntold | M::TwoChangesAtOnce | M::WipedVotesTwice | M::HwNotVoters => {
+            Profile::Moves
+        }
+        M::StaleGenerationCommit
+        | M::StaticNotFenced
+        | M::OwnedOfOldGeneration
+        | M::OffsetsExpireLive
+        | M::LoadNotFinished => Profile::Groups,
+        M::StaleEpochCommit | M::RevokedUnheard | M::UnreleasedReplaced | M::HoldingUnwritten => {
+            Profile::Consumers
+        }
+        M::SessionsUnresumed | M::TargetsUndated | M::LateJoinRevokes | M::ToldOnce => {
+            Profile::Consumers
+        }
         M::EpochBumpKeepsSeq | M::AlterpartNoEpoch | M::LedForgotten => Profile::Network,
-        M::StartForgotten | M::FormerLifeLeads | M::StoppedBrokerUnusable | M::SavedBeforeDrain => Profile::Restarts,
+        M::StartForgotten | M::FormerLifeLeads | M::StoppedBrokerUnusable | M::SavedBeforeDrain => {
+            Profile::Restarts
+        }
         M::MoveForgetsAborts | M::MoveEndsEarly => Profile::Moves,
         M::MoveForgetsProducers | M::MoveWhileCompacting => Profile::Copies,
         M::CatchUpMissesTombstones | M::CatchUpForgotten => Profile::CatchUps,
@@ -203,15 +283,31 @@ fn profile_of(mutant: Mutation) -> Profile {
         M::DemotionBelowMin | M::FetcherAwaitsStall | M::UnwrittenCountsAsLag => Profile::Stalls,
         M::UnreachableLeaderStays | M::OneReportDemotes => Profile::Timeouts,
         M::DivergedForEver => Profile::Unclean,
-        M::RemoteBytesCountedTwice | M::FailedUploadsCount | M::ObjectsDeletedEarly | M::RecordedStartIgnored => Profile::TieredRetention,
-        M::RemoteStartReset | M::LocalDeletedUntracked | M::RemoteDivergenceIgnored | M::RemoteSegmentsOverlap => Profile::Tiering,
-        M::IdleTailNotUploaded | M::RemoteExceedsLimit | M::RemoteAbortsFromLocal | M::CommitNotRetried => Profile::Tiering,
-        M::FailedCommitTrusted | M::UploadPastLso | M::RemoteChecksumIgnored | M::OrphanCheckTakesUploads => Profile::Tiering,
-        M::OrphansStay | M::DeletedTopicStays | M::UploadAwaitedForever | M::RemoteSearchBlocks => Profile::Tiering,
-        M::RemoteGapNotCrossed | M::SearchBlamesDisk => Profile::Tiering,
-        M::BucketNotIdentified | M::ForeignWriterIgnored | M::UploadNotReadBack | M::ManifestNotRebuilt | M::DeletionAwaitsWrite => {
+        M::RemoteBytesCountedTwice
+        | M::FailedUploadsCount
+        | M::ObjectsDeletedEarly
+        | M::RecordedStartIgnored => Profile::TieredRetention,
+        M::RemoteStartReset
+        | M::LocalDeletedUntracked
+        | M::RemoteDivergenceIgnored
+        | M::RemoteSegmentsOverlap => Profile::Tiering,
+        M::IdleTailNotUploaded
+        | M::RemoteExceedsLimit
+        | M::RemoteAbortsFromLocal
+        | M::CommitNotRetried => Profile::Tiering,
+        M::FailedCommitTrusted
+        | M::UploadPastLso
+        | M::RemoteChecksumIgnored
+        | M::OrphanCheckTakesUploads => Profile::Tiering,
+        M::OrphansStay | M::DeletedTopicStays | M::UploadAwaitedForever | M::RemoteSearchBlocks => {
             Profile::Tiering
         }
+        M::RemoteGapNotCrossed | M::SearchBlamesDisk => Profile::Tiering,
+        M::BucketNotIdentified
+        | M::ForeignWriterIgnored
+        | M::UploadNotReadBack
+        | M::ManifestNotRebuilt
+        | M::DeletionAwaitsWrite => Profile::Tiering,
         M::GrantedAhead | M::GrownAhead | M::ElrOutlivesMinimum => Profile::Metadata,
         _ => Profile::General,
     }
@@ -222,24 +318,64 @@ fn profile_of(mutant: Mutation) -> Profile {
 fn nodes_of(mutant: Mutation) -> u32 {
     use Mutation as M;
     match mutant {
-        M::TornTailKept | M::FlushAckNone | M::WindowOne | M::SnapshotLostNoReplay | M::FsyncErrorIgnored | M::RenameNoDirsync => 1,
+        M::TornTailKept
+        | M::FlushAckNone
+        | M::WindowOne
+        | M::SnapshotLostNoReplay
+        | M::FsyncErrorIgnored
+        | M::RenameNoDirsync => 1,
         M::DupWrongOffset | M::FetchMixedState | M::EpochBumpKeepsSeq | M::RetentionPastHw => 1,
-        M::StaleGenerationCommit | M::StaticNotFenced | M::OwnedOfOldGeneration | M::OffsetsExpireLive | M::LoadNotFinished => 1,
+        M::StaleGenerationCommit
+        | M::StaticNotFenced
+        | M::OwnedOfOldGeneration
+        | M::OffsetsExpireLive
+        | M::LoadNotFinished => 1,
         M::StaleEpochCommit | M::RevokedUnheard | M::UnreleasedReplaced | M::HoldingUnwritten => 1,
         M::SessionsUnresumed | M::TargetsUndated | M::LateJoinRevokes | M::ToldOnce => 1,
         M::RenameNoSync | M::DiscardUnremembered | M::VoidForgotten => 1,
-        M::TombstoneEarly | M::SwapUnsure | M::GapsNotedLate | M::CleanedShown | M::SpanUnbounded => 1,
-        M::SpoiltProducersNone | M::PageCacheTrusted | M::TornTimeIndexTrusted | M::LostSectorTakenForCorruption => 1,
-        M::JournalNotSynced | M::JournalNotReplayed | M::JournalCheckpointEarly | M::JournalReplaysCompacted => 1,
-        M::TailsGrow | M::ProducersForgotten | M::SegmentsStay | M::LaggardsStay | M::StartForgotten => 1,
+        M::TombstoneEarly
+        | M::SwapUnsure
+        | M::GapsNotedLate
+        | M::CleanedShown
+        | M::SpanUnbounded => 1,
+        M::SpoiltProducersNone
+        | M::PageCacheTrusted
+        | M::TornTimeIndexTrusted
+        | M::LostSectorTakenForCorruption => 1,
+        M::JournalNotSynced
+        | M::JournalNotReplayed
+        | M::JournalCheckpointEarly
+        | M::JournalReplaysCompacted => 1,
+        M::TailsGrow
+        | M::ProducersForgotten
+        | M::SegmentsStay
+        | M::LaggardsStay
+        | M::StartForgotten => 1,
         M::SettingsOutlive | M::EmptiedExpires | M::LivingDeleted | M::LookupTakenForNone => 1,
-        M::LateEndTxn | M::LateProduce | M::InitPidNoAbort | M::ReadPastLso | M::AbortIndexStopsEarly | M::AbortIndexTrusted => 1,
+        M::LateEndTxn
+        | M::LateProduce
+        | M::InitPidNoAbort
+        | M::ReadPastLso
+        | M::AbortIndexStopsEarly
+        | M::AbortIndexTrusted => 1,
         M::SnapshotForgetsOpenTxn | M::MarkerRemovedEarly | M::CleanPastLso => 1,
-        M::FrameChargedAtOnce | M::ConnectionLeaks | M::WindowLeaks | M::IdleNeverClosed | M::TimerNotAdvanced => 1,
-        M::DeletedFilesStayOpen | M::DescriptorsUnbounded | M::FetchWaitHalved | M::ProducerExpiryEarly => 1,
-        M::ProducersCountedOnce | M::LimitsReadOnce | M::MarkersLimited | M::MarkersNeverEvicted => 1,
+        M::FrameChargedAtOnce
+        | M::ConnectionLeaks
+        | M::WindowLeaks
+        | M::IdleNeverClosed
+        | M::TimerNotAdvanced => 1,
+        M::DeletedFilesStayOpen
+        | M::DescriptorsUnbounded
+        | M::FetchWaitHalved
+        | M::ProducerExpiryEarly => 1,
+        M::ProducersCountedOnce
+        | M::LimitsReadOnce
+        | M::MarkersLimited
+        | M::MarkersNeverEvicted => 1,
         M::WritersEvicted | M::RejectedBatchOvertaken | M::TopicConfigReadOnce => 1,
-        M::LocalDiskTimesOut | M::AckBeforeReadable | M::LogNotAwaited | M::MaxTimestampDeleted => 1,
+        M::LocalDiskTimesOut | M::AckBeforeReadable | M::LogNotAwaited | M::MaxTimestampDeleted => {
+            1
+        }
         M::ThrottledFetchHasRecords | M::ReconnectEndsThrottle => 1,
         M::LoneJumpBelieved | M::RestartTrustsJump | M::RetentionIgnoresAppend => 1,
         M::UnreachableLeaderStays => 4,
@@ -257,7 +393,8 @@ fn try_once(how: How, first: u64, seeds: u64, jobs: usize, controls: &Controls) 
             broken.extend(ran.broken_rule().map(|rule| (number, rule)));
             broken.is_empty()
         });
-        // What ran beside the first one does not count: so the same comes out on any number of cores.
+        // What ran beside the first one does not count: so the same comes out on any number of
+        // cores.
         let (number, rule) = broken.pop_first()?;
         if controls.is_clean(number, how) {
             let virtual_s = times.range(..=number).map(|(_, ns)| ns).sum::<u64>() / 1_000_000_000;
@@ -275,15 +412,22 @@ fn try_matrix(mutant: Mutation, name: &str, first: u64, seeds: u64) -> Option<Fo
             let findings = trial.run();
             super::switch(None);
             virtual_ns += findings.virtual_ns;
-            if let Some(failure) = findings.failures.last().filter(|_| trial.run().failures.is_empty()) {
-                return Some(Found { seeds: seed - first + 1, virtual_s: virtual_ns / 1_000_000_000, rule: failure.trim().to_owned() });
+            if let Some(failure) =
+                findings.failures.last().filter(|_| trial.run().failures.is_empty())
+            {
+                return Some(Found {
+                    seeds: seed - first + 1,
+                    virtual_s: virtual_ns / 1_000_000_000,
+                    rule: failure.trim().to_owned(),
+                });
             }
         }
     }
     None
 }
 
-/// The verdicts of runs without a mutant, by their command lines. Many mutants are found by the same seed.
+/// The verdicts of runs without a mutant, by their command lines. Many mutants are found by the
+/// same seed.
 #[derive(Default)]
 struct Controls(Mutex<SortedMap<String, Arc<OnceLock<bool>>>>);
 
@@ -291,10 +435,18 @@ impl Controls {
     /// A seed that fails anyway has not found the mutant, but something else.
     fn is_clean(&self, number: u64, how: How) -> bool {
         let job = Job::of_seed(number, How { mutant: None, ..how });
-        let verdict = Arc::clone(self.0.lock().expect("nothing panics holding it").entry(job.replay.clone()).or_default());
+        let verdict = Arc::clone(
+            self.0
+                .lock()
+                .expect("nothing panics holding it")
+                .entry(job.replay.clone())
+                .or_default(),
+        );
         *verdict.get_or_init(|| {
             let broken = job.run_apart().broken_rule();
-            broken.iter().for_each(|rule| eprintln!("`{}` also fails without a mutant: {rule}", job.replay));
+            broken
+                .iter()
+                .for_each(|rule| eprintln!("`{}` also fails without a mutant: {rule}", job.replay));
             broken.is_none()
         })
     }

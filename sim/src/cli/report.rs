@@ -34,7 +34,8 @@ pub(super) fn write(job: &Job, ran: &Ran, recorder: &Recorder, path: &Path) -> s
     report::write(&recorder.sheet(told), path)
 }
 
-/// The commit that an installed binary was built from. A development build asks git about its sources.
+/// The commit that an installed binary was built from. A development build asks git about its
+/// sources.
 fn commit() -> String {
     if !env!("VERSION_WITH_COMMIT").contains("development") {
         return env!("VERSION_WITH_COMMIT").to_owned();
@@ -48,7 +49,10 @@ fn commit() -> String {
             .filter(|output| output.status.success())?;
         Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
     };
-    let Some(commit) = git(&["rev-parse", "--short=12", "HEAD"]) else { return "unknown".to_owned() };
-    let is_changed = git(&["status", "--porcelain", "--untracked-files=no"]).is_none_or(|changes| !changes.is_empty());
+    let Some(commit) = git(&["rev-parse", "--short=12", "HEAD"]) else {
+        return "unknown".to_owned();
+    };
+    let is_changed = git(&["status", "--porcelain", "--untracked-files=no"])
+        .is_none_or(|changes| !changes.is_empty());
     if is_changed { format!("{commit} with uncommitted changes") } else { commit }
 }

@@ -31,7 +31,9 @@ impl FromStr for Shard {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let shard = text.split_once('/').and_then(|(index, count)| Some(Self { index: index.parse().ok()?, count: count.parse().ok()? }));
+        let shard = text.split_once('/').and_then(|(index, count)| {
+            Some(Self { index: index.parse().ok()?, count: count.parse().ok()? })
+        });
         shard
             .filter(|shard| shard.index < shard.count && shard.count <= 100_000)
             .ok_or("expected I/N with I from 0 to N-1 and N up to 100000, such as 0/4")

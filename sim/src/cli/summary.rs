@@ -50,7 +50,10 @@ impl Summary {
             (sum.0, sum.1) = (sum.0 + planned, sum.1 + bit);
         }
         self.pairs.add(&ran.features.combinations(), &outcome.faults);
-        outcome.probes.keys().for_each(|name| *self.probes.entry((*name).to_owned()).or_default() += 1);
+        outcome
+            .probes
+            .keys()
+            .for_each(|name| *self.probes.entry((*name).to_owned()).or_default() += 1);
     }
 
     pub(super) fn merge(&mut self, other: Self) {
@@ -96,7 +99,8 @@ fn median(of: &mut [u64]) -> u64 {
 const WORDS_MAX: usize = 3;
 
 impl Summary {
-    /// Prints the report, and returns whether all seeds were clean. `options` are those of `cargo sim run`.
+    /// Prints the report, and returns whether all seeds were clean. `options` are those of
+    /// `cargo sim run`.
     pub(super) fn print(&mut self, tier: &str, options: &str) -> bool {
         for (name, seeds) in &self.probes {
             println!("probe {seeds:7} {name}");
@@ -108,19 +112,27 @@ impl Summary {
         for (seed, violations) in self.failed.iter().take(20) {
             let more = violations.len().saturating_sub(WORDS_MAX);
             let and_more = if more > 0 { format!(" | and {more} more") } else { String::new() };
-            println!("seed {seed}: {}{and_more}", violations[..violations.len() - more].join(" | "));
+            println!(
+                "seed {seed}: {}{and_more}",
+                violations[..violations.len() - more].join(" | ")
+            );
             println!("  replay: cargo sim run --seed {seed} {options}");
         }
         if let Some(longest) = self.failovers.iter().max().copied() {
             let (count, median) = (self.failovers.len(), median(&mut self.failovers));
-            println!("failovers after recovery: {count}, median {:.3} s, max {:.3} s", median as f64 / 1e9, longest as f64 / 1e9);
+            println!(
+                "failovers after recovery: {count}, median {:.3} s, max {:.3} s",
+                median as f64 / 1e9,
+                longest as f64 / 1e9
+            );
         }
         let (acknowledged, bites) = (median(&mut self.acknowledged), median(&mut self.bites));
         let virtual_s = self.virtual_ns as f64 / 1e9;
         let cpu_s = (self.cpu_ns as f64 / 1e9).max(1e-9);
         println!(
-            "swept {} seeds tier {tier}: {} failed, {} below full size, median {acknowledged} acknowledged sends and {bites} effective faults, \
-             {:.1} virtual h, {} inputs ({} in seeds of full size), {:.0} inputs and {:.0} virtual s per CPU-second",
+            "swept {} seeds tier {tier}: {} failed, {} below full size, median {acknowledged} \
+             acknowledged sends and {bites} effective faults, {:.1} virtual h, {} inputs ({} in \
+             seeds of full size), {:.0} inputs and {:.0} virtual s per CPU-second",
             self.seeds.len(),
             self.failed.len(),
             self.small,

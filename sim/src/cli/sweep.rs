@@ -27,7 +27,8 @@ pub(super) struct Sweep {
     /// Continue after a violation and report all failing seeds.
     #[arg(long)]
     all: bool,
-    /// Save the results to this file, for `merge`, and resume from it. The file is only valid for the same build and options, except --seeds, --minutes and --jobs.
+    /// Save the results to this file, for `merge`, and resume from it. The file is only valid for
+    /// the same build and options, except --seeds, --minutes and --jobs.
     #[arg(long, value_name = "FILE")]
     resume: Option<PathBuf>,
     /// Run only every Nth seed, starting with the Ith. I counts from 0.
@@ -38,8 +39,14 @@ pub(super) struct Sweep {
     minutes: Option<f64>,
 }
 
-/// Runs the seeds on `jobs` threads, telling each outcome as it comes; `tell` answers whether to go on.
-pub(super) fn run_all(seeds: impl Iterator<Item = u64> + Send, how: How, jobs: Option<usize>, tell: impl FnMut(u64, &Ran) -> bool + Send) {
+/// Runs the seeds on `jobs` threads, telling each outcome as it comes; `tell` answers whether to go
+/// on.
+pub(super) fn run_all(
+    seeds: impl Iterator<Item = u64> + Send,
+    how: How,
+    jobs: Option<usize>,
+    tell: impl FnMut(u64, &Ran) -> bool + Send,
+) {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let (seeds, tell, stop) = (Mutex::new(seeds), Mutex::new(tell), AtomicBool::new(false));
     let next = || seeds.lock().expect("nothing panics holding it").next();
@@ -59,13 +66,23 @@ pub(super) fn run_all(seeds: impl Iterator<Item = u64> + Send, how: How, jobs: O
 }
 
 pub(super) fn sweep(sweep: &Sweep) -> ExitCode {
-    let print = |mut summary: Summary| ExitCode::from(u8::from(!summary.print(sweep.how.tier.name(), &replay_options(sweep.how))));
+    let print = |mut summary: Summary| {
+        ExitCode::from(u8::from(!summary.print(sweep.how.tier.name(), &replay_options(sweep.how))))
+    };
     sweep.run().map_or_else(|why| failed(&why), print)
 }
 
 /// Runs all of the seeds, also after a violation.
 pub(super) fn run_through(seeds: Range<u64>, how: How, jobs: Option<usize>) -> Summary {
-    let sweep = Sweep { seeds: Some(seeds), how, jobs, all: true, resume: None, shard: Shard::default(), minutes: None };
+    let sweep = Sweep {
+        seeds: Some(seeds),
+        how,
+        jobs,
+        all: true,
+        resume: None,
+        shard: Shard::default(),
+        minutes: None,
+    };
     sweep.run().expect("only a journal can fail")
 }
 
@@ -73,12 +90,17 @@ impl Sweep {
     /// Runs the seeds that the journal does not know, and shows the progress.
     fn run(&self) -> Result<Summary, String> {
         let Self { how, jobs, all, shard, minutes, .. } = *self;
-        let seeds = self.seeds.clone().unwrap_or(if minutes.is_some() { 0..u64::MAX } else { 0..1_000 });
-        let (journal, summary) = self.resume.as_ref().map(|path| Journal::open(path, how, shard)).transpose()?.unzip();
+        let seeds =
+            self.seeds.clone().unwrap_or(if minutes.is_some() { 0..u64::MAX } else { 0..1_000 });
+        let (journal, summary) =
+            self.resume.as_ref().map(|path| Journal::open(path, how, shard)).transpose()?.unzip();
         let mut summary: Summary = summary.unwrap_or_default();
-        let keep = |summary: &Summary, is_finished| journal.as_ref().map_or(Ok(()), |journal| journal.keep(summary, is_finished));
+        let keep = |summary: &Summary, is_finished| {
+            journal.as_ref().map_or(Ok(()), |journal| journal.keep(summary, is_finished))
+        };
         let (done, virtual_before) = (summary.seeds.clone(), summary.virtual_ns);
-        let left = (shard.count_below(seeds.end) - shard.count_below(seeds.start)).saturating_sub(done.range(seeds.clone()).count() as u64);
+        let left = (shard.count_below(seeds.end) - shard.count_below(seeds.start))
+            .saturating_sub(done.range(seeds.clone()).count() as u64);
         let bar = ProgressBar::with_draw_target(Some(left), ProgressDrawTarget::stderr());
         let template = if minutes.is_some() {
             "{elapsed} {pos} seeds {per_sec} {msg}"
@@ -86,22 +108,34 @@ impl Sweep {
             "{bar:40} {pos}/{len} seeds {per_sec} eta {eta} {msg}"
         };
         bar.set_style(ProgressStyle::with_template(template).expect("a template of ours"));
-        let has_time = |_: &u64| minutes.is_none_or(|minutes| bar.elapsed().as_secs_f64() < 60.0 * minutes);
+        let has_time =
+            |_: &u64| minutes.is_none_or(|minutes| bar.elapsed().as_secs_f64() < 60.0 * minutes);
         let mut kept = Ok(());
-        run_all(seeds.filter(|number| shard.contains(*number) && !done.contains(number)).take_while(has_time), how, jobs, |number, ran| {
-            summary.add(number, how, ran);
-            let broken = ran.broken_rule();
-            if let Some(rule) = broken.as_ref().filter(|_| all) {
-                bar.suspend(|| eprintln!("seed {} failed: {rule}", how.seed(number)));
-            }
-            if summary.seeds.len().is_multiple_of(KEPT_EVERY) && kept.is_ok() {
-                kept = keep(&summary, false);
-            }
-            bar.inc(1);
-            let hours = (summary.virtual_ns - virtual_before) as f64 / 3.6e12;
-            bar.set_message(format!("{:.3} virtual h/s, {} failed", hours / bar.elapsed().as_secs_f64(), summary.failed.len()));
-            kept.is_ok() && (all || broken.is_none())
-        });
+        run_all(
+            seeds
+                .filter(|number| shard.contains(*number) && !done.contains(number))
+                .take_while(has_time),
+            how,
+            jobs,
+            |number, ran| {
+                summary.add(number, how, ran);
+                let broken = ran.broken_rule();
+                if let Some(rule) = broken.as_ref().filter(|_| all) {
+                    bar.suspend(|| eprintln!("seed {} failed: {rule}", how.seed(number)));
+                }
+                if summary.seeds.len().is_multiple_of(KEPT_EVERY) && kept.is_ok() {
+                    kept = keep(&summary, false);
+                }
+                bar.inc(1);
+                let hours = (summary.virtual_ns - virtual_before) as f64 / 3.6e12;
+                bar.set_message(format!(
+                    "{:.3} virtual h/s, {} failed",
+                    hours / bar.elapsed().as_secs_f64(),
+                    summary.failed.len()
+                ));
+                kept.is_ok() && (all || broken.is_none())
+            },
+        );
         bar.finish_and_clear();
         if summary.seeds.is_empty() {
             eprintln!("warning: no seed was run");

@@ -25,7 +25,9 @@ impl What {
         match (self.file, self.seed) {
             (Some(file), _) => {
                 if self.how.mutant.is_some() || self.how.nodes > 0 {
-                    eprintln!("warning: --mutant and --nodes are ignored, because the tape has its own");
+                    eprintln!(
+                        "warning: --mutant and --nodes are ignored, because the tape has its own"
+                    );
                 }
                 read(&file)
             }
@@ -35,19 +37,28 @@ impl What {
 }
 
 fn read(file: &Path) -> Result<Tape, String> {
-    let bytes = std::fs::read(file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
+    let bytes =
+        std::fs::read(file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
     let decode = || {
-        let tape = Tape::decode(&text_of(bytes).ok_or("invalid tape: the file is not UTF-8 or UTF-16 text")?)?;
+        let tape = Tape::decode(
+            &text_of(bytes).ok_or("invalid tape: the file is not UTF-8 or UTF-16 text")?,
+        )?;
         warn_of_unknown_entries(&tape);
         tape.plan.validate().map_err(|why| format!("invalid plan: {why}")).map(|()| tape)
     };
-    decode().map_err(|why: String| format!("{}: {}", file.display(), why.escape_debug().to_string().replace("\\\"", "\"")))
+    decode().map_err(|why: String| {
+        format!("{}: {}", file.display(), why.escape_debug().to_string().replace("\\\"", "\""))
+    })
 }
 
 fn warn_of_unknown_entries(tape: &Tape) {
     if let [first, others @ ..] = &tape.unknown_entries()[..] {
-        let more = if others.is_empty() { String::new() } else { format!(" (and {} more)", others.len()) };
-        eprintln!("warning: ignoring an unknown kind of decision in the tape: {:?}{more}", &first[..first.floor_char_boundary(80)]);
+        let more =
+            if others.is_empty() { String::new() } else { format!(" (and {} more)", others.len()) };
+        eprintln!(
+            "warning: ignoring an unknown kind of decision in the tape: {:?}{more}",
+            &first[..first.floor_char_boundary(80)]
+        );
     }
 }
 
@@ -62,7 +73,8 @@ fn text_of(bytes: Vec<u8>) -> Option<String> {
 }
 
 pub(super) fn write(tape: &Tape, file: &Path) -> Result<(), String> {
-    std::fs::write(file, tape.encode()).map_err(|error| format!("cannot write {}: {error}", file.display()))
+    std::fs::write(file, tape.encode())
+        .map_err(|error| format!("cannot write {}: {error}", file.display()))
 }
 
 impl Job {
@@ -88,22 +100,32 @@ pub(super) fn replay_and_tell(file: &Path, tier: Tier, clean: bool, keep: &Keep)
     };
     let late = job.tape.plan.faults.iter().filter(|(at, _)| *at > job.tape.plan.load).count();
     if late > 0 {
-        eprintln!("warning: {late} of the faults come after the end of `load`, and are not injected");
+        eprintln!(
+            "warning: {late} of the faults come after the end of `load`, and are not injected"
+        );
     }
     let ended = run_and_tell(&job, keep);
     match job.chance.missing() {
-        _ if matches!(tier, Tier::Madsim) => println!("the madsim tier uses only the tape's plan, not its decisions"),
+        _ if matches!(tier, Tier::Madsim) => {
+            println!("the madsim tier uses only the tape's plan, not its decisions")
+        }
         1 => println!("1 decision was missing from the tape and was drawn from the seed"),
-        missing => println!("{missing} decisions were missing from the tape and were drawn from the seed"),
+        missing => {
+            println!("{missing} decisions were missing from the tape and were drawn from the seed")
+        }
     }
     ended
 }
 
 /// Runs a tape in a thread of its own.
 fn tried(tape: &Tape, tier: Tier, mutant: Option<klamm_protocol::probe::Mutation>) -> Tried {
-    let job = Job { tier, mutant, chance: tape.chance(), replay: String::new(), tape: tape.clone() };
+    let job =
+        Job { tier, mutant, chance: tape.chance(), replay: String::new(), tape: tape.clone() };
     let ran = job.run_apart();
-    let (virtual_ns, inputs) = ran.outcome.as_ref().map_or((u64::MAX, 0), |outcome| (outcome.virtual_ns, outcome.counts.inputs));
+    let (virtual_ns, inputs) = ran
+        .outcome
+        .as_ref()
+        .map_or((u64::MAX, 0), |outcome| (outcome.virtual_ns, outcome.counts.inputs));
     Tried { breaks: ran.broken_rule(), virtual_ns, inputs, decisions: job.chance.decisions() }
 }
 
@@ -118,13 +140,21 @@ pub(super) fn shrink_and_write(what: What, out: &Path, tries: u32) -> ExitCode {
     let (seed, faults) = (tape.plan.seed, tape.plan.faults.len());
     let mut written = Ok(());
     let bar = ProgressBar::with_draw_target(Some(u64::from(tries)), ProgressDrawTarget::stderr());
-    bar.set_style(ProgressStyle::with_template("{bar:40} {pos}/{len} runs {per_sec} {msg}").expect("a template of ours"));
-    // A tape that fails without its mutant too, as one with too few operations to judge does, could not confirm a fix.
+    bar.set_style(
+        ProgressStyle::with_template("{bar:40} {pos}/{len} runs {per_sec} {msg}")
+            .expect("a template of ours"),
+    );
+    // A tape that fails without its mutant too, as one with too few operations to judge does, could
+    // not confirm a fix.
     let is_clean = |tape: &Tape| tried(tape, tier, None).breaks.is_none();
     let must_stay_clean = mutant.is_some() && is_clean(&tape);
     let run = |candidate: &Tape| {
         let mut result = tried(candidate, tier, mutant);
-        result.breaks.take_if(|_| must_stay_clean && *candidate != tape && !is_clean(&candidate.clone().with(result.decisions.clone())));
+        result.breaks.take_if(|_| {
+            must_stay_clean
+                && *candidate != tape
+                && !is_clean(&candidate.clone().with(result.decisions.clone()))
+        });
         result
     };
     let small = shrink_tape(tape.clone(), tries, &run, &mut |progress, smallest| {
@@ -147,10 +177,16 @@ pub(super) fn shrink_and_write(what: What, out: &Path, tries: u32) -> ExitCode {
         return failed(&why);
     }
     println!("violated rule: {}", small.breaks.as_deref().unwrap_or_default());
-    let ran = Job { tier, mutant, chance: small.chance(), replay: String::new(), tape: small.clone() }.run_apart();
+    let ran =
+        Job { tier, mutant, chance: small.chance(), replay: String::new(), tape: small.clone() }
+            .run_apart();
     ran.violations().iter().take(1).for_each(|violation| println!("violation: {violation}"));
     if small.plan.seed != seed {
-        println!("the seed changed from {seed} to {}: the smaller plan violates the rule only with that one", small.plan.seed);
+        println!(
+            "the seed changed from {seed} to {}: the smaller plan violates the rule only with \
+             that one",
+            small.plan.seed
+        );
     }
     println!("{} nodes, {} of {faults} faults:", small.plan.nodes, small.plan.faults.len());
     for (at, fault) in &small.plan.faults {

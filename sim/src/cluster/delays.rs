@@ -1,4 +1,5 @@
-//! The `delay-message` fault, for both tiers: it waits for a message of its kind, and holds that one back.
+//! The `delay-message` fault, for both tiers: it waits for a message of its kind, and holds that
+//! one back.
 
 use crate::check::Oracle;
 use crate::plan::STALL_BEYOND_LOAD;
@@ -39,13 +40,18 @@ impl Delays {
     pub(crate) fn hold(&mut self, now: u64, sent: Sent, oracle: &mut Oracle) -> Option<u64> {
         let kind = (sent.api.number(), sent.is_response, sent.caller.is_some());
         let (at, by) = self.armed.iter().enumerate().find_map(|(at, fault)| {
-            let Fault::DelayMessage { api, is_response, between_nodes, by } = *fault else { return None };
+            let Fault::DelayMessage { api, is_response, between_nodes, by } = *fault else {
+                return None;
+            };
             (now < self.load_end && (api, is_response, between_nodes) == kind).then_some((at, by))
         })?;
         self.armed.remove(at);
         self.delayed += 1;
         let until = now.saturating_add(by).min(self.load_end + STALL_BEYOND_LOAD);
-        sent.caller.into_iter().chain([sent.server]).for_each(|node| oracle.health().affect(node, until));
+        sent.caller
+            .into_iter()
+            .chain([sent.server])
+            .for_each(|node| oracle.health().affect(node, until));
         Some(until)
     }
 }

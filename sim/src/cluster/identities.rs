@@ -1,4 +1,5 @@
-//! What the driver of a secured node would do: it supplies the SASL settings, and names users after their certificates.
+//! What the driver of a secured node would do: it supplies the SASL settings, and names users after
+//! their certificates.
 
 use crate::plan::security::{ADMIN, FIRST_CONTROLLER_USER, SESSION, user_of};
 use crate::world::actor::{ClientId, node_of};
@@ -20,16 +21,29 @@ fn has_sasl(config: &BrokerConfig) -> bool {
 pub(crate) fn sasl(config: &BrokerConfig) -> SaslConfig {
     let mut listener = Listener::default();
     listener.enable(Mechanism::Scram(Scram::Sha256), Some(SESSION));
-    SaslConfig::new(has_sasl(config).then_some((SASL, listener)).into_iter().collect(), Duration::from_millis(100), |nonce| nonce.fill(1))
+    SaslConfig::new(
+        has_sasl(config).then_some((SASL, listener)).into_iter().collect(),
+        Duration::from_millis(100),
+        |nonce| nonce.fill(1),
+    )
 }
 
-/// The listener at which a client arrives, and the name in its certificate. A link only tells the listener of clients from that of controllers.
-pub(crate) fn arrival(config: &BrokerConfig, client: ClientId, of_link: ListenerId) -> (ListenerId, Option<&'static str>) {
+/// The listener at which a client arrives, and the name in its certificate. A link only tells the
+/// listener of clients from that of controllers.
+pub(crate) fn arrival(
+    config: &BrokerConfig,
+    client: ClientId,
+    of_link: ListenerId,
+) -> (ListenerId, Option<&'static str>) {
     let listener = ListenerId(of_link.0 + u16::from(of_link.0 > 0 && has_sasl(config)));
     let allows_by_default = config.fixed.get(ALLOW_EVERYONE).is_some_and(|value| value == "true");
     match user_of(client.0) {
         Some(_) if client.0 < FIRST_CONTROLLER_USER => (SASL, None),
         Some(user) => (listener, Some(user)),
-        None => (listener, (allows_by_default && client.0 != ADMIN && node_of(client).is_none()).then_some("application")),
+        None => (
+            listener,
+            (allows_by_default && client.0 != ADMIN && node_of(client).is_none())
+                .then_some("application"),
+        ),
     }
 }

@@ -1,4 +1,5 @@
-//! Connections between clients and nodes: what is sent one way arrives in that order, late, or not at all.
+//! Connections between clients and nodes: what is sent one way arrives in that order, late, or not
+//! at all.
 
 use crate::model::reference::Question;
 use crate::world::actor::ClientId;
@@ -10,7 +11,10 @@ use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{CallId, ConnId, CorrelationId, ListenerId};
 use klamm_protocol::wire::batch::{BadBatch, Batch};
 use klamm_protocol::wire::{Chunk, Records};
-use klamm_protocol::{ApiKey, Request, RequestHeader, Response, decode_request, decode_response, encode_request, encode_response};
+use klamm_protocol::{
+    ApiKey, Request, RequestHeader, Response, decode_request, decode_response, encode_request,
+    encode_response,
+};
 use std::collections::VecDeque;
 
 pub use crate::world::actor::LinkId;
@@ -25,7 +29,8 @@ pub(super) struct Awaited {
     pub(super) question: Option<Box<Question>>,
 }
 
-/// An answer on its way out of a node; it leaves when its regions are read and those before it have left.
+/// An answer on its way out of a node; it leaves when its regions are read and those before it have
+/// left.
 #[derive(Debug)]
 pub(super) struct Outgoing {
     pub(super) correlation: CorrelationId,
@@ -58,12 +63,14 @@ pub(super) struct Link {
     pub(super) open: bool,
     pub(super) awaited: SortedMap<CorrelationId, Awaited>,
     pub(super) outgoing: VecDeque<Outgoing>,
-    /// Under way, in the order in which it was sent: however long some of it is held, nothing overtakes it.
+    /// Under way, in the order in which it was sent: however long some of it is held, nothing
+    /// overtakes it.
     pub(super) to_node: VecDeque<ToNode>,
     pub(super) to_client: VecDeque<BackToClient>,
 }
 
-/// The connections that are there. Their names count up, and are their places: several are looked up with each event.
+/// The connections that are there. Their names count up, and are their places: several are looked
+/// up with each event.
 #[derive(Debug, Default)]
 pub(super) struct Links(Vec<Option<Box<Link>>>);
 
@@ -88,7 +95,11 @@ impl Links {
 
     /// The names of those that are meant, the oldest first.
     pub(super) fn such_as(&self, is_meant: impl Fn(&Link) -> bool) -> Vec<LinkId> {
-        (0..).zip(&self.0).filter(|(_, link)| link.as_deref().is_some_and(&is_meant)).map(|(id, _)| LinkId(id)).collect()
+        (0..)
+            .zip(&self.0)
+            .filter(|(_, link)| link.as_deref().is_some_and(&is_meant))
+            .map(|(id, _)| LinkId(id))
+            .collect()
     }
 }
 
@@ -132,12 +143,20 @@ pub(super) fn departing(header: RequestHeader, body: Request, bytes: bool) -> To
 }
 
 /// The same for an answer without regions.
-pub(super) fn answering(awaited: &Awaited, correlation: CorrelationId, body: Response, bytes: bool) -> Response {
+pub(super) fn answering(
+    awaited: &Awaited,
+    correlation: CorrelationId,
+    body: Response,
+    bytes: bool,
+) -> Response {
     if !bytes {
         return body;
     }
-    let frame = encode_response(correlation, awaited.version, &body).bytes().expect("regions were read before");
-    let (read, body) = decode_response(awaited.api, awaited.version, frame.slice(4..)).expect("what we encode, we decode");
+    let frame = encode_response(correlation, awaited.version, &body)
+        .bytes()
+        .expect("regions were read before");
+    let (read, body) = decode_response(awaited.api, awaited.version, frame.slice(4..))
+        .expect("what we encode, we decode");
     assert_eq!(read, correlation);
     body
 }
@@ -150,8 +169,18 @@ fn records_of(body: &mut Response) -> impl Iterator<Item = &mut Records> {
     } else {
         Default::default()
     };
-    let fetched = topics.iter_mut().flat_map(|topic| &mut topic.partitions).map(|partition| &mut partition.records);
-    fetched.chain(shared.iter_mut().flat_map(|topic| &mut topic.partitions).map(|partition| &mut partition.records)).flatten()
+    let fetched = topics
+        .iter_mut()
+        .flat_map(|topic| &mut topic.partitions)
+        .map(|partition| &mut partition.records);
+    fetched
+        .chain(
+            shared
+                .iter_mut()
+                .flat_map(|topic| &mut topic.partitions)
+                .map(|partition| &mut partition.records),
+        )
+        .flatten()
 }
 
 /// The file regions that an answer names, in order.

@@ -106,10 +106,13 @@ impl Node {
         Self { lives, ..self }
     }
 
-    /// From its next life on, node `id` says that it is found at the so manieth of its addresses; with 0, by its name.
+    /// From its next life on, node `id` says that it is found at the so manieth of its addresses;
+    /// with 0, by its name.
     pub fn advertise(&mut self, id: u32, home: u32) {
         let broker = &mut self.spec.config.broker;
-        for endpoint in broker.endpoints.iter_mut().chain(&mut broker.controllers).filter(|_| home > 0) {
+        for endpoint in
+            broker.endpoints.iter_mut().chain(&mut broker.controllers).filter(|_| home > 0)
+        {
             endpoint.host = format!("node-{id}.{home}");
         }
     }
@@ -161,7 +164,8 @@ impl Node {
         }
     }
 
-    /// What its broker shows: of what may have changed since the last look, or with `all` of everything.
+    /// What its broker shows: of what may have changed since the last look, or with `all` of
+    /// everything.
     pub fn look(&mut self, all: bool, mut with: impl FnMut(View<'_>)) {
         if let Life::Up(up) = &mut self.life {
             if all {
@@ -194,7 +198,10 @@ impl Node {
             Life::Down => "the node is down".to_owned(),
             Life::Recovering(_) => "the node is recovering".to_owned(),
             Life::Closing(_) => "the node is shutting down".to_owned(),
-            Life::Up(up) => format!("the node is up with {} storage operations pending", up.store.outstanding().ops),
+            Life::Up(up) => format!(
+                "the node is up with {} storage operations pending",
+                up.store.outstanding().ops
+            ),
         }
     }
 
@@ -210,7 +217,8 @@ impl Node {
         self.lives += 1;
         let disks = (0..).map(DirId).zip(self.disks.iter().cloned()).collect();
         let (identity, options) = (self.spec.identity.clone(), self.spec.options);
-        self.life = Life::Recovering(Box::pin(async move { store::open(disks, &identity, options).await }));
+        self.life =
+            Life::Recovering(Box::pin(async move { store::open(disks, &identity, options).await }));
     }
 
     /// The process dies; with `power`, so does the machine.
@@ -243,7 +251,10 @@ impl Node {
     /// Tells the broker of a client's new connection, and who that is.
     pub(super) fn accept(&mut self, now: Now, conn: ConnId, client: ClientId, of_link: ListenerId) {
         let (listener, name) = identities::arrival(&self.spec.config.broker, client, of_link);
-        self.handle_input(now, Input::Opened { conn, listener, peer: ([10, 0, 0, 1], 40_000).into() });
+        self.handle_input(
+            now,
+            Input::Opened { conn, listener, peer: ([10, 0, 0, 1], 40_000).into() },
+        );
         if let (Life::Up(up), Some(name)) = (&mut self.life, name) {
             up.broker.set_certificate_name(conn, name);
         }
@@ -267,7 +278,8 @@ impl Node {
         }
     }
 
-    /// Begins to read the bytes of regions, late and piece by piece. As in the node's sender, a region that has changed fails.
+    /// Begins to read the bytes of regions, late and piece by piece. As in the node's sender, a
+    /// region that has changed fails.
     pub fn read(&mut self, link: LinkId, regions: Vec<Region>) -> u64 {
         let number = self.next_read;
         self.next_read += 1;
@@ -299,8 +311,9 @@ impl Node {
         number
     }
 
-    /// Lets recovery, store and reads go on, as far as they can without time passing; one thing done at a time. Before the broker hears of a
-    /// failure it is shown to `last_look`: others may come to know what a log will not show any more when it is closed.
+    /// Lets recovery, store and reads go on, as far as they can without time passing; one thing
+    /// done at a time. Before the broker hears of a failure it is shown to `last_look`: others may
+    /// come to know what a log will not show any more when it is closed.
     pub fn turn(&mut self, now: Now, last_look: impl FnOnce(View<'_>)) -> Option<Done> {
         let mut last_look = Some(last_look);
         self.turn_observed(now, &mut |view, _, activity| {
@@ -311,14 +324,20 @@ impl Node {
     }
 
     /// The same, showing every result of the store to `observe` first.
-    pub(crate) fn turn_observed(&mut self, now: Now, observe: &mut dyn FnMut(View<'_>, &[Disk], Activity<'_>)) -> Option<Done> {
+    pub(crate) fn turn_observed(
+        &mut self,
+        now: Now,
+        observe: &mut dyn FnMut(View<'_>, &[Disk], Activity<'_>),
+    ) -> Option<Done> {
         let mut cx = Context::from_waker(Waker::noop());
         match &mut self.life {
             Life::Down => None,
             Life::Recovering(opening) => match opening.as_mut().poll(&mut cx) {
                 Poll::Pending => None,
                 Poll::Ready(mut opened) => {
-                    opened.store.use_journal(self.spec.config.broker.journal_bytes(), self.lives << 32);
+                    opened
+                        .store
+                        .use_journal(self.spec.config.broker.journal_bytes(), self.lives << 32);
                     let mut recovered = RecoveredNode::default();
                     for (dir, found) in opened.dirs {
                         match found {
@@ -332,16 +351,28 @@ impl Node {
                     }
                     // As in the node: a directory that does not open tells no id.
                     let mut config = self.config();
-                    recovered.offline.iter().for_each(|(dir, _)| config.broker.dirs[usize::from(dir.0)].id = Uuid::ZERO);
-                    let mut broker = Broker::new(config, self.spec.seed.wrapping_add(self.lives), recovered.clone());
+                    recovered.offline.iter().for_each(|(dir, _)| {
+                        config.broker.dirs[usize::from(dir.0)].id = Uuid::ZERO
+                    });
+                    let mut broker = Broker::new(
+                        config,
+                        self.spec.seed.wrapping_add(self.lives),
+                        recovered.clone(),
+                    );
                     observe(broker.view(), &self.disks, Activity::Recovered(&recovered));
                     broker.enable_bucket();
                     broker.set_sasl(identities::sasl(&self.spec.config.broker));
-                    self.life = Life::Up(Box::new(Up { broker, store: opened.store, reads: SortedMap::new() }));
+                    self.life = Life::Up(Box::new(Up {
+                        broker,
+                        store: opened.store,
+                        reads: SortedMap::new(),
+                    }));
                     Some(Done::Opened)
                 }
             },
-            Life::Up(up) => up.turn(now, &mut cx, |view, activity| observe(view, &self.disks, activity)),
+            Life::Up(up) => {
+                up.turn(now, &mut cx, |view, activity| observe(view, &self.disks, activity))
+            }
             Life::Closing(closing) => match closing.as_mut().poll(&mut cx) {
                 Poll::Pending => None,
                 Poll::Ready(outcome) => {
@@ -360,7 +391,12 @@ impl Node {
 }
 
 impl Up {
-    fn turn(&mut self, now: Now, cx: &mut Context<'_>, observe: impl FnOnce(View<'_>, Activity<'_>)) -> Option<Done> {
+    fn turn(
+        &mut self,
+        now: Now,
+        cx: &mut Context<'_>,
+        observe: impl FnOnce(View<'_>, Activity<'_>),
+    ) -> Option<Done> {
         if let Poll::Ready((ticket, outcome)) = self.store.poll_completion(cx) {
             let is_ok = outcome.is_ok();
             let input = Input::Stored { ticket, outcome };

@@ -113,8 +113,9 @@ impl Speed {
         self.factor = factor;
     }
 
-    /// How long the next operation takes, in ns. What the operating system has in its memory takes none most of the time: so others come in between at any
-    /// place, but not at all of them in each run, which would be most of what a run is busy with.
+    /// How long the next operation takes, in ns. What the operating system has in its memory takes
+    /// none most of the time: so others come in between at any place, but not at all of them in
+    /// each run, which would be most of what a run is busy with.
     pub(crate) fn duration(&self, cost: Cost) -> u64 {
         let (operation, base, bytes_per_us, at_once) = match cost {
             Cost::Meta => ("look", 5_000, None, 0.8),
@@ -168,7 +169,8 @@ impl DiskPace {
         self.shared.lock().expect("nothing panics holding it")
     }
 
-    /// Operations begun since the last call: number and duration in ns. `finish` each when its time has come.
+    /// Operations begun since the last call: number and duration in ns. `finish` each when its time
+    /// has come.
     pub fn begun(&self) -> Vec<(u64, u64)> {
         std::mem::take(&mut self.shared().begun)
     }

@@ -1,5 +1,6 @@
-//! Calls between nodes of the mesh: one connection for each peer and lane, as the node's own driver has them. To the network such a connection is
-//! like any client's, so that the same cuts, delays and resets hit it.
+//! Calls between nodes of the mesh: one connection for each peer and lane, as the node's own driver
+//! has them. To the network such a connection is like any client's, so that the same cuts, delays
+//! and resets hit it.
 
 use super::link::{BackToClient, LinkId, ToNode};
 use super::mesh::{Mesh, Step, kafka_dialect};
@@ -18,7 +19,8 @@ struct Connection {
     peer: Peer,
     link: LinkId,
     is_made: bool,
-    /// In the order in which they were made, and are answered. One that was withheld from the peer has its response already.
+    /// In the order in which they were made, and are answered. One that was withheld from the peer
+    /// has its response already.
     outstanding: VecDeque<(CallId, Option<Box<Response>>)>,
 }
 
@@ -32,31 +34,46 @@ pub(super) struct Peers {
 impl Peers {
     /// The connection to a peer for that.
     pub(super) fn link_to(&self, peer: BrokerId, lane: Lane) -> Option<LinkId> {
-        let is_meant = |connection: &&Connection| connection.peer.id == peer && connection.peer.lane == lane;
+        let is_meant =
+            |connection: &&Connection| connection.peer.id == peer && connection.peer.lane == lane;
         self.connections.values().find(is_meant).map(|connection| connection.link)
     }
 
     /// The process is gone, and with it its side of all connections.
     pub(super) fn drain(&mut self) -> Vec<LinkId> {
-        std::mem::take(&mut self.connections).into_values().map(|connection| connection.link).collect()
+        std::mem::take(&mut self.connections)
+            .into_values()
+            .map(|connection| connection.link)
+            .collect()
     }
 }
 
 impl Mesh {
     /// A node asks another one.
-    pub(super) fn call(&mut self, node: u32, call: CallId, to: Peer, mut version: i16, mut body: Request) {
+    pub(super) fn call(
+        &mut self,
+        node: u32,
+        call: CallId,
+        to: Peer,
+        mut version: i16,
+        mut body: Request,
+    ) {
         let mut withheld = None;
         if let Some(dialect) = self.kafka_dialect() {
             dialect.rewrite_request((node, call), self.oracle().image(), &mut body);
             match dialect.negotiate(to.id.0.cast_unsigned(), &body, version) {
                 Some(Ok(lowered)) => version = lowered,
                 // A driver knows the versions only of a peer that it reaches.
-                Some(Err(response)) => (withheld, version, body) = (Some(response), 0, ApiVersionsRequest::default().into()),
+                Some(Err(response)) => {
+                    (withheld, version, body) =
+                        (Some(response), 0, ApiVersionsRequest::default().into())
+                }
                 None => return self.lose_later(node, vec![call]),
             }
         }
         let conn = self.connection_to(node, to);
-        let connection = self.peers_of(node).connections.get_mut(&conn).expect("just found or made");
+        let connection =
+            self.peers_of(node).connections.get_mut(&conn).expect("just found or made");
         connection.outstanding.push_back((call, withheld));
         let link = connection.link;
         self.send(link, call, version, body, true);
@@ -64,7 +81,9 @@ impl Mesh {
 
     fn connection_to(&mut self, node: u32, peer: Peer) -> ConnId {
         let peers = self.peers_of(node);
-        if let Some((conn, _)) = peers.connections.iter().find(|(_, connection)| connection.peer == peer) {
+        if let Some((conn, _)) =
+            peers.connections.iter().find(|(_, connection)| connection.peer == peer)
+        {
             return *conn;
         }
         let conn = ConnId(peers.next);
@@ -78,12 +97,23 @@ impl Mesh {
     /// A node gives up the connection that a call hangs on.
     pub(super) fn hang_up(&mut self, node: u32, call: CallId) {
         let peers = self.peers_of(node);
-        let carries_it = |connection: &Connection| connection.outstanding.iter().any(|(other, _)| *other == call);
-        let Some((conn, _)) = peers.connections.iter().find(|(_, connection)| carries_it(connection)) else { return };
+        let carries_it = |connection: &Connection| {
+            connection.outstanding.iter().any(|(other, _)| *other == call)
+        };
+        let Some((conn, _)) =
+            peers.connections.iter().find(|(_, connection)| carries_it(connection))
+        else {
+            return;
+        };
         let conn = *conn;
         let connection = peers.connections.remove(&conn).expect("just found");
         self.send_to_node(connection.link, ToNode::Close);
-        let lost: Vec<CallId> = connection.outstanding.into_iter().map(|(other, _)| other).filter(|other| *other != call).collect();
+        let lost: Vec<CallId> = connection
+            .outstanding
+            .into_iter()
+            .map(|(other, _)| other)
+            .filter(|other| *other != call)
+            .collect();
         self.lose_later(node, lost);
     }
 
@@ -97,8 +127,12 @@ impl Mesh {
                 Step::Event
             }
             BackToClient::Response { body, .. } => {
-                let Some(connection) = self.peers_of(node).connections.get_mut(&conn) else { return Step::Event };
-                let Some((call, withheld)) = connection.outstanding.pop_front() else { return Step::Event };
+                let Some(connection) = self.peers_of(node).connections.get_mut(&conn) else {
+                    return Step::Event;
+                };
+                let Some((call, withheld)) = connection.outstanding.pop_front() else {
+                    return Step::Event;
+                };
                 let mut body = withheld.unwrap_or(body);
                 self.look_for_garble(node, &mut body);
                 if self.kafka_dialect().is_some() {
@@ -111,7 +145,9 @@ impl Mesh {
     }
 
     fn lost(&mut self, node: u32, conn: ConnId) -> Step {
-        let Some(connection) = self.peers_of(node).connections.remove(&conn) else { return Step::Event };
+        let Some(connection) = self.peers_of(node).connections.remove(&conn) else {
+            return Step::Event;
+        };
         let why = if connection.is_made { Unreachable::Lost } else { Unreachable::Refused };
         let mut step = Step::Event;
         for (call, _) in connection.outstanding {
@@ -123,7 +159,12 @@ impl Mesh {
         step
     }
 
-    pub(super) fn answer_node(&mut self, node: u32, call: CallId, outcome: Result<Response, Unreachable>) -> Step {
+    pub(super) fn answer_node(
+        &mut self,
+        node: u32,
+        call: CallId,
+        outcome: Result<Response, Unreachable>,
+    ) -> Step {
         let batches = outcome.as_ref().map(fetched_of).unwrap_or_default();
         self.input(node, Input::Answer { call, outcome, batches })
     }

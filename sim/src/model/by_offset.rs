@@ -1,4 +1,5 @@
-//! What is known of a log, by offset. Nearly all that is added or asked for lies at its end, where a tree is slowest and this is fastest.
+//! What is known of a log, by offset. Nearly all that is added or asked for lies at its end, where
+//! a tree is slowest and this is fastest.
 
 use klamm_protocol::id::Offset;
 use std::collections::VecDeque;
@@ -69,7 +70,10 @@ impl<V> ByOffset<V> {
     }
 
     /// Empty where the range ends before it begins.
-    pub(crate) fn range(&self, range: impl RangeBounds<Offset>) -> impl DoubleEndedIterator<Item = (&Offset, &V)> {
+    pub(crate) fn range(
+        &self,
+        range: impl RangeBounds<Offset>,
+    ) -> impl DoubleEndedIterator<Item = (&Offset, &V)> {
         let from = match range.start_bound() {
             Bound::Included(offset) => self.below(*offset),
             Bound::Excluded(offset) => self.up_to(*offset),
@@ -118,7 +122,9 @@ mod tests {
     #[test]
     fn it_counts_as_a_binary_search_does() {
         for len in 0..70 {
-            (0..=len).for_each(|count| assert_eq!(count_before(len, |at| at < count), count, "of {len}"));
+            (0..=len).for_each(|count| {
+                assert_eq!(count_before(len, |at| at < count), count, "of {len}")
+            });
         }
     }
 
@@ -140,8 +146,15 @@ mod tests {
                 }
             }
             let to = Offset(at.0 + more);
-            assert_eq!((map.get(&to), map.last_key_value()), (tree.get(&to), tree.last_key_value()));
-            assert!(map.iter().eq(&tree) && map.range(at..to).eq(tree.range(at..to)) && map.range(..=to).eq(tree.range(..=to)));
+            assert_eq!(
+                (map.get(&to), map.last_key_value()),
+                (tree.get(&to), tree.last_key_value())
+            );
+            assert!(
+                map.iter().eq(&tree)
+                    && map.range(at..to).eq(tree.range(at..to))
+                    && map.range(..=to).eq(tree.range(..=to))
+            );
         }
     }
 }

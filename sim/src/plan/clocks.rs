@@ -9,7 +9,8 @@ use klamm_protocol::time::CLOCK_TOLERANCE_MS;
 
 const DAY_MS: i64 = 86_400_000;
 
-/// In a third of the runs, one node's clock is set far ahead or behind, once or twice. Most times it is corrected before the load ends.
+/// In a third of the runs, one node's clock is set far ahead or behind, once or twice. Most times
+/// it is corrected before the load ends.
 pub(super) fn wrong_clocks(rng: &mut Rng) -> Vec<(u64, Fault)> {
     let mut faults = Vec::new();
     if !rng.random_ratio(1, 3) {
@@ -30,26 +31,36 @@ pub(super) fn wrong_clocks(rng: &mut Rng) -> Vec<(u64, Fault)> {
 
 impl Plan {
     fn clock_steps(&self) -> impl Iterator<Item = i64> {
-        self.faults.iter().filter_map(|(_, fault)| if let Fault::ClockJump(by) = fault { Some(by.abs()) } else { None })
+        self.faults.iter().filter_map(|(_, fault)| {
+            if let Fault::ClockJump(by) = fault { Some(by.abs()) } else { None }
+        })
     }
 
     fn has_wrong_clock(&self) -> bool {
         self.faults.iter().any(|(_, fault)| matches!(fault, Fault::WrongClock { .. }))
     }
 
-    /// How far the clocks that the cluster has to believe may be wrong: by steps within its tolerance, and by larger ones if they can hit a majority.
+    /// How far the clocks that the cluster has to believe may be wrong: by steps within its
+    /// tolerance, and by larger ones if they can hit a majority.
     pub(crate) fn believed_clock_error_ms(&self) -> i64 {
-        let wrong_nodes = self.clock_steps().filter(|by| *by > CLOCK_TOLERANCE_MS).count() + usize::from(self.has_wrong_clock());
+        let wrong_nodes = self.clock_steps().filter(|by| *by > CLOCK_TOLERANCE_MS).count()
+            + usize::from(self.has_wrong_clock());
         let may_be_majority = self.nodes > 1 && wrong_nodes > 1;
         self.clock_steps().filter(|by| *by <= CLOCK_TOLERANCE_MS || may_be_majority).sum()
     }
 
-    /// By how much more a stamp may be early: a node that restarts with a wrong clock does not know for how long it was down.
+    /// By how much more a stamp may be early: a node that restarts with a wrong clock does not know
+    /// for how long it was down.
     pub(crate) fn stamp_lag_ms(&self) -> i64 {
-        if self.has_wrong_clock() || self.clock_steps().any(|by| by > CLOCK_TOLERANCE_MS) { CLOCK_TOLERANCE_MS } else { 0 }
+        if self.has_wrong_clock() || self.clock_steps().any(|by| by > CLOCK_TOLERANCE_MS) {
+            CLOCK_TOLERANCE_MS
+        } else {
+            0
+        }
     }
 
-    /// By how much more a record may expire before its timestamp says: a lone node with a wrong clock counts from its append.
+    /// By how much more a record may expire before its timestamp says: a lone node with a wrong
+    /// clock counts from its append.
     pub(crate) fn dated_ahead_ms(&self) -> i64 {
         let spread = self.producers.iter().map(|knobs| knobs.time_spread_ms).max().unwrap_or(0);
         if self.stamp_lag_ms() > 0 { spread } else { 0 }
@@ -57,6 +68,10 @@ impl Plan {
 
     /// How fast or slow a node's clocks may run, in millionths.
     pub(crate) fn drift_ppm(&self) -> i64 {
-        if self.faults.iter().any(|(_, fault)| matches!(fault, Fault::Drift(_))) { DRIFT_MAX } else { 0 }
+        if self.faults.iter().any(|(_, fault)| matches!(fault, Fault::Drift(_))) {
+            DRIFT_MAX
+        } else {
+            0
+        }
     }
 }

@@ -34,14 +34,17 @@ pub struct CompactionKnobs {
     pub deadly: bool,
 }
 
-/// A third of the clusters remove tombstones and markers after this time, so that replicas catch up with logs that have lost some.
+/// A third of the clusters remove tombstones and markers after this time, so that replicas catch up
+/// with logs that have lost some.
 const SHORT_RETENTION_MS: i64 = 500;
-/// In the others they outlive the run unless a clock jumps, so that a consumer must see them whichever replicas it reads from.
+/// In the others they outlive the run unless a clock jumps, so that a consumer must see them
+/// whichever replicas it reads from.
 const LONG_RETENTION_MS: i64 = 600_000;
 
 impl CompactionKnobs {
     pub(super) fn on_cluster(self) -> Self {
-        let delete_retention_ms = if self.has_short_retention() { self.delete_retention_ms } else { LONG_RETENTION_MS };
+        let delete_retention_ms =
+            if self.has_short_retention() { self.delete_retention_ms } else { LONG_RETENTION_MS };
         Self { delete_retention_ms, ..self }
     }
 

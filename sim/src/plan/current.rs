@@ -4,11 +4,16 @@ pub use super::fault::{Fault, FileKind, Spoilt};
 pub use super::mistakes::Mistake;
 
 use super::{
-    CompactionKnobs, FetcherKnobs, GroupKnobs, MetadataKnobs, PatienceKnobs, ProducerKnobs, QuorumKnobs, TieringKnobs, TopicKnobs, Traffic,
-    Trim,
+    CompactionKnobs, FetcherKnobs, GroupKnobs, MetadataKnobs, PatienceKnobs, ProducerKnobs,
+    QuorumKnobs, TieringKnobs, TopicKnobs, Traffic, Trim,
 };
-use super::{LOAD, PARTITIONS, SECOND, controllers_of, metadata, operator, pick, producer, refine, some_nodes, trim};
-use super::{clocks, compaction, fault, fetchers, group, quorum, tiering, topics, triggered_crash, words};
+use super::{
+    LOAD, PARTITIONS, SECOND, controllers_of, metadata, operator, pick, producer, refine,
+    some_nodes, trim,
+};
+use super::{
+    clocks, compaction, fault, fetchers, group, quorum, tiering, topics, triggered_crash, words,
+};
 use crate::random::Random as _;
 use klamm_config::Durability;
 use klamm_protocol::collections::SharedSort as _;
@@ -42,7 +47,8 @@ pub struct Plan {
     pub reassign: Option<u64>,
     /// About so often somebody changes `min.insync.replicas` of a topic, in ns.
     pub minimum: Option<u64>,
-    /// Brokers stand in so many racks, and some clients read from the replica in theirs (KIP-392); 0: nobody says where it stands.
+    /// Brokers stand in so many racks, and some clients read from the replica in theirs (KIP-392);
+    /// 0: nobody says where it stands.
     pub racks: u32,
     /// Log directories of a broker, each on a disk of its own.
     pub disks: u32,
@@ -61,7 +67,8 @@ pub struct Plan {
     pub imbalance_s: u64,
     /// In so many of a hundred cases, another node dies soon after one came back.
     pub relay: u32,
-    /// In so many of a hundred cases, a node is told to stop soon after it came back, perhaps before it has read what it had.
+    /// In so many of a hundred cases, a node is told to stop soon after it came back, perhaps
+    /// before it has read what it had.
     #[serde(default)]
     pub recall: u32,
     /// How many keys there are; two share a topic.
@@ -98,7 +105,8 @@ pub struct Plan {
     pub metadata: Option<MetadataKnobs>,
     /// Consumer groups.
     pub groups: Vec<GroupKnobs>,
-    /// Offsets expire after a minute, and in the end groups are left alone for longer than that: they live, and so must keep theirs.
+    /// Offsets expire after a minute, and in the end groups are left alone for longer than that:
+    /// they live, and so must keep theirs.
     pub idles: bool,
     /// For how many fetch sessions a broker has room, if not for all.
     pub fetch_sessions: Option<u32>,
@@ -128,7 +136,11 @@ impl Plan {
         let plan = Self::drawn(seed);
         let idles = rng::stream(seed, "idle").random_ratio(1, 4) && !plan.groups.is_empty();
         let faults = fault::with_spoilt_files(plan.faults, &mut rng::stream(seed, "spoilt files"));
-        let mut faults = fault::with_missing_space(faults, plan.durability, &mut rng::stream(seed, "missing space"));
+        let mut faults = fault::with_missing_space(
+            faults,
+            plan.durability,
+            &mut rng::stream(seed, "missing space"),
+        );
         faults.extend(clocks::wrong_clocks(&mut rng::stream(seed, "wrong clock")));
         faults.shared_sort();
         let plan = Self { idles, faults, ..plan }.under(Traffic::Mixed);
@@ -140,7 +152,8 @@ impl Plan {
         let mut rng = rng::stream(self.seed, "two disks");
         let move_dirs = *pick(&mut rng, &[None, Some(SECOND), Some(3 * SECOND)]);
         let faults = fault::with_broken_disks(self.faults, self.durability, &mut rng);
-        let faults = fault::with_full_second_disks(faults, &mut rng::stream(self.seed, "full second disk"));
+        let faults =
+            fault::with_full_second_disks(faults, &mut rng::stream(self.seed, "full second disk"));
         Self { disks: 2, move_dirs, faults, ..self }
     }
 
@@ -148,9 +161,12 @@ impl Plan {
     fn drawn(seed: u64) -> Self {
         let mut rng = rng::stream(seed, "plan");
         let rng = &mut rng;
-        let durability = if rng.random_ratio(3, 4) { Durability::Fsync } else { Durability::PageCache };
+        let durability =
+            if rng.random_ratio(3, 4) { Durability::Fsync } else { Durability::PageCache };
         let mut more = rng::stream(seed, "producers");
-        let mut producers: Vec<ProducerKnobs> = (0..rng.random_range(1..=3)).map(|at| refine(producer(at == 0, rng), &mut more)).collect();
+        let mut producers: Vec<ProducerKnobs> = (0..rng.random_range(1..=3))
+            .map(|at| refine(producer(at == 0, rng), &mut more))
+            .collect();
         let mut doubts = rng::stream(seed, "doubts");
         for knobs in producers.iter_mut().filter(|knobs| knobs.idempotent) {
             knobs.doubts = *pick(&mut doubts, &[0, 0, 0, 30]);
@@ -169,7 +185,10 @@ impl Plan {
             racks: 0,
             disks: 1,
             move_dirs: None,
-            throttle: *pick(&mut rng::stream(seed, "throttle"), &[None, None, None, None, None, None, Some(300), Some(5_000)]),
+            throttle: *pick(
+                &mut rng::stream(seed, "throttle"),
+                &[None, None, None, None, None, None, Some(300), Some(5_000)],
+            ),
             session_ms: 9_000,
             lag_ms: 30_000,
             fetchers: None,
@@ -184,16 +203,25 @@ impl Plan {
             index_run: *pick(&mut rng::stream(seed, "index"), &[1, 4, 64]),
             open_files: *pick(rng, &[2, 8, 512]),
             codec: rng.random_ratio(1, 4),
-            delay: *pick(rng, &[(20_000, 100_000), (50_000, 500_000), (200_000, 5_000_000), (1_000, 40_000_000)]),
+            delay: *pick(
+                rng,
+                &[(20_000, 100_000), (50_000, 500_000), (200_000, 5_000_000), (1_000, 40_000_000)],
+            ),
             producers,
             is_light: false,
             readers: rng.random_range(1..=2),
             trim: tiering::with_expiry(seed, trim(&mut rng::stream(seed, "trim"))),
             operator: operator(&mut rng::stream(seed, "operator")),
             metadata: metadata(&mut rng::stream(seed, "metadata")),
-            groups: group::with_protocols(group::groups(&mut rng::stream(seed, "groups")), &mut rng::stream(seed, "group protocols")),
+            groups: group::with_protocols(
+                group::groups(&mut rng::stream(seed, "groups")),
+                &mut rng::stream(seed, "group protocols"),
+            ),
             idles: false,
-            fetch_sessions: *pick(&mut rng::stream(seed, "fetch sessions"), &[None, None, None, None, None, None, Some(0), Some(3)]),
+            fetch_sessions: *pick(
+                &mut rng::stream(seed, "fetch sessions"),
+                &[None, None, None, None, None, None, Some(0), Some(3)],
+            ),
             compaction: compaction::compaction(&mut rng::stream(seed, "compaction")),
             shares_topics: rng::stream(seed, "shared topics").random_ratio(2, 3),
             tiering: tiering::tiering(seed),
@@ -221,17 +249,24 @@ impl Plan {
         self.seed % 4 == 1
     }
 
-    /// Whether those also announce none of klamm's extensions. These protect against the loss of a replica's data, which Kafka does not survive in the
-    /// same way (docs/MIGRATION.md).
+    /// Whether those also announce none of klamm's extensions. These protect against the loss of a
+    /// replica's data, which Kafka does not survive in the same way (docs/MIGRATION.md).
     pub(crate) fn has_kafka_without_extensions(&self) -> bool {
-        let loses_data = |fault: &Fault| matches!(fault, Fault::Rot { .. } | Fault::Spoil { .. }) || fault.takes_a_disk();
-        self.has_kafka_dialect() && self.durability == Durability::Fsync && !self.faults.iter().any(|(_, fault)| loses_data(fault))
+        let loses_data = |fault: &Fault| {
+            matches!(fault, Fault::Rot { .. } | Fault::Spoil { .. }) || fault.takes_a_disk()
+        };
+        self.has_kafka_dialect()
+            && self.durability == Durability::Fsync
+            && !self.faults.iter().any(|(_, fault)| loses_data(fault))
     }
 
     /// Whether copies may be gone, or bad, that are then filled anew.
     #[must_use]
     pub(crate) fn fills_anew(&self) -> bool {
-        let takes = |fault: &Fault| matches!(fault, Fault::FailReads(_) | Fault::Rot { .. } | Fault::Spoil { .. }) || fault.takes_a_disk();
+        let takes = |fault: &Fault| {
+            matches!(fault, Fault::FailReads(_) | Fault::Rot { .. } | Fault::Spoil { .. })
+                || fault.takes_a_disk()
+        };
         self.nodes > 1 && self.faults.iter().any(|(_, fault)| takes(fault))
     }
 
@@ -243,11 +278,13 @@ impl Plan {
         self.faults.iter().any(|(_, fault)| takes(fault))
     }
 
-    /// Whether a partition may be left without an electable replica: a second disk may break just after another node has lost a disk.
+    /// Whether a partition may be left without an electable replica: a second disk may break just
+    /// after another node has lost a disk.
     #[must_use]
     pub(crate) fn may_strand(&self) -> bool {
         let faults = || self.faults.iter().map(|(_, fault)| *fault);
-        faults().any(Fault::takes_a_disk) && faults().any(|fault| matches!(fault, Fault::BreakDisk { .. }))
+        faults().any(Fault::takes_a_disk)
+            && faults().any(|fault| matches!(fault, Fault::BreakDisk { .. }))
     }
 
     /// What whole nodes on madsim carry of it.
@@ -290,10 +327,13 @@ impl Plan {
         self.controllers + 1..=self.nodes
     }
 
-    /// Whether `default.replication.factor` and `min.insync.replicas` are unset: in half of the plans for which the defaults are the same.
+    /// Whether `default.replication.factor` and `min.insync.replicas` are unset: in half of the
+    /// plans for which the defaults are the same.
     pub(crate) fn omits_replication_keys(&self) -> bool {
-        // A cluster that is formatted with fewer voters has fewer replicas by default until the others have joined.
-        let has_three = self.brokers().count() >= 3 && (self.controllers > 0 || self.quorum.is_none());
+        // A cluster that is formatted with fewer voters has fewer replicas by default until the
+        // others have joined.
+        let has_three =
+            self.brokers().count() >= 3 && (self.controllers > 0 || self.quorum.is_none());
         let has_defaults = (self.replication, self.min_isr) == (3, 2) && self.operator.is_some();
         has_three && has_defaults && rng::stream(self.seed, "replication keys").random_bool(0.5)
     }
@@ -320,28 +360,39 @@ impl Plan {
     #[cold]
     pub fn on(self, nodes: u32) -> Self {
         let mut rng = rng::stream(self.seed, "cluster");
-        let nodes = if nodes == 0 { some_nodes(&mut rng::stream(self.seed, "nodes")) } else { nodes };
+        let nodes =
+            if nodes == 0 { some_nodes(&mut rng::stream(self.seed, "nodes")) } else { nodes };
         if nodes == 1 {
             return self;
         }
         let mut roles = rng::stream(self.seed, "roles");
         let controllers = controllers_of(nodes, &mut roles);
         let brokers = nodes - controllers;
-        let mut topics = topics::topics(self.topics.len(), brokers, &mut rng::stream(self.seed, "topics"));
+        let mut topics =
+            topics::topics(self.topics.len(), brokers, &mut rng::stream(self.seed, "topics"));
         let candidates: Vec<u32> = (controllers + 1..=nodes).collect();
         let mut faults = self.faults.clone();
-        faults.extend(fault::of_clusters(self.durability, &mut rng::stream(self.seed, "cluster faults")));
+        faults.extend(fault::of_clusters(
+            self.durability,
+            &mut rng::stream(self.seed, "cluster faults"),
+        ));
         if controllers > 0 && roles.random_bool(0.5) {
             faults = fault::with_wipes(faults, &mut roles);
             topics.iter_mut().for_each(TopicKnobs::survive_a_wipe);
         } else {
             // The bad copy must not be the last one.
-            faults = fault::with_rot(faults, self.durability, &candidates, &mut rng::stream(self.seed, "rot"));
+            faults = fault::with_rot(
+                faults,
+                self.durability,
+                &candidates,
+                &mut rng::stream(self.seed, "rot"),
+            );
         }
         let voters = if controllers == 0 { nodes } else { controllers };
         let mut rng_of_quorum = rng::stream(self.seed, "voters");
         let mut quorum = quorum::quorum(voters, &mut rng_of_quorum);
-        let voter_wipes = if quorum.is_some() { quorum::wipes(voters, &mut rng_of_quorum) } else { Vec::new() };
+        let voter_wipes =
+            if quorum.is_some() { quorum::wipes(voters, &mut rng_of_quorum) } else { Vec::new() };
         if let Some(quorum) = &mut quorum {
             quorum.wipes_until = voter_wipes.iter().map(|(at, _)| *at).max().unwrap_or(0);
         }
@@ -352,30 +403,54 @@ impl Plan {
         faults.extend(voter_wipes);
         let moves_dirs = self.move_dirs.is_some() && self.durability == Durability::Fsync;
         if moves_dirs && rng::stream(self.seed, "lost second disk").random_ratio(1, 3) {
-            faults = fault::with_lost_second_disks(faults, &mut rng::stream(self.seed, "lost second disks"));
+            faults = fault::with_lost_second_disks(
+                faults,
+                &mut rng::stream(self.seed, "lost second disks"),
+            );
             topics.iter_mut().for_each(TopicKnobs::survive_a_wipe);
         }
-        // One machine loses what page-cache durability does not keep: whatever it had acknowledged is on another one.
-        let loses_one = self.durability == Durability::PageCache && rng::stream(self.seed, "loss").random_bool(0.5);
+        // One machine loses what page-cache durability does not keep: whatever it had acknowledged
+        // is on another one.
+        let loses_one = self.durability == Durability::PageCache
+            && rng::stream(self.seed, "loss").random_bool(0.5);
         if loses_one {
             faults = triggered_crash::losing_one(faults, &mut rng::stream(self.seed, "loss"));
             topics.iter_mut().for_each(TopicKnobs::survive_a_wipe);
             topics.iter_mut().for_each(|topic| topic.min_isr = 2);
-            triggered_crash::as_it_joins(&mut faults, &topics, &mut rng::stream(self.seed, "reboot in proposal"));
+            triggered_crash::as_it_joins(
+                &mut faults,
+                &topics,
+                &mut rng::stream(self.seed, "reboot in proposal"),
+            );
         }
-        faults = fault::with_read_errors_at_losses(faults, self.durability, &mut rng::stream(self.seed, "read errors"));
+        faults = fault::with_read_errors_at_losses(
+            faults,
+            self.durability,
+            &mut rng::stream(self.seed, "read errors"),
+        );
         faults = fault::with_stalls(faults, &mut rng::stream(self.seed, "stalls"));
         faults = fault::with_stalled_disks(faults, &mut rng::stream(self.seed, "stalled disks"));
-        faults.extend(super::delays::delays(self.transactions().is_some(), &mut rng::stream(self.seed, "message delays")));
+        faults.extend(super::delays::delays(
+            self.transactions().is_some(),
+            &mut rng::stream(self.seed, "message delays"),
+        ));
         faults = fault::with_late_metadata(faults, &mut rng::stream(self.seed, "late metadata"));
-        let (session_ms, lag_ms) = (*pick(&mut rng, &[1_000, 2_000, 9_000]), *pick(&mut rng, &[1_000, 5_000, 30_000]));
+        let (session_ms, lag_ms) =
+            (*pick(&mut rng, &[1_000, 2_000, 9_000]), *pick(&mut rng, &[1_000, 5_000, 30_000]));
         faults = fault::with_laggards(faults, lag_ms, &mut rng::stream(self.seed, "laggards"));
         faults = fault::with_relocations(faults, &mut rng::stream(self.seed, "relocations"));
         faults = fault::with_garbles(faults, &mut rng::stream(self.seed, "garbles"));
-        faults.extend(super::mistakes::mistake(&self, &mut rng::stream(self.seed, "configuration mistake")));
+        faults.extend(super::mistakes::mistake(
+            &self,
+            &mut rng::stream(self.seed, "configuration mistake"),
+        ));
         faults.shared_sort();
-        let is_emptied = self.durability == Durability::Fsync && faults.iter().any(|(_, fault)| fault.takes_a_disk());
-        let moves = *pick(&mut rng::stream(self.seed, "reassign"), &[None, Some(2 * SECOND), Some(5 * SECOND)]);
+        let is_emptied = self.durability == Durability::Fsync
+            && faults.iter().any(|(_, fault)| fault.takes_a_disk());
+        let moves = *pick(
+            &mut rng::stream(self.seed, "reassign"),
+            &[None, Some(2 * SECOND), Some(5 * SECOND)],
+        );
         Self {
             nodes,
             controllers,
@@ -392,7 +467,10 @@ impl Plan {
             // Where disks are lost it may well be that for a moment only an empty one is there.
             relay: *pick(&mut rng, if is_emptied { &[0, 60, 60] } else { &[0, 0, 60] }),
             reassign: moves,
-            minimum: *pick(&mut rng::stream(self.seed, "minimum"), &[None, Some(SECOND), Some(4 * SECOND)]),
+            minimum: *pick(
+                &mut rng::stream(self.seed, "minimum"),
+                &[None, Some(SECOND), Some(4 * SECOND)],
+            ),
             idles: false,
             compaction: self.compaction.map(CompactionKnobs::on_cluster),
             faults,

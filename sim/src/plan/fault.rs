@@ -50,7 +50,8 @@ pub enum Fault {
         /// For how long, in ns.
         lasts: u64,
     },
-    /// The next sync fails; the machine is then started anew, since what the operating system holds can no longer be trusted.
+    /// The next sync fails; the machine is then started anew, since what the operating system holds
+    /// can no longer be trusted.
     FailSync,
     /// The next write fails.
     FailWrite,
@@ -66,12 +67,14 @@ pub enum Fault {
         #[serde(default)]
         files: bool,
     },
-    /// The second disk takes nothing more for so long, in ns, whatever is deleted there. The node goes on, since its metadata lies on the first.
+    /// The second disk takes nothing more for so long, in ns, whatever is deleted there. The node
+    /// goes on, since its metadata lies on the first.
     FillSecondDisk {
         /// For how long, in ns.
         lasts: u64,
     },
-    /// Nothing can be done with the second disk for so long: what lies there is offline until the next start behind that.
+    /// Nothing can be done with the second disk for so long: what lies there is offline until the
+    /// next start behind that.
     BreakDisk {
         /// For how long, in ns.
         lasts: u64,
@@ -88,8 +91,8 @@ pub enum Fault {
         #[serde(default)]
         misreads: u32,
     },
-    /// When the node next passes one of some rare branches of the code, or acknowledges records, it dies, or another node does, after so many more
-    /// effects.
+    /// When the node next passes one of some rare branches of the code, or acknowledges records, it
+    /// dies, or another node does, after so many more effects.
     Ambush {
         /// Chooses the branches; without it, the acknowledgement is waited for.
         salt: Option<u64>,
@@ -111,15 +114,19 @@ pub enum Fault {
         /// For how long.
         lasts: u64,
     },
-    /// One connection, between two nodes or of a client, stalls for so long, in ns: nothing is lost on it, and others pass it by.
+    /// One connection, between two nodes or of a client, stalls for so long, in ns: nothing is lost
+    /// on it, and others pass it by.
     Stall(u64),
-    /// What a node fetches of the metadata log comes to it only after so long, in ns; whatever else it is sent comes as ever.
+    /// What a node fetches of the metadata log comes to it only after so long, in ns; whatever else
+    /// it is sent comes as ever.
     LateMetadata(u64),
-    /// The followers of a node get no records from it, and are well otherwise: they leave its ISRs by lagging, and come back one after the other.
+    /// The followers of a node get no records from it, and are well otherwise: they leave its ISRs
+    /// by lagging, and come back one after the other.
     Laggards {
         /// For how long, in ns.
         lasts: u64,
-        /// For the last so many ns of that the node goes on by old metadata; within those they come back.
+        /// For the last so many ns of that the node goes on by old metadata; within those they come
+        /// back.
         late: u64,
     },
     /// The node lives, and whoever wants to connect to it is refused for so long, in ns.
@@ -135,17 +142,20 @@ pub enum Fault {
         /// How long they stay down, in ns: each for another part of it.
         down: u64,
     },
-    /// A broker loses its disk, and starts on another one that is formatted anew: it is no voter, so that no vote is forgotten with it.
+    /// A broker loses its disk, and starts on another one that is formatted anew: it is no voter,
+    /// so that no vote is forgotten with it.
     Wipe {
         /// How long it stays down, in ns.
         down: u64,
     },
-    /// A voter of the metadata quorum loses its disk, and starts on another one that is formatted anew: as an observer, since it has forgotten its votes.
+    /// A voter of the metadata quorum loses its disk, and starts on another one that is formatted
+    /// anew: as an observer, since it has forgotten its votes.
     WipeVoter {
         /// How long it stays down, in ns.
         down: u64,
     },
-    /// A broker loses its second disk for good, in the moment when a replica has moved there and the controller does not know yet.
+    /// A broker loses its second disk for good, in the moment when a replica has moved there and
+    /// the controller does not know yet.
     LoseSecondDisk {
         /// How long such a moment is waited for, in ns.
         within: u64,
@@ -157,14 +167,16 @@ pub enum Fault {
         /// How long each stays down, in ns.
         down: u64,
     },
-    /// A broker stops and starts, and in the moment when a leader asks the controller to take it in again its machine loses power. The controller hears
-    /// of the question only when the broker is there in its next life, and until then that one gets nothing back of what it has lost.
+    /// A broker stops and starts, and in the moment when a leader asks the controller to take it in
+    /// again its machine loses power. The controller hears of the question only when the broker is
+    /// there in its next life, and until then that one gets nothing back of what it has lost.
     RebootInProposal {
         /// How long the broker that stops stays down, in ns.
         away: u64,
         /// How long the machine stays down, in ns.
         down: u64,
-        /// What was asked is lost, and asked again when the next life has fetched. Else it comes late.
+        /// What was asked is lost, and asked again when the next life has fetched. Else it comes
+        /// late.
         is_lost: bool,
     },
     /// The next node that starts finds files beside its logs spoilt, or gone.
@@ -183,7 +195,8 @@ pub enum Fault {
     },
     /// The next node that starts has another address, and nobody listens at its former one.
     Relocate,
-    /// The next message of one kind is delayed, and with it those behind it on its connection. All other traffic continues.
+    /// The next message of one kind is delayed, and with it those behind it on its connection. All
+    /// other traffic continues.
     DelayMessage {
         /// Its API key.
         api: i16,
@@ -194,7 +207,8 @@ pub enum Fault {
         /// By how long, in ns.
         by: u64,
     },
-    /// A node's disks have no space whenever it creates one kind of file. A full disk rarely fails exactly those, and usually stops the node.
+    /// A node's disks have no space whenever it creates one kind of file. A full disk rarely fails
+    /// exactly those, and usually stops the node.
     NoSpaceFor {
         /// The kind.
         files: FileKind,
@@ -228,7 +242,8 @@ pub enum Fault {
         /// All nodes are killed, and those start first.
         all: bool,
     },
-    /// The wall clock of one node, the same throughout a run, is set days or years ahead or back. The next such fault may correct it.
+    /// The wall clock of one node, the same throughout a run, is set days or years ahead or back.
+    /// The next such fault may correct it.
     WrongClock {
         /// Which node, modulo their number.
         node: u32,
@@ -291,7 +306,8 @@ pub enum Spoilt {
 }
 
 impl Fault {
-    /// Whether a `Rot` with this `pick` also corrupts batches that were synced in the last second. A power loss follows.
+    /// Whether a `Rot` with this `pick` also corrupts batches that were synced in the last second.
+    /// A power loss follows.
     pub(crate) fn hits_recent_batches(pick: u64) -> bool {
         pick >> 48 & 3 == 0
     }
@@ -347,7 +363,8 @@ impl Fault {
 }
 
 impl Fault {
-    /// How long it lasts by itself, in ns; `None` where it is a moment, however long what follows from it lasts.
+    /// How long it lasts by itself, in ns; `None` where it is a moment, however long what follows
+    /// from it lasts.
     #[must_use]
     pub fn lasts(self) -> Option<u64> {
         match self {
@@ -415,14 +432,20 @@ impl Fault {
     pub(crate) fn takes_a_disk(self) -> bool {
         matches!(
             self,
-            Self::Wipe { .. } | Self::WipeVoter { .. } | Self::LoseSecondDisk { .. } | Self::OldCopy { .. } | Self::EmptyVoters { .. }
+            Self::Wipe { .. }
+                | Self::WipeVoter { .. }
+                | Self::LoseSecondDisk { .. }
+                | Self::OldCopy { .. }
+                | Self::EmptyVoters { .. }
         )
     }
 }
 
-/// A random subset of the faults that the fault bounds allow: with a single replica in page-cache mode no power may be lost.
+/// A random subset of the faults that the fault bounds allow: with a single replica in page-cache
+/// mode no power may be lost.
 pub(super) fn faults(durability: Durability, rng: &mut Rng) -> Vec<(u64, Fault)> {
-    let mut kinds: Vec<u32> = (0..13).filter(|kind| durability == Durability::Fsync || ![1, 8].contains(kind)).collect();
+    let mut kinds: Vec<u32> =
+        (0..13).filter(|kind| durability == Durability::Fsync || ![1, 8].contains(kind)).collect();
     kinds.shuffle(rng);
     kinds.truncate(rng.random_range(2..=6));
     let mut all = Vec::new();
@@ -435,20 +458,31 @@ pub(super) fn faults(durability: Durability, rng: &mut Rng) -> Vec<(u64, Fault)>
     all
 }
 
-/// In two of three runs with a second disk that one breaks. What was acknowledged must be durable then.
-pub(super) fn with_broken_disks(mut faults: Vec<(u64, Fault)>, durability: Durability, rng: &mut Rng) -> Vec<(u64, Fault)> {
+/// In two of three runs with a second disk that one breaks. What was acknowledged must be durable
+/// then.
+pub(super) fn with_broken_disks(
+    mut faults: Vec<(u64, Fault)>,
+    durability: Durability,
+    rng: &mut Rng,
+) -> Vec<(u64, Fault)> {
     if durability == Durability::PageCache || rng.random_ratio(1, 3) {
         return faults;
     }
     for _ in 0..rng.random_range(1..=4) {
-        faults.push((rng.random_range(2 * SECOND..LOAD - 2 * SECOND), Fault::BreakDisk { lasts: rng.random_range(50 * MS..6 * SECOND) }));
+        faults.push((
+            rng.random_range(2 * SECOND..LOAD - 2 * SECOND),
+            Fault::BreakDisk { lasts: rng.random_range(50 * MS..6 * SECOND) },
+        ));
     }
     faults.shared_sort();
     faults
 }
 
 /// Of three disks that fill up one has room for bytes, and none for files.
-pub(super) fn with_used_up_inodes(mut faults: Vec<(u64, Fault)>, rng: &mut Rng) -> Vec<(u64, Fault)> {
+pub(super) fn with_used_up_inodes(
+    mut faults: Vec<(u64, Fault)>,
+    rng: &mut Rng,
+) -> Vec<(u64, Fault)> {
     for (_, fault) in &mut faults {
         if let Fault::FillDisk { files, .. } = fault {
             *files = rng.random_ratio(1, 3);
@@ -457,13 +491,25 @@ pub(super) fn with_used_up_inodes(mut faults: Vec<(u64, Fault)>, rng: &mut Rng) 
     faults
 }
 
-/// In a fifth of the runs with `log.durability=fsync`, one kind of file cannot be created for a while.
-pub(super) fn with_missing_space(mut faults: Vec<(u64, Fault)>, durability: Durability, rng: &mut Rng) -> Vec<(u64, Fault)> {
+/// In a fifth of the runs with `log.durability=fsync`, one kind of file cannot be created for a
+/// while.
+pub(super) fn with_missing_space(
+    mut faults: Vec<(u64, Fault)>,
+    durability: Durability,
+    rng: &mut Rng,
+) -> Vec<(u64, Fault)> {
     if durability == Durability::Fsync && rng.random_ratio(1, 5) {
-        let files = *pick(rng, &[FileKind::Epochs, FileKind::Producers, FileKind::Transactions, FileKind::Offsets]);
+        let files = *pick(
+            rng,
+            &[FileKind::Epochs, FileKind::Producers, FileKind::Transactions, FileKind::Offsets],
+        );
         for _ in 0..rng.random_range(1..=2) {
-            let (lasts, restarts) = (rng.random_range(2 * SECOND..12 * SECOND), rng.random_range(0..=2));
-            faults.push((rng.random_range(2 * SECOND..LOAD - lasts), Fault::NoSpaceFor { files, lasts, restarts }));
+            let (lasts, restarts) =
+                (rng.random_range(2 * SECOND..12 * SECOND), rng.random_range(0..=2));
+            faults.push((
+                rng.random_range(2 * SECOND..LOAD - lasts),
+                Fault::NoSpaceFor { files, lasts, restarts },
+            ));
         }
         faults.shared_sort();
     }
@@ -471,27 +517,41 @@ pub(super) fn with_missing_space(mut faults: Vec<(u64, Fault)>, durability: Dura
 }
 
 /// In half of the runs with a second disk that one fills up.
-pub(super) fn with_full_second_disks(mut faults: Vec<(u64, Fault)>, rng: &mut Rng) -> Vec<(u64, Fault)> {
+pub(super) fn with_full_second_disks(
+    mut faults: Vec<(u64, Fault)>,
+    rng: &mut Rng,
+) -> Vec<(u64, Fault)> {
     if rng.random_bool(0.5) {
         for _ in 0..rng.random_range(1..=4) {
             // Long enough for topics to be made meanwhile.
             let lasts = rng.random_range(SECOND..10 * SECOND);
-            faults.push((rng.random_range(2 * SECOND..LOAD - 2 * SECOND), Fault::FillSecondDisk { lasts }));
+            faults.push((
+                rng.random_range(2 * SECOND..LOAD - 2 * SECOND),
+                Fault::FillSecondDisk { lasts },
+            ));
         }
         faults.shared_sort();
     }
     faults
 }
 
-/// In half of the clusters the disk of one of `nodes` rots, and in half of those a second one in the same logs. Not in page-cache mode, where a power
-/// loss could take the intact copy.
-pub(super) fn with_rot(mut faults: Vec<(u64, Fault)>, durability: Durability, nodes: &[u32], rng: &mut Rng) -> Vec<(u64, Fault)> {
+/// In half of the clusters the disk of one of `nodes` rots, and in half of those a second one in
+/// the same logs. Not in page-cache mode, where a power loss could take the intact copy.
+pub(super) fn with_rot(
+    mut faults: Vec<(u64, Fault)>,
+    durability: Durability,
+    nodes: &[u32],
+    rng: &mut Rng,
+) -> Vec<(u64, Fault)> {
     let node = *pick(rng, nodes);
     if durability == Durability::PageCache || rng.random_ratio(1, 2) {
         return faults;
     }
     for _ in 0..rng.random_range(1..=4) {
-        faults.push((rng.random_range(8 * SECOND..LOAD - 2 * SECOND), Fault::Rot { node, pick: rng.random(), misreads: 0 }));
+        faults.push((
+            rng.random_range(8 * SECOND..LOAD - 2 * SECOND),
+            Fault::Rot { node, pick: rng.random(), misreads: 0 },
+        ));
     }
     for _ in 0..*pick(rng, &[0, 1, 4]) {
         faults.push((
@@ -500,21 +560,30 @@ pub(super) fn with_rot(mut faults: Vec<(u64, Fault)>, durability: Durability, no
         ));
     }
     // All nodes crash before the scrubber finds the flipped bit, so that recovery meets it first.
-    let flip = |(at, fault): &(u64, Fault)| if let Fault::Rot { pick, misreads: 0, .. } = fault { Some((*at, *pick)) } else { None };
+    let flip = |(at, fault): &(u64, Fault)| {
+        if let Fault::Rot { pick, misreads: 0, .. } = fault { Some((*at, *pick)) } else { None }
+    };
     let flips: Vec<(u64, u64)> = faults.iter().filter_map(flip).collect();
     for (at, pick) in &flips {
         let crashes = rng.random_ratio(1, 3).then(|| rng.random());
         let crashes = if Fault::hits_recent_batches(*pick) { Some(true) } else { crashes };
-        faults.extend(crashes.map(|power| (at + 2, Fault::KillMany { all: true, power, down: SECOND })));
+        faults.extend(
+            crashes.map(|power| (at + 2, Fault::KillMany { all: true, power, down: SECOND })),
+        );
     }
     let second = *pick(rng, nodes);
     if second != node && rng.random_ratio(3, 4) {
-        faults.extend(flips.iter().map(|(at, _)| (at + 1, Fault::Rot { node: second, pick: rng.random(), misreads: 0 })));
+        faults.extend(
+            flips.iter().map(|(at, _)| {
+                (at + 1, Fault::Rot { node: second, pick: rng.random(), misreads: 0 })
+            }),
+        );
     }
     faults
 }
 
-/// What strikes only where there are several nodes. With page-cache durability the machines keep their power: see the fault bounds.
+/// What strikes only where there are several nodes. With page-cache durability the machines keep
+/// their power: see the fault bounds.
 pub(super) fn of_clusters(durability: Durability, rng: &mut Rng) -> Vec<(u64, Fault)> {
     let mut kinds: Vec<u32> = (0..7).collect();
     kinds.shuffle(rng);
@@ -522,30 +591,50 @@ pub(super) fn of_clusters(durability: Durability, rng: &mut Rng) -> Vec<(u64, Fa
     let mut all = Vec::new();
     for kind in kinds {
         for _ in 0..rng.random_range(1..=3) {
-            all.push((rng.random_range(2 * SECOND..LOAD - 2 * SECOND), of_cluster(kind, durability, rng)));
+            all.push((
+                rng.random_range(2 * SECOND..LOAD - 2 * SECOND),
+                of_cluster(kind, durability, rng),
+            ));
         }
     }
     all
 }
 
-/// In half of the clusters some connections stall, for longer than anybody waits for an answer. All have moved on when everything is healed.
+/// In half of the clusters some connections stall, for longer than anybody waits for an answer. All
+/// have moved on when everything is healed.
 pub(super) fn with_stalls(mut faults: Vec<(u64, Fault)>, rng: &mut Rng) -> Vec<(u64, Fault)> {
     if rng.random_bool(0.5) {
         return faults;
     }
     for _ in 0..rng.random_range(1..=8) {
-        let (at, lasts) = (rng.random_range(2 * SECOND..LOAD - 2 * SECOND), rng.random_range(SECOND..16 * SECOND));
+        let (at, lasts) = (
+            rng.random_range(2 * SECOND..LOAD - 2 * SECOND),
+            rng.random_range(SECOND..16 * SECOND),
+        );
         faults.push((at, Fault::Stall(lasts.min(LOAD + STALL_BEYOND_LOAD - at))));
     }
     faults
 }
 
 /// In a third of the clusters, disks stop responding for a while.
-pub(super) fn with_stalled_disks(mut faults: Vec<(u64, Fault)>, rng: &mut Rng) -> Vec<(u64, Fault)> {
+pub(super) fn with_stalled_disks(
+    mut faults: Vec<(u64, Fault)>,
+    rng: &mut Rng,
+) -> Vec<(u64, Fault)> {
     if rng.random_ratio(1, 3) {
         for _ in 0..rng.random_range(1..=3) {
-            let (at, lasts) = (rng.random_range(2 * SECOND..LOAD - 2 * SECOND), rng.random_range(500 * MS..7 * SECOND));
-            faults.push((at, Fault::StallDisk { lasts: lasts.min(LOAD - at), only_syncs: rng.random(), second: rng.random() }));
+            let (at, lasts) = (
+                rng.random_range(2 * SECOND..LOAD - 2 * SECOND),
+                rng.random_range(500 * MS..7 * SECOND),
+            );
+            faults.push((
+                at,
+                Fault::StallDisk {
+                    lasts: lasts.min(LOAD - at),
+                    only_syncs: rng.random(),
+                    second: rng.random(),
+                },
+            ));
         }
     }
     faults
@@ -555,31 +644,53 @@ pub(super) fn with_stalled_disks(mut faults: Vec<(u64, Fault)>, rng: &mut Rng) -
 pub(crate) const STALL_BEYOND_LOAD: u64 = 2 * SECOND;
 
 /// In half of the clusters nodes go on for a while by metadata that is no longer true.
-pub(super) fn with_late_metadata(mut faults: Vec<(u64, Fault)>, rng: &mut Rng) -> Vec<(u64, Fault)> {
+pub(super) fn with_late_metadata(
+    mut faults: Vec<(u64, Fault)>,
+    rng: &mut Rng,
+) -> Vec<(u64, Fault)> {
     if rng.random_bool(0.5) {
         return faults;
     }
     for _ in 0..rng.random_range(1..=8) {
-        let (at, lasts) = (rng.random_range(2 * SECOND..LOAD - 2 * SECOND), rng.random_range(50 * MS..3 * SECOND));
+        let (at, lasts) = (
+            rng.random_range(2 * SECOND..LOAD - 2 * SECOND),
+            rng.random_range(50 * MS..3 * SECOND),
+        );
         faults.push((at, Fault::LateMetadata(lasts)));
     }
     faults
 }
 
 /// In half of the clusters in which a second is enough for that, followers lag.
-pub(super) fn with_laggards(mut faults: Vec<(u64, Fault)>, lag_ms: u64, rng: &mut Rng) -> Vec<(u64, Fault)> {
+pub(super) fn with_laggards(
+    mut faults: Vec<(u64, Fault)>,
+    lag_ms: u64,
+    rng: &mut Rng,
+) -> Vec<(u64, Fault)> {
     if lag_ms > 1_000 || rng.random_bool(0.5) {
         return faults;
     }
     for _ in 0..rng.random_range(1..=6) {
-        let (at, late) = (rng.random_range(2 * SECOND..LOAD - 2 * SECOND), rng.random_range(200 * MS..1_800 * MS));
-        faults.push((at, Fault::Laggards { lasts: late + rng.random_range(500 * MS..2_200 * MS), late }));
+        let (at, late) = (
+            rng.random_range(2 * SECOND..LOAD - 2 * SECOND),
+            rng.random_range(200 * MS..1_800 * MS),
+        );
+        faults.push((
+            at,
+            Fault::Laggards { lasts: late + rng.random_range(500 * MS..2_200 * MS), late },
+        ));
     }
     faults
 }
 
-/// So many nodes find something as they start. Half of them have stopped for it; the others are whoever comes back next, of whatever end.
-fn at_starts(faults: &mut Vec<(u64, Fault)>, most: u32, rng: &mut Rng, mut fault: impl FnMut(&mut Rng) -> Fault) {
+/// So many nodes find something as they start. Half of them have stopped for it; the others are
+/// whoever comes back next, of whatever end.
+fn at_starts(
+    faults: &mut Vec<(u64, Fault)>,
+    most: u32,
+    rng: &mut Rng,
+    mut fault: impl FnMut(&mut Rng) -> Fault,
+) {
     for _ in 0..rng.random_range(1..=most) {
         let at = rng.random_range(2 * SECOND..LOAD - 4 * SECOND);
         faults.push((at, fault(rng)));
@@ -595,7 +706,10 @@ pub(super) fn with_spoilt_files(mut faults: Vec<(u64, Fault)>, rng: &mut Rng) ->
     use Spoilt as S;
     let kinds = [S::Producers, S::Index, S::Epochs, S::Points, S::Highs, S::Metadata];
     if rng.random_ratio(1, 4) {
-        at_starts(&mut faults, 6, rng, |rng| Fault::Spoil { what: *pick(rng, &kinds), pick: rng.random() });
+        at_starts(&mut faults, 6, rng, |rng| Fault::Spoil {
+            what: *pick(rng, &kinds),
+            pick: rng.random(),
+        });
     }
     faults
 }
@@ -612,7 +726,10 @@ pub(super) fn with_relocations(mut faults: Vec<(u64, Fault)>, rng: &mut Rng) -> 
 pub(super) fn with_garbles(mut faults: Vec<(u64, Fault)>, rng: &mut Rng) -> Vec<(u64, Fault)> {
     if rng.random_ratio(1, 6) {
         for _ in 0..rng.random_range(1..=6) {
-            let garble = Fault::Garble { answers: rng.random_range(1..=8), of_snapshots: rng.random_ratio(1, 3) };
+            let garble = Fault::Garble {
+                answers: rng.random_range(1..=8),
+                of_snapshots: rng.random_ratio(1, 3),
+            };
             faults.push((rng.random_range(SECOND..LOAD - 2 * SECOND), garble));
         }
     }
@@ -623,17 +740,27 @@ pub(super) fn with_garbles(mut faults: Vec<(u64, Fault)>, rng: &mut Rng) -> Vec<
 pub(super) fn with_wipes(mut faults: Vec<(u64, Fault)>, rng: &mut Rng) -> Vec<(u64, Fault)> {
     beside_wipes(&mut faults);
     for _ in 0..rng.random_range(1..=2) {
-        faults.push((rng.random_range(4 * SECOND..LOAD - 4 * SECOND), Fault::Wipe { down: rng.random_range(10 * MS..3 * SECOND) }));
+        faults.push((
+            rng.random_range(4 * SECOND..LOAD - 4 * SECOND),
+            Fault::Wipe { down: rng.random_range(10 * MS..3 * SECOND) },
+        ));
     }
     faults
 }
 
 /// Second disks are lost, each with what has just moved there.
-pub(super) fn with_lost_second_disks(mut faults: Vec<(u64, Fault)>, rng: &mut Rng) -> Vec<(u64, Fault)> {
+pub(super) fn with_lost_second_disks(
+    mut faults: Vec<(u64, Fault)>,
+    rng: &mut Rng,
+) -> Vec<(u64, Fault)> {
     beside_wipes(&mut faults);
     for _ in 0..rng.random_range(1..=3) {
-        let (within, down) = (rng.random_range(2 * SECOND..10 * SECOND), rng.random_range(10 * MS..3 * SECOND));
-        faults.push((rng.random_range(4 * SECOND..LOAD - 4 * SECOND), Fault::LoseSecondDisk { within, down }));
+        let (within, down) =
+            (rng.random_range(2 * SECOND..10 * SECOND), rng.random_range(10 * MS..3 * SECOND));
+        faults.push((
+            rng.random_range(4 * SECOND..LOAD - 4 * SECOND),
+            Fault::LoseSecondDisk { within, down },
+        ));
     }
     faults
 }
@@ -643,13 +770,24 @@ pub(super) fn beside_wipes(faults: &mut Vec<(u64, Fault)>) {
     faults.retain(|(_, fault)| !matches!(fault, Fault::Rot { .. }));
 }
 
-/// In half of the runs in which a copy is lost, reads fail shortly before or after each loss, often enough for replicas to be written off.
-pub(super) fn with_read_errors_at_losses(mut faults: Vec<(u64, Fault)>, durability: Durability, rng: &mut Rng) -> Vec<(u64, Fault)> {
-    let is_loss = |fault: Fault| fault.takes_a_disk() || (durability == Durability::PageCache && fault.takes_power());
-    let losses: Vec<u64> = faults.iter().filter(|(_, fault)| is_loss(*fault)).map(|(at, _)| *at).collect();
+/// In half of the runs in which a copy is lost, reads fail shortly before or after each loss, often
+/// enough for replicas to be written off.
+pub(super) fn with_read_errors_at_losses(
+    mut faults: Vec<(u64, Fault)>,
+    durability: Durability,
+    rng: &mut Rng,
+) -> Vec<(u64, Fault)> {
+    let is_loss = |fault: Fault| {
+        fault.takes_a_disk() || (durability == Durability::PageCache && fault.takes_power())
+    };
+    let losses: Vec<u64> =
+        faults.iter().filter(|(_, fault)| is_loss(*fault)).map(|(at, _)| *at).collect();
     if rng.random_bool(0.5) {
         for at in losses.into_iter().flat_map(|at| [at; 3]) {
-            faults.push((rng.random_range(at - SECOND..at + SECOND / 2), Fault::FailReads(*pick(rng, &[3, 6, 12]))));
+            faults.push((
+                rng.random_range(at - SECOND..at + SECOND / 2),
+                Fault::FailReads(*pick(rng, &[3, 6, 12])),
+            ));
         }
     }
     faults
@@ -664,7 +802,11 @@ fn of_cluster(kind: u32, durability: Durability, rng: &mut Rng) -> Fault {
         2 => Fault::SlowLink { by: *pick(rng, &[20 * MS, 200 * MS, SECOND]), lasts },
         3 => Fault::Refuse(lasts),
         4 => Fault::Drift(*pick(rng, &[-DRIFT_MAX, -1_000, 1_000, DRIFT_MAX])),
-        5 => Fault::KillMany { all: rng.random_bool(0.5), power: durability == Durability::Fsync && rng.random_bool(0.5), down },
+        5 => Fault::KillMany {
+            all: rng.random_bool(0.5),
+            power: durability == Durability::Fsync && rng.random_bool(0.5),
+            down,
+        },
         6 => Fault::Rolling { down: rng.random_range(10 * MS..SECOND) },
         _ => unreachable!("seven kinds"),
     }

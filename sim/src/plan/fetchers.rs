@@ -26,7 +26,8 @@ impl FetcherKnobs {
     }
 }
 
-/// In a quarter of the clusters followers take small steps, or few. One way through the network takes `delay` ns at most.
+/// In a quarter of the clusters followers take small steps, or few. One way through the network
+/// takes `delay` ns at most.
 pub(super) fn fetchers(delay: u64, rng: &mut Rng) -> Option<FetcherKnobs> {
     // With one batch in a round trip, only a follower that is near keeps up with the producers.
     let is_near = delay < MS;

@@ -51,7 +51,8 @@ pub struct GroupKnobs {
 pub struct ConsumerKnobs {
     /// `group.remote.assignor`
     pub assignor: Option<String>,
-    /// Each life of a member speaks one of the two protocols: the group goes from one to the other while it lives.
+    /// Each life of a member speaks one of the two protocols: the group goes from one to the other
+    /// while it lives.
     #[serde(default)]
     pub is_mixed: bool,
 }
@@ -60,7 +61,8 @@ pub struct ConsumerKnobs {
 pub(super) fn with_protocols(mut groups: Vec<GroupKnobs>, rng: &mut Rng) -> Vec<GroupKnobs> {
     for group in &mut groups {
         let assignor = pick(rng, &[None, Some("uniform"), Some("range")]).map(str::to_owned);
-        group.consumer = rng.random_ratio(1, 3).then_some(ConsumerKnobs { assignor, is_mixed: false });
+        group.consumer =
+            rng.random_ratio(1, 3).then_some(ConsumerKnobs { assignor, is_mixed: false });
         if let Some(consumer) = &mut group.consumer {
             consumer.is_mixed = rng.random_ratio(1, 3);
         }
@@ -97,7 +99,10 @@ fn group(rng: &mut Rng) -> GroupKnobs {
         .clone(),
         session,
         max_poll_interval: Duration::from_millis(*pick(rng, &[1_000, 3_000, 8_000])),
-        auto_commit: *pick(rng, &[None, Some(Duration::from_millis(300)), Some(Duration::from_secs(2))]),
+        auto_commit: *pick(
+            rng,
+            &[None, Some(Duration::from_millis(300)), Some(Duration::from_secs(2))],
+        ),
         max_records: *pick(rng, &[1, 10, 500]),
         think: Duration::from_millis(*pick(rng, &[5, 50, 400])),
         mood: Duration::from_millis(*pick(rng, &[1_500, 5_000, 20_000])),

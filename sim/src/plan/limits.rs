@@ -1,4 +1,5 @@
-//! The runs in which the limits on what clients can create are small enough for the `limits` scenario to reach. The workloads stay below them.
+//! The runs in which the limits on what clients can create are small enough for the `limits`
+//! scenario to reach. The workloads stay below them.
 
 use super::current::Plan;
 use crate::random::Random as _;
@@ -15,7 +16,8 @@ pub(crate) const PROPERTIES: [(&str, usize); 3] = [
 ];
 
 impl Plan {
-    /// One in six of the plans with an operator; `large` and applications have none. This follows from the seed.
+    /// One in six of the plans with an operator; `large` and applications have none. This follows
+    /// from the seed.
     pub(crate) fn has_small_limits(&self) -> bool {
         self.operator.is_some() && rng::stream(self.seed, "limits").random_ratio(1, 6)
     }

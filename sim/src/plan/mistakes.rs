@@ -38,9 +38,16 @@ impl Mistake {
     /// The keys that differ from the correct file. `None` is a missing line.
     pub(crate) fn edits(self) -> Vec<(&'static str, Option<String>)> {
         match self {
-            Self::ShortRetention => SHORT_RETENTION.map(|(key, value)| (key, Some(value.to_owned()))).into(),
-            Self::NoAuthorizer => [AUTHORIZER, SUPER_USERS, ALLOW_EVERYONE].map(|key| (key, None)).into(),
-            Self::MoreSuperUsers => vec![(SUPER_USERS, Some(format!("User:ANONYMOUS;User:node;User:{}", USERS.join(";User:"))))],
+            Self::ShortRetention => {
+                SHORT_RETENTION.map(|(key, value)| (key, Some(value.to_owned()))).into()
+            }
+            Self::NoAuthorizer => {
+                [AUTHORIZER, SUPER_USERS, ALLOW_EVERYONE].map(|key| (key, None)).into()
+            }
+            Self::MoreSuperUsers => vec![(
+                SUPER_USERS,
+                Some(format!("User:ANONYMOUS;User:node;User:{}", USERS.join(";User:"))),
+            )],
             Self::AllowsEveryone => vec![(ALLOW_EVERYONE, Some("true".to_owned()))],
         }
     }
@@ -55,15 +62,31 @@ impl Mistake {
     }
 }
 
-/// Whether another broker has registered the correct settings. Otherwise a different value cannot be told from an intended change.
+/// Whether another broker has registered the correct settings. Otherwise a different value cannot
+/// be told from an intended change.
 pub(crate) fn can_be_noticed(image: &Image, node: u32) -> bool {
-    image.brokers().iter().any(|(id, broker)| id.0 != node as i32 && broker.features.contains_key("klamm.settings"))
+    image
+        .brokers()
+        .iter()
+        .any(|(id, broker)| id.0 != node as i32 && broker.features.contains_key("klamm.settings"))
 }
 
 /// In a third of the clusters, one node runs with a wrong file for some seconds.
 pub(super) fn mistake(plan: &Plan, rng: &mut Rng) -> Option<(u64, Fault)> {
-    let of_access = *pick(rng, &[Mistake::NoAuthorizer, Mistake::NoAuthorizer, Mistake::MoreSuperUsers, Mistake::AllowsEveryone]);
-    let mistake = if plan.security().is_some() && rng.random_ratio(3, 4) { of_access } else { Mistake::ShortRetention };
+    let of_access = *pick(
+        rng,
+        &[
+            Mistake::NoAuthorizer,
+            Mistake::NoAuthorizer,
+            Mistake::MoreSuperUsers,
+            Mistake::AllowsEveryone,
+        ],
+    );
+    let mistake = if plan.security().is_some() && rng.random_ratio(3, 4) {
+        of_access
+    } else {
+        Mistake::ShortRetention
+    };
     let lasts = rng.random_range(4 * SECOND..12 * SECOND);
     let at = rng.random_range(3 * SECOND..LOAD - lasts - 2 * SECOND);
     rng.random_ratio(1, 3).then_some((at, Fault::Misconfigure { mistake, lasts }))
@@ -72,6 +95,8 @@ pub(super) fn mistake(plan: &Plan, rng: &mut Rng) -> Option<(u64, Fault)> {
 impl Plan {
     /// Whether a node restarts without its authorizer.
     pub(crate) fn drops_authorizer(&self) -> bool {
-        self.faults.iter().any(|(_, fault)| matches!(fault, Fault::Misconfigure { mistake: Mistake::NoAuthorizer, .. }))
+        self.faults.iter().any(|(_, fault)| {
+            matches!(fault, Fault::Misconfigure { mistake: Mistake::NoAuthorizer, .. })
+        })
     }
 }

@@ -1,5 +1,5 @@
-//! What a seed decides: the shape of a run, its knobs, and which faults strike when. Every concern draws from a stream of its own, so that a new one
-//! does not shift the others.
+//! What a seed decides: the shape of a run, its knobs, and which faults strike when. Every concern
+//! draws from a stream of its own, so that a new one does not shift the others.
 
 pub(crate) mod bounds;
 mod clocks;
@@ -80,7 +80,8 @@ pub enum Retention {
 pub struct ProducerKnobs {
     /// 0, 1 or −1.
     pub acks: i16,
-    /// Whether it is idempotent: always with acks −1. The others retry too, so their duplicates are no anomaly: they keep to keys of their own.
+    /// Whether it is idempotent: always with acks −1. The others retry too, so their duplicates are
+    /// no anomaly: they keep to keys of their own.
     pub idempotent: bool,
     /// Processes that share it.
     pub processes: usize,
@@ -107,7 +108,8 @@ pub struct ProducerKnobs {
     pub time_spread_ms: i64,
     /// `buffer.memory`
     pub buffer_memory: usize,
-    /// In so many of a hundred cases what was written is answered as Apache Kafka may, and klamm never does: that too few had it then.
+    /// In so many of a hundred cases what was written is answered as Apache Kafka may, and klamm
+    /// never does: that too few had it then.
     #[serde(default)]
     pub doubts: u32,
     /// It sends no more than so many.
@@ -115,7 +117,8 @@ pub struct ProducerKnobs {
     pub records: Option<u64>,
 }
 
-/// Mostly few: a bug seldom needs more, and shows sooner among them. One run in sixteen has up to nine brokers and five controllers.
+/// Mostly few: a bug seldom needs more, and shows sooner among them. One run in sixteen has up to
+/// nine brokers and five controllers.
 fn some_nodes(rng: &mut Rng) -> u32 {
     let few = *pick(rng, &[1, 2, 3, 3, 3, 4, 5]);
     if rng.random_ratio(1, 16) { rng.random_range(6..=14) } else { few }
@@ -177,9 +180,18 @@ pub struct Trim {
 
 /// In a third of the runs something deletes records.
 fn trim(rng: &mut Rng) -> Option<Trim> {
-    let retention = *pick(rng, &[None, Some(Retention::Ms(3_000)), Some(Retention::Ms(12_000)), Some(Retention::Bytes(8_000))]);
+    let retention = *pick(
+        rng,
+        &[
+            None,
+            Some(Retention::Ms(3_000)),
+            Some(Retention::Ms(12_000)),
+            Some(Retention::Bytes(8_000)),
+        ],
+    );
     let every = *pick(rng, &[None, Some(SECOND), Some(4 * SECOND)]);
-    (rng.random_ratio(1, 3) && (retention.is_some() || every.is_some())).then_some(Trim { retention, every })
+    (rng.random_ratio(1, 3) && (retention.is_some() || every.is_some()))
+        .then_some(Trim { retention, every })
 }
 
 fn operator(rng: &mut Rng) -> Option<u64> {
@@ -204,7 +216,14 @@ fn producer(first: bool, rng: &mut Rng) -> ProducerKnobs {
         batch_size: *pick(rng, &[1, 200, 2_000, 16_384]),
         compression: *pick(
             rng,
-            &[Compression::None, Compression::None, Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd],
+            &[
+                Compression::None,
+                Compression::None,
+                Compression::Gzip,
+                Compression::Snappy,
+                Compression::Lz4,
+                Compression::Zstd,
+            ],
         ),
         request_timeout,
         delivery_timeout: request_timeout * rng.random_range(3..20),

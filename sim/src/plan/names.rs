@@ -1,4 +1,5 @@
-//! The names that are the same in every plan. Nodes are configured with them, and workloads use them in requests.
+//! The names that are the same in every plan. Nodes are configured with them, and workloads use
+//! them in requests.
 
 use klamm_config::Endpoint;
 
@@ -10,5 +11,10 @@ pub(crate) const LOG_DIRS: [&str; 2] = ["/data", "/more"];
 
 /// A node's controller listener.
 pub(crate) fn controller_endpoint(node: u32) -> Endpoint {
-    Endpoint { name: "CONTROLLER".to_owned(), host: format!("node-{node}"), port: 9093, security: 0 }
+    Endpoint {
+        name: "CONTROLLER".to_owned(),
+        host: format!("node-{node}"),
+        port: 9093,
+        security: 0,
+    }
 }

@@ -29,8 +29,16 @@ pub(crate) fn properties(plan: &Plan, node: u32) -> Vec<(&'static str, String)> 
     let mut all = vec![
         ("log.durability", durability.to_owned()),
         // No journal, one that is always checkpointing, and two that last longer.
-        ("log.journal.bytes", [0, 8 << 10, 64 << 10, 1 << 20][rng::stream(plan.seed, "journal").random_range(0..4)].to_string()),
-        ("log.recovery.interval.bytes", [1_500, 6_000, 16 << 20][rng::stream(plan.seed, "recovery").random_range(0..3)].to_string()),
+        (
+            "log.journal.bytes",
+            [0, 8 << 10, 64 << 10, 1 << 20][rng::stream(plan.seed, "journal").random_range(0..4)]
+                .to_string(),
+        ),
+        (
+            "log.recovery.interval.bytes",
+            [1_500, 6_000, 16 << 20][rng::stream(plan.seed, "recovery").random_range(0..3)]
+                .to_string(),
+        ),
         ("num.partitions", "2".to_owned()),
         ("offsets.topic.num.partitions", "2".to_owned()),
         ("transaction.state.log.num.partitions", "2".to_owned()),
@@ -44,25 +52,40 @@ pub(crate) fn properties(plan: &Plan, node: u32) -> Vec<(&'static str, String)> 
         ("producer.id.expiration.check.interval.ms", "1000".to_owned()),
         ("offsets.retention.check.interval.ms", "1000".to_owned()),
         ("transaction.remove.expired.transaction.cleanup.interval.ms", "1000".to_owned()),
-        ("log.cleaner.backoff.ms", plan.compaction.map_or(1_000, |knobs| knobs.backoff_ms).to_string()),
+        (
+            "log.cleaner.backoff.ms",
+            plan.compaction.map_or(1_000, |knobs| knobs.backoff_ms).to_string(),
+        ),
         ("group.consumer.max.session.timeout.ms", "3600000".to_owned()),
         ("group.max.bytes", GROUP_BYTES_MAX.to_string()),
         // A broker that starts in an outage is to see its end.
         ("initial.broker.registration.timeout.ms", i32::MAX.to_string()),
         // In a quarter of the runs some members are one too many.
-        ("group.max.size", if plan.seed % 4 == 1 && !plan.groups.is_empty() { "3" } else { "1000" }.to_owned()),
+        (
+            "group.max.size",
+            if plan.seed % 4 == 1 && !plan.groups.is_empty() { "3" } else { "1000" }.to_owned(),
+        ),
     ];
     // A node alone is never spared: there it would be all of them.
-    if let Some(metadata) = plan.metadata.filter(|metadata| plan.nodes == 1 || metadata.spared != Some(node)) {
-        all.push(("metadata.log.max.record.bytes.between.snapshots", metadata.snapshot_bytes.to_string()));
+    if let Some(metadata) =
+        plan.metadata.filter(|metadata| plan.nodes == 1 || metadata.spared != Some(node))
+    {
+        all.push((
+            "metadata.log.max.record.bytes.between.snapshots",
+            metadata.snapshot_bytes.to_string(),
+        ));
         all.push(("metadata.log.max.snapshot.interval.ms", metadata.snapshot_ms.to_string()));
         all.push(("metadata.max.retention.bytes", metadata.retention_bytes.to_string()));
         all.push(("internal.metadata.log.segment.bytes", metadata.segment_bytes.to_string()));
         all.push(("controller.quorum.fetch.snapshot.max.bytes", metadata.piece_bytes.to_string()));
     }
     let session = plan.consumer_session_or_default().as_millis();
-    all.extend(["group.consumer.min.session.timeout.ms", "group.consumer.session.timeout.ms"].map(|key| (key, session.to_string())));
-    let beats = ["group.consumer.min.heartbeat.interval.ms", "group.consumer.heartbeat.interval.ms"];
+    all.extend(
+        ["group.consumer.min.session.timeout.ms", "group.consumer.session.timeout.ms"]
+            .map(|key| (key, session.to_string())),
+    );
+    let beats =
+        ["group.consumer.min.heartbeat.interval.ms", "group.consumer.heartbeat.interval.ms"];
     all.extend(beats.map(|key| (key, (session / 4).to_string())));
     all.push(("group.consumer.max.size", if plan.seed % 4 == 1 { "3" } else { "1000" }.to_owned()));
     if let Some(knobs) = plan.patience {
@@ -90,7 +113,11 @@ pub(crate) fn properties(plan: &Plan, node: u32) -> Vec<(&'static str, String)> 
         all.push(("log.cleaner.dedupe.buffer.size", knobs.key_bytes.to_string()));
     }
     if let Some(knobs) = plan.transactions() {
-        all.extend(plan.compaction.map(|knobs| ("transaction.state.log.segment.bytes", knobs.segment_bytes.to_string())));
+        all.extend(
+            plan.compaction.map(|knobs| {
+                ("transaction.state.log.segment.bytes", knobs.segment_bytes.to_string())
+            }),
+        );
         all.push(("transactional.id.expiration.ms", knobs.id_expiration_ms.to_string()));
     }
     if plan.has_share_group() {
@@ -115,17 +142,23 @@ pub(crate) fn properties(plan: &Plan, node: u32) -> Vec<(&'static str, String)> 
         all.push(("replica.selector.class", RACK_AWARE.to_owned()));
     }
     if plan.nodes > 1 {
-        let of_voters = |named: &dyn Fn(u32) -> String| plan.voters().map(named).collect::<Vec<_>>().join(",");
+        let of_voters =
+            |named: &dyn Fn(u32) -> String| plan.voters().map(named).collect::<Vec<_>>().join(",");
         all.push(match plan.quorum {
-            None => ("controller.quorum.voters", of_voters(&|node| format!("{node}@node-{node}:9093"))),
-            Some(_) => ("controller.quorum.bootstrap.servers", of_voters(&|node| format!("node-{node}:9093"))),
+            None => {
+                ("controller.quorum.voters", of_voters(&|node| format!("{node}@node-{node}:9093")))
+            }
+            Some(_) => (
+                "controller.quorum.bootstrap.servers",
+                of_voters(&|node| format!("node-{node}:9093")),
+            ),
         });
         if !plan.omits_replication_keys() {
             all.push(("min.insync.replicas", plan.min_isr.to_string()));
             all.push(("default.replication.factor", plan.replication.to_string()));
         }
-        // Where it is not set, it is bounded by the brokers that there are when all voters have registered. That may be one, which must not be the
-        // one that loses what it has.
+        // Where it is not set, it is bounded by the brokers that there are when all voters have
+        // registered. That may be one, which must not be the one that loses what it has.
         if plan.controllers > 0 || plan.loses_a_copy() {
             all.push(("offsets.topic.replication.factor", plan.replication.to_string()));
         }
@@ -155,9 +188,12 @@ fn numbered_directory(node: u32, more: u32) -> Uuid {
     Uuid(id)
 }
 
-/// The ids of a node's log directories: so often all of them were formatted, and so often the second one alone.
+/// The ids of a node's log directories: so often all of them were formatted, and so often the
+/// second one alone.
 pub(crate) fn directories(plan: &Plan, node: u32, formats: u32, seconds: u32) -> Vec<Uuid> {
-    (0..plan.disks).map(|disk| numbered_directory(node, 100 * formats + disk * (20 + 1000 * seconds))).collect()
+    (0..plan.disks)
+        .map(|disk| numbered_directory(node, 100 * formats + disk * (20 + 1000 * seconds)))
+        .collect()
 }
 
 /// The directory of a node's metadata log, on the disk that was formatted this often.
@@ -177,7 +213,12 @@ pub(crate) fn seed_of(plan: &Plan, node: u32) -> u64 {
 
 /// How the node's store works.
 pub(crate) fn store_options(plan: &Plan) -> StoreOptions {
-    StoreOptions { index_interval_bytes: plan.index_interval, index_run: plan.index_run, open_files: plan.open_files, recoveries: 2 }
+    StoreOptions {
+        index_interval_bytes: plan.index_interval,
+        index_run: plan.index_run,
+        open_files: plan.open_files,
+        recoveries: 2,
+    }
 }
 
 /// Whose disk it is.
@@ -190,13 +231,16 @@ pub(crate) fn meta(node: u32) -> MetaProperties {
     MetaProperties { owner: owner(node), directory: directory(node) }
 }
 
-/// What the first format of a controller writes down of the quorum, where voters can change: those that it lists. The others join later.
+/// What the first format of a controller writes down of the quorum, where voters can change: those
+/// that it lists. The others join later.
 pub(crate) fn first_checkpoint(plan: &Plan, node: u32) -> Option<Bytes> {
     let first = plan.first_voters();
     if plan.quorum.is_none() || !first.contains(&node) {
         return None;
     }
-    let voter = |node: &u32| quorum::voter(BrokerId(*node as i32), directory(*node), &[controller_endpoint(*node)]);
+    let voter = |node: &u32| {
+        quorum::voter(BrokerId(*node as i32), directory(*node), &[controller_endpoint(*node)])
+    };
     Some(first_checkpoint_of(first.iter().map(voter).collect(), Timestamp(0)))
 }
 
@@ -209,6 +253,8 @@ mod tests {
     fn where_a_node_may_lose_its_copy_the_offsets_of_groups_are_on_others() {
         let plan = Plan::general(350).on(3);
         assert!(plan.loses_a_copy() && plan.first_voters() == [1]);
-        assert!(properties(&plan, 1).contains(&("offsets.topic.replication.factor", "3".to_owned())));
+        assert!(
+            properties(&plan, 1).contains(&("offsets.topic.replication.factor", "3".to_owned()))
+        );
     }
 }

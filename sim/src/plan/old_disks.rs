@@ -8,15 +8,30 @@ use klamm_protocol::collections::SharedSort as _;
 use klamm_protocol::rng;
 
 impl Plan {
-    /// Adds one such mistake to two thirds of the runs in which no other fault can destroy a copy of a record. In a quarter of the
-    /// others, it takes the place of those faults.
+    /// Adds one such mistake to two thirds of the runs in which no other fault can destroy a copy
+    /// of a record. In a quarter of the others, it takes the place of those faults.
     pub(super) fn with_old_disks(mut self) -> Self {
         let mut rng = rng::stream(self.seed, "old disks");
         let destroys = |fault: &Fault| {
-            fault.takes_a_disk() || matches!(fault, Fault::Rot { .. } | Fault::Spoil { .. } | Fault::BreakDisk { .. } | Fault::FailReads(_))
+            fault.takes_a_disk()
+                || matches!(
+                    fault,
+                    Fault::Rot { .. }
+                        | Fault::Spoil { .. }
+                        | Fault::BreakDisk { .. }
+                        | Fault::FailReads(_)
+                )
         };
-        let is_skipped = if self.faults.iter().any(|(_, fault)| destroys(fault)) { rng.random_ratio(3, 4) } else { rng.random_ratio(1, 3) };
-        if is_skipped || self.durability == Durability::PageCache || self.has_kafka_dialect() || self.brokers().count() < 2 {
+        let is_skipped = if self.faults.iter().any(|(_, fault)| destroys(fault)) {
+            rng.random_ratio(3, 4)
+        } else {
+            rng.random_ratio(1, 3)
+        };
+        if is_skipped
+            || self.durability == Durability::PageCache
+            || self.has_kafka_dialect()
+            || self.brokers().count() < 2
+        {
             return self;
         }
         self.faults.retain(|(_, fault)| !destroys(fault));
@@ -25,7 +40,8 @@ impl Plan {
         let fault = if has_fixed_voters && rng.random_bool(0.5) {
             Fault::EmptyVoters { down, all }
         } else {
-            // The controller recognizes a copy by its broker epoch if the node has restarted since. A recent one is harder to tell.
+            // The controller recognizes a copy by its broker epoch if the node has restarted since.
+            // A recent one is harder to tell.
             let age_max = if rng.random_ratio(2, 3) { SECOND } else { 8 * SECOND };
             Fault::OldCopy { age: rng.random_range(10 * MS..age_max), down, all }
         };

@@ -1,4 +1,5 @@
-//! Plans with as little in them as can be: what a failing run is shrunk towards, and what speed is measured and the tiers are compared by.
+//! Plans with as little in them as can be: what a failing run is shrunk towards, and what speed is
+//! measured and the tiers are compared by.
 
 use super::current::Plan;
 use super::{ProducerKnobs, TopicKnobs};
@@ -40,7 +41,8 @@ pub(crate) const SIMPLER: &[fn(&mut Plan)] = &[
 ];
 
 impl Plan {
-    /// Nodes that are all alike and never fail, six partitions on up to three of them, one busy producer with acks=all, and the clients that every run has.
+    /// Nodes that are all alike and never fail, six partitions on up to three of them, one busy
+    /// producer with acks=all, and the clients that every run has.
     #[must_use]
     pub fn plain(seed: u64, nodes: u32) -> Self {
         let mut plan = Self::general(seed).on(nodes);
@@ -61,7 +63,10 @@ impl Plan {
             controllers: 0,
             replication,
             keys: 6,
-            topics: vec![TopicKnobs { replication, min_isr: replication.min(2), unclean: false }; 3],
+            topics: vec![
+                TopicKnobs { replication, min_isr: replication.min(2), unclean: false };
+                3
+            ],
             session_ms: 9_000,
             lag_ms: 30_000,
             imbalance_s: 300,

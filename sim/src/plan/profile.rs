@@ -1,7 +1,8 @@
 //! What a search is about: which seeds are worth a run where one matter is looked into.
 //!
-//! A profile changes nothing of a run. Of so many seeds in a row it takes the one whose general plan has most of the matter. So whatever it finds is replayed by
-//! that seed alone, and no plan comes about that the fault bounds exclude.
+//! A profile changes nothing of a run. Of so many seeds in a row it takes the one whose general
+//! plan has most of the matter. So whatever it finds is replayed by that seed alone, and no plan
+//! comes about that the fault bounds exclude.
 
 use super::current::{Fault, FileKind, Plan};
 use super::{MS, Retention, SECOND, triggered_crash};
@@ -80,14 +81,19 @@ impl Profile {
         if self == Self::General {
             return number;
         }
-        let block = if matches!(self, Self::Copies | Self::CatchUps | Self::Deletions | Self::Outages | Self::TieredRetention) {
+        let block = if matches!(
+            self,
+            Self::Copies | Self::CatchUps | Self::Deletions | Self::Outages | Self::TieredRetention
+        ) {
             OF_COMBINED
         } else {
             OF
         };
         let first = number.saturating_mul(block);
         let of_all = (first..first.saturating_add(block)).rev();
-        of_all.max_by_key(|seed| self.weight(&Plan::general(*seed).on(nodes))).expect("there are some")
+        of_all
+            .max_by_key(|seed| self.weight(&Plan::general(*seed).on(nodes)))
+            .expect("there are some")
     }
 
     /// How much of it there is in a plan.
@@ -97,20 +103,47 @@ impl Profile {
             // Restarts alone tell nothing of groups.
             Self::Groups if plan.groups.is_empty() => return 0,
             Self::Groups => plan.groups.iter().map(|group| group.members as usize).sum(),
-            Self::Consumers => plan.groups.iter().filter(|group| group.consumer.is_some()).map(|group| group.members as usize - 1).sum(),
+            Self::Consumers => plan
+                .groups
+                .iter()
+                .filter(|group| group.consumer.is_some())
+                .map(|group| group.members as usize - 1)
+                .sum(),
             // Heavy traffic makes these runs very slow.
-            Self::Copies | Self::CatchUps | Self::Deletions | Self::Outages if !plan.is_light => return 0,
+            Self::Copies | Self::CatchUps | Self::Deletions | Self::Outages if !plan.is_light => {
+                return 0;
+            }
             Self::Copies => moves_during_cleanup(plan),
             Self::CatchUps => interrupted_catch_ups(plan),
             Self::Deletions => moves_during_deletion(plan),
-            Self::Outages if plan.durability != Durability::PageCache || !triggered_crash::loses_power_after_kills(&plan.faults) => 0,
+            Self::Outages
+                if plan.durability != Durability::PageCache
+                    || !triggered_crash::loses_power_after_kills(&plan.faults) =>
+            {
+                0
+            }
             Self::Outages => doubled_by(&[plan.controllers == 0, plan.segment_bytes > 4_000]),
-            Self::Timeouts if plan.session_ms.min(plan.lag_ms) < 9_000 || plan.security().is_some() => return 0,
+            Self::Timeouts
+                if plan.session_ms.min(plan.lag_ms) < 9_000 || plan.security().is_some() =>
+            {
+                return 0;
+            }
             Self::Timeouts => doubled_by(&[plan.is_light, plan.quorum.is_none()]),
-            Self::FullDisks => faults * usize::from(plan.recall > 0) + 8 * starts_without_epochs(plan),
+            Self::FullDisks => {
+                faults * usize::from(plan.recall > 0) + 8 * starts_without_epochs(plan)
+            }
             Self::Moves => {
-                let changes = [plan.reassign, plan.move_dirs, plan.minimum, plan.quorum.map(|quorum| quorum.every)];
-                changes.into_iter().flatten().map(|every| if every <= 2_000_000_000 { 4 } else { 2 }).sum()
+                let changes = [
+                    plan.reassign,
+                    plan.move_dirs,
+                    plan.minimum,
+                    plan.quorum.map(|quorum| quorum.every),
+                ];
+                changes
+                    .into_iter()
+                    .flatten()
+                    .map(|every| if every <= 2_000_000_000 { 4 } else { 2 })
+                    .sum()
             }
             Self::Disks => {
                 if plan.disks > 1 {
@@ -124,20 +157,38 @@ impl Profile {
             Self::Unclean if !may_lead_with_less(plan) => return 0,
             Self::Returns if plan.reassign.is_none() || plan.relay > 0 => return 0,
             Self::Rot if plan.segment_bytes > 4_000 => return 0,
-            Self::PageCache if plan.durability != Durability::PageCache || plan.recall == 0 => return 0,
+            Self::PageCache if plan.durability != Durability::PageCache || plan.recall == 0 => {
+                return 0;
+            }
             Self::Tiering | Self::TieredRetention if plan.tiering.is_none() => return 0,
             Self::Tiering => tiering(plan),
-            Self::TieredRetention if !matches!(plan.trim.and_then(|trim| trim.retention), Some(Retention::Bytes(_))) => return 1,
+            Self::TieredRetention
+                if !matches!(
+                    plan.trim.and_then(|trim| trim.retention),
+                    Some(Retention::Bytes(_))
+                ) =>
+            {
+                return 1;
+            }
             Self::TieredRetention => 2 * tiering(plan),
             Self::Unreadable if !plan.loses_a_copy() || !plan.is_light => return 0,
             Self::Unreadable => faults * doubled_by(&[plan.durability == Durability::PageCache; 3]),
-            Self::Stalls => faults * doubled_by(&[plan.disks > 1, plan.disks > 1, plan.lag_ms <= 1_000]),
+            Self::Stalls => {
+                faults * doubled_by(&[plan.disks > 1, plan.disks > 1, plan.lag_ms <= 1_000])
+            }
             Self::Directories => {
-                let beside = [plan.reassign.is_some(), plan.move_dirs.is_some(), plan.relay > 0, plan.recall > 0];
+                let beside = [
+                    plan.reassign.is_some(),
+                    plan.move_dirs.is_some(),
+                    plan.relay > 0,
+                    plan.recall > 0,
+                ];
                 faults * beside.into_iter().filter(|is_there| *is_there).count()
             }
             // What two replicas cannot show: one is missing, and two are left.
-            Self::Metadata | Self::Rot => faults * plan.topics.iter().filter(|topic| topic.replication > 2).count(),
+            Self::Metadata | Self::Rot => {
+                faults * plan.topics.iter().filter(|topic| topic.replication > 2).count()
+            }
             Self::General | Self::Elections | Self::Restarts | Self::Clocks | Self::Network => 0,
             Self::Unclean | Self::PageCache | Self::Rejoins | Self::Returns | Self::Spoilt => 0,
         };
@@ -159,13 +210,27 @@ impl Profile {
                     | F::Stall(_)
             ),
             Self::Disks => {
-                let fails = matches!(fault, F::FailSync | F::FailWrite | F::FailReads(_) | F::BreakDisk { .. } | F::Rot { .. });
-                fails || matches!(fault, F::FillDisk { .. } | F::FillSecondDisk { .. } | F::PowerLoss { .. })
+                let fails = matches!(
+                    fault,
+                    F::FailSync
+                        | F::FailWrite
+                        | F::FailReads(_)
+                        | F::BreakDisk { .. }
+                        | F::Rot { .. }
+                );
+                fails
+                    || matches!(
+                        fault,
+                        F::FillDisk { .. } | F::FillSecondDisk { .. } | F::PowerLoss { .. }
+                    )
             }
             Self::Groups => matches!(fault, F::PauseClient(_) | F::Restart { .. }),
             Self::Moves => matches!(fault, F::LoseSecondDisk { .. } | F::WipeVoter { .. }),
             Self::Restarts => {
-                let stops = matches!(fault, F::Restart { .. } | F::Rolling { .. } | F::RebootInProposal { .. });
+                let stops = matches!(
+                    fault,
+                    F::Restart { .. } | F::Rolling { .. } | F::RebootInProposal { .. }
+                );
                 stops || fault.takes_a_disk()
             }
             Self::Clocks => matches!(fault, F::ClockJump(_) | F::WrongClock { .. } | F::Drift(_)),
@@ -174,14 +239,31 @@ impl Profile {
             Self::Stalls => matches!(fault, F::StallDisk { .. }),
             Self::Returns => matches!(fault, F::BreakDisk { .. }),
             Self::Unreadable => matches!(fault, F::FailReads(3..)),
-            Self::FullDisks => matches!(fault, F::FillDisk { .. } | F::FillSecondDisk { .. } | F::NoSpaceFor { .. }),
-            Self::Consumers | Self::Copies | Self::CatchUps | Self::Timeouts | Self::Deletions | Self::Outages => false,
+            Self::FullDisks => matches!(
+                fault,
+                F::FillDisk { .. } | F::FillSecondDisk { .. } | F::NoSpaceFor { .. }
+            ),
+            Self::Consumers
+            | Self::Copies
+            | Self::CatchUps
+            | Self::Timeouts
+            | Self::Deletions
+            | Self::Outages => false,
             Self::Tiering | Self::TieredRetention => false,
             Self::Rot => matches!(fault, F::Rot { misreads: 0, .. }),
-            Self::PageCache => matches!(fault, F::Kill { .. } | F::KillMany { .. } | F::Ambush { .. }),
+            Self::PageCache => {
+                matches!(fault, F::Kill { .. } | F::KillMany { .. } | F::Ambush { .. })
+            }
             Self::Spoilt => matches!(fault, F::Spoil { .. }),
             Self::Rejoins => matches!(fault, F::RebootInProposal { .. }),
-            Self::Unclean => matches!(fault, F::Kill { .. } | F::PowerLoss { .. } | F::Restart { .. } | F::Ambush { .. } | F::Wipe { .. }),
+            Self::Unclean => matches!(
+                fault,
+                F::Kill { .. }
+                    | F::PowerLoss { .. }
+                    | F::Restart { .. }
+                    | F::Ambush { .. }
+                    | F::Wipe { .. }
+            ),
             Self::Network => {
                 let cuts = matches!(fault, F::Cut(_) | F::OneWay(_) | F::Ring(_) | F::Refuse(_));
                 cuts || matches!(fault, F::Reset(_) | F::SlowLink { .. } | F::Stall(_))
@@ -194,12 +276,21 @@ impl Profile {
 fn may_lead_with_less(plan: &Plan) -> bool {
     let deletes = plan.trim.is_some_and(|trim| trim.every.is_some());
     let is_written = plan.producers.iter().any(|knobs| !knobs.idempotent);
-    plan.relay > 0 && deletes && is_written && plan.topics.last().is_some_and(|topic| topic.unclean && topic.replication > 1)
+    plan.relay > 0
+        && deletes
+        && is_written
+        && plan.topics.last().is_some_and(|topic| topic.unclean && topic.replication > 1)
 }
 
 /// Counts the restarts during which a node cannot save its leader epochs.
 fn starts_without_epochs(plan: &Plan) -> usize {
-    let restarts = |fault| if let Fault::NoSpaceFor { files: FileKind::Epochs, restarts, .. } = fault { restarts } else { 0 };
+    let restarts = |fault| {
+        if let Fault::NoSpaceFor { files: FileKind::Epochs, restarts, .. } = fault {
+            restarts
+        } else {
+            0
+        }
+    };
     plan.faults.iter().map(|(_, fault)| usize::from(restarts(*fault))).sum()
 }
 
@@ -210,38 +301,66 @@ fn doubled_by(conditions: &[bool]) -> usize {
 
 fn tiering(plan: &Plan) -> usize {
     let has_faults = plan.tiering.is_some_and(|knobs| knobs.faults > 0);
-    doubled_by(&[plan.is_light, plan.is_light, has_faults, plan.transactions().is_some(), plan.relay > 0])
+    doubled_by(&[
+        plan.is_light,
+        plan.is_light,
+        has_faults,
+        plan.transactions().is_some(),
+        plan.relay > 0,
+    ])
 }
 
 fn moves_during_cleanup(plan: &Plan) -> usize {
     let Some((knobs, every)) = plan.compaction.zip(plan.move_dirs) else { return 0 };
     let has_retention = plan.trim.is_some_and(|trim| trim.retention.is_some());
     let (is_slow, has_transactions) = (plan.throttle.is_some(), plan.transactions().is_some());
-    doubled_by(&[every <= SECOND, is_slow, has_retention, has_transactions, knobs.segment_bytes <= 1_000, knobs.backoff_ms <= 500])
+    doubled_by(&[
+        every <= SECOND,
+        is_slow,
+        has_retention,
+        has_transactions,
+        knobs.segment_bytes <= 1_000,
+        knobs.backoff_ms <= 500,
+    ])
 }
 
 fn moves_during_deletion(plan: &Plan) -> usize {
     let Some((trim, every)) = plan.trim.zip(plan.reassign) else { return 0 };
-    doubled_by(&[trim.every.is_some(), trim.retention.is_some(), every <= 2 * SECOND, plan.controllers == 0, plan.segment_bytes <= 4_000])
+    doubled_by(&[
+        trim.every.is_some(),
+        trim.retention.is_some(),
+        every <= 2 * SECOND,
+        plan.controllers == 0,
+        plan.segment_bytes <= 4_000,
+    ])
 }
 
 /// Counts the restarts that closely follow a loss of replicas.
 fn interrupted_catch_ups(plan: &Plan) -> usize {
-    let Some(knobs) = plan.compaction.filter(|knobs| knobs.segment_bytes <= 1_000) else { return 0 };
+    let Some(knobs) = plan.compaction.filter(|knobs| knobs.segment_bytes <= 1_000) else {
+        return 0;
+    };
     let is_loss = |fault: Fault| match plan.durability {
         Durability::PageCache if fault.takes_power() => true,
         Durability::PageCache | Durability::Fsync => {
-            matches!(fault, Fault::Wipe { .. }) || (matches!(fault, Fault::WipeVoter { .. }) && plan.controllers == 0)
+            matches!(fault, Fault::Wipe { .. })
+                || (matches!(fault, Fault::WipeVoter { .. }) && plan.controllers == 0)
         }
     };
     let follows_loss = |at: u64| {
         let registered = |lost: u64| lost + plan.session_ms * MS + SECOND;
-        plan.faults.iter().any(|(lost, fault)| is_loss(*fault) && (registered(*lost)..registered(*lost) + 8 * SECOND).contains(&at))
+        plan.faults.iter().any(|(lost, fault)| {
+            is_loss(*fault) && (registered(*lost)..registered(*lost) + 8 * SECOND).contains(&at)
+        })
     };
-    let restarts_many = |fault: &Fault| matches!(fault, Fault::Rolling { .. } | Fault::KillMany { .. });
-    let restarts = plan.faults.iter().filter(|(at, fault)| restarts_many(fault) && follows_loss(*at)).count();
+    let restarts_many =
+        |fault: &Fault| matches!(fault, Fault::Rolling { .. } | Fault::KillMany { .. });
+    let restarts =
+        plan.faults.iter().filter(|(at, fault)| restarts_many(fault) && follows_loss(*at)).count();
     let throttles = [plan.throttle.is_some(), plan.throttle.is_some_and(|rate| rate < 1_000)];
-    restarts * doubled_by(&throttles) * doubled_by(&[knobs.segment_bytes < 1_000, knobs.retention_ms.is_none()])
+    restarts
+        * doubled_by(&throttles)
+        * doubled_by(&[knobs.segment_bytes < 1_000, knobs.retention_ms.is_none()])
 }
 
 #[cfg(test)]
@@ -250,12 +369,21 @@ mod tests {
 
     #[test]
     fn a_profile_takes_seeds_that_have_more_of_its_matter_and_none_twice() {
-        for profile in Profile::value_variants().iter().filter(|profile| **profile != Profile::General) {
+        for profile in
+            Profile::value_variants().iter().filter(|profile| **profile != Profile::General)
+        {
             let taken: Vec<u64> = (0..20).map(|number| profile.seed(number, 3)).collect();
             assert!(taken.windows(2).all(|pair| pair[0] < pair[1]), "{profile:?}: {taken:?}");
-            let weight = |seeds: &[u64]| -> usize { seeds.iter().map(|seed| profile.weight(&Plan::general(*seed).on(3))).sum() };
+            let weight = |seeds: &[u64]| -> usize {
+                seeds.iter().map(|seed| profile.weight(&Plan::general(*seed).on(3))).sum()
+            };
             let usual: Vec<u64> = (0..20).collect();
-            assert!(weight(&taken) > 2 * weight(&usual), "{profile:?}: {} and {}", weight(&taken), weight(&usual));
+            assert!(
+                weight(&taken) > 2 * weight(&usual),
+                "{profile:?}: {} and {}",
+                weight(&taken),
+                weight(&usual)
+            );
         }
     }
 }

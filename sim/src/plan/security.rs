@@ -27,21 +27,26 @@ pub(crate) const BATCH_BYTES: usize = 74;
 
 /// The user of a client whose permissions change.
 pub(crate) fn user_of(client: u32) -> Option<&'static str> {
-    (FIRST_USER..CLIENTS_END).contains(&client).then(|| USERS[(client - FIRST_USER) as usize % USERS.len()])
+    (FIRST_USER..CLIENTS_END)
+        .contains(&client)
+        .then(|| USERS[(client - FIRST_USER) as usize % USERS.len()])
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SecurityKnobs {
-    /// `allow.everyone.if.no.acl.found`. The other clients are then no super users, so that all their requests are authorized too.
+    /// `allow.everyone.if.no.acl.found`. The other clients are then no super users, so that all
+    /// their requests are authorized too.
     pub(crate) allows_by_default: bool,
     /// The longest pause between two changes.
     pub(crate) think: Duration,
-    /// A topic with records that users also fetch. It gets ACLs only if the other clients are super users.
+    /// A topic with records that users also fetch. It gets ACLs only if the other clients are super
+    /// users.
     pub(crate) shared_topic: &'static str,
 }
 
 impl Plan {
-    /// A third of all plans are secured. This follows from the seed, and goes when the plan is shrunk to no operator.
+    /// A third of all plans are secured. This follows from the seed, and goes when the plan is
+    /// shrunk to no operator.
     pub(crate) fn security(&self) -> Option<SecurityKnobs> {
         let rng = &mut rng::stream(self.seed, "security");
         let think = Duration::from_nanos(self.operator?);
@@ -56,6 +61,10 @@ impl Plan {
 impl SecurityKnobs {
     pub(crate) fn properties(self) -> [(&'static str, String); 3] {
         let super_users = "User:ANONYMOUS;User:node".to_owned();
-        [(AUTHORIZER, STANDARD_AUTHORIZER.to_owned()), (SUPER_USERS, super_users), (ALLOW_EVERYONE, self.allows_by_default.to_string())]
+        [
+            (AUTHORIZER, STANDARD_AUTHORIZER.to_owned()),
+            (SUPER_USERS, super_users),
+            (ALLOW_EVERYONE, self.allows_by_default.to_string()),
+        ]
     }
 }

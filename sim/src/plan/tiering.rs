@@ -63,26 +63,41 @@ pub(super) fn tiering(seed: u64) -> Option<TieringKnobs> {
     let rng = &mut rng::stream(seed, "tiering");
     let (is_tiered, outage) = (rng.random_ratio(1, 4) && seed % 4 != 1, rng.random_range(0..LOAD));
     let mistakes = &mut rng::stream(seed, "wrong bucket");
-    let (swap, wrong) =
-        (mistakes.random_range(4 * SECOND..LOAD), *pick(mistakes, &[WrongBucket::Empty, WrongBucket::Older, WrongBucket::Taken]));
+    let (swap, wrong) = (
+        mistakes.random_range(4 * SECOND..LOAD),
+        *pick(mistakes, &[WrongBucket::Empty, WrongBucket::Older, WrongBucket::Taken]),
+    );
     is_tiered.then(|| TieringKnobs {
         skips_uploaded: false,
         segment_bytes: *pick(rng, &[4_000, 30_000, 1 << 20]),
         memory_bytes: *pick(rng, &[8_000, 200_000, 16 << 20]),
         upload_ms: *pick(rng, &[500, 2_000, 5_000]),
-        local: *pick(rng, &[Retention::Ms(1_000), Retention::Ms(3_000), Retention::Bytes(0), Retention::Bytes(3_000)]),
+        local: *pick(
+            rng,
+            &[
+                Retention::Ms(1_000),
+                Retention::Ms(3_000),
+                Retention::Bytes(0),
+                Retention::Bytes(3_000),
+            ],
+        ),
         enabled_at: rng.random_ratio(1, 4).then(|| rng.random_range(SECOND..LOAD / 2)),
         latency: *pick(rng, &[2 * MS, 20 * MS, 100 * MS]),
         faults: *pick(rng, &[0, 2, 10, 20]),
-        outage: rng.random_bool(0.5).then(|| (outage, outage + rng.random_range(SECOND..10 * SECOND))),
+        outage: rng
+            .random_bool(0.5)
+            .then(|| (outage, outage + rng.random_range(SECOND..10 * SECOND))),
         lost_at: rng.random_ratio(2, 3).then(|| rng.random_range(2 * SECOND..LOAD)),
-        swap: mistakes.random_ratio(3, 4).then(|| (swap, swap + mistakes.random_range(4 * SECOND..10 * SECOND), wrong)),
+        swap: mistakes
+            .random_ratio(3, 4)
+            .then(|| (swap, swap + mistakes.random_range(4 * SECOND..10 * SECOND), wrong)),
         damaged_at: Some(mistakes.random_range(0..LOAD)),
         full_at: mistakes.random_bool(0.75).then(|| mistakes.random_range(4 * SECOND..LOAD)),
     })
 }
 
-/// A bucket fills up only if records expire by time, so half of the runs that plan that get such a retention.
+/// A bucket fills up only if records expire by time, so half of the runs that plan that get such a
+/// retention.
 pub(super) fn with_expiry(seed: u64, trim: Option<Trim>) -> Option<Trim> {
     let fills_up = tiering(seed).is_some_and(|knobs| knobs.full_at.is_some());
     if !fills_up || rng::stream(seed, "full bucket").random_bool(0.5) {
@@ -92,7 +107,8 @@ pub(super) fn with_expiry(seed: u64, trim: Option<Trim>) -> Option<Trim> {
 }
 
 impl TieringKnobs {
-    /// Whether the next segment that is committed is damaged. Otherwise it is the next manifest that is read.
+    /// Whether the next segment that is committed is damaged. Otherwise it is the next manifest
+    /// that is read.
     #[must_use]
     pub(crate) fn damages_segment(self) -> bool {
         self.damaged_at.is_some_and(|at| at % 2 == 0)
@@ -109,7 +125,10 @@ impl TieringKnobs {
             ("remote.log.manager.task.interval.ms", "1000".to_owned()),
             ("remote.log.manager.task.retry.backoff.ms", "100".to_owned()),
             ("remote.log.manager.task.retry.backoff.max.ms", "1000".to_owned()),
-            ("remote.list.offsets.request.timeout.ms", LIST_OFFSETS_TIMEOUT.as_millis().to_string()),
+            (
+                "remote.list.offsets.request.timeout.ms",
+                LIST_OFFSETS_TIMEOUT.as_millis().to_string(),
+            ),
         ]
     }
 }
@@ -121,6 +140,9 @@ impl Plan {
             Retention::Ms(ms) => ("local.retention.ms", ms.to_string()),
             Retention::Bytes(bytes) => ("local.retention.bytes", bytes.to_string()),
         };
-        self.tiering.into_iter().flat_map(|knobs| [("remote.storage.enable", "true".to_owned()), local(knobs)]).collect()
+        self.tiering
+            .into_iter()
+            .flat_map(|knobs| [("remote.storage.enable", "true".to_owned()), local(knobs)])
+            .collect()
     }
 }

@@ -24,8 +24,8 @@ impl Default for TopicKnobs {
 }
 
 impl TopicKnobs {
-    /// A node may lose its disk: whatever it acknowledged is on another one, and stays eligible there. Of a topic that allows unclean elections nothing is
-    /// promised.
+    /// A node may lose its disk: whatever it acknowledged is on another one, and stays eligible
+    /// there. Of a topic that allows unclean elections nothing is promised.
     pub(super) fn survive_a_wipe(&mut self) {
         self.replication = self.replication.max(2);
         if !self.unclean {
@@ -34,7 +34,8 @@ impl TopicKnobs {
     }
 }
 
-/// `count` topics on `nodes` nodes. The last one is that of producers of which nothing is promised: an unclean election may take from it.
+/// `count` topics on `nodes` nodes. The last one is that of producers of which nothing is promised:
+/// an unclean election may take from it.
 pub(super) fn topics(count: usize, nodes: u32, rng: &mut Rng) -> Vec<TopicKnobs> {
     let most = i16::try_from(nodes.min(5)).expect("few nodes");
     let mut all: Vec<TopicKnobs> = (0..count).map(|_| topic(most, rng)).collect();

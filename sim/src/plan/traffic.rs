@@ -1,12 +1,15 @@
-//! How much clients send. Faults are the same whatever it is, and a run's time goes into its records: light traffic tries several times as many faults in a
-//! second, and has what heavy traffic lacks, logs that rest and epochs without a record. Heavy traffic has long queues, and thousands of segments.
+//! How much clients send. Faults are the same whatever it is, and a run's time goes into its
+//! records: light traffic tries several times as many faults in a second, and has what heavy
+//! traffic lacks, logs that rest and epochs without a record. Heavy traffic has long queues, and
+//! thousands of segments.
 
 use super::current::Plan;
 use crate::random::Random as _;
 use clap::ValueEnum;
 use klamm_protocol::rng;
 
-/// Of so many seeds one has heavy traffic: a sweep spends about as long on it as on the others together.
+/// Of so many seeds one has heavy traffic: a sweep spends about as long on it as on the others
+/// together.
 const HEAVY_ONE_IN: u32 = 8;
 
 /// How much clients send.

@@ -9,7 +9,8 @@ use std::time::Duration;
 /// The transactions' input, which a processor copies to `OUTPUT`.
 pub(crate) const INPUT: &str = "txn-in";
 pub(crate) const OUTPUT: &str = "txn-out";
-/// Written in the same transactions as `INPUT`, with few keys. It is compacted or trimmed if the plan has that.
+/// Written in the same transactions as `INPUT`, with few keys. It is compacted or trimmed if the
+/// plan has that.
 pub(crate) const KEYED: &str = "txn-keyed";
 pub(crate) const SHARE_STATE: &str = "__share_group_state";
 
@@ -32,7 +33,8 @@ pub(crate) struct TransactionKnobs {
 }
 
 impl Plan {
-    /// A third of all plans have transactions. They follow from the seed, and go when the plan is shrunk to one reader.
+    /// A third of all plans have transactions. They follow from the seed, and go when the plan is
+    /// shrunk to one reader.
     pub(crate) fn transactions(&self) -> Option<TransactionKnobs> {
         let rng = &mut rng::stream(self.seed, "transactions");
         (self.readers > 1 && rng.random_ratio(2, 3)).then(|| TransactionKnobs {
@@ -46,24 +48,32 @@ impl Plan {
         })
     }
 
-    /// The topic of the transactional workload on which other clients may write, delete records and change configs.
+    /// The topic of the transactional workload on which other clients may write, delete records and
+    /// change configs.
     pub(crate) fn shared_topic(&self) -> Option<&'static str> {
         self.transactions().filter(|_| self.shares_topics).map(|_| KEYED)
     }
 
     /// Whether a share group reads the transactional topics.
     pub(crate) fn has_share_group(&self) -> bool {
-        self.transactions().is_some() && !self.has_small_limits() && rng::stream(self.seed, "share group").random_ratio(1, 3)
+        self.transactions().is_some()
+            && !self.has_small_limits()
+            && rng::stream(self.seed, "share group").random_ratio(1, 3)
     }
 
     /// Whether a streams group reads them.
     pub(crate) fn has_streams_group(&self) -> bool {
-        self.transactions().is_some() && !self.has_small_limits() && rng::stream(self.seed, "streams group").random_ratio(1, 3)
+        self.transactions().is_some()
+            && !self.has_small_limits()
+            && rng::stream(self.seed, "streams group").random_ratio(1, 3)
     }
 
     /// The topics that only a plan with transactions has.
     pub(crate) fn transaction_topics(&self) -> impl Iterator<Item = &'static str> + use<> {
-        let own = self.transactions().into_iter().flat_map(|_| [INPUT, OUTPUT, KEYED, klamm_protocol::topic::name::TRANSACTIONS_TOPIC]);
+        let own = self
+            .transactions()
+            .into_iter()
+            .flat_map(|_| [INPUT, OUTPUT, KEYED, klamm_protocol::topic::name::TRANSACTIONS_TOPIC]);
         own.chain(self.has_share_group().then_some(SHARE_STATE))
     }
 }

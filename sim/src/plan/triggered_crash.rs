@@ -8,7 +8,11 @@ use klamm_protocol::collections::SharedSort as _;
 use klamm_protocol::rng::Rng;
 
 /// In half of the runs one to four triggered crashes more.
-pub(super) fn with(mut faults: Vec<(u64, Fault)>, durability: Durability, rng: &mut Rng) -> Vec<(u64, Fault)> {
+pub(super) fn with(
+    mut faults: Vec<(u64, Fault)>,
+    durability: Durability,
+    rng: &mut Rng,
+) -> Vec<(u64, Fault)> {
     if rng.random_bool(0.5) {
         return faults;
     }
@@ -28,13 +32,21 @@ pub(super) fn with(mut faults: Vec<(u64, Fault)>, durability: Durability, rng: &
     faults
 }
 
-/// In page-cache mode one machine loses its power, and nothing else destroys a copy (KIP-966: fewer than `min.insync.replicas` lose data). In half of
-/// these runs all processes are killed just before.
+/// In page-cache mode one machine loses its power, and nothing else destroys a copy (KIP-966: fewer
+/// than `min.insync.replicas` lose data). In half of these runs all processes are killed just
+/// before.
 pub(super) fn losing_one(mut faults: Vec<(u64, Fault)>, rng: &mut Rng) -> Vec<(u64, Fault)> {
     faults.retain(|(_, fault)| !fault.takes_a_disk());
-    let (at, after, down) = (rng.random_range(4 * SECOND..LOAD - 2 * SECOND), rng.random_range(0..200), rng.random_range(MS..2 * SECOND));
+    let (at, after, down) = (
+        rng.random_range(4 * SECOND..LOAD - 2 * SECOND),
+        rng.random_range(0..200),
+        rng.random_range(MS..2 * SECOND),
+    );
     faults.push((at, Fault::PowerLoss { after, down }));
-    faults.extend(rng.random_bool(0.5).then_some((at - 1, Fault::KillMany { all: true, power: false, down: SECOND })));
+    faults.extend(
+        rng.random_bool(0.5)
+            .then_some((at - 1, Fault::KillMany { all: true, power: false, down: SECOND })),
+    );
     faults.shared_sort();
     faults
 }
@@ -43,8 +55,9 @@ pub(super) fn loses_power_after_kills(faults: &[(u64, Fault)]) -> bool {
     faults.windows(2).any(|pair| pair[1].1.takes_power() && pair[0].0 + 1 == pair[1].0)
 }
 
-/// In three of four of the other runs in which enough are in sync without it, the machine loses its power as its broker is about to be in sync again.
-/// Else the broker would be eligible, and leave the ELR by its next registration: then the question is void whatever it names.
+/// In three of four of the other runs in which enough are in sync without it, the machine loses its
+/// power as its broker is about to be in sync again. Else the broker would be eligible, and leave
+/// the ELR by its next registration: then the question is void whatever it names.
 pub(super) fn as_it_joins(faults: &mut [(u64, Fault)], topics: &[TopicKnobs], rng: &mut Rng) {
     let is_spared = |topic: &TopicKnobs| i32::from(topic.replication) > i32::from(topic.min_isr);
     if loses_power_after_kills(faults) || !topics.iter().any(is_spared) || rng.random_ratio(1, 4) {
@@ -52,7 +65,8 @@ pub(super) fn as_it_joins(faults: &mut [(u64, Fault)], topics: &[TopicKnobs], rn
     }
     for (_, fault) in faults {
         if let Fault::PowerLoss { .. } = fault {
-            let (away, down) = (rng.random_range(100 * MS..2 * SECOND), rng.random_range(MS..20 * MS));
+            let (away, down) =
+                (rng.random_range(100 * MS..2 * SECOND), rng.random_range(MS..20 * MS));
             *fault = Fault::RebootInProposal { away, down, is_lost: rng.random_bool(0.5) };
         }
     }
@@ -74,10 +88,15 @@ mod tests {
     fn the_machine_that_loses_its_power_as_it_joins_is_the_only_one_that_loses_anything() {
         let is_meant = |fault: &Fault| matches!(fault, Fault::RebootInProposal { .. });
         let plans = (0..400).map(|seed| Plan::general(seed).on(3));
-        let meant: Vec<Plan> = plans.filter(|plan| plan.faults.iter().any(|(_, fault)| is_meant(fault))).collect();
+        let meant: Vec<Plan> =
+            plans.filter(|plan| plan.faults.iter().any(|(_, fault)| is_meant(fault))).collect();
         assert!(meant.len() > 5, "{} of them", meant.len());
         for plan in meant {
-            let losses = plan.faults.iter().filter(|(_, fault)| fault.takes_power() || fault.takes_a_disk()).count();
+            let losses = plan
+                .faults
+                .iter()
+                .filter(|(_, fault)| fault.takes_power() || fault.takes_a_disk())
+                .count();
             assert_eq!((losses, plan.durability), (1, Durability::PageCache), "seed {}", plan.seed);
             assert!(plan.loses_a_copy() && plan.topics.iter().all(|topic| topic.min_isr > 1));
         }

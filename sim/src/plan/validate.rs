@@ -12,8 +12,16 @@ use std::ops::RangeInclusive;
 
 const DAY_NS: u64 = 86_400_000_000_000;
 
-fn within<T: PartialOrd + Display>(field: &str, value: T, range: RangeInclusive<T>) -> Result<(), String> {
-    if range.contains(&value) { Ok(()) } else { Err(format!("{field} is {value}, expected {} to {}", range.start(), range.end())) }
+fn within<T: PartialOrd + Display>(
+    field: &str,
+    value: T,
+    range: RangeInclusive<T>,
+) -> Result<(), String> {
+    if range.contains(&value) {
+        Ok(())
+    } else {
+        Err(format!("{field} is {value}, expected {} to {}", range.start(), range.end()))
+    }
 }
 
 impl Plan {
@@ -23,24 +31,42 @@ impl Plan {
     /// The first field that is out of range.
     pub fn validate(&self) -> Result<(), String> {
         within("`nodes`", self.nodes, 1..=NODES_MAX)?;
-        within("`controllers`", self.controllers, 0..=self.nodes - 1).map_err(|why| format!("{why}, fewer than `nodes`"))?;
-        let brokers = i16::try_from(self.nodes - self.controllers).expect("the number of nodes is limited");
+        within("`controllers`", self.controllers, 0..=self.nodes - 1)
+            .map_err(|why| format!("{why}, fewer than `nodes`"))?;
+        let brokers =
+            i16::try_from(self.nodes - self.controllers).expect("the number of nodes is limited");
         within("`replication`", self.replication, 1..=brokers)?;
         within("`min_isr`", self.min_isr, 1..=NODES_MAX)?;
         within("`disks`", self.disks as usize, 1..=LOG_DIRS.len())?;
         within("`keys`", self.keys, 1..=100)?;
-        within("the number of `topics`", self.topics.len(), self.keys.div_ceil(PARTITIONS) as usize..=100)?;
-        self.topics.iter().try_for_each(|topic| within("`topics.replication`", topic.replication, 1..=brokers))?;
+        within(
+            "the number of `topics`",
+            self.topics.len(),
+            self.keys.div_ceil(PARTITIONS) as usize..=100,
+        )?;
+        self.topics
+            .iter()
+            .try_for_each(|topic| within("`topics.replication`", topic.replication, 1..=brokers))?;
         within("the number of `producers`", self.producers.len(), 1..=100)?;
-        self.producers.iter().try_for_each(|producer| within("`producers.processes`", producer.processes, 1..=1_000))?;
-        self.producers.iter().try_for_each(|producer| within("`producers.acks`", producer.acks, -1..=1))?;
+        self.producers.iter().try_for_each(|producer| {
+            within("`producers.processes`", producer.processes, 1..=1_000)
+        })?;
+        self.producers
+            .iter()
+            .try_for_each(|producer| within("`producers.acks`", producer.acks, -1..=1))?;
         if self.producers.iter().any(|producer| producer.idempotent && producer.acks != -1) {
             return Err("`producers.acks` must be -1 if `producers.idempotent` is true".to_owned());
         }
-        self.producers
+        self.producers.iter().try_for_each(|it| {
+            within(
+                "`producers.request_timeout` in ns",
+                it.request_timeout.as_nanos(),
+                1_000_000..=DAY_NS.into(),
+            )
+        })?;
+        self.topics
             .iter()
-            .try_for_each(|it| within("`producers.request_timeout` in ns", it.request_timeout.as_nanos(), 1_000_000..=DAY_NS.into()))?;
-        self.topics.iter().try_for_each(|topic| within("`topics.min_isr`", topic.min_isr, 1..=i16::MAX))?;
+            .try_for_each(|topic| within("`topics.min_isr`", topic.min_isr, 1..=i16::MAX))?;
         within("`readers`", self.readers, 0..=10)?;
         within("`delay[1]`", self.delay.1, 0..=DAY_NS)?;
         within("`delay[0]`", self.delay.0, 0..=self.delay.1)?;
@@ -51,20 +77,30 @@ impl Plan {
         within("`index_run`", self.index_run, 1..=1 << 20)?;
         within("`session_ms`", self.session_ms, 4..=3_600_000)?;
         within("`lag_ms`", self.lag_ms, 1..=3_600_000)?;
-        self.quorum.iter().try_for_each(|quorum| within("`quorum.first`", quorum.first, 1..=NODES_MAX))?;
-        self.tiering.iter().try_for_each(|knobs| within("`tiering.faults`", knobs.faults, 0..=100))?;
-        self.tiering.iter().try_for_each(|knobs| within("`tiering.latency`", knobs.latency, 0..=DAY_NS))?;
+        self.quorum
+            .iter()
+            .try_for_each(|quorum| within("`quorum.first`", quorum.first, 1..=NODES_MAX))?;
+        self.tiering
+            .iter()
+            .try_for_each(|knobs| within("`tiering.faults`", knobs.faults, 0..=100))?;
+        self.tiering
+            .iter()
+            .try_for_each(|knobs| within("`tiering.latency`", knobs.latency, 0..=DAY_NS))?;
         for (at, fault) in &self.faults {
             within("the time of a fault", *at, 0..=DAY_NS)?;
             within("the duration of a fault", fault.lasts().unwrap_or(0), 0..=DAY_NS)?;
             if let Fault::DelayMessage { api, .. } = fault {
-                ApiKey::from_number(*api).ok_or_else(|| format!("`delay-message.api` is {api}, expected an API key"))?;
+                ApiKey::from_number(*api)
+                    .ok_or_else(|| format!("`delay-message.api` is {api}, expected an API key"))?;
             }
             if let Fault::Rot { node, .. } = fault {
                 within("`rot.node`", *node, 1..=self.nodes)?;
             }
         }
-        let fixed = properties(self, self.nodes).into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
+        let fixed = properties(self, self.nodes)
+            .into_iter()
+            .map(|(name, value)| (name.to_owned(), value))
+            .collect();
         BrokerConfig::new(BrokerId(1), CLUSTER, Vec::new(), Vec::new(), fixed)
             .map(drop)
             .map_err(|why| format!("it sets an invalid property: {why}"))
@@ -77,9 +113,21 @@ mod tests {
 
     #[test]
     fn every_generated_plan_is_valid_and_an_impossible_one_names_its_field() {
-        (0..300).for_each(|seed| assert_eq!(Plan::general(seed).on([0, 0, 100][seed as usize % 3]).validate(), Ok(()), "seed {seed}"));
+        (0..300).for_each(|seed| {
+            assert_eq!(
+                Plan::general(seed).on([0, 0, 100][seed as usize % 3]).validate(),
+                Ok(()),
+                "seed {seed}"
+            )
+        });
         let plan = Plan::plain(0, 3);
-        assert_eq!(Plan { nodes: 0, ..plan.clone() }.validate().unwrap_err(), "`nodes` is 0, expected 1 to 1000");
-        assert_eq!(Plan { replication: 4, ..plan }.validate().unwrap_err(), "`replication` is 4, expected 1 to 3");
+        assert_eq!(
+            Plan { nodes: 0, ..plan.clone() }.validate().unwrap_err(),
+            "`nodes` is 0, expected 1 to 1000"
+        );
+        assert_eq!(
+            Plan { replication: 4, ..plan }.validate().unwrap_err(),
+            "`replication` is 4, expected 1 to 3"
+        );
     }
 }

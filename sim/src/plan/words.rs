@@ -1,4 +1,5 @@
-//! How the parts of a plan that are not the simulator's own are written on a tape: by the names that Kafka gives them, and times in nanoseconds.
+//! How the parts of a plan that are not the simulator's own are written on a tape: by the names
+//! that Kafka gives them, and times in nanoseconds.
 
 /// Writes the values of a type by their names.
 macro_rules! by_name {
@@ -51,9 +52,14 @@ pub(crate) mod assignors {
         all.iter().map(|assignor| assignor.name()).collect::<Vec<_>>().serialize(to)
     }
 
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Assignor>, D::Error> {
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
+        from: D,
+    ) -> Result<Vec<Assignor>, D::Error> {
         let names = Vec::<String>::deserialize(from)?;
-        let named = |name: &String| Assignor::named(name).ok_or_else(|| D::Error::custom(format!("unknown assignor `{name}`")));
+        let named = |name: &String| {
+            Assignor::named(name)
+                .ok_or_else(|| D::Error::custom(format!("unknown assignor `{name}`")))
+        };
         names.iter().map(named).collect()
     }
 }
@@ -77,11 +83,16 @@ pub(crate) mod maybe_ns {
     use serde::{Deserialize as _, Deserializer, Serialize as _, Serializer};
     use std::time::Duration;
 
-    pub(crate) fn serialize<S: Serializer>(value: &Option<Duration>, to: S) -> Result<S::Ok, S::Error> {
+    pub(crate) fn serialize<S: Serializer>(
+        value: &Option<Duration>,
+        to: S,
+    ) -> Result<S::Ok, S::Error> {
         value.map(|value| u64::try_from(value.as_nanos()).unwrap_or(u64::MAX)).serialize(to)
     }
 
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Duration>, D::Error> {
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
+        from: D,
+    ) -> Result<Option<Duration>, D::Error> {
         Ok(Option::<u64>::deserialize(from)?.map(Duration::from_nanos))
     }
 }

@@ -1,4 +1,5 @@
-//! What clients did: each operation from its beginning to its end, in lanes, so that no two of one lane overlap.
+//! What clients did: each operation from its beginning to its end, in lanes, so that no two of one
+//! lane overlap.
 
 use klamm_checker::history::{Action, History, Mop, Op, Process, Stage};
 use klamm_protocol::collections::{SharedSort as _, SortedMap};
@@ -38,7 +39,8 @@ pub(super) struct Deeds {
 }
 
 impl Deeds {
-    /// Of the history of clients, and of that of clients whose sends may be lost or doubled. `members` read in groups.
+    /// Of the history of clients, and of that of clients whose sends may be lost or doubled.
+    /// `members` read in groups.
     pub(super) fn of(histories: &[History], members: &BTreeSet<Process>) -> Self {
         let mut deeds = Self::default();
         for (number, history) in histories.iter().enumerate() {
@@ -60,14 +62,16 @@ impl Deeds {
         deeds
     }
 
-    /// A process of which an outcome is unknown goes on as another one: whoever begins when another one has ended takes its lane.
+    /// A process of which an outcome is unknown goes on as another one: whoever begins when another
+    /// one has ended takes its lane.
     fn add(&mut self, deeds: Vec<Deed>, kinds: &SortedMap<u32, &'static str>) {
         let mut spans: SortedMap<u32, (u64, u64)> = SortedMap::new();
         for deed in &deeds {
             let span = spans.entry(deed.process).or_insert((deed.from, deed.from));
             span.1 = span.1.max(deed.until.unwrap_or(deed.from));
         }
-        let mut by_time: Vec<(u64, u64, u32)> = spans.into_iter().map(|(process, (from, until))| (from, until, process)).collect();
+        let mut by_time: Vec<(u64, u64, u32)> =
+            spans.into_iter().map(|(process, (from, until))| (from, until, process)).collect();
         by_time.shared_sort();
         let mut taken: SortedMap<&str, Vec<(usize, u64)>> = SortedMap::new();
         let mut lane_of: SortedMap<u32, usize> = SortedMap::new();
@@ -83,7 +87,8 @@ impl Deeds {
             lanes[at].1 = until.max(from + 1);
             lane_of.insert(process, lanes[at].0);
         }
-        self.all.extend(deeds.into_iter().map(|deed| Deed { lane: lane_of[&deed.process], ..deed }));
+        self.all
+            .extend(deeds.into_iter().map(|deed| Deed { lane: lane_of[&deed.process], ..deed }));
     }
 }
 
@@ -103,7 +108,16 @@ fn paired(history: &History) -> Vec<Deed> {
 
 fn begun(process: u32, op: &Op) -> Deed {
     let (touched, text) = touched_by(&op.action);
-    Deed { lane: 0, process, from: op.time, until: None, what: op.action.name().to_owned(), stage: None, touched, text }
+    Deed {
+        lane: 0,
+        process,
+        from: op.time,
+        until: None,
+        what: op.action.name().to_owned(),
+        stage: None,
+        touched,
+        text,
+    }
 }
 
 impl Deed {
@@ -111,7 +125,8 @@ impl Deed {
         (self.until, self.stage) = (Some(op.time), Some(op.stage));
         (self.touched, self.text) = touched_by(&op.action);
         if let Some(error) = &op.error {
-            self.text = format!("{}{}{error}", self.text, if self.text.is_empty() { "" } else { ": " });
+            self.text =
+                format!("{}{}{error}", self.text, if self.text.is_empty() { "" } else { ": " });
         }
     }
 
@@ -123,10 +138,16 @@ impl Deed {
 
 fn touched_by(action: &Action) -> (Vec<Touched>, String) {
     let keys = match action {
-        Action::Assign { keys, .. } | Action::Subscribe { keys } => keys.iter().map(|key| key.0).collect(),
-        Action::Micro { .. } | Action::Crash | Action::DebugTopicPartitions { .. } | Action::Other { .. } => Vec::new(),
+        Action::Assign { keys, .. } | Action::Subscribe { keys } => {
+            keys.iter().map(|key| key.0).collect()
+        }
+        Action::Micro { .. }
+        | Action::Crash
+        | Action::DebugTopicPartitions { .. }
+        | Action::Other { .. } => Vec::new(),
     };
-    let mut touched: Vec<Touched> = keys.into_iter().map(|key| Touched { key, first: -1, last: -1, count: 0 }).collect();
+    let mut touched: Vec<Touched> =
+        keys.into_iter().map(|key| Touched { key, first: -1, last: -1, count: 0 }).collect();
     let mut text = String::new();
     for mop in action.mops() {
         match mop {
@@ -137,8 +158,9 @@ fn touched_by(action: &Action) -> (Vec<Touched>, String) {
             }
             Mop::Poll(Some(polled)) => {
                 for (key, records) in polled {
-                    let offset =
-                        |record: Option<&klamm_checker::history::Record>| record.and_then(|record| record.offset).map_or(-1, |at| at.0);
+                    let offset = |record: Option<&klamm_checker::history::Record>| {
+                        record.and_then(|record| record.offset).map_or(-1, |at| at.0)
+                    };
                     touched.push(Touched {
                         key: key.0,
                         first: offset(records.first()),
@@ -169,7 +191,8 @@ mod tests {
         recorder.complete(5, three, Completion::ok(Action::sent(Key(0), Offset(7), Value(3))));
         let deeds = Deeds::of(&[recorder.finish()], &[].into());
         assert_eq!(deeds.lanes, ["producer 1", "producer 2"]);
-        let lanes: Vec<(u32, usize)> = deeds.all.iter().map(|deed| (deed.process, deed.lane)).collect();
+        let lanes: Vec<(u32, usize)> =
+            deeds.all.iter().map(|deed| (deed.process, deed.lane)).collect();
         assert_eq!(lanes, [(0, 0), (1, 1), (2, 0)]);
         assert_eq!((deeds.all[1].stage, deeds.all[1].until), (None, None), "it is still open");
         assert_eq!(deeds.all[2].touched[0].first, 7);

@@ -31,16 +31,29 @@ pub(super) struct Finding {
 
 impl Finding {
     pub(super) fn of(recording: &Recording, told: &Told) -> Option<Self> {
-        // What the runner or the oracle found ended the run; a client may have found something before.
+        // What the runner or the oracle found ended the run; a client may have found something
+        // before.
         if let Some((at, what)) = recording.complaint.clone() {
-            return Some(Self { at, partition: track_in(recording, &what), node: number_behind(&what, "node "), what });
+            return Some(Self {
+                at,
+                partition: track_in(recording, &what),
+                node: number_behind(&what, "node "),
+                what,
+            });
         }
         let what = told.violations.first()?.clone();
-        let shown = told.witness.as_ref().and_then(|witness| witness.ops.iter().map(|op| op.time).max());
+        let shown =
+            told.witness.as_ref().and_then(|witness| witness.ops.iter().map(|op| op.time).max());
         let key = told.witness.as_ref().and_then(|witness| witness.key);
-        let partition = key.and_then(|key| track_of_key(recording, key)).or_else(|| track_in(recording, &what));
+        let partition =
+            key.and_then(|key| track_of_key(recording, key)).or_else(|| track_in(recording, &what));
         // A violation ends its run, but for those that only the whole history shows.
-        Some(Self { at: shown.unwrap_or(recording.now.max(told.virtual_ns)), partition, node: number_behind(&what, "node "), what })
+        Some(Self {
+            at: shown.unwrap_or(recording.now.max(told.virtual_ns)),
+            partition,
+            node: number_behind(&what, "node "),
+            what,
+        })
     }
 }
 
@@ -52,11 +65,18 @@ pub(super) fn track_of_key(recording: &Recording, key: Key) -> Option<usize> {
 
 /// The first partition that a text names, in whichever way.
 fn track_in(recording: &Recording, text: &str) -> Option<usize> {
-    let named = |number: &usize| place_of(text, recording.tracks[*number].name.split(' ').next().unwrap_or_default());
-    let first =
-        (0..recording.tracks.len()).filter(|number| named(number).is_some()).min_by_key(|number| (named(number), usize::MAX - number));
+    let named = |number: &usize| {
+        place_of(text, recording.tracks[*number].name.split(' ').next().unwrap_or_default())
+    };
+    let first = (0..recording.tracks.len())
+        .filter(|number| named(number).is_some())
+        .min_by_key(|number| (named(number), usize::MAX - number));
     let by_word = || {
-        let words = [("idempotent producer", "sequences-0"), ("metadata", "__cluster_metadata-0"), ("quorum", "__cluster_metadata-0")];
+        let words = [
+            ("idempotent producer", "sequences-0"),
+            ("metadata", "__cluster_metadata-0"),
+            ("quorum", "__cluster_metadata-0"),
+        ];
         let (_, name) = words.iter().find(|(word, _)| text.contains(word))?;
         recording.tracks.iter().rposition(|track| track.name == *name)
     };
@@ -67,7 +87,8 @@ fn track_in(recording: &Recording, text: &str) -> Option<usize> {
 fn place_of(text: &str, name: &str) -> Option<usize> {
     let is_part = |letter: char| letter.is_alphanumeric() || letter == '_' || letter == '-';
     let stands_alone = |at: &usize| {
-        let (before, behind) = (text[..*at].chars().next_back(), text[at + name.len()..].chars().next());
+        let (before, behind) =
+            (text[..*at].chars().next_back(), text[at + name.len()..].chars().next());
         !before.is_some_and(is_part) && !behind.is_some_and(is_part)
     };
     text.match_indices(name).map(|(at, _)| at).find(stands_alone)

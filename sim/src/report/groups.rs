@@ -1,13 +1,18 @@
-//! What members of groups and their coordinators say to each other, in words: each line begins with the group's name.
+//! What members of groups and their coordinators say to each other, in words: each line begins with
+//! the group's name.
 
 use super::recording::Recording;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{PartitionIndex, Uuid};
-use klamm_protocol::wire::api::consumer_group_heartbeat::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, TopicPartitions};
+use klamm_protocol::wire::api::consumer_group_heartbeat::{
+    ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, TopicPartitions,
+};
 use klamm_protocol::wire::api::join_group::{JoinGroupRequest, JoinGroupResponse};
 use klamm_protocol::wire::api::offset_commit::OffsetCommitRequest;
 use klamm_protocol::wire::api::sync_group::{SyncGroupRequest, SyncGroupResponse};
-use klamm_protocol::wire::records::consumer::{ConsumerProtocolAssignment, ConsumerProtocolSubscription, TopicPartition};
+use klamm_protocol::wire::records::consumer::{
+    ConsumerProtocolAssignment, ConsumerProtocolSubscription, TopicPartition,
+};
 use klamm_protocol::{Request, Response};
 
 impl Recording {
@@ -17,10 +22,17 @@ impl Recording {
         match body {
             Request::JoinGroup(join) => joins(join),
             Request::SyncGroup(sync) => syncs(sync),
-            Request::Heartbeat(beat) => format!("{}: heartbeat from {}, generation {}", beat.group_id, beat.member_id, beat.generation_id),
+            Request::Heartbeat(beat) => format!(
+                "{}: heartbeat from {}, generation {}",
+                beat.group_id, beat.member_id, beat.generation_id
+            ),
             Request::LeaveGroup(leave) => {
-                let members = leave.members.iter().map(|member| member.group_instance_id.as_deref().unwrap_or(&member.member_id));
-                let named = Some(&*leave.member_id).filter(|id| !id.is_empty()).into_iter().chain(members);
+                let members = leave
+                    .members
+                    .iter()
+                    .map(|member| member.group_instance_id.as_deref().unwrap_or(&member.member_id));
+                let named =
+                    Some(&*leave.member_id).filter(|id| !id.is_empty()).into_iter().chain(members);
                 format!("{}: {} leaving", leave.group_id, named.collect::<Vec<_>>().join(" "))
             }
             Request::ConsumerGroupHeartbeat(beat) => self.beats(beat),
@@ -48,7 +60,11 @@ impl Recording {
             ..0 => "leaves".to_owned(),
             epoch => format!("sends a heartbeat in epoch {epoch}"),
         };
-        let has = beat.topic_partitions.as_deref().map(|parts| format!(", owns {}", self.named(parts))).unwrap_or_default();
+        let has = beat
+            .topic_partitions
+            .as_deref()
+            .map(|parts| format!(", owns {}", self.named(parts)))
+            .unwrap_or_default();
         format!("{}: {who} {does}{has}", beat.group_id)
     }
 
@@ -56,7 +72,10 @@ impl Recording {
         if !beaten.error_code.is_none() {
             return beaten.error_code.name().to_owned();
         }
-        let reads = beaten.assignment.as_ref().map(|assignment| format!(", assigned {}", self.named(&assignment.topic_partitions)));
+        let reads = beaten
+            .assignment
+            .as_ref()
+            .map(|assignment| format!(", assigned {}", self.named(&assignment.topic_partitions)));
         let who = beaten.member_id.as_deref().unwrap_or_default();
         format!("{who} is in epoch {}{}", beaten.member_epoch, reads.unwrap_or_default())
     }
@@ -66,15 +85,27 @@ impl Recording {
             Some(number) => self.tracks[usize::from(number)].name.clone(),
             None => format!("{topic}-{index}"),
         };
-        list(topics.iter().flat_map(|topic| topic.partitions.iter().map(move |index| name(topic.topic_id, *index))))
+        list(topics.iter().flat_map(|topic| {
+            topic.partitions.iter().map(move |index| name(topic.topic_id, *index))
+        }))
     }
 }
 
 fn joins(join: &JoinGroupRequest) -> String {
-    let who = join.group_instance_id.iter().chain([&join.member_id]).find(|name| !name.is_empty()).map_or("a new member", |name| &**name);
-    let said = join.protocols.iter().find_map(|protocol| ConsumerProtocolSubscription::decode(protocol.metadata.clone()).ok());
+    let who = join
+        .group_instance_id
+        .iter()
+        .chain([&join.member_id])
+        .find(|name| !name.is_empty())
+        .map_or("a new member", |name| &**name);
+    let said = join
+        .protocols
+        .iter()
+        .find_map(|protocol| ConsumerProtocolSubscription::decode(protocol.metadata.clone()).ok());
     let has = said.filter(|said| !said.owned_partitions.is_empty());
-    let has = has.map(|said| format!(", owns {} since generation {}", flat(&said.owned_partitions), said.generation_id));
+    let has = has.map(|said| {
+        format!(", owns {} since generation {}", flat(&said.owned_partitions), said.generation_id)
+    });
     format!("{}: {who} joins{}", join.group_id, has.unwrap_or_default())
 }
 
@@ -83,18 +114,34 @@ fn is_in(joined: &JoinGroupResponse) -> String {
     if !joined.error_code.is_none() {
         return format!("{} {id}", joined.error_code.name());
     }
-    let leads = if joined.leader == *id { format!(", leader of {} members", joined.members.len()) } else { String::new() };
-    format!("{id} joined generation {} with protocol {}{leads}", joined.generation_id, joined.protocol_name.as_deref().unwrap_or_default())
+    let leads = if joined.leader == *id {
+        format!(", leader of {} members", joined.members.len())
+    } else {
+        String::new()
+    };
+    format!(
+        "{id} joined generation {} with protocol {}{leads}",
+        joined.generation_id,
+        joined.protocol_name.as_deref().unwrap_or_default()
+    )
 }
 
 fn syncs(sync: &SyncGroupRequest) -> String {
     let share = |(member, assignment): (&String, &bytes::Bytes)| {
-        let parts = ConsumerProtocolAssignment::decode(assignment.clone()).map(|read| flat(&read.assigned_partitions));
+        let parts = ConsumerProtocolAssignment::decode(assignment.clone())
+            .map(|read| flat(&read.assigned_partitions));
         format!("; assigns {member} {}", parts.unwrap_or_default())
     };
-    let shares = sync.assignments.iter().map(|one| share((&one.member_id, &one.assignment))).collect::<String>();
+    let shares = sync
+        .assignments
+        .iter()
+        .map(|one| share((&one.member_id, &one.assignment)))
+        .collect::<String>();
     let who = sync.group_instance_id.as_deref().unwrap_or(&sync.member_id);
-    format!("{}: {who} requests its assignment for generation {}{shares}", sync.group_id, sync.generation_id)
+    format!(
+        "{}: {who} requests its assignment for generation {}{shares}",
+        sync.group_id, sync.generation_id
+    )
 }
 
 fn is_to_read(synced: &SyncGroupResponse) -> String {
@@ -107,14 +154,18 @@ fn is_to_read(synced: &SyncGroupResponse) -> String {
 
 fn commits(commit: &OffsetCommitRequest) -> String {
     let offsets = commit.topics.iter().flat_map(|topic| {
-        topic.partitions.iter().map(move |part| format!("{}-{} at {}", topic.name, part.partition_index, part.committed_offset))
+        topic.partitions.iter().map(move |part| {
+            format!("{}-{} at {}", topic.name, part.partition_index, part.committed_offset)
+        })
     });
     let (who, epoch) = (&commit.member_id, commit.generation_id_or_member_epoch);
     format!("{}: {who} in generation or epoch {epoch} commits {}", commit.group_id, list(offsets))
 }
 
 fn flat(topics: &[TopicPartition]) -> String {
-    list(topics.iter().flat_map(|topic| topic.partitions.iter().map(move |index| format!("{}-{index}", topic.topic))))
+    list(topics.iter().flat_map(|topic| {
+        topic.partitions.iter().map(move |index| format!("{}-{index}", topic.topic))
+    }))
 }
 
 fn list(names: impl Iterator<Item = String>) -> String {

@@ -79,17 +79,37 @@ impl Messages {
 
 impl Recording {
     /// A request leaves for a node.
-    pub(crate) fn asks(&mut self, at: u64, link: LinkId, (from, to): (End, End), header: &RequestHeader, body: &Request) {
+    pub(crate) fn asks(
+        &mut self,
+        at: u64,
+        link: LinkId,
+        (from, to): (End, End),
+        header: &RequestHeader,
+        body: &Request,
+    ) {
         let (parts, text) = self.words_of_request(body);
         let api = header.api.name();
-        self.messages.send((link, true), Message { sent: at, came: None, from, to, api, is_answer: false, parts, text });
+        self.messages.send(
+            (link, true),
+            Message { sent: at, came: None, from, to, api, is_answer: false, parts, text },
+        );
     }
 
     /// An answer leaves a node.
-    pub(crate) fn answers(&mut self, at: u64, link: LinkId, (from, to): (End, End), version: Option<i16>, body: &Response) {
+    pub(crate) fn answers(
+        &mut self,
+        at: u64,
+        link: LinkId,
+        (from, to): (End, End),
+        version: Option<i16>,
+        body: &Response,
+    ) {
         let (parts, text) = self.words_of_response(version, body);
         let api = body.api().name();
-        self.messages.send((link, false), Message { sent: at, came: None, from, to, api, is_answer: true, parts, text });
+        self.messages.send(
+            (link, false),
+            Message { sent: at, came: None, from, to, api, is_answer: true, parts, text },
+        );
     }
 
     /// The oldest message on that way is taken in.
@@ -102,7 +122,10 @@ impl Recording {
         self.messages.lose(link);
     }
 
-    #[expect(clippy::wildcard_enum_match_arm, reason = "of all APIs, those that say something of replication")]
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "of all APIs, those that say something of replication"
+    )]
     fn words_of_request(&self, body: &Request) -> (Vec<(u16, String)>, String) {
         match body {
             Request::Fetch(fetch) => (self.fetch(fetch), String::new()),
@@ -112,7 +135,10 @@ impl Recording {
                 let asked = vote.topics.iter().flat_map(|topic| &topic.partitions).next();
                 let words = asked.map(|asked| {
                     let pre = if asked.pre_vote { "pre-vote" } else { "vote" };
-                    format!("{pre} for node {} in epoch {}, log end offset {}", asked.replica_id, asked.replica_epoch, asked.last_offset)
+                    format!(
+                        "{pre} for node {} in epoch {}, log end offset {}",
+                        asked.replica_id, asked.replica_epoch, asked.last_offset
+                    )
                 });
                 (Vec::new(), words.unwrap_or_default())
             }
@@ -121,7 +147,12 @@ impl Recording {
                 (
                     Vec::new(),
                     begun
-                        .map(|begun| format!("node {} is the leader in epoch {}", begun.leader_id, begun.leader_epoch))
+                        .map(|begun| {
+                            format!(
+                                "node {} is the leader in epoch {}",
+                                begun.leader_id, begun.leader_epoch
+                            )
+                        })
                         .unwrap_or_default(),
                 )
             }
@@ -133,81 +164,138 @@ impl Recording {
         }
     }
 
-    #[expect(clippy::wildcard_enum_match_arm, reason = "of all APIs, those that say something of replication")]
-    fn words_of_response(&self, version: Option<i16>, body: &Response) -> (Vec<(u16, String)>, String) {
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "of all APIs, those that say something of replication"
+    )]
+    fn words_of_response(
+        &self,
+        version: Option<i16>,
+        body: &Response,
+    ) -> (Vec<(u16, String)>, String) {
         match body {
             Response::Fetch(fetch) => (self.fetched(fetch), of_code(fetch.error_code)),
             Response::Produce(produce) => (self.produced(produce), String::new()),
-            Response::AlterPartition(altered) => (self.partition_altered(altered), of_code(altered.error_code)),
+            Response::AlterPartition(altered) => {
+                (self.partition_altered(altered), of_code(altered.error_code))
+            }
             Response::Vote(vote) => {
                 let answered = vote.topics.iter().flat_map(|topic| &topic.partitions).next();
-                let words = answered
-                    .map(|answer| format!("{}, epoch {}", if answer.vote_granted { "granted" } else { "refused" }, answer.leader_epoch));
+                let words = answered.map(|answer| {
+                    format!(
+                        "{}, epoch {}",
+                        if answer.vote_granted { "granted" } else { "refused" },
+                        answer.leader_epoch
+                    )
+                });
                 (Vec::new(), words.unwrap_or_else(|| of_code(vote.error_code)))
             }
             Response::BrokerHeartbeat(beat) => (Vec::new(), of_code(beat.error_code)),
             other => {
                 let error = || version.map(|version| of_code(first_error(version, other)));
-                (Vec::new(), Some(self.told_by_group(other)).filter(|text| !text.is_empty()).or_else(error).unwrap_or_default())
+                (
+                    Vec::new(),
+                    Some(self.told_by_group(other))
+                        .filter(|text| !text.is_empty())
+                        .or_else(error)
+                        .unwrap_or_default(),
+                )
             }
         }
     }
 
     fn fetch(&self, fetch: &FetchRequest) -> Vec<(u16, String)> {
-        let all = fetch.topics.iter().flat_map(|topic| topic.partitions.iter().map(move |asked| (topic, asked)));
+        let all = fetch
+            .topics
+            .iter()
+            .flat_map(|topic| topic.partitions.iter().map(move |asked| (topic, asked)));
         let words = all.filter_map(|(topic, asked)| {
             let number = self.number_of(topic.topic_id, &topic.topic, asked.partition)?;
-            Some((number, format!("from offset {}, epoch {}", asked.fetch_offset, asked.current_leader_epoch)))
+            Some((
+                number,
+                format!("from offset {}, epoch {}", asked.fetch_offset, asked.current_leader_epoch),
+            ))
         });
         words.take(NAMED_MAX).collect()
     }
 
     fn fetched(&self, fetch: &FetchResponse) -> Vec<(u16, String)> {
-        let all = fetch.responses.iter().flat_map(|topic| topic.partitions.iter().map(move |answer| (topic, answer)));
+        let all = fetch
+            .responses
+            .iter()
+            .flat_map(|topic| topic.partitions.iter().map(move |answer| (topic, answer)));
         let words = all.filter_map(|(topic, answer)| {
-            Some((self.number_of(topic.topic_id, &topic.topic, answer.partition_index)?, of_fetched(answer)))
+            Some((
+                self.number_of(topic.topic_id, &topic.topic, answer.partition_index)?,
+                of_fetched(answer),
+            ))
         });
         words.take(NAMED_MAX).collect()
     }
 
     fn produce(&self, produce: &ProduceRequest) -> Vec<(u16, String)> {
-        let all = produce.topic_data.iter().flat_map(|topic| topic.partition_data.iter().map(move |data| (topic, data)));
+        let all = produce
+            .topic_data
+            .iter()
+            .flat_map(|topic| topic.partition_data.iter().map(move |data| (topic, data)));
         let words = all.filter_map(|(topic, data)| {
             let bytes = data.records.as_ref().map_or(0, klamm_protocol::wire::Records::len);
-            Some((self.number_of(topic.topic_id, &topic.name, data.index)?, format!("{bytes} bytes")))
+            Some((
+                self.number_of(topic.topic_id, &topic.name, data.index)?,
+                format!("{bytes} bytes"),
+            ))
         });
         words.take(NAMED_MAX).collect()
     }
 
     fn produced(&self, produce: &ProduceResponse) -> Vec<(u16, String)> {
-        let all = produce.responses.iter().flat_map(|topic| topic.partition_responses.iter().map(move |answer| (topic, answer)));
+        let all = produce
+            .responses
+            .iter()
+            .flat_map(|topic| topic.partition_responses.iter().map(move |answer| (topic, answer)));
         let words = all.filter_map(|(topic, answer)| {
-            let text = if answer.error_code.is_none() { format!("at offset {}", answer.base_offset) } else { of_code(answer.error_code) };
+            let text = if answer.error_code.is_none() {
+                format!("at offset {}", answer.base_offset)
+            } else {
+                of_code(answer.error_code)
+            };
             Some((self.number_of(topic.topic_id, &topic.name, answer.index)?, text))
         });
         words.take(NAMED_MAX).collect()
     }
 
     fn alter_partition(&self, asked: &AlterPartitionRequest) -> Vec<(u16, String)> {
-        let all = asked.topics.iter().flat_map(|topic| topic.partitions.iter().map(move |asked| (topic, asked)));
+        let all = asked
+            .topics
+            .iter()
+            .flat_map(|topic| topic.partitions.iter().map(move |asked| (topic, asked)));
         let words = all.filter_map(|(topic, asked)| {
             let new: Vec<i32> = match asked.new_isr_with_epochs.as_slice() {
                 [] => asked.new_isr.iter().map(|id| id.0).collect(),
                 named => named.iter().map(|state| state.broker_id.0).collect(),
             };
-            let text =
-                format!("proposes ISR {}, leader epoch {}, partition epoch {}", show::list(new), asked.leader_epoch, asked.partition_epoch);
+            let text = format!(
+                "proposes ISR {}, leader epoch {}, partition epoch {}",
+                show::list(new),
+                asked.leader_epoch,
+                asked.partition_epoch
+            );
             Some((self.number_of(topic.topic_id, "", asked.partition_index)?, text))
         });
         words.take(NAMED_MAX).collect()
     }
 
     fn partition_altered(&self, altered: &AlterPartitionResponse) -> Vec<(u16, String)> {
-        let all = altered.topics.iter().flat_map(|topic| topic.partitions.iter().map(move |answer| (topic, answer)));
+        let all = altered
+            .topics
+            .iter()
+            .flat_map(|topic| topic.partitions.iter().map(move |answer| (topic, answer)));
         let words = all.filter_map(|(topic, answer)| {
             let isr: Vec<i32> = answer.isr.iter().map(|id| id.0).collect();
-            let granted = format!("ISR {}, partition epoch {}", show::list(isr), answer.partition_epoch);
-            let text = if answer.error_code.is_none() { granted } else { of_code(answer.error_code) };
+            let granted =
+                format!("ISR {}, partition epoch {}", show::list(isr), answer.partition_epoch);
+            let text =
+                if answer.error_code.is_none() { granted } else { of_code(answer.error_code) };
             Some((self.number_of(topic.topic_id, "", answer.partition_index)?, text))
         });
         words.take(NAMED_MAX).collect()
@@ -225,7 +313,10 @@ fn of_fetched(answer: &PartitionData) -> String {
     let bytes = answer.records.as_ref().map_or(0, klamm_protocol::wire::Records::len);
     let diverging = &answer.diverging_epoch;
     if diverging.epoch.0 >= 0 {
-        return format!("diverging epoch {} ends at offset {}", diverging.epoch, diverging.end_offset);
+        return format!(
+            "diverging epoch {} ends at offset {}",
+            diverging.epoch, diverging.end_offset
+        );
     }
     format!("{bytes} bytes, high watermark {}", answer.high_watermark)
 }

@@ -1,7 +1,9 @@
-//! The report of one run, for whoever wants to see what went wrong: one HTML file that needs nothing else, or the same as text.
+//! The report of one run, for whoever wants to see what went wrong: one HTML file that needs
+//! nothing else, or the same as text.
 //!
-//! While a run goes, a [`Recorder`] keeps what happens; it never decides anything, and a run with it is the same as one without. What it kept becomes a
-//! [`Sheet`], thinned to what a page can hold, and that is written down.
+//! While a run goes, a [`Recorder`] keeps what happens; it never decides anything, and a run with
+//! it is the same as one without. What it kept becomes a [`Sheet`], thinned to what a page can
+//! hold, and that is written down.
 
 mod deeds;
 mod finding;
@@ -48,7 +50,11 @@ impl Recorder {
     /// What became of the run, in the form of a page: all there is, even if it ended in a panic.
     #[must_use]
     pub fn sheet(&self, told: Told) -> Sheet {
-        let mut recording = self.0.as_ref().map(|recording| std::mem::take(&mut *recording.borrow_mut())).unwrap_or_default();
+        let mut recording = self
+            .0
+            .as_ref()
+            .map(|recording| std::mem::take(&mut *recording.borrow_mut()))
+            .unwrap_or_default();
         recording.keep_histories();
         Sheet::of(recording, told)
     }

@@ -47,7 +47,8 @@ pub struct Outcome {
     pub events: u64,
     /// Virtual nanoseconds.
     pub virtual_ns: u64,
-    /// How long a healed cluster took to lead what a dead broker had led, in virtual nanoseconds. `None` where nothing was to be taken over.
+    /// How long a healed cluster took to lead what a dead broker had led, in virtual nanoseconds.
+    /// `None` where nothing was to be taken over.
     pub failover_ns: Option<u64>,
     /// How much was done.
     pub counts: Counts,
@@ -73,7 +74,8 @@ pub(crate) struct Ending {
     pub(crate) book: Shared,
     /// The same of clients whose sends may be lost or doubled.
     pub(crate) side: Shared,
-    /// What was acknowledged without acks=all may be lost: with its leader where there are others, or with a machine's power before it was synced.
+    /// What was acknowledged without acks=all may be lost: with its leader where there are others,
+    /// or with a machine's power before it was synced.
     pub(crate) may_lose_unsynced: bool,
     /// Nobody read everything in the end.
     pub(crate) is_unread: bool,
@@ -107,7 +109,8 @@ impl Outcome {
         violations.extend(side.violations);
         let mut witness = None;
         if violations.is_empty() {
-            let mut allow: BTreeSet<check::Kind> = is_unread.then_some(check::Kind::Unseen).into_iter().collect();
+            let mut allow: BTreeSet<check::Kind> =
+                is_unread.then_some(check::Kind::Unseen).into_iter().collect();
             // Nor does anybody say then how much of a log is deleted.
             allow.extend((is_unread && book.gone.may_delete()).then_some(check::Kind::LostWrite));
             let judged = without_gone(&history, &book.gone);
@@ -119,7 +122,21 @@ impl Outcome {
         let (acknowledged, trace, events) = (book.acknowledged, trace.digest(), trace.events());
         let probes = probes();
         violations.extend(crate::check::corruption::unexplained(&probes, &faults));
-        Self { seed, violations, witness, trace, events, virtual_ns, failover_ns, counts, acknowledged, faults, probes, history, notes }
+        Self {
+            seed,
+            violations,
+            witness,
+            trace,
+            events,
+            virtual_ns,
+            failover_ns,
+            counts,
+            acknowledged,
+            faults,
+            probes,
+            history,
+            notes,
+        }
     }
 
     /// Whether nothing was found.
@@ -134,14 +151,16 @@ impl Outcome {
         self.faults.values().map(|(_, bit)| bit).sum()
     }
 
-    /// Whether the run is of the size that a seed must have: 30 virtual seconds under load, 200 acknowledged records, two faults that bit.
+    /// Whether the run is of the size that a seed must have: 30 virtual seconds under load, 200
+    /// acknowledged records, two faults that bit.
     #[must_use]
     pub fn is_full_size(&self) -> bool {
         self.virtual_ns >= 30 * SECOND && self.acknowledged >= 200 && self.bites() >= 2
     }
 }
 
-/// The rule that a violation names, without what differs from seed to seed: numbers, ids, and what stands in lists.
+/// The rule that a violation names, without what differs from seed to seed: numbers, ids, and what
+/// stands in lists.
 #[must_use]
 pub fn rule_of(violation: &str) -> String {
     /// Letters of an id in Kafka's text form.
@@ -150,7 +169,11 @@ pub fn rule_of(violation: &str) -> String {
     let (mut shown, mut depth) = (String::new(), 0_usize);
     for piece in violation.split_inclusive(|c| !is_of_word(c)) {
         let word = piece.trim_end_matches(|c| !is_of_word(c));
-        let (id, rest) = if word.len() == ID && word.contains(char::is_lowercase) { ("0", &piece[ID..]) } else { ("", piece) };
+        let (id, rest) = if word.len() == ID && word.contains(char::is_lowercase) {
+            ("0", &piece[ID..])
+        } else {
+            ("", piece)
+        };
         for c in id.chars().chain(rest.chars()).map(|c| if c.is_ascii_digit() { '#' } else { c }) {
             depth = depth.saturating_sub(usize::from("]}".contains(c)));
             shown.extend((depth == 0 && (c != '#' || !shown.ends_with('#'))).then_some(c));
@@ -170,7 +193,8 @@ fn probes() -> BTreeMap<&'static str, u64> {
     BTreeMap::new()
 }
 
-/// A record that was deleted by right need not have been read by anyone: its send counts as if nobody knew what became of it.
+/// A record that was deleted by right need not have been read by anyone: its send counts as if
+/// nobody knew what became of it.
 fn without_gone(history: &History, gone: &Gone) -> History {
     let is_gone = |op: &Op| {
         let sent = |mop: &Mop| matches!(mop, Mop::Send { key, offset: Some(offset), .. } if offset.0 < gone.start(*key));
@@ -180,7 +204,8 @@ fn without_gone(history: &History, gone: &Gone) -> History {
         return history.clone();
     }
     let mut retired = SortedMap::new();
-    let mut next = history.ops().iter().filter_map(|op| number(op.process)).max().map_or(0, |last| last + 1);
+    let mut next =
+        history.ops().iter().filter_map(|op| number(op.process)).max().map_or(0, |last| last + 1);
     let mut ops = Vec::with_capacity(history.ops().len());
     for op in history.ops() {
         let process = *retired.get(&op.process).unwrap_or(&op.process);
@@ -205,15 +230,25 @@ fn number(process: Process) -> Option<u32> {
 /// What is wrong, and what shows it.
 type Found = (String, Witness);
 
-/// The clients that belong to no group are judged by themselves: a rebalance excuses nothing of what they saw.
-fn judge(history: &History, members: &BTreeSet<Process>, allow: BTreeSet<check::Kind>) -> Vec<Found> {
+/// The clients that belong to no group are judged by themselves: a rebalance excuses nothing of
+/// what they saw.
+fn judge(
+    history: &History,
+    members: &BTreeSet<Process>,
+    allow: BTreeSet<check::Kind>,
+) -> Vec<Found> {
     let options = check::Options { allow, ..Default::default() };
     let ops = history.ops();
     let is_member = |op: &&Op| members.contains(&op.process);
     if !ops.iter().any(|op| is_member(&op)) {
         return words(history, &check::check(history, &options));
     }
-    let others = ops.iter().filter(|op| !is_member(op)).zip(0..).map(|(op, index)| Op { index, ..op.clone() }).collect();
+    let others = ops
+        .iter()
+        .filter(|op| !is_member(op))
+        .zip(0..)
+        .map(|(op, index)| Op { index, ..op.clone() })
+        .collect();
     let others = History::new(others).expect("what is left of a history is one");
     let mut found = words(&others, &check::check(&others, &options));
     let options = check::Options { rebalances_logged: true, ..options };
@@ -221,8 +256,9 @@ fn judge(history: &History, members: &BTreeSet<Process>, allow: BTreeSet<check::
     found
 }
 
-/// Of records that may be lost or doubled on their way in: once they were read, all see the same. Where they `may_be_lost` after they
-/// were acknowledged, their offsets are given anew: then only what was read counts.
+/// Of records that may be lost or doubled on their way in: once they were read, all see the same.
+/// Where they `may_be_lost` after they were acknowledged, their offsets are given anew: then only
+/// what was read counts.
 fn judge_reads(history: &History, may_be_lost: bool) -> Vec<Found> {
     let report = if may_be_lost {
         check::check(&without_places(history), &check::Options::default())
@@ -231,7 +267,11 @@ fn judge_reads(history: &History, may_be_lost: bool) -> Vec<Found> {
     };
     let bad = report.bad().filter(|kind| *kind == check::Kind::InconsistentOffsets);
     let found = bad.map(|kind| (kind, first_of(history, &report, kind)));
-    found.map(|(kind, (what, witness))| (format!("without acks=all: {}: {what}", kind.name()), witness)).collect()
+    found
+        .map(|(kind, (what, witness))| {
+            (format!("without acks=all: {}: {what}", kind.name()), witness)
+        })
+        .collect()
 }
 
 /// The same, and no send knows where its record went.
@@ -251,8 +291,16 @@ fn without_places(history: &History) -> History {
 /// The first case of an anomaly, with the entries of the history that show it.
 fn first_of(history: &History, report: &Report, kind: check::Kind) -> Found {
     let Some(case) = report.found[&kind].cases.first() else { return Found::default() };
-    let ops = case.ops.iter().filter_map(|index| history.ops().get(usize::try_from(*index).ok()?)).cloned().collect();
-    (case.what.clone(), Witness { key: case.key, offsets: case.offsets.clone(), values: case.values.clone(), ops })
+    let ops = case
+        .ops
+        .iter()
+        .filter_map(|index| history.ops().get(usize::try_from(*index).ok()?))
+        .cloned()
+        .collect();
+    (
+        case.what.clone(),
+        Witness { key: case.key, offsets: case.offsets.clone(), values: case.values.clone(), ops },
+    )
 }
 
 fn words(history: &History, report: &Report) -> Vec<Found> {
@@ -267,23 +315,37 @@ fn words(history: &History, report: &Report) -> Vec<Found> {
 mod tests {
     use super::judge_reads;
     use super::rule_of;
-    use klamm_checker::history::{Action, Completion, History, Key, Offset, Polled, Process, Record, Recorder, Value};
+    use klamm_checker::history::{
+        Action, Completion, History, Key, Offset, Polled, Process, Record, Recorder, Value,
+    };
 
     const KEY: Key = Key(0);
 
-    /// One sends and is acknowledged at offset 5, when an attempt before, of which it heard nothing, has put the record at 4 already. The others read
-    /// both, each by a process of its own.
+    /// One sends and is acknowledged at offset 5, when an attempt before, of which it heard
+    /// nothing, has put the record at 4 already. The others read both, each by a process of its
+    /// own.
     fn history(sent: Option<i64>, read: &[i64]) -> History {
         let mut recorder = Recorder::default();
         if let Some(value) = sent.map(Value) {
             recorder.invoke(1, Process::Client(0), Action::send(KEY, value));
             let seen = Action::sent(KEY, Offset(5), value);
-            recorder.complete(2, Process::Client(0), Completion::info("acknowledged without acks=all").seeing(seen));
+            recorder.complete(
+                2,
+                Process::Client(0),
+                Completion::info("acknowledged without acks=all").seeing(seen),
+            );
         }
         for (value, number) in read.iter().map(|value| Value(*value)).zip(1..) {
             recorder.invoke(u64::from(2 * number), Process::Client(number), Action::poll());
-            let polled = Polled::from([(KEY, vec![Record::at(Offset(4), Value(1)), Record::at(Offset(5), value)])]);
-            recorder.complete(u64::from(2 * number + 1), Process::Client(number), Completion::ok(Action::polled(polled)));
+            let polled = Polled::from([(
+                KEY,
+                vec![Record::at(Offset(4), Value(1)), Record::at(Offset(5), value)],
+            )]);
+            recorder.complete(
+                u64::from(2 * number + 1),
+                Process::Client(number),
+                Completion::ok(Action::polled(polled)),
+            );
         }
         recorder.finish()
     }
@@ -306,7 +368,14 @@ mod tests {
         let one = rule_of("t0-1: BwcHBwcHBwcHBwcHBwcHBw is at 7 (ISR [1, {2}]), and not at 9");
         assert_eq!(one, "t#-#: # is at # (ISR []), and not at #");
         assert_eq!(one, rule_of("t12-0: CQkJCQ_JCQk-CQkJ9QkJCQ is at 7000 (ISR []), and not at 1"));
-        assert_ne!(rule_of("NOT_LEADER_OR_FOLLOWER"), rule_of("INVALID_PRODUCER_EPOCH"), "as long as ids, and none");
-        assert_ne!(one, rule_of("t0-1: BwcHBwcHBwcHBwcHBwcHBw is at 7 (ISR [1, {2}]), and not below 9"));
+        assert_ne!(
+            rule_of("NOT_LEADER_OR_FOLLOWER"),
+            rule_of("INVALID_PRODUCER_EPOCH"),
+            "as long as ids, and none"
+        );
+        assert_ne!(
+            one,
+            rule_of("t0-1: BwcHBwcHBwcHBwcHBwcHBw is at 7 (ISR [1, {2}]), and not below 9")
+        );
     }
 }

@@ -18,7 +18,8 @@ use std::collections::BTreeSet;
 
 /// So many partitions are kept; topics that come and go make more of them.
 const TRACKS_MAX: usize = 200;
-/// So many points of one replica are kept; when there are more, every second one goes where nothing special happened.
+/// So many points of one replica are kept; when there are more, every second one goes where nothing
+/// special happened.
 const POINTS_MAX: usize = 100_000;
 
 /// What a node does.
@@ -139,7 +140,8 @@ impl Recording {
     /// An event is over, and a client may have found something wrong.
     pub(crate) fn hear(&mut self, at: u64) {
         if self.complaint.is_none() {
-            let first = self.books.iter().find_map(|book| book.borrow().violations.first().cloned());
+            let first =
+                self.books.iter().find_map(|book| book.borrow().violations.first().cloned());
             self.complaint = first.map(|what| (at, what));
         }
     }
@@ -157,14 +159,22 @@ impl Recording {
         self.turns.push(Turn { at, node, state, why: why.into() });
         if matches!(state, State::Down | State::Closing) {
             let known = self.tracks.iter_mut().filter_map(|track| track.replicas.get_mut(&node));
-            for points in known.filter(|points| points.last().is_some_and(|last| last.part != Part::Absent)) {
+            for points in
+                known.filter(|points| points.last().is_some_and(|last| last.part != Part::Absent))
+            {
                 points.push(Point { at, epoch: -1, leader: -1, ..Point::default() });
             }
         }
     }
 
     /// Something strikes a node, or what is between it and another one.
-    pub(crate) fn band(&mut self, (from, until): (u64, u64), (node, other): (u32, Option<u32>), name: &'static str, text: String) {
+    pub(crate) fn band(
+        &mut self,
+        (from, until): (u64, u64),
+        (node, other): (u32, Option<u32>),
+        name: &'static str,
+        text: String,
+    ) {
         self.now = self.now.max(from);
         self.bands.push(Band { from, until, node, other, name, text });
     }
@@ -189,10 +199,18 @@ impl Recording {
                 points.push(point);
             }
             let Some(isr) = partition.leader().and_then(|leader| leader.isr()) else { continue };
-            let is_known =
-                |known: &InSync| known.node == node && known.confirmed == *isr.confirmed() && known.proposed.as_ref() == isr.proposed();
+            let is_known = |known: &InSync| {
+                known.node == node
+                    && known.confirmed == *isr.confirmed()
+                    && known.proposed.as_ref() == isr.proposed()
+            };
             if !track.in_sync.last().is_some_and(is_known) {
-                track.in_sync.push(InSync { at, node, confirmed: isr.confirmed().clone(), proposed: isr.proposed().cloned() });
+                track.in_sync.push(InSync {
+                    at,
+                    node,
+                    confirmed: isr.confirmed().clone(),
+                    proposed: isr.proposed().cloned(),
+                });
             }
         }
         if view.applied() > self.applied && view.applied() == oracle.applied() {
@@ -205,7 +223,9 @@ impl Recording {
         for topic in image.topics() {
             for (index, decided) in &topic.partitions {
                 let id = PartitionId { topic: topic.id, index: *index };
-                let Some(track) = self.track(id, || format!("{}-{index}", topic.name)) else { continue };
+                let Some(track) = self.track(id, || format!("{}-{index}", topic.name)) else {
+                    continue;
+                };
                 if track.decided.last().is_none_or(|(_, last)| last != decided) {
                     track.decided.push((at, decided.clone()));
                 }
@@ -223,7 +243,8 @@ impl Recording {
         }
         let name = name();
         // A topic that was deleted and made anew is another one.
-        let before = self.tracks.iter().filter(|track| track.name.split(' ').next() == Some(&name)).count();
+        let before =
+            self.tracks.iter().filter(|track| track.name.split(' ').next() == Some(&name)).count();
         let name = if before > 0 { format!("{name} (no. {})", before + 1) } else { name };
         self.index.insert(id, self.tracks.len());
         self.tracks.push(Track { name, ..Track::default() });
@@ -246,10 +267,21 @@ fn point_of(at: u64, view: View<'_>, partition: &Partition) -> Point {
     let (part, epoch, leader) = match &partition.role {
         Role::Opening | Role::Offline { .. } => (Part::Closed, -1, -1),
         Role::Leader(leader) => (Part::Leads, leader.epoch.0, view.id().0),
-        Role::Follower(follower) => (Part::Follows, follower.epoch.0, follower.leader.map_or(-1, |leader| leader.0)),
+        Role::Follower(follower) => {
+            (Part::Follows, follower.epoch.0, follower.leader.map_or(-1, |leader| leader.0))
+        }
     };
     let log = partition.open_log();
     let of = |offset: fn(&Log) -> Offset| log.map_or(0, |log| offset(log).0);
     let (start, end, durable) = (of(Log::start), of(Log::end), of(Log::durable));
-    Point { at, part, epoch, leader, start, end, durable, high: if log.is_some() { partition.high().0 } else { 0 } }
+    Point {
+        at,
+        part,
+        epoch,
+        leader,
+        start,
+        end,
+        durable,
+        high: if log.is_some() { partition.high().0 } else { 0 },
+    }
 }

@@ -1,4 +1,5 @@
-//! What a report holds: thinned to what a page can carry, with words for what was left out. Times are nanoseconds of the run.
+//! What a report holds: thinned to what a page can carry, with words for what was left out. Times
+//! are nanoseconds of the run.
 
 use super::deeds::{Deed, Deeds};
 use super::finding::{Finding, Witness, track_of_key};
@@ -67,9 +68,11 @@ type PointLine = (u64, u8, i32, i32, i64, i64, i64, i64);
 type DecidedLine = (u64, i32, i32, Vec<i32>, Vec<i32>, Vec<i32>);
 /// When, whose view it is, ISR, what it asks for.
 type InSyncLine = (u64, u32, Vec<i32>, Option<Vec<i32>>);
-/// Lane, process, from, until (−1: never), what, stage, key and first and last offset and count of each partition, more words.
+/// Lane, process, from, until (−1: never), what, stage, key and first and last offset and count of
+/// each partition, more words.
 type DeedLine = (usize, u32, u64, i64, String, &'static str, Vec<(u32, i64, i64, usize)>, String);
-/// Sent, taken in (−1: never), from and to (negative: a client), number of its API, whether it answers, partitions and what it says of them, more words.
+/// Sent, taken in (−1: never), from and to (negative: a client), number of its API, whether it
+/// answers, partitions and what it says of them, more words.
 type MessageLine = (u64, i64, i64, i64, usize, u8, Vec<(u16, String)>, String);
 
 /// A report.
@@ -140,11 +143,19 @@ impl Sheet {
     pub(super) fn of(recording: Recording, told: Told) -> Self {
         let mut left_out = Vec::new();
         let found = Finding::of(&recording, &told);
-        let histories = if recording.histories.is_empty() { vec![told.history.clone()] } else { recording.histories.clone() };
+        let histories = if recording.histories.is_empty() {
+            vec![told.history.clone()]
+        } else {
+            recording.histories.clone()
+        };
         let deeds = Deeds::of(&histories, &recording.members);
-        let story = found.as_ref().map(|found| story(&recording, found, told.witness.as_ref())).unwrap_or_default();
+        let story = found
+            .as_ref()
+            .map(|found| story(&recording, found, told.witness.as_ref()))
+            .unwrap_or_default();
         let focus = found.as_ref().map_or(told.virtual_ns, |found| found.at);
-        let (from, partition) = (focus.saturating_sub(NEAR), found.as_ref().and_then(|found| found.partition));
+        let (from, partition) =
+            (focus.saturating_sub(NEAR), found.as_ref().and_then(|found| found.partition));
         let mut points_left_out = 0;
         let partitions = recording.tracks.iter().enumerate().map(|(number, track)| {
             let max = if Some(number) == partition { POINTS_MAX.0 } else { POINTS_MAX.1 };
@@ -156,22 +167,39 @@ impl Sheet {
         say(&mut left_out, points_left_out, "intermediate points of the offset curves");
         say(&mut left_out, recording.tracks_left_out.len(), "topics over the report's limit");
         let keys = histories.iter().flat_map(History::ops).flat_map(|op| op.action.mops().to_vec());
-        let keys = keys.filter_map(|mop| if let Mop::Send { key, .. } = mop { Some(key) } else { None }).collect::<BTreeSet<Key>>();
-        let keys = keys.into_iter().filter_map(|key| Some((key.0, track_of_key(&recording, key)?))).collect();
+        let keys = keys
+            .filter_map(|mop| if let Mop::Send { key, .. } = mop { Some(key) } else { None })
+            .collect::<BTreeSet<Key>>();
+        let keys = keys
+            .into_iter()
+            .filter_map(|key| Some((key.0, track_of_key(&recording, key)?)))
+            .collect();
         let (all_deeds, without) = deed_lines(&deeds.all, focus);
-        say(&mut left_out, without, "client operations: empty polls and those furthest from the violation");
+        say(
+            &mut left_out,
+            without,
+            "client operations: empty polls and those furthest from the violation",
+        );
         let moments: Vec<u64> = [Some(focus), told.look_at].into_iter().flatten().collect();
         let (apis, messages, without) = message_lines(&recording.messages.kept, &moments);
         let forgotten = recording.messages.forgotten as usize;
         say(
             &mut left_out,
             without + forgotten,
-            "messages: the most frequent types furthest from the violation; use `--look-at SECONDS` to keep those around another time",
+            "messages: the most frequent types furthest from the violation; use `--look-at \
+             SECONDS` to keep those around another time",
         );
         let mut notes: Vec<_> = if recording.notes.is_empty() {
-            told.notes.iter().map(|(at, node, level, text)| (*at, *node, level_name(*level), text.clone())).collect()
+            told.notes
+                .iter()
+                .map(|(at, node, level, text)| (*at, *node, level_name(*level), text.clone()))
+                .collect()
         } else {
-            recording.notes.iter().map(|note| (note.at, note.node, level_name(note.level), note.text.clone())).collect()
+            recording
+                .notes
+                .iter()
+                .map(|note| (note.at, note.node, level_name(note.level), note.text.clone()))
+                .collect()
         };
         let without = notes.len().saturating_sub(NOTES_MAX);
         notes.drain(..without);
@@ -194,16 +222,36 @@ impl Sheet {
                 what: found.what,
                 partition: found.partition,
                 node: found.node,
-                offsets: told.witness.iter().flat_map(|witness| witness.offsets.iter().map(|offset| offset.0)).collect(),
+                offsets: told
+                    .witness
+                    .iter()
+                    .flat_map(|witness| witness.offsets.iter().map(|offset| offset.0))
+                    .collect(),
             }),
             violations,
-            story: story.into_iter().map(|Line { at, node, kind, text, .. }| (at, node.map_or(-1, i64::from), kind, text)).collect(),
+            story: story
+                .into_iter()
+                .map(|Line { at, node, kind, text, .. }| {
+                    (at, node.map_or(-1, i64::from), kind, text)
+                })
+                .collect(),
             nodes: (1..=told.nodes).collect(),
-            turns: recording.turns.into_iter().map(|turn| (turn.at, turn.node, state_name(turn.state), turn.why)).collect(),
+            turns: recording
+                .turns
+                .into_iter()
+                .map(|turn| (turn.at, turn.node, state_name(turn.state), turn.why))
+                .collect(),
             bands: recording
                 .bands
                 .into_iter()
-                .map(|Band { from, until, node, other, name, text }| BandSheet { from, until, node, other, name, text })
+                .map(|Band { from, until, node, other, name, text }| BandSheet {
+                    from,
+                    until,
+                    node,
+                    other,
+                    name,
+                    text,
+                })
                 .collect(),
             notes,
             partitions,
@@ -241,7 +289,8 @@ fn level_name(level: Level) -> &'static str {
 }
 
 fn partition_sheet(track: &Track, max: usize, near: (u64, u64)) -> (PartitionSheet, usize) {
-    let numbers = |ids: &mut dyn Iterator<Item = &BrokerId>| ids.map(|id| id.0).collect::<Vec<i32>>();
+    let numbers =
+        |ids: &mut dyn Iterator<Item = &BrokerId>| ids.map(|id| id.0).collect::<Vec<i32>>();
     let mut without = 0;
     let replicas = track.replicas.iter().map(|(node, points)| {
         let kept = thin::thinned(points, max, near);
@@ -251,14 +300,23 @@ fn partition_sheet(track: &Track, max: usize, near: (u64, u64)) -> (PartitionShe
     let replicas = replicas.collect();
     let decided = track.decided.iter().map(|(at, decided)| {
         let leader = decided.leader.map_or(-1, |leader| leader.0);
-        let [isr, elr, all] = [&decided.isr, &decided.elr, &decided.replicas].map(|ids| numbers(&mut ids.iter()));
+        let [isr, elr, all] =
+            [&decided.isr, &decided.elr, &decided.replicas].map(|ids| numbers(&mut ids.iter()));
         (*at, leader, decided.leader_epoch.0, isr, elr, all)
     });
     let in_sync = track.in_sync.iter().map(|known| {
         let proposed = known.proposed.as_ref().map(|proposed| numbers(&mut proposed.iter()));
         (known.at, known.node, numbers(&mut known.confirmed.iter()), proposed)
     });
-    (PartitionSheet { name: track.name.clone(), replicas, decided: decided.collect(), in_sync: in_sync.collect() }, without)
+    (
+        PartitionSheet {
+            name: track.name.clone(),
+            replicas,
+            decided: decided.collect(),
+            in_sync: in_sync.collect(),
+        },
+        without,
+    )
 }
 
 fn point_line(point: &Point) -> PointLine {
@@ -279,24 +337,54 @@ fn deed_lines(deeds: &[Deed], focus: u64) -> (Vec<DeedLine>, usize) {
         kept.shared_sort_by_key(|deed| deed.from);
     }
     let line = |deed: &&Deed| -> DeedLine {
-        let touched = deed.touched.iter().map(|touched| (touched.key, touched.first, touched.last, touched.count)).collect();
+        let touched = deed
+            .touched
+            .iter()
+            .map(|touched| (touched.key, touched.first, touched.last, touched.count))
+            .collect();
         let until = deed.until.map_or(-1, |until| until as i64);
         let stage = deed.stage.map_or("open", Stage::name);
-        (deed.lane, deed.process, deed.from, until, deed.what.clone(), stage, touched, deed.text.clone())
+        (
+            deed.lane,
+            deed.process,
+            deed.from,
+            until,
+            deed.what.clone(),
+            stage,
+            touched,
+            deed.text.clone(),
+        )
     };
     (kept.iter().map(line).collect(), deeds.len() - kept.len())
 }
 
-/// Rare ones all over the run; of the common ones those nearest to one of the moments, and those between nodes first.
-fn message_lines(messages: &VecDeque<Message>, moments: &[u64]) -> (Vec<&'static str>, Vec<MessageLine>, usize) {
+/// Rare ones all over the run; of the common ones those nearest to one of the moments, and those
+/// between nodes first.
+fn message_lines(
+    messages: &VecDeque<Message>,
+    moments: &[u64],
+) -> (Vec<&'static str>, Vec<MessageLine>, usize) {
     let mut kept: Vec<&Message> = messages.iter().collect();
     if kept.len() > MESSAGES_MAX {
-        let distance = |message: &Message| moments.iter().map(|moment| message.sent.abs_diff(*moment)).min().unwrap_or(message.sent);
-        let is_common = |message: &Message| ["Fetch", "Produce", "BrokerHeartbeat", "Metadata", "Heartbeat"].contains(&message.api);
-        let is_of_client = |message: &Message| matches!((message.from, message.to), (End::Client(_), _) | (_, End::Client(_)));
+        let distance = |message: &Message| {
+            moments
+                .iter()
+                .map(|moment| message.sent.abs_diff(*moment))
+                .min()
+                .unwrap_or(message.sent)
+        };
+        let is_common = |message: &Message| {
+            ["Fetch", "Produce", "BrokerHeartbeat", "Metadata", "Heartbeat"].contains(&message.api)
+        };
+        let is_of_client = |message: &Message| {
+            matches!((message.from, message.to), (End::Client(_), _) | (_, End::Client(_)))
+        };
         kept.shared_sort_by_key(|message| {
             let is_rare = !is_common(message) && !is_of_client(message);
-            (if is_rare { 0 } else { distance(message) << u32::from(is_of_client(message)) }, message.sent)
+            (
+                if is_rare { 0 } else { distance(message) << u32::from(is_of_client(message)) },
+                message.sent,
+            )
         });
         kept.truncate(MESSAGES_MAX);
         kept.shared_sort_by_key(|message| message.sent);
@@ -311,7 +399,16 @@ fn message_lines(messages: &VecDeque<Message>, moments: &[u64]) -> (Vec<&'static
         let api = names.iter().position(|name| *name == message.api).expect("all names are listed");
         let came = message.came.map_or(-1, |came| came as i64);
         let (from, to) = (end(message.from), end(message.to));
-        (message.sent, came, from, to, api, u8::from(message.is_answer), message.parts.clone(), message.text.clone())
+        (
+            message.sent,
+            came,
+            from,
+            to,
+            api,
+            u8::from(message.is_answer),
+            message.parts.clone(),
+            message.text.clone(),
+        )
     };
     let lines = kept.iter().map(line).collect();
     (names, lines, messages.len() - kept.len())

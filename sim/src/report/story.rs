@@ -1,4 +1,5 @@
-//! The shortest history that lets one understand what was found: what became of the partition concerned, who died meanwhile, and the operations that show it.
+//! The shortest history that lets one understand what was found: what became of the partition
+//! concerned, who died meanwhile, and the operations that show it.
 
 use super::finding::{self, Finding, Witness};
 use super::messages::{End, Message};
@@ -45,23 +46,41 @@ impl Line {
 }
 
 /// All lines, in order of time.
-pub(super) fn story(recording: &Recording, finding: &Finding, witness: Option<&Witness>) -> Vec<Line> {
+pub(super) fn story(
+    recording: &Recording,
+    finding: &Finding,
+    witness: Option<&Witness>,
+) -> Vec<Line> {
     let track = finding.partition.map(|number| &recording.tracks[number]);
     let mut lines = Vec::new();
     if let Some(track) = track {
         lines.extend(decisions(track));
-        track.replicas.iter().for_each(|(node, points)| lines.extend(turns_of_replica(*node, points)));
+        track
+            .replicas
+            .iter()
+            .for_each(|(node, points)| lines.extend(turns_of_replica(*node, points)));
         let name = track.name.split(' ').next().unwrap_or_default();
         let notes = recording.notes.iter().filter(|note| finding::names(&note.text, name));
-        lines.extend(notes.map(|note| Line::new(note.at, Some(note.node), "note", note.text.clone())));
+        lines.extend(
+            notes.map(|note| Line::new(note.at, Some(note.node), "note", note.text.clone())),
+        );
     }
-    let nodes: BTreeSet<u32> = track.map(|track| track.replicas.keys().copied().collect()).unwrap_or_default();
+    let nodes: BTreeSet<u32> =
+        track.map(|track| track.replicas.keys().copied().collect()).unwrap_or_default();
     let concerns = |node: u32| nodes.is_empty() || nodes.contains(&node);
     let turns = recording.turns.iter().filter(|turn| concerns(turn.node));
-    lines.extend(turns.map(|turn| Line::new(turn.at, Some(turn.node), "node", if turn.state == State::Up { "is up" } else { &turn.why })));
+    lines.extend(turns.map(|turn| {
+        Line::new(
+            turn.at,
+            Some(turn.node),
+            "node",
+            if turn.state == State::Up { "is up" } else { &turn.why },
+        )
+    }));
     // That a node is paused the fault says, too.
     let bands = recording.bands.iter().filter(|band| concerns(band.node) && band.name != "paused");
-    lines.extend(bands.map(|band| Line::new(band.from, Some(band.node), "fault", fault_text(band))));
+    lines
+        .extend(bands.map(|band| Line::new(band.from, Some(band.node), "fault", fault_text(band))));
     lines.extend(witness.into_iter().flat_map(told_by_clients));
     // Nothing is decided while nobody leads the controllers.
     if finding.what.starts_with("liveness") {
@@ -88,14 +107,21 @@ pub(super) fn story(recording: &Recording, finding: &Finding, witness: Option<&W
 
 /// What follows an acknowledgement of what is lost now tells how it was lost.
 fn keep_behind_loss(lines: &mut [Line]) {
-    let Some(lost) = lines.iter().rposition(|line| line.kind == "loss" && line.stays) else { return };
+    let Some(lost) = lines.iter().rposition(|line| line.kind == "loss" && line.stays) else {
+        return;
+    };
     let matters = |line: &&mut Line| !line.stays && line.kind != "fault" && line.kind != "note";
     lines[lost..].iter_mut().filter(matters).take(BEHIND_LOSS).for_each(|line| line.stays = true);
 }
 
 fn fault_text(band: &Band) -> String {
     match band.other {
-        Some(other) => format!("{} with node {other} for {:.3} s: {}", band.name, (band.until - band.from) as f64 / 1e9, band.text),
+        Some(other) => format!(
+            "{} with node {other} for {:.3} s: {}",
+            band.name,
+            (band.until - band.from) as f64 / 1e9,
+            band.text
+        ),
         None => band.text.clone(),
     }
 }
@@ -103,14 +129,21 @@ fn fault_text(band: &Band) -> String {
 /// Who stood in the metadata quorum, and who won: each once, though it asks and tells all voters.
 fn elections(recording: &Recording) -> Vec<Line> {
     let mut told = SortedSet::new();
-    let asked = recording.messages.kept.iter().filter(|message| !message.is_answer && !message.text.starts_with("pre-vote"));
+    let asked = recording
+        .messages
+        .kept
+        .iter()
+        .filter(|message| !message.is_answer && !message.text.starts_with("pre-vote"));
     let line = |message: &Message| {
         let text = match message.api {
             "Vote" => format!("asks the other controllers to {}", message.text),
-            "BeginQuorumEpoch" => format!("announces to the other controllers that {}", message.text),
+            "BeginQuorumEpoch" => {
+                format!("announces to the other controllers that {}", message.text)
+            }
             _ => return None,
         };
-        told.insert(text.clone()).then(|| Line::new(message.sent, Some(number_of(message.from)), "quorum", text))
+        told.insert(text.clone())
+            .then(|| Line::new(message.sent, Some(number_of(message.from)), "quorum", text))
     };
     let mut lines: Vec<Line> = asked.filter_map(line).collect();
     lines.iter_mut().rev().take(ELECTIONS_SHOWN).for_each(|line| line.stays = true);
@@ -119,9 +152,12 @@ fn elections(recording: &Recording) -> Vec<Line> {
 
 /// What the controllers decided of the partition, as changes.
 fn decisions(track: &Track) -> Vec<Line> {
-    let before = std::iter::once(None).chain(track.decided.iter().map(|(_, decided)| Some(decided)));
+    let before =
+        std::iter::once(None).chain(track.decided.iter().map(|(_, decided)| Some(decided)));
     let with_last = track.decided.iter().zip(before);
-    with_last.map(|((at, decided), before)| Line::new(*at, None, "decided", change(before, decided))).collect()
+    with_last
+        .map(|((at, decided), before)| Line::new(*at, None, "decided", change(before, decided)))
+        .collect()
 }
 
 fn ids<'a>(all: impl IntoIterator<Item = &'a BrokerId>) -> String {
@@ -131,10 +167,18 @@ fn ids<'a>(all: impl IntoIterator<Item = &'a BrokerId>) -> String {
 
 fn change(before: Option<&Decided>, now: &Decided) -> String {
     let mut text = format!("controller update (partition epoch {}):", now.partition_epoch);
-    let differs = |of: fn(&Decided) -> &Vec<BrokerId>| before.is_none_or(|before| of(before) != of(now));
-    if before.is_none_or(|before| (before.leader, before.leader_epoch) != (now.leader, now.leader_epoch)) {
+    let differs =
+        |of: fn(&Decided) -> &Vec<BrokerId>| before.is_none_or(|before| of(before) != of(now));
+    if before
+        .is_none_or(|before| (before.leader, before.leader_epoch) != (now.leader, now.leader_epoch))
+    {
         let leader = now.leader.map_or("no leader".to_owned(), |leader| format!("leader {leader}"));
-        let _ = write!(text, " {leader} in epoch {}{};", now.leader_epoch, if now.is_recovering { ", unclean election" } else { "" });
+        let _ = write!(
+            text,
+            " {leader} in epoch {}{};",
+            now.leader_epoch,
+            if now.is_recovering { ", unclean election" } else { "" }
+        );
     }
     if differs(|decided| &decided.isr) {
         let _ = write!(text, " ISR {};", ids(&now.isr));
@@ -162,7 +206,10 @@ fn turns_of_replica(node: u32, points: &[Point]) -> Vec<Line> {
             last = Some(before);
         }
         if thin::is_turn(&before, &now) {
-            lines.extend(turn(last.as_ref(), &before, &now).map(|(kind, text)| Line::new(now.at, Some(node), kind, text)));
+            lines.extend(
+                turn(last.as_ref(), &before, &now)
+                    .map(|(kind, text)| Line::new(now.at, Some(node), kind, text)),
+            );
         }
     }
     lines
@@ -185,16 +232,22 @@ fn does(point: &Point) -> String {
     }
 }
 
-/// One turn in words, if it says anything; `last` is what the replica was when its log was last open.
+/// One turn in words, if it says anything; `last` is what the replica was when its log was last
+/// open.
 fn turn(last: Option<&Point>, before: &Point, now: &Point) -> Option<(&'static str, String)> {
     let is_same = (before.part, before.epoch, before.leader) == (now.part, now.epoch, now.leader);
     match now.part {
-        Part::Absent if is_open(before) => Some(("replica", format!("replica stopped; last state: {}, {}", does(before), bounds(before)))),
+        Part::Absent if is_open(before) => Some((
+            "replica",
+            format!("replica stopped; last state: {}, {}", does(before), bounds(before)),
+        )),
         Part::Absent | Part::Closed => None,
         Part::Follows | Part::Leads => {
             let text = match last.filter(|last| now.end < last.end) {
                 Some(last) => format!("log end offset fell to {} from {}", now.end, last.end),
-                None if now.high < before.high && is_same => format!("high watermark fell from {} to {}", before.high, now.high),
+                None if now.high < before.high && is_same => {
+                    format!("high watermark fell from {} to {}", before.high, now.high)
+                }
                 None if is_same => return None,
                 None => return Some(("replica", format!("{}: {}", does(now), bounds(now)))),
             };
@@ -210,7 +263,9 @@ fn stands(track: &Track, at: u64) -> Vec<Line> {
         let text = match point.part {
             Part::Absent => "is down".to_owned(),
             Part::Closed => does(point),
-            Part::Follows | Part::Leads => format!("{}: {}, durable up to {}", does(point), bounds(point), point.durable),
+            Part::Follows | Part::Leads => {
+                format!("{}: {}, durable up to {}", does(point), bounds(point), point.durable)
+            }
         };
         Some(Line::new(at, Some(*node), "stands", text))
     };
@@ -228,7 +283,13 @@ fn told_by_clients(witness: &Witness) -> Vec<Line> {
         };
         let mops: Vec<String> = op.action.mops().iter().map(|mop| shown(mop, witness)).collect();
         let why = op.error.as_ref().map(|error| format!(" ({error})")).unwrap_or_default();
-        let text = format!("operation {} of {}: {} {}{stage}{why}", op.index, op.process, op.action.name(), mops.concat());
+        let text = format!(
+            "operation {} of {}: {} {}{stage}{why}",
+            op.index,
+            op.process,
+            op.action.name(),
+            mops.concat()
+        );
         Line::new(op.time, None, "client", text).staying()
     });
     lines.collect()
@@ -245,14 +306,34 @@ fn shown(mop: &klamm_checker::history::Mop, witness: &Witness) -> String {
         Mop::Poll(None) => String::new(),
         Mop::Poll(Some(polled)) => {
             let mut text = String::new();
-            for (key, records) in polled.iter().filter(|(key, _)| witness.key.is_none_or(|meant| meant == **key)) {
+            for (key, records) in
+                polled.iter().filter(|(key, _)| witness.key.is_none_or(|meant| meant == **key))
+            {
                 let is_meant = |record: &&klamm_checker::history::Record| {
-                    witness.values.contains(&record.value) || record.offset.is_some_and(|offset| witness.offsets.contains(&offset))
+                    witness.values.contains(&record.value)
+                        || record.offset.is_some_and(|offset| witness.offsets.contains(&offset))
                 };
-                let meant: Vec<String> = records.iter().filter(is_meant).take(8).map(record_words).collect();
-                let ends = [records.first(), records.last()].map(|record| record.map(record_words).unwrap_or_default());
-                let _ = write!(text, "of key {}: {} records, {} to {}", key.0, records.len(), ends[0], ends[1]);
-                let _ = write!(text, "{}; ", if meant.is_empty() { String::new() } else { format!(", including {}", meant.join(", ")) });
+                let meant: Vec<String> =
+                    records.iter().filter(is_meant).take(8).map(record_words).collect();
+                let ends = [records.first(), records.last()]
+                    .map(|record| record.map(record_words).unwrap_or_default());
+                let _ = write!(
+                    text,
+                    "of key {}: {} records, {} to {}",
+                    key.0,
+                    records.len(),
+                    ends[0],
+                    ends[1]
+                );
+                let _ = write!(
+                    text,
+                    "{}; ",
+                    if meant.is_empty() {
+                        String::new()
+                    } else {
+                        format!(", including {}", meant.join(", "))
+                    }
+                );
             }
             text
         }
@@ -260,29 +341,57 @@ fn shown(mop: &klamm_checker::history::Mop, witness: &Witness) -> String {
 }
 
 fn record_words(record: &klamm_checker::history::Record) -> String {
-    format!("value {}{}", record.value.0, record.offset.map(|offset| format!(" at {}", offset.0)).unwrap_or_default())
+    format!(
+        "value {}{}",
+        record.value.0,
+        record.offset.map(|offset| format!(" at {}", offset.0)).unwrap_or_default()
+    )
 }
 
-/// The last acknowledgements of the partition, and the last ones of what its leader does not hold any more.
+/// The last acknowledgements of the partition, and the last ones of what its leader does not hold
+/// any more.
 fn acknowledged(recording: &Recording, number: usize, until: u64) -> Vec<Line> {
     let track = &recording.tracks[number];
-    let end = track.replicas.values().filter_map(|points| points[..points.partition_point(|point| point.at <= until)].last());
+    let end = track
+        .replicas
+        .values()
+        .filter_map(|points| points[..points.partition_point(|point| point.at <= until)].last());
     let end = end.map(|point| point.end).max().unwrap_or(0);
     let mut all: Vec<(i64, Line)> = Vec::new();
-    for message in recording.messages.kept.iter().filter(|message| message.is_answer && message.api == "Produce" && message.sent <= until) {
+    for message in
+        recording.messages.kept.iter().filter(|message| {
+            message.is_answer && message.api == "Produce" && message.sent <= until
+        })
+    {
         let part = message.parts.iter().find(|(part, _)| usize::from(*part) == number);
         let (Some((_, text)), End::Node(node)) = (part, message.from) else { continue };
-        let Some(offset) = text.strip_prefix("at offset ").and_then(|offset| offset.parse::<i64>().ok()).filter(|offset| *offset >= 0)
+        let Some(offset) = text
+            .strip_prefix("at offset ")
+            .and_then(|offset| offset.parse::<i64>().ok())
+            .filter(|offset| *offset >= 0)
         else {
             continue;
         };
         let is_lost = if offset >= end { ", which no running replica has any more" } else { "" };
-        let text = format!("acknowledged a produce from client {} at offset {offset}{is_lost}", number_of(message.to));
-        all.push((offset, Line::new(message.sent, Some(node), if offset >= end { "loss" } else { "client" }, text).staying()));
+        let text = format!(
+            "acknowledged a produce from client {} at offset {offset}{is_lost}",
+            number_of(message.to)
+        );
+        all.push((
+            offset,
+            Line::new(
+                message.sent,
+                Some(node),
+                if offset >= end { "loss" } else { "client" },
+                text,
+            )
+            .staying(),
+        ));
     }
     let last = |all: Vec<Line>| all[all.len().saturating_sub(ACKNOWLEDGED_SHOWN)..].to_vec();
     let (lost, held): (Vec<_>, Vec<_>) = all.into_iter().partition(|(offset, _)| *offset >= end);
-    let [lost, held] = [lost, held].map(|all| last(all.into_iter().map(|(_, line)| line).collect()));
+    let [lost, held] =
+        [lost, held].map(|all| last(all.into_iter().map(|(_, line)| line).collect()));
     lost.into_iter().chain(held).collect()
 }
 

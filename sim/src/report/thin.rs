@@ -4,7 +4,9 @@ use super::recording::Point;
 
 /// Whether something happens at `point` that must be seen, after `last`.
 pub(super) fn is_turn(last: &Point, point: &Point) -> bool {
-    (last.part, last.epoch, last.leader) != (point.part, point.epoch, point.leader) || point.end < last.end || point.high < last.high
+    (last.part, last.epoch, last.leader) != (point.part, point.epoch, point.leader)
+        || point.end < last.end
+        || point.high < last.high
 }
 
 /// Every second one of those that only go on is let go.
@@ -18,8 +20,8 @@ pub(super) fn halve(points: &mut Vec<Point>) {
     });
 }
 
-/// At most about `max` of them: all turns and what is before each, and of the others the last one of each of so many stretches of time; those within `near`
-/// are dense.
+/// At most about `max` of them: all turns and what is before each, and of the others the last one
+/// of each of so many stretches of time; those within `near` are dense.
 pub(super) fn thinned(points: &[Point], max: usize, near: (u64, u64)) -> Vec<Point> {
     if points.len() <= max {
         return points.to_vec();
@@ -32,7 +34,8 @@ pub(super) fn thinned(points: &[Point], max: usize, near: (u64, u64)) -> Vec<Poi
     let mut kept = Vec::with_capacity(max);
     for (number, point) in points.iter().enumerate() {
         let (before, next) = (number.checked_sub(1).map(|at| &points[at]), points.get(number + 1));
-        let turns = before.is_none_or(|before| is_turn(before, point)) || next.is_none_or(|next| is_turn(point, next));
+        let turns = before.is_none_or(|before| is_turn(before, point))
+            || next.is_none_or(|next| is_turn(point, next));
         let is_near = (near.0..=near.1).contains(&point.at) && number.is_multiple_of(step_near);
         let ends_stretch = next.is_some_and(|next| next.at / stretch != point.at / stretch);
         if turns || is_near || ends_stretch {
@@ -48,7 +51,15 @@ mod tests {
     use super::{halve, thinned};
 
     fn rising(count: u64) -> Vec<Point> {
-        (0..count).map(|at| Point { at, part: Part::Leads, end: at as i64, high: at as i64, ..Point::default() }).collect()
+        (0..count)
+            .map(|at| Point {
+                at,
+                part: Part::Leads,
+                end: at as i64,
+                high: at as i64,
+                ..Point::default()
+            })
+            .collect()
     }
 
     #[test]
@@ -57,7 +68,9 @@ mod tests {
         points[5_000].end = 17;
         let mut kept = thinned(&points, 100, (9_000, 9_010));
         assert!(kept.len() < 120, "{}", kept.len());
-        assert!(kept.iter().any(|point| point.at == 4_999) && kept.iter().any(|point| point.end == 17));
+        assert!(
+            kept.iter().any(|point| point.at == 4_999) && kept.iter().any(|point| point.end == 17)
+        );
         assert!(kept.iter().filter(|point| (9_000..=9_010).contains(&point.at)).count() >= 11);
         assert!(kept.is_sorted_by_key(|point| point.at));
         assert_eq!(kept.last(), points.last());

@@ -1,4 +1,5 @@
-//! Runs plans: a runner for each tier, the phases that they share, and the searches that are built on them.
+//! Runs plans: a runner for each tier, the phases that they share, and the searches that are built
+//! on them.
 
 pub(crate) mod conformance;
 pub mod damage;

@@ -1,8 +1,10 @@
-//! Makes a failing run smaller: what can be left out while the same rule is broken is left out – faults, clients, knobs, nodes, time, and what chance decides – by
-//! delta debugging (Zeller and Hildebrandt, 2002). What is left is what the bug takes.
+//! Makes a failing run smaller: what can be left out while the same rule is broken is left out –
+//! faults, clients, knobs, nodes, time, and what chance decides – by delta debugging (Zeller and
+//! Hildebrandt, 2002). What is left is what the bug takes.
 //!
-//! Whatever is left out shifts what comes behind it, and with that the moments that the bug needs. So what cannot be left out by itself is left out by another
-//! chance: the smaller plan is run with some more seeds.
+//! Whatever is left out shifts what comes behind it, and with that the moments that the bug needs.
+//! So what cannot be left out by itself is left out by another chance: the smaller plan is run with
+//! some more seeds.
 
 use crate::plan::current::{Fault, Plan};
 use crate::plan::{SIMPLER, STALL_BEYOND_LOAD};
@@ -42,7 +44,14 @@ const MORE_SEEDS: u32 = 6;
 const GAP_MIN: u64 = 500_000_000;
 
 /// What is usual of each kind of decision: nobody is late, and no disk is slow.
-const USUAL: &[(&str, u64)] = &[("delay", 200_000), ("pace", 1_000_000), ("slow", 0), ("moment", 0), ("door", 0), ("last-words", 0)];
+const USUAL: &[(&str, u64)] = &[
+    ("delay", 200_000),
+    ("pace", 1_000_000),
+    ("slow", 0),
+    ("moment", 0),
+    ("door", 0),
+    ("last-words", 0),
+];
 
 /// Runs a tape.
 pub type RunTape<'a> = &'a (dyn Fn(&Tape) -> Tried + Sync);
@@ -62,12 +71,29 @@ struct Shrinker<'a> {
     tell: &'a mut dyn FnMut(Progress, Option<&Tape>),
 }
 
-/// The smallest tape that was found within so many runs to break the same rule as `tape`, with everything written down that it decides.
-/// `None` where `tape` breaks none. `tell` hears of each step, with the smallest tape where there is a new one.
-pub(crate) fn shrink_tape(tape: Tape, tries_max: u32, run: RunTape<'_>, tell: &mut dyn FnMut(Progress, Option<&Tape>)) -> Option<Tape> {
+/// The smallest tape that was found within so many runs to break the same rule as `tape`, with
+/// everything written down that it decides. `None` where `tape` breaks none. `tell` hears of each
+/// step, with the smallest tape where there is a new one.
+pub(crate) fn shrink_tape(
+    tape: Tape,
+    tries_max: u32,
+    run: RunTape<'_>,
+    tell: &mut dyn FnMut(Progress, Option<&Tape>),
+) -> Option<Tape> {
     let tried = run(&tape);
     let rule = tried.breaks.clone()?;
-    let mut shrinker = Shrinker { best: tape, tried, rule, left: tries_max, tries: 1, more_seeds: 0, seeds: 0, jobs: 1, run, tell };
+    let mut shrinker = Shrinker {
+        best: tape,
+        tried,
+        rule,
+        left: tries_max,
+        tries: 1,
+        more_seeds: 0,
+        seeds: 0,
+        jobs: 1,
+        run,
+        tell,
+    };
     shrinker.jobs = std::thread::available_parallelism().map_or(1, usize::from);
     for more_seeds in [0, MORE_SEEDS] {
         shrinker.more_seeds = more_seeds;
@@ -113,25 +139,39 @@ impl Shrinker<'_> {
         let candidates = &candidates[..candidates.len().min(self.left as usize)];
         let run = self.run;
         let tried: Vec<Tried> = std::thread::scope(|scope| {
-            let running: Vec<_> = candidates.iter().map(|candidate| scope.spawn(move || run(candidate))).collect();
-            running.into_iter().map(|one| one.join().expect("a run's panic is caught inside")).collect()
+            let running: Vec<_> =
+                candidates.iter().map(|candidate| scope.spawn(move || run(candidate))).collect();
+            running
+                .into_iter()
+                .map(|one| one.join().expect("a run's panic is caught inside"))
+                .collect()
         });
         let first = tried.iter().position(|tried| tried.breaks.as_ref() == Some(&self.rule));
-        // What ran beside the first one that holds does not count: so the same comes out on any number of cores.
+        // What ran beside the first one that holds does not count: so the same comes out on any
+        // number of cores.
         let count = u32::try_from(first.map_or(tried.len(), |first| first + 1)).expect("a few");
         (self.left, self.tries) = (self.left - count, self.tries + count);
         let holds = first.is_some();
-        if let Some((candidate, tried)) = first.and_then(|first| candidates.iter().zip(tried).nth(first)) {
+        if let Some((candidate, tried)) =
+            first.and_then(|first| candidates.iter().zip(tried).nth(first))
+        {
             (self.best, self.tried) = (candidate.clone(), tried);
         }
-        let progress = Progress { tries: self.tries, faults: self.best.plan.faults.len(), inputs: self.tried.inputs };
+        let progress = Progress {
+            tries: self.tries,
+            faults: self.best.plan.faults.len(),
+            inputs: self.tried.inputs,
+        };
         let smallest = holds.then(|| self.smallest());
         (self.tell)(progress, smallest.as_ref());
         holds
     }
 
     fn smallest(&self) -> Tape {
-        Tape { breaks: Some(self.rule.clone()), ..self.best.clone().with(self.tried.decisions.clone()) }
+        Tape {
+            breaks: Some(self.rule.clone()),
+            ..self.best.clone().with(self.tried.decisions.clone())
+        }
     }
 
     fn keeps_plan(&mut self, change: impl FnOnce(&mut Plan)) -> bool {
@@ -140,7 +180,8 @@ impl Shrinker<'_> {
         self.keeps(candidate)
     }
 
-    /// The run ends with the violation: what strikes later did not matter, and nobody need be at work for longer.
+    /// The run ends with the violation: what strikes later did not matter, and nobody need be at
+    /// work for longer.
     fn drop_what_comes_later(&mut self) {
         let end = self.tried.virtual_ns;
         self.keeps_plan(|plan| {
@@ -151,15 +192,20 @@ impl Shrinker<'_> {
 
     fn drop_faults(&mut self) {
         let all = self.best.plan.faults.clone();
-        minimal(all, &mut |faults: &[(u64, Fault)]| self.keeps_plan(|plan| plan.faults = faults.to_vec()));
+        minimal(all, &mut |faults: &[(u64, Fault)]| {
+            self.keeps_plan(|plan| plan.faults = faults.to_vec())
+        });
     }
 
     /// The client that creates the topics stays: without it, a run fails for another reason.
     fn drop_clients(&mut self) {
-        let all: Vec<u32> = clients::ids(&self.best.plan).into_iter().filter(|client| *client != ADMIN).collect();
-        let everybody: BTreeSet<u32> = all.iter().copied().chain(self.best.plan.absent.iter().copied()).collect();
+        let all: Vec<u32> =
+            clients::ids(&self.best.plan).into_iter().filter(|client| *client != ADMIN).collect();
+        let everybody: BTreeSet<u32> =
+            all.iter().copied().chain(self.best.plan.absent.iter().copied()).collect();
         minimal(all, &mut |there: &[u32]| {
-            let absent = everybody.iter().copied().filter(|client| !there.contains(client)).collect();
+            let absent =
+                everybody.iter().copied().filter(|client| !there.contains(client)).collect();
             self.keeps_plan(|plan| plan.absent = absent)
         });
     }
@@ -173,8 +219,17 @@ impl Shrinker<'_> {
     /// Producers send as little as will do.
     fn drop_records(&mut self) {
         for most in [1, 8, 64, 512] {
-            let is_less = self.best.plan.producers.iter().all(|knobs| knobs.records.is_some_and(|records| records <= most));
-            if is_less || self.keeps_plan(|plan| plan.producers.iter_mut().for_each(|knobs| knobs.records = Some(most))) {
+            let is_less = self
+                .best
+                .plan
+                .producers
+                .iter()
+                .all(|knobs| knobs.records.is_some_and(|records| records <= most));
+            if is_less
+                || self.keeps_plan(|plan| {
+                    plan.producers.iter_mut().for_each(|knobs| knobs.records = Some(most))
+                })
+            {
                 return;
             }
         }
@@ -193,7 +248,8 @@ impl Shrinker<'_> {
         }
     }
 
-    /// The best one, with half of the time before the fault `next`, or before the end of the load; `None` where that is short already.
+    /// The best one, with half of the time before the fault `next`, or before the end of the load;
+    /// `None` where that is short already.
     fn sooner(&self, next: usize) -> Option<Tape> {
         let Plan { faults, load, .. } = &self.best.plan;
         let from = next.checked_sub(1).map_or(0, |before| faults[before].0);
@@ -202,17 +258,24 @@ impl Shrinker<'_> {
         let sooner = |at: u64| if at >= until { at - saved } else { at };
         let mut tape = self.best.clone();
         tape.plan.load = sooner(*load);
-        tape.plan.quorum.iter_mut().for_each(|quorum| quorum.wipes_until = sooner(quorum.wipes_until));
+        tape.plan
+            .quorum
+            .iter_mut()
+            .for_each(|quorum| quorum.wipes_until = sooner(quorum.wipes_until));
         for (at, _) in tape.plan.faults.iter_mut().filter(|(at, _)| *at >= until) {
             // Whom and how a fault strikes goes by its time.
-            let matters = |at| [Matter::Victim { at }, Matter::Strike { at }].map(|matter| matter.to_string());
+            let matters = |at| {
+                [Matter::Victim { at }, Matter::Strike { at }].map(|matter| matter.to_string())
+            };
             for (was, is) in matters(*at).into_iter().zip(matters(sooner(*at))) {
                 tape.decisions.remove(&was);
-                tape.decisions.extend(self.tried.decisions.get(&was).map(|made| (is, made.clone())));
+                tape.decisions
+                    .extend(self.tried.decisions.get(&was).map(|made| (is, made.clone())));
             }
             *at = sooner(*at);
         }
-        // Healing ends no stall: one that lasts into the calm would break a bound of liveness without any bug.
+        // Healing ends no stall: one that lasts into the calm would break a bound of liveness
+        // without any bug.
         for (at, fault) in &mut tape.plan.faults {
             if let Fault::Stall(lasts) = fault {
                 *lasts = (tape.plan.load + STALL_BEYOND_LOAD).saturating_sub(*at).min(*lasts);
@@ -232,13 +295,16 @@ impl Shrinker<'_> {
                     topic.min_isr = topic.min_isr.min(most);
                 }
                 let nodes = plan.nodes;
-                plan.faults.retain(|(_, fault)| !matches!(fault, Fault::Rot { node, .. } if *node > nodes));
+                plan.faults.retain(
+                    |(_, fault)| !matches!(fault, Fault::Rot { node, .. } if *node > nodes),
+                );
             })
         {}
     }
 }
 
-/// The fewest of `all` that delta debugging finds to be enough: `is_enough` says so of a part of them.
+/// The fewest of `all` that delta debugging finds to be enough: `is_enough` says so of a part of
+/// them.
 fn minimal<T: Clone>(mut all: Vec<T>, is_enough: &mut dyn FnMut(&[T]) -> bool) {
     if all.is_empty() || is_enough(&[]) {
         return;
@@ -246,7 +312,9 @@ fn minimal<T: Clone>(mut all: Vec<T>, is_enough: &mut dyn FnMut(&[T]) -> bool) {
     let mut parts = 2;
     while all.len() > 1 {
         let len = all.len().div_ceil(parts);
-        let without = |at: usize| -> Vec<T> { all[..at].iter().chain(&all[(at + len).min(all.len())..]).cloned().collect() };
+        let without = |at: usize| -> Vec<T> {
+            all[..at].iter().chain(&all[(at + len).min(all.len())..]).cloned().collect()
+        };
         let smaller = (0..all.len()).step_by(len).map(without).find(|rest| is_enough(rest));
         match smaller {
             Some(rest) => (all, parts) = (rest, (parts - 1).max(2)),
@@ -261,7 +329,12 @@ mod tests {
     use super::*;
 
     fn tried(breaks: bool) -> Tried {
-        Tried { breaks: breaks.then(|| "a rule".to_owned()), virtual_ns: 40_000_000_000, inputs: 1, decisions: Decisions::new() }
+        Tried {
+            breaks: breaks.then(|| "a rule".to_owned()),
+            virtual_ns: 40_000_000_000,
+            inputs: 1,
+            decisions: Decisions::new(),
+        }
     }
 
     #[test]
@@ -279,21 +352,43 @@ mod tests {
 
     #[test]
     fn a_run_is_made_as_small_as_its_bug_allows() {
-        let tape = Tape::of((0..).map(|seed| Plan::general(seed).on(3)).find(|plan| plan.faults.len() > 8).expect("a seed"), None);
+        let tape = Tape::of(
+            (0..)
+                .map(|seed| Plan::general(seed).on(3))
+                .find(|plan| plan.faults.len() > 8)
+                .expect("a seed"),
+            None,
+        );
         let needed = [tape.plan.faults[2], tape.plan.faults[5]];
-        let needs = |tape: &Tape| needed.iter().all(|fault| tape.plan.faults.contains(fault)) && tape.plan.nodes >= 2;
-        let small = shrink_tape(tape, 500, &|tape| tried(needs(tape)), &mut |_, _| {}).expect("it breaks a rule");
-        assert_eq!((&small.plan.faults[..], small.plan.nodes, small.plan.groups.len()), (&needed[..], 2, 0));
+        let needs = |tape: &Tape| {
+            needed.iter().all(|fault| tape.plan.faults.contains(fault)) && tape.plan.nodes >= 2
+        };
+        let small = shrink_tape(tape, 500, &|tape| tried(needs(tape)), &mut |_, _| {})
+            .expect("it breaks a rule");
+        assert_eq!(
+            (&small.plan.faults[..], small.plan.nodes, small.plan.groups.len()),
+            (&needed[..], 2, 0)
+        );
         assert_eq!((small.breaks.as_deref(), small.usual.len()), (Some("a rule"), USUAL.len()));
         assert_eq!(clients::ids(&small.plan), BTreeSet::from([ADMIN]));
     }
 
     #[test]
     fn what_another_chance_does_without_goes_too() {
-        let tape = Tape::of((0..).map(|seed| Plan::general(3 * seed).on(3)).find(|plan| plan.faults.len() > 8).expect("a seed"), None);
+        let tape = Tape::of(
+            (0..)
+                .map(|seed| Plan::general(3 * seed).on(3))
+                .find(|plan| plan.faults.len() > 8)
+                .expect("a seed"),
+            None,
+        );
         let (first, needed) = (tape.plan.seed, tape.plan.faults[2]);
-        let breaks = |tape: &Tape| tape.plan.faults.contains(&needed) && (tape.plan.seed == first) == (tape.plan.faults.len() > 8);
-        let small = shrink_tape(tape, 2000, &|tape| tried(breaks(tape)), &mut |_, _| {}).expect("it breaks a rule");
+        let breaks = |tape: &Tape| {
+            tape.plan.faults.contains(&needed)
+                && (tape.plan.seed == first) == (tape.plan.faults.len() > 8)
+        };
+        let small = shrink_tape(tape, 2000, &|tape| tried(breaks(tape)), &mut |_, _| {})
+            .expect("it breaks a rule");
         assert_eq!(small.plan.faults, [needed]);
     }
 
@@ -305,17 +400,27 @@ mod tests {
         let victim = |at| Matter::Victim { at }.to_string();
         tape.decisions.insert(victim(24 * SECOND), vec![Some(2)]);
         let run = |tape: &Tape| {
-            let breaks = matches!(tape.plan.faults[..], [(one, _), (other, _)] if other - one >= 3 * SECOND);
+            let breaks =
+                matches!(tape.plan.faults[..], [(one, _), (other, _)] if other - one >= 3 * SECOND);
             Tried { decisions: tape.decisions.clone(), ..tried(breaks) }
         };
         let small = shrink_tape(tape, 500, &run, &mut |_, _| {}).expect("it breaks a rule");
-        assert_eq!(small.plan.faults, [(SECOND / 2, Fault::Pause(1)), (9 * SECOND / 2, Fault::Pause(2))]);
-        assert_eq!((small.plan.load, small.decisions), (5 * SECOND, Decisions::from([(victim(9 * SECOND / 2), vec![Some(2)])])));
+        assert_eq!(
+            small.plan.faults,
+            [(SECOND / 2, Fault::Pause(1)), (9 * SECOND / 2, Fault::Pause(2))]
+        );
+        assert_eq!(
+            (small.plan.load, small.decisions),
+            (5 * SECOND, Decisions::from([(victim(9 * SECOND / 2), vec![Some(2)])]))
+        );
     }
 
     #[test]
     fn a_run_that_breaks_nothing_is_not_made_smaller() {
-        assert_eq!(shrink_tape(Tape::of(Plan::general(1), None), 9, &|_| tried(false), &mut |_, _| {}), None);
+        assert_eq!(
+            shrink_tape(Tape::of(Plan::general(1), None), 9, &|_| tried(false), &mut |_, _| {}),
+            None
+        );
     }
 
     #[test]

@@ -6,7 +6,9 @@ use klamm_protocol::address::Address;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{CallId, ConnId};
 use klamm_protocol::time::{Instant, Now};
-use klamm_protocol::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
+use klamm_protocol::wire::api::create_topics::{
+    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
+};
 use klamm_protocol::{Request, Response};
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -43,12 +45,23 @@ impl AdminActor {
     /// Makes these topics.
     #[must_use]
     pub fn new(at: Vec<Address>, topics: Vec<NewTopic>, book: Book) -> Self {
-        Self { at, topics, book, conn: ConnId(0), calls: 0, again: Some(Instant::default()), out: VecDeque::new() }
+        Self {
+            at,
+            topics,
+            book,
+            conn: ConnId(0),
+            calls: 0,
+            again: Some(Instant::default()),
+            out: VecDeque::new(),
+        }
     }
 
     fn ask(&mut self) {
         self.calls += 1;
-        let config = |(name, value): &(&str, String)| CreatableTopicConfig { name: (*name).to_owned(), value: Some(value.clone()) };
+        let config = |(name, value): &(&str, String)| CreatableTopicConfig {
+            name: (*name).to_owned(),
+            value: Some(value.clone()),
+        };
         let topic = |topic: &NewTopic| CreatableTopic {
             name: topic.name.clone(),
             num_partitions: topic.partitions as i32,
@@ -56,22 +69,44 @@ impl AdminActor {
             configs: topic.configs.iter().map(config).collect(),
             ..Default::default()
         };
-        let request = CreateTopicsRequest { topics: self.topics.iter().map(topic).collect(), timeout_ms: 5_000, ..Default::default() };
+        let request = CreateTopicsRequest {
+            topics: self.topics.iter().map(topic).collect(),
+            timeout_ms: 5_000,
+            ..Default::default()
+        };
         let request = Box::new(Request::CreateTopics(request));
-        self.out.push_back(FromClient::Send { conn: self.conn, call: CallId(self.calls), version: 7, request, answered: true });
+        self.out.push_back(FromClient::Send {
+            conn: self.conn,
+            call: CallId(self.calls),
+            version: 7,
+            request,
+            answered: true,
+        });
     }
 
     fn answered(&mut self, now: Now, response: &Response) {
         let Response::CreateTopics(response) = response else { return };
         for topic in &response.topics {
             match topic.error_code {
-                ErrorCode::NONE | ErrorCode::TOPIC_ALREADY_EXISTS => self.topics.retain(|made| made.name != topic.name),
-                ErrorCode::REQUEST_TIMED_OUT | ErrorCode::NOT_CONTROLLER | ErrorCode::KAFKA_STORAGE_ERROR => {}
+                ErrorCode::NONE | ErrorCode::TOPIC_ALREADY_EXISTS => {
+                    self.topics.retain(|made| made.name != topic.name)
+                }
+                ErrorCode::REQUEST_TIMED_OUT
+                | ErrorCode::NOT_CONTROLLER
+                | ErrorCode::KAFKA_STORAGE_ERROR => {}
                 // The other brokers are not there yet.
                 ErrorCode::INVALID_REPLICATION_FACTOR if self.at.len() > 1 => {}
                 // No broker has registered its bucket yet.
-                ErrorCode::INVALID_CONFIG if topic.error_message.as_ref().is_some_and(|it| it.starts_with("Tiered Storage")) => {}
-                other => self.book.borrow_mut().violations.push(format!("creating topic {} failed with {other}", topic.name)),
+                ErrorCode::INVALID_CONFIG
+                    if topic
+                        .error_message
+                        .as_ref()
+                        .is_some_and(|it| it.starts_with("Tiered Storage")) => {}
+                other => self
+                    .book
+                    .borrow_mut()
+                    .violations
+                    .push(format!("creating topic {} failed with {other}", topic.name)),
             }
         }
         self.again = if self.topics.is_empty() { None } else { Some(now.at.after(RETRY)) };
@@ -89,11 +124,16 @@ impl Actor for AdminActor {
                 self.out.push_back(FromClient::Close { conn: self.conn });
                 self.conn = ConnId(self.conn.0 + 1);
                 self.again = Some(now.at.after(TIMEOUT));
-                self.out.push_back(FromClient::Connect { conn: self.conn, to: self.at[self.conn.0 as usize % self.at.len()].clone() });
+                self.out.push_back(FromClient::Connect {
+                    conn: self.conn,
+                    to: self.at[self.conn.0 as usize % self.at.len()].clone(),
+                });
             }
             ToClient::Tick => {}
             ToClient::Connected { .. } => self.ask(),
-            ToClient::Closed { conn } if conn == self.conn && !self.topics.is_empty() => self.again = Some(now.at.after(RETRY)),
+            ToClient::Closed { conn } if conn == self.conn && !self.topics.is_empty() => {
+                self.again = Some(now.at.after(RETRY))
+            }
             ToClient::Closed { .. } => {}
             ToClient::Answer { response, .. } => self.answered(now, &response),
         }

@@ -1,7 +1,11 @@
-//! Well-behaved clients that each repeat one operation, retry it until it succeeds, and report it to the `progress` check.
+//! Well-behaved clients that each repeat one operation, retry it until it succeeds, and report it
+//! to the `progress` check.
 
 use super::Book;
-use super::script::{ClassicMember, ConsumerMember, Outcome, Script, ScriptActor, Transactor, batch, produce_request, require, require_ok};
+use super::script::{
+    ClassicMember, ConsumerMember, Outcome, Script, ScriptActor, Transactor, batch,
+    produce_request, require, require_ok,
+};
 use crate::plan::bounds::REQUEST_TIMEOUT;
 use crate::plan::current::Plan;
 use crate::workload::operation::{Needs, Operation};
@@ -20,7 +24,8 @@ pub(crate) const PARTITIONS: u32 = 3;
 /// The first client id of the canaries during the load, and of those at the end of a run.
 pub(crate) const DURING_LOAD: u32 = 800;
 pub(crate) const AT_THE_END: u32 = 820;
-/// The groups and the transactional id. Their hashes are even, which puts them into partition 0 of an internal topic with two.
+/// The groups and the transactional id. Their hashes are even, which puts them into partition 0 of
+/// an internal topic with two.
 const CLASSIC_GROUP: &str = "canary-classic-b";
 const CONSUMER_GROUP: &str = "canary-consumer-b";
 const TRANSACTIONAL_ID: &str = "canary-producer-b";
@@ -41,7 +46,8 @@ const KINDS: [Kind; 7] = [
 ];
 
 impl Plan {
-    /// Canaries run during the load of the plans with an operator, and go when a plan is shrunk to none.
+    /// Canaries run during the load of the plans with an operator, and go when a plan is shrunk to
+    /// none.
     pub(crate) fn has_canaries(&self) -> bool {
         self.operator.is_some()
     }
@@ -52,9 +58,17 @@ pub(crate) fn clients(plan: &Plan, book: &Book, first: u32) -> Vec<(ClientId, Bo
     let client = |(id, number): (u32, usize)| -> (ClientId, Box<dyn Actor>) {
         let brokers: Vec<u32> = plan.brokers().collect();
         let pause = Duration::from_millis(if first == DURING_LOAD { 600 } else { 200 });
-        let pause = if number == 4 { pause.min(plan.consumer_session_or_default() / 4) } else { pause };
+        let pause =
+            if number == 4 { pause.min(plan.consumer_session_or_default() / 4) } else { pause };
         let main = move |script| {
-            Canary { script, brokers, source: number, leaders: SortedMap::new(), state: State::default() }.run(number, pause, first)
+            Canary {
+                script,
+                brokers,
+                source: number,
+                leaders: SortedMap::new(),
+                state: State::default(),
+            }
+            .run(number, pause, first)
         };
         (ClientId(id), Box::new(ScriptActor::new(book, REQUEST_TIMEOUT, main)))
     };
@@ -77,7 +91,8 @@ struct State {
     consumer: Option<ConsumerMember>,
     transactor: Option<Transactor>,
     count: i64,
-    /// The coordinator has handled the last heartbeat, which failed only because the member has to join again.
+    /// The coordinator has handled the last heartbeat, which failed only because the member has to
+    /// join again.
     has_coordinator: bool,
 }
 
@@ -85,11 +100,21 @@ impl Canary {
     async fn run(mut self, number: usize, pause: Duration, first: u32) {
         let (name, needs, partitions, requests) = KINDS[number];
         let book = self.script.book().clone();
-        let (operations, is_over) = (book.borrow().operations.clone(), || first == DURING_LOAD && book.borrow().draining);
-        let update = |change: &dyn Fn(&mut Operation)| operations.lock().get_mut(name).and_then(|all| all.last_mut()).map(change);
+        let (operations, is_over) =
+            (book.borrow().operations.clone(), || first == DURING_LOAD && book.borrow().draining);
+        let update = |change: &dyn Fn(&mut Operation)| {
+            operations.lock().get_mut(name).and_then(|all| all.last_mut()).map(change)
+        };
         while !is_over() {
             let started = self.script.now().0;
-            let operation = Operation { needs, partitions: partitions.to_vec(), requests, started, failure: None, finished: None };
+            let operation = Operation {
+                needs,
+                partitions: partitions.to_vec(),
+                requests,
+                started,
+                failure: None,
+                finished: None,
+            };
             operations.lock().entry(name).or_default().push(operation);
             let mut is_retry = self.leaders.len() < partitions.len();
             while !is_over() {
@@ -98,10 +123,14 @@ impl Canary {
                         update(&|operation| operation.finished = Some((self.script.now().0, node)));
                         break;
                     }
-                    Err(why) => update(&|operation| operation.failure = operation.failure.take().or(Some(why.clone()))),
+                    Err(why) => update(&|operation| {
+                        operation.failure = operation.failure.take().or(Some(why.clone()))
+                    }),
                 };
-                // In an outage, asking the victim for metadata again would take longer than a short session lasts.
-                let keeps_source = std::mem::take(&mut self.state.has_coordinator) && first == AT_THE_END;
+                // In an outage, asking the victim for metadata again would take longer than a short
+                // session lasts.
+                let keeps_source =
+                    std::mem::take(&mut self.state.has_coordinator) && first == AT_THE_END;
                 (is_retry, self.source) = (true, self.source + usize::from(!keeps_source));
                 self.script.sleep(BACKOFF).await;
             }
@@ -112,7 +141,8 @@ impl Canary {
 
     /// Returns the node that has served the operation.
     async fn attempt(&mut self, number: usize, refreshes: bool) -> Outcome<u32> {
-        let (source, partitions) = (self.brokers[self.source % self.brokers.len()], KINDS[number].2);
+        let (source, partitions) =
+            (self.brokers[self.source % self.brokers.len()], KINDS[number].2);
         for partition in partitions.iter().filter(|_| refreshes) {
             self.refresh(source, *partition).await?;
         }
@@ -125,15 +155,31 @@ impl Canary {
             2 => {
                 let end = script.list_offset(node, partitions[0], -1).await?;
                 script.send(node, produce_request(partitions[0], 0, &record)).await?;
-                let (data, batches) =
-                    script.fetch(node, FetchRequest { max_wait_ms: 4_000, ..Script::fetch_request(partitions[0], end) }).await?;
+                let (data, batches) = script
+                    .fetch(
+                        node,
+                        FetchRequest {
+                            max_wait_ms: 4_000,
+                            ..Script::fetch_request(partitions[0], end)
+                        },
+                    )
+                    .await?;
                 require_ok("Fetch", data.error_code)?;
                 require("the fetch returned records", !batches.is_empty(), true)?;
             }
             3 => self.classic_group(node).await?,
             4 => self.consumer_group(node).await?,
             5 => self.transaction(node, self.leaders[&partitions[1]].0).await?,
-            _ => script.configure_topic(node, TOPIC, "index.interval.bytes", (4_096 + self.state.count).to_string()).await?,
+            _ => {
+                script
+                    .configure_topic(
+                        node,
+                        TOPIC,
+                        "index.interval.bytes",
+                        (4_096 + self.state.count).to_string(),
+                    )
+                    .await?
+            }
         }
         Ok(node)
     }
@@ -142,7 +188,9 @@ impl Canary {
         let found = self.script.leader(source, partition).await;
         // Looking for a coordinator creates its topic.
         if found.is_err() && partition.0 != TOPIC {
-            self.script.coordinator(source, i8::from(partition.0 == TRANSACTIONS_TOPIC), TRANSACTIONAL_ID).await?;
+            self.script
+                .coordinator(source, i8::from(partition.0 == TRANSACTIONS_TOPIC), TRANSACTIONAL_ID)
+                .await?;
         }
         let (found, known) = (found?, self.leaders.get(&partition).map(|(_, epoch)| *epoch));
         self.leaders.extend((known <= Some(found.1)).then_some((partition, found)));
@@ -163,18 +211,30 @@ impl Canary {
         let member = self.state.classic.as_ref().expect("it has joined");
         let mut code = member.heartbeat(script, node).await?;
         if code.is_none() {
-            code = script.commit(node, CLASSIC_GROUP, (member.id(), member.generation), TOPIC, self.state.count).await?;
+            code = script
+                .commit(
+                    node,
+                    CLASSIC_GROUP,
+                    (member.id(), member.generation),
+                    TOPIC,
+                    self.state.count,
+                )
+                .await?;
         }
         self.state.classic.take_if(|_| !code.is_none() && !code.is_retriable());
         require_ok("a heartbeat or commit", code)
     }
 
     async fn consumer_group(&mut self, node: u32) -> Outcome {
-        let member = self.state.consumer.get_or_insert_with(|| ConsumerMember::new(CONSUMER_GROUP, "canary", TOPIC, SESSION));
+        let member = self
+            .state
+            .consumer
+            .get_or_insert_with(|| ConsumerMember::new(CONSUMER_GROUP, "canary", TOPIC, SESSION));
         let before = (member.request.member_epoch, member.assigned.len());
         let code = member.heartbeat(&self.script, node).await?;
         let after = (member.request.member_epoch, member.assigned.len());
-        self.state.has_coordinator = !code.is_retriable() && (!code.is_none() || after != (before.0, PARTITIONS as usize));
+        self.state.has_coordinator =
+            !code.is_retriable() && (!code.is_none() || after != (before.0, PARTITIONS as usize));
         self.state.consumer.take_if(|_| !code.is_none() && !code.is_retriable());
         require_ok("ConsumerGroupHeartbeat", code)?;
         require("the member's epoch and partition count", after, (before.0, PARTITIONS as usize))

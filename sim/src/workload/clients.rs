@@ -58,8 +58,15 @@ const BROKERS_WITH_CLIENTS: u32 = 20;
 /// Under light traffic a producer sends about so often.
 const LIGHT_RECORD_EVERY: Duration = Duration::from_millis(40);
 
-/// The clients of a run, who find the nodes `at` those addresses. What producers do that are not idempotent is written into `side`.
-pub(crate) fn initial(plan: &Plan, at: &[Address], book: &Book, side: &Book, chance: &Chance) -> Vec<(ClientId, BoxedActor)> {
+/// The clients of a run, who find the nodes `at` those addresses. What producers do that are not
+/// idempotent is written into `side`.
+pub(crate) fn initial(
+    plan: &Plan,
+    at: &[Address],
+    book: &Book,
+    side: &Book,
+    chance: &Chance,
+) -> Vec<(ClientId, BoxedActor)> {
     for book in [book, side] {
         let book = &mut *book.borrow_mut();
         (book.gone, book.misdates) = (gone(plan), is_misdating(plan));
@@ -67,9 +74,13 @@ pub(crate) fn initial(plan: &Plan, at: &[Address], book: &Book, side: &Book, cha
     side.borrow_mut().uploaded = book.borrow().uploaded.clone();
     let at = at.to_vec();
     let mut all: Vec<(ClientId, BoxedActor)> = Vec::new();
-    all.push((ClientId(ADMIN), Box::new(AdminActor::new(at.clone(), new_topics(plan), book.clone()))));
+    all.push((
+        ClientId(ADMIN),
+        Box::new(AdminActor::new(at.clone(), new_topics(plan), book.clone())),
+    ));
     for (number, knobs) in plan.producers.iter().enumerate() {
-        let (keys, book) = if knobs.idempotent { (keys(plan), book) } else { (side_keys(plan), side) };
+        let (keys, book) =
+            if knobs.idempotent { (keys(plan), book) } else { (side_keys(plan), side) };
         let options = producer_options(plan, knobs, at.clone(), keys);
         let actor = ProducerActor::new(options, book.clone(), plan.seed ^ (number as u64 + 1));
         all.push((ClientId(FIRST_PRODUCER + number as u32), Box::new(actor)));
@@ -80,9 +91,20 @@ pub(crate) fn initial(plan: &Plan, at: &[Address], book: &Book, side: &Book, cha
         let think = Duration::from_millis(rng.random_range(1..300));
         for (part, keys) in reading(plan, keys(plan)).into_iter().enumerate() {
             let (retention, from_followers) = (plan.trim.is_some(), number % 2 == 1);
-            let options =
-                ReaderOptions { from: at.clone(), keys, think, max_wait, until_end: false, retention, from_followers, racks: None };
-            all.push((ClientId(300 + number + 10 * part as u32), Box::new(ReaderActor::new(options, book.clone()))));
+            let options = ReaderOptions {
+                from: at.clone(),
+                keys,
+                think,
+                max_wait,
+                until_end: false,
+                retention,
+                from_followers,
+                racks: None,
+            };
+            all.push((
+                ClientId(300 + number + 10 * part as u32),
+                Box::new(ReaderActor::new(options, book.clone())),
+            ));
         }
     }
     for (part, keys) in side_reading(plan).into_iter().enumerate() {
@@ -99,7 +121,14 @@ pub(crate) fn initial(plan: &Plan, at: &[Address], book: &Book, side: &Book, cha
         };
         all.push((ClientId(380 + part as u32), Box::new(ReaderActor::new(options, side.clone()))));
     }
-    all.extend(near_readers(plan, &at, book, (Duration::from_millis(100), Duration::from_millis(700)), false, 340));
+    all.extend(near_readers(
+        plan,
+        &at,
+        book,
+        (Duration::from_millis(100), Duration::from_millis(700)),
+        false,
+        340,
+    ));
     all.extend(task_clients(plan, &at, book));
     all.extend(dir_movers(plan, &at, book));
     all.extend(of_compacted(plan, &at, book));
@@ -107,8 +136,15 @@ pub(crate) fn initial(plan: &Plan, at: &[Address], book: &Book, side: &Book, cha
     all.extend(share::clients(plan, book));
     all.extend(streams::clients(plan, book));
     all.extend(security::clients(plan, &at, book));
-    let tiered = new_topics(plan).into_iter().filter(may_be_tiered).map(|topic| topic.name).collect();
-    all.extend(tiering::clients(plan, &at, book, tiered, may_lose_side(plan).then(|| format!("t{}", plan.topics.len() - 1))));
+    let tiered =
+        new_topics(plan).into_iter().filter(may_be_tiered).map(|topic| topic.name).collect();
+    all.extend(tiering::clients(
+        plan,
+        &at,
+        book,
+        tiered,
+        may_lose_side(plan).then(|| format!("t{}", plan.topics.len() - 1)),
+    ));
     if plan.has_canaries() {
         all.extend(canary::clients(plan, book, canary::DURING_LOAD));
     }
@@ -117,16 +153,23 @@ pub(crate) fn initial(plan: &Plan, at: &[Address], book: &Book, side: &Book, cha
     }
     for number in groups_with_members(plan) {
         let (knobs, first) = (&plan.groups[number], members(plan, number).start);
-        let members = (0..knobs.members + u32::from(knobs.rival)).map(|member| (first + member, member));
+        let members =
+            (0..knobs.members + u32::from(knobs.rival)).map(|member| (first + member, member));
         for (id, member) in members {
             let options = member_options(plan, knobs, number, member, at.clone());
-            all.push((ClientId(id), Box::new(MemberActor::new(options, book.clone(), plan.seed ^ u64::from(id)))));
+            all.push((
+                ClientId(id),
+                Box::new(MemberActor::new(options, book.clone(), plan.seed ^ u64::from(id))),
+            ));
         }
         let mut book = book.borrow_mut();
         let ledger = book.groups.entry(group_name(number)).or_default();
         ledger.may_be_behind = plan.nodes > 1;
         // A node's clock may be a little fast.
-        let session = plan.consumer_session().filter(|_| knobs.consumer.is_some()).map(|session| session.as_nanos() as u64 / 10 * 9);
+        let session = plan
+            .consumer_session()
+            .filter(|_| knobs.consumer.is_some())
+            .map(|session| session.as_nanos() as u64 / 10 * 9);
         ledger.holdings = session.map(Holdings::of);
     }
     all.retain(|(id, _)| !plan.absent.contains(&id.0));
@@ -138,10 +181,15 @@ pub(crate) fn ids(plan: &Plan) -> BTreeSet<u32> {
     let (book, side) = (Book::default(), Book::default());
     let at: Vec<Address> = plan.brokers().map(node_address).collect();
     let idle_phases = Some(IDLE_PHASES).filter(|id| !plan.absent.contains(id));
-    initial(plan, &at, &book, &side, &Chance::of_seed(plan.seed)).into_iter().map(|(id, _)| id.0).chain(idle_phases).collect()
+    initial(plan, &at, &book, &side, &Chance::of_seed(plan.seed))
+        .into_iter()
+        .map(|(id, _)| id.0)
+        .chain(idle_phases)
+        .collect()
 }
 
-/// Who reads every key from the nearest replica, with these pauses and waits, where somebody stands in a rack.
+/// Who reads every key from the nearest replica, with these pauses and waits, where somebody stands
+/// in a rack.
 pub(super) fn near_readers(
     plan: &Plan,
     at: &[Address],
@@ -150,11 +198,23 @@ pub(super) fn near_readers(
     until_end: bool,
     first: u32,
 ) -> Vec<(ClientId, BoxedActor)> {
-    let brokers: Vec<(BrokerId, String)> = plan.brokers().filter_map(|node| Some((BrokerId(node as i32), plan.rack_of(node)?))).collect();
+    let brokers: Vec<(BrokerId, String)> = plan
+        .brokers()
+        .filter_map(|node| Some((BrokerId(node as i32), plan.rack_of(node)?)))
+        .collect();
     let reader = |key: Key| -> Option<(ClientId, BoxedActor)> {
         let racks = Some(Racks { own: plan.rack_of(key.0)?, brokers: brokers.clone() });
         let (from, keys, retention) = (at.to_vec(), vec![key], plan.trim.is_some());
-        let options = ReaderOptions { from, keys, think, max_wait, until_end, retention, from_followers: false, racks };
+        let options = ReaderOptions {
+            from,
+            keys,
+            think,
+            max_wait,
+            until_end,
+            retention,
+            from_followers: false,
+            racks,
+        };
         Some((ClientId(first + key.0), Box::new(ReaderActor::new(options, book.clone()))))
     };
     keys(plan).into_iter().filter_map(reader).collect()
@@ -168,16 +228,27 @@ fn new_topics(plan: &Plan) -> Vec<NewTopic> {
         configs: topic_configs(plan, knobs),
     };
     let mut all: Vec<NewTopic> = plan.topics.iter().enumerate().map(named).collect();
-    let knobs = TopicKnobs { replication: plan.replication, min_isr: i16::try_from(plan.min_isr).expect("few"), unclean: false };
+    let knobs = TopicKnobs {
+        replication: plan.replication,
+        min_isr: i16::try_from(plan.min_isr).expect("few"),
+        unclean: false,
+    };
     let (name, configs) = (sequence::TOPIC.to_owned(), topic_configs(plan, &knobs));
     all.push(NewTopic { name, partitions: PARTITIONS, replication: plan.replication, configs });
     if plan.has_canaries() {
         let configs = vec![("message.timestamp.after.max.ms", i64::MAX.to_string())];
-        all.push(NewTopic { name: canary::TOPIC.to_owned(), partitions: canary::PARTITIONS, replication: plan.replication, configs });
+        all.push(NewTopic {
+            name: canary::TOPIC.to_owned(),
+            partitions: canary::PARTITIONS,
+            replication: plan.replication,
+            configs,
+        });
     }
     all.extend(plan.compaction.map(|compaction| compacted_topic(plan, &knobs, &compaction)));
     all.extend(plan.transactions().into_iter().flat_map(|_| transaction_topics(plan, &knobs)));
-    for topic in all.iter_mut().filter(|_| plan.tiering.is_some_and(|knobs| knobs.enabled_at.is_none())) {
+    for topic in
+        all.iter_mut().filter(|_| plan.tiering.is_some_and(|knobs| knobs.enabled_at.is_none()))
+    {
         if may_be_tiered(topic) {
             topic.configs.extend(plan.tiering_configs());
         } else if topic.name == canary::TOPIC {
@@ -189,24 +260,44 @@ fn new_topics(plan: &Plan) -> Vec<NewTopic> {
 }
 
 fn may_be_tiered(topic: &NewTopic) -> bool {
-    topic.name != canary::TOPIC && !topic.configs.iter().any(|(name, value)| *name == "cleanup.policy" && value.contains("compact"))
+    topic.name != canary::TOPIC
+        && !topic
+            .configs
+            .iter()
+            .any(|(name, value)| *name == "cleanup.policy" && value.contains("compact"))
 }
 
 fn transaction_topics(plan: &Plan, knobs: &TopicKnobs) -> [NewTopic; 3] {
     let topic = |name: &str, mut configs: Vec<_>, policy: &str| {
-        configs.extend([("cleanup.policy", policy.to_owned()), ("message.timestamp.after.max.ms", i64::MAX.to_string())]);
-        configs.extend(plan.transactions().filter(|it| it.is_recompressed).map(|_| ("compression.type", "snappy".to_owned())));
-        NewTopic { name: name.to_owned(), partitions: PARTITIONS, replication: plan.replication, configs }
+        configs.extend([
+            ("cleanup.policy", policy.to_owned()),
+            ("message.timestamp.after.max.ms", i64::MAX.to_string()),
+        ]);
+        configs.extend(
+            plan.transactions()
+                .filter(|it| it.is_recompressed)
+                .map(|_| ("compression.type", "snappy".to_owned())),
+        );
+        NewTopic {
+            name: name.to_owned(),
+            partitions: PARTITIONS,
+            replication: plan.replication,
+            configs,
+        }
     };
     let kept = || topic_configs(&Plan { trim: None, ..plan.clone() }, knobs);
-    let segment_bytes = plan.compaction.map_or(plan.segment_bytes, |compaction| compaction.segment_bytes);
+    let segment_bytes =
+        plan.compaction.map_or(plan.segment_bytes, |compaction| compaction.segment_bytes);
     let keyed = topic_configs(&Plan { segment_bytes, ..plan.clone() }, knobs);
     let policy = if plan.compaction.is_some() { "compact,delete" } else { "delete" };
     [topic(INPUT, kept(), "delete"), topic(OUTPUT, kept(), "delete"), topic(KEYED, keyed, policy)]
 }
 
 fn compacted_topic(plan: &Plan, knobs: &TopicKnobs, compaction: &CompactionKnobs) -> NewTopic {
-    let mut configs = topic_configs(&Plan { trim: None, segment_bytes: compaction.segment_bytes, ..plan.clone() }, knobs);
+    let mut configs = topic_configs(
+        &Plan { trim: None, segment_bytes: compaction.segment_bytes, ..plan.clone() },
+        knobs,
+    );
     // However far the node's clock falls behind: its writer knows only one way on.
     configs.push(("message.timestamp.after.max.ms", i64::MAX.to_string()));
     configs.push(match compaction.retention_ms {
@@ -214,7 +305,12 @@ fn compacted_topic(plan: &Plan, knobs: &TopicKnobs, compaction: &CompactionKnobs
         Some(_) => ("cleanup.policy", "compact,delete".to_owned()),
     });
     configs.extend(compaction.retention_ms.map(|keep| ("retention.ms", keep.to_string())));
-    NewTopic { name: compacted::TOPIC.to_owned(), partitions: PARTITIONS, replication: plan.replication, configs }
+    NewTopic {
+        name: compacted::TOPIC.to_owned(),
+        partitions: PARTITIONS,
+        replication: plan.replication,
+        configs,
+    }
 }
 
 fn topic_configs(plan: &Plan, knobs: &TopicKnobs) -> Vec<(&'static str, String)> {
@@ -227,8 +323,10 @@ fn topic_configs(plan: &Plan, knobs: &TopicKnobs) -> Vec<(&'static str, String)>
         configs.push(("min.insync.replicas", knobs.min_isr.to_string()));
     }
     if plan.throttle.is_some() {
-        configs
-            .extend(["leader.replication.throttled.replicas", "follower.replication.throttled.replicas"].map(|key| (key, "*".to_owned())));
+        configs.extend(
+            ["leader.replication.throttled.replicas", "follower.replication.throttled.replicas"]
+                .map(|key| (key, "*".to_owned())),
+        );
     }
     if knobs.unclean {
         configs.push(("unclean.leader.election.enable", "true".to_owned()));
@@ -255,22 +353,36 @@ fn gone(plan: &Plan) -> Gone {
     Gone::new(plan.trim.and_then(|trim| trim.retention), skew_ms)
 }
 
-/// For how long records of the compacted topic are kept. One node may say from when on a tombstone may go, and another one when that is.
+/// For how long records of the compacted topic are kept. One node may say from when on a tombstone
+/// may go, and another one when that is.
 pub(super) fn kept(plan: &Plan, knobs: &CompactionKnobs) -> compacted::Kept {
     let drifts = plan.faults.iter().any(|(_, fault)| matches!(fault, Fault::Drift(_)));
     let drifted = if drifts { 2 * drifted(plan) } else { 0 };
-    let kept = compacted::Kept::new(knobs, plan.believed_clock_error_ms() + plan.stamp_lag_ms() + drifted);
-    // Kafka does not tell how far it has compacted, so a consumer can read a value from it after another replica has removed the tombstone.
+    let kept =
+        compacted::Kept::new(knobs, plan.believed_clock_error_ms() + plan.stamp_lag_ms() + drifted);
+    // Kafka does not tell how far it has compacted, so a consumer can read a value from it after
+    // another replica has removed the tombstone.
     let has_kafka = plan.brokers().count() > 1 && plan.has_kafka_without_extensions();
-    if has_kafka && knobs.has_short_retention() { compacted::Kept { tombstones_ms: 0, ..kept } } else { kept }
+    if has_kafka && knobs.has_short_retention() {
+        compacted::Kept { tombstones_ms: 0, ..kept }
+    } else {
+        kept
+    }
 }
 
 /// Who writes to the compacted topic, and who reads it all the time.
 fn of_compacted(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, BoxedActor)> {
     let Some(knobs) = plan.compaction else { return Vec::new() };
-    let (knobs, slower) = if plan.is_light { (CompactionKnobs { think_ms: knobs.think_ms.max(300), ..knobs }, 8) } else { (knobs, 1) };
+    let (knobs, slower) = if plan.is_light {
+        (CompactionKnobs { think_ms: knobs.think_ms.max(300), ..knobs }, 8)
+    } else {
+        (knobs, 1)
+    };
     let clients = |partition: u32| -> [(ClientId, BoxedActor); 2] {
-        let (index, think) = (partition as i32, slower * Duration::from_millis(if partition == 0 { 10 } else { 50 }));
+        let (index, think) = (
+            partition as i32,
+            slower * Duration::from_millis(if partition == 0 { 10 } else { 50 }),
+        );
         let writer = KeyWriter::new(index, knobs, book.clone(), plan.seed);
         let reader = KeyReader::new(index, think, kept(plan, &knobs), false, book.clone());
         [
@@ -287,7 +399,13 @@ fn questioners(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, Boxed
     for (node, at) in (0..BROKERS_WITH_CLIENTS).zip(at) {
         let think = Duration::from_millis(300);
         let rng = klamm_protocol::rng::stream(plan.seed, &format!("ends of {node}"));
-        all.push((ClientId(700 + node), Box::new(TaskClient::new(vec![at.clone()], Ends::new(keys(plan), think, book.clone(), rng)))));
+        all.push((
+            ClientId(700 + node),
+            Box::new(TaskClient::new(
+                vec![at.clone()],
+                Ends::new(keys(plan), think, book.clone(), rng),
+            )),
+        ));
     }
     all
 }
@@ -296,7 +414,13 @@ fn questioners(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, Boxed
 fn dir_movers(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, BoxedActor)> {
     let Some(every) = plan.move_dirs.map(Duration::from_nanos) else { return Vec::new() };
     let mover = |(node, at): (u32, &Address)| -> (ClientId, BoxedActor) {
-        (ClientId(720 + node), Box::new(TaskClient::new(vec![at.clone()], DirMoves::of_plan(plan, node, every, book.clone()))))
+        (
+            ClientId(720 + node),
+            Box::new(TaskClient::new(
+                vec![at.clone()],
+                DirMoves::of_plan(plan, node, every, book.clone()),
+            )),
+        )
     };
     (0..BROKERS_WITH_CLIENTS).zip(at).map(mover).collect()
 }
@@ -313,11 +437,26 @@ fn task_clients(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, Boxe
     ];
     let groups: Vec<_> = groups_with_members(plan).into_iter().map(group_name).collect();
     if !groups.is_empty() {
-        all.push((ClientId(609), client(at, Onlooker::new(groups, keys(plan), think, book.clone(), plan.seed))));
+        all.push((
+            ClientId(609),
+            client(at, Onlooker::new(groups, keys(plan), think, book.clone(), plan.seed)),
+        ));
     }
     if let Some(every) = plan.trim.and_then(|trim| trim.every) {
         let unclean = if may_lose_side(plan) { side_keys(plan) } else { Vec::new() };
-        all.push((ClientId(601), client(at, Trim::new(keys(plan), unclean, Duration::from_nanos(every), book.clone(), plan.seed))));
+        all.push((
+            ClientId(601),
+            client(
+                at,
+                Trim::new(
+                    keys(plan),
+                    unclean,
+                    Duration::from_nanos(every),
+                    book.clone(),
+                    plan.seed,
+                ),
+            ),
+        ));
     }
     if let Some(every) = plan.reassign.map(Duration::from_nanos) {
         all.push((ClientId(605), client(at, Moves::of_plan(plan, every, book.clone()))));
@@ -325,19 +464,32 @@ fn task_clients(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, Boxe
     if let Some(every) = plan.minimum.map(Duration::from_nanos) {
         all.push((ClientId(608), client(at, Minimum::of_plan(plan, every, book.clone()))));
     }
-    all.extend(plan.throttle.map(|rate| (ClientId(740), client(at, Throttle::of_plan(plan, rate, book.clone())))));
+    all.extend(
+        plan.throttle
+            .map(|rate| (ClientId(740), client(at, Throttle::of_plan(plan, rate, book.clone())))),
+    );
     if let Some(knobs) = plan.quorum {
         let operators = if knobs.rival { 2 } else { 1 };
-        all.extend((0..operators).map(|number| (ClientId(606 + number), client(at, Voters::of_plan(plan, knobs, number, book.clone())))));
+        all.extend((0..operators).map(|number| {
+            (ClientId(606 + number), client(at, Voters::of_plan(plan, knobs, number, book.clone())))
+        }));
     }
     if plan.shares_topics {
         all.push((ClientId(631), client(at, Visitor::new(plan, book.clone()))));
     }
     if let Some(every) = plan.operator.map(Duration::from_nanos) {
-        let topics =
-            (0..plan.keys.div_ceil(PARTITIONS)).map(|topic| format!("t{topic}")).chain(plan.shared_topic().map(str::to_owned)).collect();
-        all.extend(SessionReader::of_seed(plan.seed, book.clone()).map(|reader| (ClientId(630), client(at, reader))));
-        all.push((ClientId(602), client(at, Operator::new(topics, every, book.clone(), plan.seed))));
+        let topics = (0..plan.keys.div_ceil(PARTITIONS))
+            .map(|topic| format!("t{topic}"))
+            .chain(plan.shared_topic().map(str::to_owned))
+            .collect();
+        all.extend(
+            SessionReader::of_seed(plan.seed, book.clone())
+                .map(|reader| (ClientId(630), client(at, reader))),
+        );
+        all.push((
+            ClientId(602),
+            client(at, Operator::new(topics, every, book.clone(), plan.seed)),
+        ));
         let least = if plan.loses_a_copy() { 2 } else { 1 };
         let churn = TopicChurn::new(every, least..=plan.replication, book.clone(), plan.seed);
         all.push((ClientId(603), client(at, churn.with_configs(plan.tiering_configs()))));
@@ -345,7 +497,8 @@ fn task_clients(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, Boxe
     all
 }
 
-/// Whether a client puts things in order, where others produce, read, and compare what they are told.
+/// Whether a client puts things in order, where others produce, read, and compare what they are
+/// told.
 pub(crate) fn is_operator(client: ClientId) -> bool {
     matches!(client.0, 602..=603 | 605..=608 | 720..canary::DURING_LOAD)
 }
@@ -354,9 +507,19 @@ pub(super) fn group_name(number: usize) -> String {
     format!("g{number}")
 }
 
-fn member_options(plan: &Plan, knobs: &GroupKnobs, group: usize, member: u32, at: Vec<Address>) -> MemberOptions {
+fn member_options(
+    plan: &Plan,
+    knobs: &GroupKnobs,
+    group: usize,
+    member: u32,
+    at: Vec<Address>,
+) -> MemberOptions {
     let is_rival = member == knobs.members;
-    let instance = if is_rival { Some(0) } else { Some(member).filter(|member| *member < knobs.statics || (*member == 0 && knobs.rival)) };
+    let instance = if is_rival {
+        Some(0)
+    } else {
+        Some(member).filter(|member| *member < knobs.statics || (*member == 0 && knobs.rival))
+    };
     let protocol = match &knobs.consumer {
         None => Protocol::Classic,
         Some(knobs) => Protocol::Consumer { assignor: knobs.assignor.clone() },
@@ -365,7 +528,8 @@ fn member_options(plan: &Plan, knobs: &GroupKnobs, group: usize, member: u32, at
         protocol,
         instance: instance.map(|instance| format!("i{instance}")),
         session_timeout: knobs.session,
-        // Who hears of a rebalance only when it is over is thrown out, and begins the next one: two such members take turns for ever, in Kafka too.
+        // Who hears of a rebalance only when it is over is thrown out, and begins the next one: two
+        // such members take turns for ever, in Kafka too.
         heartbeat_interval: (knobs.session / 4).min(knobs.max_poll_interval),
         max_poll_interval: knobs.max_poll_interval,
         assignors: knobs.assignors.clone(),
@@ -374,12 +538,22 @@ fn member_options(plan: &Plan, knobs: &GroupKnobs, group: usize, member: u32, at
     };
     // Every other member stands in a rack.
     let rack = plan.rack_of(group as u32 + member / 2).filter(|_| member.is_multiple_of(2));
-    let common = Common { request_timeout: Duration::from_secs(3), auto_create_topics: false, ..Common::new(at) };
+    let common = Common {
+        request_timeout: Duration::from_secs(3),
+        auto_create_topics: false,
+        ..Common::new(at)
+    };
     MemberOptions {
-        common: if rack.is_some() { Common { metadata_max_age: NEAR_FOR, ..common } } else { common },
+        common: if rack.is_some() {
+            Common { metadata_max_age: NEAR_FOR, ..common }
+        } else {
+            common
+        },
         rack: rack.unwrap_or_default(),
         group: config,
-        topics: (0..plan.keys.div_ceil(PARTITIONS)).map(|topic| format!("t{topic}").into()).collect(),
+        topics: (0..plan.keys.div_ceil(PARTITIONS))
+            .map(|topic| format!("t{topic}").into())
+            .collect(),
         max_records: knobs.max_records,
         think: knobs.think,
         mood: knobs.mood,
@@ -389,8 +563,17 @@ fn member_options(plan: &Plan, knobs: &GroupKnobs, group: usize, member: u32, at
     }
 }
 
-fn producer_options(plan: &Plan, knobs: &ProducerKnobs, at: Vec<Address>, keys: Vec<Key>) -> ProducerOptions {
-    let common = Common { request_timeout: knobs.request_timeout, auto_create_topics: false, ..Common::new(at) };
+fn producer_options(
+    plan: &Plan,
+    knobs: &ProducerKnobs,
+    at: Vec<Address>,
+    keys: Vec<Key>,
+) -> ProducerOptions {
+    let common = Common {
+        request_timeout: knobs.request_timeout,
+        auto_create_topics: false,
+        ..Common::new(at)
+    };
     let acks = match knobs.acks {
         0 => Acks::None,
         1 => Acks::Leader,
@@ -435,12 +618,16 @@ fn members(plan: &Plan, group: usize) -> std::ops::Range<u32> {
     first..first + plan.groups[group].members
 }
 
-/// The numbers of the groups that are checked. Shrinking can leave a group without members, which would never consume anything.
+/// The numbers of the groups that are checked. Shrinking can leave a group without members, which
+/// would never consume anything.
 pub(super) fn groups_with_members(plan: &Plan) -> Vec<usize> {
-    (0..plan.groups.len()).filter(|group| members(plan, *group).any(|id| !plan.absent.contains(&id))).collect()
+    (0..plan.groups.len())
+        .filter(|group| members(plan, *group).any(|id| !plan.absent.contains(&id)))
+        .collect()
 }
 
-/// Which keys one reader reads: it speaks to one node at a time, and so in a cluster to the leader of one key.
+/// Which keys one reader reads: it speaks to one node at a time, and so in a cluster to the leader
+/// of one key.
 pub(super) fn reading(plan: &Plan, keys: Vec<Key>) -> Vec<Vec<Key>> {
     if plan.nodes == 1 { vec![keys] } else { keys.into_iter().map(|key| vec![key]).collect() }
 }

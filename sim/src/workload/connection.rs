@@ -1,5 +1,5 @@
-//! A connection on which an actor asks one thing after the other, by itself: connects, gives up what takes too long, and connects again, to another
-//! node if there are several.
+//! A connection on which an actor asks one thing after the other, by itself: connects, gives up
+//! what takes too long, and connects again, to another node if there are several.
 
 use crate::world::actor::{FromClient, ToClient};
 use klamm_protocol::address::Address;
@@ -68,7 +68,14 @@ impl Line {
     /// A connection to the first of `nodes`, made when it is first ticked.
     #[must_use]
     pub(crate) fn new(nodes: Vec<Address>) -> Self {
-        Self { nodes, at: 0, state: State::Idle { until: Instant::default() }, conn: ConnId(0), calls: 0, out: VecDeque::new() }
+        Self {
+            nodes,
+            at: 0,
+            state: State::Idle { until: Instant::default() },
+            conn: ConnId(0),
+            calls: 0,
+            out: VecDeque::new(),
+        }
     }
 
     /// Whether it may be asked.
@@ -83,10 +90,17 @@ impl Line {
         self.calls += 1;
         let call = CallId(self.calls);
         self.state = State::Asked { call, since: now.at };
-        self.out.push_back(FromClient::Send { conn: self.conn, call, version, request: Box::new(request), answered: true });
+        self.out.push_back(FromClient::Send {
+            conn: self.conn,
+            call,
+            version,
+            request: Box::new(request),
+            answered: true,
+        });
     }
 
-    /// This node does not lead what was asked for, or not any more: goes on at the next one. Where there is one node only, it goes on there.
+    /// This node does not lead what was asked for, or not any more: goes on at the next one. Where
+    /// there is one node only, it goes on there.
     pub(crate) fn elsewhere(&mut self, now: Now) {
         if self.nodes.len() > 1 && self.is_ready() {
             self.out.push_back(FromClient::Close { conn: self.conn });
@@ -112,25 +126,40 @@ impl Line {
             (State::Idle { until }, ToClient::Tick) if until <= now.at => {
                 self.conn = ConnId(self.conn.0 + 1);
                 self.state = State::Connecting { since: now.at };
-                self.out.push_back(FromClient::Connect { conn: self.conn, to: self.nodes[self.at].clone() });
+                self.out.push_back(FromClient::Connect {
+                    conn: self.conn,
+                    to: self.nodes[self.at].clone(),
+                });
                 Heard::Nothing
             }
             (State::Connecting { .. }, ToClient::Connected { conn }) if conn == self.conn => {
                 self.state = State::Ready;
                 Heard::Ready
             }
-            (State::Connecting { since } | State::Asked { since, .. }, ToClient::Tick) if since.after(TIMEOUT) <= now.at => {
+            (State::Connecting { since } | State::Asked { since, .. }, ToClient::Tick)
+                if since.after(TIMEOUT) <= now.at =>
+            {
                 self.out.push_back(FromClient::Close { conn: self.conn });
                 self.lose(now)
             }
-            (State::Connecting { .. } | State::Ready | State::Asked { .. }, ToClient::Closed { conn }) if conn == self.conn => {
-                self.lose(now)
-            }
-            (State::Asked { call, .. }, ToClient::Answer { call: answered, response }) if call == answered => {
+            (
+                State::Connecting { .. } | State::Ready | State::Asked { .. },
+                ToClient::Closed { conn },
+            ) if conn == self.conn => self.lose(now),
+            (State::Asked { call, .. }, ToClient::Answer { call: answered, response })
+                if call == answered =>
+            {
                 self.state = State::Ready;
                 Heard::Answer(response)
             }
-            (State::Idle { .. } | State::Connecting { .. } | State::Ready | State::Asked { .. } | State::Closed, _) => Heard::Nothing,
+            (
+                State::Idle { .. }
+                | State::Connecting { .. }
+                | State::Ready
+                | State::Asked { .. }
+                | State::Closed,
+                _,
+            ) => Heard::Nothing,
         }
     }
 

@@ -1,4 +1,5 @@
-//! An operator who moves replicas between the log directories of one broker (KIP-113), and looks where they lie.
+//! An operator who moves replicas between the log directories of one broker (KIP-113), and looks
+//! where they lie.
 
 use super::sequence;
 use super::{Book, PARTITIONS, compacted};
@@ -13,8 +14,12 @@ use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::PartitionIndex;
 use klamm_protocol::rng::{self, Rng};
 use klamm_protocol::time::{Instant, Now};
-use klamm_protocol::wire::api::alter_replica_log_dirs::{AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest};
-use klamm_protocol::wire::api::describe_log_dirs::{DescribeLogDirsRequest, DescribeLogDirsResponse};
+use klamm_protocol::wire::api::alter_replica_log_dirs::{
+    AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest,
+};
+use klamm_protocol::wire::api::describe_log_dirs::{
+    DescribeLogDirsRequest, DescribeLogDirsResponse,
+};
 use klamm_protocol::{Request, Response};
 use rand::seq::IndexedRandom as _;
 use std::time::Duration;
@@ -22,10 +27,12 @@ use std::time::Duration;
 /// Moves replicas of one broker.
 pub struct DirMoves {
     topics: Vec<String>,
-    /// The topics with compaction or aborted transactions. One of their partitions moves along with each other one.
+    /// The topics with compaction or aborted transactions. One of their partitions moves along with
+    /// each other one.
     companions: Vec<&'static str>,
     companion_rng: Rng,
-    /// The moves that are left of a burst, in which those topics go back and forth. A single move is too short to meet a compaction.
+    /// The moves that are left of a burst, in which those topics go back and forth. A single move
+    /// is too short to meet a compaction.
     burst: usize,
     every: Duration,
     book: Book,
@@ -44,7 +51,16 @@ impl DirMoves {
         let aborting = plan.transaction_topics().filter(|topic| [INPUT, KEYED].contains(topic));
         let companions = aborting.chain(plan.compaction.map(|_| compacted::TOPIC)).collect();
         let companion_rng = rng::stream(plan.seed, &format!("moves of compacted logs of {node}"));
-        Self { topics, companions, companion_rng, burst: 0, every, book, rng, next: Instant::default().after(every) }
+        Self {
+            topics,
+            companions,
+            companion_rng,
+            burst: 0,
+            every,
+            book,
+            rng,
+            next: Instant::default().after(every),
+        }
     }
 
     fn continue_burst(&mut self, now: Now, line: &mut Line) {
@@ -54,8 +70,17 @@ impl DirMoves {
             name: (*name).to_owned(),
             partitions: (0..PARTITIONS as i32).map(PartitionIndex).collect(),
         };
-        let (path, topics) = (LOG_DIRS[self.burst % LOG_DIRS.len()].to_owned(), self.companions.iter().map(whole).collect());
-        line.ask(now, 2, Request::AlterReplicaLogDirs(AlterReplicaLogDirsRequest { dirs: vec![AlterReplicaLogDir { path, topics }] }));
+        let (path, topics) = (
+            LOG_DIRS[self.burst % LOG_DIRS.len()].to_owned(),
+            self.companions.iter().map(whole).collect(),
+        );
+        line.ask(
+            now,
+            2,
+            Request::AlterReplicaLogDirs(AlterReplicaLogDirsRequest {
+                dirs: vec![AlterReplicaLogDir { path, topics }],
+            }),
+        );
     }
 
     fn violation(&self, what: String) {
@@ -68,7 +93,10 @@ impl DirMoves {
         for topic in response.results.iter().flat_map(|dir| &dir.topics) {
             for partition in &topic.partitions {
                 if !seen.insert((&topic.name, partition.partition_index, partition.is_future_key)) {
-                    self.violation(format!("{}-{} exists in two log directories", topic.name, partition.partition_index));
+                    self.violation(format!(
+                        "{}-{} exists in two log directories",
+                        topic.name, partition.partition_index
+                    ));
                 }
             }
         }
@@ -93,14 +121,21 @@ impl Task for DirMoves {
             return self.continue_burst(now, line);
         }
         if self.rng.random_ratio(1, 4) {
-            return line.ask(now, 4, Request::DescribeLogDirs(DescribeLogDirsRequest { topics: None }));
+            return line.ask(
+                now,
+                4,
+                Request::DescribeLogDirs(DescribeLogDirsRequest { topics: None }),
+            );
         }
         let name = self.topics[self.rng.random_range(0..self.topics.len())].clone();
         let partitions = vec![PartitionIndex(self.rng.random_range(0..PARTITIONS as i32))];
         let path = LOG_DIRS[self.rng.random_range(0..LOG_DIRS.len())].to_owned();
         let mut topics = vec![AlterReplicaLogDirTopic { name, partitions }];
-        if let Some(name) = self.companions.choose(&mut self.companion_rng).filter(|name| **name != topics[0].name) {
-            let partitions = vec![PartitionIndex(self.companion_rng.random_range(0..PARTITIONS as i32))];
+        if let Some(name) =
+            self.companions.choose(&mut self.companion_rng).filter(|name| **name != topics[0].name)
+        {
+            let partitions =
+                vec![PartitionIndex(self.companion_rng.random_range(0..PARTITIONS as i32))];
             topics.push(AlterReplicaLogDirTopic { name: (*name).to_owned(), partitions });
         }
         let dirs = vec![AlterReplicaLogDir { path, topics }];
@@ -112,9 +147,17 @@ impl Task for DirMoves {
             self.look(response);
         }
         if let Response::AlterReplicaLogDirs(response) = response {
-            let right =
-                [ErrorCode::NONE, ErrorCode::REPLICA_NOT_AVAILABLE, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, ErrorCode::KAFKA_STORAGE_ERROR];
-            let mut codes = response.results.iter().flat_map(|topic| &topic.partitions).map(|partition| partition.error_code);
+            let right = [
+                ErrorCode::NONE,
+                ErrorCode::REPLICA_NOT_AVAILABLE,
+                ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
+                ErrorCode::KAFKA_STORAGE_ERROR,
+            ];
+            let mut codes = response
+                .results
+                .iter()
+                .flat_map(|topic| &topic.partitions)
+                .map(|partition| partition.error_code);
             if let Some(code) = codes.find(|code| !right.contains(code)) {
                 self.violation(format!("AlterReplicaLogDirs returned the unexpected error {code}"));
             }

@@ -1,11 +1,14 @@
-//! An operator who says that somebody shall lead partitions of which nobody is known to hold everything (KIP-460).
+//! An operator who says that somebody shall lead partitions of which nobody is known to hold
+//! everything (KIP-460).
 
 use crate::workload::connection::Line;
 use crate::workload::task::Task;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::PartitionIndex;
 use klamm_protocol::time::{Instant, Now};
-use klamm_protocol::wire::api::elect_leaders::{ElectLeadersRequest, ElectLeadersResponse, TopicPartitions};
+use klamm_protocol::wire::api::elect_leaders::{
+    ElectLeadersRequest, ElectLeadersResponse, TopicPartitions,
+};
 use klamm_protocol::{Request, Response};
 use std::time::Duration;
 
@@ -34,9 +37,20 @@ impl Task for Elect {
 
     fn ask(&mut self, now: Now, line: &mut Line) {
         self.next = Some(now.at.after(PAUSE));
-        let named = |(topic, index): &(String, PartitionIndex)| TopicPartitions { topic: topic.clone(), partitions: vec![*index] };
+        let named = |(topic, index): &(String, PartitionIndex)| TopicPartitions {
+            topic: topic.clone(),
+            partitions: vec![*index],
+        };
         let topic_partitions = Some(self.partitions.iter().map(named).collect());
-        line.ask(now, 2, Request::ElectLeaders(ElectLeadersRequest { election_type: UNCLEAN, topic_partitions, timeout_ms: 5_000 }));
+        line.ask(
+            now,
+            2,
+            Request::ElectLeaders(ElectLeadersRequest {
+                election_type: UNCLEAN,
+                topic_partitions,
+                timeout_ms: 5_000,
+            }),
+        );
     }
 
     fn hear(&mut self, _: Now, _: &mut Line, response: &Response) {
@@ -48,7 +62,11 @@ impl Task for Elect {
 }
 
 fn have_leaders(asked: usize, response: &ElectLeadersResponse) -> bool {
-    let mut all = response.replica_election_results.iter().flat_map(|topic| &topic.partition_result);
-    let has_leader = |code: ErrorCode| [ErrorCode::NONE, ErrorCode::ELECTION_NOT_NEEDED].contains(&code);
-    response.error_code.is_none() && all.clone().count() == asked && all.all(|result| has_leader(result.error_code))
+    let mut all =
+        response.replica_election_results.iter().flat_map(|topic| &topic.partition_result);
+    let has_leader =
+        |code: ErrorCode| [ErrorCode::NONE, ErrorCode::ELECTION_NOT_NEEDED].contains(&code);
+    response.error_code.is_none()
+        && all.clone().count() == asked
+        && all.all(|result| has_leader(result.error_code))
 }

@@ -1,5 +1,6 @@
-//! Asks every node where logs end, and names the leader epoch that it was told of (KIP-320). What may be answered follows from what was told before,
-//! whoever leads by now: an end that was told never goes back in a later epoch (KIP-207), and nobody answers for an epoch that is not its own.
+//! Asks every node where logs end, and names the leader epoch that it was told of (KIP-320). What
+//! may be answered follows from what was told before, whoever leads by now: an end that was told
+//! never goes back in a later epoch (KIP-207), and nobody answers for an epoch that is not its own.
 
 use super::partition_name;
 use super::{Book, key_of, place};
@@ -13,9 +14,15 @@ use klamm_protocol::id::{BrokerId, LeaderEpoch, PartitionIndex};
 use klamm_protocol::rng::Rng;
 use klamm_protocol::time::{Instant, Now, Timestamp};
 use klamm_protocol::topic::TopicPartition;
-use klamm_protocol::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsTopic};
-use klamm_protocol::wire::api::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponse};
-use klamm_protocol::wire::api::offset_for_leader_epoch::{OffsetForLeaderEpochRequest, OffsetForLeaderPartition, OffsetForLeaderTopic};
+use klamm_protocol::wire::api::list_offsets::{
+    ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsTopic,
+};
+use klamm_protocol::wire::api::metadata::{
+    MetadataRequest, MetadataRequestTopic, MetadataResponse,
+};
+use klamm_protocol::wire::api::offset_for_leader_epoch::{
+    OffsetForLeaderEpochRequest, OffsetForLeaderPartition, OffsetForLeaderTopic,
+};
 use klamm_protocol::{Request, Response};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -51,12 +58,21 @@ impl Ends {
     /// Asks a node about `keys`, and pauses up to `think` between.
     #[must_use]
     pub fn new(keys: Vec<Key>, think: Duration, book: Book, rng: Rng) -> Self {
-        Self { keys, think, book, rng, next: Instant::default(), epochs: SortedMap::new(), asked: None }
+        Self {
+            keys,
+            think,
+            book,
+            rng,
+            next: Instant::default(),
+            epochs: SortedMap::new(),
+            asked: None,
+        }
     }
 
     /// None, the newest one heard of from any node, or this node's.
     fn some_epoch(&mut self, key: Key) -> LeaderEpoch {
-        let newest = self.book.borrow().ends.get(&key).and_then(|told| told.keys().next_back().copied());
+        let newest =
+            self.book.borrow().ends.get(&key).and_then(|told| told.keys().next_back().copied());
         let own = self.epochs.get(&key).copied();
         match self.rng.random_range(0..3) {
             0 => newest.max(own),
@@ -69,8 +85,12 @@ impl Ends {
     fn learn(&mut self, response: &MetadataResponse) {
         for topic in &response.topics {
             let Some(name) = &topic.name else { continue };
-            for partition in topic.partitions.iter().filter(|partition| partition.error_code == ErrorCode::NONE) {
-                if let Some(key) = key_of(&TopicPartition::new(name.as_str(), partition.partition_index.0)) {
+            for partition in
+                topic.partitions.iter().filter(|partition| partition.error_code == ErrorCode::NONE)
+            {
+                if let Some(key) =
+                    key_of(&TopicPartition::new(name.as_str(), partition.partition_index.0))
+                {
                     self.epochs.insert(key, partition.leader_epoch);
                 }
             }
@@ -83,11 +103,16 @@ impl Ends {
         }
         let (key, epoch, end) = (asked.key, answer.leader_epoch, answer.offset.0);
         if asked.named.0 >= 0 && asked.named != epoch {
-            return Err(format!("{}: ListOffsets for leader epoch {} was answered in epoch {epoch}", partition_name(key), asked.named));
+            return Err(format!(
+                "{}: ListOffsets for leader epoch {} was answered in epoch {epoch}",
+                partition_name(key),
+                asked.named
+            ));
         }
         if let Some((before, told)) = asked.told.range(..=epoch).find(|(_, told)| **told > end) {
             return Err(format!(
-                "{}: the end offset went back to {end} in epoch {epoch} from {told} in epoch {before}",
+                "{}: the end offset went back to {end} in epoch {epoch} from {told} in epoch \
+                 {before}",
                 partition_name(key)
             ));
         }
@@ -109,22 +134,40 @@ impl Task for Ends {
         let (name, partition) = place(key);
         if self.rng.random_ratio(1, 4) {
             let topic = MetadataRequestTopic { name: Some(name), ..Default::default() };
-            let request = MetadataRequest { topics: Some(vec![topic]), allow_auto_topic_creation: false, ..Default::default() };
+            let request = MetadataRequest {
+                topics: Some(vec![topic]),
+                allow_auto_topic_creation: false,
+                ..Default::default()
+            };
             return line.ask(now, 9, Request::Metadata(request));
         }
         let named = self.some_epoch(key);
         let told = self.book.borrow().ends.get(&key).cloned().unwrap_or_default();
         // Whoever answers in the newest epoch answers for an older one from its log.
         let newest = told.keys().next_back().copied();
-        let past = newest.and_then(|newest| told.range(..newest).next_back().map(|(epoch, _)| *epoch));
+        let past =
+            newest.and_then(|newest| told.range(..newest).next_back().map(|(epoch, _)| *epoch));
         if let Some((newest, past)) = newest.zip(past)
             && self.rng.random_ratio(1, 4)
         {
             self.asked = Some(Asked { key, named: newest, past: Some(past), told });
             let partition = PartitionIndex(partition);
-            let wanted = OffsetForLeaderPartition { partition, current_leader_epoch: newest, leader_epoch: past, ..Default::default() };
-            let topics = vec![OffsetForLeaderTopic { topic: name, partitions: vec![wanted], ..Default::default() }];
-            let request = OffsetForLeaderEpochRequest { replica_id: BrokerId(-1), topics, ..Default::default() };
+            let wanted = OffsetForLeaderPartition {
+                partition,
+                current_leader_epoch: newest,
+                leader_epoch: past,
+                ..Default::default()
+            };
+            let topics = vec![OffsetForLeaderTopic {
+                topic: name,
+                partitions: vec![wanted],
+                ..Default::default()
+            }];
+            let request = OffsetForLeaderEpochRequest {
+                replica_id: BrokerId(-1),
+                topics,
+                ..Default::default()
+            };
             return line.ask(now, 4, Request::OffsetForLeaderEpoch(request));
         }
         self.asked = Some(Asked { key, named, past: None, told });
@@ -134,7 +177,8 @@ impl Task for Ends {
             timestamp: Timestamp(LATEST),
             ..Default::default()
         };
-        let topics = vec![ListOffsetsTopic { name, partitions: vec![wanted], ..Default::default() }];
+        let topics =
+            vec![ListOffsetsTopic { name, partitions: vec![wanted], ..Default::default() }];
         let request = ListOffsetsRequest { replica_id: BrokerId(-1), topics, ..Default::default() };
         line.ask(now, 7, Request::ListOffsets(request));
     }
@@ -150,13 +194,22 @@ impl Task for Ends {
                     }
                 }
             }
-            (Response::OffsetForLeaderEpoch(response), Some(Asked { key, past: Some(past), told, .. })) => {
+            (
+                Response::OffsetForLeaderEpoch(response),
+                Some(Asked { key, past: Some(past), told, .. }),
+            ) => {
                 let least = told.range(..=past).map(|(_, end)| *end).max().unwrap_or(0);
-                for answer in response.topics.iter().flat_map(|topic| &topic.partitions).filter(|answer| answer.error_code.is_none()) {
+                for answer in response
+                    .topics
+                    .iter()
+                    .flat_map(|topic| &topic.partitions)
+                    .filter(|answer| answer.error_code.is_none())
+                {
                     if answer.end_offset.0 < least {
                         let end = answer.end_offset;
                         let what = format!(
-                            "{}: OffsetForLeaderEpoch returned end offset {end} for epoch {past}, below the high watermark {least} of that epoch",
+                            "{}: OffsetForLeaderEpoch returned end offset {end} for epoch {past}, \
+                             below the high watermark {least} of that epoch",
                             partition_name(key)
                         );
                         self.book.borrow_mut().violations.push(what);

@@ -1,6 +1,8 @@
 //! The clients that start after the faults have ended, and what they must have seen.
 
-use super::clients::{group_name, groups_with_members, kept, keys, near_readers, reading, side_reading};
+use super::clients::{
+    group_name, groups_with_members, kept, keys, near_readers, reading, side_reading,
+};
 use super::compacted::reader::Reader as KeyReader;
 use super::group::watch::Watch;
 use super::reader::{Options as ReaderOptions, ReaderActor};
@@ -17,7 +19,12 @@ use klamm_protocol::topic::TopicPartition;
 use std::time::Duration;
 
 /// The client that waits for all groups to settle, if the plan has any.
-pub(crate) fn watch(plan: &Plan, round: u32, at: &[Address], book: &Book) -> Option<(ClientId, BoxedActor)> {
+pub(crate) fn watch(
+    plan: &Plan,
+    round: u32,
+    at: &[Address],
+    book: &Book,
+) -> Option<(ClientId, BoxedActor)> {
     let groups: Vec<_> = groups_with_members(plan).into_iter().map(group_name).collect();
     if groups.is_empty() {
         return None;
@@ -38,23 +45,43 @@ pub(crate) fn whole(plan: &Plan, at: &[Address], book: &Book) -> Option<(ClientI
 }
 
 /// Who reads everything when all is healed.
-pub(crate) fn last_readers(plan: &Plan, at: &[Address], book: &Book, side: &Book) -> Vec<(ClientId, BoxedActor)> {
+pub(crate) fn last_readers(
+    plan: &Plan,
+    at: &[Address],
+    book: &Book,
+    side: &Book,
+) -> Vec<(ClientId, BoxedActor)> {
     let (think, max_wait) = (Duration::from_millis(1), Duration::from_millis(100));
     let reader = |(part, (keys, book)): (usize, (Vec<Key>, &Book))| {
         let (retention, from_followers) = (plan.trim.is_some(), false);
-        let options = ReaderOptions { from: at.to_vec(), keys, think, max_wait, until_end: true, retention, from_followers, racks: None };
+        let options = ReaderOptions {
+            from: at.to_vec(),
+            keys,
+            think,
+            max_wait,
+            until_end: true,
+            retention,
+            from_followers,
+            racks: None,
+        };
         let actor: BoxedActor = Box::new(ReaderActor::new(options, book.clone()));
         (ClientId(400 + part as u32), actor)
     };
     let main = reading(plan, keys(plan)).into_iter().map(|keys| (keys, book));
-    let mut last: Vec<(ClientId, BoxedActor)> =
-        main.chain(side_reading(plan).into_iter().map(|keys| (keys, side))).enumerate().map(reader).collect();
+    let mut last: Vec<(ClientId, BoxedActor)> = main
+        .chain(side_reading(plan).into_iter().map(|keys| (keys, side)))
+        .enumerate()
+        .map(reader)
+        .collect();
     last.extend(near_readers(plan, at, book, (think, max_wait), true, 420));
     let reader = |(partition, knobs): (u32, CompactionKnobs)| -> (ClientId, BoxedActor) {
-        let reader = KeyReader::new(partition as i32, think, kept(plan, &knobs), true, book.clone());
+        let reader =
+            KeyReader::new(partition as i32, think, kept(plan, &knobs), true, book.clone());
         (ClientId(470 + partition), Box::new(TaskClient::new(at.to_vec(), reader)))
     };
-    last.extend((0..PARTITIONS).filter_map(|partition| Some((partition, plan.compaction?))).map(reader));
+    last.extend(
+        (0..PARTITIONS).filter_map(|partition| Some((partition, plan.compaction?))).map(reader),
+    );
     last.extend(transactions::last_reader(plan, at, book));
     last
 }
@@ -67,7 +94,11 @@ pub(crate) fn unshown(book: &Book, side: &Book) -> String {
     let (seen, of_side) = (book.borrow().last_seen.clone(), side.borrow().last_seen.clone());
     format!(
         "liveness: consumers made no progress for a minute after all faults ended {}",
-        show::list(seen.iter().chain(&of_side).map(|(key, last)| format!("{}: {last}", partition_name(*key))))
+        show::list(
+            seen.iter()
+                .chain(&of_side)
+                .map(|(key, last)| format!("{}: {last}", partition_name(*key)))
+        )
     )
 }
 
@@ -94,7 +125,8 @@ pub(crate) fn unsettled(book: &Book) -> Vec<String> {
             let must = offsets.iter().copied().filter(|offset| !book.may_be_gone(*key, *offset));
             if let Some(offset) = ledger.unprocessed(&part, must) {
                 found.push(format!(
-                    "group {group}: offset {offset} of {part} is below the committed offset, but was never delivered to a member"
+                    "group {group}: offset {offset} of {part} is below the committed offset, but \
+                     was never delivered to a member"
                 ));
             }
         }

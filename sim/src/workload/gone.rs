@@ -1,4 +1,5 @@
-//! Which records may be gone by right: those that an operator deleted, and those that retention may have deleted. All others must be there.
+//! Which records may be gone by right: those that an operator deleted, and those that retention may
+//! have deleted. All others must be there.
 
 use klamm_checker::history::Key;
 use klamm_protocol::collections::SortedMap;
@@ -59,8 +60,12 @@ impl Gone {
         let by_retention = match self.retention {
             None => false,
             Some(Retention::Ms(keep)) => {
-                // A stamp of a clock that was ahead does not tell the record's age. The oracle knows when it was appended.
-                time.is_none_or(|time| self.wall.0 + self.skew_ms - time >= keep || time > self.wall.0 + CLOCK_TOLERANCE_MS)
+                // A stamp of a clock that was ahead does not tell the record's age. The oracle
+                // knows when it was appended.
+                time.is_none_or(|time| {
+                    self.wall.0 + self.skew_ms - time >= keep
+                        || time > self.wall.0 + CLOCK_TOLERANCE_MS
+                })
             }
             Some(Retention::Bytes(keep)) => self.sent.get(&key).is_some_and(|sent| *sent >= keep),
         };
@@ -88,7 +93,9 @@ mod tests {
     fn only_what_was_asked_for_or_has_aged_may_be_gone() {
         let mut gone = Gone::default();
         gone.ask(Key(0), 5);
-        assert!(gone.may(Key(0), 4, None) && !gone.may(Key(0), 5, None) && !gone.may(Key(1), 0, None));
+        assert!(
+            gone.may(Key(0), 4, None) && !gone.may(Key(0), 5, None) && !gone.may(Key(1), 0, None)
+        );
         let mut gone = Gone::new(Some(Retention::Ms(100)), 10);
         gone.at(Timestamp(1_000));
         assert!(gone.may(Key(0), 0, Some(910)) && !gone.may(Key(0), 0, Some(911)));

@@ -1,4 +1,5 @@
-//! How often each group has been deleted. The oracle counts the committed tombstones, and the clients' checks read the counts.
+//! How often each group has been deleted. The oracle counts the committed tombstones, and the
+//! clients' checks read the counts.
 
 use klamm_protocol::collections::SortedMap;
 use std::sync::{Arc, Mutex, PoisonError};

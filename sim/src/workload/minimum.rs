@@ -1,6 +1,7 @@
-//! An operator who changes how many replicas of a topic must be in sync, while clients produce: up, so that fewer acknowledgements are given, and down,
-//! so that what waited is let go and nobody is eligible any more beside the ISR (KIP-966). While a node goes on by old metadata, all minimums rise;
-//! where followers begin to lag, they leave room for that.
+//! An operator who changes how many replicas of a topic must be in sync, while clients produce: up,
+//! so that fewer acknowledgements are given, and down, so that what waited is let go and nobody is
+//! eligible any more beside the ISR (KIP-966). While a node goes on by old metadata, all minimums
+//! rise; where followers begin to lag, they leave room for that.
 
 use super::Book;
 use crate::plan::TopicKnobs;
@@ -13,7 +14,9 @@ use klamm_protocol::collections::SharedSort as _;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::rng::{self, Rng};
 use klamm_protocol::time::{Instant, Now};
-use klamm_protocol::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
+use klamm_protocol::wire::api::incremental_alter_configs::{
+    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
+};
 use klamm_protocol::{Request, Response};
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -29,7 +32,8 @@ pub struct Minimum {
     book: Book,
     rng: Rng,
     next: Instant,
-    /// When all of them are set at once, and to how many less than all replicas; the last time first.
+    /// When all of them are set at once, and to how many less than all replicas; the last time
+    /// first.
     tides: Vec<(Instant, i16)>,
 }
 
@@ -38,20 +42,37 @@ impl Minimum {
     #[must_use]
     pub(crate) fn of_plan(plan: &Plan, every: Duration, book: Book) -> Self {
         // Where a node may lose what it had acknowledged, that is to be on another one.
-        let least =
-            |knobs: &TopicKnobs| if plan.loses_a_copy() && !(knobs.unclean && plan.durability == Durability::Fsync) { 2 } else { 1 };
-        let topics =
-            plan.topics.iter().enumerate().map(|(at, knobs)| (format!("t{at}"), least(knobs)..=knobs.replication.max(least(knobs))));
+        let least = |knobs: &TopicKnobs| {
+            if plan.loses_a_copy() && !(knobs.unclean && plan.durability == Durability::Fsync) {
+                2
+            } else {
+                1
+            }
+        };
+        let topics = plan.topics.iter().enumerate().map(|(at, knobs)| {
+            (format!("t{at}"), least(knobs)..=knobs.replication.max(least(knobs)))
+        });
         let (topics, next) = (topics.collect(), Instant::default().after(every));
         let mut rng = rng::stream(plan.seed, "minimum in sync");
         let mut rise = |(at, fault): &(u64, Fault)| {
             let late = fault.old_metadata().filter(|late| !late.is_empty())?;
             // Before the first follower that lagged is back.
-            let after = if matches!(fault, Fault::Laggards { .. }) { late.start } else { rng.random_range(late) };
+            let after = if matches!(fault, Fault::Laggards { .. }) {
+                late.start
+            } else {
+                rng.random_range(late)
+            };
             Some((Instant(at + after), 0))
         };
-        let fall = |(at, fault): &(u64, Fault)| matches!(fault, Fault::Laggards { .. }).then_some((Instant(*at), 1));
-        let mut tides: Vec<(Instant, i16)> = plan.faults.iter().filter_map(&mut rise).chain(plan.faults.iter().filter_map(fall)).collect();
+        let fall = |(at, fault): &(u64, Fault)| {
+            matches!(fault, Fault::Laggards { .. }).then_some((Instant(*at), 1))
+        };
+        let mut tides: Vec<(Instant, i16)> = plan
+            .faults
+            .iter()
+            .filter_map(&mut rise)
+            .chain(plan.faults.iter().filter_map(fall))
+            .collect();
         tides.shared_sort_by(|one, other| other.cmp(one));
         Self { topics, every, book, rng, next, tides }
     }
@@ -59,7 +80,8 @@ impl Minimum {
 
 impl Task for Minimum {
     fn next(&self) -> Option<Instant> {
-        (!self.book.borrow().draining).then_some(self.tides.last().map_or(self.next, |(at, _)| self.next.min(*at)))
+        (!self.book.borrow().draining)
+            .then_some(self.tides.last().map_or(self.next, |(at, _)| self.next.min(*at)))
     }
 
     fn ask(&mut self, now: Now, line: &mut Line) {
@@ -71,23 +93,41 @@ impl Task for Minimum {
             return;
         }
         let set = |topic: &String, value: i16| {
-            let configs =
-                vec![AlterableConfig { name: "min.insync.replicas".to_owned(), config_operation: 0, value: Some(value.to_string()) }];
+            let configs = vec![AlterableConfig {
+                name: "min.insync.replicas".to_owned(),
+                config_operation: 0,
+                value: Some(value.to_string()),
+            }];
             AlterConfigsResource { resource_type: TOPIC, resource_name: topic.clone(), configs }
         };
         let resources = if let Some((_, less)) = tide {
-            self.topics.iter().map(|(topic, range)| set(topic, (range.end() - less).max(*range.start()))).collect()
+            self.topics
+                .iter()
+                .map(|(topic, range)| set(topic, (range.end() - less).max(*range.start())))
+                .collect()
         } else {
             let (topic, range) = &self.topics[self.rng.random_range(0..self.topics.len())];
             vec![set(topic, self.rng.random_range(range.clone()))]
         };
-        line.ask(now, 1, Request::IncrementalAlterConfigs(IncrementalAlterConfigsRequest { resources, ..Default::default() }));
+        line.ask(
+            now,
+            1,
+            Request::IncrementalAlterConfigs(IncrementalAlterConfigsRequest {
+                resources,
+                ..Default::default()
+            }),
+        );
     }
 
     fn hear(&mut self, _: Now, _: &mut Line, response: &Response) {
         let Response::IncrementalAlterConfigs(response) = response else { return };
         let refused = response.responses.iter().find(|answer| {
-            matches!(answer.error_code, ErrorCode::INVALID_CONFIG | ErrorCode::INVALID_REQUEST | ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)
+            matches!(
+                answer.error_code,
+                ErrorCode::INVALID_CONFIG
+                    | ErrorCode::INVALID_REQUEST
+                    | ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
+            )
         });
         if let Some(answer) = refused {
             self.book.borrow_mut().violations.push(format!(

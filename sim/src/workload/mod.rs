@@ -114,11 +114,13 @@ pub struct Shared {
     pub group_processes: BTreeSet<Process>,
     /// Every group is stable and has committed everything.
     pub groups_settled: bool,
-    /// The id of the directory that each node has its metadata log in, as whoever formatted it last was told.
+    /// The id of the directory that each node has its metadata log in, as whoever formatted it last
+    /// was told.
     pub disks: BTreeMap<BrokerId, Uuid>,
     /// The nodes that have lost a disk.
     pub replaced: BTreeSet<BrokerId>,
-    /// Who votes in the end, by what the operator of the quorum achieved; `None` while it is at work.
+    /// Who votes in the end, by what the operator of the quorum achieved; `None` while it is at
+    /// work.
     pub voters: Option<BTreeSet<Voter>>,
     /// What the cluster lacks, as a node told last.
     pub missing: Vec<String>,
@@ -145,7 +147,11 @@ impl Shared {
     }
 
     /// Lets `act` write into the ledger of a group; what it finds is a violation.
-    pub(crate) fn with_group(&mut self, group: &str, act: impl FnOnce(&mut Ledger) -> Result<(), String>) {
+    pub(crate) fn with_group(
+        &mut self,
+        group: &str,
+        act: impl FnOnce(&mut Ledger) -> Result<(), String>,
+    ) {
         let ledger = self.groups.entry(group.to_owned()).or_default();
         ledger.set_deletions(self.group_deletions.count(group));
         if let Err(what) = act(ledger) {
@@ -166,8 +172,8 @@ impl Shared {
         self.calm_from.is_some_and(|from| at.0 >= from)
     }
 
-    /// Whether who answers on this line may have been deposed, and not have heard of it. It knows too little then to refuse a batch by right; nothing that it
-    /// takes is acknowledged.
+    /// Whether who answers on this line may have been deposed, and not have heard of it. It knows
+    /// too little then to refuse a batch by right; nothing that it takes is acknowledged.
     #[must_use]
     pub(crate) fn may_be_stale_leader(&self, line: &connection::Line, now: Instant) -> bool {
         line.nodes() > 1 && !self.is_calm(now)
@@ -203,14 +209,17 @@ pub(crate) fn partition_name(key: Key) -> String {
 #[must_use]
 pub fn key_of(part: &TopicPartition) -> Option<Key> {
     let topic: u32 = part.topic.strip_prefix('t')?.parse().ok()?;
-    let partition = u32::try_from(part.partition.0).ok().filter(|partition| *partition < PARTITIONS)?;
+    let partition =
+        u32::try_from(part.partition.0).ok().filter(|partition| *partition < PARTITIONS)?;
     Some(Key(topic * PARTITIONS + partition))
 }
 
 /// The keys of whole topics.
 #[must_use]
 pub fn keys_of(topics: &BTreeSet<Topic>) -> Vec<Key> {
-    let parts = topics.iter().flat_map(|topic| (0..PARTITIONS).map(|at| TopicPartition::new(Topic::clone(topic), at as i32)));
+    let parts = topics.iter().flat_map(|topic| {
+        (0..PARTITIONS).map(|at| TopicPartition::new(Topic::clone(topic), at as i32))
+    });
     parts.filter_map(|part| key_of(&part)).collect()
 }
 

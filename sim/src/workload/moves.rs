@@ -1,4 +1,5 @@
-//! An operator who moves replicas between nodes (KIP-455), gives moves up, has preferred leaders elected, and looks at what is under way.
+//! An operator who moves replicas between nodes (KIP-455), gives moves up, has preferred leaders
+//! elected, and looks at what is under way.
 
 use super::{Book, PARTITIONS, compacted, sequence};
 use crate::plan::current::Plan;
@@ -14,7 +15,9 @@ use klamm_protocol::wire::api::alter_partition_reassignments::{
     AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
 };
 use klamm_protocol::wire::api::elect_leaders::{ElectLeadersRequest, TopicPartitions};
-use klamm_protocol::wire::api::list_partition_reassignments::{ListPartitionReassignmentsRequest, OngoingPartitionReassignment};
+use klamm_protocol::wire::api::list_partition_reassignments::{
+    ListPartitionReassignmentsRequest, OngoingPartitionReassignment,
+};
 use klamm_protocol::{Request, Response};
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use std::time::Duration;
@@ -38,16 +41,23 @@ impl Moves {
     /// Does something about that often.
     #[must_use]
     pub(crate) fn of_plan(plan: &Plan, every: Duration, book: Book) -> Self {
-        let sized = |at: &dyn std::fmt::Display, replication: i16| (at.to_string(), usize::try_from(replication).expect("positive"));
-        let mut topics: Vec<_> =
-            plan.topics.iter().enumerate().map(|(at, knobs)| sized(&format_args!("t{at}"), knobs.replication)).collect();
+        let sized = |at: &dyn std::fmt::Display, replication: i16| {
+            (at.to_string(), usize::try_from(replication).expect("positive"))
+        };
+        let mut topics: Vec<_> = plan
+            .topics
+            .iter()
+            .enumerate()
+            .map(|(at, knobs)| sized(&format_args!("t{at}"), knobs.replication))
+            .collect();
         topics.push(sized(&sequence::TOPIC, plan.replication));
         topics.push(sized(&"__consumer_offsets", plan.replication));
         topics.extend(plan.compaction.map(|_| sized(&compacted::TOPIC, plan.replication)));
         topics.extend(plan.transaction_topics().map(|topic| sized(&topic, plan.replication)));
         let nodes: Vec<BrokerId> = plan.brokers().map(|node| BrokerId(node as i32)).collect();
         // Where the only copy may be the one that is gone, or rots.
-        let least = if plan.loses_a_copy() || plan.corrupts_segments() { nodes.len().min(2) } else { 1 };
+        let least =
+            if plan.loses_a_copy() || plan.corrupts_segments() { nodes.len().min(2) } else { 1 };
         Self {
             topics,
             nodes,
@@ -62,7 +72,11 @@ impl Moves {
 
     /// The new replicas of a topic that was made with so many: sometimes one more or less.
     fn replicas(&mut self, made: usize) -> Vec<BrokerId> {
-        let count = if self.rng.random_ratio(1, 5) { self.rng.random_range(self.least..=self.nodes.len()) } else { made.max(self.least) };
+        let count = if self.rng.random_ratio(1, 5) {
+            self.rng.random_range(self.least..=self.nodes.len())
+        } else {
+            made.max(self.least)
+        };
         let mut all = self.nodes.clone();
         all.shuffle(&mut self.rng);
         all.truncate(count);
@@ -78,7 +92,11 @@ impl Moves {
         let holds = |all: &[BrokerId]| all.iter().all(|id| moving.replicas.contains(id));
         let is_moving = !moving.adding_replicas.is_empty() || !moving.removing_replicas.is_empty();
         let is_both = moving.adding_replicas.iter().any(|id| moving.removing_replicas.contains(id));
-        if !is_moving || is_both || !holds(&moving.adding_replicas) || !holds(&moving.removing_replicas) {
+        if !is_moving
+            || is_both
+            || !holds(&moving.adding_replicas)
+            || !holds(&moving.removing_replicas)
+        {
             self.violation(format!(
                 "inconsistent reassignment of {topic}-{}: replicas {}, adding {}, removing {}",
                 moving.partition_index,
@@ -92,7 +110,8 @@ impl Moves {
 
 /// What no such request may be answered.
 fn is_wrong(error: ErrorCode) -> bool {
-    [ErrorCode::UNKNOWN_SERVER_ERROR, ErrorCode::INVALID_REQUEST, ErrorCode::UNSUPPORTED_VERSION].contains(&error)
+    [ErrorCode::UNKNOWN_SERVER_ERROR, ErrorCode::INVALID_REQUEST, ErrorCode::UNSUPPORTED_VERSION]
+        .contains(&error)
 }
 
 impl Task for Moves {
@@ -108,9 +127,11 @@ impl Task for Moves {
             return;
         }
         let (mut name, mut made) = self.topics[self.rng.random_range(0..self.topics.len())].clone();
-        let (mut partition_index, mut acts) = (PartitionIndex(self.rng.random_range(0..PARTITIONS as i32)), 10);
+        let (mut partition_index, mut acts) =
+            (PartitionIndex(self.rng.random_range(0..PARTITIONS as i32)), 10);
         if let Some((topic, index)) = self.ongoing.take() {
-            made = self.topics.iter().find(|(name, _)| *name == topic).map_or(made, |(_, made)| *made);
+            made =
+                self.topics.iter().find(|(name, _)| *name == topic).map_or(made, |(_, made)| *made);
             (name, partition_index, acts) = (topic, index, 2);
         }
         match self.rng.random_range(0..acts) {
@@ -118,7 +139,11 @@ impl Task for Moves {
                 let replicas = if act == 0 { None } else { Some(self.replicas(made)) };
                 let partitions = vec![ReassignablePartition { partition_index, replicas }];
                 let topics = vec![ReassignableTopic { name, partitions }];
-                let request = AlterPartitionReassignmentsRequest { timeout_ms: 5_000, topics, ..Default::default() };
+                let request = AlterPartitionReassignmentsRequest {
+                    timeout_ms: 5_000,
+                    topics,
+                    ..Default::default()
+                };
                 line.ask(now, 1, Request::AlterPartitionReassignments(request));
             }
             5 | 8.. => {
@@ -126,33 +151,59 @@ impl Task for Moves {
                 line.ask(now, 0, Request::ListPartitionReassignments(request));
             }
             act => {
-                let asked = vec![TopicPartitions { topic: name, partitions: vec![partition_index] }];
+                let asked =
+                    vec![TopicPartitions { topic: name, partitions: vec![partition_index] }];
                 let topic_partitions = (act == 6).then_some(asked);
-                line.ask(now, 2, Request::ElectLeaders(ElectLeadersRequest { election_type: 0, topic_partitions, timeout_ms: 5_000 }));
+                line.ask(
+                    now,
+                    2,
+                    Request::ElectLeaders(ElectLeadersRequest {
+                        election_type: 0,
+                        topic_partitions,
+                        timeout_ms: 5_000,
+                    }),
+                );
             }
         }
     }
 
     fn hear(&mut self, now: Now, _: &mut Line, response: &Response) {
         if let Response::ListPartitionReassignments(response) = response {
-            let moving = response.topics.iter().flat_map(|topic| topic.partitions.iter().map(move |partition| (&topic.name, partition)));
+            let moving = response.topics.iter().flat_map(|topic| {
+                topic.partitions.iter().map(move |partition| (&topic.name, partition))
+            });
             let moving: Vec<_> = moving.collect();
             moving.iter().for_each(|(topic, partition)| self.look(topic, partition));
             // Those that last are the ones that a fault holds up.
-            self.ongoing = moving.choose(&mut self.rng).map(|(topic, partition)| ((*topic).clone(), partition.partition_index));
+            self.ongoing = moving
+                .choose(&mut self.rng)
+                .map(|(topic, partition)| ((*topic).clone(), partition.partition_index));
             if self.ongoing.is_some() {
                 self.next = now.at;
             }
         }
         let mut codes = Vec::new();
         if let Response::AlterPartitionReassignments(response) = response {
-            codes.extend(response.responses.iter().flat_map(|topic| &topic.partitions).map(|partition| partition.error_code));
+            codes.extend(
+                response
+                    .responses
+                    .iter()
+                    .flat_map(|topic| &topic.partitions)
+                    .map(|partition| partition.error_code),
+            );
         } else if let Response::ElectLeaders(response) = response {
-            codes
-                .extend(response.replica_election_results.iter().flat_map(|topic| &topic.partition_result).map(|result| result.error_code));
+            codes.extend(
+                response
+                    .replica_election_results
+                    .iter()
+                    .flat_map(|topic| &topic.partition_result)
+                    .map(|result| result.error_code),
+            );
         }
         if let Some(code) = codes.into_iter().find(|code| is_wrong(*code)) {
-            self.violation(format!("a reassignment or leader election returned the unexpected error {code}"));
+            self.violation(format!(
+                "a reassignment or leader election returned the unexpected error {code}"
+            ));
         }
     }
 }

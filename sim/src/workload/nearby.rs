@@ -1,7 +1,9 @@
-//! Where a reader reads that stands in a rack (KIP-392), as Kafka's consumer does it: it asks who leads, fetches there, goes to the replica that the leader
-//! names, and back to the leader when that one fails it, or after a while.
+//! Where a reader reads that stands in a rack (KIP-392), as Kafka's consumer does it: it asks who
+//! leads, fetches there, goes to the replica that the leader names, and back to the leader when
+//! that one fails it, or after a while.
 //!
-//! It names the newest leader epoch that it has heard of in each fetch (KIP-320), and so never takes the word of whoever was deposed and does not know.
+//! It names the newest leader epoch that it has heard of in each fetch (KIP-320), and so never
+//! takes the word of whoever was deposed and does not know.
 
 use super::place;
 use klamm_checker::history::Key;
@@ -9,10 +11,13 @@ use klamm_explore::show;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{BrokerId, LeaderEpoch};
 use klamm_protocol::time::Instant;
-use klamm_protocol::wire::api::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponse};
+use klamm_protocol::wire::api::metadata::{
+    MetadataRequest, MetadataRequestTopic, MetadataResponse,
+};
 use std::time::Duration;
 
-/// Then it asks the leader again who is near: Kafka's `metadata.max.age.ms`, in a run that is short.
+/// Then it asks the leader again who is near: Kafka's `metadata.max.age.ms`, in a run that is
+/// short.
 const LEASE: Duration = Duration::from_secs(4);
 
 /// A rack, and who stands where.
@@ -87,7 +92,8 @@ impl Nearby {
         let rack = self.racks.brokers.iter().find(|(id, _)| *id == replica).map(|(_, rack)| rack);
         if rack != Some(&self.racks.own) || self.leader == Some(replica) {
             return Err(format!(
-                "invalid preferred read replica {replica} for a client in rack {} [replica's rack {}, leader {}]",
+                "invalid preferred read replica {replica} for a client in rack {} [replica's rack \
+                 {}, leader {}]",
                 self.racks.own,
                 show::or_none(rack),
                 show::or_none(self.leader)
@@ -123,15 +129,21 @@ impl Nearby {
 /// The question who leads a key.
 pub(super) fn who_leads(key: Key) -> MetadataRequest {
     let topic = MetadataRequestTopic { name: Some(place(key).0), ..Default::default() };
-    MetadataRequest { topics: Some(vec![topic]), allow_auto_topic_creation: false, ..Default::default() }
+    MetadataRequest {
+        topics: Some(vec![topic]),
+        allow_auto_topic_creation: false,
+        ..Default::default()
+    }
 }
 
 /// Who does by the answer, and in which epoch.
 pub(super) fn leader_in(response: &MetadataResponse, key: Key) -> Option<(BrokerId, LeaderEpoch)> {
     let (name, index) = place(key);
     let topic = response.topics.iter().find(|topic| topic.name.as_ref() == Some(&name))?;
-    let partition = topic.partitions.iter().find(|partition| partition.partition_index.0 == index)?;
-    (partition.error_code == ErrorCode::NONE).then_some((partition.leader_id, partition.leader_epoch))
+    let partition =
+        topic.partitions.iter().find(|partition| partition.partition_index.0 == index)?;
+    (partition.error_code == ErrorCode::NONE)
+        .then_some((partition.leader_id, partition.leader_epoch))
 }
 
 #[cfg(test)]
@@ -140,13 +152,22 @@ mod tests {
     use klamm_protocol::wire::api::metadata::{MetadataResponsePartition, MetadataResponseTopic};
 
     fn nearby() -> Nearby {
-        let brokers = [(1, "r1"), (2, "r0"), (3, "r1")].map(|(id, rack)| (BrokerId(id), rack.to_owned()));
+        let brokers =
+            [(1, "r1"), (2, "r0"), (3, "r1")].map(|(id, rack)| (BrokerId(id), rack.to_owned()));
         Nearby::new(Racks { own: "r1".to_owned(), brokers: brokers.to_vec() }, Key(0))
     }
 
     fn led_by(leader: i32, epoch: i32) -> MetadataResponse {
-        let partition = MetadataResponsePartition { leader_id: BrokerId(leader), leader_epoch: LeaderEpoch(epoch), ..Default::default() };
-        let topic = MetadataResponseTopic { name: Some("t0".to_owned()), partitions: vec![partition], ..Default::default() };
+        let partition = MetadataResponsePartition {
+            leader_id: BrokerId(leader),
+            leader_epoch: LeaderEpoch(epoch),
+            ..Default::default()
+        };
+        let topic = MetadataResponseTopic {
+            name: Some("t0".to_owned()),
+            partitions: vec![partition],
+            ..Default::default()
+        };
         MetadataResponse { topics: vec![topic], ..Default::default() }
     }
 
@@ -164,7 +185,11 @@ mod tests {
         assert_eq!(nearby.address(), Some(1));
         nearby.sent_to(now, BrokerId(1)).unwrap();
         nearby.failed();
-        assert_eq!((nearby.address(), nearby.is_lost()), (Some(1), false), "the leader is asked before anybody else");
+        assert_eq!(
+            (nearby.address(), nearby.is_lost()),
+            (Some(1), false),
+            "the leader is asked before anybody else"
+        );
         nearby.failed();
         assert!(nearby.is_lost());
     }

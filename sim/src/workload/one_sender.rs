@@ -1,4 +1,5 @@
-//! Plans with a single producer. They are built here because they need the list of clients that a plan starts.
+//! Plans with a single producer. They are built here because they need the list of clients that a
+//! plan starts.
 
 use super::clients::{self, ADMIN, FIRST_PRODUCER};
 use crate::plan::ProducerKnobs;
@@ -6,11 +7,20 @@ use crate::plan::SECOND;
 use crate::plan::current::Plan;
 
 impl Plan {
-    /// The same with one client, which sends so many records one after the other: what the logs hold then does not depend on any timing.
+    /// The same with one client, which sends so many records one after the other: what the logs
+    /// hold then does not depend on any timing.
     #[must_use]
     pub(crate) fn with_one_sender(mut self, records: u64) -> Self {
-        self.producers = vec![ProducerKnobs { processes: 1, records: Some(records), ..self.producers[0].clone() }];
-        self.absent.extend(clients::ids(&self).into_iter().filter(|client| ![ADMIN, FIRST_PRODUCER].contains(client)));
+        self.producers = vec![ProducerKnobs {
+            processes: 1,
+            records: Some(records),
+            ..self.producers[0].clone()
+        }];
+        self.absent.extend(
+            clients::ids(&self)
+                .into_iter()
+                .filter(|client| ![ADMIN, FIRST_PRODUCER].contains(client)),
+        );
         self
     }
 

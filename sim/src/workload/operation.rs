@@ -28,7 +28,8 @@ pub(crate) struct Operation {
     pub(crate) finished: Option<(u64, u32)>,
 }
 
-/// By the canary's name, the operations that the check has not finished with. Only the last one can be in progress.
+/// By the canary's name, the operations that the check has not finished with. Only the last one can
+/// be in progress.
 ///
 /// A run has one thread. The mutex keeps the public types that hold this `Send` and `Sync`.
 #[derive(Clone, Debug, Default)]

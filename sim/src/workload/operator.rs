@@ -1,4 +1,5 @@
-//! An operator at work while clients are: changes the settings of topics and looks whether they took, and gives a topic more partitions.
+//! An operator at work while clients are: changes the settings of topics and looks whether they
+//! took, and gives a topic more partitions.
 
 use super::{Book, PARTITIONS};
 use crate::random::Random as _;
@@ -8,9 +9,15 @@ use klamm_explore::show;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::rng::{self, Rng};
 use klamm_protocol::time::{Instant, Now};
-use klamm_protocol::wire::api::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
-use klamm_protocol::wire::api::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResponse};
-use klamm_protocol::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
+use klamm_protocol::wire::api::create_partitions::{
+    CreatePartitionsRequest, CreatePartitionsTopic,
+};
+use klamm_protocol::wire::api::describe_configs::{
+    DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResponse,
+};
+use klamm_protocol::wire::api::incremental_alter_configs::{
+    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
+};
 use klamm_protocol::{Request, Response};
 use std::time::Duration;
 
@@ -58,29 +65,64 @@ impl Operator {
 
     fn grow(&mut self, now: Now, line: &mut Line) {
         let count = self.count + 1;
-        let topics = vec![CreatePartitionsTopic { name: self.topics[0].clone(), count, assignments: None }];
+        let topics =
+            vec![CreatePartitionsTopic { name: self.topics[0].clone(), count, assignments: None }];
         self.asked = Some(Asked::Grow { count });
-        line.ask(now, 3, Request::CreatePartitions(CreatePartitionsRequest { topics, timeout_ms: 5_000, ..Default::default() }));
+        line.ask(
+            now,
+            3,
+            Request::CreatePartitions(CreatePartitionsRequest {
+                topics,
+                timeout_ms: 5_000,
+                ..Default::default()
+            }),
+        );
     }
 
-    /// Sets or removes a cluster default, which every replica must take up. It is often the only one.
+    /// Sets or removes a cluster default, which every replica must take up. It is often the only
+    /// one.
     fn change_default(&mut self, now: Now, line: &mut Line, value: Option<&str>) {
         self.asked = None;
         line.ask(now, 1, alter((BROKER, ""), DEFAULT, value));
     }
 
     /// What was said to be set must be shown, at once; in a cluster, another node may be behind.
-    fn look(&mut self, now: Now, line: &mut Line, topic: String, name: &'static str, value: &'static str) {
+    fn look(
+        &mut self,
+        now: Now,
+        line: &mut Line,
+        topic: String,
+        name: &'static str,
+        value: &'static str,
+    ) {
         let configuration_keys = Some(vec![name.to_owned()]);
-        let resources = vec![DescribeConfigsResource { resource_type: TOPIC, resource_name: topic, configuration_keys }];
+        let resources = vec![DescribeConfigsResource {
+            resource_type: TOPIC,
+            resource_name: topic,
+            configuration_keys,
+        }];
         self.asked = Some(Asked::Look { name, value });
-        line.ask(now, 4, Request::DescribeConfigs(DescribeConfigsRequest { resources, ..Default::default() }));
+        line.ask(
+            now,
+            4,
+            Request::DescribeConfigs(DescribeConfigsRequest { resources, ..Default::default() }),
+        );
     }
 
     fn looked(&self, name: &str, value: &str, response: &DescribeConfigsResponse) {
-        let shown = response.results.iter().filter(|result| result.error_code == ErrorCode::NONE).flat_map(|result| &result.configs);
-        if let Some(other) = shown.filter(|config| config.name == name).find(|config| config.value.as_deref() != Some(value)) {
-            self.violation(format!("{name} was set to {value}, but DescribeConfigs returned {}", show::or_none(other.value.as_ref())));
+        let shown = response
+            .results
+            .iter()
+            .filter(|result| result.error_code == ErrorCode::NONE)
+            .flat_map(|result| &result.configs);
+        if let Some(other) = shown
+            .filter(|config| config.name == name)
+            .find(|config| config.value.as_deref() != Some(value))
+        {
+            self.violation(format!(
+                "{name} was set to {value}, but DescribeConfigs returned {}",
+                show::or_none(other.value.as_ref())
+            ));
         }
     }
 
@@ -91,9 +133,13 @@ impl Operator {
 
 /// Sets a config of a resource, or removes it.
 fn alter((resource_type, resource): (i8, &str), name: &str, value: Option<&str>) -> Request {
-    let configs =
-        vec![AlterableConfig { name: name.to_owned(), config_operation: value.is_none().into(), value: value.map(str::to_owned) }];
-    let resources = vec![AlterConfigsResource { resource_type, resource_name: resource.to_owned(), configs }];
+    let configs = vec![AlterableConfig {
+        name: name.to_owned(),
+        config_operation: value.is_none().into(),
+        value: value.map(str::to_owned),
+    }];
+    let resources =
+        vec![AlterConfigsResource { resource_type, resource_name: resource.to_owned(), configs }];
     IncrementalAlterConfigsRequest { resources, ..Default::default() }.into()
 }
 
@@ -123,19 +169,32 @@ impl Task for Operator {
 
     fn hear(&mut self, now: Now, line: &mut Line, response: &Response) {
         match (self.asked.take(), response) {
-            (Some(Asked::Change { topic, name, value }), Response::IncrementalAlterConfigs(response)) => {
-                let code = response.responses.first().map_or(ErrorCode::NONE, |answer| answer.error_code);
+            (
+                Some(Asked::Change { topic, name, value }),
+                Response::IncrementalAlterConfigs(response),
+            ) => {
+                let code =
+                    response.responses.first().map_or(ErrorCode::NONE, |answer| answer.error_code);
                 match code {
-                    ErrorCode::NONE if line.nodes() == 1 => self.look(now, line, topic, name, value),
-                    ErrorCode::INVALID_CONFIG | ErrorCode::INVALID_REQUEST | ErrorCode::UNKNOWN_TOPIC_OR_PARTITION => {
-                        self.violation(format!("setting {name}={value} on {topic} failed with {code}"));
+                    ErrorCode::NONE if line.nodes() == 1 => {
+                        self.look(now, line, topic, name, value)
+                    }
+                    ErrorCode::INVALID_CONFIG
+                    | ErrorCode::INVALID_REQUEST
+                    | ErrorCode::UNKNOWN_TOPIC_OR_PARTITION => {
+                        self.violation(format!(
+                            "setting {name}={value} on {topic} failed with {code}"
+                        ));
                     }
                     _ => {}
                 }
             }
-            (Some(Asked::Look { name, value }), Response::DescribeConfigs(response)) => self.looked(name, value, response),
+            (Some(Asked::Look { name, value }), Response::DescribeConfigs(response)) => {
+                self.looked(name, value, response)
+            }
             (Some(Asked::Grow { count }), Response::CreatePartitions(response)) => {
-                let code = response.results.first().map_or(ErrorCode::NONE, |answer| answer.error_code);
+                let code =
+                    response.results.first().map_or(ErrorCode::NONE, |answer| answer.error_code);
                 // A request whose answer was lost may have made them.
                 if matches!(code, ErrorCode::NONE | ErrorCode::INVALID_PARTITIONS) {
                     self.count = count;

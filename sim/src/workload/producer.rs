@@ -1,11 +1,14 @@
-//! Producers: one machine shared by several processes, each with at most one send under way, so that several batches are in flight.
+//! Producers: one machine shared by several processes, each with at most one send under way, so
+//! that several batches are in flight.
 
 use super::partition_name;
 use super::{Book, encode, place};
 use crate::random::Random as _;
 use crate::world::actor::{Actor, FromClient, ToClient};
 use klamm_checker::history::{Action, Completion, Key, Offset, Process, Value};
-use klamm_client::producer::{Acks, Command, Config, Event, Failure, NewRecord, Producer, Token, Why, Written};
+use klamm_client::producer::{
+    Acks, Command, Config, Event, Failure, NewRecord, Producer, Token, Why, Written,
+};
 use klamm_client::{Effect, Input};
 use klamm_explore::show;
 use klamm_protocol::Response;
@@ -30,7 +33,8 @@ pub struct Options {
     pub keys: Vec<Key>,
     /// A process pauses up to so long between sends.
     pub think: Duration,
-    /// That pause begins with the next beat, if there are any: so all processes send at about the same time, and then none does.
+    /// That pause begins with the next beat, if there are any: so all processes send at about the
+    /// same time, and then none does.
     pub beat: Option<Duration>,
     /// Records are padded up to this size.
     pub record_bytes: usize,
@@ -67,7 +71,9 @@ impl ProducerActor {
     /// A client that has done nothing yet.
     #[must_use]
     pub fn new(options: Options, book: Book, seed: u64) -> Self {
-        let idle = (0..options.processes).map(|_| (Instant::default(), book.borrow_mut().process())).collect();
+        let idle = (0..options.processes)
+            .map(|_| (Instant::default(), book.borrow_mut().process()))
+            .collect();
         Self {
             machine: Producer::new(options.config.clone(), seed),
             rng: rng::stream(seed, "producer actor"),
@@ -86,7 +92,8 @@ impl ProducerActor {
         if self.book.borrow().draining {
             return;
         }
-        let (due, rest) = std::mem::take(&mut self.idle).into_iter().partition(|(at, _)| *at <= now.at);
+        let (due, rest) =
+            std::mem::take(&mut self.idle).into_iter().partition(|(at, _)| *at <= now.at);
         self.idle = rest;
         let due: Vec<(Instant, Process)> = due;
         for (_, process) in due {
@@ -106,7 +113,8 @@ impl ProducerActor {
             let size = self.rng.random_range(0..=self.options.record_bytes);
             let value = encode(value, size);
             let (topic, partition) = place(key);
-            // Of two partitions Kafka takes the first one for one of these keys, and the second one for the other. The first topic may grow.
+            // Of two partitions Kafka takes the first one for one of these keys, and the second one
+            // for the other. The first topic may grow.
             let by_key = if topic == "t0" { None } else { ["21", "abc"].get(partition as usize) };
             self.book.borrow_mut().gone.sent(key, value.len() + by_key.map_or(0, |key| key.len()));
             let record = NewRecord {
@@ -114,7 +122,11 @@ impl ProducerActor {
                 topic: topic.into(),
                 partition: by_key.is_none().then_some(PartitionIndex(partition)),
                 timestamp: self.time(now),
-                payload: Payload { key: by_key.map(|key| (*key).into()), value: Some(value), headers: Vec::new() },
+                payload: Payload {
+                    key: by_key.map(|key| (*key).into()),
+                    value: Some(value),
+                    headers: Vec::new(),
+                },
             };
             self.machine.handle_input(now, Input::App(Command::Send(record)));
             self.drain(now);
@@ -130,7 +142,9 @@ impl ProducerActor {
     fn drain(&mut self, now: Now) {
         while let Some(effect) = self.machine.poll_effect() {
             match effect {
-                Effect::Connect { conn, to } => self.out.push_back(FromClient::Connect { conn, to }),
+                Effect::Connect { conn, to } => {
+                    self.out.push_back(FromClient::Connect { conn, to })
+                }
                 Effect::Send { conn, call, version, request, answered } => {
                     self.out.push_back(FromClient::Send { conn, call, version, request, answered });
                     if !answered {
@@ -139,55 +153,83 @@ impl ProducerActor {
                 }
                 Effect::Close { conn, .. } => self.out.push_back(FromClient::Close { conn }),
                 Effect::Event(event) => match event {
-                    Event::Settled { part, records, outcome } => self.settled(now, &part, &records, outcome),
-                    Event::Rejected { record, why } => self.end(now, record, Completion::fail(show::send_error(why))),
+                    Event::Settled { part, records, outcome } => {
+                        self.settled(now, &part, &records, outcome)
+                    }
+                    Event::Rejected { record, why } => {
+                        self.end(now, record, Completion::fail(show::send_error(why)))
+                    }
                     Event::Flushed { .. } => {}
                 },
             }
         }
     }
 
-    /// Apache Kafka may have written what it then answers to have had too few replicas; a broker of klamm waits until there are enough.
+    /// Apache Kafka may have written what it then answers to have had too few replicas; a broker of
+    /// klamm waits until there are enough.
     fn doubt(&mut self, response: &mut Response) {
         let Response::Produce(response) = response else { return };
         if self.options.doubts == 0 || self.book.borrow().calm_from.is_some() {
             return;
         }
-        for answer in response.responses.iter_mut().flat_map(|topic| &mut topic.partition_responses) {
-            if answer.error_code == ErrorCode::NONE && self.doubts.random_ratio(self.options.doubts, 100) {
-                (answer.error_code, answer.base_offset) = (ErrorCode::NOT_ENOUGH_REPLICAS_AFTER_APPEND, klamm_protocol::id::Offset(-1));
+        for answer in response.responses.iter_mut().flat_map(|topic| &mut topic.partition_responses)
+        {
+            if answer.error_code == ErrorCode::NONE
+                && self.doubts.random_ratio(self.options.doubts, 100)
+            {
+                (answer.error_code, answer.base_offset) =
+                    (ErrorCode::NOT_ENOUGH_REPLICAS_AFTER_APPEND, klamm_protocol::id::Offset(-1));
             }
         }
     }
 
-    fn settled(&mut self, now: Now, part: &TopicPartition, records: &[Token], outcome: Result<Written, Failure>) {
+    fn settled(
+        &mut self,
+        now: Now,
+        part: &TopicPartition,
+        records: &[Token],
+        outcome: Result<Written, Failure>,
+    ) {
         for (at, token) in records.iter().enumerate() {
             let Some(sending) = self.sending.get(token).copied() else { continue };
             if (part.topic.to_string(), part.partition.0) != place(sending.key) {
-                self.book.borrow_mut().violations.push(format!("a record for {} was written to {part}", partition_name(sending.key)));
+                self.book.borrow_mut().violations.push(format!(
+                    "a record for {} was written to {part}",
+                    partition_name(sending.key)
+                ));
             }
             if let Err(failure) = &outcome {
                 self.must_not_fail(sending, failure);
             }
             let completion = match outcome {
-                Ok(Written { base, .. }) => self.written(sending, base.map(|base| Offset(base.0 + at as i64))),
-                Err(Failure { why, maybe_written: true }) => Completion::info(show::send_error(why)),
-                Err(Failure { why, maybe_written: false }) => Completion::fail(show::send_error(why)),
+                Ok(Written { base, .. }) => {
+                    self.written(sending, base.map(|base| Offset(base.0 + at as i64)))
+                }
+                Err(Failure { why, maybe_written: true }) => {
+                    Completion::info(show::send_error(why))
+                }
+                Err(Failure { why, maybe_written: false }) => {
+                    Completion::fail(show::send_error(why))
+                }
             };
             self.end(now, *token, completion);
         }
     }
 
-    /// What was begun when all was healed must be acknowledged, if the producer sees to its sends at all.
+    /// What was begun when all was healed must be acknowledged, if the producer sees to its sends
+    /// at all.
     fn must_not_fail(&self, sending: Sending, failure: &Failure) {
         let mut book = self.book.borrow_mut();
         if book.misdates && failure.why == Why::Refused(ErrorCode::INVALID_TIMESTAMP) {
             return;
         }
-        if self.options.config.acks == Acks::All && book.calm_from.is_some_and(|from| sending.begun >= from) {
+        if self.options.config.acks == Acks::All
+            && book.calm_from.is_some_and(|from| sending.begun >= from)
+        {
             let Sending { key, value, begun, .. } = sending;
             let what = format!(
-                "liveness: a send to {} failed after all faults ended: {} (value {}, sent at {begun})",
+                "liveness: a send to {} failed after all faults ended: {} (value {}, sent at \
+                 {begun})",
                 partition_name(key),
                 show::send_error(failure.why),
                 value.0
@@ -197,7 +239,10 @@ impl ProducerActor {
     }
 
     fn written(&mut self, sending: Sending, offset: Option<Offset>) -> Completion {
-        let seen = offset.map_or_else(|| Action::send(sending.key, sending.value), |at| Action::sent(sending.key, at, sending.value));
+        let seen = offset.map_or_else(
+            || Action::send(sending.key, sending.value),
+            |at| Action::sent(sending.key, at, sending.value),
+        );
         if self.options.config.acks != Acks::All {
             // Nothing was promised: the record may be lost with the leader.
             return Completion::info("acknowledged without acks=all").seeing(seen);
@@ -217,9 +262,16 @@ impl ProducerActor {
         book.open -= 1;
         book.recorder.complete(now.at.0, sending.process, completion);
         // After an unknown outcome that process number never returns.
-        let process = if book.recorder.is_retired(sending.process) { book.process() } else { sending.process };
+        let process = if book.recorder.is_retired(sending.process) {
+            book.process()
+        } else {
+            sending.process
+        };
         let think = self.options.think.mul_f64(self.rng.random_range(0.0..1.0));
-        let from = self.options.beat.map_or(now.at, |beat| Instant(now.at.0.next_multiple_of(beat.as_nanos() as u64)));
+        let from = self
+            .options
+            .beat
+            .map_or(now.at, |beat| Instant(now.at.0.next_multiple_of(beat.as_nanos() as u64)));
         self.idle.push((from.after(think + book.rest), process));
     }
 }
@@ -246,7 +298,11 @@ impl Actor for ProducerActor {
 
     fn deadline(&self) -> Option<Instant> {
         let machine = self.machine.deadline().map(|(at, _)| at);
-        let idle = if self.book.borrow().draining { None } else { self.idle.iter().map(|(at, _)| *at).min() };
+        let idle = if self.book.borrow().draining {
+            None
+        } else {
+            self.idle.iter().map(|(at, _)| *at).min()
+        };
         machine.into_iter().chain(idle).min()
     }
 }

@@ -1,5 +1,6 @@
-//! Readers that speak the wire by themselves, so that no verdict depends on the client machines: each polls its keys from the beginning, in order,
-//! and checks what a client can check of every answer.
+//! Readers that speak the wire by themselves, so that no verdict depends on the client machines:
+//! each polls its keys from the beginning, in order, and checks what a client can check of every
+//! answer.
 
 use super::nearby::{Nearby, Racks, leader_in, who_leads};
 use super::partition_name;
@@ -12,8 +13,12 @@ use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{BrokerId, CallId, ConnId, LeaderEpoch, Offset, PartitionIndex};
 use klamm_protocol::time::{Instant, Now, Timestamp};
-use klamm_protocol::wire::api::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic, PartitionData};
-use klamm_protocol::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic};
+use klamm_protocol::wire::api::fetch::{
+    FetchPartition, FetchRequest, FetchResponse, FetchTopic, PartitionData,
+};
+use klamm_protocol::wire::api::list_offsets::{
+    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic,
+};
 use klamm_protocol::wire::api::metadata::MetadataResponse;
 use klamm_protocol::wire::batch::Batch;
 use klamm_protocol::wire::record::Records;
@@ -43,7 +48,8 @@ pub struct Options {
     pub until_end: bool,
     /// Records may be deleted under it.
     pub retention: bool,
-    /// Followers may answer, too (KIP-392). One that has been filled anew may have less than the reader has seen.
+    /// Followers may answer, too (KIP-392). One that has been filled anew may have less than the
+    /// reader has seen.
     pub from_followers: bool,
     /// It stands in a rack, reads one key, and goes where the leader sends it.
     pub racks: Option<Racks>,
@@ -123,21 +129,29 @@ impl ReaderActor {
         if std::mem::replace(&mut self.started, true) {
             return;
         }
-        self.assign(now, Action::Assign { keys: self.options.keys.clone(), seek_to_beginning: true });
+        self.assign(
+            now,
+            Action::Assign { keys: self.options.keys.clone(), seek_to_beginning: true },
+        );
     }
 
     fn connect(&mut self, now: Now) {
         self.conn = ConnId(self.conn.0 + 1);
         if self.options.from.len() > 1 {
-            // Another leader, or the same in a new life, may not know yet how much is committed; it never knows less than what it showed.
+            // Another leader, or the same in a new life, may not know yet how much is committed; it
+            // never knows less than what it showed.
             self.positions.values_mut().for_each(|position| position.high = 0);
         } else {
-            // After a crash a log may begin earlier again: whoever is out of range now is told so anew.
+            // After a crash a log may begin earlier again: whoever is out of range now is told so
+            // anew.
             self.lost.clear();
         }
         self.is_new_here = self.names_epoch();
         self.state = State::Connecting { since: now.at };
-        self.out.push_back(FromClient::Connect { conn: self.conn, to: self.options.from[self.at].clone() });
+        self.out.push_back(FromClient::Connect {
+            conn: self.conn,
+            to: self.options.from[self.at].clone(),
+        });
     }
 
     fn ask(&mut self, now: Now) {
@@ -148,18 +162,33 @@ impl ReaderActor {
         let call = CallId(self.calls);
         self.state = State::Asked { call, since: now.at };
         self.is_polling = false;
-        if std::mem::take(&mut self.is_new_here) || self.nearby.as_ref().is_some_and(Nearby::is_lost) {
+        if std::mem::take(&mut self.is_new_here)
+            || self.nearby.as_ref().is_some_and(Nearby::is_lost)
+        {
             let request = Box::new(Request::Metadata(who_leads(self.options.keys[0])));
-            return self.out.push_back(FromClient::Send { conn: self.conn, call, version: 9, request, answered: true });
+            return self.out.push_back(FromClient::Send {
+                conn: self.conn,
+                call,
+                version: 9,
+                request,
+                answered: true,
+            });
         }
         self.is_polling = self.lost.is_empty();
         if !self.lost.is_empty() {
             let request = Box::new(Request::ListOffsets(starts_wanted(&self.lost)));
-            return self.out.push_back(FromClient::Send { conn: self.conn, call, version: 7, request, answered: true });
+            return self.out.push_back(FromClient::Send {
+                conn: self.conn,
+                call,
+                version: 7,
+                request,
+                answered: true,
+            });
         }
         self.book.borrow_mut().recorder.invoke(now.at.0, self.process, Action::poll());
         // KIP-74: one batch comes, however little is asked for.
-        let is_frugal = self.options.keys.len() == 1 && !self.options.until_end && self.calls.is_multiple_of(4);
+        let is_frugal =
+            self.options.keys.len() == 1 && !self.options.until_end && self.calls.is_multiple_of(4);
         let mut topics: Vec<FetchTopic> = Vec::new();
         for (key, position) in &self.positions {
             let (topic, partition) = place(*key);
@@ -181,12 +210,23 @@ impl ReaderActor {
             max_bytes: 50 << 20,
             session_epoch: -1,
             topics,
-            rack_id: self.nearby.as_ref().map(|nearby| nearby.rack().to_owned()).unwrap_or_default(),
+            rack_id: self
+                .nearby
+                .as_ref()
+                .map(|nearby| nearby.rack().to_owned())
+                .unwrap_or_default(),
             ..Default::default()
         };
         let request = Box::new(Request::Fetch(request));
-        let version = if self.options.from_followers || self.nearby.is_some() { VERSION } else { OF_LEADERS };
-        self.out.push_back(FromClient::Send { conn: self.conn, call, version, request, answered: true });
+        let version =
+            if self.options.from_followers || self.nearby.is_some() { VERSION } else { OF_LEADERS };
+        self.out.push_back(FromClient::Send {
+            conn: self.conn,
+            call,
+            version,
+            request,
+            answered: true,
+        });
     }
 
     fn give_up(&mut self, now: Now, why: &str) {
@@ -225,13 +265,15 @@ impl ReaderActor {
             nearby.told(response);
             return self.go_where_it_reads(now);
         }
-        self.newest = self.newest.max(leader_in(response, self.options.keys[0]).map(|(_, epoch)| epoch));
+        self.newest =
+            self.newest.max(leader_in(response, self.options.keys[0]).map(|(_, epoch)| epoch));
         if self.newest.is_some() { self.ask(now) } else { self.give_up(now, "no leader") }
     }
 
-    /// Whether it goes from node to node, and holds each leader to all that it has read of its key. One that was deposed and does not know may lack
-    /// some of that, even of an epoch before its own, which a later leader has committed. So the reader names the newest epoch that it was told
-    /// (KIP-320), and that one refuses.
+    /// Whether it goes from node to node, and holds each leader to all that it has read of its key.
+    /// One that was deposed and does not know may lack some of that, even of an epoch before its
+    /// own, which a later leader has committed. So the reader names the newest epoch that it was
+    /// told (KIP-320), and that one refuses.
     fn names_epoch(&self) -> bool {
         let Options { from, retention, from_followers, racks, .. } = &self.options;
         from.len() > 1 && !retention && !from_followers && racks.is_none()
@@ -248,13 +290,16 @@ impl ReaderActor {
 
     /// The leader says that a replica is nearer.
     fn sent_to(&mut self, now: Now, replica: BrokerId) {
-        let sent = self
-            .nearby
-            .as_mut()
-            .map_or(Err("a client without a rack received a preferred read replica".to_owned()), |nearby| nearby.sent_to(now.at, replica));
+        let sent = self.nearby.as_mut().map_or(
+            Err("a client without a rack received a preferred read replica".to_owned()),
+            |nearby| nearby.sent_to(now.at, replica),
+        );
         match sent {
             Ok(()) => self.go_where_it_reads(now),
-            Err(what) => self.violation(format!("{}: {what}", show::list(self.options.keys.iter().copied().map(partition_name)))),
+            Err(what) => self.violation(format!(
+                "{}: {what}",
+                show::list(self.options.keys.iter().copied().map(partition_name))
+            )),
         }
     }
 
@@ -263,9 +308,12 @@ impl ReaderActor {
         let (mut elsewhere, mut nearer) = (false, None);
         for topic in response.responses {
             for partition in topic.partitions {
-                let Some(key) = self.key_of(&topic.topic, partition.partition_index) else { continue };
+                let Some(key) = self.key_of(&topic.topic, partition.partition_index) else {
+                    continue;
+                };
                 elsewhere |= partition.error_code != ErrorCode::NONE && self.options.from.len() > 1;
-                nearer = nearer.or(Some(partition.preferred_read_replica).filter(|replica| replica.0 >= 0));
+                nearer = nearer
+                    .or(Some(partition.preferred_read_replica).filter(|replica| replica.0 >= 0));
                 // Of the only broker a client knows that it leads in the newest epoch.
                 if self.options.from.len() == 1 && partition.error_code == ErrorCode::NONE {
                     ends.insert(key, history::Offset(partition.high_watermark.0));
@@ -276,7 +324,11 @@ impl ReaderActor {
                 }
             }
         }
-        self.book.borrow_mut().recorder.complete(now.at.0, self.process, Completion::ok(Action::polled(polled)).ends(ends));
+        self.book.borrow_mut().recorder.complete(
+            now.at.0,
+            self.process,
+            Completion::ok(Action::polled(polled)).ends(ends),
+        );
         if elsewhere {
             // The poll has ended already.
             self.state = State::Ready { from: now.at };
@@ -287,26 +339,35 @@ impl ReaderActor {
             return self.sent_to(now, replica);
         }
         let ended = self.positions.values().all(|position| position.ended);
-        self.state =
-            if self.options.until_end && ended { State::Finished } else { State::Ready { from: now.at.after(self.options.think) } };
+        self.state = if self.options.until_end && ended {
+            State::Finished
+        } else {
+            State::Ready { from: now.at.after(self.options.think) }
+        };
     }
 
-    /// Goes on where the logs begin now. In the history it lets go of those keys, and takes them again.
+    /// Goes on where the logs begin now. In the history it lets go of those keys, and takes them
+    /// again.
     fn found_starts(&mut self, now: Now, response: &ListOffsetsResponse) {
         let mut found = SortedSet::new();
         for topic in &response.topics {
-            for answer in topic.partitions.iter().filter(|answer| answer.error_code == ErrorCode::NONE) {
+            for answer in
+                topic.partitions.iter().filter(|answer| answer.error_code == ErrorCode::NONE)
+            {
                 let Some(key) = self.key_of(&topic.name, answer.partition_index) else { continue };
                 let position = self.positions.get_mut(&key).expect("one of its keys");
                 if self.options.from.len() > 1 && answer.offset.0 <= position.next {
-                    // A deletion is not replicated at once: where another node leads now, the log begins earlier again.
+                    // A deletion is not replicated at once: where another node leads now, the log
+                    // begins earlier again.
                     self.lost.remove(&key);
                     continue;
                 }
-                let (from, start) = (std::mem::replace(&mut position.next, answer.offset.0), answer.offset.0);
+                let (from, start) =
+                    (std::mem::replace(&mut position.next, answer.offset.0), answer.offset.0);
                 if start < from || !self.book.borrow().may_be_gone(key, start - 1) {
                     self.violation(format!(
-                        "{}: offset {from} was reported out of range, but the log starts at {start}",
+                        "{}: offset {from} was reported out of range, but the log starts at \
+                         {start}",
                         partition_name(key)
                     ));
                 }
@@ -314,7 +375,8 @@ impl ReaderActor {
             }
         }
         if !found.is_empty() {
-            let kept = self.options.keys.iter().copied().filter(|key| !found.contains(key)).collect();
+            let kept =
+                self.options.keys.iter().copied().filter(|key| !found.contains(key)).collect();
             for keys in [kept, self.options.keys.clone()] {
                 self.assign(now, Action::Assign { keys, seek_to_beginning: false });
             }
@@ -347,7 +409,11 @@ impl ReaderActor {
                 self.lost.insert(key);
                 Vec::new()
             }
-            ErrorCode::OFFSET_OUT_OF_RANGE if self.options.from_followers && self.options.from.len() > 1 => Vec::new(),
+            ErrorCode::OFFSET_OUT_OF_RANGE
+                if self.options.from_followers && self.options.from.len() > 1 =>
+            {
+                Vec::new()
+            }
             ErrorCode::OFFSET_OUT_OF_RANGE => {
                 self.violation(format!(
                     "{}: offset {} was reported out of range, but the log is {}..{}",
@@ -361,8 +427,10 @@ impl ReaderActor {
             _ => Vec::new(),
         };
         if self.options.until_end {
-            let text =
-                format!("position {}, log {}..{}, {}", position.next, answer.log_start_offset, answer.high_watermark, answer.error_code);
+            let text = format!(
+                "position {}, log {}..{}, {}",
+                position.next, answer.log_start_offset, answer.high_watermark, answer.error_code
+            );
             let mut book = self.book.borrow_mut();
             book.last_seen.insert(key, text);
             book.in_the_end.entry(key).or_default().extend(records.iter().map(offset_of));
@@ -370,25 +438,42 @@ impl ReaderActor {
         if answer.error_code == ErrorCode::NONE {
             let uploaded = self.book.borrow().uploaded.end(&place(key).0, answer.partition_index).0;
             // Only a leader that has loaded its manifest knows where a tiered log starts.
-            let is_unknown = self.book.borrow().uploaded.has_bucket() && answer.log_start_offset == Offset::UNKNOWN;
-            // Until then, it cannot tell records that were deleted before the topic was tiered from uploaded ones.
+            let is_unknown = self.book.borrow().uploaded.has_bucket()
+                && answer.log_start_offset == Offset::UNKNOWN;
+            // Until then, it cannot tell records that were deleted before the topic was tiered from
+            // uploaded ones.
             let may_be_deleted = is_unknown && uploaded == 0 && self.options.retention;
-            let (high, start) = (answer.high_watermark.0, if is_unknown { position.start } else { answer.log_start_offset.0 });
-            // Retention takes effect before it is durable, and a new leader may not have seen a deletion: a log may begin earlier again.
-            // A follower may have given up its copy, and fill it anew.
-            let is_behind = self.is_at_replica() || self.options.from_followers && self.options.from.len() > 1;
+            let (high, start) = (
+                answer.high_watermark.0,
+                if is_unknown { position.start } else { answer.log_start_offset.0 },
+            );
+            // Retention takes effect before it is durable, and a new leader may not have seen a
+            // deletion: a log may begin earlier again. A follower may have given up its copy, and
+            // fill it anew.
+            let is_behind =
+                self.is_at_replica() || self.options.from_followers && self.options.from.len() > 1;
             let is_sent_on = answer.preferred_read_replica.0 >= 0;
-            if (high < position.high && !is_behind) || (start < position.start && !self.options.retention) {
+            if (high < position.high && !is_behind)
+                || (start < position.start && !self.options.retention)
+            {
                 self.violation(format!(
-                    "{}: the log start offset or high watermark went back from {}..{} to {start}..{high}",
+                    "{}: the log start offset or high watermark went back from {}..{} to \
+                     {start}..{high}",
                     partition_name(key),
                     position.start,
                     position.high
                 ));
             }
             // Nothing is compacted and no transaction leaves markers: offsets have no holes.
-            if let Some((_, hole)) = (position.next..).zip(records.iter().map(offset_of)).find(|(next, offset)| next != offset) {
-                self.violation(format!("{}: a fetch from offset {} has a gap before offset {hole}", partition_name(key), position.next));
+            if let Some((_, hole)) = (position.next..)
+                .zip(records.iter().map(offset_of))
+                .find(|(next, offset)| next != offset)
+            {
+                self.violation(format!(
+                    "{}: a fetch from offset {} has a gap before offset {hole}",
+                    partition_name(key),
+                    position.next
+                ));
             }
             if let Some(last) = records.last() {
                 position.next = offset_of(last) + 1;
@@ -423,7 +508,8 @@ impl ReaderActor {
             }
             if start > position.start && !self.book.borrow().may_be_gone(key, start - 1) {
                 self.violation(format!(
-                    "{}: the log starts at {start}, but neither retention nor DeleteRecords allows deleting the previous record",
+                    "{}: the log starts at {start}, but neither retention nor DeleteRecords \
+                     allows deleting the previous record",
                     partition_name(key)
                 ));
             }
@@ -442,23 +528,35 @@ impl ReaderActor {
 
     fn decoded(&self, key: Key, position: &mut Position, answer: &PartitionData) -> Vec<Record> {
         let from = position.next;
-        let Some(bytes) = answer.records.as_ref().and_then(|records| records.bytes()) else { return Vec::new() };
+        let Some(bytes) = answer.records.as_ref().and_then(|records| records.bytes()) else {
+            return Vec::new();
+        };
         let batches = match Batch::all(&bytes) {
             Ok(batches) => batches,
             Err(bad) => {
-                self.violation(format!("{}: a consumer received a corrupt batch [{bad}]", partition_name(key)));
+                self.violation(format!(
+                    "{}: a consumer received a corrupt batch [{bad}]",
+                    partition_name(key)
+                ));
                 return Vec::new();
             }
         };
         // Who named an epoch is answered in that one, and nothing newer is in a log then.
-        let newer = batches.iter().find(|batch| self.epoch().0 >= 0 && batch.header().leader_epoch > self.epoch());
+        let newer = batches
+            .iter()
+            .find(|batch| self.epoch().0 >= 0 && batch.header().leader_epoch > self.epoch());
         if let Some(batch) = newer {
             let (named, epoch) = (self.epoch(), batch.header().leader_epoch);
-            self.violation(format!("{}: a fetch in leader epoch {named} returned a batch of epoch {epoch}", partition_name(key)));
+            self.violation(format!(
+                "{}: a fetch in leader epoch {named} returned a batch of epoch {epoch}",
+                partition_name(key)
+            ));
         }
         let mut found = Vec::new();
         let mut times = SortedMap::new();
-        for record in batches.iter().flat_map(|batch| Records::of(batch, 16 << 20).into_iter().flatten()) {
+        for record in
+            batches.iter().flat_map(|batch| Records::of(batch, 16 << 20).into_iter().flatten())
+        {
             match record {
                 Ok(record) if record.offset.0 < from => {}
                 Ok(record) => match record.payload.value.as_deref().and_then(decode) {
@@ -466,11 +564,14 @@ impl ReaderActor {
                         times.insert(record.offset.0, record.timestamp.0);
                         found.push(Record::at(history::Offset(record.offset.0), value));
                     }
-                    None => {
-                        self.violation(format!("{}: offset {} holds a record that was never produced", partition_name(key), record.offset))
-                    }
+                    None => self.violation(format!(
+                        "{}: offset {} holds a record that was never produced",
+                        partition_name(key),
+                        record.offset
+                    )),
                 },
-                Err(bad) => self.violation(format!("{}: cannot decode a record [{bad}]", partition_name(key))),
+                Err(bad) => self
+                    .violation(format!("{}: cannot decode a record [{bad}]", partition_name(key))),
             }
         }
         self.book.borrow_mut().times.entry(key).or_default().extend(times);
@@ -489,7 +590,11 @@ fn starts_wanted(keys: &SortedSet<Key>) -> ListOffsetsRequest {
         if topics.last().is_none_or(|last| last.name != name) {
             topics.push(ListOffsetsTopic { name, ..Default::default() });
         }
-        let wanted = ListOffsetsPartition { partition_index: PartitionIndex(partition), timestamp: Timestamp(-2), ..Default::default() };
+        let wanted = ListOffsetsPartition {
+            partition_index: PartitionIndex(partition),
+            timestamp: Timestamp(-2),
+            ..Default::default()
+        };
         topics.last_mut().expect("pushed above").partitions.push(wanted);
     }
     ListOffsetsRequest { replica_id: BrokerId(-1), topics, ..Default::default() }
@@ -505,15 +610,24 @@ impl Actor for ReaderActor {
         self.begin(now);
         match (self.state, input) {
             (State::Idle { until }, ToClient::Tick) if until <= now.at => self.connect(now),
-            (State::Connecting { .. }, ToClient::Connected { conn }) if conn == self.conn => self.ask(now),
+            (State::Connecting { .. }, ToClient::Connected { conn }) if conn == self.conn => {
+                self.ask(now)
+            }
             (State::Ready { from }, ToClient::Tick) if from <= now.at => self.ask(now),
-            (State::Connecting { .. } | State::Ready { .. } | State::Asked { .. }, ToClient::Closed { conn }) if conn == self.conn => {
+            (
+                State::Connecting { .. } | State::Ready { .. } | State::Asked { .. },
+                ToClient::Closed { conn },
+            ) if conn == self.conn => {
                 self.give_up(now, "the connection was lost");
             }
-            (State::Connecting { since } | State::Asked { since, .. }, ToClient::Tick) if since.after(TIMEOUT) <= now.at => {
+            (State::Connecting { since } | State::Asked { since, .. }, ToClient::Tick)
+                if since.after(TIMEOUT) <= now.at =>
+            {
                 self.give_up(now, "timed out");
             }
-            (State::Asked { call, .. }, ToClient::Answer { call: answered, response }) if call == answered => {
+            (State::Asked { call, .. }, ToClient::Answer { call: answered, response })
+                if call == answered =>
+            {
                 if let Response::ListOffsets(response) = *response {
                     self.found_starts(now, &response);
                 } else if let Response::Metadata(response) = *response {
@@ -569,25 +683,41 @@ mod tests {
 
     /// It comes to the next node, so many seconds into the run.
     fn arrive(reader: &mut ReaderActor, second: u64) -> Now {
-        let now = Now { at: Instant::default().after(Duration::from_secs(second)), ..Now::default() };
+        let now =
+            Now { at: Instant::default().after(Duration::from_secs(second)), ..Now::default() };
         reader.handle(now, ToClient::Tick);
         reader.handle(now, ToClient::Connected { conn: reader.conn });
         now
     }
 
     fn answer(reader: &mut ReaderActor, now: Now, response: Response) {
-        reader.handle(now, ToClient::Answer { call: CallId(reader.calls), response: Box::new(response) });
+        reader.handle(
+            now,
+            ToClient::Answer { call: CallId(reader.calls), response: Box::new(response) },
+        );
     }
 
     fn led_in(epoch: i32) -> Response {
-        let partition = MetadataResponsePartition { leader_id: BrokerId(1), leader_epoch: LeaderEpoch(epoch), ..Default::default() };
-        let topic = MetadataResponseTopic { name: Some(place(Key(0)).0), partitions: vec![partition], ..Default::default() };
+        let partition = MetadataResponsePartition {
+            leader_id: BrokerId(1),
+            leader_epoch: LeaderEpoch(epoch),
+            ..Default::default()
+        };
+        let topic = MetadataResponseTopic {
+            name: Some(place(Key(0)).0),
+            partitions: vec![partition],
+            ..Default::default()
+        };
         Response::Metadata(MetadataResponse { topics: vec![topic], ..Default::default() })
     }
 
     fn refused(error_code: ErrorCode) -> Response {
         let partitions = vec![PartitionData { error_code, ..Default::default() }];
-        let responses = vec![FetchableTopicResponse { topic: place(Key(0)).0, partitions, ..Default::default() }];
+        let responses = vec![FetchableTopicResponse {
+            topic: place(Key(0)).0,
+            partitions,
+            ..Default::default()
+        }];
         Response::Fetch(FetchResponse { responses, ..Default::default() })
     }
 
@@ -602,7 +732,8 @@ mod tests {
     }
 
     #[test]
-    fn whoever_was_deposed_is_asked_in_the_newest_epoch_and_who_answers_in_that_must_hold_what_was_read() {
+    fn whoever_was_deposed_is_asked_in_the_newest_epoch_and_who_answers_in_that_must_hold_what_was_read()
+     {
         let book = Book::default();
         let mut reader = reader(3, &book);
         let visits = [

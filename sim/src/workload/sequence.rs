@@ -1,5 +1,6 @@
-//! An idempotent producer by hand: one batch at a time, sent again although it was acknowledged, under an old epoch, or with a gap before it. Each
-//! answer is known beforehand, whatever the node has been through.
+//! An idempotent producer by hand: one batch at a time, sent again although it was acknowledged,
+//! under an old epoch, or with a gap before it. Each answer is known beforehand, whatever the node
+//! has been through.
 
 use super::Book;
 use crate::random::Random as _;
@@ -10,7 +11,9 @@ use klamm_protocol::id::{PartitionIndex, ProducerEpoch, ProducerId, Sequence};
 use klamm_protocol::rng::{self, Rng};
 use klamm_protocol::time::{Instant, Now};
 use klamm_protocol::wire::api::init_producer_id::InitProducerIdRequest;
-use klamm_protocol::wire::api::produce::{PartitionProduceData, PartitionProduceResponse, ProduceRequest, TopicProduceData};
+use klamm_protocol::wire::api::produce::{
+    PartitionProduceData, PartitionProduceResponse, ProduceRequest, TopicProduceData,
+};
 use klamm_protocol::wire::batch::Compression;
 use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload};
 use klamm_protocol::{Request, Response};
@@ -89,12 +92,17 @@ impl Sequences {
         if let Some(open) = self.open {
             return Asked::Next(open);
         }
-        let fresh = Sent { epoch: self.epoch, sequence: self.sequence, records: self.rng.random_range(1..4) };
+        let fresh = Sent {
+            epoch: self.epoch,
+            sequence: self.sequence,
+            records: self.rng.random_range(1..4),
+        };
         // What is to be refused must follow something that the node knows this epoch by.
         let Some((newest, _)) = self.acknowledged.back().copied() else { return self.begin(fresh) };
         match self.rng.random_range(0..20) {
             0..6 => {
-                let (sent, offset) = self.acknowledged[self.rng.random_range(0..self.acknowledged.len())];
+                let (sent, offset) =
+                    self.acknowledged[self.rng.random_range(0..self.acknowledged.len())];
                 Asked::Again(sent, offset)
             }
             6 if self.epoch > 0 => Asked::Zombie(Sent { epoch: self.epoch - 1, ..newest }),
@@ -116,7 +124,12 @@ impl Sequences {
     /// What is wrong with an answer. Errors that say nothing of sequences are no business of ours.
     fn judge(&mut self, asked: Asked, answer: &PartitionProduceResponse) -> Option<String> {
         let (code, base) = (answer.error_code, answer.base_offset.0);
-        let speaks = [ErrorCode::NONE, ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER, ErrorCode::INVALID_PRODUCER_EPOCH].contains(&code);
+        let speaks = [
+            ErrorCode::NONE,
+            ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER,
+            ErrorCode::INVALID_PRODUCER_EPOCH,
+        ]
+        .contains(&code);
         if !speaks {
             return None;
         }
@@ -125,15 +138,18 @@ impl Sequences {
             Asked::Next(sent) if code == ErrorCode::NONE => self.written(sent, base),
             Asked::Next(sent) => Some(format!("the next batch [{sent}] was rejected with {code}")),
             Asked::Again(_, offset) if code == ErrorCode::NONE && base == offset => None,
-            Asked::Again(sent, offset) => {
-                Some(format!("a retry of the batch [{sent}] acknowledged at offset {offset} returned {code} and offset {base}"))
-            }
-            Asked::Zombie(sent) if code == ErrorCode::NONE => {
-                Some(format!("the batch [{sent}] was accepted although the producer epoch is {}", self.epoch))
-            }
-            Asked::Gap(sent) if code == ErrorCode::NONE => {
-                Some(format!("the batch [{sent}] was accepted although the next sequence is {}", self.sequence))
-            }
+            Asked::Again(sent, offset) => Some(format!(
+                "a retry of the batch [{sent}] acknowledged at offset {offset} returned {code} \
+                 and offset {base}"
+            )),
+            Asked::Zombie(sent) if code == ErrorCode::NONE => Some(format!(
+                "the batch [{sent}] was accepted although the producer epoch is {}",
+                self.epoch
+            )),
+            Asked::Gap(sent) if code == ErrorCode::NONE => Some(format!(
+                "the batch [{sent}] was accepted although the next sequence is {}",
+                self.sequence
+            )),
             Asked::Zombie(_) | Asked::Gap(_) => None,
         }
     }
@@ -146,9 +162,11 @@ impl Sequences {
         if self.acknowledged.len() > REMEMBERED {
             self.acknowledged.pop_front();
         }
-        before
-            .filter(|end| base < *end)
-            .map(|end| format!("the batch [{sent}] was written at offset {base}, but earlier batches end at {end}"))
+        before.filter(|end| base < *end).map(|end| {
+            format!(
+                "the batch [{sent}] was written at offset {base}, but earlier batches end at {end}"
+            )
+        })
     }
 }
 
@@ -156,12 +174,15 @@ fn request(now: Now, id: ProducerId, sent: Sent) -> ProduceRequest {
     let mut builder = BatchBuilder::new(Compression::None, None);
     for at in 0..sent.records {
         let value = format!("{}:{}", sent.epoch, sent.sequence + at);
-        builder.push(now.wall, &Payload { key: None, value: Some(value.into()), headers: Vec::new() });
+        builder
+            .push(now.wall, &Payload { key: None, value: Some(value.into()), headers: Vec::new() });
     }
-    let identity = Identity { id, epoch: ProducerEpoch(sent.epoch), sequence: Sequence(sent.sequence) };
+    let identity =
+        Identity { id, epoch: ProducerEpoch(sent.epoch), sequence: Sequence(sent.sequence) };
     let records = Some(builder.finish(identity).pieces().cloned().collect());
     let partition_data = vec![PartitionProduceData { index: PartitionIndex(0), records }];
-    let topic_data = vec![TopicProduceData { name: TOPIC.to_owned(), partition_data, ..Default::default() }];
+    let topic_data =
+        vec![TopicProduceData { name: TOPIC.to_owned(), partition_data, ..Default::default() }];
     ProduceRequest { transactional_id: None, acks: -1, timeout_ms: 3_000, topic_data }
 }
 
@@ -177,28 +198,41 @@ impl Task for Sequences {
         }
         let Some(id) = self.id else {
             self.asked = Some(Asked::Id);
-            let request = InitProducerIdRequest { transactional_id: None, transaction_timeout_ms: i32::MAX, ..Default::default() };
+            let request = InitProducerIdRequest {
+                transactional_id: None,
+                transaction_timeout_ms: i32::MAX,
+                ..Default::default()
+            };
             return line.ask(now, 4, Request::InitProducerId(request));
         };
         let asked = self.choose();
         self.asked = Some(asked);
-        let (Asked::Next(sent) | Asked::Again(sent, _) | Asked::Zombie(sent) | Asked::Gap(sent)) = asked else { return };
+        let (Asked::Next(sent) | Asked::Again(sent, _) | Asked::Zombie(sent) | Asked::Gap(sent)) =
+            asked
+        else {
+            return;
+        };
         line.ask(now, 11, Request::Produce(request(now, id, sent)));
     }
 
     fn hear(&mut self, now: Now, line: &mut Line, response: &Response) {
         match (self.asked.take(), response) {
-            (Some(Asked::Id), Response::InitProducerId(answer)) if answer.error_code == ErrorCode::NONE => {
+            (Some(Asked::Id), Response::InitProducerId(answer))
+                if answer.error_code == ErrorCode::NONE =>
+            {
                 self.id = Some(answer.producer_id)
             }
             (Some(asked), Response::Produce(answer)) => {
-                let mut answers = answer.responses.iter().flat_map(|topic| &topic.partition_responses);
+                let mut answers =
+                    answer.responses.iter().flat_map(|topic| &topic.partition_responses);
                 if answers.clone().any(|answer| is_elsewhere(answer.error_code)) {
                     return line.elsewhere(now);
                 }
                 let is_behind = self.book.borrow().may_be_stale_leader(line, now.at);
-                let found =
-                    answers.find_map(|answer| self.judge(asked, answer).filter(|_| answer.error_code == ErrorCode::NONE || !is_behind));
+                let found = answers.find_map(|answer| {
+                    self.judge(asked, answer)
+                        .filter(|_| answer.error_code == ErrorCode::NONE || !is_behind)
+                });
                 if let Some(what) = found {
                     self.book.borrow_mut().violations.push(format!("idempotent producer: {what}"));
                 }

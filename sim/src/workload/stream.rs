@@ -1,4 +1,5 @@
-//! A client that writes at a steady rate, without waiting for the cluster. It accepts any response; the rules check what the nodes do.
+//! A client that writes at a steady rate, without waiting for the cluster. It accepts any response;
+//! the rules check what the nodes do.
 
 use super::Book;
 use super::script::{Outcome, Script, ScriptActor, batch, produce_request};
@@ -20,17 +21,41 @@ pub(crate) struct Stream {
 
 impl Stream {
     pub(crate) fn client(self, book: &Book) -> Box<dyn Actor> {
-        Box::new(ScriptActor::new(book, REQUEST_TIMEOUT, move |script| async move { drop(self.run(&script).await) }))
+        Box::new(ScriptActor::new(book, REQUEST_TIMEOUT, move |script| async move {
+            drop(self.run(&script).await)
+        }))
     }
 
     async fn run(self, script: &Script) -> Outcome {
-        let topic =
-            CreatableTopic { name: self.topic.to_owned(), num_partitions: 1, replication_factor: self.replicas, ..Default::default() };
-        script.call(self.entry, CreateTopicsRequest { topics: vec![topic], timeout_ms: 4_000, validate_only: false }).await?;
+        let topic = CreatableTopic {
+            name: self.topic.to_owned(),
+            num_partitions: 1,
+            replication_factor: self.replicas,
+            ..Default::default()
+        };
+        script
+            .call(
+                self.entry,
+                CreateTopicsRequest {
+                    topics: vec![topic],
+                    timeout_ms: 4_000,
+                    validate_only: false,
+                },
+            )
+            .await?;
         script.sleep(Duration::from_secs(1)).await;
         let (leader, _) = script.leader(self.entry, (self.topic, 0)).await?;
         for _ in 0..self.count {
-            script.send(leader, produce_request((self.topic, 0), 0, &batch(script.wall(), 8).finish(Identity::NONE))).await?;
+            script
+                .send(
+                    leader,
+                    produce_request(
+                        (self.topic, 0),
+                        0,
+                        &batch(script.wall(), 8).finish(Identity::NONE),
+                    ),
+                )
+                .await?;
             script.sleep(self.interval).await;
         }
         Ok(())

@@ -1,4 +1,5 @@
-//! Clients that ask one thing after the other: the connection is a `Line`, what is asked and what is made of the answers is a `Task`.
+//! Clients that ask one thing after the other: the connection is a `Line`, what is asked and what
+//! is made of the answers is a `Task`.
 
 use crate::workload::connection::{Heard, Line};
 use crate::world::actor::{Actor, FromClient, ToClient};
@@ -25,7 +26,8 @@ pub(crate) struct TaskClient<T> {
 }
 
 impl<T: Task> TaskClient<T> {
-    /// Does `task` at one of these addresses after the other: where it is sent away, it goes on at the next.
+    /// Does `task` at one of these addresses after the other: where it is sent away, it goes on at
+    /// the next.
     #[must_use]
     pub(crate) fn new(at: Vec<Address>, task: T) -> Self {
         Self { line: Line::new(at), task }

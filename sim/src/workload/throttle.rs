@@ -1,4 +1,5 @@
-//! An operator who throttles replicas that catch up (KIP-73) and moves between disks, on and off, and lifts that before all is healed.
+//! An operator who throttles replicas that catch up (KIP-73) and moves between disks, on and off,
+//! and lifts that before all is healed.
 
 use super::Book;
 use crate::plan::current::Plan;
@@ -8,14 +9,19 @@ use crate::workload::task::Task;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::rng::{self, Rng};
 use klamm_protocol::time::{Instant, Now};
-use klamm_protocol::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
+use klamm_protocol::wire::api::incremental_alter_configs::{
+    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
+};
 use klamm_protocol::{Request, Response};
 use std::time::Duration;
 
 /// A broker, as the requests about settings number it; without a name, all of them.
 const BROKER: i8 = 4;
-const RATES: [&str; 3] =
-    ["leader.replication.throttled.rate", "follower.replication.throttled.rate", "replica.alter.log.dirs.io.max.bytes.per.second"];
+const RATES: [&str; 3] = [
+    "leader.replication.throttled.rate",
+    "follower.replication.throttled.rate",
+    "replica.alter.log.dirs.io.max.bytes.per.second",
+];
 
 /// Sets the rates. Which replicas they hold for is said when topics are made.
 pub struct Throttle {
@@ -31,7 +37,13 @@ impl Throttle {
     /// Allows so many bytes a second, most of the time.
     #[must_use]
     pub(crate) fn of_plan(plan: &Plan, rate: u64, book: Book) -> Self {
-        Self { rate, until: Instant(plan.load / 4 * 3), book, rng: rng::stream(plan.seed, "throttling"), next: Instant::default() }
+        Self {
+            rate,
+            until: Instant(plan.load / 4 * 3),
+            book,
+            rng: rng::stream(plan.seed, "throttling"),
+            next: Instant::default(),
+        }
     }
 }
 
@@ -45,18 +57,38 @@ impl Task for Throttle {
         self.next = now.at.after(Duration::from_secs(if is_late { 1 } else { 4 }));
         let set = |name: &str| {
             let value = (!is_late && self.rng.random_ratio(2, 3)).then(|| self.rate.to_string());
-            AlterableConfig { name: name.to_owned(), config_operation: i8::from(value.is_none()), value }
+            AlterableConfig {
+                name: name.to_owned(),
+                config_operation: i8::from(value.is_none()),
+                value,
+            }
         };
-        let resources = vec![AlterConfigsResource { resource_type: BROKER, resource_name: String::new(), configs: RATES.map(set).into() }];
-        line.ask(now, 1, Request::IncrementalAlterConfigs(IncrementalAlterConfigsRequest { resources, ..Default::default() }));
+        let resources = vec![AlterConfigsResource {
+            resource_type: BROKER,
+            resource_name: String::new(),
+            configs: RATES.map(set).into(),
+        }];
+        line.ask(
+            now,
+            1,
+            Request::IncrementalAlterConfigs(IncrementalAlterConfigsRequest {
+                resources,
+                ..Default::default()
+            }),
+        );
     }
 
     fn hear(&mut self, _: Now, _: &mut Line, response: &Response) {
         let Response::IncrementalAlterConfigs(response) = response else { return };
-        let refused =
-            response.responses.iter().filter(|answer| matches!(answer.error_code, ErrorCode::INVALID_CONFIG | ErrorCode::INVALID_REQUEST));
+        let refused = response.responses.iter().filter(|answer| {
+            matches!(answer.error_code, ErrorCode::INVALID_CONFIG | ErrorCode::INVALID_REQUEST)
+        });
         self.book.borrow_mut().violations.extend(refused.map(|answer| {
-            format!("setting a throttle failed with {} [{}]", answer.error_code, answer.error_message.as_deref().unwrap_or_default())
+            format!(
+                "setting a throttle failed with {} [{}]",
+                answer.error_code,
+                answer.error_message.as_deref().unwrap_or_default()
+            )
         }));
     }
 }

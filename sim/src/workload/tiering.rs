@@ -1,4 +1,5 @@
-//! The clients of a run with tiered topics: an operator who enables tiering, and a reader of old records. The reference model checks its responses.
+//! The clients of a run with tiered topics: an operator who enables tiering, and a reader of old
+//! records. The reference model checks its responses.
 
 use super::Book;
 use super::connection::Line;
@@ -12,7 +13,9 @@ use klamm_protocol::id::{BrokerId, Offset, PartitionIndex};
 use klamm_protocol::rng::{self, Rng};
 use klamm_protocol::time::{Instant, Now};
 use klamm_protocol::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
-use klamm_protocol::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
+use klamm_protocol::wire::api::incremental_alter_configs::{
+    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
+};
 use klamm_protocol::wire::batch::Batch;
 use klamm_protocol::{Request, Response};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,7 +27,8 @@ const TOPIC: i8 = 2;
 
 type Ends = SortedMap<(String, PartitionIndex), Offset>;
 
-/// How far each partition has been uploaded. A fetch below that may have to wait for a download, and so return nothing.
+/// How far each partition has been uploaded. A fetch below that may have to wait for a download,
+/// and so return nothing.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Uploaded {
     ends: Arc<Mutex<Ends>>,
@@ -49,7 +53,10 @@ impl Uploaded {
     }
 
     pub(crate) fn raise(&self, topic: &str, index: PartitionIndex, end: Offset) {
-        self.lock().entry((topic.to_owned(), index)).and_modify(|known| *known = end.max(*known)).or_insert(end);
+        self.lock()
+            .entry((topic.to_owned(), index))
+            .and_modify(|known| *known = end.max(*known))
+            .or_insert(end);
     }
 }
 
@@ -63,12 +70,24 @@ pub(super) fn clients(
 ) -> Vec<(ClientId, BoxedActor)> {
     let Some(knobs) = plan.tiering else { return Vec::new() };
     let rng = |name| rng::stream(plan.seed, name);
-    let reader = OldRecords { book: book.clone(), rng: rng("old records"), next: Instant::default(), positions: SortedMap::new() };
+    let reader = OldRecords {
+        book: book.clone(),
+        rng: rng("old records"),
+        next: Instant::default(),
+        positions: SortedMap::new(),
+    };
     let operator = knobs.enabled_at.map(|time| -> BoxedActor {
         let (configs, next) = (plan.tiering_configs(), Instant(time));
         Box::new(TaskClient::new(
             at.to_vec(),
-            Enabler { book: book.clone(), rng: rng("tiering operator"), next, topics, expendable, configs },
+            Enabler {
+                book: book.clone(),
+                rng: rng("tiering operator"),
+                next,
+                topics,
+                expendable,
+                configs,
+            },
         ))
     });
     [(ClientId(632), Box::new(TaskClient::new(at.to_vec(), reader)) as BoxedActor)]
@@ -93,12 +112,17 @@ impl Task for Enabler {
 
     fn ask(&mut self, now: Now, line: &mut Line) {
         self.next = now.at.after(Duration::from_millis(self.rng.random_range(100..4_000)));
-        let set =
-            |(name, value): (&str, &str)| AlterableConfig { name: name.to_owned(), config_operation: 0, value: Some(value.to_owned()) };
+        let set = |(name, value): (&str, &str)| AlterableConfig {
+            name: name.to_owned(),
+            config_operation: 0,
+            value: Some(value.to_owned()),
+        };
         let disabled = self.expendable.as_ref().filter(|_| self.rng.random_ratio(1, 3));
         let resource = |topic: &String| {
             let configs = if disabled == Some(topic) {
-                [("remote.storage.enable", "false"), ("remote.log.delete.on.disable", "true")].map(set).into()
+                [("remote.storage.enable", "false"), ("remote.log.delete.on.disable", "true")]
+                    .map(set)
+                    .into()
             } else {
                 self.configs.iter().map(|(name, value)| set((name, value))).collect()
             };
@@ -107,7 +131,11 @@ impl Task for Enabler {
         line.ask(
             now,
             1,
-            IncrementalAlterConfigsRequest { resources: self.topics.iter().map(resource).collect(), ..Default::default() }.into(),
+            IncrementalAlterConfigsRequest {
+                resources: self.topics.iter().map(resource).collect(),
+                ..Default::default()
+            }
+            .into(),
         );
     }
 
@@ -134,28 +162,50 @@ impl Task for OldRecords {
         let (uploaded, rng) = (self.book.borrow().uploaded.lock().clone(), &mut self.rng);
         let limit = |rng: &mut Rng| [1, 700, 5_000, 50_000][rng.random_range(0..4)];
         let mut topics: Vec<FetchTopic> = Vec::new();
-        for ((topic, partition), end) in uploaded.into_iter().filter(|(_, end)| *end > Offset::ZERO) {
+        for ((topic, partition), end) in uploaded.into_iter().filter(|(_, end)| *end > Offset::ZERO)
+        {
             let position = self.positions.entry((topic.clone(), partition)).or_default();
             if *position >= end || rng.random_ratio(1, 6) {
                 *position = Offset(rng.random_range(0..end.0));
             }
-            let wanted = FetchPartition { partition, fetch_offset: *position, partition_max_bytes: limit(rng), ..Default::default() };
+            let wanted = FetchPartition {
+                partition,
+                fetch_offset: *position,
+                partition_max_bytes: limit(rng),
+                ..Default::default()
+            };
             match topics.last_mut().filter(|last| last.topic == topic) {
                 Some(last) => last.partitions.push(wanted),
-                None => topics.push(FetchTopic { topic, partitions: vec![wanted], ..Default::default() }),
+                None => topics.push(FetchTopic {
+                    topic,
+                    partitions: vec![wanted],
+                    ..Default::default()
+                }),
             }
         }
         let (max_bytes, isolation_level) = (limit(rng), rng.random_ratio(2, 3).into());
-        let request =
-            FetchRequest { replica_id: BrokerId(-1), max_wait_ms: 200, min_bytes: 1, session_epoch: -1, topics, ..Default::default() };
+        let request = FetchRequest {
+            replica_id: BrokerId(-1),
+            max_wait_ms: 200,
+            min_bytes: 1,
+            session_epoch: -1,
+            topics,
+            ..Default::default()
+        };
         line.ask(now, 11, Request::Fetch(FetchRequest { max_bytes, isolation_level, ..request }));
     }
 
     fn hear(&mut self, now: Now, line: &mut Line, response: &Response) {
         let Response::Fetch(response) = response else { return };
         let mut has_error = false;
-        for (topic, data) in response.responses.iter().flat_map(|topic| topic.partitions.iter().map(move |it| (&topic.topic, it))) {
-            let (batches, _) = Batch::readable(&data.records.as_ref().and_then(|it| it.bytes()).unwrap_or_default());
+        for (topic, data) in response
+            .responses
+            .iter()
+            .flat_map(|topic| topic.partitions.iter().map(move |it| (&topic.topic, it)))
+        {
+            let (batches, _) = Batch::readable(
+                &data.records.as_ref().and_then(|it| it.bytes()).unwrap_or_default(),
+            );
             let next = batches.last().map(|last| last.header().next_offset());
             self.positions.extend(next.map(|next| ((topic.clone(), data.partition_index), next)));
             has_error |= !data.error_code.is_none();

@@ -1,4 +1,5 @@
-//! Looks up the end of a log, and then an offset by time in the same leader epoch. The reference model checks the responses.
+//! Looks up the end of a log, and then an offset by time in the same leader epoch. The reference
+//! model checks the responses.
 
 use super::{Book, place};
 use crate::random::Random as _;
@@ -9,7 +10,9 @@ use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{BrokerId, LeaderEpoch, PartitionIndex};
 use klamm_protocol::rng::{self, Rng};
 use klamm_protocol::time::{Instant, Now, Timestamp};
-use klamm_protocol::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
+use klamm_protocol::wire::api::list_offsets::{
+    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
+};
 use klamm_protocol::{Request, Response};
 use std::time::Duration;
 
@@ -41,7 +44,14 @@ impl Times {
     /// Asks about `keys`, and pauses up to `think` between.
     #[must_use]
     pub fn new(keys: Vec<Key>, think: Duration, book: Book, seed: u64) -> Self {
-        Self { keys, think, book, rng: rng::stream(seed, "times actor"), next: Instant::default(), asked: None }
+        Self {
+            keys,
+            think,
+            book,
+            rng: rng::stream(seed, "times actor"),
+            next: Instant::default(),
+            asked: None,
+        }
     }
 
     /// A time near that of some record; newer ones are likelier, since what a crash cuts is new.
@@ -52,7 +62,11 @@ impl Times {
         if self.rng.random_ratio(1, 8) {
             return Some(YOUNGEST);
         }
-        let back = if self.rng.random_bool(0.5) { self.rng.random_range(0..40) } else { self.rng.random_range(0..=*last) };
+        let back = if self.rng.random_bool(0.5) {
+            self.rng.random_range(0..40)
+        } else {
+            self.rng.random_range(0..=*last)
+        };
         let (_, time) = times.range((last - back).max(0)..).next()?;
         Some((time + self.rng.random_range(-1..=1)).max(0))
     }
@@ -67,7 +81,8 @@ impl Times {
             timestamp: Timestamp(if asked.epoch.is_some() { asked.time } else { LATEST }),
             ..Default::default()
         };
-        let topics = vec![ListOffsetsTopic { name, partitions: vec![wanted], ..Default::default() }];
+        let topics =
+            vec![ListOffsetsTopic { name, partitions: vec![wanted], ..Default::default() }];
         let request = ListOffsetsRequest { replica_id: BrokerId(-1), topics, ..Default::default() };
         line.ask(now, 7, Request::ListOffsets(request));
     }
@@ -87,13 +102,19 @@ impl Task for Times {
 
     fn hear(&mut self, now: Now, line: &mut Line, response: &Response) {
         self.book.borrow_mut().gone.at(now.wall);
-        let (Some(asked), Response::ListOffsets(response)) = (self.asked.take(), response) else { return };
+        let (Some(asked), Response::ListOffsets(response)) = (self.asked.take(), response) else {
+            return;
+        };
         for answer in response.topics.iter().flat_map(|topic| &topic.partitions) {
             if is_elsewhere(answer.error_code) {
                 return line.elsewhere(now);
             }
             if asked.epoch.is_none() && answer.error_code == ErrorCode::NONE {
-                return self.look_up(now, line, Asked { epoch: Some(answer.leader_epoch), ..asked });
+                return self.look_up(
+                    now,
+                    line,
+                    Asked { epoch: Some(answer.leader_epoch), ..asked },
+                );
             }
         }
     }

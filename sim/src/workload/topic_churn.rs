@@ -1,4 +1,5 @@
-//! A topic that is made, filled, read and deleted over and over under one name: nothing of one incarnation may be seen in the next.
+//! A topic that is made, filled, read and deleted over and over under one name: nothing of one
+//! incarnation may be seen in the next.
 
 use super::Book;
 use crate::random::Random as _;
@@ -10,7 +11,9 @@ use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{BrokerId, Offset, PartitionIndex, Uuid};
 use klamm_protocol::rng::{self, Rng};
 use klamm_protocol::time::{Instant, Now};
-use klamm_protocol::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
+use klamm_protocol::wire::api::create_topics::{
+    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
+};
 use klamm_protocol::wire::api::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
 use klamm_protocol::wire::api::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
 use klamm_protocol::wire::api::metadata::{MetadataRequest, MetadataRequestTopic};
@@ -83,7 +86,10 @@ impl TopicChurn {
     }
 
     pub(crate) fn with_configs(self, configs: Vec<(&str, String)>) -> Self {
-        let configs = configs.into_iter().map(|(name, value)| CreatableTopicConfig { name: name.to_owned(), value: Some(value) });
+        let configs = configs.into_iter().map(|(name, value)| CreatableTopicConfig {
+            name: name.to_owned(),
+            value: Some(value),
+        });
         Self { configs: configs.collect(), ..self }
     }
 
@@ -96,25 +102,53 @@ impl TopicChurn {
         let mut builder = BatchBuilder::new(Compression::None, None);
         // Every value is its own key, so that compaction leaves them all.
         let value = self.value();
-        builder.push(now.wall, &Payload { key: Some(value.clone().into()), value: Some(value.into()), headers: Vec::new() });
+        builder.push(
+            now.wall,
+            &Payload {
+                key: Some(value.clone().into()),
+                value: Some(value.into()),
+                headers: Vec::new(),
+            },
+        );
         let records = Some(builder.finish(Identity::NONE).pieces().cloned().collect());
         let partition_data = vec![PartitionProduceData { index: PartitionIndex(0), records }];
-        let topic_data = vec![TopicProduceData { topic_id: self.id, partition_data, ..Default::default() }];
+        let topic_data =
+            vec![TopicProduceData { topic_id: self.id, partition_data, ..Default::default() }];
         ProduceRequest { transactional_id: None, acks: -1, timeout_ms: 3_000, topic_data }
     }
 
     fn fetch(&mut self, from: i64) -> FetchRequest {
         if self.rng.random_ratio(1, 8) {
             // Of a session that nobody opened.
-            return FetchRequest { replica_id: BrokerId(-1), session_id: 77, session_epoch: 5, ..Default::default() };
+            return FetchRequest {
+                replica_id: BrokerId(-1),
+                session_id: 77,
+                session_epoch: 5,
+                ..Default::default()
+            };
         }
-        let partition =
-            FetchPartition { partition: PartitionIndex(0), fetch_offset: Offset(from), partition_max_bytes: 1 << 20, ..Default::default() };
-        let topics = vec![FetchTopic { topic_id: self.id, partitions: vec![partition], ..Default::default() }];
-        FetchRequest { replica_id: BrokerId(-1), max_bytes: 1 << 20, session_epoch: -1, topics, ..Default::default() }
+        let partition = FetchPartition {
+            partition: PartitionIndex(0),
+            fetch_offset: Offset(from),
+            partition_max_bytes: 1 << 20,
+            ..Default::default()
+        };
+        let topics = vec![FetchTopic {
+            topic_id: self.id,
+            partitions: vec![partition],
+            ..Default::default()
+        }];
+        FetchRequest {
+            replica_id: BrokerId(-1),
+            max_bytes: 1 << 20,
+            session_epoch: -1,
+            topics,
+            ..Default::default()
+        }
     }
 
-    /// Everything that was acknowledged, and nothing of an incarnation before. Returns where to read on, if that was not all.
+    /// Everything that was acknowledged, and nothing of an incarnation before. Returns where to
+    /// read on, if that was not all.
     fn read(&mut self, from: i64, response: &FetchResponse) -> Option<i64> {
         let answer = response.responses.first().and_then(|topic| topic.partitions.first())?;
         if answer.error_code != ErrorCode::NONE || answer.high_watermark == Offset::UNKNOWN {
@@ -131,27 +165,39 @@ impl TopicChurn {
                 return None;
             }
         };
-        let records = batches.iter().flat_map(|batch| Records::of(batch, 1 << 20).into_iter().flatten().flatten());
+        let records = batches
+            .iter()
+            .flat_map(|batch| Records::of(batch, 1 << 20).into_iter().flatten().flatten());
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        self.seen.extend(records.map(|record| (record.offset.0, text(record.payload.value.as_deref().unwrap_or_default()))));
+        self.seen.extend(records.map(|record| {
+            (record.offset.0, text(record.payload.value.as_deref().unwrap_or_default()))
+        }));
         // Whoever was deposed and has not heard of it shows what it knows to be committed.
         let high = answer.high_watermark.0;
-        if let Some(next) = batches.last().map(|last| last.header().next_offset().0).filter(|next| *next < high) {
+        if let Some(next) =
+            batches.last().map(|last| last.header().next_offset().0).filter(|next| *next < high)
+        {
             return Some(next);
         }
-        if batches.is_empty() && from < high.min(self.book.borrow().uploaded.end(NAME, PartitionIndex(0)).0) {
+        if batches.is_empty()
+            && from < high.min(self.book.borrow().uploaded.end(NAME, PartitionIndex(0)).0)
+        {
             return Some(from);
         }
         let seen = &self.seen;
         let own = format!("{}:", self.incarnation);
         if let Some((offset, value)) = seen.iter().find(|(_, value)| !value.starts_with(&own)) {
             self.violation(format!(
-                "incarnation {} of a topic has the value {value} of another incarnation at offset {offset}",
+                "incarnation {} of a topic has the value {value} of another incarnation at offset \
+                 {offset}",
                 self.incarnation
             ));
         }
-        let mut missing = self.acknowledged.iter().filter(|(offset, value)| seen.get(*offset) != Some(*value));
-        if let Some((offset, value)) = missing.find(|(offset, _)| *self.replicas.end() == 1 || **offset < high) {
+        let mut missing =
+            self.acknowledged.iter().filter(|(offset, value)| seen.get(*offset) != Some(*value));
+        if let Some((offset, value)) =
+            missing.find(|(offset, _)| *self.replicas.end() == 1 || **offset < high)
+        {
             self.violation(format!(
                 "{value} was acknowledged at offset {offset}, but the topic holds [{}] there",
                 show::or_none(seen.get(offset))
@@ -168,11 +214,19 @@ impl TopicChurn {
 /// Whether an answer says that another node leads, or that this one has not heard of the topic yet.
 fn is_sent_away(response: &Response) -> bool {
     if let Response::Produce(response) = response {
-        return response.responses.iter().flat_map(|topic| &topic.partition_responses).any(|answer| is_elsewhere(answer.error_code));
+        return response
+            .responses
+            .iter()
+            .flat_map(|topic| &topic.partition_responses)
+            .any(|answer| is_elsewhere(answer.error_code));
     }
     let Response::Fetch(response) = response else { return false };
     is_elsewhere(response.error_code)
-        || response.responses.iter().flat_map(|topic| &topic.partitions).any(|answer| is_elsewhere(answer.error_code))
+        || response
+            .responses
+            .iter()
+            .flat_map(|topic| &topic.partitions)
+            .any(|answer| is_elsewhere(answer.error_code))
 }
 
 fn compacted() -> CreatableTopicConfig {
@@ -188,23 +242,57 @@ impl Task for TopicChurn {
         self.next = now.at.after(PAUSE);
         let (version, request) = match self.act {
             Act::Create => {
-                let configs = if self.rng.random_ratio(1, 4) { vec![compacted()] } else { self.configs.clone() };
-                let replication_factor = if *self.replicas.end() > 1 { self.rng.random_range(self.replicas.clone()) } else { 1 };
-                let topic = CreatableTopic { name: NAME.to_owned(), num_partitions: 1, replication_factor, configs, ..Default::default() };
-                (7, Request::CreateTopics(CreateTopicsRequest { topics: vec![topic], timeout_ms: 5_000, ..Default::default() }))
+                let configs = if self.rng.random_ratio(1, 4) {
+                    vec![compacted()]
+                } else {
+                    self.configs.clone()
+                };
+                let replication_factor = if *self.replicas.end() > 1 {
+                    self.rng.random_range(self.replicas.clone())
+                } else {
+                    1
+                };
+                let topic = CreatableTopic {
+                    name: NAME.to_owned(),
+                    num_partitions: 1,
+                    replication_factor,
+                    configs,
+                    ..Default::default()
+                };
+                (
+                    7,
+                    Request::CreateTopics(CreateTopicsRequest {
+                        topics: vec![topic],
+                        timeout_ms: 5_000,
+                        ..Default::default()
+                    }),
+                )
             }
             Act::Name => {
-                let topic = MetadataRequestTopic { name: Some(NAME.to_owned()), ..Default::default() };
-                let request = MetadataRequest { topics: Some(vec![topic]), allow_auto_topic_creation: false, ..Default::default() };
+                let topic =
+                    MetadataRequestTopic { name: Some(NAME.to_owned()), ..Default::default() };
+                let request = MetadataRequest {
+                    topics: Some(vec![topic]),
+                    allow_auto_topic_creation: false,
+                    ..Default::default()
+                };
                 (12, Request::Metadata(request))
             }
-            // By its id as well: whoever has not heard that the topic is gone takes nothing for the next one.
+            // By its id as well: whoever has not heard that the topic is gone takes nothing for the
+            // next one.
             Act::Produce { .. } => (13, Request::Produce(self.batch(now))),
             Act::Read { from } => (13, Request::Fetch(self.fetch(from))),
             Act::Delete => {
                 // By its id, so that a request that comes late does not hit the next incarnation.
                 let topic = DeleteTopicState { name: None, topic_id: self.id };
-                (6, Request::DeleteTopics(DeleteTopicsRequest { topics: vec![topic], timeout_ms: 5_000, ..Default::default() }))
+                (
+                    6,
+                    Request::DeleteTopics(DeleteTopicsRequest {
+                        topics: vec![topic],
+                        timeout_ms: 5_000,
+                        ..Default::default()
+                    }),
+                )
             }
         };
         line.ask(now, version, request);
@@ -215,19 +303,24 @@ impl Task for TopicChurn {
             return line.elsewhere(now);
         }
         self.act = match (self.act, response) {
-            (Act::Create, Response::CreateTopics(response)) => match response.topics.first().map(|topic| topic.error_code) {
-                Some(ErrorCode::NONE | ErrorCode::TOPIC_ALREADY_EXISTS) => Act::Name,
-                Some(_) | None => Act::Create,
-            },
+            (Act::Create, Response::CreateTopics(response)) => {
+                match response.topics.first().map(|topic| topic.error_code) {
+                    Some(ErrorCode::NONE | ErrorCode::TOPIC_ALREADY_EXISTS) => Act::Name,
+                    Some(_) | None => Act::Create,
+                }
+            }
             (Act::Name, Response::Metadata(response)) => match response.topics.first() {
-                Some(topic) if topic.topic_id != Uuid::ZERO && !self.former.contains(&topic.topic_id) => {
+                Some(topic)
+                    if topic.topic_id != Uuid::ZERO && !self.former.contains(&topic.topic_id) =>
+                {
                     self.id = topic.topic_id;
                     Act::Produce { left: self.rng.random_range(1..6) }
                 }
                 Some(_) | None => Act::Create,
             },
             (Act::Produce { left }, Response::Produce(response)) => {
-                let answers = response.responses.iter().flat_map(|topic| &topic.partition_responses);
+                let answers =
+                    response.responses.iter().flat_map(|topic| &topic.partition_responses);
                 let value = self.value();
                 let taken = answers.filter(|answer| answer.error_code == ErrorCode::NONE);
                 self.acknowledged.extend(taken.map(|answer| (answer.base_offset.0, value.clone())));
@@ -243,17 +336,19 @@ impl Task for TopicChurn {
                     Act::Delete
                 }
             },
-            (Act::Delete, Response::DeleteTopics(response)) => match response.responses.first().map(|topic| topic.error_code) {
-                // An answer that was lost may have said that it is gone.
-                Some(ErrorCode::NONE | ErrorCode::UNKNOWN_TOPIC_ID) => {
-                    self.former.insert(self.id);
-                    self.incarnation += 1;
-                    self.acknowledged.clear();
-                    self.next = now.at;
-                    Act::Create
+            (Act::Delete, Response::DeleteTopics(response)) => {
+                match response.responses.first().map(|topic| topic.error_code) {
+                    // An answer that was lost may have said that it is gone.
+                    Some(ErrorCode::NONE | ErrorCode::UNKNOWN_TOPIC_ID) => {
+                        self.former.insert(self.id);
+                        self.incarnation += 1;
+                        self.acknowledged.clear();
+                        self.next = now.at;
+                        Act::Create
+                    }
+                    Some(_) | None => Act::Delete,
                 }
-                Some(_) | None => Act::Delete,
-            },
+            }
             (act, _) => act,
         };
     }

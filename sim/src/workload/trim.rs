@@ -1,5 +1,5 @@
-//! An operator who deletes the oldest records (KIP-107), and says so first, so that nobody takes them for lost. Where an unclean election may take records
-//! anyhow, all that are committed go.
+//! An operator who deletes the oldest records (KIP-107), and says so first, so that nobody takes
+//! them for lost. Where an unclean election may take records anyhow, all that are committed go.
 
 use super::partition_name;
 use super::{Book, place};
@@ -11,7 +11,9 @@ use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{Offset, PartitionIndex};
 use klamm_protocol::rng::{self, Rng};
 use klamm_protocol::time::{Instant, Now};
-use klamm_protocol::wire::api::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
+use klamm_protocol::wire::api::delete_records::{
+    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
+};
 use klamm_protocol::{Request, Response};
 use std::time::Duration;
 
@@ -34,7 +36,15 @@ impl Trim {
     /// Deletes records of `keys`, and all of those of `unclean`, about that often.
     #[must_use]
     pub fn new(keys: Vec<Key>, unclean: Vec<Key>, every: Duration, book: Book, seed: u64) -> Self {
-        Self { keys, unclean, every, book, rng: rng::stream(seed, "trim actor"), next: Instant::default(), asked: None }
+        Self {
+            keys,
+            unclean,
+            every,
+            book,
+            rng: rng::stream(seed, "trim actor"),
+            next: Instant::default(),
+            asked: None,
+        }
     }
 }
 
@@ -50,29 +60,52 @@ impl Task for Trim {
             (*key, ALL)
         } else {
             let key = self.keys[at - self.unclean.len()];
-            let Some(reached) = self.book.borrow().reached.get(&key).map(|reached| reached.0) else { return };
+            let Some(reached) = self.book.borrow().reached.get(&key).map(|reached| reached.0)
+            else {
+                return;
+            };
             let offset = self.rng.random_range(0..=reached + 1);
             self.book.borrow_mut().gone.ask(key, offset);
             (key, offset)
         };
         self.asked = Some((key, offset));
         let (name, partition) = place(key);
-        let partitions = vec![DeleteRecordsPartition { partition_index: PartitionIndex(partition), offset: Offset(offset) }];
+        let partitions = vec![DeleteRecordsPartition {
+            partition_index: PartitionIndex(partition),
+            offset: Offset(offset),
+        }];
         let topics = vec![DeleteRecordsTopic { name, partitions }];
-        line.ask(now, 2, Request::DeleteRecords(DeleteRecordsRequest { topics, timeout_ms: 5_000 }));
+        line.ask(
+            now,
+            2,
+            Request::DeleteRecords(DeleteRecordsRequest { topics, timeout_ms: 5_000 }),
+        );
     }
 
     fn hear(&mut self, now: Now, line: &mut Line, response: &Response) {
-        let (Some((key, offset)), Response::DeleteRecords(response)) = (self.asked.take(), response) else { return };
+        let (Some((key, offset)), Response::DeleteRecords(response)) =
+            (self.asked.take(), response)
+        else {
+            return;
+        };
         for answer in response.topics.iter().flat_map(|topic| &topic.partitions) {
             let begins = answer.low_watermark.0;
             let what = match answer.error_code {
                 ErrorCode::NONE if begins < offset => {
-                    format!("{}: records below offset {offset} were deleted, but the log starts at {begins}", partition_name(key))
+                    format!(
+                        "{}: records below offset {offset} were deleted, but the log starts at \
+                         {begins}",
+                        partition_name(key)
+                    )
                 }
-                // All of them were acknowledged; a leader that has just been elected may not know it yet (KIP-207).
+                // All of them were acknowledged; a leader that has just been elected may not know
+                // it yet (KIP-207).
                 ErrorCode::OFFSET_OUT_OF_RANGE if line.nodes() == 1 => {
-                    format!("{}: deleting acknowledged records below offset {offset} failed with OFFSET_OUT_OF_RANGE", partition_name(key))
+                    format!(
+                        "{}: deleting acknowledged records below offset {offset} failed with \
+                         OFFSET_OUT_OF_RANGE",
+                        partition_name(key)
+                    )
                 }
                 code if is_elsewhere(code) => return line.elsewhere(now),
                 _ => continue,

@@ -1,8 +1,10 @@
-//! Operators of the metadata quorum (KIP-853): they look who votes, remove voters, the leader too, and add observers; also what makes no sense, or
-//! what another one does just then. A voter that has lost its disk they replace by its node on the new one.
+//! Operators of the metadata quorum (KIP-853): they look who votes, remove voters, the leader too,
+//! and add observers; also what makes no sense, or what another one does just then. A voter that
+//! has lost its disk they replace by its node on the new one.
 //!
-//! While faults strike, a request may be carried out long after it was given up, so only its own answer is judged: whether it is one that Kafka could
-//! give. When all is healed, one operator alone goes on, and then the voters are to the last one what it was told.
+//! While faults strike, a request may be carried out long after it was given up, so only its own
+//! answer is judged: whether it is one that Kafka could give. When all is healed, one operator
+//! alone goes on, and then the voters are to the last one what it was told.
 
 use super::Book;
 use crate::plan::current::Plan;
@@ -18,15 +20,17 @@ use klamm_protocol::id::{BrokerId, PartitionIndex, Uuid};
 use klamm_protocol::rng::{self, Rng};
 use klamm_protocol::time::{Instant, Now};
 use klamm_protocol::wire::api::add_raft_voter::{AddRaftVoterRequest, Listener};
-use klamm_protocol::wire::api::describe_quorum::{DescribeQuorumRequest, DescribeQuorumResponse, PartitionData, TopicData};
+use klamm_protocol::wire::api::describe_quorum::{
+    DescribeQuorumRequest, DescribeQuorumResponse, PartitionData, TopicData,
+};
 use klamm_protocol::wire::api::remove_raft_voter::RemoveRaftVoterRequest;
 use klamm_protocol::{Request, Response};
 use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
-/// So long after the end of the faults nothing of what was asked before is carried out any more: it was given up after ten seconds, and what a cut had
-/// held has arrived.
+/// So long after the end of the faults nothing of what was asked before is carried out any more: it
+/// was given up after ten seconds, and what a cut had held has arrived.
 const QUIET: Duration = Duration::from_secs(14);
 /// Between two steps then.
 const STEP: Duration = Duration::from_millis(300);
@@ -127,7 +131,8 @@ impl Voters {
         (id, self.book.borrow().disks.get(&id).copied().unwrap_or_default())
     }
 
-    // --- what to ask ----------------------------------------------------------------------------------------------------------------------
+    // --- what to ask
+    // ----------------------------------------------------------------------------------------------------------------------
 
     /// What is to be done while faults strike.
     fn choose(&mut self, now: Now) -> Asked {
@@ -140,7 +145,9 @@ impl Voters {
             return Asked::Remove(lost, Twist::None);
         }
         let outside = self.outside(&voters);
-        let may_remove = voters.len() > self.knobs.least && now.at.0 > self.knobs.wipes_until && self.all_replaced(&voters);
+        let may_remove = voters.len() > self.knobs.least
+            && now.at.0 > self.knobs.wipes_until
+            && self.all_replaced(&voters);
         if !outside.is_empty() {
             let removes = may_remove && self.rng.random_bool(0.5);
             if !removes {
@@ -151,13 +158,25 @@ impl Voters {
             return Asked::Describe;
         }
         let all: Vec<Voter> = voters.into_iter().collect();
-        let leader = all.iter().find(|voter| voter.0 == leader).filter(|_| self.rng.random_ratio(1, 3)).copied();
-        Asked::Remove(leader.unwrap_or_else(|| all[self.rng.random_range(0..all.len())]), Twist::None)
+        let leader = all
+            .iter()
+            .find(|voter| voter.0 == leader)
+            .filter(|_| self.rng.random_ratio(1, 3))
+            .copied();
+        Asked::Remove(
+            leader.unwrap_or_else(|| all[self.rng.random_range(0..all.len())]),
+            Twist::None,
+        )
     }
 
     fn choose_nonsense(&mut self, voters: &BTreeSet<Voter>) -> Asked {
-        let id = BrokerId(self.controllers[self.rng.random_range(0..self.controllers.len())] as i32);
-        let voter = voters.iter().find(|voter| voter.0 == id).copied().unwrap_or_else(|| self.on_its_disk(id));
+        let id =
+            BrokerId(self.controllers[self.rng.random_range(0..self.controllers.len())] as i32);
+        let voter = voters
+            .iter()
+            .find(|voter| voter.0 == id)
+            .copied()
+            .unwrap_or_else(|| self.on_its_disk(id));
         match self.rng.random_range(0..8) {
             0 => Asked::Add((id, NO_DISK), Twist::Directory),
             1 => Asked::Add((id, Uuid::ZERO), Twist::NoDirectory),
@@ -176,8 +195,9 @@ impl Voters {
         voters.iter().find(|voter| self.on_its_disk(voter.0) != **voter).copied()
     }
 
-    /// Whether every node that has lost a disk votes on the new one: so the removal of the old one is committed, and no voter lacks its disk. What is
-    /// asked now may be done much later, when it would be one voter too many that is gone.
+    /// Whether every node that has lost a disk votes on the new one: so the removal of the old one
+    /// is committed, and no voter lacks its disk. What is asked now may be done much later, when it
+    /// would be one voter too many that is gone.
     fn all_replaced(&self, voters: &BTreeSet<Voter>) -> bool {
         self.book.borrow().replaced.iter().all(|id| voters.contains(&self.on_its_disk(*id)))
     }
@@ -185,7 +205,9 @@ impl Voters {
     /// The controllers that have no vote.
     fn outside(&self, voters: &BTreeSet<Voter>) -> Vec<Voter> {
         let ids = self.controllers.iter().map(|node| BrokerId(*node as i32));
-        ids.filter(|id| voters.iter().all(|voter| voter.0 != *id)).map(|id| self.on_its_disk(id)).collect()
+        ids.filter(|id| voters.iter().all(|voter| voter.0 != *id))
+            .map(|id| self.on_its_disk(id))
+            .collect()
     }
 
     /// What is to be done when all is healed; `None`: nothing any more.
@@ -205,16 +227,20 @@ impl Voters {
     }
 
     fn send(&mut self, now: Now, line: &mut Line, asked: Asked) {
-        let cluster = |twist: Twist| Some(if twist == Twist::Cluster { "another" } else { CLUSTER }.to_owned());
+        let cluster = |twist: Twist| {
+            Some(if twist == Twist::Cluster { "another" } else { CLUSTER }.to_owned())
+        };
         match &asked {
             Asked::Describe => {
                 let partitions = vec![PartitionData { partition_index: PartitionIndex(0) }];
-                let topics = vec![TopicData { topic_name: "__cluster_metadata".to_owned(), partitions }];
+                let topics =
+                    vec![TopicData { topic_name: "__cluster_metadata".to_owned(), partitions }];
                 line.ask(now, 2, Request::DescribeQuorum(DescribeQuorumRequest { topics }));
             }
             Asked::Add((voter_id, voter_directory_id), twist) => {
                 let endpoint = controller_endpoint(voter_id.0 as u32);
-                let name = if *twist == Twist::NoListener { "OTHER".to_owned() } else { endpoint.name };
+                let name =
+                    if *twist == Twist::NoListener { "OTHER".to_owned() } else { endpoint.name };
                 let listeners = vec![Listener { name, host: endpoint.host, port: endpoint.port }];
                 let ack_when_committed = self.rng.random_ratio(2, 3);
                 let request = AddRaftVoterRequest {
@@ -228,39 +254,64 @@ impl Voters {
                 line.ask(now, 1, Request::AddRaftVoter(request));
             }
             Asked::Remove((voter_id, voter_directory_id), twist) => {
-                let request =
-                    RemoveRaftVoterRequest { cluster_id: cluster(*twist), voter_id: *voter_id, voter_directory_id: *voter_directory_id };
+                let request = RemoveRaftVoterRequest {
+                    cluster_id: cluster(*twist),
+                    voter_id: *voter_id,
+                    voter_directory_id: *voter_directory_id,
+                };
                 line.ask(now, 0, Request::RemoveRaftVoter(request));
             }
         }
         self.asked = Some(asked);
     }
 
-    // --- what is answered -----------------------------------------------------------------------------------------------------------------
+    // --- what is answered
+    // -----------------------------------------------------------------------------------------------------------------
 
     fn described(&mut self, response: &DescribeQuorumResponse) {
         let partition = response.topics.first().and_then(|topic| topic.partitions.first());
         let Some(partition) = partition.filter(|_| response.error_code.is_none()) else {
-            return self.violation(format!("DescribeQuorum returned no quorum: {}", response.error_code));
+            return self
+                .violation(format!("DescribeQuorum returned no quorum: {}", response.error_code));
         };
         if partition.error_code == ErrorCode::NOT_LEADER_OR_FOLLOWER {
             return;
         }
-        let all: Vec<Voter> = partition.current_voters.iter().map(|it| (it.replica_id, it.replica_directory_id)).collect();
+        let all: Vec<Voter> = partition
+            .current_voters
+            .iter()
+            .map(|it| (it.replica_id, it.replica_directory_id))
+            .collect();
         let ids: BTreeSet<BrokerId> = all.iter().map(|voter| voter.0).collect();
         let are_controllers = ids.iter().all(|id| self.controllers.contains(&(id.0 as u32)));
         let are_named = all.iter().all(|voter| voter.1 != Uuid::ZERO && voter.1 != NO_DISK);
-        let is_both = partition.observers.iter().any(|it| all.contains(&(it.replica_id, it.replica_directory_id)));
-        if !partition.error_code.is_none() || all.is_empty() || ids.len() < all.len() || !are_controllers || !are_named || is_both {
-            let observers: Vec<Voter> = partition.observers.iter().map(|it| (it.replica_id, it.replica_directory_id)).collect();
+        let is_both = partition
+            .observers
+            .iter()
+            .any(|it| all.contains(&(it.replica_id, it.replica_directory_id)));
+        if !partition.error_code.is_none()
+            || all.is_empty()
+            || ids.len() < all.len()
+            || !are_controllers
+            || !are_named
+            || is_both
+        {
+            let observers: Vec<Voter> = partition
+                .observers
+                .iter()
+                .map(|it| (it.replica_id, it.replica_directory_id))
+                .collect();
             let (voters, observers) = (show::voters(&all), show::voters(&observers));
             return self.violation(format!(
-                "DescribeQuorum returned an invalid quorum: {}, voters {voters}, observers {observers}",
+                "DescribeQuorum returned an invalid quorum: {}, voters {voters}, observers \
+                 {observers}",
                 partition.error_code
             ));
         }
         let voters: BTreeSet<Voter> = all.into_iter().collect();
-        if let Some(possible) = self.possible.as_ref().filter(|possible| !possible.contains(&voters)) {
+        if let Some(possible) =
+            self.possible.as_ref().filter(|possible| !possible.contains(&voters))
+        {
             return self.violation(format!(
                 "the voters are {}, but the requested changes only allow {}",
                 show::voters(&voters),
@@ -287,10 +338,13 @@ impl Voters {
             Asked::Add(_, Twist::Directory) => &[ErrorCode::DUPLICATE_VOTER],
             Asked::Remove(_, Twist::None) => &[ErrorCode::NONE, ErrorCode::VOTER_NOT_FOUND],
             Asked::Remove(_, Twist::Directory) => &[ErrorCode::VOTER_NOT_FOUND],
-            Asked::Add(_, Twist::NoDirectory | Twist::NoListener) | Asked::Remove(_, Twist::NoDirectory | Twist::NoListener) => {
+            Asked::Add(_, Twist::NoDirectory | Twist::NoListener)
+            | Asked::Remove(_, Twist::NoDirectory | Twist::NoListener) => {
                 &[ErrorCode::INVALID_REQUEST]
             }
-            Asked::Add(_, Twist::Cluster) | Asked::Remove(_, Twist::Cluster) => &[ErrorCode::INCONSISTENT_CLUSTER_ID],
+            Asked::Add(_, Twist::Cluster) | Asked::Remove(_, Twist::Cluster) => {
+                &[ErrorCode::INCONSISTENT_CLUSTER_ID]
+            }
         };
         if !passing.contains(&code) && !others.contains(&code) {
             self.violation(format!("{asked} returned the unexpected error {code}"));
@@ -300,7 +354,8 @@ impl Voters {
     /// What has become of the voters, now that nobody else changes them.
     fn became(&mut self, asked: &Asked, code: Option<ErrorCode>) {
         let Some(possible) = &mut self.possible else { return };
-        let after: SortedSet<BTreeSet<Voter>> = possible.iter().map(|voters| applied(voters, asked)).collect();
+        let after: SortedSet<BTreeSet<Voter>> =
+            possible.iter().map(|voters| applied(voters, asked)).collect();
         match code {
             Some(ErrorCode::NONE) => *possible = after,
             // It may still be carried out, or was by an attempt whose answer was lost.
@@ -341,7 +396,9 @@ impl Task for Voters {
             }
             return;
         }
-        self.next = now.at.after(Duration::from_nanos(self.knobs.every).mul_f64(self.rng.random_range(0.2..1.8)));
+        self.next = now
+            .at
+            .after(Duration::from_nanos(self.knobs.every).mul_f64(self.rng.random_range(0.2..1.8)));
         let asked = self.again.take().unwrap_or_else(|| self.choose(now));
         self.send(now, line, asked);
     }
@@ -362,8 +419,11 @@ impl Task for Voters {
         if self.is_alone() {
             return;
         }
-        // The next change at once: the last one may not be committed yet, if the operator did not wait for that.
-        if let Some((voters, leader)) = self.before.take().filter(|_| code.is_none() && self.rng.random_ratio(2, 3)) {
+        // The next change at once: the last one may not be committed yet, if the operator did not
+        // wait for that.
+        if let Some((voters, leader)) =
+            self.before.take().filter(|_| code.is_none() && self.rng.random_ratio(2, 3))
+        {
             (self.seen, self.next) = (Some((applied(&voters, &asked), leader)), now.at);
         } else if self.rng.random_ratio(1, 6) {
             (self.again, self.next) = (Some(asked), now.at);
@@ -386,7 +446,14 @@ mod tests {
 
     fn operator() -> Voters {
         let plan = Plan::general(1).on(3);
-        let knobs = QuorumKnobs { first: 3, least: 2, every: 1, rival: false, wipes_until: 0, restores: true };
+        let knobs = QuorumKnobs {
+            first: 3,
+            least: 2,
+            every: 1,
+            rival: false,
+            wipes_until: 0,
+            restores: true,
+        };
         let book: Book = Rc::new(RefCell::new(Shared::default()));
         for id in 1..=3 {
             book.borrow_mut().disks.insert(BrokerId(id), Uuid([id as u8; 16]));
@@ -402,13 +469,17 @@ mod tests {
     fn a_voter_without_its_disk_is_replaced_when_all_is_healed() {
         let mut operator = operator();
         let mut voters: BTreeSet<Voter> = [voter(1, 1), voter(2, 9), voter(3, 3)].into();
-        for step in [Asked::Remove(voter(2, 9), Twist::None), Asked::Add(voter(2, 2), Twist::None)] {
+        for step in [Asked::Remove(voter(2, 9), Twist::None), Asked::Add(voter(2, 2), Twist::None)]
+        {
             operator.seen = Some((voters.clone(), BrokerId(1)));
             assert_eq!(operator.choose_alone(), Some(step.clone()));
             voters = applied(&voters, &step);
         }
         operator.seen = Some((voters.clone(), BrokerId(1)));
-        assert_eq!((operator.choose_alone(), &operator.book.borrow().voters), (None, &Some(voters)));
+        assert_eq!(
+            (operator.choose_alone(), &operator.book.borrow().voters),
+            (None, &Some(voters))
+        );
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! Asks, when all is healed, what a node tells of the cluster, until it is whole: every broker is in it and unfenced, every partition has a leader, and
-//! all its replicas are in sync.
+//! Asks, when all is healed, what a node tells of the cluster, until it is whole: every broker is
+//! in it and unfenced, every partition has a leader, and all its replicas are in sync.
 
 use super::Book;
 use crate::workload::connection::Line;
@@ -55,7 +55,10 @@ fn missing(brokers: usize, response: &MetadataResponse) -> Vec<String> {
     let mut missing = Vec::new();
     if response.brokers.len() != brokers {
         let there: Vec<i32> = response.brokers.iter().map(|broker| broker.node_id.0).collect();
-        missing.push(format!("Metadata lists the brokers {}, expected {brokers} brokers", show::list(there)));
+        missing.push(format!(
+            "Metadata lists the brokers {}, expected {brokers} brokers",
+            show::list(there)
+        ));
     }
     for topic in &response.topics {
         let name = topic.name.as_deref().unwrap_or_default();
@@ -82,14 +85,26 @@ mod tests {
     use super::missing;
     use klamm_protocol::error::ErrorCode;
     use klamm_protocol::id::BrokerId;
-    use klamm_protocol::wire::api::metadata::{MetadataResponse, MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic};
+    use klamm_protocol::wire::api::metadata::{
+        MetadataResponse, MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
+    };
 
     fn cluster(isr: &[i32], error_code: ErrorCode) -> MetadataResponse {
         let ids = |all: &[i32]| all.iter().map(|id| BrokerId(*id)).collect();
-        let broker = |id: &i32| MetadataResponseBroker { node_id: BrokerId(*id), ..Default::default() };
-        let partition = MetadataResponsePartition { error_code, replica_nodes: ids(&[2, 1]), isr_nodes: ids(isr), ..Default::default() };
+        let broker =
+            |id: &i32| MetadataResponseBroker { node_id: BrokerId(*id), ..Default::default() };
+        let partition = MetadataResponsePartition {
+            error_code,
+            replica_nodes: ids(&[2, 1]),
+            isr_nodes: ids(isr),
+            ..Default::default()
+        };
         let topic = MetadataResponseTopic { partitions: vec![partition], ..Default::default() };
-        MetadataResponse { brokers: [1, 2].iter().map(broker).collect(), topics: vec![topic], ..Default::default() }
+        MetadataResponse {
+            brokers: [1, 2].iter().map(broker).collect(),
+            topics: vec![topic],
+            ..Default::default()
+        }
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! The interface between simulated clients and a cluster: a client is a state machine with inputs, effects and a deadline.
+//! The interface between simulated clients and a cluster: a client is a state machine with inputs,
+//! effects and a deadline.
 
 use klamm_protocol::address::Address;
 use klamm_protocol::error::ErrorCode;
@@ -34,7 +35,11 @@ pub(crate) fn node_address(node: u32) -> Address {
 
 /// The first error code anywhere in a response, or `NONE`.
 pub(crate) fn first_error(version: i16, response: &Response) -> ErrorCode {
-    encode_response(CorrelationId(0), version, response).errors.first().copied().unwrap_or(ErrorCode::NONE)
+    encode_response(CorrelationId(0), version, response)
+        .errors
+        .first()
+        .copied()
+        .unwrap_or(ErrorCode::NONE)
 }
 
 /// Something that happened to a client.

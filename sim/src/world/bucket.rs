@@ -1,12 +1,15 @@
-//! An object store with delays, throttling, outages, a quota, lost objects, corrupt reads, and writes that take effect long after they have timed out. For a while, the
-//! brokers may reach a wrong one instead.
+//! An object store with delays, throttling, outages, a quota, lost objects, corrupt reads, and
+//! writes that take effect long after they have timed out. For a while, the brokers may reach a
+//! wrong one instead.
 
 use crate::plan::{SECOND, TieringKnobs, WrongBucket};
 use crate::random::Random as _;
 use bytes::Bytes;
 use klamm_config::remote::RemoteTopicId;
 use klamm_log::remote::layout::PartitionDir;
-use klamm_log::remote::{Generation, Inspection, Manifest, RemoteFault, RemoteOp, RemoteOutcome, RemoteReply, find_time};
+use klamm_log::remote::{
+    Generation, Inspection, Manifest, RemoteFault, RemoteOp, RemoteOutcome, RemoteReply, find_time,
+};
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::id::{Offset, PartitionIndex};
 use klamm_protocol::rng::{self, Rng};
@@ -27,7 +30,9 @@ pub(crate) enum Change {
 
 /// The partition and the rest of a key.
 pub(crate) fn parse_key(key: &str) -> Option<((RemoteTopicId, PartitionIndex), &str, &str)> {
-    let [name, kind, index, topic] = key.rsplitn(4, '/').collect::<Vec<_>>()[..] else { return None };
+    let [name, kind, index, topic] = key.rsplitn(4, '/').collect::<Vec<_>>()[..] else {
+        return None;
+    };
     Some(((RemoteTopicId::parse(topic)?, PartitionIndex(index.parse().ok()?)), kind, name))
 }
 
@@ -55,7 +60,9 @@ impl Objects {
     /// Like `perform`, but reads what the damaged object was.
     pub(crate) fn perform_undamaged(&mut self, op: RemoteOp) -> RemoteOutcome {
         match (&self.original, &op) {
-            (Some((damaged, content)), RemoteOp::Get { key }) if damaged == key => Ok(RemoteReply::Content(content.clone())),
+            (Some((damaged, content)), RemoteOp::Get { key }) if damaged == key => {
+                Ok(RemoteReply::Content(content.clone()))
+            }
             _ => self.perform(op),
         }
     }
@@ -83,30 +90,59 @@ impl Objects {
 
     fn below(&self, dir: &str) -> impl Iterator<Item = &String> + use<'_> {
         // `0` follows `/`.
-        let (from, until) = if dir.is_empty() { (String::new(), "~".to_owned()) } else { (format!("{dir}/"), format!("{dir}0")) };
+        let (from, until) = if dir.is_empty() {
+            (String::new(), "~".to_owned())
+        } else {
+            (format!("{dir}/"), format!("{dir}0"))
+        };
         self.by_key.range(from..until).map(|(key, _)| key)
     }
 
     /// Performs an operation at once, without faults.
     pub(crate) fn perform(&mut self, op: RemoteOp) -> RemoteOutcome {
         match op {
-            RemoteOp::Put { key, is_exclusive: true, .. } if self.by_key.contains_key(&key) => return Err(RemoteFault::Exists),
+            RemoteOp::Put { key, is_exclusive: true, .. } if self.by_key.contains_key(&key) => {
+                return Err(RemoteFault::Exists);
+            }
             RemoteOp::Put { key, content, .. } => self.put(key, content.concat().into()),
-            RemoteOp::Copy { from, to } => self.put(to, self.get(&from).ok_or(RemoteFault::NotFound)?.clone()),
-            RemoteOp::Get { key } => return self.get(&key).cloned().map(RemoteReply::Content).ok_or(RemoteFault::NotFound),
+            RemoteOp::Copy { from, to } => {
+                self.put(to, self.get(&from).ok_or(RemoteFault::NotFound)?.clone())
+            }
+            RemoteOp::Get { key } => {
+                return self
+                    .get(&key)
+                    .cloned()
+                    .map(RemoteReply::Content)
+                    .ok_or(RemoteFault::NotFound);
+            }
             RemoteOp::GetRanges { key, ranges } => {
-                assert!(!ranges.is_empty() && ranges.is_sorted_by(|one, next| one.end == next.start), "{ranges:?} are not adjacent");
+                assert!(
+                    !ranges.is_empty() && ranges.is_sorted_by(|one, next| one.end == next.start),
+                    "{ranges:?} are not adjacent"
+                );
                 let object = self.get(&key).ok_or(RemoteFault::NotFound)?;
                 let within = |at: u64| object.len().min(at as usize);
-                return Ok(RemoteReply::Ranges(ranges.iter().map(|range| object.slice(within(range.start)..within(range.end))).collect()));
+                return Ok(RemoteReply::Ranges(
+                    ranges
+                        .iter()
+                        .map(|range| object.slice(within(range.start)..within(range.end)))
+                        .collect(),
+                ));
             }
             RemoteOp::Inspect { key, name } => {
-                return Ok(RemoteReply::Inspected(Inspection::of(name, self.get(&key).ok_or(RemoteFault::NotFound)?).map(Box::new)));
+                return Ok(RemoteReply::Inspected(
+                    Inspection::of(name, self.get(&key).ok_or(RemoteFault::NotFound)?)
+                        .map(Box::new),
+                ));
             }
             RemoteOp::List { dir } => {
-                let names = self.below(&dir).filter_map(|key| key[dir.len()..].split('/').find(|part| !part.is_empty()));
+                let names = self
+                    .below(&dir)
+                    .filter_map(|key| key[dir.len()..].split('/').find(|part| !part.is_empty()));
                 // No order is promised.
-                return Ok(RemoteReply::Names(names.collect::<SortedSet<_>>().into_iter().rev().map(str::to_owned).collect()));
+                return Ok(RemoteReply::Names(
+                    names.collect::<SortedSet<_>>().into_iter().rev().map(str::to_owned).collect(),
+                ));
             }
             RemoteOp::Delete { keys } => self.delete(keys),
             RemoteOp::DeleteAll { dir } => self.delete(self.below(&dir).cloned().collect()),
@@ -116,22 +152,31 @@ impl Objects {
     }
 
     fn put(&mut self, key: String, content: Bytes) {
-        self.original.iter_mut().filter(|(damaged, _)| *damaged == key).for_each(|(_, original)| *original = content.clone());
+        self.original
+            .iter_mut()
+            .filter(|(damaged, _)| *damaged == key)
+            .for_each(|(_, original)| *original = content.clone());
         let before = self.by_key.insert(key.clone(), content.clone());
         if before.as_ref() != Some(&content) {
-            self.changes.push((key, if before.is_some() { Change::Replaced } else { Change::Created }));
+            self.changes
+                .push((key, if before.is_some() { Change::Replaced } else { Change::Created }));
         }
     }
 
     fn delete(&mut self, keys: Vec<String>) {
-        let existing: Vec<String> = keys.into_iter().filter(|key| self.by_key.remove(key).is_some()).collect();
+        let existing: Vec<String> =
+            keys.into_iter().filter(|key| self.by_key.remove(key).is_some()).collect();
         self.changes.extend(existing.into_iter().map(|key| (key, Change::Deleted)));
     }
 
     /// Loses an object, or flips a bit at its end or near its start. `choice` selects which.
     pub(crate) fn damage(&mut self, key: &str, choice: u64) {
         self.original = self.get(key).map(|content| (key.to_owned(), content.clone()));
-        let Some(mut content) = self.by_key.remove(key).filter(|_| !choice.is_multiple_of(3)).map(Vec::from) else { return };
+        let Some(mut content) =
+            self.by_key.remove(key).filter(|_| !choice.is_multiple_of(3)).map(Vec::from)
+        else {
+            return;
+        };
         let at = if choice % 3 == 1 { content.len() - 1 } else { 30 };
         content[at] ^= 2;
         self.by_key.insert(key.to_owned(), content.into());
@@ -141,14 +186,19 @@ impl Objects {
     fn delete_all_records(&mut self) {
         let folders: SortedSet<_> = self.keys().filter_map(|key| Some(parse_key(key)?.0)).collect();
         for dir in folders.into_iter().map(|(topic, index)| PartitionDir::new(topic, index)) {
-            self.delete(self.below(&dir.manifests()).chain(self.below(&dir.segments())).cloned().collect());
+            self.delete(
+                self.below(&dir.manifests()).chain(self.below(&dir.segments())).cloned().collect(),
+            );
             drop(self.perform(Manifest::empty(Offset(1_000_000)).copy_to(dir)));
         }
     }
 
     /// The cluster's folder, and its newest generation.
     fn newest_generation(&self) -> Option<(&str, Generation)> {
-        self.keys().filter_map(|key| key.split_once('/')).filter_map(|(owner, name)| Some((owner, Generation::parse(name)?))).max()
+        self.keys()
+            .filter_map(|key| key.split_once('/'))
+            .filter_map(|(owner, name)| Some((owner, Generation::parse(name)?)))
+            .max()
     }
 
     pub(crate) fn take_changes(&mut self) -> Vec<(String, Change)> {
@@ -172,7 +222,8 @@ enum Fault {
     /// It takes effect before or after its client has given up.
     TimesOut,
     Slow,
-    /// A read returns other bytes. The response to an exclusive write is lost, and the client's retry finds the object.
+    /// A read returns other bytes. The response to an exclusive write is lost, and the client's
+    /// retry finds the object.
     Garbled,
 }
 
@@ -210,8 +261,11 @@ impl State {
 
     fn advance(&mut self, now: u64) {
         while self.in_transit.first_key_value().is_some_and(|((at, _), _)| *at <= now) {
-            let ((at, number), Request { op, is_awaited, reaches_wrong }) = self.in_transit.pop_first().expect("it is not empty");
-            if self.backup.is_none() && matches!(&op, RemoteOp::Put { key, .. } if key.contains("/segments/")) {
+            let ((at, number), Request { op, is_awaited, reaches_wrong }) =
+                self.in_transit.pop_first().expect("it is not empty");
+            if self.backup.is_none()
+                && matches!(&op, RemoteOp::Put { key, .. } if key.contains("/segments/"))
+            {
                 self.backup = Some(self.objects.clone());
             }
             if let RemoteOp::Get { key } = &op
@@ -226,14 +280,23 @@ impl State {
             {
                 self.objects.misplaced.insert(key.clone());
             }
-            let outcome = self.wrong.as_mut().filter(|_| reaches_wrong).unwrap_or(&mut self.objects).perform(op);
+            let outcome = self
+                .wrong
+                .as_mut()
+                .filter(|_| reaches_wrong)
+                .unwrap_or(&mut self.objects)
+                .perform(op);
             self.outcomes.extend(is_awaited.then_some((number, outcome)));
         }
     }
 
     /// Whether a request that starts now reaches the wrong bucket.
     fn is_swapped(&mut self, now: u64) -> bool {
-        let Some((_, _, kind)) = self.knobs.swap.filter(|(from, until, _)| (*from..*until).contains(&now)) else { return false };
+        let Some((_, _, kind)) =
+            self.knobs.swap.filter(|(from, until, _)| (*from..*until).contains(&now))
+        else {
+            return false;
+        };
         if self.wrong.is_none() {
             self.wrong = self.wrong_bucket(kind);
         }
@@ -243,7 +306,8 @@ impl State {
         self.wrong.is_some()
     }
 
-    /// `None` while a cluster could not tell it from its own: that accepts the last two generations which it has recorded.
+    /// `None` while a cluster could not tell it from its own: that accepts the last two generations
+    /// which it has recorded.
     fn wrong_bucket(&self, kind: WrongBucket) -> Option<Objects> {
         let (owner, newest) = self.objects.newest_generation()?;
         let mut wrong = match kind {
@@ -252,7 +316,10 @@ impl State {
             WrongBucket::Taken => self.objects.clone(),
         };
         if kind == WrongBucket::Taken {
-            wrong.put(format!("{owner}/{}", Generation { number: newest.number + 1_000, token: 0 }), Bytes::new());
+            wrong.put(
+                format!("{owner}/{}", Generation { number: newest.number + 1_000, token: 0 }),
+                Bytes::new(),
+            );
             if newest.token.is_multiple_of(2) {
                 wrong.delete_all_records();
             }
@@ -263,7 +330,8 @@ impl State {
     }
 }
 
-/// All nodes of a run share it. A run has one thread; the mutex keeps the public types that hold this `Send` and `Sync`.
+/// All nodes of a run share it. A run has one thread; the mutex keeps the public types that hold
+/// this `Send` and `Sync`.
 #[derive(Clone, Debug)]
 pub(crate) struct Bucket(Arc<Mutex<State>>);
 
@@ -271,7 +339,16 @@ impl Bucket {
     pub(crate) fn new(seed: u64, knobs: TieringKnobs, objects: Objects) -> Self {
         let rng = rng::stream(seed, "bucket");
         let (in_transit, outcomes) = (SortedMap::new(), SortedMap::new());
-        Self(Arc::new(Mutex::new(State { knobs, rng, objects, backup: None, wrong: None, started: 0, in_transit, outcomes })))
+        Self(Arc::new(Mutex::new(State {
+            knobs,
+            rng,
+            objects,
+            backup: None,
+            wrong: None,
+            started: 0,
+            in_transit,
+            outcomes,
+        })))
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -287,22 +364,46 @@ impl Bucket {
         let kinds: &[Fault] = match knobs.outage {
             _ if matches!(op, RemoteOp::FindTime { .. }) => &[],
             _ if matches!(op, RemoteOp::Put { .. }) && state.objects.is_full => &[Fault::Refused],
-            Some((from, until)) if (from..until).contains(&now) => &[Fault::Refused, Fault::Refused, Fault::TimesOut],
-            _ if rng.random_ratio(knobs.faults, 100) => &[Fault::Refused, Fault::TimesOut, Fault::Slow, Fault::Garbled],
+            Some((from, until)) if (from..until).contains(&now) => {
+                &[Fault::Refused, Fault::Refused, Fault::TimesOut]
+            }
+            _ if rng.random_ratio(knobs.faults, 100) => {
+                &[Fault::Refused, Fault::TimesOut, Fault::Slow, Fault::Garbled]
+            }
             _ => &[],
         };
-        let may_garble = matches!(op, RemoteOp::Get { .. } | RemoteOp::GetRanges { .. } | RemoteOp::Put { is_exclusive: true, .. });
-        let fault = (!kinds.is_empty()).then(|| kinds[rng.random_range(0..kinds.len())]).filter(|it| may_garble || *it != Fault::Garbled);
-        let took = rng.random_range(1..=if matches!(fault, Some(Fault::TimesOut | Fault::Slow)) { TIMEOUT } else { knobs.latency.max(1) });
+        let may_garble = matches!(
+            op,
+            RemoteOp::Get { .. }
+                | RemoteOp::GetRanges { .. }
+                | RemoteOp::Put { is_exclusive: true, .. }
+        );
+        let fault = (!kinds.is_empty())
+            .then(|| kinds[rng.random_range(0..kinds.len())])
+            .filter(|it| may_garble || *it != Fault::Garbled);
+        let took = rng.random_range(
+            1..=if matches!(fault, Some(Fault::TimesOut | Fault::Slow)) {
+                TIMEOUT
+            } else {
+                knobs.latency.max(1)
+            },
+        );
         let is_late = fault == Some(Fault::TimesOut) && rng.random_bool(0.5);
         let lands = now + rng.random_range(1..=if is_late { LATE } else { took });
         state.started += 1;
         if let RemoteOp::Put { key, is_exclusive: true, .. } = &op {
-            let refusals = state.objects.refusals.entry(key.rsplit_once('/').map_or("", |(dir, _)| dir).to_owned()).or_default();
+            let refusals = state
+                .objects
+                .refusals
+                .entry(key.rsplit_once('/').map_or("", |(dir, _)| dir).to_owned())
+                .or_default();
             *refusals += u32::from(matches!(fault, Some(Fault::Refused | Fault::TimesOut)));
         }
         if fault != Some(Fault::Refused) {
-            state.in_transit.insert((lands, state.started), Request { op, is_awaited: fault != Some(Fault::TimesOut), reaches_wrong });
+            state.in_transit.insert(
+                (lands, state.started),
+                Request { op, is_awaited: fault != Some(Fault::TimesOut), reaches_wrong },
+            );
         }
         Pending { number: state.started, ends: now + took, fault }
     }
@@ -312,7 +413,9 @@ impl Bucket {
         let state = &mut *self.state();
         state.advance(pending.ends);
         match (pending.fault, state.outcomes.remove(&pending.number)) {
-            (Some(Fault::Garbled), Some(Ok(RemoteReply::Content(content)))) => Ok(RemoteReply::Content(state.garble(&content))),
+            (Some(Fault::Garbled), Some(Ok(RemoteReply::Content(content)))) => {
+                Ok(RemoteReply::Content(state.garble(&content)))
+            }
             (Some(Fault::Garbled), Some(Ok(RemoteReply::Ranges(mut parts)))) => {
                 let at = state.rng.random_range(0..parts.len());
                 parts[at] = state.garble(&parts[at]);
@@ -325,10 +428,12 @@ impl Bucket {
         }
     }
 
-    /// Ends its faults. Requests that have timed out may still take effect, and a full bucket stays full.
+    /// Ends its faults. Requests that have timed out may still take effect, and a full bucket stays
+    /// full.
     pub(crate) fn heal(&self) {
         let state = &mut *self.state();
-        (state.knobs.faults, state.knobs.outage, state.knobs.swap, state.knobs.full_at) = (0, None, None, None);
+        (state.knobs.faults, state.knobs.outage, state.knobs.swap, state.knobs.full_at) =
+            (0, None, None, None);
         state.objects.damages_manifest_at = None;
     }
 

@@ -1,6 +1,7 @@
-//! What chance decides in a run: each decision has a matter – whom it concerns, and in what – and is the how-manieth of that matter. Without a tape
-//! it is drawn from the seed, from a stream of that matter alone, so that what becomes of one thing does not shift the draws of another. With a tape it
-//! is as written there; what is missing there is drawn as ever, and counted.
+//! What chance decides in a run: each decision has a matter – whom it concerns, and in what – and
+//! is the how-manieth of that matter. Without a tape it is drawn from the seed, from a stream of
+//! that matter alone, so that what becomes of one thing does not shift the draws of another. With a
+//! tape it is as written there; what is missing there is drawn as ever, and counted.
 
 use crate::random::Random as _;
 use crate::world::actor::{self, ClientId};
@@ -82,7 +83,8 @@ pub enum Matter {
         /// Who came back.
         node: u32,
     },
-    /// By what the moment of a death is counted: 1 by operations of the node's disk, 0 by what its broker does.
+    /// By what the moment of a death is counted: 1 by operations of the node's disk, 0 by what its
+    /// broker does.
     Moment {
         /// Whose.
         node: u32,
@@ -118,10 +120,10 @@ pub enum Message {
 }
 
 impl Message {
-    /// Tapes name a delay by its API. Their format has names for these APIs, and `Envelope` for all others.
+    /// Tapes name a delay by its API. Their format has names for these APIs, and `Envelope` for all
+    /// others.
     pub(crate) fn of(api: ApiKey) -> Self {
-        let is_named =
-            matches!(api.number(), 0..=3 | 8..=16 | 18..=23 | 32..=35 | 37 | 42..=47 | 52..=60 | 62..=64 | 67..=70 | 73..=75 | 80..=82);
+        let is_named = matches!(api.number(), 0..=3 | 8..=16 | 18..=23 | 32..=35 | 37 | 42..=47 | 52..=60 | 62..=64 | 67..=70 | 73..=75 | 80..=82);
         Self::Api(if is_named { api } else { ApiKey::Envelope })
     }
 }
@@ -152,7 +154,9 @@ impl fmt::Display for Message {
 impl fmt::Display for Matter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
-            Self::Delay { from, to, what } => write!(f, "delay {} {} {what}", Party(from), Party(to)),
+            Self::Delay { from, to, what } => {
+                write!(f, "delay {} {} {what}", Party(from), Party(to))
+            }
             Self::Slow { from, to } => write!(f, "slow {} {}", Party(from), Party(to)),
             Self::Pace { node, operation } => write!(f, "pace node-{node} {operation}"),
             Self::Loss { node, disk } => write!(f, "loss node-{node} disk-{disk}"),
@@ -218,8 +222,20 @@ impl fmt::Debug for Chance {
 }
 
 impl Chance {
-    fn new(seed: u64, given: Option<Decisions>, usual: BTreeMap<String, u64>, records: bool) -> Self {
-        Self(Arc::new(Mutex::new(State { seed, tracks: HashMap::default(), given, usual, records, missing: 0 })))
+    fn new(
+        seed: u64,
+        given: Option<Decisions>,
+        usual: BTreeMap<String, u64>,
+        records: bool,
+    ) -> Self {
+        Self(Arc::new(Mutex::new(State {
+            seed,
+            tracks: HashMap::default(),
+            given,
+            usual,
+            records,
+            missing: 0,
+        })))
     }
 
     /// Everything is drawn from the seed.
@@ -228,8 +244,8 @@ impl Chance {
         Self::new(seed, None, BTreeMap::new(), false)
     }
 
-    /// As written; what is missing is as `usual`, by the first word of the matter's name, or drawn from the seed. What was decided can be asked for in
-    /// the end.
+    /// As written; what is missing is as `usual`, by the first word of the matter's name, or drawn
+    /// from the seed. What was decided can be asked for in the end.
     #[must_use]
     pub(crate) fn of_tape(seed: u64, given: Decisions, usual: BTreeMap<String, u64>) -> Self {
         Self::new(seed, Some(given), usual, true)
@@ -258,7 +274,11 @@ impl Chance {
     /// What was decided, where it was recorded.
     #[must_use]
     pub fn decisions(&self) -> Decisions {
-        self.state().tracks.iter().map(|(matter, track)| (matter.to_string(), track.made.clone())).collect()
+        self.state()
+            .tracks
+            .iter()
+            .map(|(matter, track)| (matter.to_string(), track.made.clone()))
+            .collect()
     }
 
     /// How many decisions the tape did not have.
@@ -276,9 +296,16 @@ impl State {
             let given = given.as_mut().and_then(|given| given.remove(&name)).unwrap_or_default();
             assert!(KINDS.contains(&kind_of(&name)), "KINDS lacks the kind of `{name}`");
             let usual = usual.get(kind_of(&name)).copied();
-            Box::new(Track { rng: rng::stream(seed, &name), usual, count: 0, given, made: Vec::new() })
+            Box::new(Track {
+                rng: rng::stream(seed, &name),
+                usual,
+                count: 0,
+                given,
+                made: Vec::new(),
+            })
         });
-        // Drawn even where it is written, so that those that are missing do not depend on what is written.
+        // Drawn even where it is written, so that those that are missing do not depend on what is
+        // written.
         let drawn = draw(&mut track.rng);
         let written = track.given.get(track.count).copied().flatten().or(track.usual);
         track.count += 1;
@@ -307,7 +334,8 @@ impl Lot {
     /// How many of `all` the next one leaves: it is so many millionths of them.
     pub(crate) fn part_of(&self, all: usize) -> usize {
         let millionths = self.chance.decide(self.matter, |rng| rng.random_range(0..=1_000_000));
-        usize::try_from(all as u128 * u128::from(millionths.min(1_000_000)) / 1_000_000).expect("a part of them")
+        usize::try_from(all as u128 * u128::from(millionths.min(1_000_000)) / 1_000_000)
+            .expect("a part of them")
     }
 }
 
@@ -334,7 +362,10 @@ mod tests {
     fn what_is_usual_stands_for_what_is_not_written() {
         let written = Decisions::from([("door node-1".to_owned(), vec![None, Some(5)])]);
         let chance = Chance::of_tape(7, written, BTreeMap::from([("door".to_owned(), 9)]));
-        assert_eq!((draws(&chance, ONE, 3), draws(&chance, OTHER, 1), chance.missing()), (vec![9, 5, 9], vec![9], 0));
+        assert_eq!(
+            (draws(&chance, ONE, 3), draws(&chance, OTHER, 1), chance.missing()),
+            (vec![9, 5, 9], vec![9], 0)
+        );
     }
 
     #[test]
@@ -344,9 +375,16 @@ mod tests {
         let mut tape = first.decisions();
         assert_eq!(tape["door node-1"], made.iter().map(|value| Some(*value)).collect::<Vec<_>>());
         let again = Chance::of_tape(8, tape.clone(), BTreeMap::new());
-        assert_eq!((draws(&again, OTHER, 2), draws(&again, ONE, 4), again.missing()), (of_other, made.clone(), 0));
+        assert_eq!(
+            (draws(&again, OTHER, 2), draws(&again, ONE, 4), again.missing()),
+            (of_other, made.clone(), 0)
+        );
         tape.get_mut("door node-1").expect("recorded")[1] = None;
         let edited = Chance::of_tape(7, tape, BTreeMap::new());
-        assert_eq!((draws(&edited, ONE, 5)[..4].to_vec(), edited.missing()), (made, 2), "drawn from the same seed it is the same");
+        assert_eq!(
+            (draws(&edited, ONE, 5)[..4].to_vec(), edited.missing()),
+            (made, 2),
+            "drawn from the same seed it is the same"
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! Which nodes are affected by faults, and when. Runners write it, and checks ask it whether a delay or a disruption has a cause.
+//! Which nodes are affected by faults, and when. Runners write it, and checks ask it whether a
+//! delay or a disruption has a cause.
 
 use crate::plan::current::Fault;
 use crate::world::disk::Stall;
@@ -53,9 +54,11 @@ impl Outage {
     /// The node that the cluster has to do without.
     pub(crate) fn victim(self) -> Option<u32> {
         match self {
-            Self::Crash(node) | Self::CrashWhileJoining(node) | Self::PowerLoss(node) | Self::Pause(node) | Self::Isolation(node) => {
-                Some(node)
-            }
+            Self::Crash(node)
+            | Self::CrashWhileJoining(node)
+            | Self::PowerLoss(node)
+            | Self::Pause(node)
+            | Self::Isolation(node) => Some(node),
             Self::Unreachable(node) | Self::Disk { node, .. } => Some(node),
             Self::Cut(..) => None,
         }
@@ -76,10 +79,18 @@ impl Outage {
             Self::Pause(node) => format!("node {node} stopped responding"),
             Self::Isolation(node) => format!("node {node} was cut off from all nodes"),
             Self::Unreachable(node) => format!("broker {node} was cut off from all brokers"),
-            Self::Cut(one, other) => format!("nodes {one} and {other} were cut off from each other"),
-            Self::Disk { node, disk, fault: DiskFault::Hang(_) } => format!("disk {disk} of node {node} hung"),
-            Self::Disk { node, disk, fault: DiskFault::Slow } => format!("disk {disk} of node {node} became slow"),
-            Self::Disk { node, disk, fault: DiskFault::Full } => format!("disk {disk} of node {node} filled up"),
+            Self::Cut(one, other) => {
+                format!("nodes {one} and {other} were cut off from each other")
+            }
+            Self::Disk { node, disk, fault: DiskFault::Hang(_) } => {
+                format!("disk {disk} of node {node} hung")
+            }
+            Self::Disk { node, disk, fault: DiskFault::Slow } => {
+                format!("disk {disk} of node {node} became slow")
+            }
+            Self::Disk { node, disk, fault: DiskFault::Full } => {
+                format!("disk {disk} of node {node} filled up")
+            }
         }
     }
 }
@@ -103,21 +114,45 @@ impl Health {
         use Fault as F;
         let until = now.saturating_add(fault.lasts().unwrap_or(0));
         match fault {
-            F::Kill { .. } | F::PowerLoss { .. } | F::Restart { .. } | F::Ambush { .. } | F::KillMany { .. } | F::Rolling { .. } => {}
-            F::Pause(_) | F::SlowDisk { .. } | F::ClockJump(_) | F::WrongClock { .. } | F::Refuse(_) => self.affect(node, until),
-            F::PauseClient(_) | F::Misconfigure { .. } | F::Spoil { .. } | F::Drift(_) | F::DelayMessage { .. } => {}
+            F::Kill { .. }
+            | F::PowerLoss { .. }
+            | F::Restart { .. }
+            | F::Ambush { .. }
+            | F::KillMany { .. }
+            | F::Rolling { .. } => {}
+            F::Pause(_)
+            | F::SlowDisk { .. }
+            | F::ClockJump(_)
+            | F::WrongClock { .. }
+            | F::Refuse(_) => self.affect(node, until),
+            F::PauseClient(_)
+            | F::Misconfigure { .. }
+            | F::Spoil { .. }
+            | F::Drift(_)
+            | F::DelayMessage { .. } => {}
             F::StallDisk { .. } => self.affect(node, until + SLOW_WINDOW),
             // These choose further nodes or connections by themselves.
-            F::Cut(_) | F::OneWay(_) | F::Ring(_) | F::SlowLink { .. } | F::Stall(_) | F::LateMetadata(_) | F::Laggards { .. } => {
-                self.affect_all(until)
-            }
+            F::Cut(_)
+            | F::OneWay(_)
+            | F::Ring(_)
+            | F::SlowLink { .. }
+            | F::Stall(_)
+            | F::LateMetadata(_)
+            | F::Laggards { .. } => self.affect_all(until),
             F::Reset(_) => self.affect_all(until),
             // These take effect at any later time, or leave replicas offline.
-            F::FailSync | F::FailWrite | F::FailReads(_) | F::Rot { .. } | F::Garble { .. } => self.affect(node, u64::MAX),
-            F::FillDisk { .. } | F::FillSecondDisk { .. } | F::NoSpaceFor { .. } | F::BreakDisk { .. } => self.affect(node, u64::MAX),
-            F::Wipe { .. } | F::WipeVoter { .. } | F::LoseSecondDisk { .. } | F::RebootInProposal { .. } | F::Relocate => {
-                self.affect_all(u64::MAX)
+            F::FailSync | F::FailWrite | F::FailReads(_) | F::Rot { .. } | F::Garble { .. } => {
+                self.affect(node, u64::MAX)
             }
+            F::FillDisk { .. }
+            | F::FillSecondDisk { .. }
+            | F::NoSpaceFor { .. }
+            | F::BreakDisk { .. } => self.affect(node, u64::MAX),
+            F::Wipe { .. }
+            | F::WipeVoter { .. }
+            | F::LoseSecondDisk { .. }
+            | F::RebootInProposal { .. }
+            | F::Relocate => self.affect_all(u64::MAX),
             F::OldCopy { .. } | F::EmptyVoters { .. } => self.affect_all(u64::MAX),
         }
     }
@@ -140,7 +175,8 @@ impl Health {
         }
     }
 
-    /// The cluster has recovered from all faults, and the workload has ended. Earlier faults explain nothing from here on.
+    /// The cluster has recovered from all faults, and the workload has ended. Earlier faults
+    /// explain nothing from here on.
     pub(crate) fn on_idle(&mut self) {
         (self.until, self.all_until, self.is_idle) = (SortedMap::new(), 0, true);
     }
@@ -172,10 +208,15 @@ impl Health {
         self.outage?.1.victim()
     }
 
-    /// When the last fault that affects one of the nodes has ended, or will end. 0 if there was none.
+    /// When the last fault that affects one of the nodes has ended, or will end. 0 if there was
+    /// none.
     pub(crate) fn affected_until(&self, nodes: impl IntoIterator<Item = u32>) -> u64 {
         let of = |node| {
-            if self.down.contains(&node) || self.victim() == Some(node) { u64::MAX } else { self.until.get(&node).copied().unwrap_or(0) }
+            if self.down.contains(&node) || self.victim() == Some(node) {
+                u64::MAX
+            } else {
+                self.until.get(&node).copied().unwrap_or(0)
+            }
         };
         nodes.into_iter().map(of).fold(self.all_until, u64::max)
     }
@@ -196,7 +237,11 @@ mod tests {
         health.on_fault(10, 1, Fault::Pause(5));
         health.on_fault(10, 2, Fault::FailWrite);
         assert_eq!([1, 2, 3].map(|node| health.affected_until([node])), [15, u64::MAX, 0]);
-        assert!(health.is_affected([1, 3], 15) && !health.is_affected([1, 3], 16) && !health.is_affected([3], 0));
+        assert!(
+            health.is_affected([1, 3], 15)
+                && !health.is_affected([1, 3], 16)
+                && !health.is_affected([3], 0)
+        );
         health.on_idle();
         health.on_outage(20, Outage::Pause(3));
         assert_eq!([1, 2, 3].map(|node| health.affected_until([node])), [0, 0, u64::MAX]);

@@ -1,4 +1,5 @@
-//! What surrounds the nodes on both tiers: disks, the interface of clients, application processes, random decisions and the trace.
+//! What surrounds the nodes on both tiers: disks, the interface of clients, application processes,
+//! random decisions and the trace.
 
 pub(crate) mod actor;
 pub(crate) mod bucket;

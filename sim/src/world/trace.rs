@@ -1,4 +1,5 @@
-//! The trace of a run: a hash over everything that happened, in order. The same seed and build give the same hash.
+//! The trace of a run: a hash over everything that happened, in order. The same seed and build give
+//! the same hash.
 
 use std::hash::{Hash, Hasher};
 

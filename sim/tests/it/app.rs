@@ -1,5 +1,6 @@
-//! Applications as people write them, each once right and once with the usual mistake: a run shows the mistake, and lets the right one pass.
-//! They stand for how the tests of an application look: see `klamm_sim::app`.
+//! Applications as people write them, each once right and once with the usual mistake: a run shows
+//! the mistake, and lets the right one pass. They stand for how the tests of an application look:
+//! see `klamm_sim::app`.
 
 use klamm_client::share::Acknowledgement;
 use klamm_sim::app::{Process, World, seeds};
@@ -16,7 +17,8 @@ const PAUSE: Duration = Duration::from_millis(180);
 /// What is in a database: it survives the processes that use it.
 type Table<T> = Rc<RefCell<T>>;
 
-/// Publishes rows 0 to `COUNT`, and notes in the database how far it has come: after a crash it sends the last one again.
+/// Publishes rows 0 to `COUNT`, and notes in the database how far it has come: after a crash it
+/// sends the last one again.
 async fn publish(it: Process, topic: &'static str, next: Rc<Cell<u32>>) {
     let producer = it.producer();
     while next.get() < COUNT {
@@ -57,7 +59,10 @@ async fn commit_and_ship(it: Process, shipped: Table<BTreeSet<String>>) {
 }
 
 /// Whether every order is shipped.
-fn ships_all<F: Future<Output = ()> + 'static>(seed: u64, ship: fn(Process, Table<BTreeSet<String>>) -> F) -> Result<(), String> {
+fn ships_all<F: Future<Output = ()> + 'static>(
+    seed: u64,
+    ship: fn(Process, Table<BTreeSet<String>>) -> F,
+) -> Result<(), String> {
     let (next, shipped) = (Rc::new(Cell::new(0)), Table::<BTreeSet<String>>::default());
     let (sold, kept) = (next.clone(), shipped.clone());
     let world = World::new(seed)
@@ -74,10 +79,14 @@ fn who_commits_before_the_work_is_done_skips_some() {
         ships_all(seed, ship_and_commit).unwrap();
     }
     let found = (5..25).find_map(|seed| ships_all(seed, commit_and_ship).err());
-    assert!(found.as_ref().is_some_and(|what| what.contains("the application has not finished")), "{found:?}");
+    assert!(
+        found.as_ref().is_some_and(|what| what.contains("the application has not finished")),
+        "{found:?}"
+    );
 }
 
-/// Ships the orders of a share group. If it `accepts_first`, a crash loses those that it has not shipped yet.
+/// Ships the orders of a share group. If it `accepts_first`, a crash loses those that it has not
+/// shipped yet.
 async fn ship_shared(it: Process, shipped: Table<BTreeSet<String>>, accepts_first: bool) {
     let mut consumer = it.share_consumer("shipping", &["orders"]);
     loop {
@@ -87,7 +96,10 @@ async fn ship_shared(it: Process, shipped: Table<BTreeSet<String>>, accepts_firs
         }
         for order in &orders {
             it.sleep(Duration::from_millis(100)).await;
-            shipped.borrow_mut().insert(String::from_utf8_lossy(order.record.payload.value.as_ref().expect("a value")).into_owned());
+            shipped.borrow_mut().insert(
+                String::from_utf8_lossy(order.record.payload.value.as_ref().expect("a value"))
+                    .into_owned(),
+            );
         }
         consumer.acknowledge(&orders, Acknowledgement::Accept).await.ok();
     }
@@ -98,7 +110,11 @@ async fn ship_shared(it: Process, shipped: Table<BTreeSet<String>>, accepts_firs
 fn a_share_consumer_that_accepts_before_the_work_is_done_skips_some() {
     let ships_all = |seed, accepts_first| {
         let (next, shipped) = (Rc::new(Cell::new(0)), Table::<BTreeSet<String>>::default());
-        let world = World::new(seed).topic("orders", 2).group_config("shipping", "share.auto.offset.reset", "earliest");
+        let world = World::new(seed).topic("orders", 2).group_config(
+            "shipping",
+            "share.auto.offset.reset",
+            "earliest",
+        );
         let mut world = world.process("shop", move |it| publish(it, "orders", next.clone()));
         for (name, kept) in [("first", shipped.clone()), ("second", shipped.clone())] {
             world = world.process(name, move |it| ship_shared(it, kept.clone(), accepts_first));
@@ -108,7 +124,11 @@ fn a_share_consumer_that_accepts_before_the_work_is_done_skips_some() {
     for seed in seeds(0..2) {
         ships_all(seed, false).unwrap();
     }
-    assert!((1..21).find_map(|seed| ships_all(seed, true).err()).is_some_and(|what| what.contains("the application has not finished")));
+    assert!(
+        (1..21)
+            .find_map(|seed| ships_all(seed, true).err())
+            .is_some_and(|what| what.contains("the application has not finished"))
+    );
 }
 
 #[test]
@@ -126,13 +146,21 @@ fn a_share_consumer_acquires_no_more_than_it_is_asked_for() {
             consumer.close().await;
         }
     };
-    let world = World::new(1).without_faults().topic("jobs", 6).group_config("workers", "share.auto.offset.reset", "earliest");
+    let world = World::new(1).without_faults().topic("jobs", 6).group_config(
+        "workers",
+        "share.auto.offset.reset",
+        "earliest",
+    );
     let seen = counts.clone();
-    world.process("worker", move |it| work(it, seen.clone())).run_until(|| counts.borrow().len() == 12).unwrap();
+    world
+        .process("worker", move |it| work(it, seen.clone()))
+        .run_until(|| counts.borrow().len() == 12)
+        .unwrap();
     assert_eq!(*counts.borrow(), [1; 12]);
 }
 
-/// Charges for each payment that is not noted as done, and notes it in the same transaction of the database.
+/// Charges for each payment that is not noted as done, and notes it in the same transaction of the
+/// database.
 async fn charge(it: Process, charged: Table<BTreeMap<String, u32>>, done: Table<BTreeSet<String>>) {
     let mut consumer = it.consumer("bank");
     consumer.subscribe(&["payments"]);
@@ -146,7 +174,8 @@ async fn charge(it: Process, charged: Table<BTreeMap<String, u32>>, done: Table<
     }
 }
 
-/// How often the most charged payment was charged. `is_durable`: what is done is noted in the database, and not in the memory of the process.
+/// How often the most charged payment was charged. `is_durable`: what is done is noted in the
+/// database, and not in the memory of the process.
 fn charges(seed: u64, is_durable: bool) -> u32 {
     let done = Table::<BTreeSet<String>>::default();
     let (next, charged) = (Rc::new(Cell::new(0)), Table::<BTreeMap<String, u32>>::default());
@@ -154,15 +183,21 @@ fn charges(seed: u64, is_durable: bool) -> u32 {
     let world = World::new(seed)
         .topic("payments", 2)
         .process("outbox", move |it| publish(it, "payments", sent.clone()))
-        .process("bank", move |it| charge(it, kept.clone(), if is_durable { done.clone() } else { Table::default() }));
-    world.run_until(|| next.get() == COUNT && charged.borrow().len() == COUNT as usize).expect("all are charged");
+        .process("bank", move |it| {
+            charge(it, kept.clone(), if is_durable { done.clone() } else { Table::default() })
+        });
+    world
+        .run_until(|| next.get() == COUNT && charged.borrow().len() == COUNT as usize)
+        .expect("all are charged");
     charged.borrow().values().copied().max().expect("something was charged")
 }
 
 #[test]
 #[ignore = "slow unless optimized; a test in nested.rs runs it that way"]
 fn an_outbox_sends_twice_and_only_who_remembers_charges_once() {
-    let twice = (1..21).find(|seed| charges(*seed, false) > 1).expect("a crash between charging and committing is nothing rare");
+    let twice = (1..21)
+        .find(|seed| charges(*seed, false) > 1)
+        .expect("a crash between charging and committing is nothing rare");
     for seed in seeds(0..3).chain([twice]).collect::<BTreeSet<_>>() {
         assert_eq!(charges(seed, true), 1);
     }
@@ -174,7 +209,10 @@ fn a_world_is_the_same_for_the_same_seed_and_calm_if_it_is_to_be() {
         let next = Rc::new(Cell::new(0));
         let sent = next.clone();
         let world = World::new(seed).nodes(1).without_faults().topic("calm", 1);
-        world.process("only", move |it| publish(it, "calm", sent.clone())).run_until(|| next.get() == COUNT).unwrap()
+        world
+            .process("only", move |it| publish(it, "calm", sent.clone()))
+            .run_until(|| next.get() == COUNT)
+            .unwrap()
     };
     let (one, two) = (run(1), run(2));
     assert_eq!((one.faults, two.faults), (0, 0));
@@ -190,15 +228,25 @@ fn a_fault_that_a_test_places_strikes_then() {
         let (sent, by) = (sent.clone(), by.clone());
         async move {
             it.sleep(Duration::from_secs(6)).await;
-            it.producer().send("late", None, "hello").await.expect("it is sent again until the node is back");
+            it.producer()
+                .send("late", None, "hello")
+                .await
+                .expect("it is sent again until the node is back");
             by.set(it.elapsed());
             sent.set(1);
         }
     };
-    let world = World::new(1).nodes(1).without_faults().inject(Duration::from_secs(5), Fault::Pause(4_000_000_000));
+    let world = World::new(1)
+        .nodes(1)
+        .without_faults()
+        .inject(Duration::from_secs(5), Fault::Pause(4_000_000_000));
     let ended = world.topic("late", 1).process("only", late).run_until(|| next.get() == 1).unwrap();
     assert_eq!(ended.faults, 1);
-    assert!(sent_by.get() >= Duration::from_secs(9), "acknowledged at {:?} by a node that was paused", sent_by.get());
+    assert!(
+        sent_by.get() >= Duration::from_secs(9),
+        "acknowledged at {:?} by a node that was paused",
+        sent_by.get()
+    );
 }
 
 /// Consume, transform, produce: the invoices and the consumer's offsets are committed together.
@@ -212,7 +260,13 @@ async fn invoice(it: Process, is_atomic: bool) {
         consumer.subscribe(&["orders"]);
         while let Ok(orders) = consumer.poll().await {
             let Some(offsets) = consumer.offsets() else { break };
-            orders.iter().for_each(|order| producer.send("invoices", None, &format!("{} {}", order.part.partition, order.record.offset)));
+            orders.iter().for_each(|order| {
+                producer.send(
+                    "invoices",
+                    None,
+                    &format!("{} {}", order.part.partition, order.record.offset),
+                )
+            });
             if producer.commit(is_atomic.then_some(offsets)).await.is_err() {
                 break;
             }
@@ -248,14 +302,22 @@ fn invoices(seed: u64, is_atomic: bool) -> usize {
         .process("invoicing", move |it| invoice(it, is_atomic))
         .process("audit", move |it| audit(it, kept.clone()));
     let ended = world.run_until(|| next.get() == COUNT && seen.borrow().len() >= COUNT as usize);
-    assert!(ended.is_ok(), "seed {seed}: {} of {} orders are invoiced: {:?}", seen.borrow().len(), next.get(), ended.err());
+    assert!(
+        ended.is_ok(),
+        "seed {seed}: {} of {} orders are invoiced: {:?}",
+        seen.borrow().len(),
+        next.get(),
+        ended.err()
+    );
     seen.borrow().values().map(BTreeSet::len).max().expect("something was invoiced")
 }
 
 #[test]
 #[ignore = "slow unless optimized; a test in nested.rs runs it that way"]
 fn output_is_exactly_once_only_if_the_offsets_are_in_its_transaction() {
-    let twice = (1..21).find(|seed| invoices(*seed, false) > 1).expect("some process crashes between the two commits");
+    let twice = (1..21)
+        .find(|seed| invoices(*seed, false) > 1)
+        .expect("some process crashes between the two commits");
     for seed in seeds(0..2).chain([twice]).collect::<BTreeSet<_>>() {
         assert_eq!(invoices(seed, true), 1);
     }

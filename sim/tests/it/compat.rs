@@ -15,8 +15,14 @@ const TAPES: [&str; 3] = [
 
 #[test]
 fn released_flags_are_accepted() {
-    flags::assert_accepted(env!("CARGO_BIN_EXE_klamm-sim"), include_str!("../../../.ci/compat/0.1.0/flags-klamm-sim.txt"));
-    flags::assert_accepted(env!("CARGO_BIN_EXE_klamm-sim"), include_str!("../../../.ci/compat/ad398ea/flags-klamm-sim.txt"));
+    flags::assert_accepted(
+        env!("CARGO_BIN_EXE_klamm-sim"),
+        include_str!("../../../.ci/compat/0.1.0/flags-klamm-sim.txt"),
+    );
+    flags::assert_accepted(
+        env!("CARGO_BIN_EXE_klamm-sim"),
+        include_str!("../../../.ci/compat/ad398ea/flags-klamm-sim.txt"),
+    );
 }
 
 #[test]

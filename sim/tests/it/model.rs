@@ -1,4 +1,5 @@
-//! Small worlds explored to the end, as far as a test has time for; `cargo sim explore` goes further.
+//! Small worlds explored to the end, as far as a test has time for; `cargo sim explore` goes
+//! further.
 
 use klamm_explore::explore::{Count, End, Limits, Model, explore};
 use klamm_explore::partition::{self, PartitionModel};
@@ -11,7 +12,9 @@ fn election() -> QuorumModel {
 }
 
 fn replication() -> PartitionModel {
-    PartitionModel { bounds: partition::Bounds { writes: 2, shrinks: 0, ..partition::Bounds::USUAL } }
+    PartitionModel {
+        bounds: partition::Bounds { writes: 2, shrinks: 0, ..partition::Bounds::USUAL },
+    }
 }
 
 fn whole(model: &impl Model) -> Count {
@@ -20,7 +23,8 @@ fn whole(model: &impl Model) -> Count {
     count
 }
 
-/// A world in which nothing can happen proves nothing: there are many states, and they lead from the start to a leader with a committed record.
+/// A world in which nothing can happen proves nothing: there are many states, and they lead from
+/// the start to a leader with a committed record.
 #[test]
 fn no_way_through_a_first_election_leads_to_harm() {
     let count = whole(&election());
@@ -47,7 +51,8 @@ mod mutants {
 
     #[test]
     fn a_missing_guard_of_the_quorum_is_found_by_the_shortest_way() {
-        let model = QuorumModel { bounds: quorum::Bounds { timers: 2, crashes: 1, ..election().bounds } };
+        let model =
+            QuorumModel { bounds: quorum::Bounds { timers: 2, crashes: 1, ..election().bounds } };
         assert_eq!(depth(&model, Mutation::SameEpochLeader), Some(13));
     }
 

@@ -1,5 +1,5 @@
-//! What `cargo sim` runs: built by a nested cargo, exactly as `cargo sim` does it and in the same folder, then run for a few seeds of the tier that needs
-//! `--cfg madsim`, and for the kept tapes.
+//! What `cargo sim` runs: built by a nested cargo, exactly as `cargo sim` does it and in the same
+//! folder, then run for a few seeds of the tier that needs `--cfg madsim`, and for the kept tapes.
 
 use klamm_sim::plan::current::Plan;
 use klamm_sim::report::outcome::rule_of;
@@ -18,16 +18,23 @@ fn root() -> &'static Path {
 
 /// The words of `cargo sim`, out of the file that defines it.
 fn alias() -> Vec<String> {
-    let config = std::fs::read_to_string(root().join(".cargo/config.toml")).expect("the workspace has aliases");
-    let line = config.lines().find(|line| line.starts_with("sim = ")).expect("`cargo sim` is an alias");
+    let config = std::fs::read_to_string(root().join(".cargo/config.toml"))
+        .expect("the workspace has aliases");
+    let line =
+        config.lines().find(|line| line.starts_with("sim = ")).expect("`cargo sim` is an alias");
     line.split('"').skip(1).step_by(2).map(str::to_owned).collect()
 }
 
 /// Builds the simulator, showing how it goes, and says where it is.
 pub(crate) fn build() -> PathBuf {
     let alias = alias();
-    let after = |word: &str| alias.iter().skip_while(|w| *w != word).nth(1).expect("the alias says so").clone();
-    eprintln!("building the simulator in {}; the first time takes some minutes", after("--target-dir"));
+    let after = |word: &str| {
+        alias.iter().skip_while(|w| *w != word).nth(1).expect("the alias says so").clone()
+    };
+    eprintln!(
+        "building the simulator in {}; the first time takes some minutes",
+        after("--target-dir")
+    );
     let status = cargo("build").args(["--bin", "klamm-sim"]).status().expect("cargo starts");
     assert!(status.success(), "the simulator does not build");
     root().join(after("--target-dir")).join(after("--profile")).join(after("--bin"))
@@ -37,12 +44,19 @@ pub(crate) fn build() -> PathBuf {
 fn cargo(command: &str) -> Command {
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     // Whatever flags the outer build has, they would take the place of the alias's.
-    for variable in ["RUSTFLAGS", "CARGO_ENCODED_RUSTFLAGS", "CARGO_BUILD_RUSTFLAGS", "CARGO_BUILD_TARGET"] {
+    for variable in
+        ["RUSTFLAGS", "CARGO_ENCODED_RUSTFLAGS", "CARGO_BUILD_RUSTFLAGS", "CARGO_BUILD_TARGET"]
+    {
         cargo.env_remove(variable);
     }
-    // Build scripts watch these. If they differed from a shell's, this build and `cargo sim` would each redo the other's work.
+    // Build scripts watch these. If they differed from a shell's, this build and `cargo sim` would
+    // each redo the other's work.
     for (name, _) in std::env::vars_os() {
-        if name.to_str().is_some_and(|name| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_") || name == "OUT_DIR") {
+        if name.to_str().is_some_and(|name| {
+            name.starts_with("CARGO_PKG_")
+                || name.starts_with("CARGO_MANIFEST_")
+                || name == "OUT_DIR"
+        }) {
             cargo.env_remove(name);
         }
     }
@@ -57,34 +71,53 @@ fn cargo(command: &str) -> Command {
 /// Runs the simulator; its output, and whether it ended well.
 pub(crate) fn sim(binary: &Path, words: &[&str]) -> (String, bool) {
     let output = Command::new(binary).args(words).output().expect("it was built");
-    let text = format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let text = format!(
+        "{}{}",
+        String::from_utf8_lossy(&output.stdout),
+        String::from_utf8_lossy(&output.stderr)
+    );
     (text, output.status.success())
 }
 
 /// The last line without the wall time, which alone may differ.
 fn line(output: &str) -> &str {
-    let line = output.lines().rfind(|line| line.starts_with("seed ")).unwrap_or_else(|| panic!("no line of a run in:\n{output}"));
+    let line = output
+        .lines()
+        .rfind(|line| line.starts_with("seed "))
+        .unwrap_or_else(|| panic!("no line of a run in:\n{output}"));
     line.split_once(" wall ").expect("it ends with the wall time").0
 }
 
 /// Runs a seed in two processes; the line on which they agree.
 fn twice(binary: &Path, seed: &str) -> String {
-    let [one, other] = [(); 2].map(|()| sim(binary, &["run", "--tier", "madsim", "--nodes", "1", "--seed", seed]).0);
+    let [one, other] = [(); 2]
+        .map(|()| sim(binary, &["run", "--tier", "madsim", "--nodes", "1", "--seed", seed]).0);
     assert_eq!(line(&one), line(&other), "seed {seed}");
     line(&one).split_once(" trace ").expect("it has a trace").1.to_owned()
 }
 
 #[test]
 fn all_ignored_tests_pass_in_the_optimized_build() {
-    let output = cargo("test").args(["--test", "it", "--", "--ignored"]).output().expect("cargo starts");
-    let text = format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    assert!(output.status.success() && text.contains("test result: ok.") && !text.contains(" 0 passed"), "{text}");
+    let output =
+        cargo("test").args(["--test", "it", "--", "--ignored"]).output().expect("cargo starts");
+    let text = format!(
+        "{}{}",
+        String::from_utf8_lossy(&output.stdout),
+        String::from_utf8_lossy(&output.stderr)
+    );
+    assert!(
+        output.status.success() && text.contains("test result: ok.") && !text.contains(" 0 passed"),
+        "{text}"
+    );
 }
 
 #[test]
 fn whole_nodes_are_clean_and_the_same_in_another_process() {
     let binary = build();
-    let (output, clean) = sim(&binary, &["sweep", "--tier", "madsim", "--nodes", "1", "--seeds", &format!("0..{SEEDS}"), "--all"]);
+    let (output, clean) = sim(
+        &binary,
+        &["sweep", "--tier", "madsim", "--nodes", "1", "--seeds", &format!("0..{SEEDS}"), "--all"],
+    );
     assert!(clean, "{output}");
     assert_ne!(twice(&binary, "0"), twice(&binary, "1"), "different seeds give different runs");
 }
@@ -98,38 +131,60 @@ fn a_flipped_bit_in_any_file_or_batch_field_loses_no_record_and_exposes_no_abort
 #[test]
 fn shards_merge_into_the_report_of_the_whole_sweep() {
     let binary = build();
-    let files = [0, 1].map(|shard| std::env::temp_dir().join(format!("klamm-shard-{}-{shard}.json", std::process::id())));
+    let files = [0, 1].map(|shard| {
+        std::env::temp_dir().join(format!("klamm-shard-{}-{shard}.json", std::process::id()))
+    });
     let [one, other] = [0, 1].map(|shard| files[shard].to_str().expect("a path of ours"));
-    let sweep = |more: &[&str]| sim(&binary, &[&["sweep", "--nodes", "1", "--traffic", "light", "--seeds", "1..4"], more].concat());
-    let counts = |(output, _): (String, bool)| output.split_once(" in seeds of full size").expect("a summary").0.to_owned();
+    let sweep = |more: &[&str]| {
+        sim(
+            &binary,
+            &[&["sweep", "--nodes", "1", "--traffic", "light", "--seeds", "1..4"], more].concat(),
+        )
+    };
+    let counts = |(output, _): (String, bool)| {
+        output.split_once(" in seeds of full size").expect("a summary").0.to_owned()
+    };
     sweep(&["--shard", "0/2", "--resume", one]);
     sweep(&["--shard", "1/2", "--resume", other]);
     assert!(counts(sim(&binary, &["merge", one, other])).ends_with(&counts(sweep(&[]))));
-    for (words, message) in [(&["merge", one][..], "were interrupted: 1/2"), (&["merge", one, one], "seed 2 is also in an earlier file")] {
+    for (words, message) in [
+        (&["merge", one][..], "were interrupted: 1/2"),
+        (&["merge", one, one], "seed 2 is also in an earlier file"),
+    ] {
         let (output, is_complete) = sim(&binary, words);
         assert!(!is_complete && output.contains(message), "{output}");
     }
     std::fs::remove_file(other).expect("it was written");
-    assert!(sweep(&["--shard", "1/2", "--resume", other, "--minutes", "0"]).0.contains("swept 0 seeds"));
+    assert!(
+        sweep(&["--shard", "1/2", "--resume", other, "--minutes", "0"]).0.contains("swept 0 seeds")
+    );
     assert!(!sim(&binary, &["merge", one, other]).1, "an empty shard is not complete");
     files.iter().for_each(|file| std::fs::remove_file(file).expect("it was written"));
 }
 
 #[test]
 fn a_bad_tape_or_option_is_an_error_and_not_a_violation() {
-    let (binary, file) = (build(), std::env::temp_dir().join(format!("klamm-bad-tape-{}.json", std::process::id())));
+    let (binary, file) =
+        (build(), std::env::temp_dir().join(format!("klamm-bad-tape-{}.json", std::process::id())));
     let mut tape = Tape::of(Plan::plain(0, 3), None);
     tape.plan.replication = 7;
     std::fs::write(&file, format!("\u{feff}{}", tape.encode())).expect("a temporary file");
     let cases = [
-        (&["replay", file.to_str().expect("a path of ours")][..], "invalid plan: `replication` is 7, expected 1 to 3"),
+        (
+            &["replay", file.to_str().expect("a path of ours")][..],
+            "invalid plan: `replication` is 7, expected 1 to 3",
+        ),
         (&["sweep", "--shard", "2/2"], "I from 0 to N-1"),
         (&["run", "--seed", "0", "--nodes", "1001"], "0..=1000"),
         (&["run", "--seed", "0", "--look-at", "NaN"], "expected a number"),
     ];
     for (words, message) in cases {
         let output = Command::new(&binary).args(words).output().expect("it was built");
-        assert!(output.status.code() == Some(2) && String::from_utf8_lossy(&output.stderr).contains(message), "{words:?}: {output:?}");
+        assert!(
+            output.status.code() == Some(2)
+                && String::from_utf8_lossy(&output.stderr).contains(message),
+            "{words:?}: {output:?}"
+        );
     }
     std::fs::remove_file(&file).expect("it was written");
 }
@@ -137,14 +192,24 @@ fn a_bad_tape_or_option_is_an_error_and_not_a_violation() {
 #[test]
 fn a_cluster_with_racks_survives_the_loss_of_one_and_of_its_controller() {
     let (output, clean) = sim(&build(), &["large", "--brokers", "24", "--topics", "600"]);
-    assert!(clean && output.contains("a rack of 6 brokers lost power") && output.contains("the rack is back in all ISRs"), "{output}");
+    assert!(
+        clean
+            && output.contains("a rack of 6 brokers lost power")
+            && output.contains("the rack is back in all ISRs"),
+        "{output}"
+    );
 }
 
 #[test]
 fn a_sweep_goes_on_where_it_was_and_only_as_what_it_was() {
-    let (binary, file) = (build(), std::env::temp_dir().join(format!("klamm-sweep-{}.json", std::process::id())));
-    let sweep = |seeds, more: &[&str]| sim(&binary, &[&["sweep", "--traffic", "light", "--seeds", seeds], more].concat());
-    let counts = |(output, _): (String, bool)| output.split_once(" in seeds of full size").expect("a summary").0.to_owned();
+    let (binary, file) =
+        (build(), std::env::temp_dir().join(format!("klamm-sweep-{}.json", std::process::id())));
+    let sweep = |seeds, more: &[&str]| {
+        sim(&binary, &[&["sweep", "--traffic", "light", "--seeds", seeds], more].concat())
+    };
+    let counts = |(output, _): (String, bool)| {
+        output.split_once(" in seeds of full size").expect("a summary").0.to_owned()
+    };
     let resume = ["--resume", file.to_str().expect("a path of ours")];
     sweep("0..2", &resume);
     assert_eq!(counts(sweep("1..4", &resume)), counts(sweep("0..4", &[])), "each seed counts once");
@@ -156,22 +221,39 @@ fn a_sweep_goes_on_where_it_was_and_only_as_what_it_was() {
 #[test]
 fn both_tiers_find_a_bug_that_clients_see() {
     for tier in ["mesh", "madsim"] {
-        let (output, clean) = sim(&build(), &["sweep", "--tier", tier, "--nodes", "1", "--seeds", "0..10", "--mutant", "window-one"]);
+        let (output, clean) = sim(
+            &build(),
+            &[
+                "sweep",
+                "--tier",
+                tier,
+                "--nodes",
+                "1",
+                "--seeds",
+                "0..10",
+                "--mutant",
+                "window-one",
+            ],
+        );
         assert!(!clean && output.contains("idempotent producer: "), "{tier}:\n{output}");
     }
 }
 
 #[test]
 fn another_process_that_says_something_else_is_found_out() {
-    let (output, is_same) = sim(&build(), &["meta", "--nodes", "1", "--seeds", "0..1", "--against", "echo"]);
+    let (output, is_same) =
+        sim(&build(), &["meta", "--nodes", "1", "--seeds", "0..1", "--against", "echo"]);
     assert!(!is_same && output.contains("another process printed"), "{output}");
 }
 
-/// A tape is kept for a bug that was found once: it must be clean now, and show the bug still where a mutant puts it back.
+/// A tape is kept for a bug that was found once: it must be clean now, and show the bug still where
+/// a mutant puts it back.
 #[test]
 fn kept_tapes_show_their_bugs_and_nothing_else() {
     let binary = build();
-    let files = std::fs::read_dir(root().join("sim/tests/tapes")).expect("tapes are kept").map(|file| file.expect("readable").path());
+    let files = std::fs::read_dir(root().join("sim/tests/tapes"))
+        .expect("tapes are kept")
+        .map(|file| file.expect("readable").path());
     let mut files: Vec<PathBuf> = files.collect();
     files.sort();
     assert!(!files.is_empty());
@@ -182,7 +264,8 @@ fn kept_tapes_show_their_bugs_and_nothing_else() {
         let tape = Tape::decode(&std::fs::read_to_string(file).expect("readable")).expect("a tape");
         if tape.mutant.is_some() {
             let (output, _) = sim(&binary, &["replay", file]);
-            let broken = output.lines().find_map(|line| line.strip_prefix("violation: ")).map(rule_of);
+            let broken =
+                output.lines().find_map(|line| line.strip_prefix("violation: ")).map(rule_of);
             assert_eq!(broken, tape.breaks, "{file}:\n{output}");
         }
     }
@@ -190,19 +273,42 @@ fn kept_tapes_show_their_bugs_and_nothing_else() {
 
 #[test]
 fn what_is_left_of_a_recorded_tape_breaks_the_same_rule() {
-    let (binary, file) = (build(), std::env::temp_dir().join(format!("klamm-shrink-{}.json", std::process::id())));
+    let (binary, file) =
+        (build(), std::env::temp_dir().join(format!("klamm-shrink-{}.json", std::process::id())));
     let name = file.to_str().expect("a path of ours");
-    let read = || Tape::decode(&std::fs::read_to_string(&file).expect("it was written")).expect("a tape");
-    let record =
-        |seed: u64| sim(&binary, &["run", "--nodes", "1", "--seed", &seed.to_string(), "--mutant", "torn-tail-kept", "--tape", name]);
+    let read =
+        || Tape::decode(&std::fs::read_to_string(&file).expect("it was written")).expect("a tape");
+    let record = |seed: u64| {
+        sim(
+            &binary,
+            &[
+                "run",
+                "--nodes",
+                "1",
+                "--seed",
+                &seed.to_string(),
+                "--mutant",
+                "torn-tail-kept",
+                "--tape",
+                name,
+            ],
+        )
+    };
     assert!((0..50).any(|seed| !record(seed).1), "no seed shows the mutant");
     let whole = read();
     let (output, is_done) = sim(&binary, &["shrink", name, "--out", name, "--tries", "120"]);
     assert!(is_done, "{output}");
     let small = read();
-    assert!(small.plan.faults.len() < whole.plan.faults.len() && small.plan.load < whole.plan.load, "{output}");
+    assert!(
+        small.plan.faults.len() < whole.plan.faults.len() && small.plan.load < whole.plan.load,
+        "{output}"
+    );
     let (output, _) = sim(&binary, &["replay", name]);
-    assert_eq!(output.lines().find_map(|line| line.strip_prefix("violation: ")).map(rule_of), whole.breaks, "{output}");
+    assert_eq!(
+        output.lines().find_map(|line| line.strip_prefix("violation: ")).map(rule_of),
+        whole.breaks,
+        "{output}"
+    );
     assert!(sim(&binary, &["replay", "--clean", name]).1, "without the bug it is clean");
     std::fs::remove_file(&file).expect("it was written");
 }
@@ -218,7 +324,10 @@ fn a_missing_guard_is_shown_in_a_report() {
     let (mut verdicts, mut texts) = (vec![line(&plain).to_owned()], Vec::new());
     for name in ["report.html", "report.txt"] {
         let path = folder.join(name);
-        let (output, clean) = sim(&binary, &[&words[..], &["--report", path.to_str().expect("a path of ours")]].concat());
+        let (output, clean) = sim(
+            &binary,
+            &[&words[..], &["--report", path.to_str().expect("a path of ours")]].concat(),
+        );
         assert!(!clean, "{output}");
         verdicts.push(line(&output).to_owned());
         texts.push(std::fs::read_to_string(&path).expect("a report"));
@@ -226,19 +335,35 @@ fn a_missing_guard_is_shown_in_a_report() {
     std::fs::remove_dir_all(&folder).expect("it was made above");
     verdicts.dedup();
     assert_eq!(verdicts.len(), 1, "with a report the run is the same: {verdicts:?}");
-    let violation = plain.lines().find_map(|line| line.strip_prefix("violation: ")).expect("one was found");
+    let violation =
+        plain.lines().find_map(|line| line.strip_prefix("violation: ")).expect("one was found");
     let replay = "cargo sim run --seed 2 --tier mesh --nodes 3 --mutant ack-before-hw";
     for text in texts {
         // Quotes stand otherwise in JSON.
         let first = violation.split('"').next().expect("it has words");
-        assert!(text.contains(first) && text.contains(replay), "the report tells what was found, and how to see it again");
+        assert!(
+            text.contains(first) && text.contains(replay),
+            "the report tells what was found, and how to see it again"
+        );
     }
 }
 
 #[test]
 fn clusters_of_whole_nodes_are_clean_and_the_same_in_another_process() {
     let binary = build();
-    let (output, clean) = sim(&binary, &["sweep", "--tier", "madsim", "--nodes", "3", "--seeds", &format!("0..{CLUSTER_SEEDS}"), "--all"]);
+    let (output, clean) = sim(
+        &binary,
+        &[
+            "sweep",
+            "--tier",
+            "madsim",
+            "--nodes",
+            "3",
+            "--seeds",
+            &format!("0..{CLUSTER_SEEDS}"),
+            "--all",
+        ],
+    );
     assert!(clean, "{output}");
     let (output, is_same) = sim(&binary, &["meta", "--seeds", "7..8"]);
     assert!(is_same, "{output}");

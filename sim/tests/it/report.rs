@@ -1,4 +1,5 @@
-//! The report of a run: it changes nothing of the run, and holds what was found and how to run it again. How it looks, `.ci/browser` sees.
+//! The report of a run: it changes nothing of the run, and holds what was found and how to run it
+//! again. How it looks, `.ci/browser` sees.
 
 use crate::nested;
 use klamm_sim::plan::current::Plan;
@@ -9,7 +10,8 @@ use klamm_sim::world::chance::Chance;
 use serde_json::Value;
 
 /// Where a cluster's partition is concerned that every run has.
-const FOUND: &str = "invariant: node 2: t0-0: the high watermark goes back from 7 to 3 </script><b>";
+const FOUND: &str =
+    "invariant: node 2: t0-0: the high watermark goes back from 7 to 3 </script><b>";
 
 fn told(outcome: &Outcome, violations: Vec<String>) -> Told {
     Told {
@@ -25,7 +27,8 @@ fn told(outcome: &Outcome, violations: Vec<String>) -> Told {
     }
 }
 
-/// Records a seed on three nodes, in a thread of its own as every run needs, and reports it as if it had these violations.
+/// Records a seed on three nodes, in a thread of its own as every run needs, and reports it as if
+/// it had these violations.
 fn recorded(seed: u64, violations: &[&str]) -> (Outcome, Sheet) {
     let violations = violations.iter().map(|&violation| violation.to_owned()).collect();
     let recorded = std::thread::spawn(move || {
@@ -39,7 +42,9 @@ fn recorded(seed: u64, violations: &[&str]) -> (Outcome, Sheet) {
 
 /// The data of a page, out of the one element that holds it.
 fn data(page: &str) -> Value {
-    let (_, data) = page.split_once("<script type=\"application/json\" id=\"data\">").expect("a page holds data");
+    let (_, data) = page
+        .split_once("<script type=\"application/json\" id=\"data\">")
+        .expect("a page holds data");
     let (data, _) = data.split_once("</script>").expect("the element ends");
     serde_json::from_str(data).expect("the data are JSON")
 }
@@ -58,8 +63,15 @@ fn a_report_changes_nothing_and_shows_what_was_found() {
 
     let page = report::page(&sheet);
     assert!(page.starts_with("<!doctype html>") && page.trim_end().ends_with("</html>"));
-    assert_eq!((page.matches("<script").count(), page.matches("</script>").count()), (2, 2), "no text of a run ends an element");
-    assert!(!page.contains("http:") && !page.contains("https:") && !page.contains("src="), "nothing comes from outside");
+    assert_eq!(
+        (page.matches("<script").count(), page.matches("</script>").count()),
+        (2, 2),
+        "no text of a run ends an element"
+    );
+    assert!(
+        !page.contains("http:") && !page.contains("https:") && !page.contains("src="),
+        "nothing comes from outside"
+    );
     assert!(page.len() < 8_000_000, "{} bytes", page.len());
 
     let data = data(&page);
@@ -74,16 +86,34 @@ fn a_report_changes_nothing_and_shows_what_was_found() {
     }
     let partition = &data["partitions"][concerned];
     assert!(!partition["decided"].as_array().expect("a list").is_empty(), "its leaders are known");
-    assert!(partition["replicas"].as_object().expect("by node").values().any(|points| points.as_array().is_some_and(|all| all.len() > 2)));
-    let names: Vec<&str> =
-        data["partitions"].as_array().expect("a list").iter().filter_map(|partition| partition["name"].as_str()).collect();
+    assert!(
+        partition["replicas"]
+            .as_object()
+            .expect("by node")
+            .values()
+            .any(|points| points.as_array().is_some_and(|all| all.len() > 2))
+    );
+    let names: Vec<&str> = data["partitions"]
+        .as_array()
+        .expect("a list")
+        .iter()
+        .filter_map(|partition| partition["name"].as_str())
+        .collect();
     assert!(names.contains(&"__cluster_metadata-0"), "{names:?}");
-    let came = data["messages"].as_array().expect("a list").iter().filter(|message| message[1].as_i64() > message[0].as_i64()).count();
+    let came = data["messages"]
+        .as_array()
+        .expect("a list")
+        .iter()
+        .filter(|message| message[1].as_i64() > message[0].as_i64())
+        .count();
     assert!(came > 100, "{came} messages were taken in after they were sent");
 
     let text = report::text(&sheet);
     let of_violation = format!("violation: {FOUND}");
-    assert!(text.contains(&of_violation) && text.contains("replay: cargo sim run --seed 1 --nodes 3   (commit 0123456789ab)"));
+    assert!(
+        text.contains(&of_violation)
+            && text.contains("replay: cargo sim run --seed 1 --nodes 3   (commit 0123456789ab)")
+    );
     assert!(text.contains("affected partition: t0-0") && text.lines().count() > 50);
 }
 
@@ -92,10 +122,12 @@ fn a_report_changes_nothing_and_shows_what_was_found() {
 fn where_something_takes_too_long_the_story_tells_who_stood_and_who_won() {
     let (_, sheet) = recorded(2, &["liveness: __cluster_metadata-0 is not served"]);
     let data = data(&report::page(&sheet));
-    let of_quorum = data["story"].as_array().expect("a list").iter().filter(|line| line[2] == "quorum");
+    let of_quorum =
+        data["story"].as_array().expect("a list").iter().filter(|line| line[2] == "quorum");
     let told: Vec<&str> = of_quorum.filter_map(|line| line[3].as_str()).collect();
     assert!(
-        told.iter().any(|text| text.contains("to vote for")) && told.iter().any(|text| text.contains("is the leader in epoch")),
+        told.iter().any(|text| text.contains("to vote for"))
+            && told.iter().any(|text| text.contains("is the leader in epoch")),
         "{told:?}"
     );
 }

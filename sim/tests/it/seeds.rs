@@ -1,4 +1,5 @@
-//! A bounded number of seeds on the mesh, in this process: the first of a sweep. Clean, of full size, and the same as in the optimised simulator.
+//! A bounded number of seeds on the mesh, in this process: the first of a sweep. Clean, of full
+//! size, and the same as in the optimised simulator.
 
 use crate::nested;
 use klamm_sim::plan::current::Plan;
@@ -12,7 +13,9 @@ const CLUSTER_SEEDS: u64 = 2;
 
 /// Runs a seed in a thread of its own, as every run wants it.
 fn run_seed(seed: u64, nodes: u32) -> Outcome {
-    std::thread::spawn(move || Plan::general(seed).on(nodes).run()).join().unwrap_or_else(|_| panic!("seed {seed} panicked"))
+    std::thread::spawn(move || Plan::general(seed).on(nodes).run())
+        .join()
+        .unwrap_or_else(|_| panic!("seed {seed} panicked"))
 }
 
 /// Runs all of `seeds`, as many at once as there are cores, and gives the outcomes in their order.
@@ -29,7 +32,11 @@ fn run_all(seeds: Vec<u64>, nodes: u32) -> Vec<Outcome> {
                 })
             })
             .collect();
-        outcomes.extend(running.into_iter().map(|run| run.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))));
+        outcomes.extend(
+            running
+                .into_iter()
+                .map(|run| run.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))),
+        );
     }
     outcomes
 }
@@ -47,18 +54,33 @@ fn clusters_of_three_are_clean() {
 fn judge(outcomes: &[Outcome], nodes: u32) {
     for outcome in outcomes {
         let seed = outcome.seed;
-        assert!(outcome.is_clean(), "seed {seed}: {:#?}\nreplay: cargo sim run --seed {seed} --nodes {nodes}", outcome.violations);
+        assert!(
+            outcome.is_clean(),
+            "seed {seed}: {:#?}\nreplay: cargo sim run --seed {seed} --nodes {nodes}",
+            outcome.violations
+        );
     }
     let traces: BTreeSet<u64> = outcomes.iter().map(|outcome| outcome.trace).collect();
     assert_eq!(traces.len(), outcomes.len(), "different seeds give different runs");
     // In another process, built by other rules.
     let binary = nested::build();
     for outcome in outcomes {
-        let (output, _) = nested::sim(&binary, &["run", "--nodes", &nodes.to_string(), "--seed", &outcome.seed.to_string()]);
+        let (output, _) = nested::sim(
+            &binary,
+            &["run", "--nodes", &nodes.to_string(), "--seed", &outcome.seed.to_string()],
+        );
         let same = format!("trace {:016x} events {} ", outcome.trace, outcome.events);
-        assert!(output.contains(&same), "seed {} on {nodes}: {same} here, and there\n{output}", outcome.seed);
+        assert!(
+            output.contains(&same),
+            "seed {} on {nodes}: {same} here, and there\n{output}",
+            outcome.seed
+        );
     }
     // A seed that nothing happened in proves nothing; a few may be small.
-    let small: Vec<u64> = outcomes.iter().filter(|outcome| !outcome.is_full_size()).map(|outcome| outcome.seed).collect();
+    let small: Vec<u64> = outcomes
+        .iter()
+        .filter(|outcome| !outcome.is_full_size())
+        .map(|outcome| outcome.seed)
+        .collect();
     assert!(small.len() * 4 < outcomes.len(), "too many seeds below full size: {small:?}");
 }

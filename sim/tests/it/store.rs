@@ -1,4 +1,5 @@
-//! The store on the faulty disk: its contract, and random operations with crashes against a model of what must survive.
+//! The store on the faulty disk: its contract, and random operations with crashes against a model
+//! of what must survive.
 
 mod clean;
 mod corruption;
@@ -33,7 +34,8 @@ const JOURNALS: [u64; 3] = [0, 8 << 10, 1 << 20];
 
 #[test]
 fn the_contract_holds_on_the_faulty_disk() {
-    // Its cases are no tests of their own, and are built without the feature `sim` too: so this one vouches for them.
+    // Its cases are no tests of their own, and are built without the feature `sim` too: so this one
+    // vouches for them.
     passes!("recovery found damage below the recovery point");
     passes!("a log ended below its recovery point");
     passes!("a producer snapshot was no good");
@@ -43,7 +45,12 @@ fn the_contract_holds_on_the_faulty_disk() {
     for seed in 0..8 {
         let slow = Slow::new(seed);
         slow.block_on(contract::suite(|name| {
-            Disk::new(Chance::of_seed(klamm_protocol::rng::stream(seed, name).random()), 1, 0, slow.pace())
+            Disk::new(
+                Chance::of_seed(klamm_protocol::rng::stream(seed, name).random()),
+                1,
+                0,
+                slow.pace(),
+            )
         }));
     }
 }
@@ -53,26 +60,47 @@ fn the_contract_holds_on_the_faulty_disk() {
 fn what_was_acknowledged_survives_crashes() {
     let mut total = crash::Seen::default();
     // `KLAMM_STORE_SEEDS=5000` runs more of them.
-    let seeds = std::env::var("KLAMM_STORE_SEEDS").map_or(100, |seeds| seeds.parse().expect("a number of seeds"));
-    for (seed, journal) in (0..seeds).flat_map(|seed| [(seed, 0), (seed, JOURNALS[1 + seed as usize % 2])]) {
-        total.add(&crash::run(seed, journal).unwrap_or_else(|why| panic!("seed {seed}, journal of {journal} bytes: {why}")));
+    let seeds = std::env::var("KLAMM_STORE_SEEDS")
+        .map_or(100, |seeds| seeds.parse().expect("a number of seeds"));
+    for (seed, journal) in
+        (0..seeds).flat_map(|seed| [(seed, 0), (seed, JOURNALS[1 + seed as usize % 2])])
+    {
+        total.add(
+            &crash::run(seed, journal)
+                .unwrap_or_else(|why| panic!("seed {seed}, journal of {journal} bytes: {why}")),
+        );
     }
     // A test that never tears, loses or cuts anything proves nothing.
     assert!(total.crashes > 200, "{total:?}");
-    assert!(total.lost_writes > 100 && total.torn_writes > 30 && total.lost_names > 30, "{total:?}");
-    assert!(total.truncations > 50 && total.rolls > 100 && total.synced_records > 2000, "{total:?}");
+    assert!(
+        total.lost_writes > 100 && total.torn_writes > 30 && total.lost_names > 30,
+        "{total:?}"
+    );
+    assert!(
+        total.truncations > 50 && total.rolls > 100 && total.synced_records > 2000,
+        "{total:?}"
+    );
 }
 
 #[test]
 #[ignore = "slow unless optimized; a test in nested.rs runs it that way"]
 fn cleaning_keeps_the_newest_of_each_key_whatever_crashes() {
     let mut total = clean::Seen::default();
-    let seeds = std::env::var("KLAMM_STORE_SEEDS").map_or(60, |seeds| seeds.parse().expect("a number of seeds"));
-    for (seed, journal) in (0..seeds).flat_map(|seed| [(seed, 0), (seed, JOURNALS[1 + seed as usize % 2])]) {
-        total.add(&clean::run(seed, journal).unwrap_or_else(|why| panic!("seed {seed}, journal of {journal} bytes: {why}")));
+    let seeds = std::env::var("KLAMM_STORE_SEEDS")
+        .map_or(60, |seeds| seeds.parse().expect("a number of seeds"));
+    for (seed, journal) in
+        (0..seeds).flat_map(|seed| [(seed, 0), (seed, JOURNALS[1 + seed as usize % 2])])
+    {
+        total.add(
+            &clean::run(seed, journal)
+                .unwrap_or_else(|why| panic!("seed {seed}, journal of {journal} bytes: {why}")),
+        );
     }
     assert!(total.cleanings > 300 && total.crashes > 300 && total.cut_short > 100, "{total:?}");
-    assert!(total.records_gone > 1000 && total.tombstones_gone > 20 && total.empty_batches > 20, "{total:?}");
+    assert!(
+        total.records_gone > 1000 && total.tombstones_gone > 20 && total.empty_batches > 20,
+        "{total:?}"
+    );
 }
 
 /// Each guard of a cleaning, when it is taken away, is missed.
@@ -82,7 +110,10 @@ fn each_missing_guard_of_a_cleaning_is_noticed() {
     use klamm_protocol::probe::{Mutation, activate};
     for mutant in [Mutation::TombstoneEarly, Mutation::SwapUnsure, Mutation::GapsNotedLate] {
         activate(Some(mutant));
-        let caught = (0..400).find(|seed| std::panic::catch_unwind(|| clean::run(*seed, 0)).map_or(true, |outcome| outcome.is_err()));
+        let caught = (0..400).find(|seed| {
+            std::panic::catch_unwind(|| clean::run(*seed, 0))
+                .map_or(true, |outcome| outcome.is_err())
+        });
         activate(None);
         assert!(caught.is_some(), "{} went unnoticed", mutant.name());
     }
@@ -119,7 +150,10 @@ fn each_missing_guard_is_noticed() {
         Mutation::TimeIndexStale,
     ] {
         activate(Some(mutant));
-        let caught = (0..400).find(|seed| std::panic::catch_unwind(|| crash::run(*seed, 0)).map_or(true, |outcome| outcome.is_err()));
+        let caught = (0..400).find(|seed| {
+            std::panic::catch_unwind(|| crash::run(*seed, 0))
+                .map_or(true, |outcome| outcome.is_err())
+        });
         activate(None);
         assert!(caught.is_some(), "{} went unnoticed", mutant.name());
     }
@@ -128,15 +162,24 @@ fn each_missing_guard_is_noticed() {
 #[test]
 fn each_missing_guard_of_the_journal_is_noticed() {
     use klamm_protocol::probe::{Mutation as M, activate};
-    for mutant in
-        [M::JournalNotSynced, M::JournalNotReplayed, M::JournalCheckpointEarly, M::JournalOutlivesTruncation, M::JournalReplaysCompacted]
-    {
+    for mutant in [
+        M::JournalNotSynced,
+        M::JournalNotReplayed,
+        M::JournalCheckpointEarly,
+        M::JournalOutlivesTruncation,
+        M::JournalReplaysCompacted,
+    ] {
         let fails = |seed: u64| {
             let journal = JOURNALS[1 + seed as usize % 2];
-            if mutant == M::JournalReplaysCompacted { clean::run(seed, journal).is_err() } else { crash::run(seed, journal).is_err() }
+            if mutant == M::JournalReplaysCompacted {
+                clean::run(seed, journal).is_err()
+            } else {
+                crash::run(seed, journal).is_err()
+            }
         };
         activate(Some(mutant));
-        let caught = (0..400).find(|seed| std::panic::catch_unwind(|| fails(*seed)).unwrap_or(true));
+        let caught =
+            (0..400).find(|seed| std::panic::catch_unwind(|| fails(*seed)).unwrap_or(true));
         activate(None);
         assert!(caught.is_some(), "{} went unnoticed", mutant.name());
     }
@@ -175,14 +218,18 @@ fn a_log_that_was_deleted_on_a_full_disk_leaves_no_recovery_point_to_a_new_one_o
     for (seed, power) in (0..8).flat_map(|seed| [(seed, false), (seed, true)]) {
         let mut anew = Full::new(seed);
         anew.fill();
-        assert_eq!(anew.ask_full(StoreOp::Delete { log: LogId(1), aside: false }), Ok(Stored::Done));
+        assert_eq!(
+            anew.ask_full(StoreOp::Delete { log: LogId(1), aside: false }),
+            Ok(Stored::Done)
+        );
         anew.refuses(full::create(LogId(2)));
         anew.done(full::create(LogId(3)));
         assert_eq!(anew.found(power).state.expect("nothing of it was lost").end, Offset(0));
     }
 }
 
-/// A mutant's timing showed it (seed 22): the directory went offline, because a file was gone that it was about to sync.
+/// A mutant's timing showed it (seed 22): the directory went offline, because a file was gone that
+/// it was about to sync.
 #[test]
 fn a_segment_that_is_cleaned_before_its_turn_to_be_synced_does_no_harm() {
     passes!("a segment was replaced before its sync");

@@ -12,7 +12,9 @@ fn roots() -> Vec<String> {
     let manifest = include_str!("../../../Cargo.toml");
     let (_, rest) = manifest.split_once("members = [").expect("it is a workspace");
     let (members, _) = rest.split_once(']').expect("the list ends");
-    let root = |member: &str| format!("{member}/src/{}.rs", if member == "jepsen" { "main" } else { "lib" });
+    let root = |member: &str| {
+        format!("{member}/src/{}.rs", if member == "jepsen" { "main" } else { "lib" })
+    };
     members.split('"').skip(1).step_by(2).map(root).collect()
 }
 
@@ -47,14 +49,20 @@ fn top_level_modules_have_no_import_cycles() {
         found.into_iter().map(|cycle| format!("{root}: {cycle}")).collect::<Vec<_>>()
     };
     let found: Vec<String> = roots().iter().flat_map(in_crate).collect();
-    assert!(found.is_empty(), "import cycles; move the shared items into a lower module and re-export them:\n{}", found.join("\n"));
+    assert!(
+        found.is_empty(),
+        "import cycles; move the shared items into a lower module and re-export them:\n{}",
+        found.join("\n")
+    );
 }
 
 #[test]
 fn the_modules_within_a_folder_of_the_node_have_no_import_cycles() {
-    for (root, folder) in
-        [("node/src/lib.rs", "monitoring"), ("node/server/src/lib.rs", "bootstrap"), ("node/server/src/lib.rs", "security")]
-    {
+    for (root, folder) in [
+        ("node/src/lib.rs", "monitoring"),
+        ("node/server/src/lib.rs", "bootstrap"),
+        ("node/server/src/lib.rs", "security"),
+    ] {
         assert_eq!(cycles(&workspace_crate(root).imports(&[folder])), [""; 0], "in {folder}");
     }
 }
@@ -80,7 +88,12 @@ fn store_components_import_only_lower_layers() {
     let store = workspace_crate("node/store/src/lib.rs");
     let layer = |module: &str| {
         let found = STORE_LAYERS.iter().position(|layer| layer.contains(&module));
-        found.unwrap_or_else(|| panic!("store::{module} is in no layer; add it here and to the table in node/store/src/lib.rs"))
+        found.unwrap_or_else(|| {
+            panic!(
+                "store::{module} is in no layer; add it here and to the table in \
+                 node/store/src/lib.rs"
+            )
+        })
     };
     for (from, all) in &store.imports(&[]) {
         let own = layer(from);
@@ -110,18 +123,32 @@ fn broker_components_import_only_lower_layers() {
     let layer = |module: &str| {
         let top = BROKER_TOP.contains(&module).then_some(BROKER_LAYERS.len());
         let found = BROKER_LAYERS.iter().position(|layer| layer.contains(&module)).or(top);
-        found.unwrap_or_else(|| panic!("broker::{module} is in no layer; add it here and to the table in core/src/broker/mod.rs"))
+        found.unwrap_or_else(|| {
+            panic!(
+                "broker::{module} is in no layer; add it here and to the table in \
+                 core/src/broker/mod.rs"
+            )
+        })
     };
     let imports = workspace_crate("core/src/lib.rs").imports(&["broker"]);
     let edges = imports.iter().flat_map(|(from, all)| all.iter().map(move |to| (from, to)));
-    let wrong: Vec<_> = edges.filter(|(from, to)| layer(from) < BROKER_LAYERS.len() && layer(to) >= layer(from)).collect();
-    assert!(wrong.is_empty(), "a component imports its own or a higher layer; report upwards with an event: {wrong:?}");
+    let wrong: Vec<_> = edges
+        .filter(|(from, to)| layer(from) < BROKER_LAYERS.len() && layer(to) >= layer(from))
+        .collect();
+    assert!(
+        wrong.is_empty(),
+        "a component imports its own or a higher layer; report upwards with an event: {wrong:?}"
+    );
 }
 
 #[test]
 fn broker_components_do_not_name_the_broker() {
     let broker = Path::new(env!("CARGO_MANIFEST_DIR")).join("../core/src/broker");
-    let mut paths: Vec<_> = BROKER_LAYERS.iter().flat_map(|layer| layer.iter()).map(|module| broker.join(module)).collect();
+    let mut paths: Vec<_> = BROKER_LAYERS
+        .iter()
+        .flat_map(|layer| layer.iter())
+        .map(|module| broker.join(module))
+        .collect();
     while let Some(path) = paths.pop() {
         if let Ok(entries) = std::fs::read_dir(&path) {
             paths.extend(entries.map(|entry| entry.expect("the folder can be listed").path()));
@@ -130,9 +157,14 @@ fn broker_components_do_not_name_the_broker() {
                 continue;
             }
         }
-        let source = std::fs::read_to_string(path.with_extension("rs")).expect("the module has a source file");
+        let source = std::fs::read_to_string(path.with_extension("rs"))
+            .expect("the module has a source file");
         let tokens = source.parse().expect("the source is valid Rust");
-        assert!(!has_identifier(tokens, "Broker"), "{} names `Broker`; pass it the components that it needs", path.display());
+        assert!(
+            !has_identifier(tokens, "Broker"),
+            "{} names `Broker`; pass it the components that it needs",
+            path.display()
+        );
     }
 }
 
@@ -142,7 +174,10 @@ fn has_identifier(tokens: TokenStream, name: &str) -> bool {
     tokens.into_iter().any(|token| match token {
         TokenTree::Group(group) => has_identifier(group.stream(), name),
         TokenTree::Ident(ident) => {
-            let is_variant = std::mem::replace(&mut is_after_type, ident.to_string().starts_with(char::is_uppercase));
+            let is_variant = std::mem::replace(
+                &mut is_after_type,
+                ident.to_string().starts_with(char::is_uppercase),
+            );
             ident == name && !is_variant
         }
         TokenTree::Punct(punct) => {
@@ -155,7 +190,8 @@ fn has_identifier(tokens: TokenStream, name: &str) -> bool {
 
 /// Parses a crate from (path, source) pairs; its root is `lib.rs`.
 fn example(files: &[(&str, &str)]) -> Crate {
-    let files: BTreeMap<&Path, &str> = files.iter().map(|(path, source)| (Path::new(*path), *source)).collect();
+    let files: BTreeMap<&Path, &str> =
+        files.iter().map(|(path, source)| (Path::new(*path), *source)).collect();
     Crate::parse(Path::new("lib.rs"), &|path| files.get(path).map(|source| (*source).to_owned()))
 }
 
@@ -169,13 +205,20 @@ fn a_cycle_is_reported() {
         ("c.rs", "use crate::a;"),
         ("d.rs", "use crate::a::Item;"),
     ]);
-    assert_eq!(cycles(&example.imports(&[])), ["a -> b -> c -> a", "b -> c -> a -> b", "c -> a -> b -> c"]);
+    assert_eq!(
+        cycles(&example.imports(&[])),
+        ["a -> b -> c -> a", "b -> c -> a -> b", "c -> a -> b -> c"]
+    );
 }
 
 #[test]
 fn imports_are_found_in_any_form_except_tests_and_comments() {
     let imports_b = |source: &str| {
-        let example = example(&[("lib.rs", "mod a; mod b; pub use b::Item as Exported;"), ("a.rs", source), ("b.rs", "")]);
+        let example = example(&[
+            ("lib.rs", "mod a; mod b; pub use b::Item as Exported;"),
+            ("a.rs", source),
+            ("b.rs", ""),
+        ]);
         example.imports(&[])["a"].contains("b")
     };
     for source in [
@@ -214,6 +257,9 @@ fn imports_between_the_children_of_a_nested_module_are_found() {
         ("broker/low.rs", "use crate::other;"),
     ]);
     let imports = example.imports(&["broker"]);
-    let edges: Vec<String> = imports.iter().flat_map(|(from, all)| all.iter().map(move |to| format!("{from} -> {to}"))).collect();
+    let edges: Vec<String> = imports
+        .iter()
+        .flat_map(|(from, all)| all.iter().map(move |to| format!("{from} -> {to}")))
+        .collect();
     assert_eq!(edges, ["high -> middle", "middle -> low"]);
 }

@@ -1,5 +1,5 @@
-//! Fetching: one request at a time to each leader or preferred read replica (KIP-392), for all partitions with buffer space, and delivery
-//! of records to the application.
+//! Fetching: one request at a time to each leader or preferred read replica (KIP-392), for all
+//! partitions with buffer space, and delivery of records to the application.
 //!
 //! Every fetch is a full fetch; fetch sessions (KIP-227) are not used.
 
@@ -24,7 +24,8 @@ use klamm_protocol::{Request, Response};
 type Asked = SortedMap<TopicPartition, (Offset, LeaderEpoch)>;
 
 impl Consumer {
-    /// Sends a fetch to each leader, or preferred replica, that has something we want and is not answering one already.
+    /// Sends a fetch to each leader, or preferred replica, that has something we want and is not
+    /// answering one already.
     pub(super) fn fetch(&mut self, now: Instant) {
         let enough = usize::try_from(self.config.partition_max_bytes).unwrap_or(0) / 2;
         let mut by_replica: SortedMap<BrokerId, Asked> = SortedMap::new();
@@ -35,10 +36,17 @@ impl Consumer {
             match self.cluster.metadata().leader(part) {
                 Some((leader, epoch)) => {
                     let epoch = if state.doubts() { epoch.max(state.epoch) } else { epoch };
-                    let nearer = state.preferred.filter(|(_, until)| now < *until).map(|(replica, _)| replica);
-                    let known = nearer.filter(|replica| self.cluster.metadata().brokers().contains_key(replica));
+                    let nearer = state
+                        .preferred
+                        .filter(|(_, until)| now < *until)
+                        .map(|(replica, _)| replica);
+                    let known = nearer
+                        .filter(|replica| self.cluster.metadata().brokers().contains_key(replica));
                     strayed |= nearer.is_some() && known.is_none();
-                    by_replica.entry(known.unwrap_or(leader)).or_default().insert(part.clone(), (next, epoch));
+                    by_replica
+                        .entry(known.unwrap_or(leader))
+                        .or_default()
+                        .insert(part.clone(), (next, epoch));
                 }
                 None => leaderless = true,
             }
@@ -57,9 +65,13 @@ impl Consumer {
         let peer = Peer::Broker(replica);
         let Some(Ok(version)) = self.cluster.ready(now, peer, Versions::FETCH) else { return };
         let mut topics: Vec<FetchTopic> = Vec::new();
-        // A broker may send a large batch only of the first partition that has any: all are the first one in turn.
+        // A broker may send a large batch only of the first partition that has any: all are the
+        // first one in turn.
         let is_behind = |part: &TopicPartition| self.turn.as_ref().is_none_or(|turn| part > turn);
-        let turned = asked.iter().filter(|(part, _)| is_behind(part)).chain(asked.iter().filter(|(part, _)| !is_behind(part)));
+        let turned = asked
+            .iter()
+            .filter(|(part, _)| is_behind(part))
+            .chain(asked.iter().filter(|(part, _)| !is_behind(part)));
         for (part, (offset, epoch)) in turned {
             if topics.last().is_none_or(|topic| *topic.topic != *part.topic) {
                 topics.push(FetchTopic { topic: part.topic.to_string(), ..Default::default() });
@@ -84,10 +96,23 @@ impl Consumer {
         };
         self.fetching.insert(replica);
         let asked = asked.iter().map(|(part, (offset, _))| (part.clone(), *offset)).collect();
-        self.cluster.send(now, peer, version, Request::Fetch(request), self.config.fetch_max_wait, Note::Fetch { broker: replica, asked });
+        self.cluster.send(
+            now,
+            peer,
+            version,
+            Request::Fetch(request),
+            self.config.fetch_max_wait,
+            Note::Fetch { broker: replica, asked },
+        );
     }
 
-    pub(super) fn fetched(&mut self, now: Instant, broker: BrokerId, asked: &BTreeMap<TopicPartition, Offset>, response: &Response) {
+    pub(super) fn fetched(
+        &mut self,
+        now: Instant,
+        broker: BrokerId,
+        asked: &BTreeMap<TopicPartition, Offset>,
+        response: &Response,
+    ) {
         self.fetching.remove(&broker);
         let Response::Fetch(response) = response else { return };
         if response.error_code != ErrorCode::NONE {
@@ -99,14 +124,23 @@ impl Consumer {
         }
         for topic in &response.responses {
             for data in &topic.partitions {
-                let part = TopicPartition { topic: topic.topic.as_str().into(), partition: data.partition_index };
+                let part = TopicPartition {
+                    topic: topic.topic.as_str().into(),
+                    partition: data.partition_index,
+                };
                 let Some((part, from)) = asked.get_key_value(&part) else { continue };
                 self.fetched_part(now, part, *from, data);
             }
         }
     }
 
-    fn fetched_part(&mut self, now: Instant, part: &TopicPartition, from: Offset, data: &PartitionData) {
+    fn fetched_part(
+        &mut self,
+        now: Instant,
+        part: &TopicPartition,
+        from: Offset,
+        data: &PartitionData,
+    ) {
         let Some(state) = self.parts.get_mut(part) else { return };
         if data.error_code == ErrorCode::OFFSET_OUT_OF_RANGE {
             if state.place != (Place::At { next: from }) {
@@ -119,25 +153,35 @@ impl Consumer {
             }
             let Some(state) = self.parts.get_mut(part) else { return };
             if state.has_records() {
-                // What was fetched before can still be handed on; it will be asked for again after that.
+                // What was fetched before can still be handed on; it will be asked for again after
+                // that.
                 return self.rest(now, part);
             }
             probe!("consumer: the position is outside of the log");
             return self.reset(part);
         }
-        if data.error_code == ErrorCode::CORRUPT_MESSAGE && state.place == (Place::At { next: from }) && !state.has_records() {
+        if data.error_code == ErrorCode::CORRUPT_MESSAGE
+            && state.place == (Place::At { next: from })
+            && !state.has_records()
+        {
             return self.corrupt(part);
         }
         let denied = Event::Refused { error: ErrorCode::TOPIC_AUTHORIZATION_FAILED };
-        if data.error_code == ErrorCode::TOPIC_AUTHORIZATION_FAILED && !self.events.contains(&denied) {
+        if data.error_code == ErrorCode::TOPIC_AUTHORIZATION_FAILED
+            && !self.events.contains(&denied)
+        {
             self.events.push_back(denied);
         }
         if data.error_code != ErrorCode::NONE {
-            // Another leader, or another epoch, or a broker in trouble: look again, after a pause, or at once at the leader that is named (KIP-951).
+            // Another leader, or another epoch, or a broker in trouble: look again, after a pause,
+            // or at once at the leader that is named (KIP-951).
             self.cluster.invalidate();
             self.back_to_leader(part);
             let leader = (data.current_leader.leader_id, data.current_leader.leader_epoch);
-            let is_led_elsewhere = matches!(data.error_code, ErrorCode::NOT_LEADER_OR_FOLLOWER | ErrorCode::FENCED_LEADER_EPOCH);
+            let is_led_elsewhere = matches!(
+                data.error_code,
+                ErrorCode::NOT_LEADER_OR_FOLLOWER | ErrorCode::FENCED_LEADER_EPOCH
+            );
             if is_led_elsewhere && self.cluster.told(part, leader, None) {
                 probe!("consumer: a broker that leads no more names who does");
                 return;
@@ -146,12 +190,18 @@ impl Consumer {
         }
         if data.preferred_read_replica.0 >= 0 {
             probe!("consumer: a replica nearby is read from");
-            state.preferred = Some((data.preferred_read_replica, now.after(self.config.common.metadata_max_age)));
+            state.preferred =
+                Some((data.preferred_read_replica, now.after(self.config.common.metadata_max_age)));
         }
-        let is_bounded = self.config.isolation == Isolation::ReadCommitted && data.last_stable_offset >= Offset::ZERO;
+        let is_bounded = self.config.isolation == Isolation::ReadCommitted
+            && data.last_stable_offset >= Offset::ZERO;
         state.high = Some(if is_bounded { data.last_stable_offset } else { data.high_watermark });
         let bytes = data.records.as_ref().and_then(|records| records.bytes()).unwrap_or_default();
-        let aborted = data.aborted_transactions.iter().flatten().map(|aborted| (aborted.first_offset, aborted.producer_id));
+        let aborted = data
+            .aborted_transactions
+            .iter()
+            .flatten()
+            .map(|aborted| (aborted.first_offset, aborted.producer_id));
         let mut aborted: Vec<(Offset, ProducerId)> = aborted.collect();
         aborted.shared_sort();
         let (mut batches, _) = Batch::readable(&bytes);
@@ -163,7 +213,8 @@ impl Consumer {
         let had_some = !batches.is_empty();
         batches.retain(|batch| batch.header().next_offset() <= data.high_watermark);
         match (had_some && batches.is_empty(), state.failures) {
-            // Apache Kafka reads by a later high watermark than it names. One that stays behind is no such chance.
+            // Apache Kafka reads by a later high watermark than it names. One that stays behind is
+            // no such chance.
             (true, ..BEHIND_MAX) => self.rest(now, part),
             (true, _) => self.corrupt(part),
             (false, _) => state.fetched(from, batches, aborted),
@@ -172,7 +223,8 @@ impl Consumer {
 
     /// Reads from the leader again. Answers whether it read from another replica.
     pub(super) fn back_to_leader(&mut self, part: &TopicPartition) -> bool {
-        let was_away = self.parts.get_mut(part).is_some_and(|state| state.preferred.take().is_some());
+        let was_away =
+            self.parts.get_mut(part).is_some_and(|state| state.preferred.take().is_some());
         if was_away {
             probe!("consumer: a replica nearby is left for its leader");
         }
@@ -183,7 +235,8 @@ impl Consumer {
     fn rest(&mut self, now: Instant, part: &TopicPartition) {
         let Some(state) = self.parts.get_mut(part) else { return };
         state.failures += 1;
-        state.resting = now.after(self.config.common.retry_backoff.after(state.failures, self.cluster.rng()));
+        state.resting =
+            now.after(self.config.common.retry_backoff.after(state.failures, self.cluster.rng()));
     }
 
     fn corrupt(&mut self, part: &TopicPartition) {
@@ -201,7 +254,12 @@ impl Consumer {
         if self.group.as_ref().is_some_and(Group::is_giving_up) {
             return;
         }
-        let ready: Vec<TopicPartition> = self.parts.iter().filter(|(_, state)| state.has_records()).map(|(part, _)| part.clone()).collect();
+        let ready: Vec<TopicPartition> = self
+            .parts
+            .iter()
+            .filter(|(_, state)| state.has_records())
+            .map(|(part, _)| part.clone())
+            .collect();
         let from = self.turn.as_ref().map_or(0, |turn| ready.partition_point(|part| part <= turn));
         let mut records: Vec<(TopicPartition, Vec<Record>)> = Vec::new();
         let mut left = max;
@@ -228,14 +286,18 @@ impl Consumer {
     }
 }
 
-/// So many answers in a row may hold nothing but what lies beyond the high watermark that they name.
+/// So many answers in a row may hold nothing but what lies beyond the high watermark that they
+/// name.
 const BEHIND_MAX: u32 = 10;
 
-/// How many of the batches stand where they say, by those around them: each begins behind the one before. No checksum covers where a batch says to begin, and a position
-/// that was taken from one that rotted would be committed. Of two that are not in order either may be the bad one.
+/// How many of the batches stand where they say, by those around them: each begins behind the one
+/// before. No checksum covers where a batch says to begin, and a position that was taken from one
+/// that rotted would be committed. Of two that are not in order either may be the bad one.
 fn in_order(batches: &[Batch]) -> usize {
     let is_backwards = |batch: &Batch| batch.header().base_offset >= batch.header().next_offset();
-    let parted = batches.windows(2).position(|pair| pair[0].header().next_offset() > pair[1].header().base_offset);
+    let parted = batches
+        .windows(2)
+        .position(|pair| pair[0].header().next_offset() > pair[1].header().base_offset);
     let backwards = batches.iter().position(is_backwards);
     parted.into_iter().chain(backwards).min().unwrap_or(batches.len())
 }

@@ -1,7 +1,8 @@
-//! The consumer's requests to its group coordinator: discovery, membership, and committing and fetching offsets.
+//! The consumer's requests to its group coordinator: discovery, membership, and committing and
+//! fetching offsets.
 //!
-//! A rebalance never revokes partitions while the application is processing their records. It waits for the next `Poll`, for at most
-//! `max.poll.interval.ms`.
+//! A rebalance never revokes partitions while the application is processing their records. It waits
+//! for the next `Poll`, for at most `max.poll.interval.ms`.
 
 use klamm_protocol::collections::SortedMap;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -21,7 +22,8 @@ use klamm_protocol::time::Instant;
 use klamm_protocol::topic::{Topic, TopicPartition};
 use klamm_protocol::wire::api::find_coordinator::FindCoordinatorRequest;
 use klamm_protocol::wire::api::offset_commit::{
-    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic, OffsetCommitResponse,
+    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+    OffsetCommitResponse,
 };
 use klamm_protocol::wire::api::offset_fetch::{
     OffsetFetchRequest, OffsetFetchRequestTopic, OffsetFetchResponse, OffsetFetchResponsePartition,
@@ -64,9 +66,11 @@ struct Committable {
 struct Commit {
     /// `None`: an automatic one.
     token: Option<Token>,
-    /// Asked for while the partitions were chosen by hand. What a member asked for does not outlive its membership.
+    /// Asked for while the partitions were chosen by hand. What a member asked for does not outlive
+    /// its membership.
     by_hand: bool,
-    /// Of which membership: in the classic protocol each generation is one, so that no offset is said again when others have gone on from there.
+    /// Of which membership: in the classic protocol each generation is one, so that no offset is
+    /// said again when others have gone on from there.
     life: u32,
     offsets: SortedMap<TopicPartition, Committable>,
     from: Instant,
@@ -99,15 +103,22 @@ impl Group {
     }
 
     pub(super) fn membership(&self) -> Option<(&str, i32, &BTreeSet<TopicPartition>)> {
-        self.member.is_in().then_some((self.member.id.as_str(), self.member.generation, &self.member.owned))
+        self.member.is_in().then_some((
+            self.member.id.as_str(),
+            self.member.generation,
+            &self.member.owned,
+        ))
     }
 
     /// Whether it has committed for the last time before it gives partitions up.
     pub(super) fn is_giving_up(&self) -> bool {
-        self.prepared && matches!(self.member.phase, Phase::Unjoined { .. }) && !self.member.to_give_up().is_empty()
+        self.prepared
+            && matches!(self.member.phase, Phase::Unjoined { .. })
+            && !self.member.to_give_up().is_empty()
     }
 
-    /// Whether the application chooses its partitions itself. Who subscribed and was turned away is no member, and does not.
+    /// Whether the application chooses its partitions itself. Who subscribed and was turned away is
+    /// no member, and does not.
     pub(super) fn by_hand(&self) -> bool {
         matches!(self.member.phase, Phase::Out) && self.member.topics.is_empty()
     }
@@ -117,12 +128,20 @@ impl Group {
         matches!(self.member.phase, Phase::Out) && self.commits.is_empty()
     }
 
-    pub(super) fn deadlines(&self, busy: Option<Instant>, waiting: bool) -> impl Iterator<Item = (Instant, &'static str)> {
+    pub(super) fn deadlines(
+        &self,
+        busy: Option<Instant>,
+        waiting: bool,
+    ) -> impl Iterator<Item = (Instant, &'static str)> {
         let phase = match &self.member.phase {
             Phase::Unjoined { from } => Some((*from, "join the group again")),
             Phase::Leaving { until, .. } => Some((*until, "leave without an answer")),
             Phase::Stable => self.member.ask_again.map(|at| (at, "ask for what was withheld")),
-            Phase::Out | Phase::Joining | Phase::Leading { .. } | Phase::Syncing | Phase::Given { .. } => None,
+            Phase::Out
+            | Phase::Joining
+            | Phase::Leading { .. }
+            | Phase::Syncing
+            | Phase::Given { .. } => None,
         };
         let coordinator = match self.coordinator {
             Coordinator::Unknown { from, .. } => Some((from, "look for the coordinator again")),
@@ -131,15 +150,23 @@ impl Group {
         let beat = self.member.is_in().then_some((self.member.heartbeat_at, "heartbeat"));
         let auto = self.member.config.auto_commit.is_some() && !waiting_for_nothing(&self.member);
         let auto = auto.then_some((self.auto_at, "commit automatically"));
-        let commit = self.commits.front().into_iter().flat_map(|c| [(c.from, "commit again"), (c.until, "give a commit up")]);
-        let late =
-            busy.filter(|_| !waiting).map(|since| (since.after(self.member.config.max_poll_interval), "the application takes too long"));
+        let commit = self
+            .commits
+            .front()
+            .into_iter()
+            .flat_map(|c| [(c.from, "commit again"), (c.until, "give a commit up")]);
+        let late = busy.filter(|_| !waiting).map(|since| {
+            (since.after(self.member.config.max_poll_interval), "the application takes too long")
+        });
         phase.into_iter().chain(coordinator).chain(beat).chain(auto).chain(commit).chain(late)
     }
 
-    /// Whether nothing is being committed of what the member no longer has. Until then it must not say that it has given that up.
+    /// Whether nothing is being committed of what the member no longer has. Until then it must not
+    /// say that it has given that up.
     pub(super) fn is_settled(&self) -> bool {
-        self.commits.iter().all(|commit| commit.by_hand || commit.offsets.keys().all(|part| self.member.owned.contains(part)))
+        self.commits.iter().all(|commit| {
+            commit.by_hand || commit.offsets.keys().all(|part| self.member.owned.contains(part))
+        })
     }
 
     /// Whether somebody waits for the coordinator.
@@ -165,7 +192,8 @@ impl Consumer {
         }
         group.member.topics.clone_from(&topics);
         if matches!(group.member.phase, Phase::Out | Phase::Leaving { .. }) {
-            // What was assigned by hand is not the group's, nor is it when the last membership is still coming to its end.
+            // What was assigned by hand is not the group's, nor is it when the last membership is
+            // still coming to its end.
             self.parts.clear();
         }
         group.member.subscribed(now);
@@ -201,25 +229,51 @@ impl Consumer {
         self.drop_parts(parts, |parts| Event::Revoked { parts });
     }
 
-    pub(super) fn drop_parts(&mut self, parts: BTreeSet<TopicPartition>, tell: impl Fn(BTreeSet<TopicPartition>) -> Event) {
+    pub(super) fn drop_parts(
+        &mut self,
+        parts: BTreeSet<TopicPartition>,
+        tell: impl Fn(BTreeSet<TopicPartition>) -> Event,
+    ) {
         self.parts.retain(|part, _| !parts.contains(part));
         if !parts.is_empty() {
             self.events.push_back(tell(parts));
         }
     }
 
-    pub(super) fn commit(&mut self, now: Instant, token: Token, offsets: Option<BTreeMap<TopicPartition, Offset>>) {
-        let delivered = || self.parts.iter().filter_map(|(part, state)| Some((part.clone(), state.delivered?))).collect();
+    pub(super) fn commit(
+        &mut self,
+        now: Instant,
+        token: Token,
+        offsets: Option<BTreeMap<TopicPartition, Offset>>,
+    ) {
+        let delivered = || {
+            self.parts
+                .iter()
+                .filter_map(|(part, state)| Some((part.clone(), state.delivered?)))
+                .collect()
+        };
         let offsets = offsets.unwrap_or_else(delivered);
         let offsets: SortedMap<TopicPartition, Committable> =
             offsets.into_iter().map(|(part, offset)| self.committable(part, offset)).collect();
         let until = now.after(self.config.common.request_timeout * 2);
         match &mut self.group {
-            None => self.events.push_back(Event::Committed { token, outcome: Err(ErrorCode::INVALID_GROUP_ID) }),
-            Some(_) if offsets.is_empty() => self.events.push_back(Event::Committed { token, outcome: Ok(()) }),
+            None => self
+                .events
+                .push_back(Event::Committed { token, outcome: Err(ErrorCode::INVALID_GROUP_ID) }),
+            Some(_) if offsets.is_empty() => {
+                self.events.push_back(Event::Committed { token, outcome: Ok(()) })
+            }
             Some(group) => {
                 let (by_hand, life) = (group.by_hand(), group.member.life());
-                group.commits.push_back(Commit { token: Some(token), by_hand, life, offsets, from: now, until, failures: 0 });
+                group.commits.push_back(Commit {
+                    token: Some(token),
+                    by_hand,
+                    life,
+                    offsets,
+                    from: now,
+                    until,
+                    failures: 0,
+                });
             }
         }
     }
@@ -237,8 +291,9 @@ impl Consumer {
         let Some(interval) = group.member.config.auto_commit else { return };
         group.auto_at = now.after(interval);
         let dirty = self.parts.iter().filter(|(_, state)| state.processed != state.committed);
-        let offsets: SortedMap<TopicPartition, Committable> =
-            dirty.filter_map(|(part, state)| Some(self.committable(part.clone(), state.processed?))).collect();
+        let offsets: SortedMap<TopicPartition, Committable> = dirty
+            .filter_map(|(part, state)| Some(self.committable(part.clone(), state.processed?)))
+            .collect();
         let Some(group) = &mut self.group else { return };
         // A newer one says more than an older one that has not been sent.
         let sent = usize::from(group.committing);
@@ -252,14 +307,23 @@ impl Consumer {
         if !offsets.is_empty() {
             let until = now.after(self.config.common.request_timeout);
             let (by_hand, life) = (group.by_hand(), group.member.life());
-            group.commits.push_back(Commit { token: None, by_hand, life, offsets, from: now, until, failures: 0 });
+            group.commits.push_back(Commit {
+                token: None,
+                by_hand,
+                life,
+                offsets,
+                from: now,
+                until,
+                failures: 0,
+            });
         }
     }
 
     /// Everything there is to say to the coordinator now.
     pub(super) fn drive_group(&mut self, now: Instant) {
         let Some(group) = &mut self.group else { return };
-        if let (Some(since), Phase::Stable | Phase::Unjoined { .. } | Phase::Given { .. }) = (self.busy, &group.member.phase)
+        if let (Some(since), Phase::Stable | Phase::Unjoined { .. } | Phase::Given { .. }) =
+            (self.busy, &group.member.phase)
             && group.member.is_in()
             && since.after(group.member.config.max_poll_interval) <= now
         {
@@ -267,7 +331,10 @@ impl Consumer {
             self.leave_for_idleness(now);
         }
         let Some(group) = &mut self.group else { return };
-        if group.auto_at <= now && matches!(group.member.phase, Phase::Out | Phase::Stable) && !self.parts.is_empty() {
+        if group.auto_at <= now
+            && matches!(group.member.phase, Phase::Out | Phase::Stable)
+            && !self.parts.is_empty()
+        {
             self.commit_automatically(now);
         }
         self.give_up_late(now);
@@ -286,7 +353,9 @@ impl Consumer {
         let Some(group) = &mut self.group else { return };
         match group.coordinator {
             Coordinator::Known(broker) => self.talk(now, Peer::Coordinator(broker)),
-            Coordinator::Unknown { from, failures } if from <= now => self.look_for_coordinator(now, failures),
+            Coordinator::Unknown { from, failures } if from <= now => {
+                self.look_for_coordinator(now, failures)
+            }
             Coordinator::Unknown { .. } | Coordinator::Asked { .. } => {}
         }
     }
@@ -302,9 +371,14 @@ impl Consumer {
     /// Ends what has waited too long for a coordinator.
     fn give_up_late(&mut self, now: Instant) {
         let Some(group) = &mut self.group else { return };
-        while let Some(commit) = group.commits.front().filter(|commit| commit.until <= now && !group.committing) {
+        while let Some(commit) =
+            group.commits.front().filter(|commit| commit.until <= now && !group.committing)
+        {
             if let Some(token) = commit.token {
-                self.events.push_back(Event::Committed { token, outcome: Err(ErrorCode::REQUEST_TIMED_OUT) });
+                self.events.push_back(Event::Committed {
+                    token,
+                    outcome: Err(ErrorCode::REQUEST_TIMED_OUT),
+                });
             }
             group.commits.pop_front();
         }
@@ -318,7 +392,8 @@ impl Consumer {
         }
     }
 
-    /// Steps of the membership that need no coordinator: taking what was given, giving up what must be.
+    /// Steps of the membership that need no coordinator: taking what was given, giving up what must
+    /// be.
     fn advance(&mut self, now: Instant) {
         let Some(group) = &mut self.group else { return };
         // An application that is busy with records keeps their partitions until it asks for more.
@@ -343,10 +418,20 @@ impl Consumer {
     fn look_for_coordinator(&mut self, now: Instant, failures: u32) {
         let Some(peer) = self.cluster.anyone(now) else { return };
         let Some(group) = &mut self.group else { return };
-        let Some(Ok(version)) = self.cluster.ready(now, peer, Versions::FIND_COORDINATOR) else { return };
-        let request = FindCoordinatorRequest { key: group.member.config.id.clone(), ..Default::default() };
+        let Some(Ok(version)) = self.cluster.ready(now, peer, Versions::FIND_COORDINATOR) else {
+            return;
+        };
+        let request =
+            FindCoordinatorRequest { key: group.member.config.id.clone(), ..Default::default() };
         group.coordinator = Coordinator::Asked { failures };
-        self.cluster.send(now, peer, version, Request::FindCoordinator(request), Duration::ZERO, Note::Group(Ask::Coordinator));
+        self.cluster.send(
+            now,
+            peer,
+            version,
+            Request::FindCoordinator(request),
+            Duration::ZERO,
+            Note::Group(Ask::Coordinator),
+        );
     }
 
     /// Sends what is due to the coordinator.
@@ -379,36 +464,54 @@ impl Consumer {
 
     fn send_commit(&mut self, now: Instant, peer: Peer) {
         let Some(group) = &self.group else { return };
-        // Whoever is no member has nothing to say about the group's offsets. All of that ends at once: no input would come back to the rest.
+        // Whoever is no member has nothing to say about the group's offsets. All of that ends at
+        // once: no input would come back to the rest.
         let is_void = |group: &Group| {
-            let is_over = |commit: &Commit| !group.member.is_in() || commit.life != group.member.life();
-            !group.committing && group.commits.front().is_some_and(|commit| !commit.by_hand && is_over(commit))
+            let is_over =
+                |commit: &Commit| !group.member.is_in() || commit.life != group.member.life();
+            !group.committing
+                && group.commits.front().is_some_and(|commit| !commit.by_hand && is_over(commit))
         };
         if is_void(group) {
             while let Some(group) = self.group.as_ref().filter(|group| is_void(group)) {
                 let is_late = group.member.is_in() && group.member.modern.is_none();
-                self.commit_failed(if is_late { ErrorCode::ILLEGAL_GENERATION } else { ErrorCode::UNKNOWN_MEMBER_ID });
+                self.commit_failed(if is_late {
+                    ErrorCode::ILLEGAL_GENERATION
+                } else {
+                    ErrorCode::UNKNOWN_MEMBER_ID
+                });
             }
             return self.send_commit(now, peer);
         }
-        // The coordinator decides what comes on a connection in order, and answers a join only when everybody is there: for so long it would hear nothing.
-        let is_joining = group.member.modern.is_none() && matches!(group.member.phase, Phase::Joining | Phase::Syncing);
+        // The coordinator decides what comes on a connection in order, and answers a join only when
+        // everybody is there: for so long it would hear nothing.
+        let is_joining = group.member.modern.is_none()
+            && matches!(group.member.phase, Phase::Joining | Phase::Syncing);
         while is_joining
-            && self.group.as_ref().is_some_and(|group| !group.committing && group.commits.front().is_some_and(|commit| !commit.by_hand))
+            && self.group.as_ref().is_some_and(|group| {
+                !group.committing && group.commits.front().is_some_and(|commit| !commit.by_hand)
+            })
         {
             probe!("consumer: a commit is refused while the group rebalances");
             self.commit_failed(ErrorCode::REBALANCE_IN_PROGRESS);
         }
         let Some(group) = &self.group else { return };
-        let Some(commit) = group.commits.front().filter(|commit| !group.committing && commit.from <= now) else { return };
+        let Some(commit) =
+            group.commits.front().filter(|commit| !group.committing && commit.from <= now)
+        else {
+            return;
+        };
         let by_hand = commit.by_hand;
         let request = commit_request(&group.member, by_hand, &commit.offsets);
         let parts: Vec<TopicPartition> = commit.offsets.keys().cloned().collect();
-        if self.tell(now, peer, Versions::OFFSET_COMMIT, Ask::Commit, Duration::ZERO, |_| Request::OffsetCommit(request)) {
+        if self.tell(now, peer, Versions::OFFSET_COMMIT, Ask::Commit, Duration::ZERO, |_| {
+            Request::OffsetCommit(request)
+        }) {
             if let Some(group) = &mut self.group {
                 group.committing = true;
             }
-            // Until it is answered nobody knows where the group is: whoever seeks back meanwhile has something to commit.
+            // Until it is answered nobody knows where the group is: whoever seeks back meanwhile
+            // has something to commit.
             for part in parts {
                 self.parts.get_mut(&part).into_iter().for_each(|state| state.committed = None);
             }
@@ -430,7 +533,10 @@ impl Consumer {
         let mut error = response.is_none().then_some(ErrorCode::NETWORK_EXCEPTION);
         for topic in response.into_iter().flat_map(|response| &response.topics) {
             for partition in &topic.partitions {
-                let part = TopicPartition { topic: topic.name.as_str().into(), partition: partition.partition_index };
+                let part = TopicPartition {
+                    topic: topic.name.as_str().into(),
+                    partition: partition.partition_index,
+                };
                 if partition.error_code != ErrorCode::NONE {
                     error = error.or(Some(partition.error_code));
                 } else if let Some(Committable { offset, .. }) = commit.offsets.remove(&part)
@@ -441,8 +547,12 @@ impl Consumer {
                 }
             }
         }
-        // A coordinator may not know a topic yet; one that is still unknown after a while is gone, and must not hold up the rest.
-        let is_unknown = matches!(error, Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::UNKNOWN_TOPIC_ID));
+        // A coordinator may not know a topic yet; one that is still unknown after a while is gone,
+        // and must not hold up the rest.
+        let is_unknown = matches!(
+            error,
+            Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::UNKNOWN_TOPIC_ID)
+        );
         let is_gone = is_unknown && commit.failures >= UNKNOWN_MAX;
         match error {
             None => {
@@ -462,7 +572,9 @@ impl Consumer {
             }
             Some(error) if error.is_retriable() => {
                 commit.failures += 1;
-                commit.from = now.after(self.config.common.retry_backoff.after(commit.failures, self.cluster.rng()));
+                commit.from = now.after(
+                    self.config.common.retry_backoff.after(commit.failures, self.cluster.rng()),
+                );
                 if error != ErrorCode::COORDINATOR_LOAD_IN_PROGRESS && !is_unknown {
                     self.lose_coordinator(now);
                 }
@@ -477,7 +589,12 @@ impl Consumer {
 
     fn ask_committed(&mut self, now: Instant, peer: Peer) {
         let ripe = |state: &Part| matches!(state.place, Place::Committed { asked: false, from } if from <= now);
-        let parts: BTreeSet<TopicPartition> = self.parts.iter().filter(|(_, state)| ripe(state)).map(|(part, _)| part.clone()).collect();
+        let parts: BTreeSet<TopicPartition> = self
+            .parts
+            .iter()
+            .filter(|(_, state)| ripe(state))
+            .map(|(part, _)| part.clone())
+            .collect();
         // Offsets that are being committed must be seen by whoever asks for them.
         if parts.is_empty() || self.group.as_ref().is_some_and(|group| !group.commits.is_empty()) {
             return;
@@ -485,7 +602,10 @@ impl Consumer {
         let mut topics: Vec<OffsetFetchRequestTopic> = Vec::new();
         for part in &parts {
             if topics.last().is_none_or(|topic| *topic.name != *part.topic) {
-                topics.push(OffsetFetchRequestTopic { name: part.topic.to_string(), ..Default::default() });
+                topics.push(OffsetFetchRequestTopic {
+                    name: part.topic.to_string(),
+                    ..Default::default()
+                });
             }
             topics.last_mut().expect("one was just pushed").partition_indexes.push(part.partition);
         }
@@ -493,31 +613,60 @@ impl Consumer {
         let ask = Ask::Committed { parts: parts.clone() };
         let sent = self.tell(now, peer, Versions::OFFSET_FETCH, ask, Duration::ZERO, |group| {
             let group_id = group.member.config.id.clone();
-            Request::OffsetFetch(OffsetFetchRequest { group_id, topics: Some(topics), require_stable, ..Default::default() })
+            Request::OffsetFetch(OffsetFetchRequest {
+                group_id,
+                topics: Some(topics),
+                require_stable,
+                ..Default::default()
+            })
         });
         for part in parts.iter().filter(|_| sent) {
-            self.parts.get_mut(part).expect("it is assigned").place = Place::Committed { asked: true, from: now };
+            self.parts.get_mut(part).expect("it is assigned").place =
+                Place::Committed { asked: true, from: now };
         }
     }
 
-    fn committed_answered(&mut self, now: Instant, parts: BTreeSet<TopicPartition>, response: Option<&OffsetFetchResponse>) {
+    fn committed_answered(
+        &mut self,
+        now: Instant,
+        parts: BTreeSet<TopicPartition>,
+        response: Option<&OffsetFetchResponse>,
+    ) {
         let whole = response.map_or(ErrorCode::NETWORK_EXCEPTION, |response| response.error_code);
         let mut answers: SortedMap<TopicPartition, (ErrorCode, Committable)> = SortedMap::new();
         for topic in response.into_iter().flat_map(|response| &response.topics) {
-            let part = |number: PartitionIndex| TopicPartition { topic: topic.name.as_str().into(), partition: number };
-            let told = |p: &OffsetFetchResponsePartition| Committable { offset: p.committed_offset, epoch: p.committed_leader_epoch };
-            answers.extend(topic.partitions.iter().map(|p| (part(p.partition_index), (p.error_code, told(p)))));
+            let part = |number: PartitionIndex| TopicPartition {
+                topic: topic.name.as_str().into(),
+                partition: number,
+            };
+            let told = |p: &OffsetFetchResponsePartition| Committable {
+                offset: p.committed_offset,
+                epoch: p.committed_leader_epoch,
+            };
+            answers.extend(
+                topic.partitions.iter().map(|p| (part(p.partition_index), (p.error_code, told(p)))),
+            );
         }
         for part in parts {
             let answer = answers.get(&part).copied().filter(|_| whole == ErrorCode::NONE);
             self.committed_one(now, &part, answer);
         }
-        if matches!(whole, ErrorCode::NETWORK_EXCEPTION | ErrorCode::NOT_COORDINATOR | ErrorCode::COORDINATOR_NOT_AVAILABLE) {
+        if matches!(
+            whole,
+            ErrorCode::NETWORK_EXCEPTION
+                | ErrorCode::NOT_COORDINATOR
+                | ErrorCode::COORDINATOR_NOT_AVAILABLE
+        ) {
             self.lose_coordinator(now);
         }
     }
 
-    fn committed_one(&mut self, now: Instant, part: &TopicPartition, answer: Option<(ErrorCode, Committable)>) {
+    fn committed_one(
+        &mut self,
+        now: Instant,
+        part: &TopicPartition,
+        answer: Option<(ErrorCode, Committable)>,
+    ) {
         let Some(state) = self.parts.get_mut(part) else { return };
         if !matches!(state.place, Place::Committed { asked: true, .. }) {
             return;
@@ -541,14 +690,18 @@ impl Consumer {
     fn keep_membership(&mut self, now: Instant, peer: Peer) {
         let Some(group) = &mut self.group else { return };
         match &group.member.phase {
-            Phase::Unjoined { from } if *from <= now && group.member.modern.is_none() => self.join(now, peer),
+            Phase::Unjoined { from } if *from <= now && group.member.modern.is_none() => {
+                self.join(now, peer)
+            }
             Phase::Leading { .. } => self.assign_and_sync(now, peer),
             Phase::Leaving { asked: false, until } => {
                 let until = *until;
                 if group.committing || !group.commits.is_empty() {
                     return;
                 }
-                let Some((api, request)) = group.member.leave() else { return group.member.left(now) };
+                let Some((api, request)) = group.member.leave() else {
+                    return group.member.left(now);
+                };
                 if self.tell(now, peer, api, Ask::Leave, Duration::ZERO, |_| request)
                     && let Some(group) = &mut self.group
                 {
@@ -557,7 +710,11 @@ impl Consumer {
             }
             Phase::Stable => {
                 let metadata = self.cluster.metadata();
-                let count = |topic: &Topic| metadata.topic(topic).map(|info| u32::try_from(info.partitions.len()).unwrap_or(u32::MAX));
+                let count = |topic: &Topic| {
+                    metadata
+                        .topic(topic)
+                        .map(|info| u32::try_from(info.partitions.len()).unwrap_or(u32::MAX))
+                };
                 let outdated = group.member.is_outdated(count);
                 if outdated {
                     probe!("member: the leader sees that topics have changed");
@@ -571,7 +728,12 @@ impl Consumer {
                     self.join(now, peer);
                 }
             }
-            Phase::Out | Phase::Unjoined { .. } | Phase::Joining | Phase::Syncing | Phase::Given { .. } | Phase::Leaving { .. } => {}
+            Phase::Out
+            | Phase::Unjoined { .. }
+            | Phase::Joining
+            | Phase::Syncing
+            | Phase::Given { .. }
+            | Phase::Leaving { .. } => {}
         }
     }
 
@@ -595,8 +757,9 @@ impl Consumer {
         self.drop_parts(given_up, |parts| Event::Revoked { parts });
         let Some(group) = &mut self.group else { return };
         let (wait, phase) = (group.member.config.max_poll_interval, group.member.phase.clone());
-        if !self.tell(now, peer, Versions::JOIN_GROUP, Ask::Join, wait, |group| Request::JoinGroup(group.member.join()))
-            && let Some(group) = &mut self.group
+        if !self.tell(now, peer, Versions::JOIN_GROUP, Ask::Join, wait, |group| {
+            Request::JoinGroup(group.member.join())
+        }) && let Some(group) = &mut self.group
         {
             group.member.phase = phase;
         }
@@ -610,33 +773,52 @@ impl Consumer {
         let generation = group.member.generation;
         self.cluster.want_only(&all);
         let metadata = self.cluster.metadata();
-        if wanted.iter().any(|topic| metadata.topic(topic).is_none() && metadata.trouble(topic).is_none()) {
+        if wanted
+            .iter()
+            .any(|topic| metadata.topic(topic).is_none() && metadata.trouble(topic).is_none())
+        {
             return;
         }
-        let count = |topic: &Topic| Some((Topic::clone(topic), u32::try_from(metadata.topic(topic)?.partitions.len()).ok()?));
+        let count = |topic: &Topic| {
+            Some((
+                Topic::clone(topic),
+                u32::try_from(metadata.topic(topic)?.partitions.len()).ok()?,
+            ))
+        };
         let counts: BTreeMap<Topic, u32> = wanted.iter().filter_map(count).collect();
         let wait = group.member.config.max_poll_interval;
-        self.tell(now, peer, Versions::SYNC_GROUP, Ask::Sync { generation }, wait, |group| Request::SyncGroup(group.member.sync(counts)));
+        self.tell(now, peer, Versions::SYNC_GROUP, Ask::Sync { generation }, wait, |group| {
+            Request::SyncGroup(group.member.sync(counts))
+        });
     }
 
     fn beat(&mut self, now: Instant, peer: Peer) {
         let Some(group) = &self.group else { return };
         let member = &group.member;
-        let lives = matches!(member.phase, Phase::Stable | Phase::Given { .. } | Phase::Unjoined { .. } | Phase::Leading { .. });
+        let lives = matches!(
+            member.phase,
+            Phase::Stable | Phase::Given { .. } | Phase::Unjoined { .. } | Phase::Leading { .. }
+        );
         if !member.is_in() || !lives || member.beating || member.heartbeat_at > now {
             return;
         }
         let ask = Ask::Heartbeat { generation: member.generation };
-        self.tell(now, peer, Versions::HEARTBEAT, ask, Duration::ZERO, |group| Request::Heartbeat(group.member.heartbeat()));
+        self.tell(now, peer, Versions::HEARTBEAT, ask, Duration::ZERO, |group| {
+            Request::Heartbeat(group.member.heartbeat())
+        });
     }
 
     pub(super) fn group_answered(&mut self, now: Instant, ask: Ask, response: Option<&Response>) {
         let Some(group) = &mut self.group else { return };
-        let pause = now.after(self.config.common.retry_backoff.after(group.member.failures() + 1, self.cluster.rng()));
+        let pause = now.after(
+            self.config.common.retry_backoff.after(group.member.failures() + 1, self.cluster.rng()),
+        );
         let lost = ErrorCode::NETWORK_EXCEPTION;
         let verdict = match (ask, response) {
             (Ask::Coordinator, response) => return self.coordinator_answered(now, response),
-            (Ask::Commit, Some(Response::OffsetCommit(response))) => return self.commit_answered(now, Some(response)),
+            (Ask::Commit, Some(Response::OffsetCommit(response))) => {
+                return self.commit_answered(now, Some(response));
+            }
             (Ask::Commit, _) => return self.commit_answered(now, None),
             (Ask::Committed { parts }, Some(Response::OffsetFetch(response))) => {
                 return self.committed_answered(now, parts, Some(response));
@@ -651,15 +833,23 @@ impl Consumer {
                 }
                 return;
             }
-            (Ask::Join, Some(Response::JoinGroup(response))) => group.member.joined(now, pause, response),
-            (Ask::Sync { generation }, Some(Response::SyncGroup(response))) => group.member.synced(pause, generation, response),
+            (Ask::Join, Some(Response::JoinGroup(response))) => {
+                group.member.joined(now, pause, response)
+            }
+            (Ask::Sync { generation }, Some(Response::SyncGroup(response))) => {
+                group.member.synced(pause, generation, response)
+            }
             (Ask::Join | Ask::Sync { .. }, _) => group.member.refused(pause, lost),
-            (Ask::Beat { life }, Some(Response::ConsumerGroupHeartbeat(response))) => group.member.heard(now, pause, life, Some(response)),
+            (Ask::Beat { life }, Some(Response::ConsumerGroupHeartbeat(response))) => {
+                group.member.heard(now, pause, life, Some(response))
+            }
             (Ask::Beat { life }, _) => group.member.heard(now, pause, life, None),
             (Ask::Heartbeat { generation }, Some(Response::Heartbeat(response))) => {
                 group.member.beaten(now, pause, generation, response.error_code)
             }
-            (Ask::Heartbeat { generation }, _) => group.member.beaten(now, pause, generation, ErrorCode::COORDINATOR_NOT_AVAILABLE),
+            (Ask::Heartbeat { generation }, _) => {
+                group.member.beaten(now, pause, generation, ErrorCode::COORDINATOR_NOT_AVAILABLE)
+            }
         };
         self.judge(now, verdict);
     }
@@ -690,18 +880,27 @@ impl Consumer {
             Some(Response::FindCoordinator(found)) if found.error_code == ErrorCode::NONE => {
                 group.coordinator = Coordinator::Known(found.node_id);
                 let port = u16::try_from(found.port).unwrap_or(0);
-                let lost = self.cluster.set_address(now, Peer::Coordinator(found.node_id), Address { host: found.host.clone(), port });
+                let lost = self.cluster.set_address(
+                    now,
+                    Peer::Coordinator(found.node_id),
+                    Address { host: found.host.clone(), port },
+                );
                 lost.into_iter().for_each(|outcome| self.outcome(now, outcome));
             }
             Some(Response::FindCoordinator(found)) if !found.error_code.is_retriable() => {
                 let error = found.error_code;
-                group.coordinator = Coordinator::Unknown { from: now.after(self.config.common.request_timeout), failures };
+                group.coordinator = Coordinator::Unknown {
+                    from: now.after(self.config.common.request_timeout),
+                    failures,
+                };
                 group.member.end_membership();
                 group.member.phase = Phase::Out;
                 self.judge(now, Verdict::Refused(error));
             }
             Some(_) | None => {
-                let from = now.after(self.config.common.retry_backoff.after(failures + 1, self.cluster.rng()));
+                let from = now.after(
+                    self.config.common.retry_backoff.after(failures + 1, self.cluster.rng()),
+                );
                 group.coordinator = Coordinator::Unknown { from, failures: failures + 1 };
             }
         }
@@ -716,11 +915,18 @@ impl Consumer {
     }
 }
 
-fn commit_request(member: &Member, by_hand: bool, offsets: &SortedMap<TopicPartition, Committable>) -> OffsetCommitRequest {
+fn commit_request(
+    member: &Member,
+    by_hand: bool,
+    offsets: &SortedMap<TopicPartition, Committable>,
+) -> OffsetCommitRequest {
     let mut topics: Vec<OffsetCommitRequestTopic> = Vec::new();
     for (part, Committable { offset, epoch }) in offsets {
         if topics.last().is_none_or(|topic| *topic.name != *part.topic) {
-            topics.push(OffsetCommitRequestTopic { name: part.topic.to_string(), ..Default::default() });
+            topics.push(OffsetCommitRequestTopic {
+                name: part.topic.to_string(),
+                ..Default::default()
+            });
         }
         let partition = OffsetCommitRequestPartition {
             partition_index: part.partition,

@@ -1,6 +1,8 @@
-//! The state machine of a group member under the classic protocol: join, sync, revoke and heartbeat. `modern.rs` adds KIP-848.
+//! The state machine of a group member under the classic protocol: join, sync, revoke and
+//! heartbeat. `modern.rs` adds KIP-848.
 //!
-//! Pure: `group.rs` sends its requests, and pauses it while the application is processing records or a commit is in flight.
+//! Pure: `group.rs` sends its requests, and pauses it while the application is processing records
+//! or a commit is in flight.
 //!
 //! ```text
 //!            subscribe              JoinGroup           leader: metadata of all topics        SyncGroup
@@ -25,9 +27,13 @@ use klamm_protocol::probe;
 use klamm_protocol::time::Instant;
 use klamm_protocol::topic::{Topic, TopicPartition};
 use klamm_protocol::wire::api::heartbeat::HeartbeatRequest;
-use klamm_protocol::wire::api::join_group::{JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse};
+use klamm_protocol::wire::api::join_group::{
+    JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse,
+};
 use klamm_protocol::wire::api::leave_group::{LeaveGroupRequest, MemberIdentity};
-use klamm_protocol::wire::api::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment, SyncGroupResponse};
+use klamm_protocol::wire::api::sync_group::{
+    SyncGroupRequest, SyncGroupRequestAssignment, SyncGroupResponse,
+};
 
 /// The protocol type of consumer groups.
 const CONSUMER: &str = "consumer";
@@ -41,11 +47,13 @@ pub(super) enum Phase {
         from: Instant,
     },
     Joining,
-    /// It waits until it knows every topic that any of `members` wants. Only the leader is told who is in the group.
+    /// It waits until it knows every topic that any of `members` wants. Only the leader is told who
+    /// is in the group.
     Leading {
         assignor: Assignor,
         members: BTreeMap<MemberId, Described>,
-        /// It takes a static leader's place: the group has its assignment already, and it is only to watch the topics (KIP-814).
+        /// It takes a static leader's place: the group has its assignment already, and it is only
+        /// to watch the topics (KIP-814).
         assigned: bool,
     },
     Syncing,
@@ -87,12 +95,14 @@ pub(super) struct Member {
     protocol: Option<Assignor>,
     /// What the eager sticky assignor remembers.
     sticky: Option<Sticky>,
-    /// The partition counts that its assignment was computed from, if it is the leader; 0 of a topic that did not exist.
+    /// The partition counts that its assignment was computed from, if it is the leader; 0 of a
+    /// topic that did not exist.
     counted: Option<BTreeMap<Topic, u32>>,
     /// It is the leader, and has withheld partitions until those who had them give them up.
     withholds: bool,
-    /// It takes a static leader's place, and any assignment of the topics as they are now would give it so many partitions. With fewer, a topic was made
-    /// or has grown while nobody watched. What has grown for others alone it cannot see, nor can Kafka's client (KIP-814).
+    /// It takes a static leader's place, and any assignment of the topics as they are now would
+    /// give it so many partitions. With fewer, a topic was made or has grown while nobody watched.
+    /// What has grown for others alone it cannot see, nor can Kafka's client (KIP-814).
     due: usize,
     /// When it joins again, should nobody else have done so for what is withheld.
     pub(super) ask_again: Option<Instant>,
@@ -154,7 +164,13 @@ impl Member {
         (self.counted, self.withholds, self.due, self.ask_again) = (None, false, 0, None);
         let protocols = self.config.assignors.iter().map(|assignor| JoinGroupRequestProtocol {
             name: assignor.name().to_owned(),
-            metadata: subscription::encode(*assignor, &self.topics, &self.owned, self.generation, self.sticky.as_ref()),
+            metadata: subscription::encode(
+                *assignor,
+                &self.topics,
+                &self.owned,
+                self.generation,
+                self.sticky.as_ref(),
+            ),
         });
         JoinGroupRequest {
             group_id: self.config.id.clone(),
@@ -168,7 +184,12 @@ impl Member {
         }
     }
 
-    pub(super) fn joined(&mut self, now: Instant, pause: Instant, response: &JoinGroupResponse) -> Verdict {
+    pub(super) fn joined(
+        &mut self,
+        now: Instant,
+        pause: Instant,
+        response: &JoinGroupResponse,
+    ) -> Verdict {
         if !matches!(self.phase, Phase::Joining) {
             return Verdict::Fine;
         }
@@ -185,20 +206,31 @@ impl Member {
             return self.refused(pause, ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
         };
         self.failures = 0;
-        (self.id, self.generation, self.protocol) = (response.member_id.clone(), response.generation_id, Some(assignor));
+        (self.id, self.generation, self.protocol) =
+            (response.member_id.clone(), response.generation_id, Some(assignor));
         self.heartbeat_at = now.after(self.config.heartbeat_interval);
         let members = response.members.iter().map(|member| {
-            let described = subscription::decode(assignor, member.metadata.clone(), member.group_instance_id.clone());
+            let described = subscription::decode(
+                assignor,
+                member.metadata.clone(),
+                member.group_instance_id.clone(),
+            );
             (member.member_id.clone(), described)
         });
-        self.phase = Phase::Leading { assignor, members: members.collect(), assigned: response.skip_assignment };
+        self.phase = Phase::Leading {
+            assignor,
+            members: members.collect(),
+            assigned: response.skip_assignment,
+        };
         Verdict::Fine
     }
 
     /// The topics that someone in the group wants, if it is for this member to assign them.
     pub(super) fn topics_to_assign(&self) -> BTreeSet<Topic> {
         match &self.phase {
-            Phase::Leading { members, .. } => members.values().flat_map(|member| member.topics.iter().cloned()).collect(),
+            Phase::Leading { members, .. } => {
+                members.values().flat_map(|member| member.topics.iter().cloned()).collect()
+            }
             Phase::Out
             | Phase::Unjoined { .. }
             | Phase::Joining
@@ -209,7 +241,8 @@ impl Member {
         }
     }
 
-    /// Asks for its assignment, and as the leader says everyone's. `counts`: the partitions of the topics to assign, as far as they exist.
+    /// Asks for its assignment, and as the leader says everyone's. `counts`: the partitions of the
+    /// topics to assign, as far as they exist.
     pub(super) fn sync(&mut self, counts: BTreeMap<Topic, u32>) -> SyncGroupRequest {
         let mut assignments = Vec::new();
         if let Phase::Leading { assignor, members, assigned } = &self.phase
@@ -230,8 +263,11 @@ impl Member {
                 };
                 assignments = owners.iter().map(assignment).collect();
             }
-            // What does not exist yet is to be noticed when it does, also where only others want it.
-            let wanted = members.values().flat_map(|member| member.topics.iter().cloned().map(|topic| (topic, 0)));
+            // What does not exist yet is to be noticed when it does, also where only others want
+            // it.
+            let wanted = members
+                .values()
+                .flat_map(|member| member.topics.iter().cloned().map(|topic| (topic, 0)));
             self.counted = Some(wanted.chain(counts).collect());
         }
         self.phase = Phase::Syncing;
@@ -246,28 +282,41 @@ impl Member {
         }
     }
 
-    pub(super) fn synced(&mut self, pause: Instant, generation: i32, response: &SyncGroupResponse) -> Verdict {
+    pub(super) fn synced(
+        &mut self,
+        pause: Instant,
+        generation: i32,
+        response: &SyncGroupResponse,
+    ) -> Verdict {
         if !matches!(self.phase, Phase::Syncing) || generation != self.generation {
             return Verdict::Fine;
         }
         if response.error_code != ErrorCode::NONE {
             return self.refused(pause, response.error_code);
         }
-        let Some(parts) = read_assignment(&response.assignment) else { return self.refused(pause, ErrorCode::INCONSISTENT_GROUP_PROTOCOL) };
+        let Some(parts) = read_assignment(&response.assignment) else {
+            return self.refused(pause, ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
+        };
         self.phase = Phase::Given { parts };
         Verdict::Fine
     }
 
-    /// Takes what it was given. Answers what it must give up, and what is new to it. What another waits for makes it join again.
-    pub(super) fn apply(&mut self, now: Instant) -> (BTreeSet<TopicPartition>, BTreeSet<TopicPartition>) {
+    /// Takes what it was given. Answers what it must give up, and what is new to it. What another
+    /// waits for makes it join again.
+    pub(super) fn apply(
+        &mut self,
+        now: Instant,
+    ) -> (BTreeSet<TopicPartition>, BTreeSet<TopicPartition>) {
         let Phase::Given { parts } = std::mem::replace(&mut self.phase, Phase::Stable) else {
             unreachable!("only what was given is applied")
         };
         let given_up: BTreeSet<TopicPartition> = self.owned.difference(&parts).cloned().collect();
         let added = parts.difference(&self.owned).cloned().collect();
-        self.sticky = Some(Sticky { parts: parts.iter().cloned().collect(), generation: self.generation });
+        self.sticky =
+            Some(Sticky { parts: parts.iter().cloned().collect(), generation: self.generation });
         self.owned = parts;
-        self.ask_again = (self.withholds || self.owned.len() < self.due).then(|| now.after(self.config.session_timeout));
+        self.ask_again = (self.withholds || self.owned.len() < self.due)
+            .then(|| now.after(self.config.session_timeout));
         if std::mem::take(&mut self.again) {
             self.rejoin(now);
         }
@@ -285,16 +334,22 @@ impl Member {
             return;
         }
         match self.phase {
-            Phase::Out | Phase::Stable | Phase::Unjoined { .. } => self.phase = Phase::Unjoined { from: now },
-            Phase::Joining | Phase::Leading { .. } | Phase::Syncing | Phase::Given { .. } => self.again = true,
+            Phase::Out | Phase::Stable | Phase::Unjoined { .. } => {
+                self.phase = Phase::Unjoined { from: now }
+            }
+            Phase::Joining | Phase::Leading { .. } | Phase::Syncing | Phase::Given { .. } => {
+                self.again = true
+            }
             // It joins as soon as it has left.
             Phase::Leaving { .. } => {}
         }
     }
 
-    /// It is the leader, and what it withheld from its new owner still waits, for longer than any member can be missing unnoticed. Whoever
-    /// had it was to give it up and join again (KIP-429). A static member that has been replaced meanwhile has nothing to give up, and the
-    /// coordinator hands it its assignment without a rebalance (KIP-345): nobody else would ever ask for another one.
+    /// It is the leader, and what it withheld from its new owner still waits, for longer than any
+    /// member can be missing unnoticed. Whoever had it was to give it up and join again (KIP-429).
+    /// A static member that has been replaced meanwhile has nothing to give up, and the coordinator
+    /// hands it its assignment without a rebalance (KIP-345): nobody else would ever ask for
+    /// another one.
     pub(super) fn has_waited_enough(&self, now: Instant) -> bool {
         matches!(self.phase, Phase::Stable) && self.ask_again.is_some_and(|at| at <= now)
     }
@@ -306,12 +361,16 @@ impl Member {
         }
     }
 
-    /// As the leader: whether topics have changed since it assigned them. A new assignment is needed then.
+    /// As the leader: whether topics have changed since it assigned them. A new assignment is
+    /// needed then.
     pub(super) fn is_outdated(&self, count: impl Fn(&Topic) -> Option<u32>) -> bool {
         matches!(self.phase, Phase::Stable)
             && self.counted.as_ref().is_some_and(|counted| {
                 counted.iter().any(|(topic, n)| count(topic).is_some_and(|now| now != *n))
-                    || self.topics.iter().any(|topic| !counted.contains_key(topic) && count(topic).is_some())
+                    || self
+                        .topics
+                        .iter()
+                        .any(|topic| !counted.contains_key(topic) && count(topic).is_some())
             })
     }
 
@@ -325,7 +384,13 @@ impl Member {
         }
     }
 
-    pub(super) fn beaten(&mut self, now: Instant, pause: Instant, generation: i32, error: ErrorCode) -> Verdict {
+    pub(super) fn beaten(
+        &mut self,
+        now: Instant,
+        pause: Instant,
+        generation: i32,
+        error: ErrorCode,
+    ) -> Verdict {
         self.beating = false;
         self.heartbeat_at = now.after(self.config.heartbeat_interval);
         if error == ErrorCode::NONE || generation != self.generation {
@@ -337,7 +402,12 @@ impl Member {
             }
             return Verdict::Fine;
         }
-        if matches!(error, ErrorCode::COORDINATOR_LOAD_IN_PROGRESS | ErrorCode::NOT_COORDINATOR | ErrorCode::COORDINATOR_NOT_AVAILABLE) {
+        if matches!(
+            error,
+            ErrorCode::COORDINATOR_LOAD_IN_PROGRESS
+                | ErrorCode::NOT_COORDINATOR
+                | ErrorCode::COORDINATOR_NOT_AVAILABLE
+        ) {
             self.heartbeat_at = pause;
             return Verdict::Lookup;
         }
@@ -349,7 +419,9 @@ impl Member {
         self.failures += 1;
         self.rejoin(pause);
         match error {
-            ErrorCode::REBALANCE_IN_PROGRESS | ErrorCode::COORDINATOR_LOAD_IN_PROGRESS => Verdict::Fine,
+            ErrorCode::REBALANCE_IN_PROGRESS | ErrorCode::COORDINATOR_LOAD_IN_PROGRESS => {
+                Verdict::Fine
+            }
             ErrorCode::UNKNOWN_MEMBER_ID => {
                 self.id.clear();
                 self.thrown_out()
@@ -375,16 +447,24 @@ impl Member {
         self.failures
     }
 
-    /// Asks to leave. A static member stays until its session ends, so that it keeps its partitions over a restart (KIP-345).
+    /// Asks to leave. A static member stays until its session ends, so that it keeps its partitions
+    /// over a restart (KIP-345).
     pub(super) fn leave(&self) -> Option<(Api, Request)> {
         if self.modern.is_some() {
-            return self.farewell().map(|request| (Versions::CONSUMER_GROUP_HEARTBEAT, Request::ConsumerGroupHeartbeat(request)));
+            return self.farewell().map(|request| {
+                (Versions::CONSUMER_GROUP_HEARTBEAT, Request::ConsumerGroupHeartbeat(request))
+            });
         }
         if self.id.is_empty() || self.config.instance.is_some() {
             return None;
         }
-        let member = MemberIdentity { member_id: self.id.clone(), group_instance_id: None, reason: None };
-        let request = LeaveGroupRequest { group_id: self.config.id.clone(), member_id: self.id.clone(), members: vec![member] };
+        let member =
+            MemberIdentity { member_id: self.id.clone(), group_instance_id: None, reason: None };
+        let request = LeaveGroupRequest {
+            group_id: self.config.id.clone(),
+            member_id: self.id.clone(),
+            members: vec![member],
+        };
         Some((Versions::LEAVE_GROUP, Request::LeaveGroup(request)))
     }
 
@@ -400,13 +480,18 @@ impl Member {
         self.generation = -1;
         self.sticky = None;
         self.owned.clear();
-        self.phase = if self.topics.is_empty() { Phase::Out } else { Phase::Unjoined { from: now } };
+        self.phase =
+            if self.topics.is_empty() { Phase::Out } else { Phase::Unjoined { from: now } };
     }
 }
 
 fn read_assignment(bytes: &Bytes) -> Option<BTreeSet<TopicPartition>> {
     // A leader that assigned nothing may send nothing.
-    if bytes.is_empty() { Some(BTreeSet::new()) } else { subscription::decode_assignment(bytes.clone()) }
+    if bytes.is_empty() {
+        Some(BTreeSet::new())
+    } else {
+        subscription::decode_assignment(bytes.clone())
+    }
 }
 
 fn millis(duration: std::time::Duration) -> i32 {

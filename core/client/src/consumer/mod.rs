@@ -1,8 +1,9 @@
-//! The consumer: reads partitions in order, from a given position or the group's committed offsets, and returns records when polled.
+//! The consumer: reads partitions in order, from a given position or the group's committed offsets,
+//! and returns records when polled.
 //!
-//! Partitions are assigned manually or by the group. It never blocks. `part.rs` holds one partition's state, `fetch.rs` fetches,
-//! `search.rs` looks up offsets by time, `group.rs` talks to the coordinator, `member.rs` is the classic protocol and `modern.rs` is
-//! KIP-848.
+//! Partitions are assigned manually or by the group. It never blocks. `part.rs` holds one
+//! partition's state, `fetch.rs` fetches, `search.rs` looks up offsets by time, `group.rs` talks to
+//! the coordinator, `member.rs` is the classic protocol and `modern.rs` is KIP-848.
 
 use klamm_protocol::collections::SortedMap;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -47,7 +48,8 @@ pub enum Target {
     At(Timestamp),
 }
 
-/// `auto.offset.reset`: what to do where nothing is committed, or the position is outside of the log.
+/// `auto.offset.reset`: what to do where nothing is committed, or the position is outside of the
+/// log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Reset {
     /// Start at the log start.
@@ -80,7 +82,8 @@ pub struct Config {
     pub reset: Reset,
     /// `isolation.level`
     pub isolation: Isolation,
-    /// `client.rack`: where this client stands, so that it may be sent to a replica nearby (KIP-392).
+    /// `client.rack`: where this client stands, so that it may be sent to a replica nearby
+    /// (KIP-392).
     pub rack: String,
     /// `fetch.min.bytes`
     pub fetch_min_bytes: i32,
@@ -88,7 +91,8 @@ pub struct Config {
     pub fetch_max_wait: Duration,
     /// `fetch.max.bytes`
     pub fetch_max_bytes: i32,
-    /// `max.partition.fetch.bytes`; as much again may be fetched ahead while it waits to be asked for.
+    /// `max.partition.fetch.bytes`; as much again may be fetched ahead while it waits to be asked
+    /// for.
     pub partition_max_bytes: i32,
     /// The most that one batch may take after decompression, in bytes.
     pub decompressed_max_bytes: usize,
@@ -100,7 +104,8 @@ pub enum Protocol {
     /// The members' leader assigns, and all wait for all.
     #[default]
     Classic,
-    /// The coordinator assigns, and each member goes its way alone (KIP-848). It decides on session and heartbeats, too.
+    /// The coordinator assigns, and each member goes its way alone (KIP-848). It decides on session
+    /// and heartbeats, too.
     Consumer {
         /// `group.remote.assignor`: the server-side assignor that this member would like.
         assignor: Option<String>,
@@ -120,7 +125,8 @@ pub struct GroupConfig {
     pub session_timeout: Duration,
     /// `heartbeat.interval.ms`
     pub heartbeat_interval: Duration,
-    /// `max.poll.interval.ms`: how long the application may keep records without asking for more, and how long a rebalance waits for it.
+    /// `max.poll.interval.ms`: how long the application may keep records without asking for more,
+    /// and how long a rebalance waits for it.
     pub max_poll_interval: Duration,
     /// `partition.assignment.strategy`, best first. Cooperative only if all are.
     pub assignors: Vec<Assignor>,
@@ -177,7 +183,8 @@ pub enum Command {
         /// Which.
         topics: BTreeSet<Topic>,
     },
-    /// The application is done with all records it has, and takes up to `max_records` more: one `Records` follows as soon as there are any.
+    /// The application is done with all records it has, and takes up to `max_records` more: one
+    /// `Records` follows as soon as there are any.
     Poll {
         /// At least one.
         max_records: usize,
@@ -199,7 +206,8 @@ pub enum Command {
         /// Which.
         parts: BTreeSet<TopicPartition>,
     },
-    /// Commit these offsets, or, without any, everything that was handed on; `Committed` follows. Needs a group.
+    /// Commit these offsets, or, without any, everything that was handed on; `Committed` follows.
+    /// Needs a group.
     Commit {
         /// Its name.
         token: Token,
@@ -240,7 +248,8 @@ pub enum Event {
         /// `Err`: its coordinator refused it, or could not be reached in time.
         outcome: Result<(), ErrorCode>,
     },
-    /// There is no position: nothing is committed, or it is outside of the log, and `auto.offset.reset` is none. Seek to go on.
+    /// There is no position: nothing is committed, or it is outside of the log, and
+    /// `auto.offset.reset` is none. Seek to go on.
     NoPosition {
         /// Where.
         part: TopicPartition,
@@ -252,7 +261,8 @@ pub enum Event {
         /// The offset that would have been next.
         at: Offset,
     },
-    /// The group will not have this member. Subscribe to try again. With `TOPIC_AUTHORIZATION_FAILED`, a fetch was denied, and is retried.
+    /// The group will not have this member. Subscribe to try again. With
+    /// `TOPIC_AUTHORIZATION_FAILED`, a fetch was denied, and is retried.
     Refused {
         /// Why.
         error: ErrorCode,
@@ -320,7 +330,11 @@ impl Consumer {
         let now = now.at;
         match input {
             Input::App(command) => self.command(now, command),
-            Input::Tick | Input::Connected { .. } | Input::Closed { .. } | Input::Answer { .. } | Input::Written { .. } => {
+            Input::Tick
+            | Input::Connected { .. }
+            | Input::Closed { .. }
+            | Input::Answer { .. }
+            | Input::Written { .. } => {
                 for outcome in self.cluster.absorb(now, input) {
                     self.outcome(now, outcome);
                 }
@@ -348,7 +362,8 @@ impl Consumer {
         self.parts.iter().map(|(part, state)| (part, state.delivered))
     }
 
-    /// The end of a partition that this consumer sees, as last heard: with read-committed, where the first open transaction begins.
+    /// The end of a partition that this consumer sees, as last heard: with read-committed, where
+    /// the first open transaction begins.
     #[must_use]
     pub fn high(&self, part: &TopicPartition) -> Option<Offset> {
         self.parts.get(part)?.high
@@ -360,24 +375,38 @@ impl Consumer {
         self.cluster.metadata().topic(topic).map(|topic| topic.partitions.len())
     }
 
-    /// The member's id, its generation or member epoch, and what the group gave it, while it is a member.
+    /// The member's id, its generation or member epoch, and what the group gave it, while it is a
+    /// member.
     #[must_use]
     pub fn membership(&self) -> Option<(&str, i32, &BTreeSet<TopicPartition>)> {
         self.group.as_ref()?.membership()
     }
 
-    /// The positions after the records that were handed on, for a transaction to commit. `None` without a group, or if the member has lost its
-    /// partitions.
+    /// The positions after the records that were handed on, for a transaction to commit. `None`
+    /// without a group, or if the member has lost its partitions.
     ///
-    /// Take them as soon as `Event::Records` arrives. Later the member may be in a generation in which others have read the same records.
+    /// Take them as soon as `Event::Records` arrives. Later the member may be in a generation in
+    /// which others have read the same records.
     #[must_use]
     pub fn group_offsets(&self) -> Option<GroupOffsets> {
         let (config, group) = self.config.group.as_ref().zip(self.group.as_ref())?;
-        let (member, generation) =
-            if group.by_hand() { ("", -1) } else { group.membership().map(|(id, generation, _)| (id, generation))? };
-        let offsets = self.positions().filter_map(|(part, position)| Some((part.clone(), position?))).collect();
+        let (member, generation) = if group.by_hand() {
+            ("", -1)
+        } else {
+            group.membership().map(|(id, generation, _)| (id, generation))?
+        };
+        let offsets = self
+            .positions()
+            .filter_map(|(part, position)| Some((part.clone(), position?)))
+            .collect();
         let instance = config.instance.clone().filter(|_| generation >= 0);
-        Some(GroupOffsets { group: config.id.clone(), member: member.to_owned(), instance, generation, offsets })
+        Some(GroupOffsets {
+            group: config.id.clone(),
+            member: member.to_owned(),
+            instance,
+            generation,
+            offsets,
+        })
     }
 
     fn command(&mut self, now: Instant, command: Command) {
@@ -423,7 +452,11 @@ impl Consumer {
     }
 
     fn add_part(&mut self, part: TopicPartition) {
-        let start = if self.group.is_some() { Place::Committed { asked: false, from: Instant::default() } } else { self.reset_place() };
+        let start = if self.group.is_some() {
+            Place::Committed { asked: false, from: Instant::default() }
+        } else {
+            self.reset_place()
+        };
         self.parts.entry(part).or_insert_with(|| Part::new(start));
     }
 
@@ -454,7 +487,9 @@ impl Consumer {
 
     fn outcome(&mut self, now: Instant, outcome: Outcome<Note>) {
         match outcome {
-            Outcome::Answered { of: Note::Fetch { broker, asked }, response } => self.fetched(now, broker, &asked, &response),
+            Outcome::Answered { of: Note::Fetch { broker, asked }, response } => {
+                self.fetched(now, broker, &asked, &response)
+            }
             Outcome::Lost { of: Note::Fetch { broker, asked } } => {
                 self.fetching.remove(&broker);
                 for part in asked.keys() {
@@ -462,9 +497,13 @@ impl Consumer {
                 }
             }
             Outcome::Written { .. } => unreachable!("all that a consumer asks is answered"),
-            Outcome::Answered { of: Note::Search { asked }, response } => self.found(now, &asked, Some(&response)),
+            Outcome::Answered { of: Note::Search { asked }, response } => {
+                self.found(now, &asked, Some(&response))
+            }
             Outcome::Lost { of: Note::Search { asked } } => self.found(now, &asked, None),
-            Outcome::Answered { of: Note::Group(ask), response } => self.group_answered(now, ask, Some(&response)),
+            Outcome::Answered { of: Note::Group(ask), response } => {
+                self.group_answered(now, ask, Some(&response))
+            }
             Outcome::Lost { of: Note::Group(ask) } => self.group_answered(now, ask, None),
         }
     }
@@ -493,7 +532,8 @@ impl Consumer {
         self.events.push_back(Event::Closed);
     }
 
-    /// What was due by `now` and was not done waits for something else, which will be an input of its own.
+    /// What was due by `now` and was not done waits for something else, which will be an input of
+    /// its own.
     fn next_deadline(&self, now: Instant) -> Option<(Instant, &'static str)> {
         let parts = self.parts.values().filter_map(|state| match state.place {
             Place::Search { from, .. } => Some((from, "look an offset up again")),
@@ -501,7 +541,8 @@ impl Consumer {
             Place::At { .. } => Some((state.resting, "fetch again")),
             Place::Nowhere => None,
         });
-        let group = self.group.iter().flat_map(|group| group.deadlines(self.busy, self.demand.is_some()));
+        let group =
+            self.group.iter().flat_map(|group| group.deadlines(self.busy, self.demand.is_some()));
         parts.chain(group).filter(|(at, _)| *at > now).chain(self.cluster.deadline(now)).min()
     }
 }

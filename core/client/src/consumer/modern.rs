@@ -1,5 +1,5 @@
-//! The member's side of the consumer group protocol (KIP-848), in which the coordinator computes the assignment and heartbeats carry all
-//! state.
+//! The member's side of the consumer group protocol (KIP-848), in which the coordinator computes
+//! the assignment and heartbeats carry all state.
 //!
 //! ```text
 //!            epoch 0                      incremental reconciliation
@@ -8,8 +8,8 @@
 //!      └── fenced: everything is lost ┘
 //! ```
 //!
-//! The member commits a partition's offset before it reports the partition as revoked. Source: Kafka's `AbstractMembershipManager` and
-//! `ConsumerHeartbeatRequestManager`.
+//! The member commits a partition's offset before it reports the partition as revoked. Source:
+//! Kafka's `AbstractMembershipManager` and `ConsumerHeartbeatRequestManager`.
 
 use klamm_protocol::collections::SortedMap;
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,7 +29,9 @@ use klamm_protocol::probe;
 use klamm_protocol::rng::{Rng, stream};
 use klamm_protocol::time::Instant;
 use klamm_protocol::topic::{Topic, TopicPartition};
-use klamm_protocol::wire::api::consumer_group_heartbeat::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, TopicPartitions};
+use klamm_protocol::wire::api::consumer_group_heartbeat::{
+    ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, TopicPartitions,
+};
 
 /// Member epochs that are no epochs.
 const JOIN: i32 = 0;
@@ -67,7 +69,15 @@ impl Modern {
         let Protocol::Consumer { assignor } = protocol else { return None };
         let rack = Some(rack.to_owned()).filter(|rack| !rack.is_empty());
         let rng = stream(seed, "member id");
-        Some(Self { rng, rack, assignor: assignor.clone(), target: None, ids: SortedMap::new(), told: None, life: 0 })
+        Some(Self {
+            rng,
+            rack,
+            assignor: assignor.clone(),
+            target: None,
+            ids: SortedMap::new(),
+            told: None,
+            life: 0,
+        })
     }
 
     /// A new id, as Kafka's clients make them.
@@ -103,17 +113,21 @@ struct Step {
 impl Member {
     /// The number of its membership; in the classic protocol its generation.
     pub(super) fn life(&self) -> u32 {
-        self.modern.as_ref().map_or(u32::try_from(self.generation).unwrap_or(0), |modern| modern.life)
+        self.modern
+            .as_ref()
+            .map_or(u32::try_from(self.generation).unwrap_or(0), |modern| modern.life)
     }
 
-    /// Whether its coordinator is to hear more than that it lives. `is_settled`: nothing is being committed of what it gave up.
+    /// Whether its coordinator is to hear more than that it lives. `is_settled`: nothing is being
+    /// committed of what it gave up.
     fn has_news(&self, is_settled: bool) -> bool {
         let Some(modern) = &self.modern else { return false };
         let Some(told) = &modern.told else { return is_settled };
         told.topics != self.topics || (is_settled && told.owned != modern.by_id(&self.owned))
     }
 
-    /// A heartbeat: says what has changed since the last one, or everything if it joins, or if that one was not answered.
+    /// A heartbeat: says what has changed since the last one, or everything if it joins, or if that
+    /// one was not answered.
     pub(super) fn beat(&mut self, is_settled: bool) -> ConsumerGroupHeartbeatRequest {
         let (joins, topics) = (!self.is_in(), self.topics.clone());
         let modern = self.modern.as_mut().expect("only such a member speaks so");
@@ -122,14 +136,18 @@ impl Member {
         let is_full = before.is_none();
         let tells_topics = before.as_ref().is_none_or(|told| told.topics != topics);
         // Who joins has nothing, and must say so, whatever is still being committed of what it had.
-        let tells_owned = joins || (is_settled && before.as_ref().is_none_or(|told| told.owned != owned));
+        let tells_owned =
+            joins || (is_settled && before.as_ref().is_none_or(|told| told.owned != owned));
         modern.told = match before {
             Some(before) if !tells_owned => Some(Told { topics, owned: before.owned }),
             Some(_) => Some(Told { topics, owned: owned.clone() }),
             None => tells_owned.then(|| Told { topics, owned: owned.clone() }),
         };
         let listed = |owned: Parts| {
-            owned.into_iter().map(|(topic_id, partitions)| TopicPartitions { topic_id, partitions: partitions.into_iter().collect() })
+            owned.into_iter().map(|(topic_id, partitions)| TopicPartitions {
+                topic_id,
+                partitions: partitions.into_iter().collect(),
+            })
         };
         let poll_ms = i32::try_from(self.config.max_poll_interval.as_millis()).unwrap_or(i32::MAX);
         let request = ConsumerGroupHeartbeatRequest {
@@ -139,7 +157,8 @@ impl Member {
             instance_id: self.config.instance.clone(),
             rack_id: modern.rack.clone().filter(|_| is_full),
             rebalance_timeout_ms: if is_full { poll_ms } else { -1 },
-            subscribed_topic_names: tells_topics.then(|| self.topics.iter().map(ToString::to_string).collect()),
+            subscribed_topic_names: tells_topics
+                .then(|| self.topics.iter().map(ToString::to_string).collect()),
             subscribed_topic_regex: None,
             server_assignor: modern.assignor.clone().filter(|_| is_full),
             topic_partitions: tells_owned.then(|| listed(owned).collect()),
@@ -151,7 +170,8 @@ impl Member {
         request
     }
 
-    /// Says that it goes; a static member means to come back, and keeps its partitions until its session ends.
+    /// Says that it goes; a static member means to come back, and keeps its partitions until its
+    /// session ends.
     pub(super) fn farewell(&self) -> Option<ConsumerGroupHeartbeatRequest> {
         self.is_in().then(|| ConsumerGroupHeartbeatRequest {
             group_id: self.config.id.clone(),
@@ -162,7 +182,8 @@ impl Member {
         })
     }
 
-    /// Whether its farewell arrived, nobody knows. Should it come late, it must not throw out who joins meanwhile: that is somebody else.
+    /// Whether its farewell arrived, nobody knows. Should it come late, it must not throw out who
+    /// joins meanwhile: that is somebody else.
     pub(super) fn left_unheard(&mut self) {
         if let Some(modern) = self.modern.as_mut().filter(|_| self.config.instance.is_none()) {
             probe!("member: it left without an answer, and comes back under a new id");
@@ -171,24 +192,46 @@ impl Member {
     }
 
     /// The answer to a heartbeat of the membership `life`; `None` if it is lost.
-    pub(super) fn heard(&mut self, now: Instant, pause: Instant, life: u32, response: Option<&ConsumerGroupHeartbeatResponse>) -> Verdict {
-        let Some(modern) = self.modern.as_mut().filter(|modern| modern.life == life) else { return Verdict::Fine };
+    pub(super) fn heard(
+        &mut self,
+        now: Instant,
+        pause: Instant,
+        life: u32,
+        response: Option<&ConsumerGroupHeartbeatResponse>,
+    ) -> Verdict {
+        let Some(modern) = self.modern.as_mut().filter(|modern| modern.life == life) else {
+            return Verdict::Fine;
+        };
         self.beating = false;
         let response = match response {
             Some(response) if response.error_code == ErrorCode::NONE => response,
-            refused => return self.spurned(now, pause, refused.map_or(ErrorCode::NETWORK_EXCEPTION, |response| response.error_code)),
+            refused => {
+                return self.spurned(
+                    now,
+                    pause,
+                    refused.map_or(ErrorCode::NETWORK_EXCEPTION, |response| response.error_code),
+                );
+            }
         };
         self.failures = 0;
         if matches!(self.phase, Phase::Joining) {
             self.phase = Phase::Stable;
-            // Its coordinator may have known it, and take what it said as it joined for old: it hears once more that it has nothing.
+            // Its coordinator may have known it, and take what it said as it joined for old: it
+            // hears once more that it has nothing.
             modern.told = None;
         }
         self.generation = response.member_epoch;
-        self.heartbeat_at = now.after(Duration::from_millis(u64::try_from(response.heartbeat_interval_ms).unwrap_or(0)));
+        self.heartbeat_at = now.after(Duration::from_millis(
+            u64::try_from(response.heartbeat_interval_ms).unwrap_or(0),
+        ));
         if let Some(assignment) = &response.assignment {
-            let parts = assignment.topic_partitions.iter().filter(|topic| !topic.partitions.is_empty());
-            modern.target = Some(parts.map(|topic| (topic.topic_id, topic.partitions.iter().copied().collect())).collect());
+            let parts =
+                assignment.topic_partitions.iter().filter(|topic| !topic.partitions.is_empty());
+            modern.target = Some(
+                parts
+                    .map(|topic| (topic.topic_id, topic.partitions.iter().copied().collect()))
+                    .collect(),
+            );
         }
         Verdict::Fine
     }
@@ -211,7 +254,9 @@ impl Member {
                 self.phase = Phase::Out;
                 Verdict::Refused(error)
             }
-            ErrorCode::FENCED_MEMBER_EPOCH | ErrorCode::UNKNOWN_MEMBER_ID | ErrorCode::GROUP_ID_NOT_FOUND => {
+            ErrorCode::FENCED_MEMBER_EPOCH
+            | ErrorCode::UNKNOWN_MEMBER_ID
+            | ErrorCode::GROUP_ID_NOT_FOUND => {
                 probe!("member: fenced, it gives everything up and joins anew");
                 self.end_membership();
                 self.rejoin(if was_in { now } else { pause });
@@ -238,7 +283,9 @@ impl Member {
     fn step(&mut self, name: impl Fn(Uuid) -> Option<Topic>) -> Option<Step> {
         let modern = self.modern.as_mut()?;
         let target = modern.target.as_ref()?;
-        let known = |id: &Uuid| modern.ids.iter().find(|(_, of)| *of == id).map(|(topic, _)| Topic::clone(topic));
+        let known = |id: &Uuid| {
+            modern.ids.iter().find(|(_, of)| *of == id).map(|(topic, _)| Topic::clone(topic))
+        };
         let mut wanted: SortedMap<TopicPartition, Uuid> = SortedMap::new();
         let mut is_partial = false;
         for (id, indexes) in target {
@@ -247,12 +294,21 @@ impl Member {
                 is_partial = true;
                 continue;
             };
-            wanted.extend(indexes.iter().map(|index| (TopicPartition { topic: Topic::clone(&topic), partition: *index }, *id)));
+            wanted.extend(indexes.iter().map(|index| {
+                (TopicPartition { topic: Topic::clone(&topic), partition: *index }, *id)
+            }));
         }
         // A topic that was made anew is another one.
-        let stays = |part: &TopicPartition| wanted.get(part).is_some_and(|id| modern.ids.get(&part.topic) == Some(id));
-        let given_up: BTreeSet<TopicPartition> = self.owned.iter().filter(|part| !stays(part)).cloned().collect();
-        let added = wanted.keys().filter(|part| !self.owned.contains(part) || given_up.contains(part)).cloned().collect();
+        let stays = |part: &TopicPartition| {
+            wanted.get(part).is_some_and(|id| modern.ids.get(&part.topic) == Some(id))
+        };
+        let given_up: BTreeSet<TopicPartition> =
+            self.owned.iter().filter(|part| !stays(part)).cloned().collect();
+        let added = wanted
+            .keys()
+            .filter(|part| !self.owned.contains(part) || given_up.contains(part))
+            .cloned()
+            .collect();
         self.owned = wanted.keys().cloned().collect();
         modern.ids = wanted.into_iter().map(|(part, id)| (part.topic, id)).collect();
         if !is_partial {
@@ -270,7 +326,10 @@ impl Consumer {
             return;
         }
         let metadata = self.cluster.metadata();
-        let Some(Step { given_up, added, is_partial }) = group.member.step(|id| metadata.named(id)) else { return };
+        let Some(Step { given_up, added, is_partial }) = group.member.step(|id| metadata.named(id))
+        else {
+            return;
+        };
         if is_partial {
             self.cluster.invalidate();
         }
@@ -293,8 +352,17 @@ impl Consumer {
         let is_due = match member.phase {
             // What it was given it could not look after while its application is busy.
             Phase::Unjoined { from } => from <= now && self.busy.is_none(),
-            Phase::Stable => !member.beating && (member.heartbeat_at <= now || (member.failures() == 0 && member.has_news(is_settled))),
-            Phase::Out | Phase::Joining | Phase::Leading { .. } | Phase::Syncing | Phase::Given { .. } | Phase::Leaving { .. } => false,
+            Phase::Stable => {
+                !member.beating
+                    && (member.heartbeat_at <= now
+                        || (member.failures() == 0 && member.has_news(is_settled)))
+            }
+            Phase::Out
+            | Phase::Joining
+            | Phase::Leading { .. }
+            | Phase::Syncing
+            | Phase::Given { .. }
+            | Phase::Leaving { .. } => false,
         };
         if !is_due {
             return;
@@ -306,6 +374,8 @@ impl Consumer {
             return self.judge(now, verdict);
         }
         let ask = Ask::Beat { life: member.life() };
-        self.tell(now, peer, api, ask, Duration::ZERO, |group| Request::ConsumerGroupHeartbeat(group.member.beat(is_settled)));
+        self.tell(now, peer, api, ask, Duration::ZERO, |group| {
+            Request::ConsumerGroupHeartbeat(group.member.beat(is_settled))
+        });
     }
 }

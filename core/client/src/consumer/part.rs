@@ -1,4 +1,5 @@
-//! The state of one assigned partition: fetch position, buffered records, and the application's position.
+//! The state of one assigned partition: fetch position, buffered records, and the application's
+//! position.
 
 use klamm_protocol::collections::SortedSet;
 use std::collections::{BTreeSet, VecDeque};
@@ -39,7 +40,8 @@ pub(super) struct Part {
     pub(super) processed: Option<Offset>,
     /// What was last committed.
     pub(super) committed: Option<Offset>,
-    /// The newest leadership that its records or its group tell of: whoever answers must know of it, or has been deposed (KIP-320).
+    /// The newest leadership that its records or its group tell of: whoever answers must know of
+    /// it, or has been deposed (KIP-320).
     pub(super) epoch: LeaderEpoch,
     /// The replica that the leader sent it to, and until when it reads there (KIP-392).
     pub(super) preferred: Option<(BrokerId, Instant)>,
@@ -51,7 +53,8 @@ pub(super) struct Part {
     reading: Option<(Batch, Records)>,
     /// What cannot be read, behind records that were handed on.
     bad: Option<BadRecords>,
-    /// Aborted transactions that begin further on. Brokers tell of some more than once: of all up to the end, whatever they send.
+    /// Aborted transactions that begin further on. Brokers tell of some more than once: of all up
+    /// to the end, whatever they send.
     aborted: SortedSet<(Offset, ProducerId)>,
     /// Producers whose open transaction will turn out aborted.
     doomed: BTreeSet<ProducerId>,
@@ -94,7 +97,8 @@ impl Part {
         }
     }
 
-    /// Whether it holds on to the newest leadership that it was told of. In the end it does not: the topic may have been made anew.
+    /// Whether it holds on to the newest leadership that it was told of. In the end it does not:
+    /// the topic may have been made anew.
     pub(super) fn doubts(&self) -> bool {
         self.failures < DOUBTS_MAX
     }
@@ -106,7 +110,12 @@ impl Part {
     }
 
     /// Takes in what was fetched from `from` on. Ignored if that is not where it reads any more.
-    pub(super) fn fetched(&mut self, from: Offset, batches: Vec<Batch>, aborted: Vec<(Offset, ProducerId)>) {
+    pub(super) fn fetched(
+        &mut self,
+        from: Offset,
+        batches: Vec<Batch>,
+        aborted: Vec<(Offset, ProducerId)>,
+    ) {
         if self.place != (Place::At { next: from }) {
             return;
         }
@@ -131,8 +140,14 @@ impl Part {
         !self.paused && (self.reading.is_some() || !self.buffer.is_empty() || self.bad.is_some())
     }
 
-    /// Hands on up to `max` records. Markers, and with read-committed records of aborted transactions, are passed over.
-    pub(super) fn read(&mut self, max: usize, limit: usize, isolation: Isolation) -> Result<Vec<Record>, BadRecords> {
+    /// Hands on up to `max` records. Markers, and with read-committed records of aborted
+    /// transactions, are passed over.
+    pub(super) fn read(
+        &mut self,
+        max: usize,
+        limit: usize,
+        isolation: Isolation,
+    ) -> Result<Vec<Record>, BadRecords> {
         if let Some(bad) = self.bad.take() {
             return Err(bad);
         }
@@ -145,7 +160,13 @@ impl Part {
         Ok(out)
     }
 
-    fn read_into(&mut self, out: &mut Vec<Record>, max: usize, limit: usize, isolation: Isolation) -> Result<(), BadRecords> {
+    fn read_into(
+        &mut self,
+        out: &mut Vec<Record>,
+        max: usize,
+        limit: usize,
+        isolation: Isolation,
+    ) -> Result<(), BadRecords> {
         while out.len() < max {
             let Some((batch, records)) = &mut self.reading else {
                 if !self.open_next(limit, isolation)? {
@@ -176,18 +197,24 @@ impl Part {
         Ok(())
     }
 
-    /// Opens the next batch that holds records to be shown. Answers whether there was one, or one was passed over.
+    /// Opens the next batch that holds records to be shown. Answers whether there was one, or one
+    /// was passed over.
     fn open_next(&mut self, limit: usize, isolation: Isolation) -> Result<bool, BadRecords> {
         let Some(batch) = self.buffer.pop_front() else { return Ok(false) };
         let header = *batch.header();
         self.bytes -= header.bytes as usize;
         if isolation == Isolation::ReadCommitted && header.is_transactional() {
             let later = self.aborted.split_off(&(header.next_offset(), ProducerId(i64::MIN)));
-            self.doomed.extend(std::mem::replace(&mut self.aborted, later).into_iter().map(|(_, producer)| producer));
+            self.doomed.extend(
+                std::mem::replace(&mut self.aborted, later)
+                    .into_iter()
+                    .map(|(_, producer)| producer),
+            );
         }
         let doomed = header.is_transactional() && self.doomed.contains(&header.producer_id);
         if header.is_control() {
-            // An abort marker ends the transaction; after a commit marker nothing of that producer was doomed.
+            // An abort marker ends the transaction; after a commit marker nothing of that producer
+            // was doomed.
             self.doomed.remove(&header.producer_id);
         }
         if header.is_control() || doomed {
@@ -214,25 +241,49 @@ mod tests {
     /// One record of a producer.
     fn batch(base: i64, producer: i64, attributes: i16) -> Batch {
         let mut builder = BatchBuilder::new(Compression::None, None);
-        builder.push(Timestamp(1), &Payload { key: None, value: Some("x".into()), headers: Vec::new() });
+        builder.push(
+            Timestamp(1),
+            &Payload { key: None, value: Some("x".into()), headers: Vec::new() },
+        );
         let plain = builder.finish(Identity::NONE);
-        let records: Vec<u8> = plain.pieces().flat_map(|piece| piece.to_vec()).skip(HEADER_BYTES).collect();
-        build(BatchHeader { attributes, producer_id: ProducerId(producer), ..*plain.header() }, &records)
-            .stamp(Offset(base), LeaderEpoch(0))
+        let records: Vec<u8> =
+            plain.pieces().flat_map(|piece| piece.to_vec()).skip(HEADER_BYTES).collect();
+        build(
+            BatchHeader { attributes, producer_id: ProducerId(producer), ..*plain.header() },
+            &records,
+        )
+        .stamp(Offset(base), LeaderEpoch(0))
     }
 
-    /// Producer 1 aborts its first transaction and commits its second; producer 2 commits one meanwhile.
+    /// Producer 1 aborts its first transaction and commits its second; producer 2 commits one
+    /// meanwhile.
     #[test]
     fn markers_are_never_shown_and_what_was_aborted_only_to_who_reads_uncommitted_records() {
-        let log =
-            [(1, IN_TRANSACTION), (2, IN_TRANSACTION), (1, IN_TRANSACTION), (1, MARKER), (2, MARKER), (1, IN_TRANSACTION), (1, MARKER)];
-        for (isolation, shown) in [(Isolation::ReadCommitted, &[1, 5][..]), (Isolation::ReadUncommitted, &[0, 1, 2, 5])] {
+        let log = [
+            (1, IN_TRANSACTION),
+            (2, IN_TRANSACTION),
+            (1, IN_TRANSACTION),
+            (1, MARKER),
+            (2, MARKER),
+            (1, IN_TRANSACTION),
+            (1, MARKER),
+        ];
+        for (isolation, shown) in
+            [(Isolation::ReadCommitted, &[1, 5][..]), (Isolation::ReadUncommitted, &[0, 1, 2, 5])]
+        {
             passes!("consumer: a batch is not shown");
             let mut part = Part::new(Place::At { next: Offset(0) });
-            let batches = (0..).zip(log).map(|(base, (producer, attributes))| batch(base, producer, attributes)).collect();
+            let batches = (0..)
+                .zip(log)
+                .map(|(base, (producer, attributes))| batch(base, producer, attributes))
+                .collect();
             part.fetched(Offset(0), batches, vec![(Offset(0), ProducerId(1))]);
             let records = part.read(100, 1 << 20, isolation).expect("they are whole");
-            assert_eq!(records.iter().map(|record| record.offset.0).collect::<Vec<_>>(), shown, "{isolation:?}");
+            assert_eq!(
+                records.iter().map(|record| record.offset.0).collect::<Vec<_>>(),
+                shown,
+                "{isolation:?}"
+            );
             assert_eq!(part.delivered, Some(Offset(7)), "a commit goes past the last marker");
         }
     }

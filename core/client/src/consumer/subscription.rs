@@ -1,4 +1,5 @@
-//! The encoding of subscriptions and assignments in the classic protocol, including the sticky assignors' user data.
+//! The encoding of subscriptions and assignments in the classic protocol, including the sticky
+//! assignors' user data.
 
 use klamm_protocol::collections::SortedMap;
 use std::collections::BTreeSet;
@@ -8,12 +9,15 @@ use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use klamm_protocol::assign::{Assignor, Member};
 use klamm_protocol::id::PartitionIndex;
 use klamm_protocol::topic::{Topic, TopicPartition};
-use klamm_protocol::wire::records::consumer::{self, ConsumerProtocolAssignment, ConsumerProtocolSubscription};
+use klamm_protocol::wire::records::consumer::{
+    self, ConsumerProtocolAssignment, ConsumerProtocolSubscription,
+};
 
 /// The version that is written: the newest.
 const VERSION: i16 = 3;
 
-/// What the eager sticky assignor remembers of the last assignment, since its member gives everything up before it joins.
+/// What the eager sticky assignor remembers of the last assignment, since its member gives
+/// everything up before it joins.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Sticky {
     pub(super) parts: Vec<TopicPartition>,
@@ -51,21 +55,28 @@ pub(super) fn decode(assignor: Assignor, metadata: Bytes, instance: Option<Strin
     let topics = subscription.topics.iter().map(|topic| Topic::from(topic.as_str())).collect();
     let user_data = subscription.user_data.unwrap_or_default();
     let (owned, generation) = match assignor {
-        Assignor::Sticky => decode_sticky(user_data).map_or((Vec::new(), -1), |sticky| (sticky.parts, sticky.generation)),
+        Assignor::Sticky => decode_sticky(user_data)
+            .map_or((Vec::new(), -1), |sticky| (sticky.parts, sticky.generation)),
         Assignor::CooperativeSticky => {
             // Before version 2 the generation was in the user data only.
-            let told =
-                if subscription.generation_id >= 0 { subscription.generation_id } else { read_i32(&mut user_data.clone()).unwrap_or(-1) };
+            let told = if subscription.generation_id >= 0 {
+                subscription.generation_id
+            } else {
+                read_i32(&mut user_data.clone()).unwrap_or(-1)
+            };
             (flat(&subscription.owned_partitions), told)
         }
-        Assignor::Range | Assignor::RoundRobin => (flat(&subscription.owned_partitions), subscription.generation_id),
+        Assignor::Range | Assignor::RoundRobin => {
+            (flat(&subscription.owned_partitions), subscription.generation_id)
+        }
     };
     Member { topics, instance, owned, generation }
 }
 
 pub(super) fn encode_assignment(parts: &[TopicPartition]) -> Bytes {
     let parts: BTreeSet<TopicPartition> = parts.iter().cloned().collect();
-    ConsumerProtocolAssignment { assigned_partitions: by_topic(&parts), user_data: None }.encode(VERSION)
+    ConsumerProtocolAssignment { assigned_partitions: by_topic(&parts), user_data: None }
+        .encode(VERSION)
 }
 
 pub(super) fn decode_assignment(bytes: Bytes) -> Option<BTreeSet<TopicPartition>> {
@@ -78,14 +89,25 @@ fn by_topic(parts: &BTreeSet<TopicPartition>) -> Vec<consumer::TopicPartition> {
     for part in parts {
         topics.entry(&part.topic).or_default().push(part.partition);
     }
-    topics.into_iter().map(|(topic, partitions)| consumer::TopicPartition { topic: topic.to_string(), partitions }).collect()
+    topics
+        .into_iter()
+        .map(|(topic, partitions)| consumer::TopicPartition {
+            topic: topic.to_string(),
+            partitions,
+        })
+        .collect()
 }
 
 fn flat(topics: &[consumer::TopicPartition]) -> Vec<TopicPartition> {
     let mut parts = Vec::new();
     for topic in topics {
         let name = Topic::from(topic.topic.as_str());
-        parts.extend(topic.partitions.iter().map(|partition| TopicPartition { topic: Topic::clone(&name), partition: *partition }));
+        parts.extend(
+            topic.partitions.iter().map(|partition| TopicPartition {
+                topic: Topic::clone(&name),
+                partition: *partition,
+            }),
+        );
     }
     parts
 }
@@ -116,7 +138,10 @@ fn decode_sticky(mut bytes: Bytes) -> Option<Sticky> {
         let name = read_count(&mut bytes, |b| (b.len() >= 2).then(|| i32::from(b.get_i16())), 1)?;
         let topic = Topic::from(std::str::from_utf8(&bytes.split_to(name)).ok()?);
         for _ in 0..read_count(&mut bytes, read_i32, 4)? {
-            parts.push(TopicPartition { topic: Topic::clone(&topic), partition: PartitionIndex(read_i32(&mut bytes)?) });
+            parts.push(TopicPartition {
+                topic: Topic::clone(&topic),
+                partition: PartitionIndex(read_i32(&mut bytes)?),
+            });
         }
     }
     Some(Sticky { parts, generation: read_i32(&mut bytes).unwrap_or(-1) })
@@ -127,7 +152,11 @@ fn read_i32(bytes: &mut Bytes) -> Option<i32> {
 }
 
 /// A count of things of `each` bytes, which must be there.
-fn read_count(bytes: &mut Bytes, read: impl Fn(&mut Bytes) -> Option<i32>, each: usize) -> Option<usize> {
+fn read_count(
+    bytes: &mut Bytes,
+    read: impl Fn(&mut Bytes) -> Option<i32>,
+    each: usize,
+) -> Option<usize> {
     let count = usize::try_from(read(bytes)?).ok()?;
     (count.checked_mul(each)? <= bytes.len()).then_some(count)
 }
@@ -159,7 +188,12 @@ mod tests {
         for assignor in Assignor::ALL {
             let held = if assignor == Assignor::Sticky { BTreeSet::new() } else { owned.clone() };
             let bytes = encode(assignor, &topics, &held, 3, Some(&sticky));
-            let expected = Member { topics: topics.clone(), instance: Some("i".into()), owned: parts(), generation: 3 };
+            let expected = Member {
+                topics: topics.clone(),
+                instance: Some("i".into()),
+                owned: parts(),
+                generation: 3,
+            };
             assert_eq!(decode(assignor, bytes, Some("i".into())), expected, "{assignor:?}");
         }
         assert_eq!(decode_assignment(encode_assignment(&parts())), Some(owned));

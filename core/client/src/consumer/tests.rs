@@ -22,7 +22,8 @@ impl Machine for Consumer {
 }
 
 fn config() -> Config {
-    let bootstrap = vec![Address { host: "b".into(), port: 9001 }, Address { host: "b".into(), port: 9002 }];
+    let bootstrap =
+        vec![Address { host: "b".into(), port: 9001 }, Address { host: "b".into(), port: 9002 }];
     Config { reset: Reset::Earliest, ..Config::new(Common::new(bootstrap)) }
 }
 
@@ -56,15 +57,24 @@ fn read(world: &World<Consumer>, who: usize) -> BTreeMap<TopicPartition, Vec<(i6
     for (_, event) in world.events.iter().filter(|(machine, _)| *machine == who) {
         let Event::Records { records } = event else { continue };
         for (part, records) in records {
-            let value = |record: &Record| String::from_utf8(record.payload.value.clone().unwrap().to_vec()).unwrap();
-            read.entry(part.clone()).or_default().extend(records.iter().map(|record| (record.offset.0, value(record))));
+            let value = |record: &Record| {
+                String::from_utf8(record.payload.value.clone().unwrap().to_vec()).unwrap()
+            };
+            read.entry(part.clone())
+                .or_default()
+                .extend(records.iter().map(|record| (record.offset.0, value(record))));
         }
     }
     read
 }
 
 fn values(world: &World<Consumer>, topic: &str, partition: i32) -> Vec<String> {
-    read(world, 0).remove(&part(topic, partition)).unwrap_or_default().into_iter().map(|(_, value)| value).collect()
+    read(world, 0)
+        .remove(&part(topic, partition))
+        .unwrap_or_default()
+        .into_iter()
+        .map(|(_, value)| value)
+        .collect()
 }
 
 /// Polls one after the other until nothing comes for a second.
@@ -72,7 +82,9 @@ fn drain(world: &mut World<Consumer>, who: usize) {
     loop {
         let before = world.events.len();
         world.app_of(who, POLL);
-        let records = |w: &World<Consumer>| w.events[before..].iter().any(|(m, e)| *m == who && matches!(e, Event::Records { .. }));
+        let records = |w: &World<Consumer>| {
+            w.events[before..].iter().any(|(m, e)| *m == who && matches!(e, Event::Records { .. }))
+        };
         if !world.run_until(1000, records) {
             return;
         }
@@ -121,7 +133,10 @@ fn records_are_read_from_every_partition_in_order() {
     let mut world = world(vec![config()], cluster);
     world.app(assign(&[("t", 0), ("t", 1)]));
     drain(&mut world, 0);
-    assert_eq!((values(&world, "t", 0), values(&world, "t", 1)), (vec!["a".into(), "b".into()], vec!["x".to_owned()]));
+    assert_eq!(
+        (values(&world, "t", 0), values(&world, "t", 1)),
+        (vec!["a".into(), "b".into()], vec!["x".to_owned()])
+    );
     world.cluster.write("t", 0, 2, &["c"]);
     drain(&mut world, 0);
     assert_eq!(values(&world, "t", 0), ["a", "b", "c"]);
@@ -225,12 +240,19 @@ fn bytes_that_are_no_records_are_told_of() {
     let mut cluster = Fake::new(1, &[("t", 1)]);
     cluster.write("t", 0, 1, &["a"]);
     let batch = cluster.log("t", 0).batches[0].clone();
-    let bad = klamm_protocol::wire::batch::build(*batch.header(), b"these are no records, whatever the checksum says");
+    let bad = klamm_protocol::wire::batch::build(
+        *batch.header(),
+        b"these are no records, whatever the checksum says",
+    );
     cluster.log("t", 0).batches.push(bad.stamp(Offset(1), klamm_protocol::id::LeaderEpoch(0)));
     let mut world = world(vec![config()], cluster);
     world.app(assign(&[("t", 0)]));
     drain(&mut world, 0);
-    assert!(world.events.contains(&(0, Event::Corrupt { part: part("t", 0), at: Offset(1) })), "{:?}", world.events);
+    assert!(
+        world.events.contains(&(0, Event::Corrupt { part: part("t", 0), at: Offset(1) })),
+        "{:?}",
+        world.events
+    );
     assert_eq!(values(&world, "t", 0), ["a"], "what stands before it is good");
     world.cluster.write("t", 0, 1, &["b"]);
     world.app(Command::Seek { part: part("t", 0), to: Target::Offset(Offset(2)) });
@@ -242,8 +264,11 @@ fn bytes_that_are_no_records_are_told_of() {
 fn what_stands_before_a_damaged_batch_is_good_though_it_came_with_it() {
     let mut cluster = Fake::new(1, &[("t", 1)]);
     ["a", "b"].iter().for_each(|value| cluster.write("t", 0, 1, &[*value]));
-    let mut bytes = cluster.log("t", 0).batches[1].pieces().fold(Vec::new(), |all, piece| [all, piece.to_vec()].concat());
-    let first: Vec<u8> = cluster.log("t", 0).batches[0].pieces().flat_map(|piece| piece.to_vec()).collect();
+    let mut bytes = cluster.log("t", 0).batches[1]
+        .pieces()
+        .fold(Vec::new(), |all, piece| [all, piece.to_vec()].concat());
+    let first: Vec<u8> =
+        cluster.log("t", 0).batches[0].pieces().flat_map(|piece| piece.to_vec()).collect();
     *bytes.last_mut().unwrap() ^= 1;
     let (good, bad) = Batch::readable(&[first, bytes].concat().into());
     assert_eq!((good.len(), good[0].header().base_offset), (1, Offset(0)));
@@ -260,7 +285,11 @@ fn a_batch_that_says_to_begin_where_none_can_is_told_of() {
         let mut world = world(vec![config()], cluster);
         world.app(assign(&[("t", 0)]));
         drain(&mut world, 0);
-        assert!(world.events.iter().any(|(_, event)| matches!(event, Event::Corrupt { .. })), "{wrong}: {:?}", world.events);
+        assert!(
+            world.events.iter().any(|(_, event)| matches!(event, Event::Corrupt { .. })),
+            "{wrong}: {:?}",
+            world.events
+        );
     }
 }
 
@@ -284,13 +313,15 @@ fn a_single_member_is_given_everything_and_goes_on_where_it_left_off() {
     assert_eq!(read(&one, 1)[&part("t", 0)], [(2, "c".to_owned())]);
 }
 
-/// Metadata may still name a leader that was deposed, and whose log ends before what the group has committed (KIP-320).
+/// Metadata may still name a leader that was deposed, and whose log ends before what the group has
+/// committed (KIP-320).
 #[test]
 fn a_deposed_leader_does_not_send_a_group_back_to_the_beginning() {
     let mut cluster = Fake::new(1, &[("t", 1)]);
     cluster.log("t", 0).epoch = 5;
     cluster.write("t", 0, 1, &["a", "b"]);
-    let mut world = world(vec![in_group(&[Assignor::Range]), in_group(&[Assignor::Range])], cluster);
+    let mut world =
+        world(vec![in_group(&[Assignor::Range]), in_group(&[Assignor::Range])], cluster);
     world.app(subscribe(&["t"]));
     drain(&mut world, 0);
     world.app(Command::Close);
@@ -317,18 +348,29 @@ fn commits_by_hand_are_told_of() {
     world.app(subscribe(&["t"]));
     drain(&mut world, 0);
     world.app(Command::Commit { token: Token(1), offsets: None });
-    world.app(Command::Commit { token: Token(2), offsets: Some([(part("t", 0), Offset(1))].into()) });
+    world.app(Command::Commit {
+        token: Token(2),
+        offsets: Some([(part("t", 0), Offset(1))].into()),
+    });
     world.run(100);
     assert!(world.events.contains(&(0, Event::Committed { token: Token(1), outcome: Ok(()) })));
     assert!(world.events.contains(&(0, Event::Committed { token: Token(2), outcome: Ok(()) })));
-    assert_eq!(world.cluster.group.offsets[&part("t", 0)], Offset(1), "in the order in which they were asked for");
+    assert_eq!(
+        world.cluster.group.offsets[&part("t", 0)],
+        Offset(1),
+        "in the order in which they were asked for"
+    );
     world.cluster.group.forget();
     world.app(Command::Commit { token: Token(3), offsets: None });
     world.run(100);
     let refused = Event::Committed { token: Token(3), outcome: Err(ErrorCode::UNKNOWN_MEMBER_ID) };
     assert!(world.events.contains(&(0, refused)));
     live(&mut world, 2000);
-    assert_eq!(owned(&world, 0).len(), 1, "it found out at once that it was thrown out, and joined again");
+    assert_eq!(
+        owned(&world, 0).len(),
+        1,
+        "it found out at once that it was thrown out, and joined again"
+    );
 }
 
 #[test]
@@ -340,16 +382,29 @@ fn offsets_of_a_topic_that_is_gone_do_not_hold_up_later_commits() {
     world.app(subscribe(&["t"]));
     drain(&mut world, 0);
     world.cluster.group.gone = Some("u");
-    world.app(Command::Commit { token: Token(1), offsets: Some([(part("t", 0), Offset(1)), (part("u", 0), Offset(1))].into()) });
-    world.app(Command::Commit { token: Token(2), offsets: Some([(part("t", 0), Offset(2))].into()) });
+    world.app(Command::Commit {
+        token: Token(1),
+        offsets: Some([(part("t", 0), Offset(1)), (part("u", 0), Offset(1))].into()),
+    });
+    world.app(Command::Commit {
+        token: Token(2),
+        offsets: Some([(part("t", 0), Offset(2))].into()),
+    });
     let told = |world: &World<Consumer>| -> Vec<Event> {
-        world.events.iter().map(|(_, event)| event).filter(|event| matches!(event, Event::Committed { .. })).cloned().collect()
+        world
+            .events
+            .iter()
+            .map(|(_, event)| event)
+            .filter(|event| matches!(event, Event::Committed { .. }))
+            .cloned()
+            .collect()
     };
     live(&mut world, 500);
     assert_eq!(told(&world), [], "the coordinator may not know the topic yet");
     assert_eq!(world.cluster.group.offsets[&part("t", 0)], Offset(1), "the other one is taken");
     live(&mut world, 10_000);
-    let given_up = Event::Committed { token: Token(1), outcome: Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) };
+    let given_up =
+        Event::Committed { token: Token(1), outcome: Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) };
     assert_eq!(told(&world), [given_up, Event::Committed { token: Token(2), outcome: Ok(()) }]);
     assert_eq!(world.cluster.group.offsets, [(part("t", 0), Offset(2))].into());
 }
@@ -370,14 +425,19 @@ fn members_share_and_rebalance_with_every_assignor() {
         live(&mut world, 8000);
         let mut all = owned(&world, 1);
         all.extend(owned(&world, 2));
-        assert_eq!((owned(&world, 1).len(), owned(&world, 2).len(), all.len()), (3, 3, 6), "{assignor:?}");
+        assert_eq!(
+            (owned(&world, 1).len(), owned(&world, 2).len(), all.len()),
+            (3, 3, 6),
+            "{assignor:?}"
+        );
         assert!(owned(&world, 0).is_empty());
     }
 }
 
 #[test]
 fn cooperative_members_keep_what_does_not_move() {
-    let mut world = world(vec![in_group(&[Assignor::CooperativeSticky]); 2], Fake::new(1, &[("t", 4)]));
+    let mut world =
+        world(vec![in_group(&[Assignor::CooperativeSticky]); 2], Fake::new(1, &[("t", 4)]));
     world.app_of(0, subscribe(&["t"]));
     live(&mut world, 3000);
     assert_eq!(owned(&world, 0).len(), 4);
@@ -387,7 +447,9 @@ fn cooperative_members_keep_what_does_not_move() {
     let lost: usize = world
         .events
         .iter()
-        .filter_map(|(who, event)| if let (0, Event::Revoked { parts }) = (who, event) { Some(parts.len()) } else { None })
+        .filter_map(|(who, event)| {
+            if let (0, Event::Revoked { parts }) = (who, event) { Some(parts.len()) } else { None }
+        })
         .sum();
     assert_eq!(lost, 2, "only what the other got was given up");
 }
@@ -429,8 +491,14 @@ fn a_coordinator_that_dies_between_two_heartbeats_is_looked_for() {
     world.cluster.group.coordinator = 2;
     live(&mut world, 6000);
     assert_eq!(owned(&world, 0).len(), 1);
-    assert!(!world.events.iter().any(|(_, event)| matches!(event, Event::Lost { .. })), "its heartbeats went to the new one in time");
-    world.app(Command::Commit { token: Token(1), offsets: Some([(part("t", 0), Offset(0))].into()) });
+    assert!(
+        !world.events.iter().any(|(_, event)| matches!(event, Event::Lost { .. })),
+        "its heartbeats went to the new one in time"
+    );
+    world.app(Command::Commit {
+        token: Token(1),
+        offsets: Some([(part("t", 0), Offset(0))].into()),
+    });
     live(&mut world, 1000);
     assert!(world.events.contains(&(0, Event::Committed { token: Token(1), outcome: Ok(()) })));
 }
@@ -482,14 +550,22 @@ fn partitions_stay_while_the_application_is_busy_with_their_records() {
     world.app_of(1, subscribe(&["t"]));
     world.app_of(1, POLL);
     world.run(5000);
-    assert_eq!((owned(&world, 0).len(), owned(&world, 1).len()), (2, 0), "the first one works on its records");
+    assert_eq!(
+        (owned(&world, 0).len(), owned(&world, 1).len()),
+        (2, 0),
+        "the first one works on its records"
+    );
     world.app_of(0, POLL);
     world.run(5000);
     assert_eq!((owned(&world, 0).len(), owned(&world, 1).len()), (1, 1));
-    assert!(read(&world, 1).is_empty(), "what the first one was done with was committed before it was given up");
+    assert!(
+        read(&world, 1).is_empty(),
+        "what the first one was done with was committed before it was given up"
+    );
 }
 
-/// A member that has read a record, and that nobody hears from now on; and how many milliseconds it waits for an answer.
+/// A member that has read a record, and that nobody hears from now on; and how many milliseconds it
+/// waits for an answer.
 fn unheard(config: Config) -> (World<Consumer>, u64) {
     let patience = u64::try_from(config.common.request_timeout.as_millis()).unwrap();
     let mut cluster = Fake::new(1, &[("t", 1)]);
@@ -512,11 +588,18 @@ fn what_a_member_asked_to_commit_does_not_outlive_it() {
     world.faults = Faults::default();
     world.cluster.group.forget();
     world.run(2 * patience);
-    assert!(world.events.contains(&(0, Event::Committed { token: Token(1), outcome: Err(ErrorCode::UNKNOWN_MEMBER_ID) })));
-    assert!(world.cluster.group.offsets.is_empty(), "an empty group takes what comes without a member");
+    assert!(world.events.contains(&(
+        0,
+        Event::Committed { token: Token(1), outcome: Err(ErrorCode::UNKNOWN_MEMBER_ID) }
+    )));
+    assert!(
+        world.cluster.group.offsets.is_empty(),
+        "an empty group takes what comes without a member"
+    );
 }
 
-/// Seed 2349: one commit ended with each step, and the last one had no deadline left that would have brought it another.
+/// Seed 2349: one commit ended with each step, and the last one had no deadline left that would
+/// have brought it another.
 #[test]
 fn closing_ends_whatever_is_left_to_commit() {
     let (mut world, patience) = unheard(in_group(&[Assignor::Range]));
@@ -530,7 +613,13 @@ fn closing_ends_whatever_is_left_to_commit() {
     world.run(3 * patience);
     let told = |event: &Event| world.events.contains(&(0, event.clone()));
     for token in 1..=3 {
-        assert!(told(&Event::Committed { token: Token(token), outcome: Err(ErrorCode::UNKNOWN_MEMBER_ID) }), "{token}");
+        assert!(
+            told(&Event::Committed {
+                token: Token(token),
+                outcome: Err(ErrorCode::UNKNOWN_MEMBER_ID)
+            }),
+            "{token}"
+        );
     }
     assert!(told(&Event::Closed));
 }
@@ -596,7 +685,8 @@ proptest! {
         }
     }
 
-    /// Whatever is lost and whoever leaves: in the end each partition has one owner, and everything has been read by somebody.
+    /// Whatever is lost and whoever leaves: in the end each partition has one owner, and everything
+    /// has been read by somebody.
     #[test]
     fn groups_come_to_rest(seed in any::<u64>(), lost_request in 0..100u32, lost_answer in 0..100u32, cooperative in any::<bool>(), leaver in 0..3usize) {
         let assignor = if cooperative { Assignor::CooperativeSticky } else { Assignor::Sticky };
@@ -657,7 +747,10 @@ fn without_a_rack_it_reads_from_the_leader() {
     let mut world = world(vec![config()], cluster);
     world.app(assign(&[("t", 0)]));
     drain(&mut world, 0);
-    assert_eq!(world.cluster.logs[&part("t", 0)].read_from.keys().copied().collect::<Vec<_>>(), [1]);
+    assert_eq!(
+        world.cluster.logs[&part("t", 0)].read_from.keys().copied().collect::<Vec<_>>(),
+        [1]
+    );
 }
 
 #[test]
@@ -670,13 +763,18 @@ fn a_position_that_a_follower_does_not_hold_is_taken_to_the_leader_not_reset() {
     let mut world = world(vec![in_rack()], cluster);
     world.app(assign(&[("t", 0)]));
     drain(&mut world, 0);
-    // The follower begins anew, and lacks what was read; its leader does not send anybody there any more when it hears of it.
+    // The follower begins anew, and lacks what was read; its leader does not send anybody there any
+    // more when it hears of it.
     world.cluster.logs.get_mut(&part("t", 0)).unwrap().near = Some((2, 0));
     world.run(2_000);
     world.cluster.logs.get_mut(&part("t", 0)).unwrap().near = None;
     world.cluster.write("t", 0, 1, &["c"]);
     drain(&mut world, 0);
-    assert_eq!(values(&world, "t", 0), ["a", "b", "c"], "nothing is read twice, nothing is passed over");
+    assert_eq!(
+        values(&world, "t", 0),
+        ["a", "b", "c"],
+        "nothing is read twice, nothing is passed over"
+    );
 }
 
 #[test]
@@ -713,12 +811,24 @@ mod leader {
         [Topic::from("t")].into()
     }
 
-    /// The leader `a` of a group with `b`, from the join on: each with the parts that it says it owns. It is given what it had.
-    fn lead(member: &mut Member, a: &[i32], b: &[i32], skip_assignment: bool) -> BTreeMap<String, usize> {
+    /// The leader `a` of a group with `b`, from the join on: each with the parts that it says it
+    /// owns. It is given what it had.
+    fn lead(
+        member: &mut Member,
+        a: &[i32],
+        b: &[i32],
+        skip_assignment: bool,
+    ) -> BTreeMap<String, usize> {
         let assignor = member.config.assignors[0];
         let described = |id: &str, owned: &[i32]| JoinGroupResponseMember {
             member_id: id.to_owned(),
-            metadata: subscription::encode(assignor, &topics(), &owned.iter().map(|number| part("t", *number)).collect(), 1, None),
+            metadata: subscription::encode(
+                assignor,
+                &topics(),
+                &owned.iter().map(|number| part("t", *number)).collect(),
+                1,
+                None,
+            ),
             ..Default::default()
         };
         member.topics = topics();
@@ -737,24 +847,37 @@ mod leader {
         assert_eq!(member.topics_to_assign(), topics());
         let sync = member.sync([(Topic::from("t"), 4)].into());
         let parts: Vec<TopicPartition> = a.iter().map(|number| part("t", *number)).collect();
-        let synced = SyncGroupResponse { assignment: subscription::encode_assignment(&parts), ..Default::default() };
+        let synced = SyncGroupResponse {
+            assignment: subscription::encode_assignment(&parts),
+            ..Default::default()
+        };
         assert_eq!(member.synced(at(0), 2, &synced), Verdict::Fine);
         member.owned = parts.into_iter().collect();
         member.apply(at(0));
         assert!(matches!(member.phase, Phase::Stable));
         let count = |given: &Bytes| subscription::decode_assignment(given.clone()).unwrap().len();
-        sync.assignments.iter().map(|given| (given.member_id.clone(), count(&given.assignment))).collect()
+        sync.assignments
+            .iter()
+            .map(|given| (given.member_id.clone(), count(&given.assignment)))
+            .collect()
     }
 
     fn cooperative() -> Member {
-        Member::new(GroupConfig { assignors: vec![Assignor::CooperativeSticky], ..GroupConfig::new("g") }, None)
+        Member::new(
+            GroupConfig { assignors: vec![Assignor::CooperativeSticky], ..GroupConfig::new("g") },
+            None,
+        )
     }
 
     #[test]
     fn asks_again_for_what_it_withheld_when_nobody_else_does() {
         let mut member = cooperative();
         let given = lead(&mut member, &[], &[0, 1, 2, 3], false);
-        assert_eq!(given, [("a".to_owned(), 0), ("b".to_owned(), 2)].into(), "two are withheld until b has given them up");
+        assert_eq!(
+            given,
+            [("a".to_owned(), 0), ("b".to_owned(), 2)].into(),
+            "two are withheld until b has given them up"
+        );
         assert!(!member.has_waited_enough(at(44)), "b may still be there, busy with their records");
         assert!(member.has_waited_enough(at(45)));
         member.rejoin(at(45));
@@ -780,11 +903,15 @@ mod leader {
         assert!(member.has_waited_enough(at(45)), "it cannot know what its predecessor withheld");
     }
 
-    /// Seed 37962: its predecessor had assigned a topic that was not there yet, and died before it was.
+    /// Seed 37962: its predecessor had assigned a topic that was not there yet, and died before it
+    /// was.
     #[test]
     fn in_the_place_of_another_process_asks_again_if_it_has_less_than_its_share() {
         for (given, asks) in [(&[][..], true), (&[0], true), (&[0, 1], false)] {
-            let mut member = Member::new(GroupConfig { assignors: vec![Assignor::Sticky], ..GroupConfig::new("g") }, None);
+            let mut member = Member::new(
+                GroupConfig { assignors: vec![Assignor::Sticky], ..GroupConfig::new("g") },
+                None,
+            );
             lead(&mut member, given, &[], true);
             assert_eq!(member.has_waited_enough(at(45)), asks, "{given:?}");
         }
@@ -801,7 +928,10 @@ mod modern {
     use crate::fake::Consumers;
 
     fn modern() -> Config {
-        let group = GroupConfig { protocol: Protocol::Consumer { assignor: None }, ..GroupConfig::new("g") };
+        let group = GroupConfig {
+            protocol: Protocol::Consumer { assignor: None },
+            ..GroupConfig::new("g")
+        };
         Config { group: Some(group), ..config() }
     }
 
@@ -811,7 +941,8 @@ mod modern {
         cluster
     }
 
-    /// Seed 676 of three nodes: its coordinator refuses a join that does not say that it has nothing.
+    /// Seed 676 of three nodes: its coordinator refuses a join that does not say that it has
+    /// nothing.
     #[test]
     fn who_joins_says_that_it_has_nothing_though_a_commit_is_under_way() {
         let modern = Modern::of(&Protocol::Consumer { assignor: None }, "", 1);
@@ -840,12 +971,18 @@ mod modern {
         let sizes: Vec<usize> = (0..3).map(|who| owned(&world, who).len()).collect();
         assert_eq!(sizes, [2, 2, 2]);
         let revoked = |parts: &BTreeSet<TopicPartition>| parts.len();
-        let moved: usize =
-            world.events.iter().map(|(_, event)| if let Event::Revoked { parts } = event { revoked(parts) } else { 0 }).sum();
+        let moved: usize = world
+            .events
+            .iter()
+            .map(|(_, event)| if let Event::Revoked { parts } = event { revoked(parts) } else { 0 })
+            .sum();
         assert_eq!(moved, 5, "three for the second, two for the third");
         world.app_of(0, Command::Close);
         live(&mut world, 5000);
-        assert_eq!((owned(&world, 0).len(), owned(&world, 1).len(), owned(&world, 2).len()), (0, 3, 3));
+        assert_eq!(
+            (owned(&world, 0).len(), owned(&world, 1).len(), owned(&world, 2).len()),
+            (0, 3, 3)
+        );
     }
 
     #[test]
@@ -860,7 +997,8 @@ mod modern {
         world.cluster.write("t", 0, 1, &["c"]);
         world.app_of(1, subscribe(&["t"]));
         live(&mut world, 1000);
-        let of_second: Vec<i64> = read(&world, 1)[&part("t", 0)].iter().map(|(offset, _)| *offset).collect();
+        let of_second: Vec<i64> =
+            read(&world, 1)[&part("t", 0)].iter().map(|(offset, _)| *offset).collect();
         assert_eq!(of_second, [2]);
     }
 
@@ -878,7 +1016,11 @@ mod modern {
         world.run(10_000);
         assert!(owned(&world, 0).is_empty());
         live(&mut world, 1000);
-        assert_eq!(values(&world, "t", 0), ["a", "a"], "what it was not done with was not committed");
+        assert_eq!(
+            values(&world, "t", 0),
+            ["a", "a"],
+            "what it was not done with was not committed"
+        );
     }
 
     #[test]
@@ -898,13 +1040,16 @@ mod modern {
         let mut world = world(vec![modern()], cluster);
         world.app(subscribe(&["t"]));
         world.run(1000);
-        assert!(world.events.contains(&(0, Event::Refused { error: ErrorCode::UNSUPPORTED_VERSION })));
+        assert!(
+            world.events.contains(&(0, Event::Refused { error: ErrorCode::UNSUPPORTED_VERSION }))
+        );
     }
 
     proptest! {
         #![proptest_config(ProptestConfig { cases: 32, failure_persistence: None, ..ProptestConfig::default() })]
 
-        /// Whatever is lost and whoever leaves: in the end each partition has one owner, and everything has been read by somebody.
+        /// Whatever is lost and whoever leaves: in the end each partition has one owner, and
+        /// everything has been read by somebody.
         #[test]
         fn groups_come_to_rest(seed in any::<u64>(), lost_request in 0..100u32, lost_answer in 0..100u32, leaver in 0..3usize) {
             let machines = (0..3).map(|i| Consumer::new(modern(), seed ^ i)).collect();

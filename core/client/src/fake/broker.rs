@@ -7,20 +7,27 @@ use super::Ticket;
 use super::consumers::{Consumers, id_of};
 use super::group::Group;
 use klamm_protocol::error::ErrorCode;
-use klamm_protocol::id::{BrokerId, LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence};
+use klamm_protocol::id::{
+    BrokerId, LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence,
+};
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::topic::TopicPartition;
 use klamm_protocol::wire::Records;
 use klamm_protocol::wire::api::api_versions::{ApiVersion, ApiVersionsResponse};
-use klamm_protocol::wire::api::fetch::{FetchRequest, FetchResponse, FetchableTopicResponse, PartitionData};
+use klamm_protocol::wire::api::fetch::{
+    FetchRequest, FetchResponse, FetchableTopicResponse, PartitionData,
+};
 use klamm_protocol::wire::api::init_producer_id::InitProducerIdResponse;
 use klamm_protocol::wire::api::list_offsets::{
     ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopicResponse,
 };
 use klamm_protocol::wire::api::metadata::{
-    MetadataRequest, MetadataResponse, MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
+    MetadataRequest, MetadataResponse, MetadataResponseBroker, MetadataResponsePartition,
+    MetadataResponseTopic,
 };
-use klamm_protocol::wire::api::produce::{self, PartitionProduceResponse, ProduceRequest, ProduceResponse, TopicProduceResponse};
+use klamm_protocol::wire::api::produce::{
+    self, PartitionProduceResponse, ProduceRequest, ProduceResponse, TopicProduceResponse,
+};
 use klamm_protocol::wire::batch::{Batch, Compression};
 use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload};
 use klamm_protocol::{ApiKey, Request, Response};
@@ -59,11 +66,16 @@ impl Log {
         let header = *batch.header();
         let end = self.end();
         if header.is_idempotent() {
-            let (epoch, recent) = self.producers.entry(header.producer_id).or_insert_with(|| (header.producer_epoch, VecDeque::new()));
+            let (epoch, recent) = self
+                .producers
+                .entry(header.producer_id)
+                .or_insert_with(|| (header.producer_epoch, VecDeque::new()));
             if header.producer_epoch < *epoch {
                 return (ErrorCode::INVALID_PRODUCER_EPOCH, Offset(-1));
             }
-            let same = recent.iter().find(|(first, n, _)| *first == header.base_sequence && *n == header.records);
+            let same = recent
+                .iter()
+                .find(|(first, n, _)| *first == header.base_sequence && *n == header.records);
             if let Some((_, _, base)) = same.filter(|_| header.producer_epoch == *epoch) {
                 return (ErrorCode::NONE, *base);
             }
@@ -92,7 +104,8 @@ impl Log {
 pub(crate) struct Fake {
     up: SortedSet<i32>,
     pub(crate) logs: SortedMap<TopicPartition, Log>,
-    /// What to answer to the next produced batches instead of appending them; `NOT_ENOUGH_REPLICAS_AFTER_APPEND`: after they are appended.
+    /// What to answer to the next produced batches instead of appending them;
+    /// `NOT_ENOUGH_REPLICAS_AFTER_APPEND`: after they are appended.
     pub(crate) refuse: VecDeque<ErrorCode>,
     /// APIs left out of what the brokers say they speak, or cut to a highest version.
     pub(crate) highest: SortedMap<ApiKey, i16>,
@@ -171,7 +184,13 @@ impl Fake {
         (log.leader, log.epoch) = (broker, log.epoch + 1);
     }
 
-    pub(crate) fn serve(&mut self, now: u64, broker: i32, ticket: &Ticket, request: Request) -> Served {
+    pub(crate) fn serve(
+        &mut self,
+        now: u64,
+        broker: i32,
+        ticket: &Ticket,
+        request: Request,
+    ) -> Served {
         if self.silent {
             return Served::Nothing;
         }
@@ -182,7 +201,11 @@ impl Fake {
                 self.next_producer += 1;
                 self.ids_given += 1;
                 let producer_id = ProducerId(self.next_producer);
-                Response::InitProducerId(InitProducerIdResponse { producer_id, producer_epoch: ProducerEpoch(0), ..Default::default() })
+                Response::InitProducerId(InitProducerIdResponse {
+                    producer_id,
+                    producer_epoch: ProducerEpoch(0),
+                    ..Default::default()
+                })
             }
             Request::Produce(request) => {
                 let acks = request.acks;
@@ -194,8 +217,11 @@ impl Fake {
             }
             Request::Fetch(request) => {
                 let response = self.fetch(broker, &request);
-                let empty =
-                    response.responses.iter().flat_map(|t| &t.partitions).all(|p| p.error_code == ErrorCode::NONE && p.records.is_none());
+                let empty = response
+                    .responses
+                    .iter()
+                    .flat_map(|t| &t.partitions)
+                    .all(|p| p.error_code == ErrorCode::NONE && p.records.is_none());
                 let wait = if empty { u64::try_from(request.max_wait_ms).unwrap() } else { 0 };
                 return Served::Answer(Response::Fetch(response), wait);
             }
@@ -212,15 +238,28 @@ impl Fake {
     fn versions(&self) -> Response {
         let range = |api: &ApiKey| {
             let (first, last) = (*api.versions().start(), *api.versions().end());
-            ApiVersion { api_key: api.number(), min_version: first, max_version: self.highest.get(api).map_or(last, |n| (*n).min(last)) }
+            ApiVersion {
+                api_key: api.number(),
+                min_version: first,
+                max_version: self.highest.get(api).map_or(last, |n| (*n).min(last)),
+            }
         };
         let keys = ApiKey::ALL.iter().filter(|api| self.highest.get(api) != Some(&-1));
-        Response::ApiVersions(ApiVersionsResponse { api_keys: keys.map(range).collect(), ..Default::default() })
+        Response::ApiVersions(ApiVersionsResponse {
+            api_keys: keys.map(range).collect(),
+            ..Default::default()
+        })
     }
 
     fn metadata(&self, request: &MetadataRequest) -> Response {
-        let broker = |id: &i32| MetadataResponseBroker { node_id: BrokerId(*id), host: self.host.into(), port: 9000 + id, rack: None };
-        let names: Vec<String> = request.topics.iter().flatten().filter_map(|topic| topic.name.clone()).collect();
+        let broker = |id: &i32| MetadataResponseBroker {
+            node_id: BrokerId(*id),
+            host: self.host.into(),
+            port: 9000 + id,
+            rack: None,
+        };
+        let names: Vec<String> =
+            request.topics.iter().flatten().filter_map(|topic| topic.name.clone()).collect();
         let topics = names.into_iter().map(|name| {
             let partitions: Vec<MetadataResponsePartition> = self
                 .logs
@@ -239,10 +278,20 @@ impl Fake {
                 (_, false) => ErrorCode::NONE,
             };
             let topic_id = id_of(&name);
-            MetadataResponseTopic { error_code, name: Some(name), topic_id, partitions, ..Default::default() }
+            MetadataResponseTopic {
+                error_code,
+                name: Some(name),
+                topic_id,
+                partitions,
+                ..Default::default()
+            }
         });
         let brokers = self.up.iter().map(broker).collect();
-        Response::Metadata(MetadataResponse { brokers, topics: topics.collect(), ..Default::default() })
+        Response::Metadata(MetadataResponse {
+            brokers,
+            topics: topics.collect(),
+            ..Default::default()
+        })
     }
 
     fn leads(&self, broker: i32, part: &TopicPartition) -> ErrorCode {
@@ -255,8 +304,12 @@ impl Fake {
 
     /// Who leads, where that is told beside an error.
     fn named(&self, part: &TopicPartition, error: ErrorCode) -> Option<(BrokerId, LeaderEpoch)> {
-        let is_told = self.names_leaders && matches!(error, ErrorCode::NOT_LEADER_OR_FOLLOWER | ErrorCode::FENCED_LEADER_EPOCH);
-        self.logs.get(part).filter(|_| is_told).map(|log| (BrokerId(log.leader), LeaderEpoch(log.epoch)))
+        let is_told = self.names_leaders
+            && matches!(error, ErrorCode::NOT_LEADER_OR_FOLLOWER | ErrorCode::FENCED_LEADER_EPOCH);
+        self.logs
+            .get(part)
+            .filter(|_| is_told)
+            .map(|log| (BrokerId(log.leader), LeaderEpoch(log.epoch)))
     }
 
     fn produce(&mut self, broker: i32, request: ProduceRequest) -> Response {
@@ -265,29 +318,47 @@ impl Fake {
             let mut partition_responses = Vec::new();
             for data in topic.partition_data {
                 let part = TopicPartition::new(topic.name.clone(), data.index.0);
-                let bytes = data.records.and_then(|records| records.bytes()).expect("records in memory");
+                let bytes =
+                    data.records.and_then(|records| records.bytes()).expect("records in memory");
                 let batch = Batch::produced(&bytes).expect("one whole batch");
                 let mut error_code = self.leads(broker, &part);
                 let mut base_offset = Offset(-1);
                 if error_code == ErrorCode::NONE {
                     let refused = self.refuse.pop_front().filter(|error| *error != ErrorCode::NONE);
                     (error_code, base_offset) = match refused {
-                        Some(error) if error != ErrorCode::NOT_ENOUGH_REPLICAS_AFTER_APPEND => (error, Offset(-1)),
+                        Some(error) if error != ErrorCode::NOT_ENOUGH_REPLICAS_AFTER_APPEND => {
+                            (error, Offset(-1))
+                        }
                         _ => self.logs.get_mut(&part).expect("it leads it").append(&batch),
                     };
                     if let Some(error) = refused.filter(|_| error_code == ErrorCode::NONE) {
                         (error_code, base_offset) = (error, Offset(-1));
                     }
                 }
-                let mut answer = PartitionProduceResponse { index: data.index, error_code, base_offset, ..Default::default() };
+                let mut answer = PartitionProduceResponse {
+                    index: data.index,
+                    error_code,
+                    base_offset,
+                    ..Default::default()
+                };
                 if let Some((leader_id, leader_epoch)) = self.named(&part, error_code) {
-                    answer.current_leader = produce::LeaderIdAndEpoch { leader_id, leader_epoch, ..Default::default() };
+                    answer.current_leader =
+                        produce::LeaderIdAndEpoch { leader_id, leader_epoch, ..Default::default() };
                     let port = 9000 + leader_id.0;
-                    node_endpoints.push(produce::NodeEndpoint { node_id: leader_id, host: "b".into(), port, ..Default::default() });
+                    node_endpoints.push(produce::NodeEndpoint {
+                        node_id: leader_id,
+                        host: "b".into(),
+                        port,
+                        ..Default::default()
+                    });
                 }
                 partition_responses.push(answer);
             }
-            responses.push(TopicProduceResponse { name: topic.name, partition_responses, ..Default::default() });
+            responses.push(TopicProduceResponse {
+                name: topic.name,
+                partition_responses,
+                ..Default::default()
+            });
         }
         Response::Produce(ProduceResponse { responses, node_endpoints, ..Default::default() })
     }
@@ -298,23 +369,46 @@ impl Fake {
             let partitions = topic.partitions.iter().map(|asked| {
                 let part = TopicPartition::new(topic.topic.clone(), asked.partition.0);
                 let near = self.logs.get(&part).and_then(|log| log.near);
-                let sends_away = !request.rack_id.is_empty() && self.leads(broker, &part) == ErrorCode::NONE;
+                let sends_away =
+                    !request.rack_id.is_empty() && self.leads(broker, &part) == ErrorCode::NONE;
                 if let Some((replica, _)) = near.filter(|_| sends_away) {
                     let replica = BrokerId(replica);
-                    return PartitionData { partition_index: part.partition, preferred_read_replica: replica, ..Default::default() };
+                    return PartitionData {
+                        partition_index: part.partition,
+                        preferred_read_replica: replica,
+                        ..Default::default()
+                    };
                 }
-                let held = near.filter(|(replica, _)| *replica == broker).map(|(_, batches)| batches);
-                let mut data =
-                    self.fetch_one(broker, &part, asked.fetch_offset, asked.current_leader_epoch, asked.partition_max_bytes, held);
+                let held =
+                    near.filter(|(replica, _)| *replica == broker).map(|(_, batches)| batches);
+                let mut data = self.fetch_one(
+                    broker,
+                    &part,
+                    asked.fetch_offset,
+                    asked.current_leader_epoch,
+                    asked.partition_max_bytes,
+                    held,
+                );
                 if let Some((leader, epoch)) = self.named(&part, data.error_code) {
-                    (data.current_leader.leader_id, data.current_leader.leader_epoch) = (leader, epoch);
+                    (data.current_leader.leader_id, data.current_leader.leader_epoch) =
+                        (leader, epoch);
                 }
                 if data.records.is_some() {
-                    *self.logs.get_mut(&part).expect("it has records").read_from.entry(broker).or_default() += 1;
+                    *self
+                        .logs
+                        .get_mut(&part)
+                        .expect("it has records")
+                        .read_from
+                        .entry(broker)
+                        .or_default() += 1;
                 }
                 data
             });
-            responses.push(FetchableTopicResponse { topic: topic.topic.clone(), partitions: partitions.collect(), ..Default::default() });
+            responses.push(FetchableTopicResponse {
+                topic: topic.topic.clone(),
+                partitions: partitions.collect(),
+                ..Default::default()
+            });
         }
         FetchResponse { responses, ..Default::default() }
     }
@@ -329,13 +423,21 @@ impl Fake {
         held: Option<usize>,
     ) -> PartitionData {
         let error_code = if held.is_some() { ErrorCode::NONE } else { self.leads(broker, part) };
-        let mut data = PartitionData { partition_index: part.partition, error_code, ..Default::default() };
-        let Some(log) = self.logs.get(part).filter(|_| data.error_code == ErrorCode::NONE) else { return data };
+        let mut data =
+            PartitionData { partition_index: part.partition, error_code, ..Default::default() };
+        let Some(log) = self.logs.get(part).filter(|_| data.error_code == ErrorCode::NONE) else {
+            return data;
+        };
         let batches = &log.batches[..held.unwrap_or(log.batches.len())];
         let end = batches.last().map_or(Offset(log.start), |batch| batch.header().next_offset());
-        (data.high_watermark, data.last_stable_offset, data.log_start_offset) = (end, end, Offset(log.start));
+        (data.high_watermark, data.last_stable_offset, data.log_start_offset) =
+            (end, end, Offset(log.start));
         if epoch.0 >= 0 && epoch.0 != log.epoch {
-            data.error_code = if epoch.0 < log.epoch { ErrorCode::FENCED_LEADER_EPOCH } else { ErrorCode::UNKNOWN_LEADER_EPOCH };
+            data.error_code = if epoch.0 < log.epoch {
+                ErrorCode::FENCED_LEADER_EPOCH
+            } else {
+                ErrorCode::UNKNOWN_LEADER_EPOCH
+            };
         } else if from < Offset(log.start) || from > end {
             data.error_code = ErrorCode::OFFSET_OUT_OF_RANGE;
         } else {
@@ -360,8 +462,15 @@ impl Fake {
                 let part = TopicPartition::new(topic.name.clone(), asked.partition_index.0);
                 let error_code = self.leads(broker, &part);
                 let partition_index = asked.partition_index;
-                let none = ListOffsetsPartitionResponse { partition_index, error_code, ..Default::default() };
-                let Some(log) = self.logs.get(&part).filter(|_| error_code == ErrorCode::NONE) else { return none };
+                let none = ListOffsetsPartitionResponse {
+                    partition_index,
+                    error_code,
+                    ..Default::default()
+                };
+                let Some(log) = self.logs.get(&part).filter(|_| error_code == ErrorCode::NONE)
+                else {
+                    return none;
+                };
                 let offset = match asked.timestamp.0 {
                     -1 => log.end(),
                     -2 => Offset(log.start),
@@ -371,19 +480,33 @@ impl Fake {
                         .find(|batch| batch.header().max_timestamp >= Timestamp(time))
                         .map_or(Offset(-1), |batch| batch.header().base_offset),
                 };
-                ListOffsetsPartitionResponse { offset, leader_epoch: LeaderEpoch(log.epoch), ..none }
+                ListOffsetsPartitionResponse {
+                    offset,
+                    leader_epoch: LeaderEpoch(log.epoch),
+                    ..none
+                }
             });
             ListOffsetsTopicResponse { name: topic.name.clone(), partitions: partitions.collect() }
         });
-        Response::ListOffsets(ListOffsetsResponse { topics: topics.collect(), ..Default::default() })
+        Response::ListOffsets(ListOffsetsResponse {
+            topics: topics.collect(),
+            ..Default::default()
+        })
     }
 
     /// Every record's value in a partition, in order.
     pub(crate) fn values(&mut self, topic: &str, partition: i32) -> Vec<String> {
         let batches = &self.log(topic, partition).batches;
-        let records = batches.iter().flat_map(|batch| klamm_protocol::wire::record::Records::of(batch, 1 << 20).expect("our own records"));
+        let records = batches.iter().flat_map(|batch| {
+            klamm_protocol::wire::record::Records::of(batch, 1 << 20).expect("our own records")
+        });
         records
-            .map(|record| String::from_utf8(record.expect("our own records").payload.value.expect("a value").to_vec()).unwrap())
+            .map(|record| {
+                String::from_utf8(
+                    record.expect("our own records").payload.value.expect("a value").to_vec(),
+                )
+                .unwrap()
+            })
             .collect()
     }
 
@@ -399,7 +522,13 @@ impl Fake {
 
     /// Adds a partition to a topic.
     pub(crate) fn grow(&mut self, topic: &str) {
-        let next = self.logs.keys().filter(|part| &*part.topic == topic).map(|part| part.partition.0 + 1).max().unwrap_or(0);
+        let next = self
+            .logs
+            .keys()
+            .filter(|part| &*part.topic == topic)
+            .map(|part| part.partition.0 + 1)
+            .max()
+            .unwrap_or(0);
         let part = TopicPartition { topic: topic.into(), partition: PartitionIndex(next) };
         self.logs.insert(part, Log { leader: 1, ..Log::default() });
     }

@@ -38,7 +38,10 @@ impl Topics for Catalog {
     }
 
     fn by_id(&self, id: Uuid) -> Option<(&str, i32)> {
-        self.0.iter().find(|(name, _)| id_of(name) == id).map(|(name, count)| (name.as_str(), *count))
+        self.0
+            .iter()
+            .find(|(name, _)| id_of(name) == id)
+            .map(|(name, count)| (name.as_str(), *count))
     }
 
     fn names(&self) -> Box<dyn Iterator<Item = &str> + '_> {
@@ -58,7 +61,12 @@ fn at(now: u64) -> Now {
 
 impl Consumers {
     pub(crate) fn new(session: Duration) -> Self {
-        let config = GroupConfig { partitions: 1, consumer_session: session, consumer_heartbeat_ms: 1000, ..GroupConfig::default() };
+        let config = GroupConfig {
+            partitions: 1,
+            consumer_session: session,
+            consumer_heartbeat_ms: 1000,
+            ..GroupConfig::default()
+        };
         let mut coordinator = Coordinator::new(config, 7);
         coordinator.elected(at(0), HERE, Offset::ZERO, Offset::ZERO, Offset::ZERO);
         Self { coordinator, end: Offset::ZERO, asked: 0 }
@@ -73,13 +81,21 @@ impl Consumers {
         assert_eq!(self.carry_out(), None, "nobody waits");
     }
 
-    pub(super) fn serve(&mut self, now: u64, version: i16, request: Request, logs: &SortedMap<TopicPartition, Log>) -> Response {
+    pub(super) fn serve(
+        &mut self,
+        now: u64,
+        version: i16,
+        request: Request,
+        logs: &SortedMap<TopicPartition, Log>,
+    ) -> Response {
         self.asked += 1;
         let token = Token { conn: ConnId(0), seq: self.asked };
         let caller = Caller { token, version, client: Client::default() };
         let (now, topics) = (at(now), Catalog::of(logs));
         match request {
-            Request::ConsumerGroupHeartbeat(body) => self.coordinator.consumer_heartbeat(now, caller, body, &topics),
+            Request::ConsumerGroupHeartbeat(body) => {
+                self.coordinator.consumer_heartbeat(now, caller, body, &topics)
+            }
             Request::OffsetCommit(body) => self.coordinator.commit(now, &caller, &body, &topics),
             Request::OffsetFetch(body) => self.coordinator.fetch(now, &caller, body, &topics),
             other => panic!("{} is not expected here", other.api().name()),

@@ -12,10 +12,13 @@ use klamm_protocol::id::{BrokerId, LeaderEpoch, Offset};
 use klamm_protocol::topic::TopicPartition;
 use klamm_protocol::wire::api::find_coordinator::FindCoordinatorResponse;
 use klamm_protocol::wire::api::heartbeat::HeartbeatResponse;
-use klamm_protocol::wire::api::join_group::{JoinGroupRequest, JoinGroupResponse, JoinGroupResponseMember};
+use klamm_protocol::wire::api::join_group::{
+    JoinGroupRequest, JoinGroupResponse, JoinGroupResponseMember,
+};
 use klamm_protocol::wire::api::leave_group::LeaveGroupResponse;
 use klamm_protocol::wire::api::offset_commit::{
-    OffsetCommitRequest, OffsetCommitResponse, OffsetCommitResponsePartition, OffsetCommitResponseTopic,
+    OffsetCommitRequest, OffsetCommitResponse, OffsetCommitResponsePartition,
+    OffsetCommitResponseTopic,
 };
 use klamm_protocol::wire::api::offset_fetch::{
     OffsetFetchRequest, OffsetFetchResponse, OffsetFetchResponsePartition, OffsetFetchResponseTopic,
@@ -92,7 +95,12 @@ impl Group {
             State::Preparing { until } => Some(until),
             State::Empty | State::Completing | State::Stable => None,
         };
-        let silent = self.members.values().filter(|m| m.joining.is_none()).map(|m| m.seen + self.session_ms * MS).min();
+        let silent = self
+            .members
+            .values()
+            .filter(|m| m.joining.is_none())
+            .map(|m| m.seen + self.session_ms * MS)
+            .min();
         rebalance.into_iter().chain(silent).min()
     }
 
@@ -109,26 +117,45 @@ impl Group {
         }
     }
 
-    pub(super) fn serve(&mut self, now: u64, broker: i32, ticket: &Ticket, request: Request) -> Served {
+    pub(super) fn serve(
+        &mut self,
+        now: u64,
+        broker: i32,
+        ticket: &Ticket,
+        request: Request,
+    ) -> Served {
         let here = broker == self.coordinator;
         let no = if here { ErrorCode::NONE } else { ErrorCode::NOT_COORDINATOR };
         let response = match request {
             Request::FindCoordinator(_) => {
                 let (node_id, port) = (BrokerId(self.coordinator), 9000 + self.coordinator);
-                Response::FindCoordinator(FindCoordinatorResponse { node_id, host: "b".into(), port, ..Default::default() })
+                Response::FindCoordinator(FindCoordinatorResponse {
+                    node_id,
+                    host: "b".into(),
+                    port,
+                    ..Default::default()
+                })
             }
-            Request::JoinGroup(_) if !here => Response::JoinGroup(JoinGroupResponse { error_code: no, ..Default::default() }),
+            Request::JoinGroup(_) if !here => {
+                Response::JoinGroup(JoinGroupResponse { error_code: no, ..Default::default() })
+            }
             Request::JoinGroup(request) => match self.join(now, ticket, request) {
                 Some(refused) => Response::JoinGroup(refused),
                 None => return Served::Nothing,
             },
-            Request::SyncGroup(_) if !here => Response::SyncGroup(SyncGroupResponse { error_code: no, ..Default::default() }),
+            Request::SyncGroup(_) if !here => {
+                Response::SyncGroup(SyncGroupResponse { error_code: no, ..Default::default() })
+            }
             Request::SyncGroup(request) => match self.sync(now, ticket, request) {
                 Some(answer) => Response::SyncGroup(answer),
                 None => return Served::Nothing,
             },
             Request::Heartbeat(request) => {
-                let error_code = if here { self.beat(now, &request.member_id, request.generation_id) } else { no };
+                let error_code = if here {
+                    self.beat(now, &request.member_id, request.generation_id)
+                } else {
+                    no
+                };
                 Response::Heartbeat(HeartbeatResponse { error_code, ..Default::default() })
             }
             Request::LeaveGroup(request) => {
@@ -145,11 +172,20 @@ impl Group {
         Served::Answer(response, 0)
     }
 
-    fn join(&mut self, now: u64, ticket: &Ticket, request: JoinGroupRequest) -> Option<JoinGroupResponse> {
-        let refuse = |error_code, member_id| Some(JoinGroupResponse { error_code, member_id, ..Default::default() });
+    fn join(
+        &mut self,
+        now: u64,
+        ticket: &Ticket,
+        request: JoinGroupRequest,
+    ) -> Option<JoinGroupResponse> {
+        let refuse = |error_code, member_id| {
+            Some(JoinGroupResponse { error_code, member_id, ..Default::default() })
+        };
         let mut id = request.member_id;
         if id.is_empty() {
-            let known = self.members.iter().find(|(_, m)| request.group_instance_id.is_some() && m.instance == request.group_instance_id);
+            let known = self.members.iter().find(|(_, m)| {
+                request.group_instance_id.is_some() && m.instance == request.group_instance_id
+            });
             self.next_id += 1;
             id = format!("m-{}", self.next_id);
             if let Some((old, _)) = known {
@@ -183,7 +219,10 @@ impl Group {
             for member in self.members.values_mut() {
                 if let Some(ticket) = member.syncing.take() {
                     let error_code = ErrorCode::REBALANCE_IN_PROGRESS;
-                    self.ready.push((ticket, Response::SyncGroup(SyncGroupResponse { error_code, ..Default::default() })));
+                    self.ready.push((
+                        ticket,
+                        Response::SyncGroup(SyncGroupResponse { error_code, ..Default::default() }),
+                    ));
                 }
             }
             if wait == 50 {
@@ -207,13 +246,23 @@ impl Group {
         self.state = State::Completing;
         let speaks = |member: &Member, name: &str| member.protocols.iter().any(|(p, _)| p == name);
         let offered = &self.members[&self.leader].protocols;
-        let protocol = offered.iter().map(|(name, _)| name).find(|name| self.members.values().all(|m| speaks(m, name))).cloned();
+        let protocol = offered
+            .iter()
+            .map(|(name, _)| name)
+            .find(|name| self.members.values().all(|m| speaks(m, name)))
+            .cloned();
         let protocol = protocol.expect("the tests' members have a protocol in common");
-        let metadata = |member: &Member| member.protocols.iter().find(|(p, _)| *p == protocol).expect("all speak it").1.clone();
+        let metadata = |member: &Member| {
+            member.protocols.iter().find(|(p, _)| *p == protocol).expect("all speak it").1.clone()
+        };
         let all: Vec<JoinGroupResponseMember> = self
             .members
             .iter()
-            .map(|(id, m)| JoinGroupResponseMember { member_id: id.clone(), group_instance_id: m.instance.clone(), metadata: metadata(m) })
+            .map(|(id, m)| JoinGroupResponseMember {
+                member_id: id.clone(),
+                group_instance_id: m.instance.clone(),
+                metadata: metadata(m),
+            })
             .collect();
         for (id, member) in &mut self.members {
             member.seen = now;
@@ -226,7 +275,9 @@ impl Group {
                 members: if *id == self.leader { all.clone() } else { Vec::new() },
                 ..Default::default()
             };
-            self.ready.extend(member.joining.take().map(|ticket| (ticket, Response::JoinGroup(response))));
+            self.ready.extend(
+                member.joining.take().map(|ticket| (ticket, Response::JoinGroup(response))),
+            );
         }
     }
 
@@ -244,23 +295,39 @@ impl Group {
     fn beat(&mut self, now: u64, id: &str, generation: i32) -> ErrorCode {
         let error = self.check(now, id, generation);
         let rebalancing = matches!(self.state, State::Preparing { .. });
-        if error == ErrorCode::NONE && rebalancing { ErrorCode::REBALANCE_IN_PROGRESS } else { error }
+        if error == ErrorCode::NONE && rebalancing {
+            ErrorCode::REBALANCE_IN_PROGRESS
+        } else {
+            error
+        }
     }
 
-    fn sync(&mut self, now: u64, ticket: &Ticket, request: SyncGroupRequest) -> Option<SyncGroupResponse> {
+    fn sync(
+        &mut self,
+        now: u64,
+        ticket: &Ticket,
+        request: SyncGroupRequest,
+    ) -> Option<SyncGroupResponse> {
         let error_code = self.beat(now, &request.member_id, request.generation_id);
         if error_code != ErrorCode::NONE {
             return Some(SyncGroupResponse { error_code, ..Default::default() });
         }
-        let answer = |assignment: &Bytes| SyncGroupResponse { assignment: assignment.clone(), ..Default::default() };
+        let answer = |assignment: &Bytes| SyncGroupResponse {
+            assignment: assignment.clone(),
+            ..Default::default()
+        };
         if self.state == State::Stable {
             return Some(answer(&self.members[&request.member_id].assignment));
         }
-        self.members.get_mut(&request.member_id).expect("it was checked").syncing = Some(ticket.clone());
+        self.members.get_mut(&request.member_id).expect("it was checked").syncing =
+            Some(ticket.clone());
         if request.member_id == self.leader {
             self.state = State::Stable;
             for given in request.assignments {
-                self.members.get_mut(&given.member_id).expect("the leader assigns to members").assignment = given.assignment;
+                self.members
+                    .get_mut(&given.member_id)
+                    .expect("the leader assigns to members")
+                    .assignment = given.assignment;
             }
             for member in self.members.values_mut() {
                 let response = Response::SyncGroup(answer(&member.assignment));
@@ -282,19 +349,29 @@ impl Group {
             error_code = ErrorCode::UNKNOWN_MEMBER_ID;
         }
         let topics = request.topics.into_iter().map(|topic| {
-            let error_code = if self.gone == Some(&topic.name) { ErrorCode::UNKNOWN_TOPIC_OR_PARTITION } else { error_code };
+            let error_code = if self.gone == Some(&topic.name) {
+                ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
+            } else {
+                error_code
+            };
             let partitions = topic.partitions.iter().map(|partition| {
                 if error_code == ErrorCode::NONE {
                     let part = TopicPartition::new(topic.name.clone(), partition.partition_index.0);
                     self.epochs.insert(part.clone(), partition.committed_leader_epoch);
                     self.offsets.insert(part, partition.committed_offset);
                 }
-                OffsetCommitResponsePartition { partition_index: partition.partition_index, error_code }
+                OffsetCommitResponsePartition {
+                    partition_index: partition.partition_index,
+                    error_code,
+                }
             });
             let partitions = partitions.collect();
             OffsetCommitResponseTopic { name: topic.name, partitions, ..Default::default() }
         });
-        Response::OffsetCommit(OffsetCommitResponse { topics: topics.collect(), ..Default::default() })
+        Response::OffsetCommit(OffsetCommitResponse {
+            topics: topics.collect(),
+            ..Default::default()
+        })
     }
 
     fn fetch(&self, no: ErrorCode, request: OffsetFetchRequest) -> Response {
@@ -302,11 +379,21 @@ impl Group {
             let partitions = topic.partition_indexes.iter().map(|index| {
                 let part = TopicPartition::new(topic.name.clone(), index.0);
                 let committed_offset = self.offsets.get(&part).copied().unwrap_or(Offset::UNKNOWN);
-                let committed_leader_epoch = self.epochs.get(&part).copied().unwrap_or(LeaderEpoch(-1));
-                OffsetFetchResponsePartition { partition_index: *index, committed_offset, committed_leader_epoch, ..Default::default() }
+                let committed_leader_epoch =
+                    self.epochs.get(&part).copied().unwrap_or(LeaderEpoch(-1));
+                OffsetFetchResponsePartition {
+                    partition_index: *index,
+                    committed_offset,
+                    committed_leader_epoch,
+                    ..Default::default()
+                }
             });
             OffsetFetchResponseTopic { name: topic.name.clone(), partitions: partitions.collect() }
         });
-        Response::OffsetFetch(OffsetFetchResponse { topics: topics.collect(), error_code: no, ..Default::default() })
+        Response::OffsetFetch(OffsetFetchResponse {
+            topics: topics.collect(),
+            error_code: no,
+            ..Default::default()
+        })
     }
 }

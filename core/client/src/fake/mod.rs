@@ -1,6 +1,8 @@
-//! A test harness for the client state machines: virtual time, connections with scripted failures, and a fake cluster.
+//! A test harness for the client state machines: virtual time, connections with scripted failures,
+//! and a fake cluster.
 //!
-//! Every request and response goes through the codec in the negotiated version, as it would on a socket.
+//! Every request and response goes through the codec in the negotiated version, as it would on a
+//! socket.
 
 use klamm_protocol::collections::SortedMap;
 
@@ -11,7 +13,9 @@ use crate::{Effect, Input};
 use klamm_protocol::id::{CallId, ConnId, CorrelationId};
 use klamm_protocol::rng::{Rng, stream};
 use klamm_protocol::time::{Instant, Now, Timestamp};
-use klamm_protocol::{RequestHeader, Response, decode_request, decode_response, encode_request, encode_response};
+use klamm_protocol::{
+    RequestHeader, Response, decode_request, decode_response, encode_request, encode_response,
+};
 
 // A pretended broker answers what the client machines ask, and panics at anything else.
 #[allow(clippy::wildcard_enum_match_arm)]
@@ -89,7 +93,8 @@ pub(crate) struct World<M: Machine> {
     /// Where connections were made to.
     pub(crate) dialled: Vec<Address>,
     rng: Rng,
-    /// Open connections: to which broker, and when the last thing on it arrives, since TCP keeps order.
+    /// Open connections: to which broker, and when the last thing on it arrives, since TCP keeps
+    /// order.
     conns: SortedMap<Wire, (i32, u64)>,
     arrivals: SortedMap<(u64, u64), Arrival>,
     next: u64,
@@ -113,7 +118,10 @@ impl<M: Machine> World<M> {
     }
 
     pub(crate) fn now(&self) -> Now {
-        Now { at: Instant(self.at), wall: Timestamp(1_000_000 + i64::try_from(self.at / MS).unwrap()) }
+        Now {
+            at: Instant(self.at),
+            wall: Timestamp(1_000_000 + i64::try_from(self.at / MS).unwrap()),
+        }
     }
 
     pub(crate) fn app(&mut self, command: M::Command) {
@@ -138,15 +146,31 @@ impl<M: Machine> World<M> {
         let mut stuck = 0;
         while !done(self) {
             let at = self.at;
-            let due = self.machines.iter().enumerate().filter_map(|(i, m)| Some((m.deadline()?.0.0.max(at), i))).min();
+            let due = self
+                .machines
+                .iter()
+                .enumerate()
+                .filter_map(|(i, m)| Some((m.deadline()?.0.0.max(at), i)))
+                .min();
             let arrival = self.arrivals.keys().next().map(|(at, _)| *at);
             let group = self.cluster.deadline().map(|due| due.max(at));
-            let Some(next) = due.map(|(at, _)| at).into_iter().chain(arrival).chain(group).min().filter(|next| *next <= end) else {
+            let Some(next) = due
+                .map(|(at, _)| at)
+                .into_iter()
+                .chain(arrival)
+                .chain(group)
+                .min()
+                .filter(|next| *next <= end)
+            else {
                 self.at = end;
                 return done(self);
             };
             stuck = if next == self.at { stuck + 1 } else { 0 };
-            assert!(stuck < 10_000, "time stands still: {:?}", self.machines.iter().map(M::deadline).collect::<Vec<_>>());
+            assert!(
+                stuck < 10_000,
+                "time stands still: {:?}",
+                self.machines.iter().map(M::deadline).collect::<Vec<_>>()
+            );
             self.at = next;
             if arrival == Some(next) {
                 let (_, arrival) = self.arrivals.pop_first().unwrap();
@@ -167,7 +191,8 @@ impl<M: Machine> World<M> {
 
     /// Breaks every connection to a broker.
     pub(crate) fn cut(&mut self, broker: i32) {
-        let gone: Vec<Wire> = self.conns.iter().filter(|(_, (to, _))| *to == broker).map(|(wire, _)| *wire).collect();
+        let gone: Vec<Wire> =
+            self.conns.iter().filter(|(_, (to, _))| *to == broker).map(|(wire, _)| *wire).collect();
         gone.into_iter().for_each(|wire| self.arrive(Arrival::Closed(wire)));
     }
 
@@ -190,14 +215,25 @@ impl<M: Machine> World<M> {
                 if up {
                     self.conns.insert(wire, (broker, self.at));
                 }
-                self.schedule(self.at + MS, if up { Arrival::Connected(wire) } else { Arrival::Closed(wire) });
+                self.schedule(
+                    self.at + MS,
+                    if up { Arrival::Connected(wire) } else { Arrival::Closed(wire) },
+                );
             }
             Effect::Send { conn, call, version, request, answered } => {
                 let correlation = CorrelationId(i32::try_from(call.0).expect("few calls"));
-                let header = RequestHeader { api: request.api(), version, correlation, client_id: None };
-                let frame = encode_request(&header, &request).bytes().expect("no regions in requests").slice(4..);
-                let delay = if self.chance(self.faults.slow) { self.rng.random_range(1..1000) } else { 1 };
-                let (_, last) = self.conns.get_mut(&(machine, conn)).expect("machines send on open connections only");
+                let header =
+                    RequestHeader { api: request.api(), version, correlation, client_id: None };
+                let frame = encode_request(&header, &request)
+                    .bytes()
+                    .expect("no regions in requests")
+                    .slice(4..);
+                let delay =
+                    if self.chance(self.faults.slow) { self.rng.random_range(1..1000) } else { 1 };
+                let (_, last) = self
+                    .conns
+                    .get_mut(&(machine, conn))
+                    .expect("machines send on open connections only");
                 *last = (*last).max(self.at + delay * MS);
                 let at = *last;
                 let ticket = Ticket { wire: (machine, conn), call, header };
@@ -215,7 +251,9 @@ impl<M: Machine> World<M> {
 
     fn arrive(&mut self, arrival: Arrival) {
         match arrival {
-            Arrival::Connected(wire) if self.conns.contains_key(&wire) => self.input(wire.0, Input::Connected { conn: wire.1 }),
+            Arrival::Connected(wire) if self.conns.contains_key(&wire) => {
+                self.input(wire.0, Input::Connected { conn: wire.1 })
+            }
             Arrival::Closed(wire) => {
                 self.conns.remove(&wire);
                 self.input(wire.0, Input::Closed { conn: wire.1 });
@@ -223,7 +261,9 @@ impl<M: Machine> World<M> {
             Arrival::Answer { wire, call, response } if self.conns.contains_key(&wire) => {
                 self.input(wire.0, Input::Answer { call, response: Box::new(response) });
             }
-            Arrival::Left { wire, call } if self.conns.contains_key(&wire) => self.input(wire.0, Input::Written { call }),
+            Arrival::Left { wire, call } if self.conns.contains_key(&wire) => {
+                self.input(wire.0, Input::Written { call })
+            }
             Arrival::Connected(_) | Arrival::Answer { .. } | Arrival::Left { .. } => {}
             Arrival::Request { ticket, frame } => self.request(ticket, frame),
         }
@@ -254,8 +294,15 @@ impl<M: Machine> World<M> {
 
     fn answer(&mut self, ticket: &Ticket, response: &Response, after: u64) {
         let header = &ticket.header;
-        let frame = encode_response(header.correlation, header.version, response).bytes().expect("no regions in tests").slice(4..);
-        let (_, response) = decode_response(header.api, header.version, frame).expect("its own response");
-        self.schedule(self.at + after * MS + MS, Arrival::Answer { wire: ticket.wire, call: ticket.call, response });
+        let frame = encode_response(header.correlation, header.version, response)
+            .bytes()
+            .expect("no regions in tests")
+            .slice(4..);
+        let (_, response) =
+            decode_response(header.api, header.version, frame).expect("its own response");
+        self.schedule(
+            self.at + after * MS + MS,
+            Arrival::Answer { wire: ticket.wire, call: ticket.call, response },
+        );
     }
 }

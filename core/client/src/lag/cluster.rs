@@ -1,6 +1,7 @@
 //! The observed state of one cluster: log end offsets, groups, commits and members.
 //!
-//! Invariant: a group refers only to known partitions of known topics. A group that has not committed for `expire` is removed.
+//! Invariant: a group refers only to known partitions of known topics. A group that has not
+//! committed for `expire` is removed.
 
 use super::curve::{Curve, TimeLag};
 use super::history::{History, Point};
@@ -37,7 +38,13 @@ pub struct Settings {
 impl Default for Settings {
     /// Burrow's own.
     fn default() -> Self {
-        Self { intervals: 10, min_distance: Duration::ZERO, expire: Duration::from_secs(604_800), allowed_lag: 0, minimum_complete: 0.0 }
+        Self {
+            intervals: 10,
+            min_distance: Duration::ZERO,
+            expire: Duration::from_secs(604_800),
+            allowed_lag: 0,
+            minimum_complete: 0.0,
+        }
     }
 }
 
@@ -56,10 +63,12 @@ pub struct Cluster {
     settings: Settings,
     pub(super) topics: SortedMap<Topic, Watched>,
     groups: SortedMap<String, Group>,
-    /// Of groups that were forgotten though they exist, what they had committed: told again, it is no new commit.
+    /// Of groups that were forgotten though they exist, what they had committed: told again, it is
+    /// no new commit.
     pub(super) forgotten: SortedMap<String, BTreeMap<TopicPartition, Offset>>,
     pub(super) history: History,
-    /// Gives commits an order, since those that were read and those that were asked for have none in common.
+    /// Gives commits an order, since those that were read and those that were asked for have none
+    /// in common.
     pub(super) order: i64,
 }
 
@@ -101,7 +110,8 @@ pub(super) struct Consumed {
     pub(super) is_read: bool,
     /// How often in a row an offset was told that was not read.
     pub(super) unread: u32,
-    /// Set once a member owns it without a commit in the window: since when it has had lag, or else the time of the last poll.
+    /// Set once a member owns it without a commit in the window: since when it has had lag, or else
+    /// the time of the last poll.
     pub(super) uncommitted_since: Option<Timestamp>,
 }
 
@@ -126,11 +136,13 @@ impl Cluster {
         }
     }
 
-    /// These are all topics there are, and how many partitions each has (`None` where that is not told now). What is known of others is
-    /// forgotten, their commits too.
+    /// These are all topics there are, and how many partitions each has (`None` where that is not
+    /// told now). What is known of others is forgotten, their commits too.
     pub fn saw_topics(&mut self, topics: &BTreeMap<Topic, Option<usize>>) {
         self.topics.retain(|topic, _| topics.contains_key(topic));
-        for (topic, partitions) in topics.iter().filter_map(|(topic, partitions)| Some((topic, (*partitions)?))) {
+        for (topic, partitions) in
+            topics.iter().filter_map(|(topic, partitions)| Some((topic, (*partitions)?)))
+        {
             let watched = self.topics.entry(topic.clone()).or_default();
             // A topic that was deleted and made anew may have fewer.
             watched.partitions = partitions;
@@ -139,7 +151,9 @@ impl Cluster {
         for group in self.groups.values_mut() {
             group.parts.retain(|topic, _| topics.contains_key(topic));
             for (topic, parts) in &mut group.parts {
-                parts.retain(|partition, _| topics[topic].is_none_or(|partitions| is_within(*partition, partitions)));
+                parts.retain(|partition, _| {
+                    topics[topic].is_none_or(|partitions| is_within(*partition, partitions))
+                });
             }
         }
     }
@@ -159,16 +173,25 @@ impl Cluster {
         ends.log_end = None;
     }
 
-    /// Records that only transaction markers and aborted records lie between a partition's newest end and `log_end`. They are not lag.
+    /// Records that only transaction markers and aborted records lie between a partition's newest
+    /// end and `log_end`. They are not lag.
     pub fn saw_log_end(&mut self, part: &TopicPartition, log_end: Offset) {
-        if let Some(ends) = self.topics.get_mut(&part.topic).and_then(|watched| watched.ends.get_mut(&part.partition)) {
+        if let Some(ends) = self
+            .topics
+            .get_mut(&part.topic)
+            .and_then(|watched| watched.ends.get_mut(&part.partition))
+        {
             ends.log_end = Some(log_end);
         }
     }
 
     /// Records a partition's log start offset. Ignored until the partition's end is known.
     pub fn saw_start(&mut self, part: &TopicPartition, start: Offset) {
-        if let Some(ends) = self.topics.get_mut(&part.topic).and_then(|watched| watched.ends.get_mut(&part.partition)) {
+        if let Some(ends) = self
+            .topics
+            .get_mut(&part.topic)
+            .and_then(|watched| watched.ends.get_mut(&part.partition))
+        {
             ends.start = Some(start);
         }
     }
@@ -179,9 +202,21 @@ impl Cluster {
         start.map_or(committed, |start| start.max(committed))
     }
 
-    /// The next offset that a group will consume. Without a commit that is the log start, or an offset that the monitor has forgotten.
-    pub(super) fn position(&self, group: &str, part: &TopicPartition, consumed: &Consumed) -> Option<Offset> {
-        let forgotten = || self.forgotten.get(group).and_then(|offsets| offsets.get(part)).copied().unwrap_or(Offset::ZERO);
+    /// The next offset that a group will consume. Without a commit that is the log start, or an
+    /// offset that the monitor has forgotten.
+    pub(super) fn position(
+        &self,
+        group: &str,
+        part: &TopicPartition,
+        consumed: &Consumed,
+    ) -> Option<Offset> {
+        let forgotten = || {
+            self.forgotten
+                .get(group)
+                .and_then(|offsets| offsets.get(part))
+                .copied()
+                .unwrap_or(Offset::ZERO)
+        };
         let committed = consumed.commits().last().map(|newest| newest.offset);
         let offset = committed.or_else(|| consumed.uncommitted_since.map(|_| forgotten()))?;
         Some(self.first_readable(part, offset))
@@ -192,10 +227,21 @@ impl Cluster {
         position.zip(self.recent_ends(part).last()).map_or(0, |(position, end)| lag(*end, position))
     }
 
-    /// A group committed. Nothing is made of it when it is too old, or the partition's end is not known yet.
-    pub fn saw_commit(&mut self, now: Timestamp, group: &str, part: &TopicPartition, new: NewCommit) {
+    /// A group committed. Nothing is made of it when it is too old, or the partition's end is not
+    /// known yet.
+    pub fn saw_commit(
+        &mut self,
+        now: Timestamp,
+        group: &str,
+        part: &TopicPartition,
+        new: NewCommit,
+    ) {
         let Some(watched) = self.topics.get(&part.topic) else { return };
-        let Some(end) = watched.ends.get(&part.partition).and_then(|ends| ends.recent.last()).copied() else { return };
+        let Some(end) =
+            watched.ends.get(&part.partition).and_then(|ends| ends.recent.last()).copied()
+        else {
+            return;
+        };
         if self.is_expired(new.at, now) || new.offset < Offset::ZERO {
             return;
         }
@@ -215,24 +261,42 @@ impl Cluster {
         }
     }
 
-    /// Which members a group has now, and what they own. Partitions of topics that are not known yet are left out.
+    /// Which members a group has now, and what they own. Partitions of topics that are not known
+    /// yet are left out.
     pub fn saw_owners(&mut self, group: &str, owners: &BTreeMap<TopicPartition, Owner>) {
         let group = self.groups.entry(group.to_owned()).or_default();
-        group.parts.values_mut().flat_map(SortedMap::values_mut).for_each(|consumed| consumed.owner = None);
-        // Members that own nothing of a topic have unsubscribed from it. Without members, the group may have crashed.
-        let is_abandoned = |topic: &Topic| !owners.is_empty() && owners.keys().all(|part| part.topic != *topic);
+        group
+            .parts
+            .values_mut()
+            .flat_map(SortedMap::values_mut)
+            .for_each(|consumed| consumed.owner = None);
+        // Members that own nothing of a topic have unsubscribed from it. Without members, the group
+        // may have crashed.
+        let is_abandoned =
+            |topic: &Topic| !owners.is_empty() && owners.keys().all(|part| part.topic != *topic);
         for (_, parts) in group.parts.iter_mut().filter(|(topic, _)| is_abandoned(topic)) {
             parts.values_mut().for_each(|consumed| consumed.uncommitted_since = None);
         }
         for (part, owner) in owners {
-            if self.topics.get(&part.topic).is_some_and(|watched| is_within(part.partition, watched.partitions)) {
-                group.parts.entry(part.topic.clone()).or_default().entry(part.partition).or_default().owner = Some(owner.clone());
+            if self
+                .topics
+                .get(&part.topic)
+                .is_some_and(|watched| is_within(part.partition, watched.partitions))
+            {
+                group
+                    .parts
+                    .entry(part.topic.clone())
+                    .or_default()
+                    .entry(part.partition)
+                    .or_default()
+                    .owner = Some(owner.clone());
             }
         }
     }
 
-    /// These are all groups there are, as far as anybody tells. What is not told of several times in a row is forgotten: once is not enough,
-    /// for a group whose coordinator is moving is told of by none.
+    /// These are all groups there are, as far as anybody tells. What is not told of several times
+    /// in a row is forgotten: once is not enough, for a group whose coordinator is moving is told
+    /// of by none.
     pub(super) fn saw_groups<T>(&mut self, groups: &BTreeMap<String, T>) {
         for (name, group) in &mut self.groups {
             group.missed = if groups.contains_key(name) { 0 } else { group.missed + 1 };
@@ -266,17 +330,22 @@ impl Cluster {
         });
     }
 
-    /// Notes how far each group is behind now, for its curve. Of one that is gone the curve stays for a day.
+    /// Notes how far each group is behind now, for its curve. Of one that is gone the curve stays
+    /// for a day.
     pub fn remember(&mut self, now: Timestamp) {
         let lags: Vec<_> = self
             .groups
             .iter()
-            .filter(|(name, group)| group.last_commit.is_some() || self.established_report(name, now).is_some())
+            .filter(|(name, group)| {
+                group.last_commit.is_some() || self.established_report(name, now).is_some()
+            })
             .map(|(name, group)| (name, self.total_lag(name, group)))
             .collect();
         lags.into_iter().for_each(|(name, lag)| self.history.add(now, name, lag));
         let groups = &self.groups;
-        self.history.forget(Timestamp(now.0.saturating_sub(GONE_KEPT_MS)), |group| groups.contains_key(group));
+        self.history.forget(Timestamp(now.0.saturating_sub(GONE_KEPT_MS)), |group| {
+            groups.contains_key(group)
+        });
     }
 
     /// How far a group was behind over time, in messages; the older, the coarser.
@@ -286,7 +355,9 @@ impl Cluster {
     }
 
     fn total_lag(&self, name: &str, group: &Group) -> u64 {
-        let lags = group.parts().map(|(part, consumed)| self.lag_from(&part, self.position(name, &part, consumed)));
+        let lags = group
+            .parts()
+            .map(|(part, consumed)| self.lag_from(&part, self.position(name, &part, consumed)));
         lags.fold(0, u64::saturating_add)
     }
 
@@ -295,10 +366,13 @@ impl Cluster {
         self.topics.keys()
     }
 
-    /// The log end offsets of a topic's partitions, in order; of those that are known. `None` for a topic that is not.
+    /// The log end offsets of a topic's partitions, in order; of those that are known. `None` for a
+    /// topic that is not.
     #[must_use]
     pub fn ends(&self, topic: &str) -> Option<Vec<(PartitionIndex, Offset)>> {
-        let newest = |(partition, ends): (&PartitionIndex, &Ends)| Some((*partition, ends.log_end.or(ends.recent.last().copied())?));
+        let newest = |(partition, ends): (&PartitionIndex, &Ends)| {
+            Some((*partition, ends.log_end.or(ends.recent.last().copied())?))
+        };
         Some(self.topics.get(topic)?.ends.iter().filter_map(newest).collect())
     }
 
@@ -309,21 +383,32 @@ impl Cluster {
 
     /// The groups that have committed.
     pub fn groups(&self) -> impl Iterator<Item = &str> {
-        self.groups.iter().filter(|(_, group)| group.last_commit.is_some()).map(|(name, _)| name.as_str())
+        self.groups
+            .iter()
+            .filter(|(_, group)| group.last_commit.is_some())
+            .map(|(name, _)| name.as_str())
     }
 
     /// The groups that exist and have never committed.
     pub fn silent_groups(&self) -> impl Iterator<Item = &str> {
-        let has_members = |group: &Group| group.parts.values().flat_map(SortedMap::values).any(|consumed| consumed.owner.is_some());
+        let has_members = |group: &Group| {
+            group
+                .parts
+                .values()
+                .flat_map(SortedMap::values)
+                .any(|consumed| consumed.owner.is_some())
+        };
         let is_silent = move |(name, group): &(&String, &Group)| {
-            group.last_commit.is_none() && (has_members(group) || !self.forgotten.contains_key(name.as_str()))
+            group.last_commit.is_none()
+                && (has_members(group) || !self.forgotten.contains_key(name.as_str()))
         };
         self.groups.iter().filter(is_silent).map(|(name, _)| name.as_str())
     }
 
     /// The groups that consume a topic.
     pub fn groups_of<'a>(&'a self, topic: &'a str) -> impl Iterator<Item = &'a str> {
-        let consumes = |group: &Group| group.last_commit.is_some() && group.parts.contains_key(topic);
+        let consumes =
+            |group: &Group| group.last_commit.is_some() && group.parts.contains_key(topic);
         self.groups.iter().filter(move |(_, group)| consumes(group)).map(|(name, _)| name.as_str())
     }
 
@@ -341,7 +426,8 @@ impl Cluster {
 
     /// A group that has committed and has not expired.
     pub(super) fn live_group(&self, name: &str, now: Timestamp) -> Option<&Group> {
-        self.group(name).filter(|group| group.last_commit.is_some_and(|at| !self.is_expired(at, now)))
+        self.group(name)
+            .filter(|group| group.last_commit.is_some_and(|at| !self.is_expired(at, now)))
     }
 
     /// The last ends of a partition, the newest last.
@@ -350,7 +436,12 @@ impl Cluster {
     }
 
     /// How far behind in time who has committed `offset` is.
-    pub(super) fn time_lag(&self, part: &TopicPartition, offset: Offset, now: Timestamp) -> Option<TimeLag> {
+    pub(super) fn time_lag(
+        &self,
+        part: &TopicPartition,
+        offset: Offset,
+        now: Timestamp,
+    ) -> Option<TimeLag> {
         self.ends_of(part)?.curve.time_lag(offset, now)
     }
 
@@ -371,8 +462,13 @@ impl Group {
 
     /// Its partitions, in order.
     pub(super) fn parts(&self) -> impl Iterator<Item = (TopicPartition, &Consumed)> {
-        let part = |topic: &Topic, partition: &PartitionIndex| TopicPartition { topic: topic.clone(), partition: *partition };
-        self.parts.iter().flat_map(move |(topic, parts)| parts.iter().map(move |(n, consumed)| (part(topic, n), consumed)))
+        let part = |topic: &Topic, partition: &PartitionIndex| TopicPartition {
+            topic: topic.clone(),
+            partition: *partition,
+        };
+        self.parts.iter().flat_map(move |(topic, parts)| {
+            parts.iter().map(move |(n, consumed)| (part(topic, n), consumed))
+        })
     }
 }
 

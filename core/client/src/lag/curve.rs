@@ -1,7 +1,8 @@
 //! The history of a partition's log end offset, used to convert lag in messages to lag in time.
 //!
-//! It holds at most [`POINTS_MAX`] points, non-decreasing in time and offset. When it is full, the least significant point is dropped, so
-//! steady growth is covered far into the past and bursts are preserved.
+//! It holds at most [`POINTS_MAX`] points, non-decreasing in time and offset. When it is full, the
+//! least significant point is dropped, so steady growth is covered far into the past and bursts are
+//! preserved.
 
 use klamm_protocol::id::Offset;
 use klamm_protocol::time::Timestamp;
@@ -42,7 +43,8 @@ pub(super) struct Curve {
 }
 
 impl Curve {
-    /// The log's end was `end` at `now`. A clock that went back stands still; a log that was cut or made anew is remembered up to the cut.
+    /// The log's end was `end` at `now`. A clock that went back stands still; a log that was cut or
+    /// made anew is remembered up to the cut.
     pub(super) fn add(&mut self, now: Timestamp, end: Offset) {
         self.points.retain(|point| point.end <= end);
         let at = self.points.last().map_or(now, |newest| newest.at.max(now));
@@ -65,10 +67,16 @@ impl Curve {
             return Some(TimeLag::About(Duration::ZERO));
         }
         let after = self.points.partition_point(|point| point.end <= committed);
-        let Some(before) = after.checked_sub(1) else { return Some(TimeLag::AtLeast(since(now, self.points[0].at))) };
+        let Some(before) = after.checked_sub(1) else {
+            return Some(TimeLag::AtLeast(since(now, self.points[0].at)));
+        };
         let (before, after) = (self.points[before], self.points[after]);
-        let share = |whole: i64| i128::from(whole) * i128::from(committed.since(before.end)) / i128::from(after.end.since(before.end));
-        let written = before.at.0 + i64::try_from(share(after.at.0 - before.at.0)).expect("a part of it");
+        let share = |whole: i64| {
+            i128::from(whole) * i128::from(committed.since(before.end))
+                / i128::from(after.end.since(before.end))
+        };
+        let written =
+            before.at.0 + i64::try_from(share(after.at.0 - before.at.0)).expect("a part of it");
         Some(TimeLag::About(since(now, Timestamp(written))))
     }
 
@@ -83,12 +91,14 @@ impl Curve {
 
     /// Leaves out the inner point without which the curve changes least.
     fn leave_one_out(&mut self) {
-        let least = (1..self.points.len() - 1).min_by_key(|n| bend(self.points[n - 1], self.points[*n], self.points[n + 1]));
+        let least = (1..self.points.len() - 1)
+            .min_by_key(|n| bend(self.points[n - 1], self.points[*n], self.points[n + 1]));
         self.points.remove(least.expect("there are inner points"));
     }
 }
 
-/// Twice the area of the triangle that three points span: by so much the curve changes without the middle one (Visvalingam).
+/// Twice the area of the triangle that three points span: by so much the curve changes without the
+/// middle one (Visvalingam).
 fn bend(a: Point, b: Point, c: Point) -> u128 {
     let across = i128::from(b.at.0 - a.at.0) * i128::from(c.end.since(a.end));
     let along = i128::from(c.at.0 - a.at.0) * i128::from(b.end.since(a.end));

@@ -1,7 +1,7 @@
 //! The lag history of each group, for charts.
 //!
-//! It holds at most [`POINTS_MAX`] points per group, in time order. Older points are further apart: the resolution is about a twentieth of
-//! a point's age.
+//! It holds at most [`POINTS_MAX`] points per group, in time order. Older points are further apart:
+//! the resolution is about a twentieth of a point's age.
 
 use klamm_protocol::collections::SharedSort as _;
 use klamm_protocol::time::Timestamp;
@@ -33,7 +33,9 @@ impl History {
 
     /// Forgets what ended before `before`, unless it `is_there`.
     pub(super) fn forget(&mut self, before: Timestamp, is_there: impl Fn(&str) -> bool) {
-        self.0.retain(|group, points| is_there(group) || points.last().is_some_and(|(at, _)| *at >= before));
+        self.0.retain(|group, points| {
+            is_there(group) || points.last().is_some_and(|(at, _)| *at >= before)
+        });
     }
 
     pub(super) fn points(&self, group: &str) -> &[Point] {
@@ -75,18 +77,25 @@ mod tests {
         let week = 604_800 / 10;
         (0..week).for_each(|n| history.add(Timestamp(n * 10_000), "g", 5));
         let points = history.points("g");
-        assert_eq!((points.len(), points[0].0, points[POINTS_MAX - 1].0), (POINTS_MAX, Timestamp(0), Timestamp((week - 1) * 10_000)));
+        assert_eq!(
+            (points.len(), points[0].0, points[POINTS_MAX - 1].0),
+            (POINTS_MAX, Timestamp(0), Timestamp((week - 1) * 10_000))
+        );
         assert!(points.is_sorted_by(|a, b| a.0 < b.0));
         let newest = (week - 1) * 10_000;
-        let coarse =
-            points.windows(2).map(|pair| (newest - pair[0].0.0, pair[1].0.0 - pair[0].0.0)).find(|(age, gap)| *gap > 10_000 + age / 5);
+        let coarse = points
+            .windows(2)
+            .map(|pair| (newest - pair[0].0.0, pair[1].0.0 - pair[0].0.0))
+            .find(|(age, gap)| *gap > 10_000 + age / 5);
         assert_eq!(coarse, None, "no gap is wide for its age");
     }
 
     #[test]
     fn a_clock_that_goes_back_takes_what_it_said_along() {
         let mut history = History::default();
-        [(10, 1), (20, 2), (15, 3)].iter().for_each(|(at, lag)| history.add(Timestamp(*at), "g", *lag));
+        [(10, 1), (20, 2), (15, 3)]
+            .iter()
+            .for_each(|(at, lag)| history.add(Timestamp(*at), "g", *lag));
         assert_eq!(history.points("g"), [(Timestamp(10), 1), (Timestamp(15), 3)]);
     }
 
@@ -97,6 +106,9 @@ mod tests {
         history.add(Timestamp(10), "gone", 1);
         history.recall("young".to_owned(), vec![(Timestamp(30), 1), (Timestamp(20), 2)]);
         history.forget(Timestamp(20), |group| group == "there");
-        assert_eq!(history.groups().map(|(group, _)| group.as_str()).collect::<Vec<_>>(), ["there", "young"]);
+        assert_eq!(
+            history.groups().map(|(group, _)| group.as_str()).collect::<Vec<_>>(),
+            ["there", "young"]
+        );
     }
 }

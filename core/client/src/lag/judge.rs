@@ -5,19 +5,26 @@ use super::{Status, lag};
 use klamm_protocol::id::Offset;
 use klamm_protocol::time::Timestamp;
 
-/// Judges a partition by its commits, which are not empty, and the ends its log had of late, the newest last. As in Burrow, `now` counts in
-/// whole seconds.
-pub(super) fn judge(commits: &[Commit], ends: &[Offset], now: Timestamp, allowed_lag: u64) -> Status {
+/// Judges a partition by its commits, which are not empty, and the ends its log had of late, the
+/// newest last. As in Burrow, `now` counts in whole seconds.
+pub(super) fn judge(
+    commits: &[Commit],
+    ends: &[Offset],
+    now: Timestamp,
+    allowed_lag: u64,
+) -> Status {
     let newest = commits.last().expect("who never committed is not judged");
     let current_lag = ends.last().map_or(0, |end| lag(*end, newest.offset));
     if current_lag <= allowed_lag {
         return Status::Ok;
     }
-    // Before all else: the window of a consumer that is gone may tell of better times. But who had all there was a moment ago is not gone yet.
+    // Before all else: the window of a consumer that is gone may tell of better times. But who had
+    // all there was a moment ago is not gone yet.
     if has_stopped(commits, now) && !ends.iter().any(|end| *end <= newest.offset) {
         return Status::Stop;
     }
-    // Before the rule of no lag: who had none, and then fell back to the beginning, would pass for well.
+    // Before the rule of no lag: who had none, and then fell back to the beginning, would pass for
+    // well.
     if is_rewound(commits) {
         return Status::Rewind;
     }
@@ -40,7 +47,9 @@ fn has_stopped(commits: &[Commit], now: Timestamp) -> bool {
 /// The offset fell, and no later commit reached what was there before the first fall.
 fn is_rewound(commits: &[Commit]) -> bool {
     let fall = commits.windows(2).position(|pair| pair[1].offset < pair[0].offset);
-    fall.is_some_and(|before| commits[before + 1..].iter().all(|commit| commit.offset < commits[before].offset))
+    fall.is_some_and(|before| {
+        commits[before + 1..].iter().all(|commit| commit.offset < commits[before].offset)
+    })
 }
 
 /// Of the lags that are known, none is less than the one before.
@@ -64,7 +73,12 @@ mod tests {
     }
 
     /// Judges `now` s on the clock, with the ends given.
-    fn judged(offsets_and_lags: &[(i64, Option<u64>)], ends: &[i64], now: i64, allowed_lag: u64) -> Status {
+    fn judged(
+        offsets_and_lags: &[(i64, Option<u64>)],
+        ends: &[i64],
+        now: i64,
+        allowed_lag: u64,
+    ) -> Status {
         let ends = ends.iter().map(|end| Offset(*end)).collect::<Vec<_>>();
         judge(&commits(offsets_and_lags), &ends, Timestamp(now * 1000), allowed_lag)
     }
@@ -72,7 +86,11 @@ mod tests {
     #[test]
     fn who_has_no_lag_now_is_well_whatever_the_window_says() {
         assert_eq!(judged(&[(10, Some(5)), (10, Some(5))], &[10], 9999, 0), Status::Ok);
-        assert_eq!(judged(&[(10, Some(5)), (10, Some(5))], &[9], 9999, 0), Status::Ok, "the commit is ahead of the end that is known");
+        assert_eq!(
+            judged(&[(10, Some(5)), (10, Some(5))], &[9], 9999, 0),
+            Status::Ok,
+            "the commit is ahead of the end that is known"
+        );
     }
 
     #[test]
@@ -85,12 +103,23 @@ mod tests {
     fn stopped_once_the_last_commit_is_longer_ago_than_the_window_is_wide() {
         let window = [(10, Some(5)), (20, Some(0)), (30, Some(0))];
         assert_eq!(judged(&window, &[40], 500, 0), Status::Ok, "as long ago as the window is wide");
-        assert_eq!(judged(&window, &[40], 501, 0), Status::Stop, "longer, and lag of zero in the window does not help");
+        assert_eq!(
+            judged(&window, &[40], 501, 0),
+            Status::Stop,
+            "longer, and lag of zero in the window does not help"
+        );
     }
 
     #[test]
     fn time_counts_in_whole_seconds() {
-        let stopped = |now| judge(&commits(&[(10, Some(5)), (20, Some(0)), (30, Some(0))]), &[Offset(40)], Timestamp(now), 0);
+        let stopped = |now| {
+            judge(
+                &commits(&[(10, Some(5)), (20, Some(0)), (30, Some(0))]),
+                &[Offset(40)],
+                Timestamp(now),
+                0,
+            )
+        };
         assert_eq!(stopped(500_999), Status::Ok);
         assert_eq!(stopped(501_000), Status::Stop);
     }
@@ -105,7 +134,11 @@ mod tests {
     #[test]
     fn one_commit_is_a_window_without_width() {
         assert_eq!(judged(&[(10, Some(5))], &[15], 101, 0), Status::Stop);
-        assert_eq!(judged(&[(10, Some(5))], &[15], 100, 0), Status::Stall, "in the second of the commit itself");
+        assert_eq!(
+            judged(&[(10, Some(5))], &[15], 100, 0),
+            Status::Stall,
+            "in the second of the commit itself"
+        );
     }
 
     #[test]
@@ -113,37 +146,66 @@ mod tests {
         let lag = Some(50);
         assert_eq!(judged(&[(30, lag), (10, lag), (20, lag)], &[99], 350, 0), Status::Rewind);
         assert_eq!(judged(&[(30, lag), (10, lag), (30, Some(40))], &[99], 350, 0), Status::Ok);
-        assert_eq!(judged(&[(30, Some(0)), (10, lag)], &[99], 250, 0), Status::Rewind, "no lag before the fall does not help");
+        assert_eq!(
+            judged(&[(30, Some(0)), (10, lag)], &[99], 250, 0),
+            Status::Rewind,
+            "no lag before the fall does not help"
+        );
     }
 
     #[test]
     fn the_first_fall_counts() {
         let lag = Some(50);
         // It came back from the first fall; the second is not looked at.
-        assert_eq!(judged(&[(30, lag), (10, lag), (40, lag), (20, lag)], &[99], 450, 0), Status::Warn);
+        assert_eq!(
+            judged(&[(30, lag), (10, lag), (40, lag), (20, lag)], &[99], 450, 0),
+            Status::Warn
+        );
     }
 
     #[test]
     fn any_commit_without_lag_is_enough() {
-        assert_eq!(judged(&[(10, Some(0)), (20, Some(50)), (30, Some(90))], &[120], 350, 0), Status::Ok);
-        assert_eq!(judged(&[(10, Some(3)), (20, Some(50)), (30, Some(90))], &[120], 350, 3), Status::Ok);
+        assert_eq!(
+            judged(&[(10, Some(0)), (20, Some(50)), (30, Some(90))], &[120], 350, 0),
+            Status::Ok
+        );
+        assert_eq!(
+            judged(&[(10, Some(3)), (20, Some(50)), (30, Some(90))], &[120], 350, 3),
+            Status::Ok
+        );
     }
 
     #[test]
     fn stalled_when_all_offsets_are_equal() {
-        assert_eq!(judged(&[(10, Some(5)), (10, Some(4)), (10, Some(6))], &[20], 350, 0), Status::Stall);
-        assert_eq!(judged(&[(9, Some(5)), (10, Some(6)), (10, Some(7))], &[20], 350, 0), Status::Warn);
+        assert_eq!(
+            judged(&[(10, Some(5)), (10, Some(4)), (10, Some(6))], &[20], 350, 0),
+            Status::Stall
+        );
+        assert_eq!(
+            judged(&[(9, Some(5)), (10, Some(6)), (10, Some(7))], &[20], 350, 0),
+            Status::Warn
+        );
     }
 
     #[test]
     fn warned_of_when_lag_never_falls() {
-        assert_eq!(judged(&[(10, Some(5)), (20, Some(5)), (30, Some(6))], &[40], 350, 0), Status::Warn);
-        assert_eq!(judged(&[(10, Some(5)), (20, Some(7)), (30, Some(6))], &[40], 350, 0), Status::Ok, "it fell once");
+        assert_eq!(
+            judged(&[(10, Some(5)), (20, Some(5)), (30, Some(6))], &[40], 350, 0),
+            Status::Warn
+        );
+        assert_eq!(
+            judged(&[(10, Some(5)), (20, Some(7)), (30, Some(6))], &[40], 350, 0),
+            Status::Ok,
+            "it fell once"
+        );
     }
 
     #[test]
     fn lag_that_is_not_known_says_nothing() {
-        assert_eq!(judged(&[(10, Some(5)), (20, None), (30, Some(6))], &[40], 350, 0), Status::Warn);
+        assert_eq!(
+            judged(&[(10, Some(5)), (20, None), (30, Some(6))], &[40], 350, 0),
+            Status::Warn
+        );
         assert_eq!(judged(&[(10, None), (20, None)], &[40], 250, 0), Status::Warn, "none is known");
         assert_eq!(judged(&[(10, Some(6)), (20, None), (30, Some(5))], &[40], 350, 0), Status::Ok);
     }

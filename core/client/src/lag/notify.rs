@@ -1,7 +1,8 @@
-//! Decides which notifications are due, by Burrow's rules (`core/internal/notifier/coordinator.go`). The node sends them.
+//! Decides which notifications are due, by Burrow's rules
+//! (`core/internal/notifier/coordinator.go`). The node sends them.
 //!
-//! One rule differs: with `send-once`, each incident is notified once. Unless it also sends close notifications, Burrow notifies only the
-//! first incident of each group.
+//! One rule differs: with `send-once`, each incident is notified once. Unless it also sends close
+//! notifications, Burrow notifies only the first incident of each group.
 
 use super::Status;
 use klamm_protocol::collections::SortedMap;
@@ -24,14 +25,20 @@ pub struct Rules {
 impl Default for Rules {
     /// Burrow's own.
     fn default() -> Self {
-        Self { threshold: Status::Warn, send_interval: Duration::from_secs(60), send_close: false, send_once: false }
+        Self {
+            threshold: Status::Warn,
+            send_interval: Duration::from_secs(60),
+            send_close: false,
+            send_once: false,
+        }
     }
 }
 
 /// Something to tell.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Notice {
-    /// The incident; each has another one. 0 for a group that is OK and has no incident, which only a threshold of OK reports.
+    /// The incident; each has another one. 0 for a group that is OK and has no incident, which only
+    /// a threshold of OK reports.
     pub id: u64,
     /// When it began.
     pub start: Timestamp,
@@ -53,7 +60,8 @@ struct Incident {
 struct Known {
     incident: Option<Incident>,
     told: Option<Timestamp>,
-    /// When it was last reported as OK, since its last incident. Separate from `told`, so that such a report never delays an alert.
+    /// When it was last reported as OK, since its last incident. Separate from `told`, so that such
+    /// a report never delays an alert.
     reported_ok: Option<Timestamp>,
 }
 
@@ -74,7 +82,8 @@ pub struct Notifier {
 }
 
 impl Notifier {
-    /// Nothing yet. Incidents are numbered from `first`, so that those of another run are told apart.
+    /// Nothing yet. Incidents are numbered from `first`, so that those of another run are told
+    /// apart.
     #[must_use]
     pub fn new(rules: Rules, first: u64) -> Self {
         Self { rules, groups: SortedMap::new(), next: first }
@@ -91,7 +100,10 @@ impl Notifier {
         if status <= Status::Ok {
             let Some(over) = known.incident.take() else {
                 let is_repeated = self.rules.send_once && known.reported_ok.is_some();
-                if status < self.rules.threshold || is_repeated || self.rules.is_too_soon(known.reported_ok, now) {
+                if status < self.rules.threshold
+                    || is_repeated
+                    || self.rules.is_too_soon(known.reported_ok, now)
+                {
                     return None;
                 }
                 known.reported_ok = Some(now);
@@ -114,12 +126,17 @@ impl Notifier {
         Some(Notice { id: incident.id, start: incident.start, is_close: false })
     }
 
-    /// A notice was not delivered: it is due again the next time the group is judged. An incident stays open until its close is delivered.
+    /// A notice was not delivered: it is due again the next time the group is judged. An incident
+    /// stays open until its close is delivered.
     pub fn untold(&mut self, group: &str, notice: &Notice) {
         let Some(known) = self.groups.get_mut(group) else { return };
         (known.told, known.reported_ok) = (None, None);
         if notice.is_close {
-            known.incident.get_or_insert(Incident { id: notice.id, start: notice.start, notices: 1 });
+            known.incident.get_or_insert(Incident {
+                id: notice.id,
+                start: notice.start,
+                notices: 1,
+            });
         } else if let Some(incident) = &mut known.incident {
             incident.notices = incident.notices.saturating_sub(1);
         }
@@ -135,14 +152,29 @@ impl Notifier {
 mod tests {
     use super::*;
 
-    /// What is told of a group that is judged every 30 s: `!` a beginning or a reminder, `.` nothing, `x` an end.
+    /// What is told of a group that is judged every 30 s: `!` a beginning or a reminder, `.`
+    /// nothing, `x` an end.
     fn told(rules: Rules, statuses: &[Status]) -> String {
         let mut notifier = Notifier::new(rules, 1);
-        let word = |notice: Option<Notice>| notice.map_or('.', |notice| if notice.is_close { 'x' } else { '!' });
-        (0_i64..).zip(statuses).map(|(n, status)| word(notifier.judged(Timestamp(n * 30_000), "g", *status))).collect()
+        let word = |notice: Option<Notice>| {
+            notice.map_or('.', |notice| if notice.is_close { 'x' } else { '!' })
+        };
+        (0_i64..)
+            .zip(statuses)
+            .map(|(n, status)| word(notifier.judged(Timestamp(n * 30_000), "g", *status)))
+            .collect()
     }
 
-    const TROUBLE: [Status; 8] = [Status::Ok, Status::Warn, Status::Err, Status::Err, Status::Err, Status::Ok, Status::Err, Status::Ok];
+    const TROUBLE: [Status; 8] = [
+        Status::Ok,
+        Status::Warn,
+        Status::Err,
+        Status::Err,
+        Status::Err,
+        Status::Ok,
+        Status::Err,
+        Status::Ok,
+    ];
 
     #[test]
     fn a_group_in_trouble_is_told_of_at_the_interval() {
@@ -151,23 +183,33 @@ mod tests {
 
     #[test]
     fn the_threshold_holds_back_what_is_less_bad() {
-        assert_eq!(told(Rules { threshold: Status::Err, ..Rules::default() }, &TROUBLE), "..!.!.!.");
+        assert_eq!(
+            told(Rules { threshold: Status::Err, ..Rules::default() }, &TROUBLE),
+            "..!.!.!."
+        );
     }
 
     #[test]
     fn the_end_is_told_of_if_the_beginning_was() {
         let rules = Rules { send_close: true, ..Rules::default() };
         assert_eq!(told(rules, &TROUBLE), ".!.!.x!x");
-        assert_eq!(told(Rules { threshold: Status::Err, ..rules }, &[Status::Warn, Status::Ok]), "..");
+        assert_eq!(
+            told(Rules { threshold: Status::Err, ..rules }, &[Status::Warn, Status::Ok]),
+            ".."
+        );
     }
 
     #[test]
     fn a_threshold_of_ok_reports_healthy_groups_without_delaying_alerts() {
         let rules = Rules { threshold: Status::Ok, ..Rules::default() };
         assert_eq!(told(rules, &[Status::Ok; 5]), "!.!.!");
-        let statuses = [Status::Ok, Status::Err, Status::Err, Status::Ok, Status::Ok, Status::Ok, Status::Ok];
+        let statuses =
+            [Status::Ok, Status::Err, Status::Err, Status::Ok, Status::Ok, Status::Ok, Status::Ok];
         assert_eq!(told(Rules { send_close: true, ..rules }, &statuses), "!!.x!.!");
-        assert_eq!(told(Rules { send_close: true, send_once: true, ..rules }, &statuses), "!!.x!..");
+        assert_eq!(
+            told(Rules { send_close: true, send_once: true, ..rules }, &statuses),
+            "!!.x!.."
+        );
     }
 
     #[test]
@@ -184,9 +226,14 @@ mod tests {
     fn an_undelivered_reminder_does_not_cancel_the_close() {
         let mut notifier = Notifier::new(Rules { send_close: true, ..Rules::default() }, 7);
         notifier.judged(Timestamp(0), "g", Status::Err);
-        let reminder = notifier.judged(Timestamp(60_000), "g", Status::Err).expect("the interval has passed");
+        let reminder =
+            notifier.judged(Timestamp(60_000), "g", Status::Err).expect("the interval has passed");
         notifier.untold("g", &reminder);
-        assert!(notifier.judged(Timestamp(61_000), "g", Status::Ok).is_some_and(|notice| notice.is_close));
+        assert!(
+            notifier
+                .judged(Timestamp(61_000), "g", Status::Ok)
+                .is_some_and(|notice| notice.is_close)
+        );
     }
 
     #[test]
@@ -207,7 +254,11 @@ mod tests {
         assert_eq!(notifier.judged(at(71), "a", Status::Ok), notice(7, 1, true));
         assert_eq!(notifier.judged(at(80), "b", Status::Err), notice(8, 2, false));
         notifier.untold("b", &Notice { id: 8, start: at(2), is_close: false });
-        assert_eq!(notifier.judged(at(81), "b", Status::Err), notice(8, 2, false), "it did not arrive");
+        assert_eq!(
+            notifier.judged(at(81), "b", Status::Err),
+            notice(8, 2, false),
+            "it did not arrive"
+        );
         notifier.keep(|group| group == "a");
         assert_eq!(notifier.judged(at(82), "b", Status::Ok), None, "it was gone meanwhile");
     }

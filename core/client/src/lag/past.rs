@@ -1,4 +1,5 @@
-//! The monitor state that must be saved across restarts: the history of log end offsets and of lag. Commits are read again instead.
+//! The monitor state that must be saved across restarts: the history of log end offsets and of lag.
+//! Commits are read again instead.
 
 use super::cluster::{Cluster, Ends, Watched};
 use super::history::Point;
@@ -25,12 +26,23 @@ impl Cluster {
     pub fn past(&self) -> Past {
         let ends = self.topics.iter().flat_map(|(topic, watched)| {
             let part = |partition| TopicPartition { topic: topic.clone(), partition };
-            watched.ends.iter().map(move |(partition, ends)| (part(*partition), ends.curve.points(ENDS_MAX)))
+            watched
+                .ends
+                .iter()
+                .map(move |(partition, ends)| (part(*partition), ends.curve.points(ENDS_MAX)))
         });
-        Past { lags: self.history.groups().map(|(group, points)| (group.clone(), points.clone())).collect(), ends: ends.collect() }
+        Past {
+            lags: self
+                .history
+                .groups()
+                .map(|(group, points)| (group.clone(), points.clone()))
+                .collect(),
+            ends: ends.collect(),
+        }
     }
 
-    /// Takes up what an earlier monitor kept, before anything was seen. Topics that are gone since are forgotten with the first look.
+    /// Takes up what an earlier monitor kept, before anything was seen. Topics that are gone since
+    /// are forgotten with the first look.
     pub fn recall(&mut self, past: Past) {
         past.lags.into_iter().for_each(|(group, points)| self.history.recall(group, points));
         for (part, points) in past.ends {
@@ -62,11 +74,20 @@ mod tests {
 
         let mut second = Cluster::new(Settings::default());
         second.recall(first.past());
-        assert_eq!((second.curve("g"), second.groups().count()), (&[(at(990), 9801 - 2500)][..], 0));
+        assert_eq!(
+            (second.curve("g"), second.groups().count()),
+            (&[(at(990), 9801 - 2500)][..], 0)
+        );
         second.saw_topics(&topics);
         second.saw_end(at(1200), &part, Offset(9900));
         second.read_commit(at(1200), "g", &part, Offset(2500), at(990));
-        let lag = second.report("g", at(1200)).and_then(|report| report.max_time_lag()).expect("it is behind");
-        assert!(matches!(lag, TimeLag::About(lag) if lag.abs_diff(Duration::from_secs(700)) < Duration::from_secs(10)), "{lag:?}");
+        let lag = second
+            .report("g", at(1200))
+            .and_then(|report| report.max_time_lag())
+            .expect("it is behind");
+        assert!(
+            matches!(lag, TimeLag::About(lag) if lag.abs_diff(Duration::from_secs(700)) < Duration::from_secs(10)),
+            "{lag:?}"
+        );
     }
 }

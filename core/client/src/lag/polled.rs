@@ -1,9 +1,10 @@
 //! Combines commits read from `__consumer_offsets` with offsets polled from the coordinator.
 //!
-//! Commits from the log have timestamps and are complete, so polling normally only detects deletions. If consecutive polls return an offset
-//! that was not read from the log, the monitor falls back to polling. A changed offset is then a commit. An unchanged offset counts as a
-//! repeated commit while a live member owns the partition, so a stuck consumer shows as stalled. Otherwise it does not, so a missing
-//! consumer shows as stopped.
+//! Commits from the log have timestamps and are complete, so polling normally only detects
+//! deletions. If consecutive polls return an offset that was not read from the log, the monitor
+//! falls back to polling. A changed offset is then a commit. An unchanged offset counts as a
+//! repeated commit while a live member owns the partition, so a stuck consumer shows as stalled.
+//! Otherwise it does not, so a missing consumer shows as stopped.
 
 use super::cluster::{Cluster, Consumed, Group, Owner};
 use super::window::NewCommit;
@@ -62,20 +63,37 @@ impl Cluster {
         self.expire(now);
     }
 
-    /// A group committed `offset` at `at`, as the log of commits says; the commits of a group must come in its order.
-    pub fn read_commit(&mut self, now: Timestamp, group: &str, part: &TopicPartition, offset: Offset, at: Timestamp) {
+    /// A group committed `offset` at `at`, as the log of commits says; the commits of a group must
+    /// come in its order.
+    pub fn read_commit(
+        &mut self,
+        now: Timestamp,
+        group: &str,
+        part: &TopicPartition,
+        offset: Offset,
+        at: Timestamp,
+    ) {
         self.order += 1;
         let order = self.order;
         if self.is_expired(at, now) {
-            // It is as if the monitor had forgotten it: whoever asks its coordinator is told of an offset that nobody commits.
+            // It is as if the monitor had forgotten it: whoever asks its coordinator is told of an
+            // offset that nobody commits.
             self.forgotten.entry(group.to_owned()).or_default().insert(part.clone(), offset);
             return;
         }
         // Its coordinator may have told of it before it was read.
-        let told = self.group_mut(group).and_then(|group| group.consumed_mut(part)).filter(|consumed| !consumed.is_read);
+        let told = self
+            .group_mut(group)
+            .and_then(|group| group.consumed_mut(part))
+            .filter(|consumed| !consumed.is_read);
         if let Some(window) = told.and_then(|consumed| consumed.window.as_mut()) {
-            // An open transaction held it back, and polling has seen later commits since. It is not a rewind.
-            if window.commits().last().is_some_and(|newest| offset < newest.offset && at < newest.at) {
+            // An open transaction held it back, and polling has seen later commits since. It is not
+            // a rewind.
+            if window
+                .commits()
+                .last()
+                .is_some_and(|newest| offset < newest.offset && at < newest.at)
+            {
                 return;
             }
             window.take_back(offset, at);
@@ -89,9 +107,15 @@ impl Cluster {
         }
     }
 
-    /// These are all offsets that a group has committed, as its coordinator tells at `now`. What it does not tell of is forgotten: offsets were
-    /// deleted, or have expired. Nothing is made of what stands where it stood when the monitor forgot the group.
-    pub fn saw_offsets(&mut self, now: Timestamp, group: &str, offsets: &BTreeMap<TopicPartition, Offset>) {
+    /// These are all offsets that a group has committed, as its coordinator tells at `now`. What it
+    /// does not tell of is forgotten: offsets were deleted, or have expired. Nothing is made of
+    /// what stands where it stood when the monitor forgot the group.
+    pub fn saw_offsets(
+        &mut self,
+        now: Timestamp,
+        group: &str,
+        offsets: &BTreeMap<TopicPartition, Offset>,
+    ) {
         self.order += 1;
         let order = self.order;
         if let Some(group) = self.group_mut(group) {
@@ -110,16 +134,22 @@ impl Cluster {
         self.mark_uncommitted(now, group);
     }
 
-    /// Marks the partitions that a member owns without a commit. Only the coordinator's offsets show that there is none.
+    /// Marks the partitions that a member owns without a commit. Only the coordinator's offsets
+    /// show that there is none.
     fn mark_uncommitted(&mut self, now: Timestamp, name: &str) {
         let Some(group) = self.group(name) else { return };
         let mut marks = Vec::new();
-        for (part, consumed) in group.parts().filter(|(_, consumed)| consumed.owner.is_some() && consumed.window.is_none()) {
-            let has_lag = self.lag_from(&part, self.position(name, &part, consumed)) > self.settings().allowed_lag;
+        for (part, consumed) in group
+            .parts()
+            .filter(|(_, consumed)| consumed.owner.is_some() && consumed.window.is_none())
+        {
+            let has_lag = self.lag_from(&part, self.position(name, &part, consumed))
+                > self.settings().allowed_lag;
             marks.push((part, consumed.uncommitted_since.filter(|_| has_lag).unwrap_or(now)));
         }
         for (part, since) in marks {
-            if let Some(consumed) = self.group_mut(name).and_then(|group| group.consumed_mut(&part)) {
+            if let Some(consumed) = self.group_mut(name).and_then(|group| group.consumed_mut(&part))
+            {
                 consumed.uncommitted_since = Some(since);
             }
         }
@@ -151,9 +181,14 @@ impl Group {
                 }
             }
         }
-        let is_used = |consumed: &Consumed| consumed.window.is_some() || consumed.owner.is_some() || consumed.uncommitted_since.is_some();
+        let is_used = |consumed: &Consumed| {
+            consumed.window.is_some()
+                || consumed.owner.is_some()
+                || consumed.uncommitted_since.is_some()
+        };
         self.parts.retain(|_, parts| parts.values().any(is_used));
-        if self.parts.values().flat_map(SortedMap::values).all(|consumed| consumed.window.is_none()) {
+        if self.parts.values().flat_map(SortedMap::values).all(|consumed| consumed.window.is_none())
+        {
             self.last_commit = None;
         }
     }

@@ -1,4 +1,5 @@
-//! Compares window, lag, completeness and status with results recorded from Burrow's own code for the same commits.
+//! Compares window, lag, completeness and status with results recorded from Burrow's own code for
+//! the same commits.
 
 use super::{Cluster, Commit, NewCommit, PartitionReport, Settings};
 use klamm_protocol::collections::SortedMap;
@@ -17,7 +18,9 @@ fn number<T: FromStr>(text: &str) -> T {
 /// The cluster after the events, and the time at which it is judged.
 fn replay(settings: &str, events: &str) -> (Cluster, Timestamp) {
     let settings = settings.split(' ').collect::<Vec<_>>();
-    let [intervals, distance, allowed, complete, now] = settings[..] else { panic!("{settings:?}") };
+    let [intervals, distance, allowed, complete, now] = settings[..] else {
+        panic!("{settings:?}")
+    };
     let now = Timestamp(number(now));
     let settings = Settings {
         intervals: number(intervals),
@@ -35,7 +38,11 @@ fn replay(settings: &str, events: &str) -> (Cluster, Timestamp) {
         }
         let (order, rest) = event[1..].split_once(':').expect("order:offset");
         let (offset, at) = rest.split_once('@').expect("offset@time");
-        let commit = NewCommit { offset: Offset(number(offset)), order: number(order), at: Timestamp(number(at)) };
+        let commit = NewCommit {
+            offset: Offset(number(offset)),
+            order: number(order),
+            at: Timestamp(number(at)),
+        };
         cluster.saw_commit(now, "g", &part, commit);
     }
     (cluster, now)
@@ -43,16 +50,23 @@ fn replay(settings: &str, events: &str) -> (Cluster, Timestamp) {
 
 fn shown(report: &PartitionReport) -> String {
     let lag = |commit: &Commit| commit.lag.map_or_else(|| "?".to_owned(), |lag| lag.to_string());
-    let commits =
-        report.commits.iter().map(|commit| format!("{}@{}-{}", commit.offset, commit.at.0, lag(commit))).collect::<Vec<_>>().join(" ");
+    let commits = report
+        .commits
+        .iter()
+        .map(|commit| format!("{}@{}-{}", commit.offset, commit.at.0, lag(commit)))
+        .collect::<Vec<_>>()
+        .join(" ");
     format!("{} {} {:.3} {commits}", report.status.name(), report.current_lag, report.complete)
 }
 
 /// Replays a series; says what became of it.
 fn judged(line: &str) -> &'static str {
-    let [settings, events, expected] = line.split(" | ").collect::<Vec<_>>()[..] else { panic!("{line}") };
+    let [settings, events, expected] = line.split(" | ").collect::<Vec<_>>()[..] else {
+        panic!("{line}")
+    };
     let (cluster, now) = replay(settings, events);
-    let report = cluster.report("g", now).unwrap_or_else(|| panic!("nothing is known after {line}"));
+    let report =
+        cluster.report("g", now).unwrap_or_else(|| panic!("nothing is known after {line}"));
     assert_eq!(shown(&report.partitions[0]), expected, "{line}");
     report.partitions[0].status.name()
 }

@@ -9,7 +9,8 @@ use klamm_protocol::time::Timestamp;
 use klamm_protocol::topic::TopicPartition;
 use std::cmp::Reverse;
 
-/// How long a partition with lag may wait for its first commit before it counts as stalled or stopped.
+/// How long a partition with lag may wait for its first commit before it counts as stalled or
+/// stopped.
 const FIRST_COMMIT_MS: i64 = 60_000;
 
 /// How one partition of a group does.
@@ -23,7 +24,8 @@ pub struct PartitionReport {
     pub status: Status,
     /// The commits in its window, in order; none where nothing was committed.
     pub commits: Vec<Commit>,
-    /// How many messages it is behind now; 0 if it has neither a commit nor had an owner. Deleted messages do not count.
+    /// How many messages it is behind now; 0 if it has neither a commit nor had an owner. Deleted
+    /// messages do not count.
     pub current_lag: u64,
     /// How far it is behind in time.
     pub time_lag: Option<TimeLag>,
@@ -63,12 +65,19 @@ impl GroupReport {
     #[must_use]
     pub fn of(mut partitions: Vec<PartitionReport>) -> Self {
         // A stable sort: ties stay in the order of topics and partitions.
-        partitions.shared_sort_by_key(|partition| Reverse((partition.status, partition.current_lag)));
+        partitions
+            .shared_sort_by_key(|partition| Reverse((partition.status, partition.current_lag)));
         let full = partitions.iter().filter(|partition| partition.complete >= 1.0).count();
         Self {
             status: partitions.first().map_or(Status::Ok, |worst| worst.status.min(Status::Err)),
-            complete: if partitions.is_empty() { 0.0 } else { full as f32 / partitions.len() as f32 },
-            total_lag: partitions.iter().fold(0, |sum, partition| sum.saturating_add(partition.current_lag)),
+            complete: if partitions.is_empty() {
+                0.0
+            } else {
+                full as f32 / partitions.len() as f32
+            },
+            total_lag: partitions
+                .iter()
+                .fold(0, |sum, partition| sum.saturating_add(partition.current_lag)),
             partitions,
         }
     }
@@ -88,7 +97,10 @@ impl GroupReport {
     /// The largest lag in time.
     #[must_use]
     pub fn max_time_lag(&self) -> Option<TimeLag> {
-        self.partitions.iter().filter_map(|partition| partition.time_lag).max_by_key(|lag| lag.duration())
+        self.partitions
+            .iter()
+            .filter_map(|partition| partition.time_lag)
+            .max_by_key(|lag| lag.duration())
     }
 }
 
@@ -102,33 +114,52 @@ impl Cluster {
     /// Judges a group that has never committed, by the partitions that its members own.
     #[must_use]
     pub fn silent_report(&self, name: &str, now: Timestamp) -> Option<GroupReport> {
-        self.group(name).filter(|group| group.last_commit.is_none()).map(|group| self.judge_group(name, group, now))
+        self.group(name)
+            .filter(|group| group.last_commit.is_none())
+            .map(|group| self.judge_group(name, group, now))
     }
 
-    /// Judges a group that has committed, or whose first commit is overdue. Burrow's API and the notifiers know only those.
+    /// Judges a group that has committed, or whose first commit is overdue. Burrow's API and the
+    /// notifiers know only those.
     #[must_use]
     pub fn established_report(&self, name: &str, now: Timestamp) -> Option<GroupReport> {
-        self.report(name, now).or_else(|| self.silent_report(name, now).filter(|report| report.status == Status::Err))
+        self.report(name, now)
+            .or_else(|| self.silent_report(name, now).filter(|report| report.status == Status::Err))
     }
 
-    /// How many records of a partition were deleted, by retention or DeleteRecords, before the group had consumed them.
+    /// How many records of a partition were deleted, by retention or DeleteRecords, before the
+    /// group had consumed them.
     #[must_use]
     pub fn deleted_unread(&self, partition: &PartitionReport) -> u64 {
-        partition.end().map_or(0, |commit| lag(self.first_readable(&partition.part, commit.offset), commit.offset))
+        partition.end().map_or(0, |commit| {
+            lag(self.first_readable(&partition.part, commit.offset), commit.offset)
+        })
     }
 
     fn judge_group(&self, name: &str, group: &Group, now: Timestamp) -> GroupReport {
-        GroupReport::of(group.parts().map(|(part, consumed)| self.judge_partition(name, part, consumed, now)).collect())
+        GroupReport::of(
+            group
+                .parts()
+                .map(|(part, consumed)| self.judge_partition(name, part, consumed, now))
+                .collect(),
+        )
     }
 
-    fn judge_partition(&self, group: &str, part: TopicPartition, consumed: &Consumed, now: Timestamp) -> PartitionReport {
+    fn judge_partition(
+        &self,
+        group: &str,
+        part: TopicPartition,
+        consumed: &Consumed,
+        now: Timestamp,
+    ) -> PartitionReport {
         let commits = consumed.commits();
         let complete = consumed.window.as_ref().map_or(0.0, Window::complete);
         let newest = commits.last().copied();
         let is_judged = newest.is_some() && complete >= self.settings().minimum_complete;
         let position = self.position(group, &part, consumed);
         let current_lag = self.lag_from(&part, position);
-        let deleted = position.zip(newest).map_or(0, |(position, newest)| lag(position, newest.offset));
+        let deleted =
+            position.zip(newest).map_or(0, |(position, newest)| lag(position, newest.offset));
         let allowed_lag = self.settings().allowed_lag;
         let status = match consumed.uncommitted_since {
             _ if current_lag <= allowed_lag => Status::Ok,
@@ -141,7 +172,11 @@ impl Cluster {
         PartitionReport {
             owner: consumed.owner.clone(),
             // Deleted records are not lag, but losing them must not close an alert.
-            status: if is_judged && deleted > allowed_lag { status.max(Status::Warn) } else { status },
+            status: if is_judged && deleted > allowed_lag {
+                status.max(Status::Warn)
+            } else {
+                status
+            },
             commits: commits.to_vec(),
             current_lag,
             time_lag: position.and_then(|position| self.time_lag(&part, position, now)),

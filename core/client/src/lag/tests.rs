@@ -1,6 +1,8 @@
 //! Tests that feed log end offsets, commits and members into a cluster and check its reports.
 
-use super::{Cluster, GroupLook, Look, NewCommit, Owner, PartitionReport, Settings, Status, TimeLag};
+use super::{
+    Cluster, GroupLook, Look, NewCommit, Owner, PartitionReport, Settings, Status, TimeLag,
+};
 use klamm_protocol::id::Offset;
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::topic::TopicPartition;
@@ -67,10 +69,19 @@ fn a_group_is_its_partitions_and_the_worst_comes_first() {
         cluster.saw_commit(at(n), GROUP, &words(2), commit(n, 50, n));
     }
     let report = cluster.report(GROUP, at(3)).expect("it has committed");
-    let seen = report.partitions.iter().map(|p| (p.part.partition.0, p.status, p.current_lag, p.complete)).collect::<Vec<_>>();
+    let seen = report
+        .partitions
+        .iter()
+        .map(|p| (p.part.partition.0, p.status, p.current_lag, p.complete))
+        .collect::<Vec<_>>();
     assert_eq!(
         seen,
-        [(2, Status::Stall, 50, 1.0), (1, Status::Ok, 97, 1.0), (0, Status::Ok, 0, 1.0), (3, Status::Ok, 0, 0.0)],
+        [
+            (2, Status::Stall, 50, 1.0),
+            (1, Status::Ok, 97, 1.0),
+            (0, Status::Ok, 0, 1.0),
+            (3, Status::Ok, 0, 0.0)
+        ],
         "partition 3 is expected to be committed too"
     );
     assert_eq!(report.status, Status::Err, "a group is no worse");
@@ -127,7 +138,10 @@ fn who_was_forgotten_comes_back_when_he_commits_again_and_not_before() {
     let looked = |offset| [(words(0), Offset(offset))].into();
     let mut cluster = cluster(&[100]);
     cluster.saw_offsets(at(5), GROUP, &looked(10));
-    for forget in [|cluster: &mut Cluster| cluster.expire(at(700_000)), |cluster: &mut Cluster| cluster.forget_group(GROUP, None)] {
+    for forget in [
+        |cluster: &mut Cluster| cluster.expire(at(700_000)),
+        |cluster: &mut Cluster| cluster.forget_group(GROUP, None),
+    ] {
         forget(&mut cluster);
         let before = cluster.forgotten[GROUP][&words(0)].0;
         cluster.saw_offsets(at(700_001), GROUP, &looked(before));
@@ -135,7 +149,11 @@ fn who_was_forgotten_comes_back_when_he_commits_again_and_not_before() {
         cluster.saw_offsets(at(700_002), GROUP, &looked(before + 1));
         assert_eq!(cluster.groups().collect::<Vec<_>>(), [GROUP]);
         cluster.saw_offsets(at(700_003), GROUP, &looked(before));
-        assert_eq!(only(&cluster, 700_003).current_lag, 100 - before as u64, "it went back to where it was forgotten");
+        assert_eq!(
+            only(&cluster, 700_003).current_lag,
+            100 - before as u64,
+            "it went back to where it was forgotten"
+        );
     }
 }
 
@@ -154,7 +172,11 @@ fn a_topic_that_is_gone_takes_its_commits_along() {
     let mut cluster = cluster(&[100, 100]);
     cluster.saw_commit(at(1), GROUP, &words(1), commit(1, 10, 1));
     cluster.saw_topics(&[("words".into(), Some(1))].into());
-    assert_eq!(cluster.report(GROUP, at(1)).expect("it stays").partitions.len(), 1, "made anew with one partition");
+    assert_eq!(
+        cluster.report(GROUP, at(1)).expect("it stays").partitions.len(),
+        1,
+        "made anew with one partition"
+    );
     cluster.saw_topics(&[].into());
     let report = cluster.report(GROUP, at(1)).expect("as in Burrow, it stays");
     assert_eq!((report.status, report.complete, report.partitions.len()), (Status::Ok, 0.0, 0));
@@ -181,7 +203,11 @@ fn a_group_that_three_looks_in_a_row_miss_is_forgotten() {
     let mut cluster = cluster(&[100]);
     look(&mut cluster, 1, 100, 10);
     let (there, gone) = (
-        Look { has_all_groups: true, groups: [(GROUP.to_owned(), GroupLook::default())].into(), ..Look::default() },
+        Look {
+            has_all_groups: true,
+            groups: [(GROUP.to_owned(), GroupLook::default())].into(),
+            ..Look::default()
+        },
         Look { has_all_groups: true, ..Look::default() },
     );
     for look in [&gone, &gone, &there, &gone, &gone, &Look::default()] {
@@ -195,7 +221,10 @@ fn a_group_that_three_looks_in_a_row_miss_is_forgotten() {
 #[test]
 fn a_look_is_taken_in_whole() {
     let mut cluster = Cluster::new(Settings::default());
-    let group = GroupLook { owners: Some([(words(0), Owner::default())].into()), offsets: Some([(words(0), Offset(40))].into()) };
+    let group = GroupLook {
+        owners: Some([(words(0), Owner::default())].into()),
+        offsets: Some([(words(0), Offset(40))].into()),
+    };
     let look = Look {
         topics: Some([("words".into(), Some(1)), ("hidden".into(), None)].into()),
         ends: [(words(0), Offset(100))].into(),
@@ -205,7 +234,11 @@ fn a_look_is_taken_in_whole() {
     cluster.saw(at(10), &look);
     cluster.saw(at(20), &look);
     let seen = only(&cluster, 20);
-    assert_eq!((seen.status, seen.current_lag, seen.complete), (Status::Stall, 60, 0.2), "a member owns it, so it was committed again");
+    assert_eq!(
+        (seen.status, seen.current_lag, seen.complete),
+        (Status::Stall, 60, 0.2),
+        "a member owns it, so it was committed again"
+    );
     assert!(seen.owner.is_some());
     let hidden = Look { topics: Some([("words".into(), None)].into()), ..Look::default() };
     cluster.saw(at(30), &hidden);
@@ -216,11 +249,18 @@ fn a_look_is_taken_in_whole() {
 fn a_group_is_not_judged_before_its_offsets_are_known() {
     let mut cluster = cluster(&[100]);
     own(&mut cluster);
-    assert_eq!((cluster.groups().count(), cluster.report(GROUP, at(1))), (0, None), "to Burrow it is none");
+    assert_eq!(
+        (cluster.groups().count(), cluster.report(GROUP, at(1))),
+        (0, None),
+        "to Burrow it is none"
+    );
     assert_eq!(cluster.silent_groups().collect::<Vec<_>>(), [GROUP]);
     let report = cluster.silent_report(GROUP, at(1)).expect("it exists");
     let only = &report.partitions[0];
-    assert_eq!((&only.part, only.status, only.end(), only.time_lag), (&words(0), Status::Ok, None, None));
+    assert_eq!(
+        (&only.part, only.status, only.end(), only.time_lag),
+        (&words(0), Status::Ok, None, None)
+    );
     assert_eq!(only.owner.as_ref().map(|owner| owner.client_id.as_str()), Some("bill"));
     look(&mut cluster, 2, 100, 0);
     assert_eq!((cluster.groups().count(), cluster.silent_groups().count()), (1, 0));
@@ -235,15 +275,23 @@ fn look_without_commits(cluster: &mut Cluster, second: i64) -> (Status, u64) {
 
 #[test]
 fn a_member_that_never_commits_has_lag_and_stalls() {
-    let mut cluster = cluster_with(Settings { minimum_complete: 1.0, ..Settings::default() }, &[5000]);
+    let mut cluster =
+        cluster_with(Settings { minimum_complete: 1.0, ..Settings::default() }, &[5000]);
     cluster.saw_start(&words(0), Offset(1000));
     own(&mut cluster);
     assert_eq!(look_without_commits(&mut cluster, 1), (Status::Warn, 4000));
     assert_eq!(cluster.established_report(GROUP, at(1)), None);
     assert_eq!(look_without_commits(&mut cluster, 61), (Status::Stall, 4000));
-    assert_eq!(cluster.established_report(GROUP, at(61)).map(|report| report.status), Some(Status::Err));
+    assert_eq!(
+        cluster.established_report(GROUP, at(61)).map(|report| report.status),
+        Some(Status::Err)
+    );
     disown(&mut cluster);
-    assert_eq!(look_without_commits(&mut cluster, 62), (Status::Stop, 4000), "a crash does not end the incident");
+    assert_eq!(
+        look_without_commits(&mut cluster, 62),
+        (Status::Stop, 4000),
+        "a crash does not end the incident"
+    );
     look(&mut cluster, 63, 5000, 5000);
     assert_eq!((only(&cluster, 63).status, only(&cluster, 63).current_lag), (Status::Ok, 0));
 }
@@ -252,7 +300,10 @@ fn a_member_that_never_commits_has_lag_and_stalls() {
 fn the_wait_for_a_first_commit_begins_with_the_first_record() {
     let mut cluster = cluster(&[0]);
     own(&mut cluster);
-    assert_eq!([1, 100].map(|second| look_without_commits(&mut cluster, second)), [(Status::Ok, 0); 2]);
+    assert_eq!(
+        [1, 100].map(|second| look_without_commits(&mut cluster, second)),
+        [(Status::Ok, 0); 2]
+    );
     cluster.saw_end(at(110), &words(0), Offset(1));
     assert_eq!(look_without_commits(&mut cluster, 110), (Status::Warn, 1));
 }
@@ -288,8 +339,15 @@ fn owners_are_those_of_now() {
     assert!(only(&cluster, 1).owner.is_some());
     disown(&mut cluster);
     assert_eq!(only(&cluster, 1).owner, None);
-    cluster.saw_owners(GROUP, &[(words(1), Owner::default()), (TopicPartition::new("new", 0), Owner::default())].into());
-    assert_eq!(cluster.report(GROUP, at(1)).expect("it has committed").partitions.len(), 1, "what does not exist is not owned");
+    cluster.saw_owners(
+        GROUP,
+        &[(words(1), Owner::default()), (TopicPartition::new("new", 0), Owner::default())].into(),
+    );
+    assert_eq!(
+        cluster.report(GROUP, at(1)).expect("it has committed").partitions.len(),
+        1,
+        "what does not exist is not owned"
+    );
 }
 
 #[test]
@@ -302,7 +360,10 @@ fn polled_who_keeps_up_is_well() {
     // More has come since.
     cluster.saw_end(at(55), &words(0), Offset(550));
     let seen = only(&cluster, 55);
-    assert_eq!((seen.status, seen.current_lag, seen.time_lag), (Status::Ok, 50, Some(TimeLag::About(Duration::from_secs(5)))));
+    assert_eq!(
+        (seen.status, seen.current_lag, seen.time_lag),
+        (Status::Ok, 50, Some(TimeLag::About(Duration::from_secs(5))))
+    );
 }
 
 #[test]
@@ -314,7 +375,10 @@ fn polled_who_is_slow_is_warned_of() {
     }
     let seen = only(&cluster, 55);
     // What is read next was written half-way.
-    assert_eq!((seen.status, seen.current_lag, seen.time_lag), (Status::Warn, 250, Some(TimeLag::About(Duration::from_secs(30)))));
+    assert_eq!(
+        (seen.status, seen.current_lag, seen.time_lag),
+        (Status::Warn, 250, Some(TimeLag::About(Duration::from_secs(30))))
+    );
 }
 
 #[test]
@@ -330,7 +394,11 @@ fn polled_who_hangs_is_stalled_and_who_is_gone_is_stopped() {
         look(&mut cluster, n * 10, n * 100, 70);
     }
     assert_eq!(only(&cluster, 95).status, Status::Stop);
-    assert_eq!(only(&cluster, 95).end().expect("it has committed").at, at(50), "what did not change was not committed");
+    assert_eq!(
+        only(&cluster, 95).end().expect("it has committed").at,
+        at(50),
+        "what did not change was not committed"
+    );
 }
 
 #[test]
@@ -361,7 +429,11 @@ fn commits_that_were_read_have_their_own_times() {
         look(&mut cluster, n * 5 + 1, 100, n * 10);
     }
     let seen = only(&cluster, 27);
-    assert_eq!(seen.commits.iter().map(|commit| commit.at).collect::<Vec<_>>(), [at(14), at(19), at(24)], "asking added none");
+    assert_eq!(
+        seen.commits.iter().map(|commit| commit.at).collect::<Vec<_>>(),
+        [at(14), at(19), at(24)],
+        "asking added none"
+    );
     assert_eq!(seen.status, Status::Ok);
     // Whoever has a member and commits nothing has stopped, and not committed the same again.
     look(&mut cluster, 40, 100, 50);
@@ -383,9 +455,16 @@ fn where_commits_are_read_no_more_asking_must_do() {
     let mut cluster = cluster(&[100]);
     cluster.read_commit(at(1), GROUP, &words(0), Offset(10), at(1));
     look(&mut cluster, 10, 100, 20);
-    assert_eq!(only(&cluster, 10).end().map(|end| end.offset), Some(Offset(10)), "it may be read in a moment");
+    assert_eq!(
+        only(&cluster, 10).end().map(|end| end.offset),
+        Some(Offset(10)),
+        "it may be read in a moment"
+    );
     look(&mut cluster, 20, 100, 30);
-    assert_eq!(only(&cluster, 20).end().map(|end| (end.offset, end.at)), Some((Offset(30), at(20))));
+    assert_eq!(
+        only(&cluster, 20).end().map(|end| (end.offset, end.at)),
+        Some((Offset(30), at(20)))
+    );
     look(&mut cluster, 30, 100, 40);
     assert_eq!(only(&cluster, 30).end().map(|end| end.offset), Some(Offset(40)));
 }
@@ -415,7 +494,9 @@ fn polled_offsets_that_are_gone_are_forgotten() {
 #[test]
 fn an_offset_from_nowhere_does_no_harm() {
     let mut cluster = cluster(&[100]);
-    for (order, (offset, second)) in (1..).zip([(i64::MIN, 1), (-1, 1), (i64::MAX, 1), (0, i64::MAX / 1000), (5, 2)]) {
+    for (order, (offset, second)) in
+        (1..).zip([(i64::MIN, 1), (-1, 1), (i64::MAX, 1), (0, i64::MAX / 1000), (5, 2)])
+    {
         cluster.saw_commit(at(1), GROUP, &words(0), commit(order, offset, second));
     }
     cluster.saw_end(at(1), &words(0), Offset(i64::MIN));
@@ -447,7 +528,8 @@ fn event() -> impl Strategy<Value = Event> {
 }
 
 proptest! {
-    /// Whatever happens in whatever order: sums are sums, the worst is first, and nothing is told of partitions that do not exist.
+    /// Whatever happens in whatever order: sums are sums, the worst is first, and nothing is told
+    /// of partitions that do not exist.
     #[test]
     fn reports_are_consistent(events in vec(event(), 1..60)) {
         let settings = Settings { intervals: 3, expire: Duration::from_secs(30), ..Settings::default() };
@@ -502,5 +584,9 @@ fn commits_that_an_open_transaction_held_back_are_not_a_rewind() {
     let report = only(&cluster, 21);
     assert_eq!((report.status, report.current_lag), (Status::Ok, 70));
     cluster.read_commit(at(22), GROUP, &words(0), Offset(20), at(22));
-    assert_eq!(only(&cluster, 22).status, Status::Rewind, "a later commit of a lower offset is one");
+    assert_eq!(
+        only(&cluster, 22).status,
+        Status::Rewind,
+        "a later commit of a lower offset is one"
+    );
 }

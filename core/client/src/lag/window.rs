@@ -1,4 +1,5 @@
-//! The sliding window of a partition's latest commits, ordered by their position in `__consumer_offsets`.
+//! The sliding window of a partition's latest commits, ordered by their position in
+//! `__consumer_offsets`.
 //!
 //! Invariant: it holds at most `size` commits, in strictly increasing order.
 
@@ -29,7 +30,8 @@ pub struct Commit {
     pub at: Timestamp,
     /// When the monitor saw it.
     pub seen: Timestamp,
-    /// How far the consumer was behind; `None` for what was filled in later, when the end had moved on.
+    /// How far the consumer was behind; `None` for what was filled in later, when the end had moved
+    /// on.
     pub lag: Option<u64>,
 }
 
@@ -71,9 +73,16 @@ impl Window {
         self.commits.len() as f32 / self.size as f32
     }
 
-    /// Takes in a commit seen `now`, when the newest end known was `end`. Commits closer than `distance` to the one before take its place and
-    /// keep its time: otherwise who commits often would never get a second commit into the window.
-    pub(super) fn add(&mut self, new: NewCommit, end: Offset, now: Timestamp, distance: Duration) -> Place {
+    /// Takes in a commit seen `now`, when the newest end known was `end`. Commits closer than
+    /// `distance` to the one before take its place and keep its time: otherwise who commits often
+    /// would never get a second commit into the window.
+    pub(super) fn add(
+        &mut self,
+        new: NewCommit,
+        end: Offset,
+        now: Timestamp,
+        distance: Duration,
+    ) -> Place {
         let at = self.commits.partition_point(|commit| commit.order < new.order);
         let is_known = self.commits.get(at).is_some_and(|commit| commit.order == new.order);
         let (is_newest, is_full) = (at == self.commits.len(), self.commits.len() == self.size);
@@ -81,10 +90,12 @@ impl Window {
             return Place::Nowhere;
         }
         let lag = is_newest.then(|| lag(end, new.offset));
-        let mut commit = Commit { offset: new.offset, order: new.order, at: new.at, seen: now, lag };
+        let mut commit =
+            Commit { offset: new.offset, order: new.order, at: new.at, seen: now, lag };
         let before = at.checked_sub(1).map(|before| self.commits[before]);
         match before.filter(|before| is_close(before.at, new.at, distance)) {
-            // Burrow looks no further back than the oldest of a full ring: what comes right after it takes its place, time and all.
+            // Burrow looks no further back than the oldest of a full ring: what comes right after
+            // it takes its place, time and all.
             Some(before) if is_newest || !(is_full && at == 1) => {
                 commit.at = before.at;
                 self.commits[at - 1] = commit;
@@ -100,7 +111,8 @@ impl Window {
     }
 }
 
-/// Whether `later` is less than `distance` after `earlier`. As in Burrow, a clock that went back counts as close.
+/// Whether `later` is less than `distance` after `earlier`. As in Burrow, a clock that went back
+/// counts as close.
 fn is_close(earlier: Timestamp, later: Timestamp, distance: Duration) -> bool {
     later.0.saturating_sub(earlier.0) < i64::try_from(distance.as_millis()).unwrap_or(i64::MAX)
 }
@@ -176,7 +188,10 @@ mod tests {
             window.add(commit(order, order, second), Offset(10), Timestamp(0), NEAR);
         }
         assert_eq!(offsets(&window), [3, 5]);
-        assert_eq!(window.commits().iter().map(|c| (c.at.0, c.lag)).collect::<Vec<_>>(), [(0, Some(7)), (5000, Some(5))]);
+        assert_eq!(
+            window.commits().iter().map(|c| (c.at.0, c.lag)).collect::<Vec<_>>(),
+            [(0, Some(7)), (5000, Some(5))]
+        );
     }
 
     #[test]
@@ -188,7 +203,11 @@ mod tests {
         window.add(commit(2, 2, 2), Offset(10), Timestamp(0), NEAR);
         assert_eq!((offsets(&window), window.commits()[0].at), (vec![2, 10, 20], Timestamp(2000)));
         window.add(commit(12, 12, 12), Offset(10), Timestamp(0), NEAR);
-        assert_eq!((offsets(&window), window.commits()[1].at), (vec![2, 12, 20], Timestamp(10_000)), "elsewhere it keeps the time");
+        assert_eq!(
+            (offsets(&window), window.commits()[1].at),
+            (vec![2, 12, 20], Timestamp(10_000)),
+            "elsewhere it keeps the time"
+        );
     }
 
     #[test]

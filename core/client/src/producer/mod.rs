@@ -1,8 +1,11 @@
-//! The producer: batches records, sends them to partition leaders, retries without reordering, and reports each record's outcome.
+//! The producer: batches records, sends them to partition leaders, retries without reordering, and
+//! reports each record's outcome.
 //!
-//! With `idempotent` (the default), a record is written once however often it is retried, for the lifetime of the producer. So when
-//! sequence numbers must be reset, a record that may already be written fails with an indeterminate outcome. The producer never blocks: it
-//! rejects records when its buffer is full. See `queue.rs` for batching, `place.rs` for partitioning and `send.rs` for requests.
+//! With `idempotent` (the default), a record is written once however often it is retried, for the
+//! lifetime of the producer. So when sequence numbers must be reset, a record that may already be
+//! written fails with an indeterminate outcome. The producer never blocks: it rejects records when
+//! its buffer is full. See `queue.rs` for batching, `place.rs` for partitioning and `send.rs` for
+//! requests.
 
 use klamm_protocol::collections::SortedMap;
 use std::collections::{BTreeSet, VecDeque};
@@ -31,8 +34,9 @@ use place::Chooser;
 pub use queue::Token;
 use queue::{BatchNo, Linger, Pending, Queue, Shape};
 
-/// Requests in flight to one broker (`max.in.flight.requests.per.connection`), and batches from the oldest unsettled one of a partition to the
-/// newest that was sent: as many as a broker remembers of one producer.
+/// Requests in flight to one broker (`max.in.flight.requests.per.connection`), and batches from the
+/// oldest unsettled one of a partition to the newest that was sent: as many as a broker remembers
+/// of one producer.
 const IN_FLIGHT_MAX: usize = 5;
 
 /// Who must have a record before it counts as written.
@@ -70,7 +74,8 @@ pub struct Config {
     pub common: Common,
     /// `acks`
     pub acks: Acks,
-    /// `enable.idempotence`; only with acks=all. Without it one request at a time carries a partition's records, so that order is kept.
+    /// `enable.idempotence`; only with acks=all. Without it one request at a time carries a
+    /// partition's records, so that order is kept.
     pub idempotent: bool,
     /// `linger.ms`: how long a batch waits for more records.
     pub linger: Duration,
@@ -84,12 +89,14 @@ pub struct Config {
     pub buffer_memory: usize,
     /// `max.request.size` in bytes.
     pub max_request_size: usize,
-    /// `delivery.timeout.ms`: so long after its batch was begun a record is given up (at its next failure, if it is in flight then). Unlike in Kafka's
-    /// client it joins no batch that has less than half as much time left as itself.
+    /// `delivery.timeout.ms`: so long after its batch was begun a record is given up (at its next
+    /// failure, if it is in flight then). Unlike in Kafka's client it joins no batch that has less
+    /// than half as much time left as itself.
     pub delivery_timeout: Duration,
     /// `partitioner.class`
     pub partitioner: Partitioner,
-    /// `partitioner.availability.timeout.ms`: brokers that take nothing for so long are not chosen. Zero: they are.
+    /// `partitioner.availability.timeout.ms`: brokers that take nothing for so long are not chosen.
+    /// Zero: they are.
     pub availability_timeout: Duration,
 }
 
@@ -146,7 +153,8 @@ pub struct NewRecord {
 /// What a producer tells its application. Each record is told of once.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// What became of one batch's records. The batches of one partition are told of in the order in which they were written.
+    /// What became of one batch's records. The batches of one partition are told of in the order in
+    /// which they were written.
     Settled {
         /// Their partition.
         part: TopicPartition,
@@ -172,7 +180,8 @@ pub enum Event {
 /// Where a batch's records stand.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Written {
-    /// The first record's offset; the others follow it. `None` with acks=0, and for a duplicate too old for its broker to remember.
+    /// The first record's offset; the others follow it. `None` with acks=0, and for a duplicate too
+    /// old for its broker to remember.
     pub base: Option<Offset>,
     /// When they were appended, if their topic counts time so.
     pub append_time: Option<Timestamp>,
@@ -267,9 +276,16 @@ impl Producer {
     /// A producer that has done nothing yet. The seed decides its random choices.
     #[must_use]
     pub fn new(config: Config, seed: u64) -> Self {
-        assert!(!config.idempotent || config.acks == Acks::All, "an idempotent producer needs acks=all");
+        assert!(
+            !config.idempotent || config.acks == Acks::All,
+            "an idempotent producer needs acks=all"
+        );
         let cluster = Cluster::new(config.common.clone(), stream(seed, "producer"));
-        let identity = if config.idempotent { Identity::Wanted { from: Instant::default(), failures: 0 } } else { Identity::NotNeeded };
+        let identity = if config.idempotent {
+            Identity::Wanted { from: Instant::default(), failures: 0 }
+        } else {
+            Identity::NotNeeded
+        };
         Self {
             config,
             cluster,
@@ -300,10 +316,19 @@ impl Producer {
                     return;
                 }
             }
-            Input::App(Command::Flush { token }) => self.flushes.push_back(Flush { token, before: self.serial }),
+            Input::App(Command::Flush { token }) => {
+                self.flushes.push_back(Flush { token, before: self.serial })
+            }
             Input::App(Command::Close) => return self.close(),
-            Input::Tick | Input::Connected { .. } | Input::Closed { .. } | Input::Answer { .. } | Input::Written { .. } => {
-                self.cluster.absorb(now.at, input).into_iter().for_each(|outcome| self.on_outcome(now.at, outcome));
+            Input::Tick
+            | Input::Connected { .. }
+            | Input::Closed { .. }
+            | Input::Answer { .. }
+            | Input::Written { .. } => {
+                self.cluster
+                    .absorb(now.at, input)
+                    .into_iter()
+                    .for_each(|outcome| self.on_outcome(now.at, outcome));
             }
         }
         self.drive(now);
@@ -331,7 +356,8 @@ impl Producer {
         self.wake
     }
 
-    /// How many more bytes of records fit the buffer: what an application that waits for room should look at.
+    /// How many more bytes of records fit the buffer: what an application that waits for room
+    /// should look at.
     #[must_use]
     pub fn room(&self) -> usize {
         self.config.buffer_memory.saturating_sub(self.buffered)
@@ -344,7 +370,11 @@ impl Producer {
     }
 
     fn shape(&self) -> Shape {
-        Shape { codec: self.config.compression, level: self.config.compression_level, batch_size: self.config.batch_size }
+        Shape {
+            codec: self.config.compression,
+            level: self.config.compression_level,
+            batch_size: self.config.batch_size,
+        }
     }
 
     fn linger(&self) -> Linger {
@@ -389,21 +419,36 @@ impl Producer {
             return;
         }
         let waiting = self.topics.values().filter_map(Chooser::oldest_waiting);
-        let oldest = self.queues.values().filter_map(Queue::oldest).chain(waiting).min().unwrap_or(u64::MAX);
+        let oldest =
+            self.queues.values().filter_map(Queue::oldest).chain(waiting).min().unwrap_or(u64::MAX);
         while let Some(flush) = self.flushes.front().filter(|flush| flush.before <= oldest) {
             self.events.push_back(Event::Flushed { token: flush.token });
             self.flushes.pop_front();
         }
     }
 
-    /// What was due by `now` and was not done waits for something else, which will be an input of its own.
+    /// What was due by `now` and was not done waits for something else, which will be an input of
+    /// its own.
     fn next_deadline(&self, now: Instant) -> Option<(Instant, &'static str)> {
         let linger = self.linger();
-        let queues = self.queues.values().filter_map(|queue| queue.deadline(now, linger)).map(|at| (at, "a batch is due"));
-        let waiting = self.topics.values().filter_map(Chooser::deadline).map(|at| (at, "a record is given up"));
+        let queues = self
+            .queues
+            .values()
+            .filter_map(|queue| queue.deadline(now, linger))
+            .map(|at| (at, "a batch is due"));
+        let waiting = self
+            .topics
+            .values()
+            .filter_map(Chooser::deadline)
+            .map(|at| (at, "a record is given up"));
         let identity = match self.identity {
-            Identity::Wanted { from, .. } if from > now => Some((from, "ask for a producer id again")),
-            Identity::Wanted { .. } | Identity::Asked { .. } | Identity::Held { .. } | Identity::NotNeeded => None,
+            Identity::Wanted { from, .. } if from > now => {
+                Some((from, "ask for a producer id again"))
+            }
+            Identity::Wanted { .. }
+            | Identity::Asked { .. }
+            | Identity::Held { .. }
+            | Identity::NotNeeded => None,
         };
         queues.chain(waiting).chain(identity).chain(self.cluster.deadline(now)).min()
     }
@@ -422,7 +467,9 @@ impl Producer {
                 self.reject(record.token, Why::Closed);
             }
         }
-        self.flushes.drain(..).for_each(|flush| self.events.push_back(Event::Flushed { token: flush.token }));
+        self.flushes
+            .drain(..)
+            .for_each(|flush| self.events.push_back(Event::Flushed { token: flush.token }));
         self.cluster.close();
     }
 

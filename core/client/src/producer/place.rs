@@ -1,4 +1,5 @@
-//! Admits records to the buffer, holds those whose topic metadata is not yet known, and assigns the others to partitions.
+//! Admits records to the buffer, holds those whose topic metadata is not yet known, and assigns the
+//! others to partitions.
 
 use std::collections::VecDeque;
 
@@ -42,7 +43,9 @@ pub(super) struct Waiting {
 impl Chooser {
     fn new(partitioner: Partitioner, batch_size: usize) -> Self {
         let rule = match partitioner {
-            Partitioner::BuiltIn => Rule::BuiltIn(BuiltIn::new(u32::try_from(batch_size).unwrap_or(u32::MAX))),
+            Partitioner::BuiltIn => {
+                Rule::BuiltIn(BuiltIn::new(u32::try_from(batch_size).unwrap_or(u32::MAX)))
+            }
             Partitioner::KeyHash => Rule::KeyHash(RoundRobin::default()),
             Partitioner::UniformSticky => Rule::UniformSticky(UniformSticky::default()),
             Partitioner::RoundRobin => Rule::RoundRobin(RoundRobin::default()),
@@ -64,7 +67,12 @@ impl Chooser {
         std::mem::take(&mut self.waiting)
     }
 
-    fn choose(&mut self, key: Option<&[u8]>, partitions: Partitions<'_>, rng: &mut Rng) -> PartitionIndex {
+    fn choose(
+        &mut self,
+        key: Option<&[u8]>,
+        partitions: Partitions<'_>,
+        rng: &mut Rng,
+    ) -> PartitionIndex {
         match (&mut self.rule, key) {
             (Rule::BuiltIn(_) | Rule::KeyHash(_), Some(key)) => {
                 let available = u32::try_from(partitions.available.len()).unwrap_or(0).max(1);
@@ -72,7 +80,9 @@ impl Chooser {
             }
             (Rule::Crc32(_), Some(key @ [_, ..])) => by_crc32(key, partitions.count),
             (Rule::BuiltIn(rule), None) => rule.current(partitions, rng),
-            (Rule::KeyHash(rule), None) | (Rule::RoundRobin(rule) | Rule::Crc32(rule), _) => rule.next(partitions),
+            (Rule::KeyHash(rule), None) | (Rule::RoundRobin(rule) | Rule::Crc32(rule), _) => {
+                rule.next(partitions)
+            }
             (Rule::UniformSticky(rule), _) => rule.current(partitions, rng),
         }
     }
@@ -103,7 +113,8 @@ impl Producer {
             bytes,
         };
         self.cluster.want(&record.topic);
-        let queue_up = self.topics.get(&record.topic).is_some_and(|chooser| !chooser.waiting.is_empty());
+        let queue_up =
+            self.topics.get(&record.topic).is_some_and(|chooser| !chooser.waiting.is_empty());
         if queue_up {
             self.wait(&record.topic, waiting);
             return false;
@@ -119,7 +130,9 @@ impl Producer {
 
     fn chooser(&mut self, topic: &Topic) -> &mut Chooser {
         let (partitioner, batch_size) = (self.config.partitioner, self.config.batch_size);
-        self.topics.entry(Topic::clone(topic)).or_insert_with(|| Chooser::new(partitioner, batch_size))
+        self.topics
+            .entry(Topic::clone(topic))
+            .or_insert_with(|| Chooser::new(partitioner, batch_size))
     }
 
     fn wait(&mut self, topic: &Topic, record: Waiting) {
@@ -129,10 +142,20 @@ impl Producer {
 
     /// Metadata may have come, or time may have passed: looks at everything that waits for a topic.
     pub(super) fn place_waiting(&mut self, now: Now) {
-        let waiting: Vec<Topic> = self.topics.iter().filter(|(_, c)| !c.waiting.is_empty()).map(|(topic, _)| Topic::clone(topic)).collect();
+        let waiting: Vec<Topic> = self
+            .topics
+            .iter()
+            .filter(|(_, c)| !c.waiting.is_empty())
+            .map(|(topic, _)| Topic::clone(topic))
+            .collect();
         for topic in waiting {
-            let fatal = self.cluster.metadata().trouble(&topic).filter(|error| !error.is_retriable());
-            let late = self.topics.get(&topic).and_then(Chooser::deadline).is_some_and(|deadline| deadline <= now.at);
+            let fatal =
+                self.cluster.metadata().trouble(&topic).filter(|error| !error.is_retriable());
+            let late = self
+                .topics
+                .get(&topic)
+                .and_then(Chooser::deadline)
+                .is_some_and(|deadline| deadline <= now.at);
             if fatal.is_none() && !late && self.cluster.metadata().topic(&topic).is_none() {
                 continue;
             }
@@ -149,8 +172,14 @@ impl Producer {
         }
     }
 
-    /// Puts a record into its partition's queue. Answers whether that may be sent now; hands the record back if its partition is not known.
-    fn place(&mut self, now: Instant, topic: &Topic, record: Waiting) -> Result<bool, Box<Waiting>> {
+    /// Puts a record into its partition's queue. Answers whether that may be sent now; hands the
+    /// record back if its partition is not known.
+    fn place(
+        &mut self,
+        now: Instant,
+        topic: &Topic,
+        record: Waiting,
+    ) -> Result<bool, Box<Waiting>> {
         let shape = self.shape();
         let Some(partition) = self.choose(topic, &record, shape) else {
             self.cluster.invalidate();
@@ -161,7 +190,13 @@ impl Producer {
         let queue = self.queues.entry(part).or_insert_with(Queue::new);
         queue.close_if_stale(now, record.deadline);
         let opens = !queue.has_room(shape, &record.payload);
-        let grown = queue.append(now, record.deadline, shape, no, (record.token, record.timestamp, &record.payload));
+        let grown = queue.append(
+            now,
+            record.deadline,
+            shape,
+            no,
+            (record.token, record.timestamp, &record.payload),
+        );
         self.buffered += grown;
         let ready = queue.len() > 1;
         if record.partition.is_none() && record.payload.key.is_none() {
@@ -179,11 +214,16 @@ impl Producer {
 
     /// The record's partition, if its topic is known and has it.
     fn choose(&mut self, topic: &Topic, record: &Waiting, shape: Shape) -> Option<PartitionIndex> {
-        let chooser =
-            self.topics.entry(Topic::clone(topic)).or_insert_with(|| Chooser::new(self.config.partitioner, self.config.batch_size));
+        let chooser = self
+            .topics
+            .entry(Topic::clone(topic))
+            .or_insert_with(|| Chooser::new(self.config.partitioner, self.config.batch_size));
         let (metadata, rng) = self.cluster.metadata_and_rng();
         let info = metadata.topic(topic)?;
-        let partitions = Partitions { count: u32::try_from(info.partitions.len()).ok().filter(|n| *n > 0)?, available: &info.available };
+        let partitions = Partitions {
+            count: u32::try_from(info.partitions.len()).ok().filter(|n| *n > 0)?,
+            available: &info.available,
+        };
         if let Some(named) = record.partition {
             return (named.0 >= 0 && named.0.unsigned_abs() < partitions.count).then_some(named);
         }
@@ -191,36 +231,58 @@ impl Producer {
         let Rule::UniformSticky(rule) = &mut chooser.rule else { return Some(chosen) };
         // KIP-480: where this record would open a batch behind another, it goes elsewhere instead.
         let part = TopicPartition { topic: Topic::clone(topic), partition: chosen };
-        let moves_on = self.queues.get(&part).is_some_and(|queue| !queue.is_empty() && !queue.has_room(shape, &record.payload));
+        let moves_on = self
+            .queues
+            .get(&part)
+            .is_some_and(|queue| !queue.is_empty() && !queue.has_room(shape, &record.payload));
         Some(if moves_on { rule.new_batch(chosen, partitions, rng) } else { chosen })
     }
 
     /// Tells a sticky rule how much went to its partition.
-    fn note_append(&mut self, topic: &Topic, partition: PartitionIndex, bytes: usize, shape: Shape) {
-        let Some(Chooser { rule: Rule::BuiltIn(rule), .. }) = self.topics.get_mut(topic) else { return };
+    fn note_append(
+        &mut self,
+        topic: &Topic,
+        partition: PartitionIndex,
+        bytes: usize,
+        shape: Shape,
+    ) {
+        let Some(Chooser { rule: Rule::BuiltIn(rule), .. }) = self.topics.get_mut(topic) else {
+            return;
+        };
         let (metadata, rng) = self.cluster.metadata_and_rng();
         let Some(info) = metadata.topic(topic) else { return };
-        let partitions = Partitions { count: u32::try_from(info.partitions.len()).unwrap_or(u32::MAX), available: &info.available };
+        let partitions = Partitions {
+            count: u32::try_from(info.partitions.len()).unwrap_or(u32::MAX),
+            available: &info.available,
+        };
         let part = TopicPartition { topic: Topic::clone(topic), partition };
-        let at_a_boundary = self.queues.get(&part).is_none_or(|queue| queue.is_at_a_boundary(shape));
+        let at_a_boundary =
+            self.queues.get(&part).is_none_or(|queue| queue.is_at_a_boundary(shape));
         rule.appended(u32::try_from(bytes).unwrap_or(u32::MAX), at_a_boundary, partitions, rng);
     }
 
     /// Tells the built-in rule how long the topic's queues are, and which brokers take nothing.
     fn observe(&mut self, now: Instant, topic: &Topic) {
-        let Some(Chooser { rule: Rule::BuiltIn(rule), .. }) = self.topics.get_mut(topic) else { return };
+        let Some(Chooser { rule: Rule::BuiltIn(rule), .. }) = self.topics.get_mut(topic) else {
+            return;
+        };
         let Some(info) = self.cluster.metadata().topic(topic) else { return };
         let timeout = self.config.availability_timeout;
         let slow = |partition: PartitionIndex| {
             let leader = info.partitions.get(usize::try_from(partition.0).ok()?)?.leader?;
-            self.stalled.get(&leader).filter(|since| !timeout.is_zero() && now.since(**since) > timeout)
+            self.stalled
+                .get(&leader)
+                .filter(|since| !timeout.is_zero() && now.since(**since) > timeout)
         };
         let length = |partition: PartitionIndex| {
             let part = TopicPartition { topic: Topic::clone(topic), partition };
-            self.queues.get(&part).map_or(0, |queue| u32::try_from(queue.len()).unwrap_or(u32::MAX - 1))
+            self.queues
+                .get(&part)
+                .map_or(0, |queue| u32::try_from(queue.len()).unwrap_or(u32::MAX - 1))
         };
         let chosen = info.available.iter().copied().filter(|partition| slow(*partition).is_none());
-        let queues: Vec<(PartitionIndex, u32)> = chosen.map(|partition| (partition, length(partition))).collect();
+        let queues: Vec<(PartitionIndex, u32)> =
+            chosen.map(|partition| (partition, length(partition))).collect();
         rule.observe(&queues, queues.len() < info.available.len());
     }
 }

@@ -1,7 +1,9 @@
-//! The queue of batches for one partition: their order, their sequence numbers, and which may be sent.
+//! The queue of batches for one partition: their order, their sequence numbers, and which may be
+//! sent.
 //!
-//! Order is preserved across retries: a batch is sent only when every earlier batch is in flight on the same connection. Sending, and
-//! deciding whether an error is retriable, are left to the caller.
+//! Order is preserved across retries: a batch is sent only when every earlier batch is in flight on
+//! the same connection. Sending, and deciding whether an error is retriable, are left to the
+//! caller.
 //!
 //! ```text
 //!   append ► open ─(full, lingered, flushed)► sent ─ok► gone
@@ -64,7 +66,8 @@ pub(super) struct Pending {
     opened: Instant,
     body: Body,
     state: State,
-    /// How many batches were given a sequence under this identity before it; `None`: it was given none.
+    /// How many batches were given a sequence under this identity before it; `None`: it was given
+    /// none.
     numbered: Option<usize>,
 }
 
@@ -87,11 +90,13 @@ pub(super) struct Queue {
     next: Sequence,
     /// How many batches were given a sequence under this identity.
     count: usize,
-    /// Whether a broker has acknowledged a batch of this identity. Until then it takes any sequence for the first one, so that a second batch
-    /// could be taken where the first was refused: nothing may overlap.
+    /// Whether a broker has acknowledged a batch of this identity. Until then it takes any sequence
+    /// for the first one, so that a second batch could be taken where the first was refused:
+    /// nothing may overlap.
     known: bool,
-    /// A batch with a sequence was given up, which may have left a gap. No more are given under this identity: a batch would learn of the gap only
-    /// when it may be in doubt itself, and be given up for it.
+    /// A batch with a sequence was given up, which may have left a gap. No more are given under
+    /// this identity: a batch would learn of the gap only when it may be in doubt itself, and be
+    /// given up for it.
     torn: bool,
     /// Sequences must start anew under another epoch, since a gap in them cannot be closed.
     broken: bool,
@@ -99,25 +104,39 @@ pub(super) struct Queue {
 
 impl Queue {
     pub(super) fn new() -> Self {
-        Self { batches: VecDeque::new(), line: None, next: Sequence(0), count: 0, known: false, torn: false, broken: false }
+        Self {
+            batches: VecDeque::new(),
+            line: None,
+            next: Sequence(0),
+            count: 0,
+            known: false,
+            torn: false,
+            broken: false,
+        }
     }
 
     /// Whether a record fits the batch that is open.
     pub(super) fn has_room(&self, shape: Shape, payload: &Payload) -> bool {
-        let Some(Pending { body: Body::Open(builder), .. }) = self.batches.back() else { return false };
+        let Some(Pending { body: Body::Open(builder), .. }) = self.batches.back() else {
+            return false;
+        };
         builder.bytes_with(payload) <= shape.batch_size
     }
 
-    /// Closes the open batch if it has less than half as much time left as a record that is due by `deadline`: who joins a batch is given up with it.
+    /// Closes the open batch if it has less than half as much time left as a record that is due by
+    /// `deadline`: who joins a batch is given up with it.
     pub(super) fn close_if_stale(&mut self, now: Instant, deadline: Instant) {
-        let Some(batch @ Pending { body: Body::Open(_), .. }) = self.batches.back_mut() else { return };
+        let Some(batch @ Pending { body: Body::Open(_), .. }) = self.batches.back_mut() else {
+            return;
+        };
         if batch.deadline.since(now) < deadline.since(now) / 2 {
             probe!("producer: a batch has too little time left to be joined");
             batch.close();
         }
     }
 
-    /// Adds a record to the open batch, or to a new one named `no` if it does not fit. Answers what it counts against the buffer.
+    /// Adds a record to the open batch, or to a new one named `no` if it does not fit. Answers what
+    /// it counts against the buffer.
     pub(super) fn append(
         &mut self,
         now: Instant,
@@ -146,7 +165,9 @@ impl Queue {
             self.batches.push_back(batch);
         }
         let batch = self.batches.back_mut().expect("one was just opened");
-        let Body::Open(builder) = &mut batch.body else { unreachable!("a batch with room is open") };
+        let Body::Open(builder) = &mut batch.body else {
+            unreachable!("a batch with room is open")
+        };
         builder.push(timestamp, payload);
         let grown = builder.bytes() - batch.bytes;
         batch.bytes = builder.bytes();
@@ -169,7 +190,8 @@ impl Queue {
         self.batches.len()
     }
 
-    /// Whether the newest batch takes no more records, so that a sticky partitioner may move on without leaving a small one behind.
+    /// Whether the newest batch takes no more records, so that a sticky partitioner may move on
+    /// without leaving a small one behind.
     pub(super) fn is_at_a_boundary(&self, shape: Shape) -> bool {
         match self.batches.back() {
             Some(Pending { body: Body::Open(builder), .. }) => builder.bytes() >= shape.batch_size,
@@ -177,26 +199,33 @@ impl Queue {
         }
     }
 
-    /// The position of the batch to send next, if its time has come. `overlap`: whether others may be in flight before it.
+    /// The position of the batch to send next, if its time has come. `overlap`: whether others may
+    /// be in flight before it.
     pub(super) fn candidate(&self, now: Instant, linger: Linger, overlap: bool) -> Option<usize> {
-        let at = self.batches.iter().position(|batch| !matches!(batch.state, State::InFlight(_)))?;
+        let at =
+            self.batches.iter().position(|batch| !matches!(batch.state, State::InFlight(_)))?;
         let is_halted = self.broken || (self.torn && self.batches[at].numbered.is_none());
-        let may = !is_halted && (at == 0 || (overlap && self.known && self.is_remembered_beside(at)));
+        let may =
+            !is_halted && (at == 0 || (overlap && self.known && self.is_remembered_beside(at)));
         (may && self.due(at, linger) <= now).then_some(at)
     }
 
-    /// Whether a broker that takes the batch at a position still knows the oldest one that is not settled. Its answer may be lost, and whoever
-    /// repeats it later than that gets it refused, or written twice.
+    /// Whether a broker that takes the batch at a position still knows the oldest one that is not
+    /// settled. Its answer may be lost, and whoever repeats it later than that gets it refused, or
+    /// written twice.
     fn is_remembered_beside(&self, at: usize) -> bool {
         let oldest = self.batches[0].numbered.unwrap_or(self.count);
         let span = self.batches[at].numbered.unwrap_or(self.count) - oldest;
         if span >= super::IN_FLIGHT_MAX {
-            probe!("producer: a batch waits, since brokers would forget an older one that is in doubt");
+            probe!(
+                "producer: a batch waits, since brokers would forget an older one that is in doubt"
+            );
         }
         mutant!(SpanUnbounded) || span < super::IN_FLIGHT_MAX
     }
 
-    /// Whether everything in flight is on `conn`. Elsewhere it might yet fail, while what follows would be taken here.
+    /// Whether everything in flight is on `conn`. Elsewhere it might yet fail, while what follows
+    /// would be taken here.
     pub(super) fn is_bound_to(&self, conn: ConnId) -> bool {
         !self.sent().any(|batch| matches!(batch.state, State::InFlight(other) if other != conn))
     }
@@ -216,15 +245,19 @@ impl Queue {
         let batch = &self.batches[at];
         match (batch.state, &batch.body) {
             (State::Retry(from), _) => from,
-            (State::Fresh, Body::Open(_)) if linger.0.is_zero() || at + 1 < self.batches.len() => batch.opened,
+            (State::Fresh, Body::Open(_)) if linger.0.is_zero() || at + 1 < self.batches.len() => {
+                batch.opened
+            }
             (State::Fresh, Body::Open(_)) => batch.opened.after(linger.0),
             (State::Fresh | State::InFlight(_), _) => batch.opened,
         }
     }
 
-    /// When to look again: something may be sent, or must be given up. What was due by `now` and was not sent waits for something else.
+    /// When to look again: something may be sent, or must be given up. What was due by `now` and
+    /// was not sent waits for something else.
     pub(super) fn deadline(&self, now: Instant, linger: Linger) -> Option<Instant> {
-        let at = self.batches.iter().position(|batch| !matches!(batch.state, State::InFlight(_)))?;
+        let at =
+            self.batches.iter().position(|batch| !matches!(batch.state, State::InFlight(_)))?;
         [self.batches[at].deadline, self.due(at, linger)].into_iter().filter(|at| *at > now).min()
     }
 
@@ -233,9 +266,12 @@ impl Queue {
         self.batches.iter().take_while(|batch| batch.state != State::Fresh)
     }
 
-    /// Whether the next batch may be given a sequence under `line`: not while others are under way that were numbered under another.
+    /// Whether the next batch may be given a sequence under `line`: not while others are under way
+    /// that were numbered under another.
     pub(super) fn may_number(&self, at: usize, line: Line) -> bool {
-        self.batches[at].numbered.is_some() || self.line == line || !self.batches.iter().any(|batch| batch.numbered.is_some())
+        self.batches[at].numbered.is_some()
+            || self.line == line
+            || !self.batches.iter().any(|batch| batch.numbered.is_some())
     }
 
     /// Takes the batch at a position for sending on `conn`.
@@ -244,7 +280,10 @@ impl Queue {
             self.number(at, line);
         }
         let behind = self.batches[0].numbered.map_or(0, |oldest| self.count - oldest);
-        assert!(behind <= BATCHES_REMEMBERED, "a broker may forget a batch that is not settled: {behind} were sent from it on");
+        assert!(
+            behind <= BATCHES_REMEMBERED,
+            "a broker may forget a batch that is not settled: {behind} were sent from it on"
+        );
         let batch = &mut self.batches[at];
         batch.state = State::InFlight(conn);
         (batch.no, batch.close())
@@ -253,7 +292,10 @@ impl Queue {
     fn number(&mut self, at: usize, line: Line) {
         let Some((id, epoch)) = line else { return };
         if self.line != line {
-            assert!(!self.batches.iter().any(|batch| batch.numbered.is_some()), "two identities under way for one partition");
+            assert!(
+                !self.batches.iter().any(|batch| batch.numbered.is_some()),
+                "two identities under way for one partition"
+            );
             self.line = line;
             self.restart();
         }
@@ -277,12 +319,14 @@ impl Queue {
         self.sent().any(Pending::is_in_flight)
     }
 
-    /// Whether `no` is the oldest batch that is still under way: none before it can explain a gap in the sequences.
+    /// Whether `no` is the oldest batch that is still under way: none before it can explain a gap
+    /// in the sequences.
     pub(super) fn is_first(&self, no: BatchNo) -> bool {
         self.batches.front().is_some_and(|batch| batch.no == no)
     }
 
-    /// Whether other batches were given a sequence before the oldest one that is still under way, under the same identity.
+    /// Whether other batches were given a sequence before the oldest one that is still under way,
+    /// under the same identity.
     pub(super) fn has_predecessors(&self) -> bool {
         self.batches.front().is_some_and(|batch| batch.numbered.is_some_and(|before| before > 0))
     }
@@ -343,7 +387,8 @@ impl Queue {
         self.broken = true;
     }
 
-    /// Whether it waits for a new identity, and nothing is in flight any more that carries the old one.
+    /// Whether it waits for a new identity, and nothing is in flight any more that carries the old
+    /// one.
     pub(super) fn wants_mending(&self) -> bool {
         (self.broken && !self.is_in_flight()) || (self.torn && self.sent().next().is_none())
     }
@@ -353,15 +398,17 @@ impl Queue {
         self.line
     }
 
-    /// Starts anew under `line`: what was numbered is numbered again, from zero. Takes out what may be written already, since no broker would know it under
-    /// other numbers: who refused it for the gap may have been deposed, or be followed by one that has it.
+    /// Starts anew under `line`: what was numbered is numbered again, from zero. Takes out what may
+    /// be written already, since no broker would know it under other numbers: who refused it for
+    /// the gap may have been deposed, or be followed by one that has it.
     pub(super) fn mend(&mut self, line: (ProducerId, ProducerEpoch)) -> VecDeque<Pending> {
         assert!(self.wants_mending(), "mended while something is in flight");
         probe!("producer: sequences start anew under another epoch");
         (self.broken, self.line) = (false, Some(line));
         self.restart();
         let in_doubt;
-        (in_doubt, self.batches) = std::mem::take(&mut self.batches).into_iter().partition(|batch| batch.unsure);
+        (in_doubt, self.batches) =
+            std::mem::take(&mut self.batches).into_iter().partition(|batch| batch.unsure);
         for at in 0..self.batches.len() {
             if self.batches[at].numbered.take().is_some() {
                 self.number(at, Some(line));
@@ -384,7 +431,10 @@ impl Pending {
     fn close(&mut self) -> Batch {
         let closed = match &mut self.body {
             Body::Closed(batch) => return batch.clone(),
-            Body::Open(builder) => std::mem::replace(builder, BatchBuilder::new(Compression::None, None)).finish(Identity::NONE),
+            Body::Open(builder) => {
+                std::mem::replace(builder, BatchBuilder::new(Compression::None, None))
+                    .finish(Identity::NONE)
+            }
         };
         self.body = Body::Closed(closed.clone());
         closed
@@ -394,7 +444,10 @@ impl Pending {
         self.numbered = Some(ordinal);
         self.body = Body::Closed(match &mut self.body {
             Body::Closed(batch) => reidentify(batch, identity),
-            Body::Open(builder) => std::mem::replace(builder, BatchBuilder::new(Compression::None, None)).finish(identity),
+            Body::Open(builder) => {
+                std::mem::replace(builder, BatchBuilder::new(Compression::None, None))
+                    .finish(identity)
+            }
         });
     }
 

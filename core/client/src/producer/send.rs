@@ -15,7 +15,8 @@ use klamm_protocol::time::{Instant, Timestamp};
 use klamm_protocol::topic::TopicPartition;
 use klamm_protocol::wire::api::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 use klamm_protocol::wire::api::produce::{
-    PartitionProduceData, PartitionProduceResponse, ProduceRequest, ProduceResponse, TopicProduceData,
+    PartitionProduceData, PartitionProduceResponse, ProduceRequest, ProduceResponse,
+    TopicProduceData,
 };
 use klamm_protocol::wire::batch::{Batch, Compression};
 use klamm_protocol::wire::frame::Records;
@@ -41,20 +42,40 @@ impl Producer {
             return;
         }
         let Some(peer) = self.cluster.anyone(now) else { return };
-        let Some(Ok(version)) = self.cluster.ready(now, peer, Versions::INIT_PRODUCER_ID) else { return };
-        let request = InitProducerIdRequest { transactional_id: None, transaction_timeout_ms: i32::MAX, ..Default::default() };
-        self.cluster.send(now, peer, version, Request::InitProducerId(request), Duration::ZERO, Note::InitProducerId);
+        let Some(Ok(version)) = self.cluster.ready(now, peer, Versions::INIT_PRODUCER_ID) else {
+            return;
+        };
+        let request = InitProducerIdRequest {
+            transactional_id: None,
+            transaction_timeout_ms: i32::MAX,
+            ..Default::default()
+        };
+        self.cluster.send(
+            now,
+            peer,
+            version,
+            Request::InitProducerId(request),
+            Duration::ZERO,
+            Note::InitProducerId,
+        );
         self.identity = Identity::Asked { failures };
     }
 
     fn identified(&mut self, now: Instant, response: Option<&InitProducerIdResponse>) {
         let Identity::Asked { failures } = self.identity else { return };
-        if response.is_some_and(|response| response.error_code == ErrorCode::CLUSTER_AUTHORIZATION_FAILED) {
+        if response
+            .is_some_and(|response| response.error_code == ErrorCode::CLUSTER_AUTHORIZATION_FAILED)
+        {
             // The user may write to no topic at all.
-            self.refuse(&self.queues.keys().cloned().collect::<Vec<_>>(), ErrorCode::TOPIC_AUTHORIZATION_FAILED);
+            self.refuse(
+                &self.queues.keys().cloned().collect::<Vec<_>>(),
+                ErrorCode::TOPIC_AUTHORIZATION_FAILED,
+            );
         }
         self.identity = match response {
-            Some(given) if given.error_code == ErrorCode::NONE => Identity::Held { id: given.producer_id, epoch: given.producer_epoch },
+            Some(given) if given.error_code == ErrorCode::NONE => {
+                Identity::Held { id: given.producer_id, epoch: given.producer_epoch }
+            }
             Some(_) | None => {
                 let wait = self.config.common.retry_backoff.after(failures + 1, self.cluster.rng());
                 Identity::Wanted { from: now.after(wait), failures: failures + 1 }
@@ -62,10 +83,13 @@ impl Producer {
         };
     }
 
-    /// Gives partitions whose sequences have a gap a fresh epoch, one bump for all of them (KIP-360).
+    /// Gives partitions whose sequences have a gap a fresh epoch, one bump for all of them
+    /// (KIP-360).
     pub(super) fn mend(&mut self, now: Instant) {
         let Identity::Held { id, epoch } = self.identity else { return };
-        let broken = |current: Line| self.queues.values().any(|queue| queue.wants_mending() && queue.line() == current);
+        let broken = |current: Line| {
+            self.queues.values().any(|queue| queue.wants_mending() && queue.line() == current)
+        };
         if broken(Some((id, epoch))) {
             let Some(next) = epoch.0.checked_add(1).filter(|next| *next < i16::MAX) else {
                 probe!("producer: epochs are used up, another id is asked for");
@@ -81,7 +105,14 @@ impl Producer {
         }
         for (part, batch) in in_doubt {
             probe!("producer: a batch in doubt is given up behind a gap");
-            self.settle(part, batch, Err(Failure { why: Why::Refused(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER), maybe_written: true }));
+            self.settle(
+                part,
+                batch,
+                Err(Failure {
+                    why: Why::Refused(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER),
+                    maybe_written: true,
+                }),
+            );
         }
     }
 
@@ -103,7 +134,8 @@ impl Producer {
         let mut by_leader: SortedMap<BrokerId, Vec<TopicPartition>> = SortedMap::new();
         let mut leaderless = false;
         for (part, queue) in &self.queues {
-            let is_in_scope = self.scope.as_ref().is_none_or(|scope| scope.is_v2 || scope.added.contains(part));
+            let is_in_scope =
+                self.scope.as_ref().is_none_or(|scope| scope.is_v2 || scope.added.contains(part));
             if queue.candidate(now, linger, overlap).is_none() || !is_in_scope {
                 continue;
             }
@@ -119,11 +151,22 @@ impl Producer {
     }
 
     /// Sends to one leader. Answers whether it takes anything at all.
-    fn send_to(&mut self, now: Instant, leader: BrokerId, parts: &[TopicPartition], line: Line) -> bool {
+    fn send_to(
+        &mut self,
+        now: Instant,
+        leader: BrokerId,
+        parts: &[TopicPartition],
+        line: Line,
+    ) -> bool {
         let peer = Peer::Broker(leader);
-        let api = if self.scope.as_ref().is_some_and(|scope| scope.is_v2) { Versions::PRODUCE_V2 } else { Versions::PRODUCE };
+        let api = if self.scope.as_ref().is_some_and(|scope| scope.is_v2) {
+            Versions::PRODUCE_V2
+        } else {
+            Versions::PRODUCE
+        };
         let Some(version) = self.cluster.ready(now, peer, api) else { return false };
-        let speaks_codec = |version: &i16| self.config.compression != Compression::Zstd || *version >= 7;
+        let speaks_codec =
+            |version: &i16| self.config.compression != Compression::Zstd || *version >= 7;
         let Some(version) = version.ok().filter(speaks_codec) else {
             self.refuse(parts, ErrorCode::UNSUPPORTED_VERSION);
             return false;
@@ -144,13 +187,24 @@ impl Producer {
             let batches = self.queues.get_mut(part).map(|queue| queue.drain()).unwrap_or_default();
             for batch in batches {
                 let maybe_written = batch.unsure;
-                self.settle(part.clone(), batch, Err(Failure { why: Why::Refused(error), maybe_written }));
+                self.settle(
+                    part.clone(),
+                    batch,
+                    Err(Failure { why: Why::Refused(error), maybe_written }),
+                );
             }
         }
     }
 
-    /// Takes at most one batch from each partition, up to the size of a request, beginning behind where the last request ended.
-    fn fill(&mut self, now: Instant, parts: &[TopicPartition], conn: ConnId, line: Line) -> Vec<Chosen> {
+    /// Takes at most one batch from each partition, up to the size of a request, beginning behind
+    /// where the last request ended.
+    fn fill(
+        &mut self,
+        now: Instant,
+        parts: &[TopicPartition],
+        conn: ConnId,
+        line: Line,
+    ) -> Vec<Chosen> {
         let (linger, overlap) = (self.linger(), self.config.idempotent);
         let from = self.turn.as_ref().map_or(0, |turn| parts.partition_point(|part| part <= turn));
         let mut chosen = Vec::new();
@@ -173,7 +227,8 @@ impl Producer {
     }
 
     fn dispatch(&mut self, now: Instant, leader: BrokerId, version: i16, chosen: Vec<Chosen>) {
-        let batches: Vec<(TopicPartition, BatchNo)> = chosen.iter().map(|(part, no, _)| (part.clone(), *no)).collect();
+        let batches: Vec<(TopicPartition, BatchNo)> =
+            chosen.iter().map(|(part, no, _)| (part.clone(), *no)).collect();
         let request = Request::Produce(self.request(chosen));
         let (peer, of) = (Peer::Broker(leader), Note::Produce { broker: leader, batches });
         *self.in_flight.entry(leader).or_default() += 1;
@@ -195,10 +250,12 @@ impl Producer {
 
     fn request(&self, chosen: Vec<Chosen>) -> ProduceRequest {
         let mut topic_data: Vec<TopicProduceData> = Vec::new();
-        let mut by_part: SortedMap<TopicPartition, Batch> = chosen.into_iter().map(|(part, _, batch)| (part, batch)).collect();
+        let mut by_part: SortedMap<TopicPartition, Batch> =
+            chosen.into_iter().map(|(part, _, batch)| (part, batch)).collect();
         while let Some((part, batch)) = by_part.pop_first() {
             if topic_data.last().is_none_or(|topic| *topic.name != *part.topic) {
-                topic_data.push(TopicProduceData { name: part.topic.to_string(), ..Default::default() });
+                topic_data
+                    .push(TopicProduceData { name: part.topic.to_string(), ..Default::default() });
             }
             let batch = if self.scope.is_some() { into_transaction(&batch) } else { batch };
             let records = Some(batch.pieces().cloned().collect::<Records>());
@@ -210,14 +267,24 @@ impl Producer {
             Acks::Leader => 1,
             Acks::All => -1,
         };
-        let timeout_ms = i32::try_from(self.config.common.request_timeout.as_millis()).unwrap_or(i32::MAX);
-        ProduceRequest { transactional_id: self.scope.as_ref().map(|scope| scope.transactional_id.clone()), acks, timeout_ms, topic_data }
+        let timeout_ms =
+            i32::try_from(self.config.common.request_timeout.as_millis()).unwrap_or(i32::MAX);
+        ProduceRequest {
+            transactional_id: self.scope.as_ref().map(|scope| scope.transactional_id.clone()),
+            acks,
+            timeout_ms,
+            topic_data,
+        }
     }
 
     pub(super) fn answered(&mut self, now: Instant, of: Note, response: &Response) {
         match (of, response) {
-            (Note::InitProducerId, Response::InitProducerId(response)) => self.identified(now, Some(response)),
-            (Note::Produce { broker, batches }, Response::Produce(response)) => self.produced(now, broker, batches, response),
+            (Note::InitProducerId, Response::InitProducerId(response)) => {
+                self.identified(now, Some(response))
+            }
+            (Note::Produce { broker, batches }, Response::Produce(response)) => {
+                self.produced(now, broker, batches, response)
+            }
             (of, _) => self.lost(now, of),
         }
     }
@@ -246,11 +313,22 @@ impl Producer {
         *count -= 1;
     }
 
-    fn produced(&mut self, now: Instant, broker: BrokerId, batches: Vec<(TopicPartition, BatchNo)>, response: &ProduceResponse) {
+    fn produced(
+        &mut self,
+        now: Instant,
+        broker: BrokerId,
+        batches: Vec<(TopicPartition, BatchNo)>,
+        response: &ProduceResponse,
+    ) {
         self.landed(broker);
         let mut answers: SortedMap<(&str, i32), &PartitionProduceResponse> = SortedMap::new();
         for topic in &response.responses {
-            answers.extend(topic.partition_responses.iter().map(|answer| ((topic.name.as_str(), answer.index.0), answer)));
+            answers.extend(
+                topic
+                    .partition_responses
+                    .iter()
+                    .map(|answer| ((topic.name.as_str(), answer.index.0), answer)),
+            );
         }
         for (part, no) in batches {
             match answers.get(&(&*part.topic, part.partition.0)) {
@@ -266,21 +344,36 @@ impl Producer {
     }
 
     /// Whether the answer names a leader that was not known.
-    fn hears_of_leader(&mut self, part: &TopicPartition, answer: &PartitionProduceResponse, response: &ProduceResponse) -> bool {
+    fn hears_of_leader(
+        &mut self,
+        part: &TopicPartition,
+        answer: &PartitionProduceResponse,
+        response: &ProduceResponse,
+    ) -> bool {
         let PartitionProduceResponse { error_code, current_leader, .. } = answer;
         if *error_code != ErrorCode::NOT_LEADER_OR_FOLLOWER {
             return false;
         }
-        let at = response.node_endpoints.iter().find(|node| node.node_id == current_leader.leader_id);
-        let at = at.and_then(|node| Some(Address { host: node.host.clone(), port: u16::try_from(node.port).ok()? }));
+        let at =
+            response.node_endpoints.iter().find(|node| node.node_id == current_leader.leader_id);
+        let at = at.and_then(|node| {
+            Some(Address { host: node.host.clone(), port: u16::try_from(node.port).ok()? })
+        });
         self.cluster.told(part, (current_leader.leader_id, current_leader.leader_epoch), at)
     }
 
     /// One batch's answer.
-    fn judged(&mut self, now: Instant, part: &TopicPartition, no: BatchNo, answer: &PartitionProduceResponse) {
+    fn judged(
+        &mut self,
+        now: Instant,
+        part: &TopicPartition,
+        no: BatchNo,
+        answer: &PartitionProduceResponse,
+    ) {
         let error = answer.error_code;
         if error == ErrorCode::NONE {
-            let append_time = Some(answer.log_append_time_ms).filter(|time| *time != Timestamp::NONE);
+            let append_time =
+                Some(answer.log_append_time_ms).filter(|time| *time != Timestamp::NONE);
             let base = Some(answer.base_offset).filter(|offset| *offset >= Offset::ZERO);
             return self.written(part, no, Written { base, append_time });
         }
@@ -288,14 +381,18 @@ impl Producer {
             probe!("producer: written before, by a request whose answer was lost");
             return self.written(part, no, Written { base: None, append_time: None });
         }
-        let sequence = matches!(error, ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER | ErrorCode::UNKNOWN_PRODUCER_ID) && self.config.idempotent;
+        let sequence = matches!(
+            error,
+            ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER | ErrorCode::UNKNOWN_PRODUCER_ID
+        ) && self.config.idempotent;
         if sequence {
             let queue = self.queues.get_mut(part).expect("a queue outlives its batches");
             if queue.is_first(no) {
                 // Nothing under way can fill the gap. What follows is refused for the same reason.
                 probe!("producer: a gap in the sequences that nothing can close");
                 queue.break_line();
-                // Counting anew removes the cause, so waiting would only use up its time. If even a first sequence is refused, the cause is another.
+                // Counting anew removes the cause, so waiting would only use up its time. If even a
+                // first sequence is refused, the cause is another.
                 if queue.has_predecessors() {
                     return self.retry_at(now, part, no, false);
                 }
@@ -317,7 +414,11 @@ impl Producer {
     fn failed(&mut self, part: &TopicPartition, no: BatchNo, error: ErrorCode) {
         if let Some(batch) = self.queues.get_mut(part).and_then(|queue| queue.give_up(no)) {
             let maybe_written = batch.unsure || is_unsure(error);
-            self.settle(part.clone(), batch, Err(Failure { why: Why::Refused(error), maybe_written }));
+            self.settle(
+                part.clone(),
+                batch,
+                Err(Failure { why: Why::Refused(error), maybe_written }),
+            );
         }
         if self.config.idempotent
             && error == ErrorCode::INVALID_PRODUCER_EPOCH
@@ -341,8 +442,9 @@ impl Producer {
     }
 }
 
-/// Whether a broker that answers so may have written the batch all the same, or may yet. Who had it in its log and waited for its replicas when the
-/// partition went elsewhere answers as one does that never had it: not the leader, or, where the topic is deleted next, no such partition.
+/// Whether a broker that answers so may have written the batch all the same, or may yet. Who had it
+/// in its log and waited for its replicas when the partition went elsewhere answers as one does
+/// that never had it: not the leader, or, where the topic is deleted next, no such partition.
 fn is_unsure(error: ErrorCode) -> bool {
     matches!(
         error,

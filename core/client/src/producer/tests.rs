@@ -33,7 +33,11 @@ fn world(config: Config, cluster: Fake) -> World<Producer> {
 }
 
 fn record(token: u64, topic: &str, partition: Option<i32>, value: &str) -> Command {
-    let payload = Payload { key: None, value: Some(Bytes::copy_from_slice(value.as_bytes())), headers: vec![] };
+    let payload = Payload {
+        key: None,
+        value: Some(Bytes::copy_from_slice(value.as_bytes())),
+        headers: vec![],
+    };
     Command::Send(NewRecord {
         token: Token(token),
         topic: topic.into(),
@@ -52,11 +56,15 @@ fn told(world: &World<Producer>) -> Told {
         match event {
             Event::Settled { part, records, outcome } => {
                 for (i, token) in (0..).zip(records) {
-                    let outcome = outcome.map(|w| (part.clone(), w.base.map(|base| base.plus(i)))).map_err(|f| (f.why, f.maybe_written));
+                    let outcome = outcome
+                        .map(|w| (part.clone(), w.base.map(|base| base.plus(i))))
+                        .map_err(|f| (f.why, f.maybe_written));
                     assert!(told.insert(token.0, outcome).is_none(), "{token:?} is told of twice");
                 }
             }
-            Event::Rejected { record, why } => assert!(told.insert(record.0, Err((*why, false))).is_none()),
+            Event::Rejected { record, why } => {
+                assert!(told.insert(record.0, Err((*why, false))).is_none())
+            }
             Event::Flushed { .. } => {}
         }
     }
@@ -81,12 +89,16 @@ fn records_arrive_in_order_and_are_told_of() {
     }
     flush(&mut world, 1000);
     for partition in 0..2 {
-        let expected: Vec<String> = (0..100).filter(|i| i % 2 == partition).map(|i| i.to_string()).collect();
+        let expected: Vec<String> =
+            (0..100).filter(|i| i % 2 == partition).map(|i| i.to_string()).collect();
         assert_eq!(world.cluster.values("t", partition), expected);
     }
     let told = told(&world);
     for i in 0..100_u64 {
-        assert_eq!(told[&i], Ok((TopicPartition::new("t", (i % 2) as i32), Some(Offset((i / 2) as i64)))));
+        assert_eq!(
+            told[&i],
+            Ok((TopicPartition::new("t", (i % 2) as i32), Some(Offset((i / 2) as i64))))
+        );
     }
     assert_eq!(world.machines[0].outstanding(), 0);
     let produced = world.seen.iter().filter(|(api, _)| *api == "Produce").count();
@@ -251,24 +263,35 @@ fn a_gap_in_the_sequences_is_closed_by_an_epoch_bump() {
     assert_eq!(told(&world)[&2], Err((Why::Refused(ErrorCode::MESSAGE_TOO_LARGE), false)));
     assert_eq!(told(&world)[&4], Ok((TopicPartition::new("t", 0), Some(Offset(3)))));
     let last = *world.cluster.log("t", 0).batches.last().unwrap().header();
-    assert_eq!((last.producer_epoch, last.base_sequence.0), (ProducerEpoch(1), 1), "the third batch began the new epoch at zero");
+    assert_eq!(
+        (last.producer_epoch, last.base_sequence.0),
+        (ProducerEpoch(1), 1),
+        "the third batch began the new epoch at zero"
+    );
     assert_eq!(world.cluster.ids_given, 1, "no new id was needed");
 }
 
-/// Seed 337609: a leader that was deposed and did not know lacked what came before, and the true one had all of it.
+/// Seed 337609: a leader that was deposed and did not know lacked what came before, and the true
+/// one had all of it.
 #[test]
 fn what_may_be_written_is_not_sent_again_under_another_epoch() {
     passes!("producer: a batch in doubt is given up behind a gap");
     let mut world = world(config(1), Fake::new(1, &[("t", 1)]));
     world.app(record(0, "t", None, "warm"));
     flush(&mut world, 1000);
-    world.cluster.refuse.extend([ErrorCode::NOT_ENOUGH_REPLICAS_AFTER_APPEND, ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER]);
+    world.cluster.refuse.extend([
+        ErrorCode::NOT_ENOUGH_REPLICAS_AFTER_APPEND,
+        ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER,
+    ]);
     for (token, value) in [(1, "once"), (2, "next")] {
         world.app(record(token, "t", None, value));
         flush(&mut world, 5000);
     }
     assert_eq!(world.cluster.values("t", 0), ["warm", "once", "next"]);
-    assert_eq!(told(&world)[&1], Err((Why::Refused(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER), true)));
+    assert_eq!(
+        told(&world)[&1],
+        Err((Why::Refused(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER), true))
+    );
 }
 
 #[test]
@@ -291,7 +314,11 @@ fn a_record_is_not_given_up_for_a_gap_that_was_there_before_it() {
 #[test]
 fn a_record_is_not_given_up_for_the_gap_that_a_refusal_has_left_before_it() {
     let mut world = world(config(1), Fake::new(1, &[("t", 1)]));
-    world.cluster.refuse.extend([ErrorCode::NONE, ErrorCode::INVALID_TIMESTAMP, ErrorCode::NOT_LEADER_OR_FOLLOWER]);
+    world.cluster.refuse.extend([
+        ErrorCode::NONE,
+        ErrorCode::INVALID_TIMESTAMP,
+        ErrorCode::NOT_LEADER_OR_FOLLOWER,
+    ]);
     for (token, value) in [(0, "warm"), (1, "misdated"), (2, "next")] {
         world.app(record(token, "t", None, value));
         flush(&mut world, 5000);
@@ -305,7 +332,8 @@ fn a_gap_in_the_last_epoch_is_closed_by_another_id() {
     let mut config = config(1);
     (config.linger, config.batch_size) = (Duration::ZERO, 100);
     let mut world = world(config, Fake::new(1, &[("t", 1)]));
-    world.machines[0].identity = Identity::Held { id: ProducerId(7), epoch: ProducerEpoch(i16::MAX - 1) };
+    world.machines[0].identity =
+        Identity::Held { id: ProducerId(7), epoch: ProducerEpoch(i16::MAX - 1) };
     world.app(record(0, "t", None, "warm"));
     flush(&mut world, 1000);
     world.cluster.refuse.push_back(ErrorCode::MESSAGE_TOO_LARGE);
@@ -315,7 +343,9 @@ fn a_gap_in_the_last_epoch_is_closed_by_another_id() {
     flush(&mut world, 10_000);
     assert_eq!(world.cluster.values("t", 0), ["warm", "2", "3"]);
     let headers = world.cluster.log("t", 0).batches.iter().map(|batch| batch.header());
-    let numbered: Vec<_> = headers.map(|header| (header.producer_id.0, header.producer_epoch.0, header.base_sequence.0)).collect();
+    let numbered: Vec<_> = headers
+        .map(|header| (header.producer_id.0, header.producer_epoch.0, header.base_sequence.0))
+        .collect();
     assert_eq!(numbered, [(7, i16::MAX - 1, 0), (101, 0, 0), (101, 0, 1)]);
 }
 
@@ -350,7 +380,10 @@ fn a_record_joins_no_batch_that_has_used_half_of_its_time() {
         world.run(then);
     }
     let given_up = Err((Why::TimedOut, false));
-    assert_eq!([1, 2, 3].map(|token| told(&world).remove(&token)), [Some(given_up.clone()), Some(given_up), None]);
+    assert_eq!(
+        [1, 2, 3].map(|token| told(&world).remove(&token)),
+        [Some(given_up.clone()), Some(given_up), None]
+    );
 }
 
 #[test]
@@ -408,12 +441,18 @@ fn a_record_that_was_sent_and_never_answered_may_be_written() {
 
 #[test]
 fn a_refusal_tells_nothing_of_an_attempt_before_it_that_may_be_written() {
-    for (before, maybe_written) in [(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, true), (ErrorCode::NOT_ENOUGH_REPLICAS, false)] {
+    for (before, maybe_written) in
+        [(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, true), (ErrorCode::NOT_ENOUGH_REPLICAS, false)]
+    {
         let mut world = world(config(1), Fake::new(1, &[("t", 1)]));
         world.cluster.refuse.extend([before, ErrorCode::INVALID_TIMESTAMP]);
         world.app(record(1, "t", None, "a"));
         flush(&mut world, 5000);
-        assert_eq!(told(&world)[&1], Err((Why::Refused(ErrorCode::INVALID_TIMESTAMP), maybe_written)), "after {before:?}");
+        assert_eq!(
+            told(&world)[&1],
+            Err((Why::Refused(ErrorCode::INVALID_TIMESTAMP), maybe_written)),
+            "after {before:?}"
+        );
     }
 }
 
@@ -457,7 +496,10 @@ fn unknown_topics_wait_and_impossible_ones_fail() {
     world.app(record(2, "bad topic", None, "b"));
     world.app(record(3, "t", Some(1), "c"));
     world.run(1000);
-    assert_eq!(told(&world), Told::from([(2, Err((Why::Refused(ErrorCode::INVALID_TOPIC_EXCEPTION), false)))]));
+    assert_eq!(
+        told(&world),
+        Told::from([(2, Err((Why::Refused(ErrorCode::INVALID_TOPIC_EXCEPTION), false)))])
+    );
     world.cluster.grow("later");
     world.cluster.grow("t");
     flush(&mut world, 5000);
@@ -501,7 +543,8 @@ fn nothing_is_sent_so_far_behind_a_batch_in_doubt_that_a_broker_forgets_it() {
     let mut world = world(config, Fake::new(1, &[("t", 1)]));
     world.app(record(0, "t", None, "0"));
     flush(&mut world, 1000);
-    // The first four are in doubt, the fifth is acknowledged; one of the four is then refused, so that it is asked for later than the others.
+    // The first four are in doubt, the fifth is acknowledged; one of the four is then refused, so
+    // that it is asked for later than the others.
     world.cluster.refuse.extend([DOUBT, DOUBT, DOUBT, DOUBT, ErrorCode::NONE, NO, NO, NO, NO]);
     for i in 1..30 {
         world.app(record(i, "t", None, &i.to_string()));
@@ -515,7 +558,11 @@ fn nothing_is_sent_so_far_behind_a_batch_in_doubt_that_a_broker_forgets_it() {
 #[test]
 fn an_old_broker_is_spoken_to_in_its_language() {
     let mut world = world(config(1), Fake::new(1, &[("t", 1)]));
-    world.cluster.highest.extend([(ApiKey::Produce, 3), (ApiKey::Metadata, 4), (ApiKey::InitProducerId, 0)]);
+    world.cluster.highest.extend([
+        (ApiKey::Produce, 3),
+        (ApiKey::Metadata, 4),
+        (ApiKey::InitProducerId, 0),
+    ]);
     world.app(record(1, "t", None, "a"));
     flush(&mut world, 1000);
     assert!(world.seen.contains(&("Produce", 3)) && world.seen.contains(&("Metadata", 4)));
@@ -535,7 +582,12 @@ fn closing_tells_of_everything_and_is_the_end() {
 
 #[test]
 fn sticky_rules_use_all_partitions_and_few_at_a_time() {
-    for partitioner in [Partitioner::BuiltIn, Partitioner::UniformSticky, Partitioner::RoundRobin, Partitioner::KeyHash] {
+    for partitioner in [
+        Partitioner::BuiltIn,
+        Partitioner::UniformSticky,
+        Partitioner::RoundRobin,
+        Partitioner::KeyHash,
+    ] {
         let mut config = config(1);
         (config.partitioner, config.batch_size) = (partitioner, 400);
         let mut world = world(config, Fake::new(1, &[("t", 4)]));
@@ -552,13 +604,18 @@ fn sticky_rules_use_all_partitions_and_few_at_a_time() {
 
 /// A broker's answer to a batch while its partition has too few replicas now and then.
 fn answer() -> impl Strategy<Value = ErrorCode> {
-    prop::sample::select(vec![ErrorCode::NONE, ErrorCode::NOT_ENOUGH_REPLICAS, ErrorCode::NOT_ENOUGH_REPLICAS_AFTER_APPEND])
+    prop::sample::select(vec![
+        ErrorCode::NONE,
+        ErrorCode::NOT_ENOUGH_REPLICAS,
+        ErrorCode::NOT_ENOUGH_REPLICAS_AFTER_APPEND,
+    ])
 }
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
 
-    /// Whatever is lost: an idempotent producer's records stand once, in order, where it says they stand.
+    /// Whatever is lost: an idempotent producer's records stand once, in order, where it says they
+    /// stand.
     #[test]
     fn idempotent_records_stand_once_and_in_order(
         seed in any::<u64>(),

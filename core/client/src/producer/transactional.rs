@@ -1,9 +1,12 @@
-//! The transactional producer: the records and offsets of a transaction become visible to `read_committed` consumers together, or not at all.
+//! The transactional producer: the records and offsets of a transaction become visible to
+//! `read_committed` consumers together, or not at all.
 //!
-//! A transaction begins with its first record, and ends with [`Command::Commit`] or [`Command::Abort`]. If any of its records fails, the commit aborts it.
+//! A transaction begins with its first record, and ends with [`Command::Commit`] or
+//! [`Command::Abort`]. If any of its records fails, the commit aborts it.
 //!
-//! In the original protocol a delayed request can reach the next transaction (KAFKA-17754). So after a transaction in which any request went
-//! unanswered, this producer gets a new epoch before it begins another.
+//! In the original protocol a delayed request can reach the next transaction (KAFKA-17754). So
+//! after a transaction in which any request went unanswered, this producer gets a new epoch before
+//! it begins another.
 
 mod calls;
 
@@ -22,9 +25,11 @@ use std::time::Duration;
 /// How a transactional producer behaves. Names and defaults are Kafka's.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// How records are sent. It must be idempotent. Its `delivery_timeout` also limits how long each request to a coordinator is retried.
+    /// How records are sent. It must be idempotent. Its `delivery_timeout` also limits how long
+    /// each request to a coordinator is retried.
     pub producer: super::Config,
-    /// `transactional.id`. A new producer with the same id aborts the open transaction of the previous one, and fences it.
+    /// `transactional.id`. A new producer with the same id aborts the open transaction of the
+    /// previous one, and fences it.
     pub transactional_id: String,
     /// `transaction.timeout.ms`: after this the coordinator aborts a transaction.
     pub transaction_timeout: Duration,
@@ -36,28 +41,37 @@ impl Config {
     /// Kafka's defaults.
     #[must_use]
     pub fn new(producer: super::Config, transactional_id: impl Into<String>) -> Self {
-        Self { producer, transactional_id: transactional_id.into(), transaction_timeout: Duration::from_secs(60), allows_v2: true }
+        Self {
+            producer,
+            transactional_id: transactional_id.into(),
+            transaction_timeout: Duration::from_secs(60),
+            allows_v2: true,
+        }
     }
 }
 
 /// What an application asks of a transactional producer.
 #[derive(Clone, Debug)]
 pub enum Command {
-    /// Writes a record in the current transaction. It is rejected between `Commit` or `Abort` and `Ended`. A record that exceeds
-    /// [`room`](TransactionalProducer::room) fails, and the transaction with it.
+    /// Writes a record in the current transaction. It is rejected between `Commit` or `Abort` and
+    /// `Ended`. A record that exceeds [`room`](TransactionalProducer::room) fails, and the
+    /// transaction with it.
     Send(NewRecord),
-    /// Commits the transaction, together with a consumer's offsets if there are any. `Ended` follows.
+    /// Commits the transaction, together with a consumer's offsets if there are any. `Ended`
+    /// follows.
     Commit(Option<GroupOffsets>),
     /// Aborts the transaction. `Ended` follows.
     Abort,
-    /// Closes all connections. An open transaction stays until it times out, or another producer with this id starts.
+    /// Closes all connections. An open transaction stays until it times out, or another producer
+    /// with this id starts.
     Close,
 }
 
 /// What a transactional producer tells its application.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// Earlier producers with this id are fenced, and their transactions have ended. Records may be sent before this, and wait for it.
+    /// Earlier producers with this id are fenced, and their transactions have ended. Records may be
+    /// sent before this, and wait for it.
     Ready,
     /// The outcome of some records. Written records are not committed yet.
     Records(super::Event),
@@ -72,7 +86,8 @@ pub enum Event {
 pub enum TransactionError {
     /// It was aborted instead of committed. The producer can begin another.
     Aborted(Why),
-    /// The producer has stopped working, usually because it is fenced. A commit may or may not have succeeded.
+    /// The producer has stopped working, usually because it is fenced. A commit may or may not have
+    /// succeeded.
     Fatal(ErrorCode),
 }
 
@@ -80,7 +95,9 @@ impl std::fmt::Display for TransactionError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Aborted(Why::Refused(code)) => write!(f, "the transaction was aborted: {code}"),
-            Self::Aborted(Why::TooLarge) => f.write_str("the transaction was aborted: a record is too large"),
+            Self::Aborted(Why::TooLarge) => {
+                f.write_str("the transaction was aborted: a record is too large")
+            }
             Self::Aborted(Why::TimedOut | Why::BufferFull | Why::Closed) => {
                 f.write_str("the transaction was aborted: a record was not delivered")
             }
@@ -137,8 +154,15 @@ impl TransactionalProducer {
     #[must_use]
     pub fn new(config: Config, seed: u64) -> Self {
         assert!(config.producer.idempotent, "a transactional producer must be idempotent");
-        assert!(i16::try_from(config.transactional_id.len()).is_ok(), "a transactional id has at most 32,767 bytes");
-        let scope = Scope { transactional_id: config.transactional_id, is_v2: false, added: BTreeSet::new() };
+        assert!(
+            i16::try_from(config.transactional_id.len()).is_ok(),
+            "a transactional id has at most 32,767 bytes"
+        );
+        let scope = Scope {
+            transactional_id: config.transactional_id,
+            is_v2: false,
+            added: BTreeSet::new(),
+        };
         Self {
             producer: Producer {
                 identity: UNINITIALIZED,
@@ -169,9 +193,17 @@ impl TransactionalProducer {
             Input::App(Command::Commit(offsets)) => self.end(true, offsets),
             Input::App(Command::Abort) => self.end(false, None),
             Input::App(Command::Close) => self.fail(ErrorCode::INVALID_TXN_STATE, false),
-            Input::Tick | Input::Connected { .. } | Input::Closed { .. } | Input::Answer { .. } | Input::Written { .. } => {
+            Input::Tick
+            | Input::Connected { .. }
+            | Input::Closed { .. }
+            | Input::Answer { .. }
+            | Input::Written { .. } => {
                 if self.fatal.is_none() {
-                    self.producer.cluster.absorb(now.at, input).into_iter().for_each(|outcome| self.on_outcome(now.at, outcome));
+                    self.producer
+                        .cluster
+                        .absorb(now.at, input)
+                        .into_iter()
+                        .for_each(|outcome| self.on_outcome(now.at, outcome));
                 }
             }
         }
@@ -185,7 +217,9 @@ impl TransactionalProducer {
         }
         Some(match self.producer.poll_effect()? {
             Effect::Connect { conn, to } => Effect::Connect { conn, to },
-            Effect::Send { conn, call, version, request, answered } => Effect::Send { conn, call, version, request, answered },
+            Effect::Send { conn, call, version, request, answered } => {
+                Effect::Send { conn, call, version, request, answered }
+            }
             Effect::Close { conn, why } => Effect::Close { conn, why },
             Effect::Event(event) => Effect::Event(Event::Records(event)),
         })
@@ -211,7 +245,8 @@ impl TransactionalProducer {
     fn send(&mut self, now: Now, record: NewRecord) -> bool {
         let is_ending = self.transaction.is_commit.map(|_| ErrorCode::INVALID_TXN_STATE);
         if let Some(why) = self.fatal.or(is_ending).map(Why::Refused).or(self.transaction.failure) {
-            self.events.push_back(Event::Records(super::Event::Rejected { record: record.token, why }));
+            self.events
+                .push_back(Event::Records(super::Event::Rejected { record: record.token, why }));
             return false;
         }
         self.transaction.has_begun |= self.scope().is_v2 || !self.is_initialized();
@@ -223,16 +258,23 @@ impl TransactionalProducer {
             return self.events.push_back(Event::Ended(Err(TransactionError::Fatal(code))));
         }
         assert!(self.transaction.is_commit.is_none(), "the transaction is already ending");
-        (self.transaction.is_commit, self.transaction.offsets) = (Some(is_commit), offsets.filter(|offsets| !offsets.offsets.is_empty()));
-        self.producer.flushes.push_back(super::Flush { token: Token(0), before: self.producer.serial });
+        (self.transaction.is_commit, self.transaction.offsets) =
+            (Some(is_commit), offsets.filter(|offsets| !offsets.offsets.is_empty()));
+        self.producer
+            .flushes
+            .push_back(super::Flush { token: Token(0), before: self.producer.serial });
     }
 
     fn on_outcome(&mut self, now: Instant, outcome: Outcome<Note>) {
         match outcome {
             _ if self.fatal.is_some() => {}
-            Outcome::Answered { of: Note::Transaction(call), response } => self.on_response(now, call, Some(&response)),
+            Outcome::Answered { of: Note::Transaction(call), response } => {
+                self.on_response(now, call, Some(&response))
+            }
             Outcome::Lost { of: Note::Transaction(call) } => self.on_response(now, call, None),
-            Outcome::Answered { .. } | Outcome::Written { .. } | Outcome::Lost { .. } => self.producer.on_outcome(now, outcome),
+            Outcome::Answered { .. } | Outcome::Written { .. } | Outcome::Lost { .. } => {
+                self.producer.on_outcome(now, outcome)
+            }
         }
     }
 
@@ -250,23 +292,40 @@ impl TransactionalProducer {
         self.call_coordinator(now.at);
         self.collect_records();
         if self.fatal.is_none() {
-            self.producer.wake = self.producer.next_deadline(now.at).into_iter().chain(self.retries.deadline(now.at)).min();
+            self.producer.wake = self
+                .producer
+                .next_deadline(now.at)
+                .into_iter()
+                .chain(self.retries.deadline(now.at))
+                .min();
         }
     }
 
-    /// Passes the outcomes of records on. Once the transaction cannot be committed, the records that are not in flight fail.
+    /// Passes the outcomes of records on. Once the transaction cannot be committed, the records
+    /// that are not in flight fail.
     fn collect_records(&mut self) {
         if self.producer.queues.values().any(super::Queue::wants_mending) {
-            self.transaction.failure =
-                self.transaction.failure.or(self.first_failure()).or(Some(Why::Refused(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER)));
+            self.transaction.failure = self
+                .transaction
+                .failure
+                .or(self.first_failure())
+                .or(Some(Why::Refused(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER)));
             self.transaction.needs_new_epoch = true;
         }
         self.transaction.failure = self.transaction.failure.or(self.first_failure());
         if self.transaction.is_aborting() {
-            self.give_up_records(self.transaction.failure.unwrap_or(Why::Refused(ErrorCode::TRANSACTION_ABORTABLE)));
+            self.give_up_records(
+                self.transaction.failure.unwrap_or(Why::Refused(ErrorCode::TRANSACTION_ABORTABLE)),
+            );
         }
-        for event in self.producer.events.drain(..).filter(|event| !matches!(event, super::Event::Flushed { .. })) {
-            self.transaction.needs_new_epoch |= matches!(event, super::Event::Settled { outcome: Err(_), .. });
+        for event in self
+            .producer
+            .events
+            .drain(..)
+            .filter(|event| !matches!(event, super::Event::Flushed { .. }))
+        {
+            self.transaction.needs_new_epoch |=
+                matches!(event, super::Event::Settled { outcome: Err(_), .. });
             self.events.push_back(Event::Records(event));
         }
     }
@@ -281,23 +340,33 @@ impl TransactionalProducer {
 
     fn give_up_records(&mut self, why: Why) {
         let queues = self.producer.queues.iter_mut();
-        let batches: Vec<_> =
-            queues.flat_map(|(part, queue)| queue.expire(Instant(u64::MAX)).into_iter().map(|batch| (part.clone(), batch))).collect();
+        let batches: Vec<_> = queues
+            .flat_map(|(part, queue)| {
+                queue.expire(Instant(u64::MAX)).into_iter().map(|batch| (part.clone(), batch))
+            })
+            .collect();
         for (part, batch) in batches {
             let maybe_written = batch.unsure;
             self.producer.settle(part, batch, Err(Failure { why, maybe_written }));
         }
-        for record in self.producer.topics.values_mut().flat_map(super::Chooser::drain).collect::<Vec<_>>() {
+        for record in
+            self.producer.topics.values_mut().flat_map(super::Chooser::drain).collect::<Vec<_>>()
+        {
             self.producer.buffered -= record.bytes;
             self.producer.reject(record.token, why);
         }
     }
 
-    /// The transaction has ended at the coordinator. `next` is the id and epoch for the next one, in version 2.
+    /// The transaction has ended at the coordinator. `next` is the id and epoch for the next one,
+    /// in version 2.
     fn finish(&mut self, next: Option<(ProducerId, ProducerEpoch)>) {
-        let Transaction { is_commit, failure, needs_new_epoch, .. } = std::mem::take(&mut self.transaction);
-        self.events
-            .push_back(Event::Ended(failure.filter(|_| is_commit == Some(true)).map_or(Ok(()), |why| Err(TransactionError::Aborted(why)))));
+        let Transaction { is_commit, failure, needs_new_epoch, .. } =
+            std::mem::take(&mut self.transaction);
+        self.events.push_back(Event::Ended(
+            failure
+                .filter(|_| is_commit == Some(true))
+                .map_or(Ok(()), |why| Err(TransactionError::Aborted(why))),
+        ));
         self.scope().added.clear();
         self.producer.flushes.clear();
         if let Some(next) = next {

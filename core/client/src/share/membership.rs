@@ -11,13 +11,16 @@ use klamm_protocol::id::{BrokerId, Uuid};
 use klamm_protocol::rng::Rng;
 use klamm_protocol::time::Instant;
 use klamm_protocol::wire::api::find_coordinator::FindCoordinatorRequest;
-use klamm_protocol::wire::api::share_group_heartbeat::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
+use klamm_protocol::wire::api::share_group_heartbeat::{
+    ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse,
+};
 use rand::RngExt as _;
 use std::time::Duration;
 
 const JOIN: i32 = 0;
 const LEAVE: i32 = -1;
-/// A new group has no partitions until its state is initialized. A new member asks again after this time, and then half as often each time.
+/// A new group has no partitions until its state is initialized. A new member asks again after this
+/// time, and then half as often each time.
 const FIRST_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Debug)]
@@ -35,8 +38,18 @@ pub(super) struct Membership {
 
 impl Membership {
     pub(super) fn new(rng: &mut Rng) -> Self {
-        let (id, (coordinator, assigned, due)) = (Uuid(rng.random()).to_string(), Default::default());
-        Self { id, epoch: JOIN, coordinator, assigned, is_in_flight: false, due, failures: 0, unassigned_interval: FIRST_INTERVAL }
+        let (id, (coordinator, assigned, due)) =
+            (Uuid(rng.random()).to_string(), Default::default());
+        Self {
+            id,
+            epoch: JOIN,
+            coordinator,
+            assigned,
+            is_in_flight: false,
+            due,
+            failures: 0,
+            unassigned_interval: FIRST_INTERVAL,
+        }
     }
 
     pub(super) fn id(&self) -> &str {
@@ -60,7 +73,10 @@ impl Membership {
 impl ShareConsumer {
     pub(super) fn drive_membership(&mut self, now: Instant) {
         let leaves = self.closing_until.is_some() && self.sessions.is_empty();
-        if self.membership.is_in_flight || self.membership.epoch == LEAVE || (now < self.membership.due && !leaves) {
+        if self.membership.is_in_flight
+            || self.membership.epoch == LEAVE
+            || (now < self.membership.due && !leaves)
+        {
             return;
         }
         let (peer, api) = match self.membership.coordinator {
@@ -72,7 +88,11 @@ impl ShareConsumer {
             None if leaves => return self.membership.epoch = LEAVE,
             None => (self.cluster.anyone(now), Versions::FIND_COORDINATOR),
         };
-        let Some((peer, version)) = peer.and_then(|peer| Some((peer, self.cluster.ready(now, peer, api)?))) else { return };
+        let Some((peer, version)) =
+            peer.and_then(|peer| Some((peer, self.cluster.ready(now, peer, api)?)))
+        else {
+            return;
+        };
         let Ok(version) = version else {
             self.on_membership_error(now, ErrorCode::UNSUPPORTED_VERSION);
             return self.drive_membership(now);
@@ -81,8 +101,16 @@ impl ShareConsumer {
         let request = if membership.coordinator.is_some() {
             membership.epoch = if leaves { LEAVE } else { membership.epoch };
             // With the subscription, every response has the assignment.
-            let (member_id, subscribed_topic_names) = (membership.id.clone(), Some(self.config.topics.clone()));
-            ShareGroupHeartbeatRequest { group_id, member_id, member_epoch: membership.epoch, rack_id: None, subscribed_topic_names }.into()
+            let (member_id, subscribed_topic_names) =
+                (membership.id.clone(), Some(self.config.topics.clone()));
+            ShareGroupHeartbeatRequest {
+                group_id,
+                member_id,
+                member_epoch: membership.epoch,
+                rack_id: None,
+                subscribed_topic_names,
+            }
+            .into()
         } else {
             FindCoordinatorRequest { key: group_id, ..Default::default() }.into()
         };
@@ -96,13 +124,20 @@ impl ShareConsumer {
             _ if self.membership.epoch == LEAVE => {}
             Some(Response::FindCoordinator(found)) if found.error_code.is_none() => {
                 self.membership.coordinator = Some(found.node_id);
-                let address = Address { host: found.host, port: found.port.try_into().unwrap_or(0) };
+                let address =
+                    Address { host: found.host, port: found.port.try_into().unwrap_or(0) };
                 let lost = self.cluster.set_address(now, Peer::Coordinator(found.node_id), address);
                 self.on_outcomes(now, lost);
             }
-            Some(Response::FindCoordinator(found)) => self.on_membership_error(now, found.error_code),
-            Some(Response::ShareGroupHeartbeat(response)) if response.error_code.is_none() => self.on_heartbeat(now, response),
-            Some(Response::ShareGroupHeartbeat(response)) => self.on_membership_error(now, response.error_code),
+            Some(Response::FindCoordinator(found)) => {
+                self.on_membership_error(now, found.error_code)
+            }
+            Some(Response::ShareGroupHeartbeat(response)) if response.error_code.is_none() => {
+                self.on_heartbeat(now, response)
+            }
+            Some(Response::ShareGroupHeartbeat(response)) => {
+                self.on_membership_error(now, response.error_code)
+            }
             Some(_) | None => self.on_membership_error(now, ErrorCode::COORDINATOR_NOT_AVAILABLE),
         }
     }
@@ -111,24 +146,34 @@ impl ShareConsumer {
         let membership = &mut self.membership;
         if let Some(assignment) = response.assignment {
             let topics = assignment.topic_partitions.into_iter();
-            membership.assigned = topics.flat_map(|it| it.partitions.into_iter().map(move |index| (it.topic_id, index))).collect();
+            membership.assigned = topics
+                .flat_map(|it| it.partitions.into_iter().map(move |index| (it.topic_id, index)))
+                .collect();
         }
-        let mut interval = Duration::from_millis(response.heartbeat_interval_ms.max(1).unsigned_abs().into());
+        let mut interval =
+            Duration::from_millis(response.heartbeat_interval_ms.max(1).unsigned_abs().into());
         if membership.assigned.is_empty() {
             interval = interval.min(membership.unassigned_interval);
             membership.unassigned_interval = 2 * interval;
         }
-        (membership.epoch, membership.failures, membership.due) = (response.member_epoch.max(JOIN), 0, now.after(interval));
+        (membership.epoch, membership.failures, membership.due) =
+            (response.member_epoch.max(JOIN), 0, now.after(interval));
     }
 
     fn on_membership_error(&mut self, now: Instant, error: ErrorCode) {
-        let is_removed = [ErrorCode::UNKNOWN_MEMBER_ID, ErrorCode::FENCED_MEMBER_EPOCH, ErrorCode::GROUP_ID_NOT_FOUND].contains(&error);
+        let is_removed = [
+            ErrorCode::UNKNOWN_MEMBER_ID,
+            ErrorCode::FENCED_MEMBER_EPOCH,
+            ErrorCode::GROUP_ID_NOT_FOUND,
+        ]
+        .contains(&error);
         if is_removed && self.membership.epoch != JOIN {
             self.membership.epoch = JOIN;
         } else if !error.is_retriable() {
             self.events.push_back(Event::Failed(error));
         }
         self.membership.failures += 1;
-        (self.membership.coordinator, self.membership.due) = (None, self.backoff(now, self.membership.failures));
+        (self.membership.coordinator, self.membership.due) =
+            (None, self.backoff(now, self.membership.failures));
     }
 }

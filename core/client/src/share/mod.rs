@@ -1,7 +1,9 @@
-//! The share consumer (KIP-932): a member of a share group, which gets records under a lock and acknowledges each of them.
+//! The share consumer (KIP-932): a member of a share group, which gets records under a lock and
+//! acknowledges each of them.
 //!
-//! It fetches only while the application waits for records. A record that is not acknowledged is delivered again when its lock expires or its
-//! consumer closes. `membership` sends the heartbeats, `sessions` the fetches and acknowledgements, and `records` decodes the acquired records.
+//! It fetches only while the application waits for records. A record that is not acknowledged is
+//! delivered again when its lock expires or its consumer closes. `membership` sends the heartbeats,
+//! `sessions` the fetches and acknowledgements, and `records` decodes the acquired records.
 
 mod membership;
 mod records;
@@ -23,7 +25,8 @@ use sessions::Session;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// How a share consumer behaves. Names and defaults are Kafka's. Where a group starts and what it may see are configs of the group.
+/// How a share consumer behaves. Names and defaults are Kafka's. Where a group starts and what it
+/// may see are configs of the group.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// The connection settings.
@@ -43,7 +46,11 @@ pub struct Config {
 impl Config {
     /// Kafka's defaults.
     #[must_use]
-    pub fn new(common: Common, group: impl Into<String>, topics: impl IntoIterator<Item = impl Into<String>>) -> Self {
+    pub fn new(
+        common: Common,
+        group: impl Into<String>,
+        topics: impl IntoIterator<Item = impl Into<String>>,
+    ) -> Self {
         Self {
             common: Common { auto_create_topics: false, ..common },
             group: group.into(),
@@ -114,7 +121,8 @@ pub enum Command {
         /// What becomes of each delivery.
         acknowledgements: Vec<(Receipt, Acknowledgement)>,
     },
-    /// Sends the remaining acknowledgements, releases all other records, and leaves the group. [`Event::Closed`] follows.
+    /// Sends the remaining acknowledgements, releases all other records, and leaves the group.
+    /// [`Event::Closed`] follows.
     Close,
 }
 
@@ -127,17 +135,20 @@ pub enum Event {
     Acknowledged {
         /// Which.
         token: Token,
-        /// The acknowledgements that were not confirmed. Their records may be delivered again. The others are stored.
+        /// The acknowledgements that were not confirmed. Their records may be delivered again. The
+        /// others are stored.
         failed: Vec<(Receipt, ErrorCode)>,
     },
-    /// Acquired records cannot be decoded. They are released, so they reach the delivery limit unless another member can read them.
+    /// Acquired records cannot be decoded. They are released, so they reach the delivery limit
+    /// unless another member can read them.
     Corrupt {
         /// Their partition.
         part: TopicPartition,
         /// The first of them.
         at: Offset,
     },
-    /// The group or a topic cannot be used, for example because of ACLs. The consumer keeps retrying.
+    /// The group or a topic cannot be used, for example because of ACLs. The consumer keeps
+    /// retrying.
     Failed(ErrorCode),
     /// The consumer is closed.
     Closed,
@@ -159,7 +170,8 @@ pub struct ShareConsumer {
     cluster: Cluster<Purpose>,
     membership: Membership,
     sessions: SortedMap<BrokerId, Session>,
-    /// For each `Acknowledge` in progress, how many of its acknowledgements have no outcome yet, and those that have failed.
+    /// For each `Acknowledge` in progress, how many of its acknowledgements have no outcome yet,
+    /// and those that have failed.
     outcomes: SortedMap<Token, (usize, Vec<(Receipt, ErrorCode)>)>,
     /// Acquired, and not yet returned.
     buffered: VecDeque<Delivery>,
@@ -178,7 +190,8 @@ impl ShareConsumer {
     pub fn new(config: Config, seed: u64) -> Self {
         let mut cluster = Cluster::new(config.common.clone(), stream(seed, "share consumer"));
         config.topics.iter().for_each(|topic| cluster.want(&Topic::from(topic.as_str())));
-        let (membership, (sessions, outcomes, buffered, events)) = (Membership::new(cluster.rng()), Default::default());
+        let (membership, (sessions, outcomes, buffered, events)) =
+            (Membership::new(cluster.rng()), Default::default());
         Self {
             config,
             cluster,
@@ -199,9 +212,17 @@ impl ShareConsumer {
         match input {
             _ if self.is_closed => return,
             Input::App(Command::Poll { max_records }) => self.demand = Some(max_records.max(1)),
-            Input::App(Command::Acknowledge { token, acknowledgements }) => self.acknowledge(token, acknowledgements),
-            Input::App(Command::Close) => drop(self.closing_until.get_or_insert(now.after(self.config.common.request_timeout))),
-            Input::Tick | Input::Connected { .. } | Input::Closed { .. } | Input::Answer { .. } | Input::Written { .. } => {
+            Input::App(Command::Acknowledge { token, acknowledgements }) => {
+                self.acknowledge(token, acknowledgements)
+            }
+            Input::App(Command::Close) => drop(
+                self.closing_until.get_or_insert(now.after(self.config.common.request_timeout)),
+            ),
+            Input::Tick
+            | Input::Connected { .. }
+            | Input::Closed { .. }
+            | Input::Answer { .. }
+            | Input::Written { .. } => {
                 let outcomes = self.cluster.absorb(now, input);
                 self.on_outcomes(now, outcomes);
             }
@@ -211,7 +232,10 @@ impl ShareConsumer {
 
     /// The next thing to do; `None` until the next input.
     pub fn poll_effect(&mut self) -> Option<Effect<Event>> {
-        self.events.pop_front().map(Effect::Event).or_else(|| self.cluster.poll().map(LinkEffect::into_effect))
+        self.events
+            .pop_front()
+            .map(Effect::Event)
+            .or_else(|| self.cluster.poll().map(LinkEffect::into_effect))
     }
 
     /// When to send [`Input::Tick`].
@@ -246,8 +270,14 @@ impl ShareConsumer {
             (self.is_closed, self.wake) = (true, None);
             return;
         }
-        let own = self.sessions.values().map(Session::retry_at).chain([self.membership.due()]).chain(self.closing_until);
-        self.wake = own.filter(|at| *at > now).chain(self.cluster.deadline(now).map(|(at, _)| at)).min();
+        let own = self
+            .sessions
+            .values()
+            .map(Session::retry_at)
+            .chain([self.membership.due()])
+            .chain(self.closing_until);
+        self.wake =
+            own.filter(|at| *at > now).chain(self.cluster.deadline(now).map(|(at, _)| at)).min();
     }
 
     fn return_records(&mut self, now: Instant) {
@@ -255,7 +285,9 @@ impl ShareConsumer {
         self.buffered.retain(|delivery| now < delivery.locked_until);
         if !self.buffered.is_empty() {
             self.demand = None;
-            self.events.push_back(Event::Records(self.buffered.drain(..max.min(self.buffered.len())).collect()));
+            self.events.push_back(Event::Records(
+                self.buffered.drain(..max.min(self.buffered.len())).collect(),
+            ));
         }
     }
 

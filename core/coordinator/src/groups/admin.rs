@@ -13,12 +13,17 @@ use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::PartitionIndex;
 use klamm_protocol::mutant;
 use klamm_protocol::time::Now;
-use klamm_protocol::wire::api::delete_groups::{DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse};
-use klamm_protocol::wire::api::describe_groups::{DescribeGroupsRequest, DescribeGroupsResponse, DescribedGroup, DescribedGroupMember};
+use klamm_protocol::wire::api::delete_groups::{
+    DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse,
+};
+use klamm_protocol::wire::api::describe_groups::{
+    DescribeGroupsRequest, DescribeGroupsResponse, DescribedGroup, DescribedGroupMember,
+};
 use klamm_protocol::wire::api::list_groups::{ListGroupsRequest, ListGroupsResponse, ListedGroup};
 use std::collections::BTreeSet;
 
-/// READ, DELETE, DESCRIBE, DESCRIBE_CONFIGS and ALTER_CONFIGS: all that can be done to a group. Without an authorizer everybody may.
+/// READ, DELETE, DESCRIBE, DESCRIBE_CONFIGS and ALTER_CONFIGS: all that can be done to a group.
+/// Without an authorizer everybody may.
 pub(super) const ALL_OPERATIONS: i32 = 1 << 3 | 1 << 6 | 1 << 8 | 1 << 10 | 1 << 11;
 
 impl Coordinator {
@@ -28,11 +33,16 @@ impl Coordinator {
         let mut groups = Vec::new();
         let mut allowance = self.allowance(body.groups.iter());
         for group_id in not_too_often(body.groups) {
-            let found = self.ready(&group_id).and_then(|at| self.allow_description(at, &group_id, &mut allowance));
+            let found = self
+                .ready(&group_id)
+                .and_then(|at| self.allow_description(at, &group_id, &mut allowance));
             needs.extend(found.ok().map(|at| (at, self.shard(at).touched(&group_id))));
             let mut described = match found.map(|at| self.kept(at, &group_id)) {
                 Ok(Some(Kept { group: AnyGroup::Classic(group), .. })) => describe_group(group),
-                Ok(Some(_)) => describe_absent(format!("Group {group_id} is not a classic group."), caller.version),
+                Ok(Some(_)) => describe_absent(
+                    format!("Group {group_id} is not a classic group."),
+                    caller.version,
+                ),
                 Ok(None) => describe_absent(format!("Group {group_id} not found."), caller.version),
                 Err(error_code) => DescribedGroup { error_code, ..DescribedGroup::default() },
             };
@@ -57,17 +67,28 @@ impl Coordinator {
 
     /// `ListGroups`. It is a look at a moment, and promises nothing: so it does not wait.
     pub fn list(&mut self, caller: &Caller, body: &ListGroupsRequest) {
-        let states: BTreeSet<String> =
-            body.states_filter.iter().map(|state| state.trim().to_lowercase().replace("not_ready", "notready")).collect();
-        let types: BTreeSet<String> = body.types_filter.iter().map(|kind| kind.trim().to_lowercase()).collect();
+        let states: BTreeSet<String> = body
+            .states_filter
+            .iter()
+            .map(|state| state.trim().to_lowercase().replace("not_ready", "notready"))
+            .collect();
+        let types: BTreeSet<String> =
+            body.types_filter.iter().map(|kind| kind.trim().to_lowercase()).collect();
         let mut answer = ListGroupsResponse::default();
         for slot in self.slots.values() {
             let Slot::Active(shard) = slot else {
-                answer = ListGroupsResponse { error_code: ErrorCode::COORDINATOR_LOAD_IN_PROGRESS, ..ListGroupsResponse::default() };
+                answer = ListGroupsResponse {
+                    error_code: ErrorCode::COORDINATOR_LOAD_IN_PROGRESS,
+                    ..ListGroupsResponse::default()
+                };
                 break;
             };
-            let is_among = |words: &BTreeSet<String>, word: &str| words.is_empty() || words.contains(&word.to_lowercase());
-            let wanted = |group: &AnyGroup| is_among(&types, group.type_name()) && is_among(&states, group.state_name());
+            let is_among = |words: &BTreeSet<String>, word: &str| {
+                words.is_empty() || words.contains(&word.to_lowercase())
+            };
+            let wanted = |group: &AnyGroup| {
+                is_among(&types, group.type_name()) && is_among(&states, group.state_name())
+            };
             let listed = shard.groups.iter().filter(|(_, kept)| wanted(&kept.group));
             answer.groups.extend(listed.map(|(id, kept)| list_group(id, &kept.group)));
         }
@@ -81,15 +102,26 @@ impl Coordinator {
         }
     }
 
-    /// The rest of `DeleteGroups`, after the share coordinators have deleted the state of its share groups.
-    pub(super) fn delete_stateless_groups(&mut self, now: Now, caller: &Caller, body: DeleteGroupsRequest) {
+    /// The rest of `DeleteGroups`, after the share coordinators have deleted the state of its share
+    /// groups.
+    pub(super) fn delete_stateless_groups(
+        &mut self,
+        now: Now,
+        caller: &Caller,
+        body: DeleteGroupsRequest,
+    ) {
         let mut needs: Vec<(PartitionIndex, Mark)> = Vec::new();
         let mut results = Vec::new();
         let mut seen = SortedSet::new();
         for group_id in body.groups_names.into_iter().filter(|group| seen.insert(group.clone())) {
             let outcome = self.delete_group(now, &group_id);
-            needs.extend(self.ready(&group_id).ok().map(|at| (at, self.shard(at).touched(&group_id))));
-            results.push(DeletableGroupResult { group_id, error_code: outcome.err().unwrap_or(ErrorCode::NONE) });
+            needs.extend(
+                self.ready(&group_id).ok().map(|at| (at, self.shard(at).touched(&group_id))),
+            );
+            results.push(DeletableGroupResult {
+                group_id,
+                error_code: outcome.err().unwrap_or(ErrorCode::NONE),
+            });
         }
         let answer = DeleteGroupsResponse { results, ..DeleteGroupsResponse::default() };
         self.hold(now, caller.token, Body::DeleteGroups(answer), needs);
@@ -107,10 +139,19 @@ impl Coordinator {
         let mut events = Vec::new();
         for (topic, partitions) in kept.offsets.iter() {
             for partition in partitions.keys() {
-                events.push(Event::Offset { group: group.to_owned(), topic: topic.to_owned(), partition: *partition, value: None });
+                events.push(Event::Offset {
+                    group: group.to_owned(),
+                    topic: topic.to_owned(),
+                    partition: *partition,
+                    value: None,
+                });
             }
         }
-        let pending = self.shard(at).pending.of_group(group).filter(|(topic, partition)| kept.offsets.get(topic, *partition).is_none());
+        let pending = self
+            .shard(at)
+            .pending
+            .of_group(group)
+            .filter(|(topic, partition)| kept.offsets.get(topic, *partition).is_none());
         events.extend(pending.map(|(topic, partition)| Event::Offset {
             group: group.to_owned(),
             topic: topic.to_owned(),
@@ -124,7 +165,8 @@ impl Coordinator {
     }
 }
 
-/// Kafka describes a group as often as it is named. A description may be long, and a name is short: so often is enough.
+/// Kafka describes a group as often as it is named. A description may be long, and a name is short:
+/// so often is enough.
 pub(super) fn not_too_often(groups: Vec<String>) -> impl Iterator<Item = String> {
     const TIMES_MAX: u32 = 10;
     let mut times: SortedMap<String, u32> = SortedMap::new();
@@ -155,7 +197,8 @@ fn describe_group(group: &Group) -> DescribedGroup {
     }
 }
 
-/// Kafka calls a group dead that is not there; from version 6 on it says so by an error, too (KIP-1043).
+/// Kafka calls a group dead that is not there; from version 6 on it says so by an error, too
+/// (KIP-1043).
 fn describe_absent(words: String, version: i16) -> DescribedGroup {
     let dead = DescribedGroup { group_state: "Dead".to_owned(), ..DescribedGroup::default() };
     if version < 6 {

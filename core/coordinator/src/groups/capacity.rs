@@ -1,7 +1,9 @@
-//! Bounds the memory of groups. Every member and offset has an estimated size; a request that would grow the total beyond its limit is refused.
+//! Bounds the memory of groups. Every member and offset has an estimated size; a request that would
+//! grow the total beyond its limit is refused.
 //!
-//! Requests that do not grow the state always pass, so groups that exceed a limit (because it was lowered, or after a failover) keep working.
-//! Sizes include the group id once per record that would be written, which also bounds the tombstones that deleting a group writes.
+//! Requests that do not grow the state always pass, so groups that exceed a limit (because it was
+//! lowered, or after a failover) keep working. Sizes include the group id once per record that
+//! would be written, which also bounds the tombstones that deleting a group writes.
 
 use super::consumer::Refused;
 use super::pending::pending_bytes;
@@ -19,7 +21,8 @@ use klamm_protocol::time::Now;
 pub(super) const GROUP_BYTES: usize = 1024;
 /// Of a member, without its strings and metadata.
 pub(super) const MEMBER_BYTES: usize = 2048;
-/// Of an entry in a set or map: a subscribed topic, a protocol, a pending member id, an assigned partition.
+/// Of an entry in a set or map: a subscribed topic, a protocol, a pending member id, an assigned
+/// partition.
 pub(super) const ENTRY_BYTES: usize = 64;
 /// Of a committed offset, without its strings.
 pub(super) const OFFSET_BYTES: usize = 160;
@@ -58,11 +61,15 @@ impl std::fmt::Display for Full {
 
 impl From<Full> for Refused {
     fn from(full: Full) -> Self {
-        Self::new(ErrorCode::GROUP_MAX_SIZE_REACHED, format!("The group cannot be created or grow: {full}."))
+        Self::new(
+            ErrorCode::GROUP_MAX_SIZE_REACHED,
+            format!("The group cannot be created or grow: {full}."),
+        )
     }
 }
 
-/// How many more bytes of stored state one response may copy. It lasts for any request that names nothing twice.
+/// How many more bytes of stored state one response may copy. It lasts for any request that names
+/// nothing twice.
 pub(super) struct Allowance(usize);
 
 impl Allowance {
@@ -76,7 +83,12 @@ impl Allowance {
 
 impl Coordinator {
     /// Whether `group`, which need not exist yet, may grow.
-    pub(super) fn room_for(&self, at: PartitionIndex, group: &str, growth: Growth) -> Result<(), Full> {
+    pub(super) fn room_for(
+        &self,
+        at: PartitionIndex,
+        group: &str,
+        growth: Growth,
+    ) -> Result<(), Full> {
         let (Growth::Members(more) | Growth::Assignments(more) | Growth::Offsets(more)) = growth;
         if more == 0 {
             return Ok(());
@@ -91,27 +103,41 @@ impl Coordinator {
         if kept.is_none() {
             self.check_limit(Limit::Groups, groups + 1)?;
         }
-        // A flood of new groups leaves room for existing ones to grow, and members that were admitted still get their partitions.
+        // A flood of new groups leaves room for existing ones to grow, and members that were
+        // admitted still get their partitions.
         let limit = self.limits.get(Limit::GroupCoordinatorBytes);
         let usable = match growth {
             _ if kept.is_none() => share_of_new(limit),
             Growth::Members(_) | Growth::Offsets(_) => limit - limit / 8,
             Growth::Assignments(_) => limit,
         };
-        if bytes + more > usable { Err(Full { key: Limit::GroupCoordinatorBytes.key(), limit }) } else { Ok(()) }
+        if bytes + more > usable {
+            Err(Full { key: Limit::GroupCoordinatorBytes.key(), limit })
+        } else {
+            Ok(())
+        }
     }
 
     /// Whether these offsets may be held until their transaction ends.
     pub(super) fn room_for_pending(&self, events: &[Event]) -> Result<(), Full> {
         let bytes = |event: &Event| match event {
-            Event::Offset { group, topic, value: Some(value), .. } => pending_bytes(group, topic) + value.metadata.len(),
+            Event::Offset { group, topic, value: Some(value), .. } => {
+                pending_bytes(group, topic) + value.metadata.len()
+            }
             Event::Offset { .. } | Event::Group { .. } | Event::Consumer { .. } => 0,
         };
-        self.check_limit(Limit::GroupCoordinatorBytes, self.usage().1 + events.iter().map(bytes).sum::<usize>())
+        self.check_limit(
+            Limit::GroupCoordinatorBytes,
+            self.usage().1 + events.iter().map(bytes).sum::<usize>(),
+        )
     }
 
     fn check_limit(&self, limit: Limit, needed: usize) -> Result<(), Full> {
-        if needed > self.limits.get(limit) { Err(Full { key: limit.key(), limit: self.limits.get(limit) }) } else { Ok(()) }
+        if needed > self.limits.get(limit) {
+            Err(Full { key: limit.key(), limit: self.limits.get(limit) })
+        } else {
+            Ok(())
+        }
     }
 
     pub fn set_limits(&mut self, limits: Limits) {
@@ -124,26 +150,47 @@ impl Coordinator {
 
     /// What each loaded shard uses of the limits.
     pub fn used(&self) -> impl Iterator<Item = (Limit, usize)> {
-        self.slots.values().filter_map(|slot| if let Slot::Active(shard) = slot { Some(used_by(shard)) } else { None }).flatten()
+        self.slots
+            .values()
+            .filter_map(
+                |slot| if let Slot::Active(shard) = slot { Some(used_by(shard)) } else { None },
+            )
+            .flatten()
     }
 
     /// As [`Self::room_for`], and logs a refusal.
-    pub(super) fn admit(&mut self, now: Now, at: PartitionIndex, group: &str, growth: Growth) -> Result<(), Full> {
+    pub(super) fn admit(
+        &mut self,
+        now: Now,
+        at: PartitionIndex,
+        group: &str,
+        growth: Growth,
+    ) -> Result<(), Full> {
         self.room_for(at, group, growth).inspect_err(|full| self.warn_of(now, group, *full))
     }
 
     pub(super) fn warn_of(&mut self, now: Now, group: &str, full: Full) {
         if self.warnings.allows(now.at) {
             let group = &group[..group.floor_char_boundary(256)];
-            let text = format!("rejecting new members or offsets of group {group:?}: {full}; delete unused groups or raise the limit");
+            let text = format!(
+                "rejecting new members or offsets of group {group:?}: {full}; delete unused \
+                 groups or raise the limit"
+            );
             self.decisions.push_back(Decision::Warn(text));
         }
     }
 
-    /// For one response: the stored state of each of these groups once, and some more for groups or partitions that are named repeatedly.
+    /// For one response: the stored state of each of these groups once, and some more for groups or
+    /// partitions that are named repeatedly.
     pub(super) fn allowance<'a>(&self, groups: impl Iterator<Item = &'a String>) -> Allowance {
-        let bytes = |id: &String| self.kept(self.ready(id).ok()?, id).map(|kept| kept.group.bytes(id) + kept.offsets.bytes(id));
-        Allowance(groups.collect::<SortedSet<_>>().into_iter().filter_map(bytes).sum::<usize>() + (1 << 20))
+        let bytes = |id: &String| {
+            self.kept(self.ready(id).ok()?, id)
+                .map(|kept| kept.group.bytes(id) + kept.offsets.bytes(id))
+        };
+        Allowance(
+            groups.collect::<SortedSet<_>>().into_iter().filter_map(bytes).sum::<usize>()
+                + (1 << 20),
+        )
     }
 
     /// The number of groups and their estimated bytes.
@@ -157,6 +204,15 @@ impl Coordinator {
 
 /// What a shard uses of the limits. It reads the size of each group, but no members or offsets.
 pub(super) fn used_by(shard: &Shard) -> [(Limit, usize); 3] {
-    let largest = shard.groups.iter().map(|(id, kept)| kept.group.bytes(id).max(kept.offsets.bytes(id))).max().unwrap_or(0);
-    [(Limit::Groups, shard.groups.len()), (Limit::GroupCoordinatorBytes, shard.bytes()), (Limit::GroupBytes, largest)]
+    let largest = shard
+        .groups
+        .iter()
+        .map(|(id, kept)| kept.group.bytes(id).max(kept.offsets.bytes(id)))
+        .max()
+        .unwrap_or(0);
+    [
+        (Limit::Groups, shard.groups.len()),
+        (Limit::GroupCoordinatorBytes, shard.bytes()),
+        (Limit::GroupBytes, largest),
+    ]
 }

@@ -1,4 +1,5 @@
-//! Requests of the consumer group protocol (KIP-848): heartbeat and describe. Translates, finds the group, and says what must be safe; the group decides.
+//! Requests of the consumer group protocol (KIP-848): heartbeat and describe. Translates, finds the
+//! group, and says what must be safe; the group decides.
 
 use super::admin::{ALL_OPERATIONS, not_too_often};
 use super::capacity::Growth;
@@ -34,33 +35,55 @@ const CONSUMER_MEMBER: i8 = 1;
 
 impl Coordinator {
     /// `ConsumerGroupHeartbeat`
-    pub fn consumer_heartbeat(&mut self, now: Now, caller: Caller, body: ConsumerGroupHeartbeatRequest, topics: &dyn Topics) {
+    pub fn consumer_heartbeat(
+        &mut self,
+        now: Now,
+        caller: Caller,
+        body: ConsumerGroupHeartbeatRequest,
+        topics: &dyn Topics,
+    ) {
         let token = caller.token;
-        let outcome = self.validate_beat(caller.version, &body).and_then(|at| match body.member_epoch {
-            LEAVE | LEAVE_FOR_A_WHILE => self.leave_consumers(now, at, body, topics).map(|answer| (at, answer)),
-            _ => self.beat(now, at, caller, body, topics).map(|answer| (at, answer)),
-        });
+        let outcome =
+            self.validate_beat(caller.version, &body).and_then(|at| match body.member_epoch {
+                LEAVE | LEAVE_FOR_A_WHILE => {
+                    self.leave_consumers(now, at, body, topics).map(|answer| (at, answer))
+                }
+                _ => self.beat(now, at, caller, body, topics).map(|answer| (at, answer)),
+            });
         match outcome {
-            // It may show what another request has planned, and so waits for the newest append that touched the group.
+            // It may show what another request has planned, and so waits for the newest append that
+            // touched the group.
             Ok((at, (group, answer))) => {
                 let touched = self.shard(at).touched(&group);
                 self.hold(now, token, Body::Beat(answer), [(at, touched)]);
             }
             Err(Refused { error: error_code, words }) => {
-                let answer = ConsumerGroupHeartbeatResponse { error_code, error_message: Some(words), ..Default::default() };
+                let answer = ConsumerGroupHeartbeatResponse {
+                    error_code,
+                    error_message: Some(words),
+                    ..Default::default()
+                };
                 self.reply(token, answer.into());
             }
         }
     }
 
     /// Kafka's `throwIfConsumerGroupHeartbeatRequestIsInvalid`, and whether the group can answer.
-    fn validate_beat(&self, version: i16, body: &ConsumerGroupHeartbeatRequest) -> Result<PartitionIndex, Refused> {
+    fn validate_beat(
+        &self,
+        version: i16,
+        body: &ConsumerGroupHeartbeatRequest,
+    ) -> Result<PartitionIndex, Refused> {
         validate(version, body)?;
         if let Some(name) = body.server_assignor.as_deref()
             && !self.config.assignors.iter().any(|assignor| assignor.name() == name)
         {
-            let names: Vec<&str> = self.config.assignors.iter().map(|assignor| assignor.name()).collect();
-            let words = format!("ServerAssignor {name} is not supported. Supported assignors: {}.", names.join(", "));
+            let names: Vec<&str> =
+                self.config.assignors.iter().map(|assignor| assignor.name()).collect();
+            let words = format!(
+                "ServerAssignor {name} is not supported. Supported assignors: {}.",
+                names.join(", ")
+            );
             return Err(Refused::new(ErrorCode::UNSUPPORTED_ASSIGNOR, words));
         }
         self.ready(&body.group_id).map_err(|error| Refused::new(error, error.message()))
@@ -79,8 +102,12 @@ impl Coordinator {
         let turn = self.turn_of(now, &group_id, topics);
         let (mut events, mut upgraded) = (Vec::new(), None);
         let (changes, beaten) = match self.kept(at, &group_id) {
-            Some(Kept { group: AnyGroup::Consumer(group), .. }) => group.plan_heartbeat(&beat, turn)?,
-            Some(kept) if beat.epoch == JOIN && kept.group.is_empty() && kept.classic().is_some() => {
+            Some(Kept { group: AnyGroup::Consumer(group), .. }) => {
+                group.plan_heartbeat(&beat, turn)?
+            }
+            Some(kept)
+                if beat.epoch == JOIN && kept.group.is_empty() && kept.classic().is_some() =>
+            {
                 probe!("a group without members became a consumer group");
                 events.push(Event::Group { group: group_id.clone(), value: None });
                 let generation = kept.classic().map_or(0, ClassicGroup::generation);
@@ -90,7 +117,8 @@ impl Coordinator {
             Some(Kept { group: AnyGroup::Classic(classic), .. }) if beat.epoch == JOIN => {
                 let (consumers, converted) = self.plan_upgrade(&group_id, classic, topics)?;
                 events.extend(converted);
-                // Each member gets records of its own, and its subscription and assignment are parsed.
+                // Each member gets records of its own, and its subscription and assignment are
+                // parsed.
                 let more = consumers.bytes(&group_id).saturating_sub(classic.bytes());
                 self.room_for(at, &group_id, Growth::Members(more))?;
                 upgraded.insert(consumers).plan_heartbeat(&beat, turn)?
@@ -104,9 +132,12 @@ impl Coordinator {
         };
         self.admit(now, at, &group_id, growth)?;
         if let Some(Kept { group: AnyGroup::Consumer(_), .. }) = self.kept(at, &group_id) {
-            self.on_consumers((now, topics), at, &group_id, |group, _| group.confirm_subscription(&beat))?;
+            self.on_consumers((now, topics), at, &group_id, |group, _| {
+                group.confirm_subscription(&beat)
+            })?;
         }
-        let is_told = beat.epoch == JOIN || changes.iter().any(|change| matches!(change, Change::Current(..)));
+        let is_told = beat.epoch == JOIN
+            || changes.iter().any(|change| matches!(change, Change::Current(..)));
         events.extend(consumer_events(&group_id, changes));
         self.write(now, at, &events);
         self.on_consumers((now, topics), at, &group_id, |group, turn| {
@@ -126,22 +157,41 @@ impl Coordinator {
         body: ConsumerGroupHeartbeatRequest,
         topics: &dyn Topics,
     ) -> Result<(String, ConsumerGroupHeartbeatResponse), Refused> {
-        let ConsumerGroupHeartbeatRequest { group_id, member_id, member_epoch, instance_id, .. } = body;
+        let ConsumerGroupHeartbeatRequest {
+            group_id, member_id, member_epoch, instance_id, ..
+        } = body;
         let turn = self.turn_of(now, &group_id, topics);
-        let leave = Leave { member: MemberId::new(&member_id), instance: instance_id, for_a_while: member_epoch == LEAVE_FOR_A_WHILE };
+        let leave = Leave {
+            member: MemberId::new(&member_id),
+            instance: instance_id,
+            for_a_while: member_epoch == LEAVE_FOR_A_WHILE,
+        };
         let changes = match self.kept(at, &group_id) {
-            Some(Kept { group: AnyGroup::Consumer(group), .. }) => group.plan_leave(&leave, turn)?,
+            Some(Kept { group: AnyGroup::Consumer(group), .. }) => {
+                group.plan_leave(&leave, turn)?
+            }
             Some(_) => return Err(is_no_consumer_group(&group_id)),
             None => return Err(is_not_there(&group_id)),
         };
         self.write(now, at, &consumer_events(&group_id, changes));
         self.on_consumers((now, topics), at, &group_id, |_, _| ());
-        let answer = ConsumerGroupHeartbeatResponse { member_id: Some(member_id), member_epoch, ..Default::default() };
+        let answer = ConsumerGroupHeartbeatResponse {
+            member_id: Some(member_id),
+            member_epoch,
+            ..Default::default()
+        };
         Ok((group_id, answer))
     }
 
-    /// Takes out the members whose sessions are over, or who did not give up in time what they had to.
-    pub(super) fn remove_overdue(&mut self, now: Now, at: PartitionIndex, group: &str, topics: &dyn Topics) {
+    /// Takes out the members whose sessions are over, or who did not give up in time what they had
+    /// to.
+    pub(super) fn remove_overdue(
+        &mut self,
+        now: Now,
+        at: PartitionIndex,
+        group: &str,
+        topics: &dyn Topics,
+    ) {
         let changes = self.on_consumers((now, topics), at, group, |group, turn| {
             let over = group.overdue(now.at);
             group.plan_removal(&over, turn)
@@ -158,9 +208,13 @@ impl Coordinator {
         id: &str,
         call: impl FnOnce(&mut consumer::Group, consumer::Turn<'_>) -> T,
     ) -> T {
-        let Some(Slot::Active(shard)) = self.slots.get_mut(&at) else { unreachable!("asked only after `ready`") };
+        let Some(Slot::Active(shard)) = self.slots.get_mut(&at) else {
+            unreachable!("asked only after `ready`")
+        };
         let kept = shard.groups.get_mut(id).expect("the caller found it");
-        let AnyGroup::Consumer(group) = &mut kept.group else { unreachable!("the caller found a consumer group") };
+        let AnyGroup::Consumer(group) = &mut kept.group else {
+            unreachable!("the caller found a consumer group")
+        };
         let session = session(pace_of(&self.config, id, topics));
         let turn = consumer::Turn {
             now,
@@ -183,7 +237,11 @@ impl Coordinator {
 
     fn read_beat(&mut self, caller: Caller, body: ConsumerGroupHeartbeatRequest) -> Beat {
         // Kafka gives such a member a random id in its own text form.
-        let id = if body.member_id.is_empty() { Uuid(self.rng.random()).to_string() } else { body.member_id };
+        let id = if body.member_id.is_empty() {
+            Uuid(self.rng.random()).to_string()
+        } else {
+            body.member_id
+        };
         Beat {
             member: MemberId::new(&id),
             epoch: body.member_epoch,
@@ -199,41 +257,73 @@ impl Coordinator {
         }
     }
 
-    pub(super) fn turn_of<'a>(&'a self, now: Now, group: &str, topics: &'a dyn Topics) -> consumer::Turn<'a> {
+    pub(super) fn turn_of<'a>(
+        &'a self,
+        now: Now,
+        group: &str,
+        topics: &'a dyn Topics,
+    ) -> consumer::Turn<'a> {
         let session = session(pace_of(&self.config, group, topics));
-        consumer::Turn { now, config: &self.config, session, topics, topics_version: self.topics_version ^ topics.permissions_version() }
+        consumer::Turn {
+            now,
+            config: &self.config,
+            session,
+            topics,
+            topics_version: self.topics_version ^ topics.permissions_version(),
+        }
     }
 
     /// `ConsumerGroupDescribe`
-    pub fn describe_consumers(&mut self, now: Now, caller: &Caller, body: describe::ConsumerGroupDescribeRequest, topics: &dyn Topics) {
+    pub fn describe_consumers(
+        &mut self,
+        now: Now,
+        caller: &Caller,
+        body: describe::ConsumerGroupDescribeRequest,
+        topics: &dyn Topics,
+    ) {
         let mut needs: Vec<(PartitionIndex, Mark)> = Vec::new();
         let mut groups = Vec::new();
         let mut allowance = self.allowance(body.group_ids.iter());
         for group_id in not_too_often(body.group_ids) {
-            let found = if group_id.is_empty() { Err(ErrorCode::INVALID_GROUP_ID) } else { self.ready(&group_id) };
+            let found = if group_id.is_empty() {
+                Err(ErrorCode::INVALID_GROUP_ID)
+            } else {
+                self.ready(&group_id)
+            };
             let found = found.and_then(|at| self.allow_description(at, &group_id, &mut allowance));
             needs.extend(found.ok().map(|at| (at, self.shard(at).touched(&group_id))));
             let described = match found.map(|at| self.kept(at, &group_id)) {
-                Ok(Some(Kept { group: AnyGroup::Consumer(group), .. })) => Ok(self.describe_one(group, topics)),
+                Ok(Some(Kept { group: AnyGroup::Consumer(group), .. })) => {
+                    Ok(self.describe_one(group, topics))
+                }
                 Ok(Some(_)) => Err(is_no_consumer_group(&group_id)),
                 Ok(None) => Err(is_not_there(&group_id)),
                 Err(error) => Err(Refused::new(error, error.message())),
             };
             groups.push(match described {
-                Ok(group) if body.include_authorized_operations => {
-                    describe::DescribedGroup { group_id, authorized_operations: ALL_OPERATIONS, ..group }
-                }
+                Ok(group) if body.include_authorized_operations => describe::DescribedGroup {
+                    group_id,
+                    authorized_operations: ALL_OPERATIONS,
+                    ..group
+                },
                 Ok(group) => describe::DescribedGroup { group_id, ..group },
-                Err(Refused { error: error_code, words }) => {
-                    describe::DescribedGroup { group_id, error_code, error_message: Some(words), ..Default::default() }
-                }
+                Err(Refused { error: error_code, words }) => describe::DescribedGroup {
+                    group_id,
+                    error_code,
+                    error_message: Some(words),
+                    ..Default::default()
+                },
             });
         }
         let answer = describe::ConsumerGroupDescribeResponse { groups, ..Default::default() };
         self.hold(now, caller.token, Body::DescribeConsumers(answer), needs);
     }
 
-    fn describe_one(&self, group: &consumer::Group, topics: &dyn Topics) -> describe::DescribedGroup {
+    fn describe_one(
+        &self,
+        group: &consumer::Group,
+        topics: &dyn Topics,
+    ) -> describe::DescribedGroup {
         let member = |(id, member): (&MemberId, &Member)| {
             let subscription = &member.subscription;
             describe::Member {
@@ -246,8 +336,14 @@ impl Coordinator {
                 subscribed_topic_names: subscription.topics.iter().cloned().collect(),
                 subscribed_topic_regex: Some(subscription.regex.clone().unwrap_or_default()),
                 assignment: described(&member.current.held_parts(), topics),
-                target_assignment: group.target(&id.0).map_or_else(Default::default, |target| described(target, topics)),
-                member_type: if subscription.classic.is_some() { CLASSIC_MEMBER } else { CONSUMER_MEMBER },
+                target_assignment: group
+                    .target(&id.0)
+                    .map_or_else(Default::default, |target| described(target, topics)),
+                member_type: if subscription.classic.is_some() {
+                    CLASSIC_MEMBER
+                } else {
+                    CONSUMER_MEMBER
+                },
             }
         };
         describe::DescribedGroup {
@@ -277,7 +373,8 @@ fn told(beaten: Beaten, heartbeat_interval_ms: i32) -> ConsumerGroupHeartbeatRes
         topic_id,
         partitions: partitions.into_iter().collect(),
     };
-    let assignment = |parts: Parts| Assignment { topic_partitions: parts.into_iter().map(topic).collect() };
+    let assignment =
+        |parts: Parts| Assignment { topic_partitions: parts.into_iter().map(topic).collect() };
     ConsumerGroupHeartbeatResponse {
         member_id: Some(beaten.member.to_string()),
         member_epoch: beaten.epoch,
@@ -304,7 +401,8 @@ pub(super) fn tombstones(group: &str, kept: &Kept) -> Vec<Event> {
 
 fn validate(version: i16, body: &ConsumerGroupHeartbeatRequest) -> Result<(), Refused> {
     let invalid = |words: &str| Err(Refused::new(ErrorCode::INVALID_REQUEST, words));
-    let is_empty = |text: &Option<String>| text.as_deref().is_some_and(|text| text.trim().is_empty());
+    let is_empty =
+        |text: &Option<String>| text.as_deref().is_some_and(|text| text.trim().is_empty());
     let epoch = body.member_epoch;
     if body.group_id.trim().is_empty() {
         return invalid("GroupId can't be empty.");
@@ -315,7 +413,9 @@ fn validate(version: i16, body: &ConsumerGroupHeartbeatRequest) -> Result<(), Re
     if is_empty(&body.rack_id) {
         return invalid("RackId can't be empty.");
     }
-    if (version >= VERSION_OF_OWN_IDS || epoch > JOIN || epoch == LEAVE) && body.member_id.trim().is_empty() {
+    if (version >= VERSION_OF_OWN_IDS || epoch > JOIN || epoch == LEAVE)
+        && body.member_id.trim().is_empty()
+    {
         return invalid("MemberId can't be empty.");
     }
     if epoch < LEAVE_FOR_A_WHILE {
@@ -334,7 +434,10 @@ fn validate(version: i16, body: &ConsumerGroupHeartbeatRequest) -> Result<(), Re
         return invalid("TopicPartitions must be empty when (re-)joining.");
     }
     if body.subscribed_topic_names.is_none() && body.subscribed_topic_regex.is_none() {
-        return invalid("Either SubscribedTopicNames or SubscribedTopicRegex must be non-null when (re-)joining.");
+        return invalid(
+            "Either SubscribedTopicNames or SubscribedTopicRegex must be non-null when \
+             (re-)joining.",
+        );
     }
     Ok(())
 }
@@ -355,7 +458,8 @@ fn read_parts(topics: Vec<TopicPartitions>) -> Parts {
     parts
 }
 
-/// Partitions with the names of their topics. What is of a topic that is gone is left out, as Kafka does.
+/// Partitions with the names of their topics. What is of a topic that is gone is left out, as Kafka
+/// does.
 pub(super) fn described(parts: &Parts, topics: &dyn Topics) -> describe::Assignment {
     let topic = |(id, indexes): (&Uuid, &BTreeSet<PartitionIndex>)| {
         let (name, _) = topics.by_id(*id)?;

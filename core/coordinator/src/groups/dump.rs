@@ -1,4 +1,5 @@
-//! A shard's state for others to copy: its offsets for the bucket, and its records for a simulator to compare with its log.
+//! A shard's state for others to copy: its offsets for the bucket, and its records for a simulator
+//! to compare with its log.
 
 use super::consumers::consumer_events;
 use super::group::State;
@@ -11,7 +12,8 @@ use klamm_protocol::id::{PartitionIndex, ProducerId, Uuid};
 use klamm_protocol::wire::record::Payload;
 
 impl Coordinator {
-    /// The groups of a loaded shard, with their offsets and the topics of the share groups. Offsets of open transactions are not among them.
+    /// The groups of a loaded shard, with their offsets and the topics of the share groups. Offsets
+    /// of open transactions are not among them.
     pub fn offsets_in(&self, at: PartitionIndex) -> Option<Vec<(&str, &Offsets, SortedSet<Uuid>)>> {
         let Slot::Active(shard) = self.slots.get(&at)? else { return None };
         let shared = |kept: &Kept| kept.share().map(share::ShareGroup::topics).unwrap_or_default();
@@ -25,20 +27,29 @@ impl Coordinator {
         for (id, kept) in &shard.groups {
             match &kept.group {
                 AnyGroup::Classic(group) => {
-                    let value = matches!(group.state(), State::Empty | State::Stable(_)).then(|| group.snapshot());
+                    let value = matches!(group.state(), State::Empty | State::Stable(_))
+                        .then(|| group.snapshot());
                     events.push(Event::Group { group: id.clone(), value });
                 }
                 AnyGroup::Consumer(group) => events.extend(consumer_events(id, group.dump())),
-                AnyGroup::Share(group) => others.extend(group.dump().map(|it| share::records::encode(id, it))),
+                AnyGroup::Share(group) => {
+                    others.extend(group.dump().map(|it| share::records::encode(id, it)))
+                }
                 AnyGroup::Streams(group) => others.extend(streams::records::dump(id, group)),
             }
             for (topic, partitions) in kept.offsets.iter() {
                 for (&partition, value) in partitions {
-                    events.push(Event::Offset { group: id.clone(), topic: topic.to_owned(), partition, value: Some(value.clone()) });
+                    events.push(Event::Offset {
+                        group: id.clone(),
+                        topic: topic.to_owned(),
+                        partition,
+                        value: Some(value.clone()),
+                    });
                 }
             }
         }
-        let events = events.into_iter().map(|event| (ProducerId::NONE, event)).chain(shard.pending.dump());
+        let events =
+            events.into_iter().map(|event| (ProducerId::NONE, event)).chain(shard.pending.dump());
         Some(
             events
                 .map(|(producer, event)| (producer, records::encode(&event)))

@@ -3,7 +3,8 @@
 use klamm_protocol::id::Offset;
 use std::collections::VecDeque;
 
-/// The number of an append within one life of a shard, from 1. Safe when the high watermark has passed that append.
+/// The number of an append within one life of a shard, from 1. Safe when the high watermark has
+/// passed that append.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Mark(pub u64);
 
@@ -54,6 +55,10 @@ impl Flights {
     }
 
     fn land(&mut self) {
-        while self.flights.pop_front_if(|(_, end)| end.is_some_and(|end| end <= self.high)).is_some() {}
+        while self
+            .flights
+            .pop_front_if(|(_, end)| end.is_some_and(|end| end <= self.high))
+            .is_some()
+        {}
     }
 }

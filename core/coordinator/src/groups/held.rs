@@ -1,4 +1,5 @@
-//! Answers that wait until what they show is safe, and what becomes of them if that does not happen. Never computes an answer.
+//! Answers that wait until what they show is safe, and what becomes of them if that does not
+//! happen. Never computes an answer.
 
 use super::group::{Answer, Joined, Refused};
 use super::{Coordinator, Due, Mark};
@@ -10,7 +11,9 @@ use klamm_protocol::probe;
 use klamm_protocol::request::Token;
 use klamm_protocol::time::{Instant, Now};
 use klamm_protocol::wire::api::alter_share_group_offsets::AlterShareGroupOffsetsResponse;
-use klamm_protocol::wire::api::consumer_group_describe::{ConsumerGroupDescribeResponse, DescribedGroup as DescribedConsumers};
+use klamm_protocol::wire::api::consumer_group_describe::{
+    ConsumerGroupDescribeResponse, DescribedGroup as DescribedConsumers,
+};
 use klamm_protocol::wire::api::consumer_group_heartbeat::ConsumerGroupHeartbeatResponse;
 use klamm_protocol::wire::api::delete_groups::DeleteGroupsResponse;
 use klamm_protocol::wire::api::delete_share_group_offsets::DeleteShareGroupOffsetsResponse;
@@ -20,9 +23,13 @@ use klamm_protocol::wire::api::leave_group::LeaveGroupResponse;
 use klamm_protocol::wire::api::offset_commit::OffsetCommitResponse;
 use klamm_protocol::wire::api::offset_delete::OffsetDeleteResponse;
 use klamm_protocol::wire::api::offset_fetch::OffsetFetchResponse;
-use klamm_protocol::wire::api::share_group_describe::{DescribedGroup as DescribedShareGroup, ShareGroupDescribeResponse};
+use klamm_protocol::wire::api::share_group_describe::{
+    DescribedGroup as DescribedShareGroup, ShareGroupDescribeResponse,
+};
 use klamm_protocol::wire::api::share_group_heartbeat::ShareGroupHeartbeatResponse;
-use klamm_protocol::wire::api::streams_group_describe::{DescribedGroup as DescribedStreamsGroup, StreamsGroupDescribeResponse};
+use klamm_protocol::wire::api::streams_group_describe::{
+    DescribedGroup as DescribedStreamsGroup, StreamsGroupDescribeResponse,
+};
 use klamm_protocol::wire::api::streams_group_heartbeat::StreamsGroupHeartbeatResponse;
 use klamm_protocol::wire::api::sync_group::SyncGroupResponse;
 use klamm_protocol::wire::api::txn_offset_commit::TxnOffsetCommitResponse;
@@ -62,7 +69,13 @@ pub(super) struct Held {
 
 impl Coordinator {
     /// Answers when all of `needs` are safe.
-    pub(super) fn hold(&mut self, now: Now, token: Token, body: Body, needs: impl IntoIterator<Item = (PartitionIndex, Mark)>) {
+    pub(super) fn hold(
+        &mut self,
+        now: Now,
+        token: Token,
+        body: Body,
+        needs: impl IntoIterator<Item = (PartitionIndex, Mark)>,
+    ) {
         let mut unmet: SortedMap<PartitionIndex, Mark> = SortedMap::new();
         for (at, mark) in needs {
             if !self.shard(at).flights.is_safe(mark) {
@@ -97,8 +110,13 @@ impl Coordinator {
     pub(super) fn timed_out(&mut self, id: u64) {
         probe!("an answer's records did not become safe in time");
         // Old consumers know no other retriable error of OffsetFetch (KAFKA-17267).
-        let is_fetch = matches!(self.held.get(&id).expect("a timer of what is held").body, Body::Fetch(..));
-        let error = if is_fetch { ErrorCode::NOT_COORDINATOR } else { ErrorCode::COORDINATOR_NOT_AVAILABLE };
+        let is_fetch =
+            matches!(self.held.get(&id).expect("a timer of what is held").body, Body::Fetch(..));
+        let error = if is_fetch {
+            ErrorCode::NOT_COORDINATOR
+        } else {
+            ErrorCode::COORDINATOR_NOT_AVAILABLE
+        };
         self.spoil(id, error);
     }
 
@@ -122,7 +140,13 @@ impl Coordinator {
     }
 
     /// Sends a group's answer on its way: bad news at once, for it promises nothing.
-    pub(super) fn answer_member(&mut self, now: Now, token: Token, answer: Answer, shows: (PartitionIndex, Mark)) {
+    pub(super) fn answer_member(
+        &mut self,
+        now: Now,
+        token: Token,
+        answer: Answer,
+        shows: (PartitionIndex, Mark),
+    ) {
         let good = matches!(answer, Answer::Join(Ok(_)) | Answer::Sync(Ok(_)));
         let body = Body::member(answer);
         if good { self.hold(now, token, body, [shows]) } else { self.reply(token, body.into()) }
@@ -140,16 +164,24 @@ impl Body {
                 assignment: synced.assignment,
                 ..SyncGroupResponse::default()
             }),
-            Answer::Sync(Err(error_code)) => Self::Sync(SyncGroupResponse { error_code, ..SyncGroupResponse::default() }),
+            Answer::Sync(Err(error_code)) => {
+                Self::Sync(SyncGroupResponse { error_code, ..SyncGroupResponse::default() })
+            }
         }
     }
 
     /// Turns good news into `error`. What was refused already stays refused.
     fn spoil(&mut self, error: ErrorCode) {
         match self {
-            Self::Join(body) => *body = refusal(Refused { error, member: std::mem::take(&mut body.member_id) }),
-            Self::Sync(body) => *body = SyncGroupResponse { error_code: error, ..SyncGroupResponse::default() },
-            Self::Leave(body) => *body = LeaveGroupResponse { error_code: error, ..LeaveGroupResponse::default() },
+            Self::Join(body) => {
+                *body = refusal(Refused { error, member: std::mem::take(&mut body.member_id) })
+            }
+            Self::Sync(body) => {
+                *body = SyncGroupResponse { error_code: error, ..SyncGroupResponse::default() }
+            }
+            Self::Leave(body) => {
+                *body = LeaveGroupResponse { error_code: error, ..LeaveGroupResponse::default() }
+            }
             Self::Commit(body) => {
                 let partitions = body.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
                 partitions.for_each(|partition| instead(&mut partition.error_code, error));
@@ -159,36 +191,66 @@ impl Body {
                 partitions.for_each(|partition| instead(&mut partition.error_code, error));
             }
             Self::Fetch(body, version) => spoil_fetch(body, *version, error),
-            Self::DeleteOffsets(body) => *body = OffsetDeleteResponse { error_code: error, ..OffsetDeleteResponse::default() },
+            Self::DeleteOffsets(body) => {
+                *body =
+                    OffsetDeleteResponse { error_code: error, ..OffsetDeleteResponse::default() }
+            }
             Self::Describe(body) => {
                 for group in &mut body.groups {
                     let group_id = std::mem::take(&mut group.group_id);
-                    *group = DescribedGroup { group_id, error_code: error, ..DescribedGroup::default() };
+                    *group =
+                        DescribedGroup { group_id, error_code: error, ..DescribedGroup::default() };
                 }
             }
-            Self::Beat(body) => *body = ConsumerGroupHeartbeatResponse { error_code: error, ..ConsumerGroupHeartbeatResponse::default() },
+            Self::Beat(body) => {
+                *body = ConsumerGroupHeartbeatResponse {
+                    error_code: error,
+                    ..ConsumerGroupHeartbeatResponse::default()
+                }
+            }
             Self::DescribeConsumers(body) => {
                 for group in &mut body.groups {
                     let group_id = std::mem::take(&mut group.group_id);
-                    *group = DescribedConsumers { group_id, error_code: error, ..DescribedConsumers::default() };
+                    *group = DescribedConsumers {
+                        group_id,
+                        error_code: error,
+                        ..DescribedConsumers::default()
+                    };
                 }
             }
-            Self::ShareHeartbeat(body) => *body = ShareGroupHeartbeatResponse { error_code: error, ..Default::default() },
+            Self::ShareHeartbeat(body) => {
+                *body = ShareGroupHeartbeatResponse { error_code: error, ..Default::default() }
+            }
             Self::DescribeShareGroups(body) => {
                 for group in &mut body.groups {
-                    *group = DescribedShareGroup { group_id: std::mem::take(&mut group.group_id), error_code: error, ..Default::default() };
+                    *group = DescribedShareGroup {
+                        group_id: std::mem::take(&mut group.group_id),
+                        error_code: error,
+                        ..Default::default()
+                    };
                 }
             }
-            Self::AlterShareOffsets(body) => *body = AlterShareGroupOffsetsResponse { error_code: error, ..Default::default() },
-            Self::DeleteShareOffsets(body) => *body = DeleteShareGroupOffsetsResponse { error_code: error, ..Default::default() },
-            Self::StreamsHeartbeat(body) => *body = StreamsGroupHeartbeatResponse { error_code: error, ..Default::default() },
+            Self::AlterShareOffsets(body) => {
+                *body = AlterShareGroupOffsetsResponse { error_code: error, ..Default::default() }
+            }
+            Self::DeleteShareOffsets(body) => {
+                *body = DeleteShareGroupOffsetsResponse { error_code: error, ..Default::default() }
+            }
+            Self::StreamsHeartbeat(body) => {
+                *body = StreamsGroupHeartbeatResponse { error_code: error, ..Default::default() }
+            }
             Self::DescribeStreamsGroups(body) => {
                 for group in &mut body.groups {
-                    *group =
-                        DescribedStreamsGroup { group_id: std::mem::take(&mut group.group_id), error_code: error, ..Default::default() };
+                    *group = DescribedStreamsGroup {
+                        group_id: std::mem::take(&mut group.group_id),
+                        error_code: error,
+                        ..Default::default()
+                    };
                 }
             }
-            Self::DeleteGroups(body) => body.results.iter_mut().for_each(|result| instead(&mut result.error_code, error)),
+            Self::DeleteGroups(body) => {
+                body.results.iter_mut().for_each(|result| instead(&mut result.error_code, error))
+            }
         }
     }
 }
@@ -199,7 +261,8 @@ fn instead(code: &mut ErrorCode, error: ErrorCode) {
     }
 }
 
-/// Errors of a whole group stand beside it from version 8 on, at the top from 2 on, and before that in every partition.
+/// Errors of a whole group stand beside it from version 8 on, at the top from 2 on, and before that
+/// in every partition.
 pub(super) fn spoil_fetch(body: &mut OffsetFetchResponse, version: i16, error: ErrorCode) {
     if version >= 2 {
         body.error_code = error;
@@ -236,7 +299,12 @@ fn accepted(joined: Joined) -> JoinGroupResponse {
 }
 
 pub(super) fn refusal(refused: Refused) -> JoinGroupResponse {
-    JoinGroupResponse { error_code: refused.error, member_id: refused.member, protocol_name: None, ..JoinGroupResponse::default() }
+    JoinGroupResponse {
+        error_code: refused.error,
+        member_id: refused.member,
+        protocol_name: None,
+        ..JoinGroupResponse::default()
+    }
 }
 
 impl From<Body> for Response {

@@ -1,4 +1,5 @@
-//! A group with its offsets, of whichever type: what does not depend on the protocol that its members speak.
+//! A group with its offsets, of whichever type: what does not depend on the protocol that its
+//! members speak.
 
 use super::capacity::GROUP_BYTES;
 use super::consumer;
@@ -20,8 +21,8 @@ pub(super) struct Kept {
     pub(super) touched: Mark,
     /// The group's deadline, as it stands in the coordinator's timers.
     pub(super) due: Option<Instant>,
-    /// When a look for expired offsets first found it without members, and nobody had used it since the look before: of a consumer group the log does not tell
-    /// since when it has none.
+    /// When a look for expired offsets first found it without members, and nobody had used it since
+    /// the look before: of a consumer group the log does not tell since when it has none.
     empty_since: Option<Timestamp>,
 }
 
@@ -36,7 +37,13 @@ pub(super) enum AnyGroup {
 
 impl Kept {
     pub(super) fn new(now: Timestamp) -> Self {
-        Self { group: AnyGroup::Classic(Group::new(now)), offsets: Offsets::default(), touched: Mark::LOADED, due: None, empty_since: None }
+        Self {
+            group: AnyGroup::Classic(Group::new(now)),
+            offsets: Offsets::default(),
+            touched: Mark::LOADED,
+            due: None,
+            empty_since: None,
+        }
     }
 
     /// Estimated memory of the group named `group`. The name is also in the coordinator's timers.
@@ -49,7 +56,8 @@ impl Kept {
         self.empty_since = self.group.is_empty().then(|| self.empty_since.unwrap_or(now));
     }
 
-    /// Somebody joined or committed, perhaps between two looks: its offsets are kept for as long as those of one that was in use until now.
+    /// Somebody joined or committed, perhaps between two looks: its offsets are kept for as long as
+    /// those of one that was in use until now.
     pub(super) fn was_used(&mut self) {
         self.empty_since = None;
     }
@@ -58,7 +66,9 @@ impl Kept {
     pub(super) fn offsets_age(&self) -> Option<Age> {
         match &self.group {
             AnyGroup::Classic(group) => group.offsets_age(),
-            AnyGroup::Consumer(_) | AnyGroup::Streams(_) if self.group.is_empty() => self.empty_since.map(Age::Since),
+            AnyGroup::Consumer(_) | AnyGroup::Streams(_) if self.group.is_empty() => {
+                self.empty_since.map(Age::Since)
+            }
             AnyGroup::Consumer(_) | AnyGroup::Streams(_) => Some(Age::OfCommit),
             AnyGroup::Share(_) => None,
         }

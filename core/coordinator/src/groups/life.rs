@@ -1,4 +1,5 @@
-//! The life of a shard: elected, loaded, told how far its records are safe, looked at when something is due, lost. Never answers a request itself.
+//! The life of a shard: elected, loaded, told how far its records are safe, looked at when
+//! something is due, lost. Never answers a request itself.
 
 use super::consumers::tombstones;
 use super::held::Body;
@@ -19,7 +20,8 @@ use klamm_protocol::wire::records::marker::Marker;
 use klamm_protocol::{mutant, probe};
 use std::time::Duration;
 
-/// Bytes that one batch's records may take when they are read back. What was written here is not compressed.
+/// Bytes that one batch's records may take when they are read back. What was written here is not
+/// compressed.
 const BATCH_BYTES_MAX: usize = 256 << 20;
 
 /// A look for expired offsets reads every group.
@@ -40,12 +42,14 @@ pub(super) struct Loading {
     broken: u64,
 }
 
-/// The groups that records of `__consumer_offsets` rebuild: for whoever compares a log with what is left of it.
+/// The groups that records of `__consumer_offsets` rebuild: for whoever compares a log with what is
+/// left of it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rebuilt(SortedMap<String, Kept>);
 
 impl Rebuilt {
-    /// By these batches, in order. A group of which nothing is known but its name counts for none: a compacted log has forgotten it.
+    /// By these batches, in order. A group of which nothing is known but its name counts for none:
+    /// a compacted log has forgotten it.
     #[must_use]
     pub fn of<'a>(batches: impl IntoIterator<Item = &'a Batch>) -> Self {
         let mut loading = Loading::new(0, Offset::ZERO);
@@ -64,8 +68,16 @@ impl Coordinator {
         super::capacity::used_by(&loading.shard)
     }
 
-    /// This broker leads a partition of `__consumer_offsets` now: its log lies in `start..end`, and is safe up to `high`.
-    pub fn elected(&mut self, now: Now, partition: PartitionIndex, start: Offset, end: Offset, high: Offset) {
+    /// This broker leads a partition of `__consumer_offsets` now: its log lies in `start..end`, and
+    /// is safe up to `high`.
+    pub fn elected(
+        &mut self,
+        now: Now,
+        partition: PartitionIndex,
+        start: Offset,
+        end: Offset,
+        high: Offset,
+    ) {
         self.lost(partition);
         self.next_run += 1;
         let mut loading = Loading::new(self.next_run, end);
@@ -77,7 +89,12 @@ impl Coordinator {
         if from >= loading.end {
             return self.activate(now, partition, loading);
         }
-        self.decisions.push_back(Decision::Load { partition, run: loading.run, from, until: loading.end });
+        self.decisions.push_back(Decision::Load {
+            partition,
+            run: loading.run,
+            from,
+            until: loading.end,
+        });
         self.slots.insert(partition, Slot::Loading(loading));
     }
 
@@ -103,7 +120,9 @@ impl Coordinator {
             loading.replay(batch);
         }
         let next = batches.last().map_or(loading.end, |batch| batch.header().next_offset());
-        let Some(Slot::Loading(loading)) = self.slots.remove(&partition) else { unreachable!("looked at above") };
+        let Some(Slot::Loading(loading)) = self.slots.remove(&partition) else {
+            unreachable!("looked at above")
+        };
         self.load(now, partition, loading, next);
     }
 
@@ -120,7 +139,9 @@ impl Coordinator {
     fn activate(&mut self, now: Now, partition: PartitionIndex, loading: Loading) {
         let Loading { end, mut shard, deleted, broken, .. } = loading;
         if broken > 0 {
-            self.decisions.push_back(Decision::Warn(format!("skipping {broken} unreadable records in __consumer_offsets-{partition}")));
+            self.decisions.push_back(Decision::Warn(format!(
+                "skipping {broken} unreadable records in __consumer_offsets-{partition}"
+            )));
         }
         shard.flights.loaded_up_to(end);
         shard.next_expiry = now.at.after(self.config.retention_check);
@@ -138,10 +159,16 @@ impl Coordinator {
     fn resume(&mut self, now: Now, partition: PartitionIndex, group: &str) {
         let Some(Slot::Active(shard)) = self.slots.get_mut(&partition) else { return };
         match shard.groups.get_mut(group).map(|kept| &mut kept.group) {
-            Some(AnyGroup::Consumer(consumers)) => consumers.on_loaded(now.at, &self.config, |_| true),
-            Some(AnyGroup::Share(share)) => share.members.resume_sessions(now.at, self.share.longest_session()),
+            Some(AnyGroup::Consumer(consumers)) => {
+                consumers.on_loaded(now.at, &self.config, |_| true)
+            }
+            Some(AnyGroup::Share(share)) => {
+                share.members.resume_sessions(now.at, self.share.longest_session())
+            }
             Some(AnyGroup::Streams(streams)) => streams.on_loaded(now.at, &self.config),
-            Some(AnyGroup::Classic(_)) | None => return self.on_group(now, partition, group, |group, turn| group.resume(turn)),
+            Some(AnyGroup::Classic(_)) | None => {
+                return self.on_group(now, partition, group, |group, turn| group.resume(turn));
+            }
         }
         self.schedule(partition, group);
     }
@@ -173,7 +200,8 @@ impl Coordinator {
         self.release_share_tasks(partition);
     }
 
-    /// The leadership has ended, or an append is lost: what was computed from it is void. Everybody who waits looks for the coordinator again.
+    /// The leadership has ended, or an append is lost: what was computed from it is void. Everybody
+    /// who waits looks for the coordinator again.
     pub fn lost(&mut self, partition: PartitionIndex) {
         // What is planned and not appended yet was planned against a state that is gone.
         self.decisions.retain(|decision| !matches!(decision, Decision::Append { partition: of, .. } if *of == partition));
@@ -202,20 +230,37 @@ impl Coordinator {
             let (at, due) = self.timers.pop_first().expect("looked at above");
             match due {
                 Due::Group(partition, group) => {
-                    // A group that was deleted, or took another protocol, leaves its timer behind, be it for longer than its shard is here.
-                    let Some(Slot::Active(shard)) = self.slots.get_mut(&partition) else { continue };
-                    let Some(kept) = shard.groups.get_mut(&group).filter(|kept| kept.due == Some(at)) else { continue };
+                    // A group that was deleted, or took another protocol, leaves its timer behind,
+                    // be it for longer than its shard is here.
+                    let Some(Slot::Active(shard)) = self.slots.get_mut(&partition) else {
+                        continue;
+                    };
+                    let Some(kept) =
+                        shard.groups.get_mut(&group).filter(|kept| kept.due == Some(at))
+                    else {
+                        continue;
+                    };
                     kept.due = None;
                     match kept.group {
-                        AnyGroup::Classic(_) => self.on_group(now, partition, &group, |group, turn| group.tick(turn)),
-                        AnyGroup::Consumer(_) => self.remove_overdue(now, partition, &group, topics),
-                        AnyGroup::Share(_) => self.expire_share_members(now, partition, &group, topics),
-                        AnyGroup::Streams(_) => self.expire_streams_members(now, partition, &group, topics),
+                        AnyGroup::Classic(_) => {
+                            self.on_group(now, partition, &group, |group, turn| group.tick(turn))
+                        }
+                        AnyGroup::Consumer(_) => {
+                            self.remove_overdue(now, partition, &group, topics)
+                        }
+                        AnyGroup::Share(_) => {
+                            self.expire_share_members(now, partition, &group, topics)
+                        }
+                        AnyGroup::Streams(_) => {
+                            self.expire_streams_members(now, partition, &group, topics)
+                        }
                     }
                 }
                 Due::Expiry(partition) => self.expire(now, partition),
                 Due::Held(held) => self.timed_out(held),
-                Due::ShareOperation(group) => self.fail_share_operation(group, ErrorCode::COORDINATOR_NOT_AVAILABLE),
+                Due::ShareOperation(group) => {
+                    self.fail_share_operation(group, ErrorCode::COORDINATOR_NOT_AVAILABLE)
+                }
             }
         }
     }
@@ -226,16 +271,29 @@ impl Coordinator {
 
     /// Offsets that nobody can want go, and groups that have neither members nor offsets.
     fn expire(&mut self, now: Now, partition: PartitionIndex) {
-        let (mut events, mut pause) = (Vec::new(), self.config.retention_check.max(RETENTION_CHECK_MIN));
+        let (mut events, mut pause) =
+            (Vec::new(), self.config.retention_check.max(RETENTION_CHECK_MIN));
         self.shard_mut(partition).groups.values_mut().for_each(|kept| kept.looked_at(now.wall));
         let earliest = Timestamp(now.wall.0.saturating_sub(self.uncertainty_ms));
-        let (Shard { groups, pending, .. }, mut streams_groups) = (self.shard(partition), Vec::new());
+        let (Shard { groups, pending, .. }, mut streams_groups) =
+            (self.shard(partition), Vec::new());
         for (group, kept) in groups {
-            let mut expired = kept.offsets.expired(&kept.group, kept.offsets_age(), self.config.retention, earliest);
+            let mut expired = kept.offsets.expired(
+                &kept.group,
+                kept.offsets_age(),
+                self.config.retention,
+                earliest,
+            );
             // The tombstone would also delete the pending offset.
             expired.retain(|(topic, partition)| !pending.contains(group, topic, *partition));
-            let all_gone = expired.len() == kept.offsets.len() && pending.of_group(group).next().is_none();
-            let tombstone = |(topic, partition)| Event::Offset { group: group.clone(), topic, partition, value: None };
+            let all_gone =
+                expired.len() == kept.offsets.len() && pending.of_group(group).next().is_none();
+            let tombstone = |(topic, partition)| Event::Offset {
+                group: group.clone(),
+                topic,
+                partition,
+                value: None,
+            };
             events.extend(expired.into_iter().map(tombstone));
             if all_gone && kept.group.is_idle() {
                 probe!("a group that nobody needs was deleted");
@@ -273,14 +331,29 @@ impl Coordinator {
         };
         let mut events = Vec::new();
         for (group, partition) in shard.pending.of_topic(topic, id) {
-            // A committed offset gets its tombstone below, unless it belongs to a newer topic and must stay.
-            if shard.groups.get(group).is_none_or(|kept| kept.offsets.get(topic, partition).is_none()) {
-                events.push(Event::Offset { group: group.to_owned(), topic: topic.to_owned(), partition, value: None });
+            // A committed offset gets its tombstone below, unless it belongs to a newer topic and
+            // must stay.
+            if shard
+                .groups
+                .get(group)
+                .is_none_or(|kept| kept.offsets.get(topic, partition).is_none())
+            {
+                events.push(Event::Offset {
+                    group: group.to_owned(),
+                    topic: topic.to_owned(),
+                    partition,
+                    value: None,
+                });
             }
         }
         for (group, kept) in &shard.groups {
             for partition in kept.offsets.partitions_of(topic, id) {
-                events.push(Event::Offset { group: group.clone(), topic: topic.to_owned(), partition, value: None });
+                events.push(Event::Offset {
+                    group: group.clone(),
+                    topic: topic.to_owned(),
+                    partition,
+                    value: None,
+                });
             }
         }
         for events in events.chunks(EVENTS_MAX) {
@@ -297,9 +370,9 @@ impl Loading {
     fn replay(&mut self, batch: &Batch) {
         let header = batch.header();
         if header.is_control() {
-            return Marker::of(batch)
-                .into_iter()
-                .for_each(|marker| self.shard.end_transaction(marker.producer, marker.is_commit, Mark::LOADED));
+            return Marker::of(batch).into_iter().for_each(|marker| {
+                self.shard.end_transaction(marker.producer, marker.is_commit, Mark::LOADED)
+            });
         }
         let Ok(records) = Records::of(batch, BATCH_BYTES_MAX) else { return self.broken += 1 };
         for record in records {
@@ -316,7 +389,9 @@ impl Loading {
             self.shard.replay_streams(&group, &[change], Mark::LOADED);
         }
         match records::decode(payload)? {
-            Some(event) if header.is_transactional() => self.shard.add_pending(header.producer_id, event, Mark::LOADED),
+            Some(event) if header.is_transactional() => {
+                self.shard.add_pending(header.producer_id, event, Mark::LOADED)
+            }
             Some(Event::Offset { value: None, .. }) if mutant!(OffsetTombstoneUnloaded) => {}
             Some(event) => self.shard.replay_loaded(&event),
             None => {}

@@ -1,4 +1,5 @@
-//! Requests of members: join, sync, heartbeat, leave. Translates, finds the group, and says what must be safe; the group decides.
+//! Requests of members: join, sync, heartbeat, leave. Translates, finds the group, and says what
+//! must be safe; the group decides.
 
 use super::capacity::Growth;
 use super::consumer::Speaker;
@@ -13,7 +14,9 @@ use klamm_protocol::id::PartitionIndex;
 use klamm_protocol::time::Now;
 use klamm_protocol::wire::api::heartbeat::{HeartbeatRequest, HeartbeatResponse};
 use klamm_protocol::wire::api::join_group::{JoinGroupRequest, JoinGroupRequestProtocol};
-use klamm_protocol::wire::api::leave_group::{LeaveGroupRequest, LeaveGroupResponse, MemberResponse};
+use klamm_protocol::wire::api::leave_group::{
+    LeaveGroupRequest, LeaveGroupResponse, MemberResponse,
+};
 use klamm_protocol::wire::api::sync_group::{SyncGroupRequest, SyncGroupResponse};
 use std::time::Duration;
 
@@ -26,7 +29,12 @@ impl Coordinator {
         let token = caller.token;
         let member = body.member_id.clone();
         match self.validate_join(&body) {
-            Ok(at) if self.kept(at, &body.group_id).and_then(Kept::consumer).is_some_and(|group| !group.members().is_empty()) => {
+            Ok(at)
+                if self
+                    .kept(at, &body.group_id)
+                    .and_then(Kept::consumer)
+                    .is_some_and(|group| !group.members().is_empty()) =>
+            {
                 self.join_consumers(now, at, caller, body, topics);
             }
             Ok(at) => self.join_at(now, at, caller, body),
@@ -38,7 +46,9 @@ impl Coordinator {
         if body.group_id.is_empty() {
             return Err(ErrorCode::INVALID_GROUP_ID);
         }
-        if !(self.config.session_min_ms..=self.config.session_max_ms).contains(&body.session_timeout_ms) {
+        if !(self.config.session_min_ms..=self.config.session_max_ms)
+            .contains(&body.session_timeout_ms)
+        {
             return Err(ErrorCode::INVALID_SESSION_TIMEOUT);
         }
         if body.protocols.len() > PROTOCOLS_MAX {
@@ -46,7 +56,9 @@ impl Coordinator {
         }
         let at = self.ready(&body.group_id)?;
         let kept = self.kept(at, &body.group_id);
-        if kept.is_some_and(|kept| kept.share().is_some() || kept.streams().is_some_and(|group| !group.is_empty())) {
+        if kept.is_some_and(|kept| {
+            kept.share().is_some() || kept.streams().is_some_and(|group| !group.is_empty())
+        }) {
             return Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
         }
         if kept.is_none_or(|kept| kept.classic().is_none() && kept.group.is_empty()) {
@@ -69,12 +81,20 @@ impl Coordinator {
             None => Group::new(now.wall).growth_by_join(&join) + 2 * group.len(),
         };
         if self.admit(now, at, &group, Growth::Members(more)).is_err() {
-            return self.reply(join.token, refusal(Refused { error: ErrorCode::GROUP_MAX_SIZE_REACHED, member: join.member }).into());
+            return self.reply(
+                join.token,
+                refusal(Refused { error: ErrorCode::GROUP_MAX_SIZE_REACHED, member: join.member })
+                    .into(),
+            );
         }
-        let former = self.kept(at, &group).and_then(Kept::consumer).map(|group| (group.epoch(), group.tombstones()));
+        let former = self
+            .kept(at, &group)
+            .and_then(Kept::consumer)
+            .map(|group| (group.epoch(), group.tombstones()));
         if self.kept(at, &group).and_then(Kept::classic).is_none() {
             self.delete_if_streams_group(now, at, &group);
-            // Its members have gone: now it is of whoever comes. Nobody of before is taken for one of them, since it goes on counting.
+            // Its members have gone: now it is of whoever comes. Nobody of before is taken for one
+            // of them, since it goes on counting.
             let (generation, tombstones) = former.unwrap_or_default();
             let snapshot = Snapshot { since: now.wall, generation, ..Snapshot::default() };
             let mut events = consumer_events(&group, tombstones);
@@ -95,81 +115,137 @@ impl Coordinator {
             self.find(&group, ErrorCode::UNKNOWN_MEMBER_ID)
         };
         match found {
-            Ok(at) if self.kept(at, &group).and_then(Kept::consumer).is_some() => self.sync_consumers(now, at, &caller, &body, topics),
+            Ok(at) if self.kept(at, &group).and_then(Kept::consumer).is_some() => {
+                self.sync_consumers(now, at, &caller, &body, topics)
+            }
             Ok(at) => {
                 let sync = to_sync(&caller, body);
-                let more = self.kept(at, &group).and_then(Kept::classic).map_or(0, |classic| classic.growth_by_sync(&sync));
+                let more = self
+                    .kept(at, &group)
+                    .and_then(Kept::classic)
+                    .map_or(0, |classic| classic.growth_by_sync(&sync));
                 if self.admit(now, at, &group, Growth::Assignments(more)).is_err() {
                     // Kafka's code for an assignment that is too large to be stored.
                     let error_code = ErrorCode::UNKNOWN_SERVER_ERROR;
-                    return self.reply(caller.token, SyncGroupResponse { error_code, ..SyncGroupResponse::default() }.into());
+                    return self.reply(
+                        caller.token,
+                        SyncGroupResponse { error_code, ..SyncGroupResponse::default() }.into(),
+                    );
                 }
                 self.on_group(now, at, &group, |group, turn| group.sync(sync, turn));
             }
-            Err(error_code) => self.reply(caller.token, SyncGroupResponse { error_code, ..SyncGroupResponse::default() }.into()),
+            Err(error_code) => self.reply(
+                caller.token,
+                SyncGroupResponse { error_code, ..SyncGroupResponse::default() }.into(),
+            ),
         }
     }
 
     /// `Heartbeat`
-    pub fn heartbeat(&mut self, now: Now, caller: &Caller, body: &HeartbeatRequest, topics: &dyn Topics) {
+    pub fn heartbeat(
+        &mut self,
+        now: Now,
+        caller: &Caller,
+        body: &HeartbeatRequest,
+        topics: &dyn Topics,
+    ) {
         let outcome = self.find(&body.group_id, ErrorCode::UNKNOWN_MEMBER_ID).and_then(|at| {
             let instance = body.group_instance_id.as_deref();
             if self.kept(at, &body.group_id).and_then(Kept::consumer).is_some() {
-                let speaker = Speaker { member: &body.member_id, instance, generation: body.generation_id };
+                let speaker =
+                    Speaker { member: &body.member_id, instance, generation: body.generation_id };
                 return self.beat_consumers(now, at, &body.group_id, speaker, topics);
             }
-            self.on_group(now, at, &body.group_id, |group, turn| group.heartbeat(&body.member_id, instance, body.generation_id, turn))
+            self.on_group(now, at, &body.group_id, |group, turn| {
+                group.heartbeat(&body.member_id, instance, body.generation_id, turn)
+            })
         });
         let error_code = match outcome {
             // Its session begins anew when the shard is loaded.
             Ok(()) | Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS) => ErrorCode::NONE,
             Err(error) => error,
         };
-        self.reply(caller.token, HeartbeatResponse { error_code, ..HeartbeatResponse::default() }.into());
+        self.reply(
+            caller.token,
+            HeartbeatResponse { error_code, ..HeartbeatResponse::default() }.into(),
+        );
     }
 
     /// `LeaveGroup`
-    pub fn leave(&mut self, now: Now, caller: &Caller, body: LeaveGroupRequest, topics: &dyn Topics) {
+    pub fn leave(
+        &mut self,
+        now: Now,
+        caller: &Caller,
+        body: LeaveGroupRequest,
+        topics: &dyn Topics,
+    ) {
         let leavers: Vec<_> = if caller.version < 3 {
             vec![(body.member_id, None)]
         } else {
-            body.members.into_iter().map(|member| (member.member_id, member.group_instance_id)).collect()
+            body.members
+                .into_iter()
+                .map(|member| (member.member_id, member.group_instance_id))
+                .collect()
         };
         let found = self.find(&body.group_id, ErrorCode::UNKNOWN_MEMBER_ID);
         let outcomes = match found {
             Ok(at) if self.kept(at, &body.group_id).and_then(Kept::consumer).is_some() => {
                 self.leave_group_of_consumers(now, at, &body.group_id, &leavers, topics)
             }
-            Ok(at) => self.on_group(now, at, &body.group_id, |group, turn| group.leave(&leavers, turn)),
-            Err(ErrorCode::UNKNOWN_MEMBER_ID) => vec![Err(ErrorCode::UNKNOWN_MEMBER_ID); leavers.len()],
-            Err(error_code) => return self.reply(caller.token, LeaveGroupResponse { error_code, ..LeaveGroupResponse::default() }.into()),
+            Ok(at) => {
+                self.on_group(now, at, &body.group_id, |group, turn| group.leave(&leavers, turn))
+            }
+            Err(ErrorCode::UNKNOWN_MEMBER_ID) => {
+                vec![Err(ErrorCode::UNKNOWN_MEMBER_ID); leavers.len()]
+            }
+            Err(error_code) => {
+                return self.reply(
+                    caller.token,
+                    LeaveGroupResponse { error_code, ..LeaveGroupResponse::default() }.into(),
+                );
+            }
         };
-        let member = |((member_id, group_instance_id), outcome): (_, Result<(), ErrorCode>)| MemberResponse {
-            member_id,
-            group_instance_id,
-            error_code: outcome.err().unwrap_or(ErrorCode::NONE),
+        let member = |((member_id, group_instance_id), outcome): (_, Result<(), ErrorCode>)| {
+            MemberResponse {
+                member_id,
+                group_instance_id,
+                error_code: outcome.err().unwrap_or(ErrorCode::NONE),
+            }
         };
         let members: Vec<_> = leavers.into_iter().zip(outcomes).map(member).collect();
         let error_code = if caller.version < 3 { members[0].error_code } else { ErrorCode::NONE };
-        let answer = Body::Leave(LeaveGroupResponse { error_code, members, ..LeaveGroupResponse::default() });
+        let answer = Body::Leave(LeaveGroupResponse {
+            error_code,
+            members,
+            ..LeaveGroupResponse::default()
+        });
         let shows = found.ok().map(|at| (at, self.shard(at).touched(&body.group_id)));
         self.hold(now, caller.token, answer, shows);
     }
 
     /// The partition of a classic group or consumer group; `missing` if there is none.
-    pub(super) fn find(&self, group: &str, missing: ErrorCode) -> Result<PartitionIndex, ErrorCode> {
+    pub(super) fn find(
+        &self,
+        group: &str,
+        missing: ErrorCode,
+    ) -> Result<PartitionIndex, ErrorCode> {
         if group.is_empty() {
             return Err(ErrorCode::INVALID_GROUP_ID);
         }
         let at = self.ready(group)?;
-        self.kept(at, group).filter(|kept| kept.classic().is_some() || kept.consumer().is_some()).map(|_| at).ok_or(missing)
+        self.kept(at, group)
+            .filter(|kept| kept.classic().is_some() || kept.consumer().is_some())
+            .map(|_| at)
+            .ok_or(missing)
     }
 }
 
 fn to_join(caller: Caller, body: JoinGroupRequest) -> Join {
     let ms = |ms: i32| Duration::from_millis(u64::try_from(ms).unwrap_or(0));
-    let rebalance_ms = if caller.version == 0 { body.session_timeout_ms } else { body.rebalance_timeout_ms };
-    let protocol = |JoinGroupRequestProtocol { name, metadata }| Protocol::detached(name, &metadata);
+    let rebalance_ms =
+        if caller.version == 0 { body.session_timeout_ms } else { body.rebalance_timeout_ms };
+    let protocol =
+        |JoinGroupRequestProtocol { name, metadata }| Protocol::detached(name, &metadata);
     Join {
         token: caller.token,
         version: caller.version,
@@ -191,6 +267,10 @@ fn to_sync(caller: &Caller, body: SyncGroupRequest) -> Sync {
         generation: body.generation_id,
         protocol_type: body.protocol_type,
         protocol: body.protocol_name,
-        assignments: body.assignments.into_iter().map(|one| (one.member_id, one.assignment)).collect(),
+        assignments: body
+            .assignments
+            .into_iter()
+            .map(|one| (one.member_id, one.assignment))
+            .collect(),
     }
 }

@@ -1,11 +1,15 @@
-//! Requests of the classic protocol in consumer groups, and groups that change their protocol while members live (KIP-848, online migration).
+//! Requests of the classic protocol in consumer groups, and groups that change their protocol while
+//! members live (KIP-848, online migration).
 //!
-//! The first member of the newer protocol makes a classic group of consumers a consumer group; when the last one is gone, the next heartbeat of
-//! another one makes it a classic group again. Translates, and says who may; what a member holds the group decides.
+//! The first member of the newer protocol makes a classic group of consumers a consumer group; when
+//! the last one is gone, the next heartbeat of another one makes it a classic group again.
+//! Translates, and says who may; what a member holds the group decides.
 
 use super::consumer::{self, Beat, Beaten, Change, Classic, Refused, Speaker, convert};
 use super::consumers::{consumer_events, is_no_consumer_group};
-use super::group::{self, Answer, CONSUMER, Joined, MemberId, Protocol, Refused as Unjoined, State, Synced};
+use super::group::{
+    self, Answer, CONSUMER, Joined, MemberId, Protocol, Refused as Unjoined, State, Synced,
+};
 use super::held::{Body, refusal};
 use super::kept::Kept;
 use super::records::Event;
@@ -20,11 +24,13 @@ use klamm_protocol::wire::api::sync_group::{SyncGroupRequest, SyncGroupResponse}
 use klamm_protocol::wire::records::consumer::ConsumerProtocolSubscription;
 use rand::RngExt as _;
 
-/// Metadata of a classic member of a consumer group. Kafka does not write a larger record with its default `message.max.bytes`.
+/// Metadata of a classic member of a consumer group. Kafka does not write a larger record with its
+/// default `message.max.bytes`.
 const SUBSCRIPTION_BYTES_MAX: usize = 1 << 20;
 
 impl Coordinator {
-    /// The consumer group that a classic one is to become for a member that joins by the newer protocol, and the records of that.
+    /// The consumer group that a classic one is to become for a member that joins by the newer
+    /// protocol, and the records of that.
     pub(super) fn plan_upgrade(
         &self,
         id: &str,
@@ -35,12 +41,19 @@ impl Coordinator {
         if !self.config.migration.upgrades || !group.is_of_consumers() || !fits {
             return Err(is_no_consumer_group(id));
         }
-        // Who holds what is known only of a complete generation. Every client tries again after this.
+        // Who holds what is known only of a complete generation. Every client tries again after
+        // this.
         if !matches!(group.state(), State::Stable(_)) {
-            probe!("a classic group rebalances, and must end that before it becomes a consumer group");
-            return Err(Refused::new(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS, format!("Group {id} is rebalancing.")));
+            probe!(
+                "a classic group rebalances, and must end that before it becomes a consumer group"
+            );
+            return Err(Refused::new(
+                ErrorCode::COORDINATOR_LOAD_IN_PROGRESS,
+                format!("Group {id} is rebalancing."),
+            ));
         }
-        let changes = convert::from_classic(group, topics).ok_or_else(|| is_no_consumer_group(id))?;
+        let changes =
+            convert::from_classic(group, topics).ok_or_else(|| is_no_consumer_group(id))?;
         probe!("a classic group became a consumer group");
         let mut consumers = consumer::Group::default();
         changes.iter().for_each(|change| consumers.replay(change));
@@ -49,14 +62,22 @@ impl Coordinator {
         Ok((consumers, events))
     }
 
-    /// Makes a consumer group classic, if none of its members speaks the newer protocol any more. Whether it did.
+    /// Makes a consumer group classic, if none of its members speaks the newer protocol any more.
+    /// Whether it did.
     fn downgrade(&mut self, now: Now, at: PartitionIndex, id: &str, topics: &dyn Topics) -> bool {
         let Some(consumers) = self.kept(at, id).and_then(Kept::consumer) else { return false };
-        if !self.config.migration.downgrades || !consumers.is_all_classic() || consumers.members().len() > self.config.max_size {
+        if !self.config.migration.downgrades
+            || !consumers.is_all_classic()
+            || consumers.members().len() > self.config.max_size
+        {
             return false;
         }
         let Some(snapshot) = consumers.to_classic(now.wall, topics) else { return false };
-        let epochs = consumers.members().iter().map(|(id, member)| (id.to_string(), member.current.epoch)).collect();
+        let epochs = consumers
+            .members()
+            .iter()
+            .map(|(id, member)| (id.to_string(), member.current.epoch))
+            .collect();
         probe!("a consumer group became a classic group");
         let mut events = consumer_events(id, consumers.end());
         events.push(Event::Group { group: id.to_owned(), value: Some(snapshot.clone()) });
@@ -67,7 +88,14 @@ impl Coordinator {
     }
 
     /// `JoinGroup` in a consumer group.
-    pub(super) fn join_consumers(&mut self, now: Now, at: PartitionIndex, caller: Caller, body: JoinGroupRequest, topics: &dyn Topics) {
+    pub(super) fn join_consumers(
+        &mut self,
+        now: Now,
+        at: PartitionIndex,
+        caller: Caller,
+        body: JoinGroupRequest,
+        topics: &dyn Topics,
+    ) {
         let (token, group) = (caller.token, body.group_id.clone());
         match self.plan_join(now, at, caller, body, topics) {
             Ok(joined) => {
@@ -88,18 +116,29 @@ impl Coordinator {
     ) -> Result<Joined, Unjoined> {
         let refuse = |error| Unjoined { error, member: String::new() };
         // Checked before the metadata is parsed, which multiplies its size.
-        if body.protocols.iter().map(|protocol| protocol.metadata.len()).sum::<usize>() > SUBSCRIPTION_BYTES_MAX {
+        if body.protocols.iter().map(|protocol| protocol.metadata.len()).sum::<usize>()
+            > SUBSCRIPTION_BYTES_MAX
+        {
             return Err(refuse(ErrorCode::GROUP_MAX_SIZE_REACHED));
         }
-        let said = body.protocols.first().and_then(|protocol| ConsumerProtocolSubscription::decode(protocol.metadata.clone()).ok());
-        let (Some(said), CONSUMER) = (said, &*body.protocol_type) else { return Err(refuse(ErrorCode::INCONSISTENT_GROUP_PROTOCOL)) };
+        let said = body.protocols.first().and_then(|protocol| {
+            ConsumerProtocolSubscription::decode(protocol.metadata.clone()).ok()
+        });
+        let (Some(said), CONSUMER) = (said, &*body.protocol_type) else {
+            return Err(refuse(ErrorCode::INCONSISTENT_GROUP_PROTOCOL));
+        };
         let is_nameless = body.member_id.is_empty();
         let id = if is_nameless { Uuid(self.rng.random()).to_string() } else { body.member_id };
-        let protocols: Vec<Protocol> = body.protocols.into_iter().map(|one| Protocol::detached(one.name, &one.metadata)).collect();
+        let protocols: Vec<Protocol> = body
+            .protocols
+            .into_iter()
+            .map(|one| Protocol::detached(one.name, &one.metadata))
+            .collect();
         let protocol = protocols.first().map(|protocol| protocol.name.clone());
         let member = MemberId::new(&id);
         let classic = Classic { session_ms: body.session_timeout_ms, protocols };
-        let consumers = self.kept(at, &body.group_id).and_then(Kept::consumer).expect("the caller found it");
+        let consumers =
+            self.kept(at, &body.group_id).and_then(Kept::consumer).expect("the caller found it");
         if !consumers.has_protocol_for(&member, &classic) {
             return Err(refuse(ErrorCode::INCONSISTENT_GROUP_PROTOCOL));
         }
@@ -112,7 +151,11 @@ impl Coordinator {
             epoch: if is_nameless { 0 } else { -1 },
             instance: body.group_instance_id,
             rack: said.rack_id,
-            rebalance_ms: Some(if caller.version == 0 { body.session_timeout_ms } else { body.rebalance_timeout_ms }),
+            rebalance_ms: Some(if caller.version == 0 {
+                body.session_timeout_ms
+            } else {
+                body.rebalance_timeout_ms
+            }),
             topics: Some(said.topics.into_iter().collect()),
             regex: Some(String::new()),
             assignor: None,
@@ -121,11 +164,15 @@ impl Coordinator {
             classic: Some(classic),
         };
         let turn = self.turn_of(now, &body.group_id, topics);
-        let (changes, Beaten { member, epoch, .. }) = consumers.plan_heartbeat(&beat, turn).map_err(|no| refuse(no.error))?;
+        let (changes, Beaten { member, epoch, .. }) =
+            consumers.plan_heartbeat(&beat, turn).map_err(|no| refuse(no.error))?;
         let growth = consumers.growth(&body.group_id, &changes);
-        self.admit(now, at, &body.group_id, growth).map_err(|_| refuse(ErrorCode::GROUP_MAX_SIZE_REACHED))?;
+        self.admit(now, at, &body.group_id, growth)
+            .map_err(|_| refuse(ErrorCode::GROUP_MAX_SIZE_REACHED))?;
         self.write(now, at, &consumer_events(&body.group_id, changes));
-        self.on_consumers((now, topics), at, &body.group_id, |group, turn| group.classic_joined(&member, turn.now.at));
+        self.on_consumers((now, topics), at, &body.group_id, |group, turn| {
+            group.classic_joined(&member, turn.now.at)
+        });
         let leader = MemberId::new("");
         Ok(Joined {
             member,
@@ -139,22 +186,44 @@ impl Coordinator {
     }
 
     /// `SyncGroup` in a consumer group.
-    pub(super) fn sync_consumers(&mut self, now: Now, at: PartitionIndex, caller: &Caller, body: &SyncGroupRequest, topics: &dyn Topics) {
-        let speaker = Speaker { member: &body.member_id, instance: body.group_instance_id.as_deref(), generation: body.generation_id };
+    pub(super) fn sync_consumers(
+        &mut self,
+        now: Now,
+        at: PartitionIndex,
+        caller: &Caller,
+        body: &SyncGroupRequest,
+        topics: &dyn Topics,
+    ) {
+        let speaker = Speaker {
+            member: &body.member_id,
+            instance: body.group_instance_id.as_deref(),
+            generation: body.generation_id,
+        };
         let spoken = (body.protocol_type.as_deref(), body.protocol_name.as_deref());
-        match self.on_consumers((now, topics), at, &body.group_id, |group, turn| group.classic_sync(speaker, spoken, turn.now.at)) {
+        match self.on_consumers((now, topics), at, &body.group_id, |group, turn| {
+            group.classic_sync(speaker, spoken, turn.now.at)
+        }) {
             Ok(parts) => {
-                let consumers = self.kept(at, &body.group_id).and_then(Kept::consumer).expect("asked above");
-                let id = consumers.classic_id(&body.member_id, body.group_instance_id.as_deref()).expect("it has just spoken");
-                let classic = consumers.members()[&id].subscription.classic.as_ref().expect("it is one");
+                let consumers =
+                    self.kept(at, &body.group_id).and_then(Kept::consumer).expect("asked above");
+                let id = consumers
+                    .classic_id(&body.member_id, body.group_instance_id.as_deref())
+                    .expect("it has just spoken");
+                let classic =
+                    consumers.members()[&id].subscription.classic.as_ref().expect("it is one");
                 let assignment = convert::assignment(&parts, classic, topics);
-                let synced = Synced { protocol_type: body.protocol_type.clone(), protocol: body.protocol_name.clone(), assignment };
+                let synced = Synced {
+                    protocol_type: body.protocol_type.clone(),
+                    protocol: body.protocol_name.clone(),
+                    assignment,
+                };
                 let touched = self.shard(at).touched(&body.group_id);
                 self.answer_member(now, caller.token, Answer::Sync(Ok(synced)), (at, touched));
             }
-            Err(error_code) => {
-                self.reply(caller.token, Body::Sync(SyncGroupResponse { error_code, ..SyncGroupResponse::default() }).into())
-            }
+            Err(error_code) => self.reply(
+                caller.token,
+                Body::Sync(SyncGroupResponse { error_code, ..SyncGroupResponse::default() }).into(),
+            ),
         }
     }
 
@@ -167,12 +236,19 @@ impl Coordinator {
         speaker: Speaker<'_>,
         topics: &dyn Topics,
     ) -> Result<(), ErrorCode> {
-        let outcome = self.on_consumers((now, topics), at, group, |group, turn| group.classic_beat(speaker, turn.now.at));
+        let outcome = self.on_consumers((now, topics), at, group, |group, turn| {
+            group.classic_beat(speaker, turn.now.at)
+        });
         let is_known = matches!(outcome, Ok(()) | Err(ErrorCode::REBALANCE_IN_PROGRESS));
-        if is_known && self.downgrade(now, at, group, topics) { Err(ErrorCode::REBALANCE_IN_PROGRESS) } else { outcome }
+        if is_known && self.downgrade(now, at, group, topics) {
+            Err(ErrorCode::REBALANCE_IN_PROGRESS)
+        } else {
+            outcome
+        }
     }
 
-    /// `LeaveGroup` in a consumer group: a classic member says it of itself, and an operator of any member.
+    /// `LeaveGroup` in a consumer group: a classic member says it of itself, and an operator of any
+    /// member.
     pub(super) fn leave_group_of_consumers(
         &mut self,
         now: Now,

@@ -1,10 +1,14 @@
-//! The group coordinator: groups and their offsets, as what the records of `__consumer_offsets` rebuild. One shard for each of its partitions.
+//! The group coordinator: groups and their offsets, as what the records of `__consumer_offsets`
+//! rebuild. One shard for each of its partitions.
 //!
-//! **Plan → append → replay → reply.** A request plans records against the current state; they are handed out to be appended, and replayed at once;
-//! the answer is held until the high watermark has passed the last append that touched what it shows. If an append is lost, or the leadership ends,
-//! the shard's state is dropped and loaded from the log before it answers again. A heartbeat promises nothing new, so it never waits.
+//! **Plan → append → replay → reply.** A request plans records against the current state; they are
+//! handed out to be appended, and replayed at once; the answer is held until the high watermark has
+//! passed the last append that touched what it shows. If an append is lost, or the leadership ends,
+//! the shard's state is dropped and loaded from the log before it answers again. A heartbeat
+//! promises nothing new, so it never waits.
 //!
-//! Pure: decisions come out of `poll`, and nothing happens but by a call. Never touches a log: it does not even know offsets but those it is told.
+//! Pure: decisions come out of `poll`, and nothing happens but by a call. Never touches a log: it
+//! does not even know offsets but those it is told.
 
 mod admin;
 mod capacity;
@@ -100,7 +104,8 @@ pub struct GroupConfig {
     pub consumer_session: Duration,
     /// `group.consumer.heartbeat.interval.ms`
     pub consumer_heartbeat_ms: i32,
-    /// `group.consumer.min.…` of session time-out and heartbeat interval, for groups that have their own.
+    /// `group.consumer.min.…` of session time-out and heartbeat interval, for groups that have
+    /// their own.
     pub consumer_least: Pace,
     /// `group.consumer.max.…`, the same.
     pub consumer_most: Pace,
@@ -136,7 +141,12 @@ impl GroupConfig {
             consumer_most: config.consumer_groups.most,
             migration: config.consumer_groups.migration,
             consumer_max_size: size(config.consumer_groups.max_size),
-            assignors: config.consumer_groups.assignors.iter().filter_map(|name| Assignor::named(name)).collect(),
+            assignors: config
+                .consumer_groups
+                .assignors
+                .iter()
+                .filter_map(|name| Assignor::named(name))
+                .collect(),
             session_min_ms: config.group_min_session_ms,
             session_max_ms: config.group_max_session_ms,
             metadata_max: size(config.offset_metadata_max_bytes),
@@ -236,9 +246,15 @@ impl Coordinator {
         }
     }
 
-    /// Replaces the default limits on groups, and the settings of share and streams groups, with those of a broker's properties.
+    /// Replaces the default limits on groups, and the settings of share and streams groups, with
+    /// those of a broker's properties.
     pub fn with_limits(self, fixed: &Properties) -> Self {
-        Self { limits: Limits::of(fixed), share: ShareConfig::new(fixed), streams: StreamsConfig::new(fixed), ..self }
+        Self {
+            limits: Limits::of(fixed),
+            share: ShareConfig::new(fixed),
+            streams: StreamsConfig::new(fixed),
+            ..self
+        }
     }
 
     /// The next thing to do; drain to `None` after each call.
@@ -252,7 +268,8 @@ impl Coordinator {
         self.timers.first().map(|(at, _)| *at)
     }
 
-    /// How many partitions `__consumer_offsets` has. While any of them is led here the number stays: groups would be looked for elsewhere.
+    /// How many partitions `__consumer_offsets` has. While any of them is led here the number
+    /// stays: groups would be looked for elsewhere.
     pub fn set_partitions(&mut self, partitions: i32) {
         if self.slots.is_empty() {
             self.config.partitions = partitions;
@@ -296,12 +313,23 @@ impl Coordinator {
         self.shard(at).groups.get(group)
     }
 
-    /// Calls a classic group that is there, writes it if it wants to, and sends its answers on their way.
-    fn on_group<T>(&mut self, now: Now, at: PartitionIndex, group: &str, call: impl FnOnce(&mut group::Group, &mut Turn<'_>) -> T) -> T {
+    /// Calls a classic group that is there, writes it if it wants to, and sends its answers on
+    /// their way.
+    fn on_group<T>(
+        &mut self,
+        now: Now,
+        at: PartitionIndex,
+        group: &str,
+        call: impl FnOnce(&mut group::Group, &mut Turn<'_>) -> T,
+    ) -> T {
         let mut out = Outcome::default();
-        let Some(Slot::Active(shard)) = self.slots.get_mut(&at) else { unreachable!("asked only after `ready`") };
+        let Some(Slot::Active(shard)) = self.slots.get_mut(&at) else {
+            unreachable!("asked only after `ready`")
+        };
         let kept = shard.groups.get_mut(group).expect("the caller found it");
-        let AnyGroup::Classic(called) = &mut kept.group else { unreachable!("the caller found a classic one") };
+        let AnyGroup::Classic(called) = &mut kept.group else {
+            unreachable!("the caller found a classic one")
+        };
         let mut turn = Turn { now, config: &self.config, rng: &mut self.rng, out: &mut out };
         let before = called.bytes();
         let result = call(called, &mut turn);
@@ -325,7 +353,11 @@ impl Coordinator {
             return;
         }
         let mark = self.shard_mut(at).replay_planned(events);
-        self.decisions.push_back(decision::Decision::Append { partition: at, mark, batch: batch_of(now, events).finish(Identity::NONE) });
+        self.decisions.push_back(decision::Decision::Append {
+            partition: at,
+            mark,
+            batch: batch_of(now, events).finish(Identity::NONE),
+        });
     }
 
     /// Puts the group's deadline among the timers.
@@ -360,7 +392,8 @@ pub fn partition_for(key: &str, partitions: i32) -> PartitionIndex {
 
 /// Java's `String.hashCode`.
 fn java_hash(text: &str) -> i32 {
-    text.encode_utf16().fold(0_i32, |hash, unit| hash.wrapping_mul(31).wrapping_add(i32::from(unit)))
+    text.encode_utf16()
+        .fold(0_i32, |hash, unit| hash.wrapping_mul(31).wrapping_add(i32::from(unit)))
 }
 
 fn batch_of(now: Now, events: &[Event]) -> BatchBuilder {

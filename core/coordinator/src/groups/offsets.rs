@@ -28,13 +28,15 @@ pub struct Committed {
 }
 
 impl Committed {
-    /// Whether it was committed for the topic that has this id now. A topic that was deleted and created again is another one.
+    /// Whether it was committed for the topic that has this id now. A topic that was deleted and
+    /// created again is another one.
     #[must_use]
     pub fn is_of(&self, topic: Uuid) -> bool {
         self.topic == topic || self.topic == Uuid::ZERO || topic == Uuid::ZERO
     }
 
-    /// Kafka's `OffsetExpirationCondition`: an old client's own time counts first, then the retention from `age`.
+    /// Kafka's `OffsetExpirationCondition`: an old client's own time counts first, then the
+    /// retention from `age`.
     fn has_expired(&self, age: Age, retention: Duration, now: Timestamp) -> bool {
         if self.expires != Timestamp::NONE {
             return now >= self.expires;
@@ -80,7 +82,13 @@ impl Offsets {
     }
 
     /// By how many bytes a commit with `metadata` grows them, not counting the map of a new topic.
-    pub(super) fn growth(&self, group: &str, topic: &str, partition: PartitionIndex, metadata: &str) -> usize {
+    pub(super) fn growth(
+        &self,
+        group: &str,
+        topic: &str,
+        partition: PartitionIndex,
+        metadata: &str,
+    ) -> usize {
         match self.get(topic, partition) {
             Some(old) => metadata.len().saturating_sub(old.metadata.len()),
             None => offset_bytes(topic, metadata) + group.len(),
@@ -106,7 +114,10 @@ impl Offsets {
     /// The partitions of one topic.
     #[must_use]
     pub fn partitions(&self, topic: &str) -> Vec<PartitionIndex> {
-        self.topics.get(topic).map(|partitions| partitions.keys().copied().collect()).unwrap_or_default()
+        self.topics
+            .get(topic)
+            .map(|partitions| partitions.keys().copied().collect())
+            .unwrap_or_default()
     }
 
     /// Those of that incarnation, or of one that is not known.
@@ -114,7 +125,10 @@ impl Offsets {
     pub fn partitions_of(&self, topic: &str, id: Uuid) -> Vec<PartitionIndex> {
         let is_of = |committed: &Committed| committed.topic == id || committed.topic == Uuid::ZERO;
         let partitions = self.topics.get(topic).into_iter().flatten();
-        partitions.filter(|(_, committed)| is_of(committed)).map(|(partition, _)| *partition).collect()
+        partitions
+            .filter(|(_, committed)| is_of(committed))
+            .map(|(partition, _)| *partition)
+            .collect()
     }
 
     /// Takes a commit over, or a deletion (`None`).
@@ -146,13 +160,26 @@ impl Offsets {
 
     /// Which of them nobody can want any more.
     #[must_use]
-    pub(super) fn expired(&self, group: &AnyGroup, age: Option<Age>, retention: Duration, now: Timestamp) -> Vec<(String, PartitionIndex)> {
-        // A group that rebalances, or whose members may read anything, keeps all (KAFKA-8069, KAFKA-13636).
+    pub(super) fn expired(
+        &self,
+        group: &AnyGroup,
+        age: Option<Age>,
+        retention: Duration,
+        now: Timestamp,
+    ) -> Vec<(String, PartitionIndex)> {
+        // A group that rebalances, or whose members may read anything, keeps all (KAFKA-8069,
+        // KAFKA-13636).
         let Some(age) = age else { return Vec::new() };
         let mut expired = Vec::new();
         let read = group.read_among(self.topics.keys().map(String::as_str).collect());
-        for (topic, partitions) in self.topics.iter().filter(|(topic, _)| mutant!(OffsetsExpireLive) || !read.contains(topic.as_str())) {
-            let gone = partitions.iter().filter(|(_, committed)| committed.has_expired(age, retention, now));
+        for (topic, partitions) in self
+            .topics
+            .iter()
+            .filter(|(topic, _)| mutant!(OffsetsExpireLive) || !read.contains(topic.as_str()))
+        {
+            let gone = partitions
+                .iter()
+                .filter(|(_, committed)| committed.has_expired(age, retention, now));
             expired.extend(gone.map(|(partition, _)| (topic.clone(), *partition)));
         }
         expired

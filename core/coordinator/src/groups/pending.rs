@@ -1,7 +1,7 @@
 //! Offsets that were committed in transactions that have not ended yet (KIP-447).
 //!
-//! Of two records for one partition the later one in the log wins, whichever transaction ends first. Compaction keeps that one too, so a compacted log
-//! rebuilds the same offsets.
+//! Of two records for one partition the later one in the log wins, whichever transaction ends
+//! first. Compaction keeps that one too, so a compacted log rebuilds the same offsets.
 
 use super::capacity::OFFSET_BYTES;
 use super::offsets::Committed;
@@ -28,25 +28,45 @@ impl PendingOffsets {
     }
 
     pub(super) fn contains(&self, group: &str, topic: &str, partition: PartitionIndex) -> bool {
-        !self.offsets.is_empty() && self.offsets.contains_key(&(group.to_owned(), topic.to_owned(), partition))
+        !self.offsets.is_empty()
+            && self.offsets.contains_key(&(group.to_owned(), topic.to_owned(), partition))
     }
 
-    /// The groups and partitions whose pending offsets all belong to the topic with this name and id.
-    pub(super) fn of_topic<'a>(&'a self, topic: &'a str, id: Uuid) -> impl Iterator<Item = (&'a str, PartitionIndex)> {
-        let matching = self.offsets.iter().filter(move |((_, name, _), all)| name == topic && all.iter().all(|(_, it)| it.is_of(id)));
+    /// The groups and partitions whose pending offsets all belong to the topic with this name and
+    /// id.
+    pub(super) fn of_topic<'a>(
+        &'a self,
+        topic: &'a str,
+        id: Uuid,
+    ) -> impl Iterator<Item = (&'a str, PartitionIndex)> {
+        let matching = self.offsets.iter().filter(move |((_, name, _), all)| {
+            name == topic && all.iter().all(|(_, it)| it.is_of(id))
+        });
         matching.map(|((group, _, partition), _)| (group.as_str(), *partition))
     }
 
     /// The partitions for which a group has pending offsets.
-    pub(super) fn of_group<'a>(&'a self, group: &'a str) -> impl Iterator<Item = (&'a str, PartitionIndex)> {
-        let keys = self.offsets.range((group.to_owned(), String::new(), PartitionIndex(i32::MIN))..).map(|(key, _)| key);
-        keys.take_while(move |(other, ..)| other == group).map(|(_, topic, partition)| (topic.as_str(), *partition))
+    pub(super) fn of_group<'a>(
+        &'a self,
+        group: &'a str,
+    ) -> impl Iterator<Item = (&'a str, PartitionIndex)> {
+        let keys = self
+            .offsets
+            .range((group.to_owned(), String::new(), PartitionIndex(i32::MIN))..)
+            .map(|(key, _)| key);
+        keys.take_while(move |(other, ..)| other == group)
+            .map(|(_, topic, partition)| (topic.as_str(), *partition))
     }
 
     /// All pending offsets, each with its producer.
     pub(super) fn dump(&self) -> impl Iterator<Item = (ProducerId, Event)> {
-        let all = self.offsets.iter().flat_map(|(key, all)| all.iter().map(move |pending| (key.clone(), pending.clone())));
-        all.map(|((group, topic, partition), (producer, value))| (producer, Event::Offset { group, topic, partition, value: Some(value) }))
+        let all = self
+            .offsets
+            .iter()
+            .flat_map(|(key, all)| all.iter().map(move |pending| (key.clone(), pending.clone())));
+        all.map(|((group, topic, partition), (producer, value))| {
+            (producer, Event::Offset { group, topic, partition, value: Some(value) })
+        })
     }
 
     /// Adds an offset to a producer's transaction.
@@ -75,18 +95,38 @@ impl PendingOffsets {
         let mut committed = Vec::new();
         for key in self.by_producer.remove(&producer).unwrap_or_default() {
             self.bytes -= key_bytes(&key);
-            let Some(own) = self.offsets.get(&key).and_then(|all| all.iter().position(|(other, _)| *other == producer)) else { continue };
-            let value = self.remove(&key, |at, _| at == own || (at < own && is_commit)).filter(|_| is_commit);
+            let Some(own) = self
+                .offsets
+                .get(&key)
+                .and_then(|all| all.iter().position(|(other, _)| *other == producer))
+            else {
+                continue;
+            };
+            let value = self
+                .remove(&key, |at, _| at == own || (at < own && is_commit))
+                .filter(|_| is_commit);
             let (group, topic, partition) = key;
-            committed.extend(value.map(|value| Event::Offset { group, topic, partition, value: Some(value) }));
+            committed.extend(value.map(|value| Event::Offset {
+                group,
+                topic,
+                partition,
+                value: Some(value),
+            }));
         }
         committed
     }
 
-    /// Removes some of a partition's offsets, chosen by position and producer. Returns the last of them.
-    fn remove(&mut self, key: &Key, is_removed: impl Fn(usize, ProducerId) -> bool) -> Option<Committed> {
+    /// Removes some of a partition's offsets, chosen by position and producer. Returns the last of
+    /// them.
+    fn remove(
+        &mut self,
+        key: &Key,
+        is_removed: impl Fn(usize, ProducerId) -> bool,
+    ) -> Option<Committed> {
         let (all, mut positions, mut last) = (self.offsets.get_mut(key)?, 0.., None);
-        for (_, value) in all.extract_if(.., |(producer, _)| positions.next().is_some_and(|at| is_removed(at, *producer))) {
+        for (_, value) in all.extract_if(.., |(producer, _)| {
+            positions.next().is_some_and(|at| is_removed(at, *producer))
+        }) {
             self.bytes -= value.metadata.len();
             last = Some(value);
         }
@@ -121,7 +161,12 @@ mod tests {
             expires: Timestamp::NONE,
             topic: Uuid::ZERO,
         };
-        Event::Offset { group: "g".to_owned(), topic: "t".to_owned(), partition: PartitionIndex(0), value: Some(value) }
+        Event::Offset {
+            group: "g".to_owned(),
+            topic: "t".to_owned(),
+            partition: PartitionIndex(0),
+            value: Some(value),
+        }
     }
 
     #[test]
@@ -129,7 +174,10 @@ mod tests {
         for (is_commit, effects) in [(true, vec![commit(2)]), (false, vec![commit(1)])] {
             let mut pending = PendingOffsets::default();
             (1..=2).for_each(|number| pending.add(ProducerId(number), commit(number)));
-            assert_eq!([pending.end(ProducerId(2), is_commit), pending.end(ProducerId(1), true)].concat(), effects);
+            assert_eq!(
+                [pending.end(ProducerId(2), is_commit), pending.end(ProducerId(1), true)].concat(),
+                effects
+            );
             assert_eq!((pending.bytes(), pending.of_group("g").count()), (0, 0));
         }
     }

@@ -1,4 +1,5 @@
-//! Requests about offsets: commit, fetch, delete. Says which may be written and what is known; never who is a member, the group does.
+//! Requests about offsets: commit, fetch, delete. Says which may be written and what is known;
+//! never who is a member, the group does.
 
 use super::capacity::{Allowance, Full, Growth, OFFSET_BYTES, TOPIC_BYTES};
 use super::held::{Body, spoil_fetch};
@@ -11,15 +12,17 @@ use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{LeaderEpoch, Offset, PartitionIndex, Uuid};
 use klamm_protocol::time::{Now, Timestamp};
 use klamm_protocol::wire::api::offset_commit::{
-    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic, OffsetCommitResponse, OffsetCommitResponsePartition,
-    OffsetCommitResponseTopic,
+    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+    OffsetCommitResponse, OffsetCommitResponsePartition, OffsetCommitResponseTopic,
 };
 use klamm_protocol::wire::api::offset_delete::{
-    OffsetDeleteRequest, OffsetDeleteRequestTopic, OffsetDeleteResponse, OffsetDeleteResponsePartition, OffsetDeleteResponseTopic,
+    OffsetDeleteRequest, OffsetDeleteRequestTopic, OffsetDeleteResponse,
+    OffsetDeleteResponsePartition, OffsetDeleteResponseTopic,
 };
 use klamm_protocol::wire::api::offset_fetch::{
-    OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopics, OffsetFetchResponse, OffsetFetchResponseGroup,
-    OffsetFetchResponsePartition, OffsetFetchResponsePartitions, OffsetFetchResponseTopic, OffsetFetchResponseTopics,
+    OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopics, OffsetFetchResponse,
+    OffsetFetchResponseGroup, OffsetFetchResponsePartition, OffsetFetchResponsePartitions,
+    OffsetFetchResponseTopic, OffsetFetchResponseTopics,
 };
 use klamm_protocol::{mutant, probe};
 
@@ -33,20 +36,29 @@ struct Grown {
 
 impl Coordinator {
     /// `OffsetCommit`
-    pub fn commit(&mut self, now: Now, caller: &Caller, body: &OffsetCommitRequest, topics: &dyn Topics) {
+    pub fn commit(
+        &mut self,
+        now: Now,
+        caller: &Caller,
+        body: &OffsetCommitRequest,
+        topics: &dyn Topics,
+    ) {
         let may = self.may_commit(caller.version, body);
         let (answer, events) = self.plan_commits(now, caller.version, body, may, topics);
         let shows = may.ok().filter(|_| !events.is_empty()).map(|at| {
             self.write(now, at, &events);
             if self.kept(at, &body.group_id).and_then(Kept::classic).is_some() {
-                self.on_group(now, at, &body.group_id, |group, turn| group.committed(&body.member_id, turn));
+                self.on_group(now, at, &body.group_id, |group, turn| {
+                    group.committed(&body.member_id, turn)
+                });
             }
             (at, self.shard(at).touched(&body.group_id))
         });
         self.hold(now, caller.token, Body::Commit(answer), shows);
     }
 
-    /// The response to a commit, and the events of the offsets that it accepts. `may` is the group's partition, if the sender may commit at all.
+    /// The response to a commit, and the events of the offsets that it accepts. `may` is the
+    /// group's partition, if the sender may commit at all.
     pub(super) fn plan_commits(
         &mut self,
         now: Now,
@@ -82,7 +94,11 @@ impl Coordinator {
                 }
             };
             let partitions = topic.partitions.iter().map(decide).collect();
-            answer.topics.push(OffsetCommitResponseTopic { name: topic.name.clone(), topic_id: topic.topic_id, partitions });
+            answer.topics.push(OffsetCommitResponseTopic {
+                name: topic.name.clone(),
+                topic_id: topic.topic_id,
+                partitions,
+            });
         }
         if let Some(full) = grown.full {
             self.warn_of(now, &body.group_id, full);
@@ -90,16 +106,27 @@ impl Coordinator {
         (answer, events)
     }
 
-    /// Whether there is room for the offset of `event`, which follows `previous` in its request. One that replaces another always fits.
-    fn fit_offset(&self, at: PartitionIndex, event: &Event, previous: Option<&Event>, grown: &mut Grown) -> Result<(), ErrorCode> {
-        let Event::Offset { group, topic, partition, value: Some(value) } = event else { return Ok(()) };
+    /// Whether there is room for the offset of `event`, which follows `previous` in its request.
+    /// One that replaces another always fits.
+    fn fit_offset(
+        &self,
+        at: PartitionIndex,
+        event: &Event,
+        previous: Option<&Event>,
+        grown: &mut Grown,
+    ) -> Result<(), ErrorCode> {
+        let Event::Offset { group, topic, partition, value: Some(value) } = event else {
+            return Ok(());
+        };
         let none = Offsets::default();
         let offsets = self.kept(at, group).map_or(&none, |kept| &kept.offsets);
         let mut more = offsets.growth(group, topic, *partition, &value.metadata);
         if more == 0 {
             return Ok(());
         }
-        if !offsets.has_topic(topic) && !matches!(previous, Some(Event::Offset { topic: before, .. }) if before == topic) {
+        if !offsets.has_topic(topic)
+            && !matches!(previous, Some(Event::Offset { topic: before, .. }) if before == topic)
+        {
             more += TOPIC_BYTES;
         }
         if let Err(full) = self.room_for(at, group, Growth::Offsets(grown.bytes + more)) {
@@ -110,7 +137,11 @@ impl Coordinator {
         Ok(())
     }
 
-    pub(super) fn may_commit(&self, version: i16, body: &OffsetCommitRequest) -> Result<PartitionIndex, ErrorCode> {
+    pub(super) fn may_commit(
+        &self,
+        version: i16,
+        body: &OffsetCommitRequest,
+    ) -> Result<PartitionIndex, ErrorCode> {
         // The empty group id is Kafka's oldest: offsets may be kept for it, members not.
         let at = self.ready(&body.group_id)?;
         let generation = body.generation_id_or_member_epoch;
@@ -123,30 +154,58 @@ impl Coordinator {
             };
         };
         match &kept.group {
-            AnyGroup::Classic(group) => group.validate_commit(&body.member_id, body.group_instance_id.as_deref(), generation)?,
-            AnyGroup::Consumer(group) => group.validate_commit(&body.member_id, generation, version)?,
-            AnyGroup::Streams(group) => group.members.validate_commit(&body.member_id, generation, version)?,
+            AnyGroup::Classic(group) => group.validate_commit(
+                &body.member_id,
+                body.group_instance_id.as_deref(),
+                generation,
+            )?,
+            AnyGroup::Consumer(group) => {
+                group.validate_commit(&body.member_id, generation, version)?
+            }
+            AnyGroup::Streams(group) => {
+                group.members.validate_commit(&body.member_id, generation, version)?
+            }
             AnyGroup::Share(_) => return Err(ErrorCode::GROUP_ID_NOT_FOUND),
         }
         Ok(at)
     }
 
-    /// A member of a consumer or streams group with an older epoch must hold every partition that its commit would write.
-    fn check_ownership(&self, at: PartitionIndex, version: i16, body: &OffsetCommitRequest, topics: &dyn Topics) -> Result<(), ErrorCode> {
-        let Some((kept, group)) = self.kept(at, &body.group_id).and_then(|kept| Some((kept, kept.members()?))) else { return Ok(()) };
+    /// A member of a consumer or streams group with an older epoch must hold every partition that
+    /// its commit would write.
+    fn check_ownership(
+        &self,
+        at: PartitionIndex,
+        version: i16,
+        body: &OffsetCommitRequest,
+        topics: &dyn Topics,
+    ) -> Result<(), ErrorCode> {
+        let Some((kept, group)) =
+            self.kept(at, &body.group_id).and_then(|kept| Some((kept, kept.members()?)))
+        else {
+            return Ok(());
+        };
         for topic in &body.topics {
             let Ok((name, id, partitions)) = resolve(version, topic, topics) else { continue };
             let id = kept.streams().and_then(|streams| streams.key_of(name)).unwrap_or(id);
-            for partition in topic.partitions.iter().filter(|it| (0..partitions).contains(&it.partition_index.0) && self.metadata_fits(it))
-            {
-                group.may_commit_of(&body.member_id, body.generation_id_or_member_epoch, id, partition.partition_index)?;
+            for partition in topic.partitions.iter().filter(|it| {
+                (0..partitions).contains(&it.partition_index.0) && self.metadata_fits(it)
+            }) {
+                group.may_commit_of(
+                    &body.member_id,
+                    body.generation_id_or_member_epoch,
+                    id,
+                    partition.partition_index,
+                )?;
             }
         }
         Ok(())
     }
 
     fn metadata_fits(&self, partition: &OffsetCommitRequestPartition) -> bool {
-        partition.committed_metadata.as_ref().is_none_or(|metadata| metadata.encode_utf16().count() <= self.config.metadata_max)
+        partition
+            .committed_metadata
+            .as_ref()
+            .is_none_or(|metadata| metadata.encode_utf16().count() <= self.config.metadata_max)
     }
 
     fn plan_commit(
@@ -160,8 +219,11 @@ impl Coordinator {
             return Err(ErrorCode::OFFSET_METADATA_TOO_LARGE);
         }
         let metadata = partition.committed_metadata.clone().unwrap_or_default();
-        let expires =
-            if body.retention_time_ms < 0 { Timestamp::NONE } else { Timestamp(now.wall.0.saturating_add(body.retention_time_ms)) };
+        let expires = if body.retention_time_ms < 0 {
+            Timestamp::NONE
+        } else {
+            Timestamp(now.wall.0.saturating_add(body.retention_time_ms))
+        };
         let value = Committed {
             offset: partition.committed_offset,
             leader_epoch: partition.committed_leader_epoch,
@@ -175,9 +237,17 @@ impl Coordinator {
     }
 
     /// `OffsetFetch`
-    pub fn fetch(&mut self, now: Now, caller: &Caller, body: OffsetFetchRequest, topics: &dyn Topics) {
-        let (version, require_stable) = (caller.version, body.require_stable && !mutant!(PendingOffsetRead));
-        let asked = if version >= 8 { body.groups } else { vec![widen(body.group_id, body.topics)] };
+    pub fn fetch(
+        &mut self,
+        now: Now,
+        caller: &Caller,
+        body: OffsetFetchRequest,
+        topics: &dyn Topics,
+    ) {
+        let (version, require_stable) =
+            (caller.version, body.require_stable && !mutant!(PendingOffsetRead));
+        let asked =
+            if version >= 8 { body.groups } else { vec![widen(body.group_id, body.topics)] };
         let mut needs: Vec<(PartitionIndex, Mark)> = Vec::new();
         let mut groups = Vec::new();
         let mut allowance = self.allowance(asked.iter().map(|group| &group.group_id));
@@ -185,29 +255,52 @@ impl Coordinator {
             let found = self.ready(&group.group_id);
             needs.extend(found.ok().map(|at| (at, self.shard(at).touched(&group.group_id))));
             groups.push(match found {
-                Ok(at) if require_stable => {
-                    self.withhold_unstable(at, self.fetch_group(at, version, group, topics, &mut allowance), topics)
-                }
+                Ok(at) if require_stable => self.withhold_unstable(
+                    at,
+                    self.fetch_group(at, version, group, topics, &mut allowance),
+                    topics,
+                ),
                 Ok(at) => self.fetch_group(at, version, group, topics, &mut allowance),
                 Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS) if mutant!(LoadNotFinished) => {
-                    OffsetFetchResponseGroup { group_id: group.group_id, error_code: ErrorCode::NONE, topics: refuse_all(group.topics) }
+                    OffsetFetchResponseGroup {
+                        group_id: group.group_id,
+                        error_code: ErrorCode::NONE,
+                        topics: refuse_all(group.topics),
+                    }
                 }
-                Err(error_code) => OffsetFetchResponseGroup { group_id: group.group_id, error_code, topics: refuse_all(group.topics) },
+                Err(error_code) => OffsetFetchResponseGroup {
+                    group_id: group.group_id,
+                    error_code,
+                    topics: refuse_all(group.topics),
+                },
             });
         }
         let answer = if version >= 8 { wide(groups) } else { narrow(version, groups.remove(0)) };
         self.hold(now, caller.token, Body::Fetch(answer, version), needs);
     }
 
-    /// KIP-447: a consumer must not start from an offset that an open transaction may be about to replace.
-    fn withhold_unstable(&self, at: PartitionIndex, mut group: OffsetFetchResponseGroup, topics: &dyn Topics) -> OffsetFetchResponseGroup {
-        let pending: SortedSet<(&str, PartitionIndex)> = self.shard(at).pending.of_group(&group.group_id).collect();
+    /// KIP-447: a consumer must not start from an offset that an open transaction may be about to
+    /// replace.
+    fn withhold_unstable(
+        &self,
+        at: PartitionIndex,
+        mut group: OffsetFetchResponseGroup,
+        topics: &dyn Topics,
+    ) -> OffsetFetchResponseGroup {
+        let pending: SortedSet<(&str, PartitionIndex)> =
+            self.shard(at).pending.of_group(&group.group_id).collect();
         for topic in &mut group.topics {
             let name = topics.by_id(topic.topic_id).map_or(topic.name.as_str(), |(name, _)| name);
-            for partition in topic.partitions.iter_mut().filter(|partition| pending.contains(&(name, partition.partition_index))) {
+            for partition in topic
+                .partitions
+                .iter_mut()
+                .filter(|partition| pending.contains(&(name, partition.partition_index)))
+            {
                 probe!("an offset is withheld because a transaction is about to commit another");
-                *partition =
-                    OffsetFetchResponsePartitions { error_code: ErrorCode::UNSTABLE_OFFSET_COMMIT, ..none(partition.partition_index) };
+                *partition = OffsetFetchResponsePartitions {
+                    error_code: ErrorCode::UNSTABLE_OFFSET_COMMIT,
+                    ..none(partition.partition_index)
+                };
             }
         }
         group
@@ -228,10 +321,17 @@ impl Coordinator {
             return OffsetFetchResponseGroup { group_id, topics: Vec::new(), error_code };
         }
         let topics = match wanted {
-            Some(wanted) => wanted.into_iter().map(|topic| self.fetch_topic(at, version, &group_id, topic, topics, allowance)).collect(),
-            None => match allowance.take(self.kept(at, &group_id).map_or(0, |kept| kept.offsets.bytes(&group_id))) {
+            Some(wanted) => wanted
+                .into_iter()
+                .map(|topic| self.fetch_topic(at, version, &group_id, topic, topics, allowance))
+                .collect(),
+            None => match allowance
+                .take(self.kept(at, &group_id).map_or(0, |kept| kept.offsets.bytes(&group_id)))
+            {
                 Ok(()) => self.fetch_all(at, version, &group_id, topics),
-                Err(error_code) => return OffsetFetchResponseGroup { group_id, topics: Vec::new(), error_code },
+                Err(error_code) => {
+                    return OffsetFetchResponseGroup { group_id, topics: Vec::new(), error_code };
+                }
             },
         };
         OffsetFetchResponseGroup { group_id, topics, error_code: ErrorCode::NONE }
@@ -248,17 +348,24 @@ impl Coordinator {
     ) -> OffsetFetchResponseTopics {
         let OffsetFetchRequestTopics { name, topic_id, partition_indexes } = asked;
         let known = if version >= 10 {
-            topics.by_id(topic_id).map(|(name, _)| (name.to_owned(), topic_id)).ok_or(ErrorCode::UNKNOWN_TOPIC_ID)
+            topics
+                .by_id(topic_id)
+                .map(|(name, _)| (name.to_owned(), topic_id))
+                .ok_or(ErrorCode::UNKNOWN_TOPIC_ID)
         } else {
             Ok((name.clone(), topics.by_name(&name).map_or(Uuid::ZERO, |(id, _)| id)))
         };
         let look = |index: PartitionIndex| {
             let (name, id) = match &known {
                 Ok(known) => known,
-                Err(error) => return OffsetFetchResponsePartitions { error_code: *error, ..none(index) },
+                Err(error) => {
+                    return OffsetFetchResponsePartitions { error_code: *error, ..none(index) };
+                }
             };
             let committed = self.kept(at, group).and_then(|kept| kept.offsets.get(name, index));
-            let Some(committed) = committed.filter(|committed| committed.is_of(*id)) else { return none(index) };
+            let Some(committed) = committed.filter(|committed| committed.is_of(*id)) else {
+                return none(index);
+            };
             match allowance.take(OFFSET_BYTES + committed.metadata.len()) {
                 Ok(()) => some(index, committed),
                 Err(error_code) => OffsetFetchResponsePartitions { error_code, ..none(index) },
@@ -268,13 +375,20 @@ impl Coordinator {
         OffsetFetchResponseTopics { name, topic_id, partitions }
     }
 
-    fn fetch_all(&self, at: PartitionIndex, version: i16, group: &str, topics: &dyn Topics) -> Vec<OffsetFetchResponseTopics> {
+    fn fetch_all(
+        &self,
+        at: PartitionIndex,
+        version: i16,
+        group: &str,
+        topics: &dyn Topics,
+    ) -> Vec<OffsetFetchResponseTopics> {
         let Some(kept) = self.kept(at, group) else { return Vec::new() };
         let mut all = Vec::new();
         for (name, partitions) in kept.offsets.iter() {
             let topic_id = topics.by_name(name).map_or(Uuid::ZERO, |(id, _)| id);
             let of_this = partitions.iter().filter(|(_, committed)| committed.is_of(topic_id));
-            let partitions: Vec<_> = of_this.map(|(index, committed)| some(*index, committed)).collect();
+            let partitions: Vec<_> =
+                of_this.map(|(index, committed)| some(*index, committed)).collect();
             // A topic that is gone has no id to be named by.
             if partitions.is_empty() || (version >= 10 && topic_id == Uuid::ZERO) {
                 continue;
@@ -285,24 +399,55 @@ impl Coordinator {
     }
 
     /// `OffsetDelete`
-    pub fn delete_offsets(&mut self, now: Now, caller: &Caller, body: &OffsetDeleteRequest, topics: &dyn Topics) {
-        let found = if body.group_id.is_empty() { Err(ErrorCode::INVALID_GROUP_ID) } else { self.ready(&body.group_id) };
+    pub fn delete_offsets(
+        &mut self,
+        now: Now,
+        caller: &Caller,
+        body: &OffsetDeleteRequest,
+        topics: &dyn Topics,
+    ) {
+        let found = if body.group_id.is_empty() {
+            Err(ErrorCode::INVALID_GROUP_ID)
+        } else {
+            self.ready(&body.group_id)
+        };
         let found = found.and_then(|at| {
-            let group = &self.kept(at, &body.group_id).filter(|kept| kept.share().is_none()).ok_or(ErrorCode::GROUP_ID_NOT_FOUND)?.group;
+            let group = &self
+                .kept(at, &body.group_id)
+                .filter(|kept| kept.share().is_none())
+                .ok_or(ErrorCode::GROUP_ID_NOT_FOUND)?
+                .group;
             // Only of consumers is it known what they read.
-            if group.is_empty() || group.is_of_consumers() { Ok(at) } else { Err(ErrorCode::NON_EMPTY_GROUP) }
+            if group.is_empty() || group.is_of_consumers() {
+                Ok(at)
+            } else {
+                Err(ErrorCode::NON_EMPTY_GROUP)
+            }
         });
         let at = match found {
             Ok(at) => at,
             Err(error_code) => {
-                return self.reply(caller.token, OffsetDeleteResponse { error_code, ..OffsetDeleteResponse::default() }.into());
+                return self.reply(
+                    caller.token,
+                    OffsetDeleteResponse { error_code, ..OffsetDeleteResponse::default() }.into(),
+                );
             }
         };
         let mut events = Vec::new();
-        let named = body.topics.iter().map(|topic| topic.name.as_str()).filter(|name| topics.by_name(name).is_some()).collect();
+        let named = body
+            .topics
+            .iter()
+            .map(|topic| topic.name.as_str())
+            .filter(|name| topics.by_name(name).is_some())
+            .collect();
         let read = self.kept(at, &body.group_id).expect("found above").group.read_among(named);
-        let delete = |topic: &OffsetDeleteRequestTopic| self.plan_delete(at, &body.group_id, topic, &read, topics, &mut events);
-        let answer = OffsetDeleteResponse { topics: body.topics.iter().map(delete).collect(), ..OffsetDeleteResponse::default() };
+        let delete = |topic: &OffsetDeleteRequestTopic| {
+            self.plan_delete(at, &body.group_id, topic, &read, topics, &mut events)
+        };
+        let answer = OffsetDeleteResponse {
+            topics: body.topics.iter().map(delete).collect(),
+            ..OffsetDeleteResponse::default()
+        };
         self.write(now, at, &events);
         let touched = self.shard(at).touched(&body.group_id);
         self.hold(now, caller.token, Body::DeleteOffsets(answer), [(at, touched)]);
@@ -319,7 +464,8 @@ impl Coordinator {
     ) -> OffsetDeleteResponseTopic {
         let kept = self.kept(at, group).expect("the caller found it");
         let known = topics.by_name(&asked.name).map_or(0, |(_, partitions)| partitions);
-        let mut answer = OffsetDeleteResponseTopic { name: asked.name.clone(), partitions: Vec::new() };
+        let mut answer =
+            OffsetDeleteResponseTopic { name: asked.name.clone(), partitions: Vec::new() };
         for partition in asked.partitions.iter().map(|partition| partition.partition_index) {
             let error_code = if !(0..known).contains(&partition.0) {
                 ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
@@ -328,23 +474,40 @@ impl Coordinator {
             } else {
                 ErrorCode::NONE
             };
-            let exists =
-                kept.offsets.get(&asked.name, partition).is_some() || self.shard(at).pending.contains(group, &asked.name, partition);
+            let exists = kept.offsets.get(&asked.name, partition).is_some()
+                || self.shard(at).pending.contains(group, &asked.name, partition);
             if error_code == ErrorCode::NONE && exists {
-                events.push(Event::Offset { group: group.to_owned(), topic: asked.name.clone(), partition, value: None });
+                events.push(Event::Offset {
+                    group: group.to_owned(),
+                    topic: asked.name.clone(),
+                    partition,
+                    value: None,
+                });
             }
-            answer.partitions.push(OffsetDeleteResponsePartition { partition_index: partition, error_code });
+            answer
+                .partitions
+                .push(OffsetDeleteResponsePartition { partition_index: partition, error_code });
         }
         answer
     }
 }
 
 /// The name, id and partition count of a topic in a commit.
-fn resolve<'a>(version: i16, topic: &'a OffsetCommitRequestTopic, topics: &'a dyn Topics) -> Result<(&'a str, Uuid, i32), ErrorCode> {
+fn resolve<'a>(
+    version: i16,
+    topic: &'a OffsetCommitRequestTopic,
+    topics: &'a dyn Topics,
+) -> Result<(&'a str, Uuid, i32), ErrorCode> {
     if version >= 10 {
-        topics.by_id(topic.topic_id).map(|(name, partitions)| (name, topic.topic_id, partitions)).ok_or(ErrorCode::UNKNOWN_TOPIC_ID)
+        topics
+            .by_id(topic.topic_id)
+            .map(|(name, partitions)| (name, topic.topic_id, partitions))
+            .ok_or(ErrorCode::UNKNOWN_TOPIC_ID)
     } else {
-        topics.by_name(&topic.name).map(|(id, partitions)| (&*topic.name, id, partitions)).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)
+        topics
+            .by_name(&topic.name)
+            .map(|(id, partitions)| (&*topic.name, id, partitions))
+            .ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)
     }
 }
 
@@ -368,15 +531,18 @@ fn some(partition_index: PartitionIndex, committed: &Committed) -> OffsetFetchRe
     }
 }
 
-/// A request before version 8 asks for one group, as the later ones do for several. Version 1 knows no null: there the empty list is empty.
+/// A request before version 8 asks for one group, as the later ones do for several. Version 1 knows
+/// no null: there the empty list is empty.
 fn widen(
     group_id: String,
     topics: Option<Vec<klamm_protocol::wire::api::offset_fetch::OffsetFetchRequestTopic>>,
 ) -> OffsetFetchRequestGroup {
-    let topic = |topic: klamm_protocol::wire::api::offset_fetch::OffsetFetchRequestTopic| OffsetFetchRequestTopics {
-        name: topic.name,
-        topic_id: Uuid::ZERO,
-        partition_indexes: topic.partition_indexes,
+    let topic = |topic: klamm_protocol::wire::api::offset_fetch::OffsetFetchRequestTopic| {
+        OffsetFetchRequestTopics {
+            name: topic.name,
+            topic_id: Uuid::ZERO,
+            partition_indexes: topic.partition_indexes,
+        }
     };
     let topics = topics.map(|topics| topics.into_iter().map(topic).collect());
     OffsetFetchRequestGroup { group_id, topics, ..OffsetFetchRequestGroup::default() }
@@ -419,16 +585,25 @@ fn narrow(version: i16, group: OffsetFetchResponseGroup) -> OffsetFetchResponse 
     answer
 }
 
-/// What a commit may come to in the log, where group and topic stand beside each offset: Kafka's coordinator too writes no larger batch than its topic takes.
+/// What a commit may come to in the log, where group and topic stand beside each offset: Kafka's
+/// coordinator too writes no larger batch than its topic takes.
 const COMMIT_BYTES_MAX: usize = 1 << 20;
 
 fn written_bytes(version: i16, body: &OffsetCommitRequest, topics: &dyn Topics) -> usize {
     /// What a record takes beside its strings.
     const RECORD: usize = 62;
     let of_topic = |topic: &OffsetCommitRequestTopic| -> usize {
-        let name = if version >= 10 { topics.by_id(topic.topic_id).map_or(0, |(name, _)| name.len()) } else { topic.name.len() };
+        let name = if version >= 10 {
+            topics.by_id(topic.topic_id).map_or(0, |(name, _)| name.len())
+        } else {
+            topic.name.len()
+        };
         let each = RECORD + body.group_id.len() + name;
-        topic.partitions.iter().map(|partition| each + partition.committed_metadata.as_ref().map_or(0, String::len)).sum()
+        topic
+            .partitions
+            .iter()
+            .map(|partition| each + partition.committed_metadata.as_ref().map_or(0, String::len))
+            .sum()
     };
     body.topics.iter().map(of_topic).sum()
 }

@@ -1,4 +1,5 @@
-//! The records of `__consumer_offsets` that this coordinator writes and reads, as events of its own. Never decides anything.
+//! The records of `__consumer_offsets` that this coordinator writes and reads, as events of its
+//! own. Never decides anything.
 
 use super::Client;
 use super::consumer::{self, Change};
@@ -8,7 +9,8 @@ use klamm_protocol::id::PartitionIndex;
 use klamm_protocol::wire::Malformed;
 use klamm_protocol::wire::record::Payload;
 use klamm_protocol::wire::records::coordinator::{
-    CoordinatorRecord, GroupMetadataKey, GroupMetadataValue, MemberMetadata, OffsetCommitKey, OffsetCommitValue,
+    CoordinatorRecord, GroupMetadataKey, GroupMetadataValue, MemberMetadata, OffsetCommitKey,
+    OffsetCommitValue,
 };
 
 /// One thing that happened to a group, as its record says.
@@ -46,7 +48,9 @@ impl Event {
     #[must_use]
     pub fn group(&self) -> &str {
         match self {
-            Self::Group { group, .. } | Self::Consumer { group, .. } | Self::Offset { group, .. } => group,
+            Self::Group { group, .. }
+            | Self::Consumer { group, .. }
+            | Self::Offset { group, .. } => group,
         }
     }
 }
@@ -55,11 +59,14 @@ impl Event {
 #[must_use]
 pub fn encode(event: &Event) -> Payload {
     let record = match event.clone() {
-        Event::Group { group, value } => CoordinatorRecord::GroupMetadata(GroupMetadataKey { group }, value.map(group_value)),
-        Event::Consumer { group, change } => consumer::records::encode(group, change),
-        Event::Offset { group, topic, partition, value } => {
-            CoordinatorRecord::OffsetCommit(OffsetCommitKey { group, topic, partition }, value.map(offset_value))
+        Event::Group { group, value } => {
+            CoordinatorRecord::GroupMetadata(GroupMetadataKey { group }, value.map(group_value))
         }
+        Event::Consumer { group, change } => consumer::records::encode(group, change),
+        Event::Offset { group, topic, partition, value } => CoordinatorRecord::OffsetCommit(
+            OffsetCommitKey { group, topic, partition },
+            value.map(offset_value),
+        ),
     };
     let (key, value) = record.encode();
     Payload { key: Some(key), value, headers: Vec::new() }
@@ -71,12 +78,16 @@ pub fn encode(event: &Event) -> Payload {
 /// `Malformed` where it has one of the known kinds, but not its form.
 pub fn decode(payload: &Payload) -> Result<Option<Event>, Malformed> {
     let Some(key) = &payload.key else { return Ok(None) };
-    let Some(record) = CoordinatorRecord::decode(key.clone(), payload.value.clone())? else { return Ok(None) };
+    let Some(record) = CoordinatorRecord::decode(key.clone(), payload.value.clone())? else {
+        return Ok(None);
+    };
     Ok(match record {
         CoordinatorRecord::OffsetCommit(OffsetCommitKey { group, topic, partition }, value) => {
             Some(Event::Offset { group, topic, partition, value: value.map(read_offset) })
         }
-        CoordinatorRecord::GroupMetadata(GroupMetadataKey { group }, value) => Some(Event::Group { group, value: value.map(read_group) }),
+        CoordinatorRecord::GroupMetadata(GroupMetadataKey { group }, value) => {
+            Some(Event::Group { group, value: value.map(read_group) })
+        }
         record @ (CoordinatorRecord::ConsumerGroupMetadata(..)
         | CoordinatorRecord::ConsumerGroupPartitionMetadata(..)
         | CoordinatorRecord::ConsumerGroupMemberMetadata(..)
@@ -84,7 +95,8 @@ pub fn decode(payload: &Payload) -> Result<Option<Event>, Malformed> {
         | CoordinatorRecord::ConsumerGroupTargetAssignmentMember(..)
         | CoordinatorRecord::ConsumerGroupCurrentMemberAssignment(..)
         | CoordinatorRecord::ConsumerGroupRegularExpression(..)) => {
-            consumer::records::decode(record).map(|(group, change)| Event::Consumer { group, change })
+            consumer::records::decode(record)
+                .map(|(group, change)| Event::Consumer { group, change })
         }
     })
 }
@@ -160,8 +172,11 @@ mod tests {
     use klamm_protocol::time::Timestamp;
 
     fn bytes(hex: &str) -> Bytes {
-        let digits: Vec<u8> =
-            hex.bytes().filter(u8::is_ascii_hexdigit).map(|d| u8::try_from(char::from(d).to_digit(16).unwrap()).unwrap()).collect();
+        let digits: Vec<u8> = hex
+            .bytes()
+            .filter(u8::is_ascii_hexdigit)
+            .map(|d| u8::try_from(char::from(d).to_digit(16).unwrap()).unwrap())
+            .collect();
         digits.chunks(2).map(|pair| pair[0] << 4 | pair[1]).collect()
     }
 
@@ -183,7 +198,8 @@ mod tests {
         };
         let payload = encode(&event);
         assert_eq!(payload.key, Some(bytes("0001 0002 6731 0002 7474 00000001")));
-        let value = "0004 0000000000000000 ffffffff 01 000001a206a79726 01 00 10 264eef2ad1ab412f93e60ae7bd6266bb";
+        let value = "0004 0000000000000000 ffffffff 01 000001a206a79726 01 00 10 \
+                     264eef2ad1ab412f93e60ae7bd6266bb";
         assert_eq!(payload.value, Some(bytes(value)));
         assert_eq!(decode(&payload), Ok(Some(event)));
     }
@@ -195,13 +211,33 @@ mod tests {
             value: Some(bytes("0001 0000000000000007 0001 6d 0000000000000010 0000000000000020")),
             headers: Vec::new(),
         };
-        let Ok(Some(Event::Offset { value: Some(committed), partition, .. })) = decode(&old) else { panic!("an offset") };
-        assert_eq!((partition, committed.offset, committed.expires), (PartitionIndex(2), Offset(7), Timestamp(0x20)));
-        assert_eq!((&*committed.metadata, committed.topic, committed.leader_epoch), ("m", Uuid::ZERO, LeaderEpoch(-1)));
-        let event = |committed| Event::Offset { group: "g".into(), topic: "t".into(), partition, value: Some(committed) };
-        assert_eq!(encode(&event(committed.clone())).value, old.value, "only version 1 can say when it expires");
+        let Ok(Some(Event::Offset { value: Some(committed), partition, .. })) = decode(&old) else {
+            panic!("an offset")
+        };
+        assert_eq!(
+            (partition, committed.offset, committed.expires),
+            (PartitionIndex(2), Offset(7), Timestamp(0x20))
+        );
+        assert_eq!(
+            (&*committed.metadata, committed.topic, committed.leader_epoch),
+            ("m", Uuid::ZERO, LeaderEpoch(-1))
+        );
+        let event = |committed| Event::Offset {
+            group: "g".into(),
+            topic: "t".into(),
+            partition,
+            value: Some(committed),
+        };
+        assert_eq!(
+            encode(&event(committed.clone())).value,
+            old.value,
+            "only version 1 can say when it expires"
+        );
         let plain = encode(&event(Committed { expires: Timestamp::NONE, ..committed }));
-        assert_eq!(plain.value, Some(bytes("0003 0000000000000007 ffffffff 0001 6d 0000000000000010")));
+        assert_eq!(
+            plain.value,
+            Some(bytes("0003 0000000000000007 ffffffff 0001 6d 0000000000000010"))
+        );
     }
 
     #[test]
@@ -234,7 +270,11 @@ mod tests {
 
     #[test]
     fn records_of_others_are_left_alone_and_broken_ones_are_said_to_be_broken() {
-        let payload = |key: &str, value: &str| Payload { key: Some(bytes(key)), value: Some(bytes(value)), headers: Vec::new() };
+        let payload = |key: &str, value: &str| Payload {
+            key: Some(bytes(key)),
+            value: Some(bytes(value)),
+            headers: Vec::new(),
+        };
         assert_eq!(decode(&payload("0063 0001 67", "0000")), Ok(None));
         assert_eq!(decode(&Payload::default()), Ok(None));
         assert!(decode(&payload("00", "")).is_err());

@@ -1,4 +1,5 @@
-//! The groups of one partition of `__consumer_offsets`: plan, replay, and what is safe. Never waits, and never sees a request.
+//! The groups of one partition of `__consumer_offsets`: plan, replay, and what is safe. Never
+//! waits, and never sees a request.
 
 use super::consumer::{self, Change};
 use super::flights::{Flights, Mark};
@@ -40,7 +41,8 @@ impl Shard {
         self.bytes = self.bytes + after - before;
     }
 
-    /// Runs `change`, which may create, change or remove `group` only, and accounts for its new size.
+    /// Runs `change`, which may create, change or remove `group` only, and accounts for its new
+    /// size.
     fn resizing(&mut self, group: &str, change: impl FnOnce(&mut Self)) {
         let size = |shard: &Self| shard.groups.get(group).map_or(0, |kept| kept.bytes(group));
         let before = size(self);
@@ -50,7 +52,10 @@ impl Shard {
 
     /// Makes `group` the classic group of `snapshot`. Its offsets stay.
     pub(super) fn restore(&mut self, group: &str, snapshot: &Snapshot) {
-        self.resizing(group, |shard| shard.group_or_new(group, snapshot.since).group = AnyGroup::Classic(Group::restore(snapshot)));
+        self.resizing(group, |shard| {
+            shard.group_or_new(group, snapshot.since).group =
+                AnyGroup::Classic(Group::restore(snapshot))
+        });
     }
 
     /// The group, made empty if it is not there.
@@ -61,7 +66,8 @@ impl Shard {
         self.groups.get_mut(group).expect("inserted above")
     }
 
-    /// What an answer about this group must wait for; if there is no such group, the newest deletion.
+    /// What an answer about this group must wait for; if there is no such group, the newest
+    /// deletion.
     pub(super) fn touched(&self, group: &str) -> Mark {
         self.groups.get(group).map_or(self.vanished, |kept| kept.touched)
     }
@@ -76,19 +82,25 @@ impl Shard {
 
     fn replay_all(&mut self, events: &[Event], mark: Mark) {
         for events in events.chunk_by(|a, b| a.group() == b.group()) {
-            self.resizing(events[0].group(), |shard| events.iter().for_each(|event| shard.replay(event, mark)));
+            self.resizing(events[0].group(), |shard| {
+                events.iter().for_each(|event| shard.replay(event, mark))
+            });
         }
     }
 
-    /// Adds an offset in the append `mark` to a producer's transaction. It creates its group, as any other offset does.
+    /// Adds an offset in the append `mark` to a producer's transaction. It creates its group, as
+    /// any other offset does.
     pub(super) fn add_pending(&mut self, producer: ProducerId, event: Event, mark: Mark) {
         if !self.groups.contains_key(event.group()) {
-            self.resizing(event.group(), |shard| shard.group_or_new(event.group(), Timestamp::NONE).touched = mark);
+            self.resizing(event.group(), |shard| {
+                shard.group_or_new(event.group(), Timestamp::NONE).touched = mark
+            });
         }
         self.pending.add(producer, event);
     }
 
-    /// Commits or drops the offsets of a producer's transaction, whose marker is in the append `mark`.
+    /// Commits or drops the offsets of a producer's transaction, whose marker is in the append
+    /// `mark`.
     pub(super) fn end_transaction(&mut self, producer: ProducerId, is_commit: bool, mark: Mark) {
         let committed = self.pending.end(producer, is_commit);
         self.replay_all(&committed, mark);
@@ -106,9 +118,12 @@ impl Shard {
     fn replay(&mut self, event: &Event, mark: Mark) {
         match event {
             // The plan has changed the group already: its waits and sessions are not in the record.
-            Event::Group { group, value: Some(value) } => self.group_or_new(group, value.since).touched = mark,
+            Event::Group { group, value: Some(value) } => {
+                self.group_or_new(group, value.since).touched = mark
+            }
             // A classic group's end does not end the group of another type that came after it.
-            Event::Group { group, value: None } if self.groups.get(group).is_some_and(|kept| kept.classic().is_none()) => {}
+            Event::Group { group, value: None }
+                if self.groups.get(group).is_some_and(|kept| kept.classic().is_none()) => {}
             Event::Group { group, value: None } => self.remove_group(group, mark),
             Event::Consumer { group, change } => self.replay_consumer(group, change, mark),
             Event::Offset { group, topic, partition, value: Some(committed) } => {
@@ -153,7 +168,9 @@ impl Shard {
     }
 
     pub(super) fn replay_share(&mut self, group: &str, changes: &[ShareChange], mark: Mark) {
-        self.resizing(group, |shard| changes.iter().for_each(|change| shard.replay_share_change(group, change, mark)));
+        self.resizing(group, |shard| {
+            changes.iter().for_each(|change| shard.replay_share_change(group, change, mark))
+        });
     }
 
     fn replay_share_change(&mut self, group: &str, change: &ShareChange, mark: Mark) {
@@ -163,7 +180,9 @@ impl Shard {
             }
             self.group_or_new(group, Timestamp::NONE).group = AnyGroup::Share(Box::default());
         }
-        let Kept { group: AnyGroup::Share(share), touched, .. } = self.group_or_new(group, Timestamp::NONE) else {
+        let Kept { group: AnyGroup::Share(share), touched, .. } =
+            self.group_or_new(group, Timestamp::NONE)
+        else {
             unreachable!("see above")
         };
         *touched = mark;
@@ -174,13 +193,20 @@ impl Shard {
     }
 
     pub(super) fn replay_streams(&mut self, group: &str, changes: &[StreamsChange], mark: Mark) {
-        self.resizing(group, |shard| changes.iter().for_each(|change| shard.replay_streams_change(group, change, mark)));
+        self.resizing(group, |shard| {
+            changes.iter().for_each(|change| shard.replay_streams_change(group, change, mark))
+        });
     }
 
     fn replay_streams_change(&mut self, group: &str, change: &StreamsChange, mark: Mark) {
         if self.groups.get(group).and_then(Kept::streams).is_none() {
-            // In a compacted log the offsets may come first, and have created a classic group (KAFKA-20254).
-            if change.is_tombstone() || (mutant!(StreamsAfterOffsetsUnloaded) && mark == Mark::LOADED && self.groups.contains_key(group)) {
+            // In a compacted log the offsets may come first, and have created a classic group
+            // (KAFKA-20254).
+            if change.is_tombstone()
+                || (mutant!(StreamsAfterOffsetsUnloaded)
+                    && mark == Mark::LOADED
+                    && self.groups.contains_key(group))
+            {
                 return;
             }
             self.group_or_new(group, Timestamp::NONE).group = AnyGroup::Streams(Box::default());
@@ -197,7 +223,8 @@ impl Shard {
         }
     }
 
-    /// Offsets that outlive their group, as no coordinator should write it, stay as those of a group that only keeps offsets.
+    /// Offsets that outlive their group, as no coordinator should write it, stay as those of a
+    /// group that only keeps offsets.
     fn remove_group(&mut self, group: &str, mark: Mark) {
         let Some(kept) = self.groups.get_mut(group) else { return };
         if kept.offsets.is_empty() {

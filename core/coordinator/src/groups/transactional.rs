@@ -1,4 +1,5 @@
-//! `TxnOffsetCommit`, and the markers that end the transactions of its offsets. The caller has verified that the transaction is open.
+//! `TxnOffsetCommit`, and the markers that end the transactions of its offsets. The caller has
+//! verified that the transaction is open.
 
 use super::held::Body;
 use super::records::Event;
@@ -6,15 +7,18 @@ use super::{Caller, Coordinator, Slot, Topics};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{Offset, PartitionIndex, Sequence};
 use klamm_protocol::time::Now;
-use klamm_protocol::wire::api::offset_commit::{OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic};
+use klamm_protocol::wire::api::offset_commit::{
+    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
 use klamm_protocol::wire::api::txn_offset_commit::{
-    TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic, TxnOffsetCommitResponse,
-    TxnOffsetCommitResponsePartition, TxnOffsetCommitResponseTopic,
+    TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
+    TxnOffsetCommitResponse, TxnOffsetCommitResponsePartition, TxnOffsetCommitResponseTopic,
 };
 use klamm_protocol::wire::record::Identity;
 use klamm_protocol::wire::records::marker::Marker;
 
-/// The version of `OffsetCommit` whose rules apply: topics have names, and members of both protocols may commit.
+/// The version of `OffsetCommit` whose rules apply: topics have names, and members of both
+/// protocols may commit.
 const COMMIT_VERSION: i16 = 9;
 
 impl Coordinator {
@@ -27,15 +31,24 @@ impl Coordinator {
         verified: Result<(), ErrorCode>,
         topics: &dyn Topics,
     ) {
-        let identity = Identity { id: body.producer_id, epoch: body.producer_epoch, sequence: Sequence(0) };
+        let identity =
+            Identity { id: body.producer_id, epoch: body.producer_epoch, sequence: Sequence(0) };
         let body = as_offset_commit(body);
-        let may = self.ready(&body.group_id).and_then(|at| verified.and_then(|()| self.may_commit_in_transaction(at, &body)));
+        let may = self
+            .ready(&body.group_id)
+            .and_then(|at| verified.and_then(|()| self.may_commit_in_transaction(at, &body)));
         let (mut answer, events) = self.plan_commits(now, COMMIT_VERSION, &body, may, topics);
         let shows = may.ok().filter(|_| !events.is_empty()).and_then(|at| {
             if let Err(full) = self.room_for_pending(&events) {
                 self.warn_of(now, &body.group_id, full);
-                let accepted = answer.topics.iter_mut().flat_map(|topic| &mut topic.partitions).filter(|p| p.error_code == ErrorCode::NONE);
-                accepted.for_each(|partition| partition.error_code = ErrorCode::INVALID_COMMIT_OFFSET_SIZE);
+                let accepted = answer
+                    .topics
+                    .iter_mut()
+                    .flat_map(|topic| &mut topic.partitions)
+                    .filter(|p| p.error_code == ErrorCode::NONE);
+                accepted.for_each(|partition| {
+                    partition.error_code = ErrorCode::INVALID_COMMIT_OFFSET_SIZE
+                });
                 return None;
             }
             Some((at, self.write_pending(now, at, identity, events)))
@@ -49,12 +62,27 @@ impl Coordinator {
                 })
                 .collect(),
         });
-        self.hold(now, caller.token, Body::TxnCommit(TxnOffsetCommitResponse { topics: topics.collect(), throttle_time_ms: 0 }), shows);
+        self.hold(
+            now,
+            caller.token,
+            Body::TxnCommit(TxnOffsetCommitResponse {
+                topics: topics.collect(),
+                throttle_time_ms: 0,
+            }),
+            shows,
+        );
     }
 
-    /// A producer that does not name a member is not fenced by the group. One that does may commit while the group is completing a rebalance.
-    fn may_commit_in_transaction(&self, at: PartitionIndex, body: &OffsetCommitRequest) -> Result<PartitionIndex, ErrorCode> {
-        let is_anonymous = body.generation_id_or_member_epoch < 0 && body.member_id.is_empty() && body.group_instance_id.is_none();
+    /// A producer that does not name a member is not fenced by the group. One that does may commit
+    /// while the group is completing a rebalance.
+    fn may_commit_in_transaction(
+        &self,
+        at: PartitionIndex,
+        body: &OffsetCommitRequest,
+    ) -> Result<PartitionIndex, ErrorCode> {
+        let is_anonymous = body.generation_id_or_member_epoch < 0
+            && body.member_id.is_empty()
+            && body.group_instance_id.is_none();
         match self.may_commit(COMMIT_VERSION, body) {
             Err(ErrorCode::UNKNOWN_MEMBER_ID) if is_anonymous => Ok(at),
             Err(ErrorCode::REBALANCE_IN_PROGRESS) => Ok(at),
@@ -62,7 +90,13 @@ impl Coordinator {
         }
     }
 
-    fn write_pending(&mut self, now: Now, at: PartitionIndex, identity: Identity, events: Vec<Event>) -> super::Mark {
+    fn write_pending(
+        &mut self,
+        now: Now,
+        at: PartitionIndex,
+        identity: Identity,
+        events: Vec<Event>,
+    ) -> super::Mark {
         let batch = super::batch_of(now, &events).finish_transactional(identity);
         let shard = self.shard_mut(at);
         let mark = shard.flights.plan();
@@ -105,8 +139,12 @@ fn as_offset_commit(body: TxnOffsetCommitRequest) -> OffsetCommitRequest {
 /// The error that clients of this version of `TxnOffsetCommit` know.
 fn code_in(version: i16, code: ErrorCode) -> ErrorCode {
     match code {
-        ErrorCode::GROUP_ID_NOT_FOUND | ErrorCode::STALE_MEMBER_EPOCH => ErrorCode::ILLEGAL_GENERATION,
-        ErrorCode::COORDINATOR_LOAD_IN_PROGRESS if version < 2 => ErrorCode::COORDINATOR_NOT_AVAILABLE,
+        ErrorCode::GROUP_ID_NOT_FOUND | ErrorCode::STALE_MEMBER_EPOCH => {
+            ErrorCode::ILLEGAL_GENERATION
+        }
+        ErrorCode::COORDINATOR_LOAD_IN_PROGRESS if version < 2 => {
+            ErrorCode::COORDINATOR_NOT_AVAILABLE
+        }
         ErrorCode::TRANSACTION_ABORTABLE if version < 4 => ErrorCode::INVALID_TXN_STATE,
         other => other,
     }

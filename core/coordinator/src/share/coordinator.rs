@@ -1,7 +1,9 @@
-//! The share coordinator: serves the state of the share partitions whose partition of `__share_group_state` this broker leads.
+//! The share coordinator: serves the state of the share partitions whose partition of
+//! `__share_group_state` this broker leads.
 //!
-//! Like the other coordinators it plans a record, replays it at once, and responds when the log is committed up to there. The topic is never
-//! compacted. Instead, a shard periodically appends a snapshot of each share partition, and then has the records before them deleted.
+//! Like the other coordinators it plans a record, replays it at once, and responds when the log is
+//! committed up to there. The topic is never compacted. Instead, a shard periodically appends a
+//! snapshot of each share partition, and then has the records before them deleted.
 
 use super::protocol;
 use super::shard::{Room, Shard};
@@ -29,7 +31,8 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::Duration;
 
-/// How long a response waits for its records. It shares a connection with transaction markers, and a retry appends nothing, so this is short.
+/// How long a response waits for its records. It shares a connection with transaction markers, and
+/// a retry appends nothing, so this is short.
 const COMMIT_WAIT: Duration = Duration::from_secs(1);
 const BATCH_RECORDS: usize = 500;
 /// The records of one batch when they are read back.
@@ -75,7 +78,9 @@ pub struct ShareCoordinator {
 impl ShareCoordinator {
     pub fn new(fixed: &Properties) -> Self {
         Self {
-            prune_interval: Duration::from_millis(number(fixed, "share.coordinator.state.topic.prune.interval.ms").unsigned_abs()),
+            prune_interval: Duration::from_millis(
+                number(fixed, "share.coordinator.state.topic.prune.interval.ms").unsigned_abs(),
+            ),
             bytes_max: Limits::of(fixed).get(Limit::GroupCoordinatorBytes),
             partitions: 1,
             slots: SortedMap::new(),
@@ -91,13 +96,27 @@ impl ShareCoordinator {
         self.bytes_max = limits.get(Limit::GroupCoordinatorBytes);
     }
 
-    /// Handles a request. `exists` says whether a partition is in the metadata. A partition that is named twice has one result.
-    pub fn handle(&mut self, now: Now, token: Token, api: ApiKey, ops: Vec<(ShareKey, StateOp)>, exists: &dyn Fn(PartitionId) -> bool) {
-        let (mut held, mut seen) = (Held { api, results: Vec::new(), waits: SortedMap::new() }, SortedSet::new());
-        let (mut planned, mut used) =
-            (SortedMap::<PartitionIndex, Vec<_>>::new(), self.slots.values().map(|it| it.shard.bytes()).sum::<usize>());
+    /// Handles a request. `exists` says whether a partition is in the metadata. A partition that is
+    /// named twice has one result.
+    pub fn handle(
+        &mut self,
+        now: Now,
+        token: Token,
+        api: ApiKey,
+        ops: Vec<(ShareKey, StateOp)>,
+        exists: &dyn Fn(PartitionId) -> bool,
+    ) {
+        let (mut held, mut seen) =
+            (Held { api, results: Vec::new(), waits: SortedMap::new() }, SortedSet::new());
+        let (mut planned, mut used) = (
+            SortedMap::<PartitionIndex, Vec<_>>::new(),
+            self.slots.values().map(|it| it.shard.bytes()).sum::<usize>(),
+        );
         for (key, op) in ops.into_iter().filter(|(key, _)| seen.insert(key.id)) {
-            let room = Room { for_new: used < share_of_new(self.bytes_max), for_growth: used < self.bytes_max };
+            let room = Room {
+                for_new: used < share_of_new(self.bytes_max),
+                for_growth: used < self.bytes_max,
+            };
             let result = self.shard_of(&key).and_then(|(at, shard)| {
                 let (record, before) = (shard.plan(now.wall, &key, &op, room)?, shard.bytes());
                 exists(key.id).then_some(()).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
@@ -132,36 +151,57 @@ impl ShareCoordinator {
     }
 
     /// Appends records that have been replayed. Returns the shard's last append.
-    fn append(&mut self, now: Now, partition: PartitionIndex, records: &[ShareStateRecord]) -> Mark {
+    fn append(
+        &mut self,
+        now: Now,
+        partition: PartitionIndex,
+        records: &[ShareStateRecord],
+    ) -> Mark {
         let slot = self.slots.get_mut(&partition).expect("the shard is loaded");
         slot.records += records.len();
         for records in records.chunks(BATCH_RECORDS) {
             let mut builder = BatchBuilder::new(Compression::None, None);
             records.iter().for_each(|record| builder.push(now.wall, &record.encode()));
             slot.last_append = slot.flights.plan();
-            self.decisions.push_back(Decision::Append { partition, mark: slot.last_append, batch: builder.finish(Identity::NONE) });
+            self.decisions.push_back(Decision::Append {
+                partition,
+                mark: slot.last_append,
+                batch: builder.finish(Identity::NONE),
+            });
         }
         slot.last_append
     }
 
     fn respond(&mut self, token: Token, held: &Held) {
-        self.decisions.push_back(Decision::Reply { token, body: protocol::response(held.api, &held.results) });
+        self.decisions.push_back(Decision::Reply {
+            token,
+            body: protocol::response(held.api, &held.results),
+        });
     }
 
     /// Ends the waits for a shard that are committed, or all of them if it was unloaded.
     fn release(&mut self, at: PartitionIndex) {
         let slot = self.slots.get(&at);
         let is_done = |_: &(Instant, Token), held: &mut Held| {
-            if held.waits.get(&at).is_some_and(|(mark, _)| slot.is_none_or(|slot| slot.flights.is_safe(*mark))) {
-                let failed = held.waits.remove(&at).filter(|_| slot.is_none()).unwrap_or_default().1;
-                failed.into_iter().for_each(|position| held.results[position].1 = Err(ErrorCode::NOT_COORDINATOR));
+            if held
+                .waits
+                .get(&at)
+                .is_some_and(|(mark, _)| slot.is_none_or(|slot| slot.flights.is_safe(*mark)))
+            {
+                let failed =
+                    held.waits.remove(&at).filter(|_| slot.is_none()).unwrap_or_default().1;
+                failed.into_iter().for_each(|position| {
+                    held.results[position].1 = Err(ErrorCode::NOT_COORDINATOR)
+                });
             }
             held.waits.is_empty()
         };
         let done: Vec<_> = self.held.extract_if(.., is_done).collect();
         done.into_iter().for_each(|((_, token), held)| self.respond(token, &held));
         if let Some(Slot { flights, pruning, .. }) = self.slots.get_mut(&at) {
-            self.prunable.extend(pruning.take_if(|(mark, _)| flights.is_safe(*mark)).map(|(_, offset)| (at, offset)));
+            self.prunable.extend(
+                pruning.take_if(|(mark, _)| flights.is_safe(*mark)).map(|(_, offset)| (at, offset)),
+            );
         }
     }
 
@@ -188,14 +228,23 @@ impl ShareCoordinator {
         }
         if self.next_prune.take_if(|at| *at <= now.at).is_some() && !self.slots.is_empty() {
             self.next_prune = Some(now.at.after(self.prune_interval));
-            self.slots.keys().copied().collect::<Vec<_>>().into_iter().for_each(|at| self.snapshot(now, at, exists));
+            self.slots
+                .keys()
+                .copied()
+                .collect::<Vec<_>>()
+                .into_iter()
+                .for_each(|at| self.snapshot(now, at, exists));
         }
     }
 
-    /// Appends snapshots if that at least halves the log. A topic that the metadata lacks is deleted: any topic in the log was created before this
-    /// broker became its leader.
+    /// Appends snapshots if that at least halves the log. A topic that the metadata lacks is
+    /// deleted: any topic in the log was created before this broker became its leader.
     fn snapshot(&mut self, now: Now, at: PartitionIndex, exists: &dyn Fn(PartitionId) -> bool) {
-        let Some(slot) = self.slots.get_mut(&at).filter(|slot| slot.loading.is_none() && slot.pruning.is_none()) else { return };
+        let Some(slot) =
+            self.slots.get_mut(&at).filter(|slot| slot.loading.is_none() && slot.pruning.is_none())
+        else {
+            return;
+        };
         if slot.records <= 2 * slot.shard.count(exists) {
             return;
         }
@@ -209,12 +258,23 @@ impl ShareCoordinator {
     }
 
     /// Starts loading a shard. The topic has `partitions` partitions.
-    pub fn load(&mut self, now: Now, at: PartitionIndex, partitions: i32, log: Range<Offset>, high: Offset) {
+    pub fn load(
+        &mut self,
+        now: Now,
+        at: PartitionIndex,
+        partitions: i32,
+        log: Range<Offset>,
+        high: Offset,
+    ) {
         self.unload(at);
         self.next_load += 1;
         self.partitions = partitions;
         self.next_prune.get_or_insert(now.at.after(self.prune_interval));
-        let slot = self.slots.entry(at).or_insert(Slot { loading: Some(self.next_load), end: log.end, ..Slot::default() });
+        let slot = self.slots.entry(at).or_insert(Slot {
+            loading: Some(self.next_load),
+            end: log.end,
+            ..Slot::default()
+        });
         slot.flights.reached(high);
         self.read_from(at, log.start);
     }
@@ -222,17 +282,28 @@ impl ShareCoordinator {
     fn read_from(&mut self, partition: PartitionIndex, from: Offset) {
         let slot = self.slots.get_mut(&partition).expect("the shard is loading");
         if let Some(run) = slot.loading.filter(|_| from < slot.end) {
-            return self.decisions.push_back(Decision::Load { partition, run, from, until: slot.end });
+            return self.decisions.push_back(Decision::Load {
+                partition,
+                run,
+                from,
+                until: slot.end,
+            });
         }
         slot.loading = None;
         slot.flights.loaded_up_to(slot.end);
     }
 
     pub fn on_read(&mut self, at: PartitionIndex, run: u64, batches: &[Batch]) {
-        let Some(slot) = self.slots.get_mut(&at).filter(|slot| slot.loading == Some(run)) else { return };
+        let Some(slot) = self.slots.get_mut(&at).filter(|slot| slot.loading == Some(run)) else {
+            return;
+        };
         let mut unreadable = 0;
         for batch in batches.iter().filter(|batch| !batch.header().is_control()) {
-            for record in Records::of(batch, BATCH_BYTES_MAX).inspect_err(|_| unreadable += 1).into_iter().flatten() {
+            for record in Records::of(batch, BATCH_BYTES_MAX)
+                .inspect_err(|_| unreadable += 1)
+                .into_iter()
+                .flatten()
+            {
                 slot.records += 1;
                 match record.map(|record| ShareStateRecord::decode(&record.payload)) {
                     Ok(Ok(record)) => record.iter().for_each(|record| slot.shard.replay(record)),
@@ -241,7 +312,9 @@ impl ShareCoordinator {
             }
         }
         if unreadable > 0 {
-            self.decisions.push_back(Decision::Warn(format!("skipping {unreadable} unreadable records in {SHARE_STATE_TOPIC}-{at}")));
+            self.decisions.push_back(Decision::Warn(format!(
+                "skipping {unreadable} unreadable records in {SHARE_STATE_TOPIC}-{at}"
+            )));
         }
         let next = batches.last().map_or(slot.end, |batch| batch.header().next_offset());
         self.read_from(at, next);
@@ -249,7 +322,8 @@ impl ShareCoordinator {
 
     /// Drops the shard, unless that load was obsolete. Returns whether it did.
     pub fn on_read_failed(&mut self, at: PartitionIndex, run: u64) -> bool {
-        self.slots.get(&at).is_some_and(|slot| slot.loading == Some(run)) && self.slots.remove(&at).is_some()
+        self.slots.get(&at).is_some_and(|slot| slot.loading == Some(run))
+            && self.slots.remove(&at).is_some()
     }
 
     pub fn on_appended(&mut self, at: PartitionIndex, mark: Mark, end: Offset) {
@@ -267,7 +341,9 @@ impl ShareCoordinator {
     }
 
     pub fn unload(&mut self, at: PartitionIndex) {
-        self.decisions.retain(|decision| !matches!(decision, Decision::Append { partition, .. } if *partition == at));
+        self.decisions.retain(
+            |decision| !matches!(decision, Decision::Append { partition, .. } if *partition == at),
+        );
         self.prunable.retain(|(partition, _)| *partition != at);
         self.slots.remove(&at);
         self.release(at);

@@ -1,7 +1,8 @@
 //! Share partitions (KIP-932): the progress of one share group in one partition.
 //!
-//! The partition's leader keeps a [`Window`] of the records in flight, with their locks. A [`ShareCoordinator`] stores what must survive the leader.
-//! The membership of share groups is in `crate::groups`. docs/adr/0022 gives the reasons for the design.
+//! The partition's leader keeps a [`Window`] of the records in flight, with their locks. A
+//! [`ShareCoordinator`] stores what must survive the leader. The membership of share groups is in
+//! `crate::groups`. docs/adr/0022 gives the reasons for the design.
 
 mod coordinator;
 pub mod protocol;

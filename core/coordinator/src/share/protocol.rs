@@ -1,12 +1,14 @@
-//! Translates between operations on share partitions and the five APIs of the share coordinator, for both sides.
+//! Translates between operations on share partitions and the five APIs of the share coordinator,
+//! for both sides.
 
 use super::state::{ShareKey, State, StateOp, StateResult};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{LeaderEpoch, Uuid};
 use klamm_protocol::wire::api::{
-    delete_share_group_state as delete, initialize_share_group_state as initialize, read_share_group_state as read,
-    read_share_group_state_summary as summary, write_share_group_state as write,
+    delete_share_group_state as delete, initialize_share_group_state as initialize,
+    read_share_group_state as read, read_share_group_state_summary as summary,
+    write_share_group_state as write,
 };
 use klamm_protocol::{ApiKey, Request, Response};
 
@@ -24,8 +26,15 @@ impl StateOp {
 }
 
 /// Groups consecutive entries of the same topic.
-fn by_topic<T, P, R>(entries: &[(PartitionId, T)], partition: impl Fn(&(PartitionId, T)) -> P, topic: fn(Uuid, Vec<P>) -> R) -> Vec<R> {
-    entries.chunk_by(|a, b| a.0.topic == b.0.topic).map(|same| topic(same[0].0.topic, same.iter().map(&partition).collect())).collect()
+fn by_topic<T, P, R>(
+    entries: &[(PartitionId, T)],
+    partition: impl Fn(&(PartitionId, T)) -> P,
+    topic: fn(Uuid, Vec<P>) -> R,
+) -> Vec<R> {
+    entries
+        .chunk_by(|a, b| a.0.topic == b.0.topic)
+        .map(|same| topic(same[0].0.topic, same.iter().map(&partition).collect()))
+        .collect()
 }
 
 /// The request for operations of one API and one group.
@@ -41,16 +50,26 @@ pub fn request(group: &str, ops: &[(PartitionId, &StateOp)]) -> Request {
         }};
     }
     match ops[0].1 {
-        StateOp::Initialize { .. } => request!(initialize::{InitializeShareGroupStateRequest, InitializeStateData},
-            StateOp::Initialize { epoch, start } => { state_epoch: *epoch, start_offset: *start }),
-        StateOp::Read(_) => request!(read::{ReadShareGroupStateRequest, ReadStateData}, StateOp::Read(epoch) => { leader_epoch: *epoch }),
-        StateOp::Write(_) => request!(write::{WriteShareGroupStateRequest, WriteStateData}, StateOp::Write(it) => {
-            state_epoch: it.epoch, leader_epoch: it.leader_epoch, start_offset: it.start, delivery_complete_count: it.completed,
-            state_batches: it.batches.clone()
-        }),
-        StateOp::Delete => request!(delete::{DeleteShareGroupStateRequest, DeleteStateData}, StateOp::Delete => {}),
-        StateOp::Summary => request!(summary::{ReadShareGroupStateSummaryRequest, ReadStateSummaryData},
-            StateOp::Summary => { leader_epoch: LeaderEpoch(-1) }),
+        StateOp::Initialize { .. } => {
+            request!(initialize::{InitializeShareGroupStateRequest, InitializeStateData},
+            StateOp::Initialize { epoch, start } => { state_epoch: *epoch, start_offset: *start })
+        }
+        StateOp::Read(_) => {
+            request!(read::{ReadShareGroupStateRequest, ReadStateData}, StateOp::Read(epoch) => { leader_epoch: *epoch })
+        }
+        StateOp::Write(_) => {
+            request!(write::{WriteShareGroupStateRequest, WriteStateData}, StateOp::Write(it) => {
+                state_epoch: it.epoch, leader_epoch: it.leader_epoch, start_offset: it.start, delivery_complete_count: it.completed,
+                state_batches: it.batches.clone()
+            })
+        }
+        StateOp::Delete => {
+            request!(delete::{DeleteShareGroupStateRequest, DeleteStateData}, StateOp::Delete => {})
+        }
+        StateOp::Summary => {
+            request!(summary::{ReadShareGroupStateSummaryRequest, ReadStateSummaryData},
+            StateOp::Summary => { leader_epoch: LeaderEpoch(-1) })
+        }
         StateOp::EndOffset => unreachable!("it is not for a share coordinator"),
     }
 }
@@ -61,18 +80,42 @@ pub fn operations(request: &Request) -> Option<Vec<(ShareKey, StateOp)>> {
     macro_rules! operations {
         ($body:ident, |$it:ident| $op:expr) => {{
             let group: std::sync::Arc<str> = $body.group_id.as_str().into();
-            let all = $body.topics.iter().flat_map(|topic| topic.partitions.iter().map(|it| (topic.topic_id, it)));
-            all.map(|(topic, $it)| (ShareKey { id: PartitionId { topic, index: $it.partition }, group: group.clone() }, $op)).collect()
+            let all = $body
+                .topics
+                .iter()
+                .flat_map(|topic| topic.partitions.iter().map(|it| (topic.topic_id, it)));
+            all.map(|(topic, $it)| {
+                (
+                    ShareKey {
+                        id: PartitionId { topic, index: $it.partition },
+                        group: group.clone(),
+                    },
+                    $op,
+                )
+            })
+            .collect()
         }};
     }
     Some(match request {
         Request::InitializeShareGroupState(body) => {
-            operations!(body, |it| StateOp::Initialize { epoch: it.state_epoch, start: it.start_offset })
+            operations!(body, |it| StateOp::Initialize {
+                epoch: it.state_epoch,
+                start: it.start_offset
+            })
         }
-        Request::ReadShareGroupState(body) => operations!(body, |it| StateOp::Read(it.leader_epoch)),
+        Request::ReadShareGroupState(body) => {
+            operations!(body, |it| StateOp::Read(it.leader_epoch))
+        }
         Request::WriteShareGroupState(body) => operations!(body, |it| {
-            let (epoch, start, completed) = (it.state_epoch, it.start_offset, it.delivery_complete_count);
-            StateOp::Write(State { epoch, leader_epoch: it.leader_epoch, start, completed, batches: it.state_batches.clone() })
+            let (epoch, start, completed) =
+                (it.state_epoch, it.start_offset, it.delivery_complete_count);
+            StateOp::Write(State {
+                epoch,
+                leader_epoch: it.leader_epoch,
+                start,
+                completed,
+                batches: it.state_batches.clone(),
+            })
         }),
         Request::DeleteShareGroupState(body) => operations!(body, |it| StateOp::Delete),
         Request::ReadShareGroupStateSummary(body) => operations!(body, |it| StateOp::Summary),
@@ -95,15 +138,25 @@ pub(crate) fn response(api: ApiKey, results: &[(PartitionId, StateResult)]) -> R
         }};
     }
     match api {
-        ApiKey::InitializeShareGroupState => response!(initialize::{InitializeShareGroupStateResponse, InitializeStateResult}, _ => {}),
-        ApiKey::ReadShareGroupState => response!(read::{ReadShareGroupStateResponse, ReadStateResult}, it => {
-            state_epoch: it.epoch, start_offset: it.start, state_batches: it.batches.clone()
-        }),
-        ApiKey::WriteShareGroupState => response!(write::{WriteShareGroupStateResponse, WriteStateResult}, _ => {}),
-        ApiKey::DeleteShareGroupState => response!(delete::{DeleteShareGroupStateResponse, DeleteStateResult}, _ => {}),
-        ApiKey::ReadShareGroupStateSummary => response!(summary::{ReadShareGroupStateSummaryResponse, ReadStateSummaryResult}, it => {
-            state_epoch: it.epoch, leader_epoch: it.leader_epoch, start_offset: it.start, delivery_complete_count: it.completed
-        }),
+        ApiKey::InitializeShareGroupState => {
+            response!(initialize::{InitializeShareGroupStateResponse, InitializeStateResult}, _ => {})
+        }
+        ApiKey::ReadShareGroupState => {
+            response!(read::{ReadShareGroupStateResponse, ReadStateResult}, it => {
+                state_epoch: it.epoch, start_offset: it.start, state_batches: it.batches.clone()
+            })
+        }
+        ApiKey::WriteShareGroupState => {
+            response!(write::{WriteShareGroupStateResponse, WriteStateResult}, _ => {})
+        }
+        ApiKey::DeleteShareGroupState => {
+            response!(delete::{DeleteShareGroupStateResponse, DeleteStateResult}, _ => {})
+        }
+        ApiKey::ReadShareGroupStateSummary => {
+            response!(summary::{ReadShareGroupStateSummaryResponse, ReadStateSummaryResult}, it => {
+                state_epoch: it.epoch, leader_epoch: it.leader_epoch, start_offset: it.start, delivery_complete_count: it.completed
+            })
+        }
         other => unreachable!("{} is not an API of the share coordinator", other.name()),
     }
 }
@@ -137,6 +190,7 @@ pub fn results(response: Response) -> Vec<(PartitionId, StateResult)> {
 
 /// The response in which every operation of a request fails. `None` for other APIs.
 pub fn error_response(request: &Request, code: ErrorCode) -> Option<Response> {
-    let results: Vec<_> = operations(request)?.into_iter().map(|(key, _)| (key.id, Err(code))).collect();
+    let results: Vec<_> =
+        operations(request)?.into_iter().map(|(key, _)| (key.id, Err(code))).collect();
     Some(response(request.api(), &results))
 }

@@ -1,4 +1,5 @@
-//! The share partitions in one partition of `__share_group_state`: plans the record of an operation, and replays records.
+//! The share partitions in one partition of `__share_group_state`: plans the record of an
+//! operation, and replays records.
 
 use super::state::{self, ShareKey, State, StateOp, StateResult};
 use klamm_protocol::collections::SortedMap;
@@ -6,7 +7,9 @@ use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{LeaderEpoch, Offset};
 use klamm_protocol::time::Timestamp;
-use klamm_protocol::wire::records::share::{ShareSnapshotKey, ShareSnapshotValue, ShareStateRecord, ShareUpdateValue};
+use klamm_protocol::wire::records::share::{
+    ShareSnapshotKey, ShareSnapshotValue, ShareStateRecord, ShareUpdateValue,
+};
 use klamm_protocol::{mutant, probe};
 
 /// Estimated memory of a share partition without its group id and batches, and of one batch.
@@ -53,29 +56,60 @@ impl Shard {
     }
 
     /// The record that an operation needs, if any. An operation that is repeated needs none.
-    pub(super) fn plan(&self, now: Timestamp, key: &ShareKey, op: &StateOp, room: Room) -> Result<Option<ShareStateRecord>, ErrorCode> {
+    pub(super) fn plan(
+        &self,
+        now: Timestamp,
+        key: &ShareKey,
+        op: &StateOp,
+        room: Room,
+    ) -> Result<Option<ShareStateRecord>, ErrorCode> {
         let entry = self.entries.get(key);
         match op {
             StateOp::Initialize { epoch, start } => {
                 let (epoch, start) = (*epoch, Offset::UNKNOWN.max(*start));
                 match entry {
-                    Some(entry) if epoch != -1 && epoch < entry.state.epoch => return Err(ErrorCode::FENCED_STATE_EPOCH),
+                    Some(entry) if epoch != -1 && epoch < entry.state.epoch => {
+                        return Err(ErrorCode::FENCED_STATE_EPOCH);
+                    }
                     // A delayed copy of the request must not undo the progress since the first.
-                    Some(entry) if epoch == entry.state.epoch && (entry.is_used || start == entry.state.start) => return Ok(None),
+                    Some(entry)
+                        if epoch == entry.state.epoch
+                            && (entry.is_used || start == entry.state.start) =>
+                    {
+                        return Ok(None);
+                    }
                     None if !room.for_new => return Err(ErrorCode::GROUP_MAX_SIZE_REACHED),
                     Some(_) | None => {}
                 }
-                let state = State { epoch, start, completed: if start == Offset::UNKNOWN { -1 } else { 0 }, ..State::default() };
-                Ok(Some(snapshot(now, key, entry.map_or(0, |entry| entry.snapshot_epoch.wrapping_add(1)), &state)))
+                let state = State {
+                    epoch,
+                    start,
+                    completed: if start == Offset::UNKNOWN { -1 } else { 0 },
+                    ..State::default()
+                };
+                Ok(Some(snapshot(
+                    now,
+                    key,
+                    entry.map_or(0, |entry| entry.snapshot_epoch.wrapping_add(1)),
+                    &state,
+                )))
             }
             StateOp::Read(epoch) => {
                 let entry = fence(entry, *epoch)?;
-                entry.plan_update(key, &State { leader_epoch: *epoch, batches: Vec::new(), ..entry.state }, room)
+                entry.plan_update(
+                    key,
+                    &State { leader_epoch: *epoch, batches: Vec::new(), ..entry.state },
+                    room,
+                )
             }
             StateOp::Write(new) => {
                 let entry = fence(entry, new.leader_epoch)?;
-                // A group that is deleted and created again repeats its state epochs. Its leader has then not read the new state.
-                if new.epoch != -1 && (new.epoch != entry.state.epoch || !(entry.is_used || mutant!(ShareWriteUnread))) {
+                // A group that is deleted and created again repeats its state epochs. Its leader
+                // has then not read the new state.
+                if new.epoch != -1
+                    && (new.epoch != entry.state.epoch
+                        || !(entry.is_used || mutant!(ShareWriteUnread)))
+                {
                     probe!("a write of share state from before a reset is fenced");
                     return Err(ErrorCode::FENCED_STATE_EPOCH);
                 }
@@ -96,9 +130,18 @@ impl Shard {
     }
 
     /// A snapshot of each share partition, or a tombstone if its topic is deleted.
-    pub(super) fn plan_snapshots(&self, now: Timestamp, exists: impl Fn(PartitionId) -> bool) -> Vec<ShareStateRecord> {
+    pub(super) fn plan_snapshots(
+        &self,
+        now: Timestamp,
+        exists: impl Fn(PartitionId) -> bool,
+    ) -> Vec<ShareStateRecord> {
         let record = |(key, entry): (&ShareKey, &Entry)| match exists(key.id) {
-            true => snapshot(now, key, if entry.is_used { entry.snapshot_epoch.wrapping_add(1) } else { 0 }, &entry.state),
+            true => snapshot(
+                now,
+                key,
+                if entry.is_used { entry.snapshot_epoch.wrapping_add(1) } else { 0 },
+                &entry.state,
+            ),
             false => ShareStateRecord::Snapshot(record_key(key), None),
         };
         self.entries.iter().map(record).collect()
@@ -106,27 +149,46 @@ impl Shard {
 
     pub(super) fn replay(&mut self, record: &ShareStateRecord) {
         let (ShareStateRecord::Snapshot(key, _) | ShareStateRecord::Update(key, _)) = record;
-        let key = ShareKey { id: PartitionId { topic: key.topic_id, index: key.partition }, group: key.group_id.as_str().into() };
+        let key = ShareKey {
+            id: PartitionId { topic: key.topic_id, index: key.partition },
+            group: key.group_id.as_str().into(),
+        };
         let before = self.entries.remove(&key).inspect(|entry| self.bytes -= entry.bytes(&key));
         let after = match record {
             ShareStateRecord::Snapshot(_, value) => value.as_ref().map(|it| {
-                let (epoch, start, completed) = (it.state_epoch, it.start_offset, it.delivery_complete_count);
+                let (epoch, start, completed) =
+                    (it.state_epoch, it.start_offset, it.delivery_complete_count);
                 let batches = state::merge(it.state_batches.iter(), start);
-                let state = State { epoch, leader_epoch: it.leader_epoch, start, completed, batches };
+                let state =
+                    State { epoch, leader_epoch: it.leader_epoch, start, completed, batches };
                 Entry {
-                    // After pruning, the log begins with a snapshot whose epoch is 0 only if it was not read.
-                    is_used: before.map_or(it.snapshot_epoch != 0, |old| old.is_used && old.state.epoch == epoch),
+                    // After pruning, the log begins with a snapshot whose epoch is 0 only if it was
+                    // not read.
+                    is_used: before.map_or(it.snapshot_epoch != 0, |old| {
+                        old.is_used && old.state.epoch == epoch
+                    }),
                     snapshot_epoch: it.snapshot_epoch,
                     state,
                 }
             }),
             // Without an entry, its snapshot was pruned and a newer one follows.
-            ShareStateRecord::Update(_, Some(it)) => before.map(|Entry { state: old, snapshot_epoch, .. }| {
-                let start = if it.start_offset == Offset::UNKNOWN { old.start } else { it.start_offset };
-                let batches = state::merge(old.batches.iter().chain(&it.state_batches), start);
-                let (leader_epoch, completed) = (old.leader_epoch.max(it.leader_epoch), it.delivery_complete_count);
-                Entry { state: State { epoch: old.epoch, leader_epoch, start, completed, batches }, snapshot_epoch, is_used: true }
-            }),
+            ShareStateRecord::Update(_, Some(it)) => {
+                before.map(|Entry { state: old, snapshot_epoch, .. }| {
+                    let start = if it.start_offset == Offset::UNKNOWN {
+                        old.start
+                    } else {
+                        it.start_offset
+                    };
+                    let batches = state::merge(old.batches.iter().chain(&it.state_batches), start);
+                    let (leader_epoch, completed) =
+                        (old.leader_epoch.max(it.leader_epoch), it.delivery_complete_count);
+                    Entry {
+                        state: State { epoch: old.epoch, leader_epoch, start, completed, batches },
+                        snapshot_epoch,
+                        is_used: true,
+                    }
+                })
+            }
             ShareStateRecord::Update(_, None) => before,
         };
         if let Some(entry) = after {
@@ -138,10 +200,19 @@ impl Shard {
 
 impl Entry {
     /// The record has only the batches that differ from the stored ones.
-    fn plan_update(&self, key: &ShareKey, new: &State, room: Room) -> Result<Option<ShareStateRecord>, ErrorCode> {
+    fn plan_update(
+        &self,
+        key: &ShareKey,
+        new: &State,
+        room: Room,
+    ) -> Result<Option<ShareStateRecord>, ErrorCode> {
         let old = &self.state;
         // A write that has timed out can arrive after a later one.
-        let (start, completed) = if new.start < old.start { (old.start, old.completed) } else { (new.start, new.completed) };
+        let (start, completed) = if new.start < old.start {
+            (old.start, old.completed)
+        } else {
+            (new.start, new.completed)
+        };
         let mut batches = state::merge(old.batches.iter().chain(&new.batches), start);
         if batches.len() > BATCHES_MAX || !new.batches.iter().all(state::is_valid) {
             return Err(ErrorCode::INVALID_REQUEST);
@@ -150,9 +221,14 @@ impl Entry {
             return Err(ErrorCode::GROUP_MAX_SIZE_REACHED);
         }
         let position = |first| old.batches.binary_search_by_key(&first, |batch| batch.first_offset);
-        batches.retain(|batch| !position(batch.first_offset).is_ok_and(|at| old.batches[at] == *batch));
+        batches.retain(|batch| {
+            !position(batch.first_offset).is_ok_and(|at| old.batches[at] == *batch)
+        });
         let leader_epoch = old.leader_epoch.max(new.leader_epoch);
-        if self.is_used && batches.is_empty() && (start, completed, leader_epoch) == (old.start, old.completed, old.leader_epoch) {
+        if self.is_used
+            && batches.is_empty()
+            && (start, completed, leader_epoch) == (old.start, old.completed, old.leader_epoch)
+        {
             return Ok(None);
         }
         let snapshot_epoch = self.snapshot_epoch;
@@ -177,10 +253,19 @@ fn fence(entry: Option<&Entry>, epoch: LeaderEpoch) -> Result<&Entry, ErrorCode>
 }
 
 fn record_key(key: &ShareKey) -> ShareSnapshotKey {
-    ShareSnapshotKey { group_id: key.group.to_string(), topic_id: key.id.topic, partition: key.id.index }
+    ShareSnapshotKey {
+        group_id: key.group.to_string(),
+        topic_id: key.id.topic,
+        partition: key.id.index,
+    }
 }
 
-fn snapshot(now: Timestamp, key: &ShareKey, snapshot_epoch: i32, state: &State) -> ShareStateRecord {
+fn snapshot(
+    now: Timestamp,
+    key: &ShareKey,
+    snapshot_epoch: i32,
+    state: &State,
+) -> ShareStateRecord {
     let value = ShareSnapshotValue {
         snapshot_epoch,
         state_epoch: state.epoch,

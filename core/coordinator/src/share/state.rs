@@ -32,11 +32,13 @@ pub struct State {
     /// The group epoch at which the state was initialized or reset.
     pub epoch: i32,
     pub leader_epoch: LeaderEpoch,
-    /// Delivery of all records below it is complete. Negative until the partition's leader has chosen it.
+    /// Delivery of all records below it is complete. Negative until the partition's leader has
+    /// chosen it.
     pub start: Offset,
     /// The number of acknowledged and archived records above `start`, or -1 if it is unknown.
     pub completed: i32,
-    /// The records that were delivered or archived. When stored, they are sorted and do not overlap.
+    /// The records that were delivered or archived. When stored, they are sorted and do not
+    /// overlap.
     pub batches: Vec<StateBatch>,
 }
 
@@ -58,19 +60,36 @@ pub enum StateOp {
 
 pub type StateResult = Result<State, ErrorCode>;
 
-/// Combines batches that may overlap, and drops what is below `start`. The higher delivery count wins, and then the higher state, so the order of
-/// writes does not matter.
-pub(super) fn merge<'a>(batches: impl Iterator<Item = &'a StateBatch>, start: Offset) -> Vec<StateBatch> {
+/// Combines batches that may overlap, and drops what is below `start`. The higher delivery count
+/// wins, and then the higher state, so the order of writes does not matter.
+pub(super) fn merge<'a>(
+    batches: impl Iterator<Item = &'a StateBatch>,
+    start: Offset,
+) -> Vec<StateBatch> {
     let mut bounds = Vec::new();
     for batch in batches.filter(|batch| batch.last_offset >= start && is_valid(batch)) {
         let rank = (batch.delivery_count, batch.delivery_state);
-        bounds.extend([(batch.first_offset.max(start), rank, 1), (batch.last_offset.plus(1), rank, -1)]);
+        bounds.extend([
+            (batch.first_offset.max(start), rank, 1),
+            (batch.last_offset.plus(1), rank, -1),
+        ]);
     }
     bounds.shared_sort_by_key(|(offset, ..)| *offset);
-    let (mut merged, mut open, mut from) = (Vec::new(), SortedMap::<(i16, i8), i32>::new(), Offset::ZERO);
+    let (mut merged, mut open, mut from) =
+        (Vec::new(), SortedMap::<(i16, i8), i32>::new(), Offset::ZERO);
     for (offset, rank, change) in bounds {
-        if let Some((&(delivery_count, delivery_state), _)) = open.last_key_value().filter(|_| from < offset) {
-            push(&mut merged, StateBatch { first_offset: from, last_offset: offset.plus(-1), delivery_state, delivery_count });
+        if let Some((&(delivery_count, delivery_state), _)) =
+            open.last_key_value().filter(|_| from < offset)
+        {
+            push(
+                &mut merged,
+                StateBatch {
+                    first_offset: from,
+                    last_offset: offset.plus(-1),
+                    delivery_state,
+                    delivery_count,
+                },
+            );
         }
         from = offset;
         let count = open.entry(rank).or_default();
@@ -86,11 +105,17 @@ pub(super) fn merge<'a>(batches: impl Iterator<Item = &'a StateBatch>, start: Of
 pub(super) fn push(batches: &mut Vec<StateBatch>, batch: StateBatch) {
     let rank = |it: &StateBatch| (it.delivery_count, it.delivery_state);
     match batches.last_mut() {
-        Some(last) if last.last_offset.plus(1) == batch.first_offset && rank(last) == rank(&batch) => last.last_offset = batch.last_offset,
+        Some(last)
+            if last.last_offset.plus(1) == batch.first_offset && rank(last) == rank(&batch) =>
+        {
+            last.last_offset = batch.last_offset
+        }
         Some(_) | None => batches.push(batch),
     }
 }
 
 pub(super) fn is_valid(batch: &StateBatch) -> bool {
-    Offset::ZERO <= batch.first_offset && batch.first_offset <= batch.last_offset && batch.last_offset.0 < i64::MAX
+    Offset::ZERO <= batch.first_offset
+        && batch.first_offset <= batch.last_offset
+        && batch.last_offset.0 < i64::MAX
 }

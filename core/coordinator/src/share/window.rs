@@ -1,4 +1,5 @@
-//! The records of a share partition that are in flight: from the first whose delivery is not complete to the last that was acquired.
+//! The records of a share partition that are in flight: from the first whose delivery is not
+//! complete to the last that was acquired.
 //!
 //! ```text
 //!                  acquire                      accept
@@ -9,7 +10,8 @@
 //!    aborted, or removed by compaction
 //! ```
 //!
-//! A change takes effect at once and is never rolled back. `changes` tells the caller what it has to store before it confirms an acknowledgement.
+//! A change takes effect at once and is never rolled back. `changes` tells the caller what it has
+//! to store before it confirms an acknowledgement.
 
 use super::state::{self, ACKNOWLEDGED, ARCHIVED, AVAILABLE};
 use klamm_config::share::ShareSettings;
@@ -63,7 +65,11 @@ impl Record {
     }
 
     fn release(&mut self, settings: &ShareSettings) {
-        self.status = if self.deliveries < settings.deliveries_max { Status::Available } else { Status::Archived };
+        self.status = if self.deliveries < settings.deliveries_max {
+            Status::Available
+        } else {
+            Status::Archived
+        };
     }
 }
 
@@ -103,11 +109,23 @@ pub struct Window {
 
 impl Window {
     pub fn new(start: Offset, stored: &[StateBatch]) -> Self {
-        let mut stored = state::merge(stored.iter().filter(|it| it.delivery_state == AVAILABLE || !mutant!(ShareLoadForgetsAcks)), start);
+        let mut stored = state::merge(
+            stored
+                .iter()
+                .filter(|it| it.delivery_state == AVAILABLE || !mutant!(ShareLoadForgetsAcks)),
+            start,
+        );
         if mutant!(ShareLoadSkipsGaps) {
             stored.iter_mut().take(1).for_each(|first| first.first_offset = start);
         }
-        Self { start, records: VecDeque::new(), stored: stored.into(), first_available: None, first_expiry: None, changes: 0 }
+        Self {
+            start,
+            records: VecDeque::new(),
+            stored: stored.into(),
+            first_available: None,
+            first_expiry: None,
+            changes: 0,
+        }
     }
 
     /// A window whose start offset is not stored yet.
@@ -148,11 +166,18 @@ impl Window {
 
     /// The offsets that a fetch of `records` should read next. `None` while the window is full.
     pub fn next_range(&self, settings: &ShareSettings, records: usize) -> Option<(Offset, Offset)> {
-        let from = self.first_available.or((self.len() < settings.locks_max).then_some(self.end()))?;
-        Some((from, self.offset(self.index(from).saturating_add(records).min(self.len().max(settings.locks_max)))))
+        let from =
+            self.first_available.or((self.len() < settings.locks_max).then_some(self.end()))?;
+        Some((
+            from,
+            self.offset(
+                self.index(from).saturating_add(records).min(self.len().max(settings.locks_max)),
+            ),
+        ))
     }
 
-    /// Acquires available records of `spans`, which are all that the log has from `from` up to their end. Reduces `demand` accordingly.
+    /// Acquires available records of `spans`, which are all that the log has from `from` up to
+    /// their end. Reduces `demand` accordingly.
     pub fn acquire(
         &mut self,
         now: Instant,
@@ -161,10 +186,21 @@ impl Window {
         from: Offset,
         spans: &mut dyn Iterator<Item = Span>,
     ) -> Vec<AcquiredRecords> {
-        let mut turn = Acquisition { acquired: Vec::new(), count: 0, cap: None, locked_until: lock_expiry(now, settings) };
+        let mut turn = Acquisition {
+            acquired: Vec::new(),
+            count: 0,
+            cap: None,
+            locked_until: lock_expiry(now, settings),
+        };
         let mut at = from;
         for span in spans {
-            if turn.count >= demand.records || !self.skip(at, if span.is_deliverable { span.first } else { span.next }, settings) {
+            if turn.count >= demand.records
+                || !self.skip(
+                    at,
+                    if span.is_deliverable { span.first } else { span.next },
+                    settings,
+                )
+            {
                 break;
             }
             at = at.max(span.first).max(self.start);
@@ -173,9 +209,11 @@ impl Window {
                 if is_full || (span.bytes > demand.bytes && !demand.is_first) {
                     break;
                 }
-                let (before, may_continue) = (turn.count, self.acquire_span(&mut turn, settings, demand, at, span.next));
+                let (before, may_continue) =
+                    (turn.count, self.acquire_span(&mut turn, settings, demand, at, span.next));
                 if turn.count > before {
-                    (demand.bytes, demand.is_first) = (demand.bytes.saturating_sub(span.bytes), false);
+                    (demand.bytes, demand.is_first) =
+                        (demand.bytes.saturating_sub(span.bytes), false);
                 }
                 if !may_continue {
                     break;
@@ -194,36 +232,56 @@ impl Window {
     }
 
     /// Returns whether the fetch may continue with the next span.
-    fn acquire_span(&mut self, turn: &mut Acquisition, settings: &ShareSettings, demand: &Demand, from: Offset, until: Offset) -> bool {
+    fn acquire_span(
+        &mut self,
+        turn: &mut Acquisition,
+        settings: &ShareSettings,
+        demand: &Demand,
+        from: Offset,
+        until: Offset,
+    ) -> bool {
         let len_max = settings.locks_max + if demand.is_strict { 0 } else { EXCESS_MAX };
         for offset in (from.0..until.0).map(Offset) {
-            if (demand.is_strict && turn.count >= demand.records) || (offset == self.end() && !self.extend(len_max)) {
+            if (demand.is_strict && turn.count >= demand.records)
+                || (offset == self.end() && !self.extend(len_max))
+            {
                 return false;
             }
             let index = self.index(offset);
             let record = &mut self.records[index];
-            if record.status != Status::Available && !(record.status == Status::Acquired && mutant!(ShareLockIgnored)) {
+            if record.status != Status::Available
+                && !(record.status == Status::Acquired && mutant!(ShareLockIgnored))
+            {
                 continue;
             }
             if !turn.admits(record, settings) {
                 return false;
             }
             let deliveries = record.deliveries.saturating_add(1);
-            *record = Record { status: Status::Acquired, deliveries, holder: demand.holder, locked_until: turn.locked_until, ..*record };
+            *record = Record {
+                status: Status::Acquired,
+                deliveries,
+                holder: demand.holder,
+                locked_until: turn.locked_until,
+                ..*record
+            };
             turn.add(offset, deliveries.into());
         }
         true
     }
 
-    /// Archives the available offsets of a range that has nothing to deliver. Returns `false` if the window cannot reach its end yet.
+    /// Archives the available offsets of a range that has nothing to deliver. Returns `false` if
+    /// the window cannot reach its end yet.
     fn skip(&mut self, from: Offset, until: Offset, settings: &ShareSettings) -> bool {
         if until <= from.max(self.start) {
             return true;
         }
         self.changes += 1;
         let (known, end) = (self.index(from)..self.index(until), self.end());
-        let archive =
-            |record: &mut Record| record.status = if record.status == Status::Available { Status::Archived } else { record.status };
+        let archive = |record: &mut Record| {
+            record.status =
+                if record.status == Status::Available { Status::Archived } else { record.status }
+        };
         self.records.range_mut(known).for_each(archive);
         self.drop_complete();
         if self.records.is_empty() {
@@ -242,7 +300,13 @@ impl Window {
         }
         let offset = self.end();
         while self.stored.pop_front_if(|batch| batch.last_offset < offset).is_some() {}
-        let mut record = Record { status: Status::Available, deliveries: 0, neighbors: 1, holder: 0, locked_until: Instant::default() };
+        let mut record = Record {
+            status: Status::Available,
+            deliveries: 0,
+            neighbors: 1,
+            holder: 0,
+            locked_until: Instant::default(),
+        };
         if let Some(batch) = self.stored.front().filter(|batch| batch.first_offset <= offset) {
             record.status = match batch.delivery_state {
                 ACKNOWLEDGED => Status::Acknowledged,
@@ -250,7 +314,8 @@ impl Window {
                 _ => Status::Available,
             };
             record.deliveries = batch.delivery_count.clamp(0, u8::MAX.into()) as u8;
-            record.neighbors = u16::try_from(batch.last_offset.since(batch.first_offset) + 1).unwrap_or(u16::MAX);
+            record.neighbors =
+                u16::try_from(batch.last_offset.since(batch.first_offset) + 1).unwrap_or(u16::MAX);
         }
         self.records.push_back(record);
         true
@@ -266,10 +331,15 @@ impl Window {
     ) -> Result<(), ErrorCode> {
         let is_allowed = |(index, kind): (usize, i8)| {
             let record = &self.records[index];
-            (record.is_held_by(holder) && (kind != RENEW || settings.may_renew)) || (kind == GAP && record.status == Status::Archived)
+            (record.is_held_by(holder) && (kind != RENEW || settings.may_renew))
+                || (kind == GAP && record.status == Status::Archived)
         };
         if batches.iter().any(|batch| batch.last_offset >= self.end()) {
-            return Err(if self.records.is_empty() { ErrorCode::INVALID_RECORD_STATE } else { ErrorCode::INVALID_REQUEST });
+            return Err(if self.records.is_empty() {
+                ErrorCode::INVALID_RECORD_STATE
+            } else {
+                ErrorCode::INVALID_REQUEST
+            });
         }
         let acks: Vec<(usize, i8)> = batches.iter().flat_map(|batch| self.acks_of(batch)).collect();
         if !acks.iter().copied().all(is_allowed) {
@@ -290,28 +360,51 @@ impl Window {
         Ok(())
     }
 
-    /// The position and type of each acknowledgement within the window. A single type applies to the whole batch.
+    /// The position and type of each acknowledgement within the window. A single type applies to
+    /// the whole batch.
     fn acks_of(&self, batch: &AcknowledgementBatch) -> impl Iterator<Item = (usize, i8)> {
-        let indexes = self.index(batch.first_offset)..self.index(Offset(batch.last_offset.0.saturating_add(1)));
+        let indexes = self.index(batch.first_offset)
+            ..self.index(Offset(batch.last_offset.0.saturating_add(1)));
         let types = &batch.acknowledge_types;
-        indexes.map(move |index| (index, types[(self.offset(index).since(batch.first_offset) as usize).min(types.len() - 1)]))
+        indexes.map(move |index| {
+            (
+                index,
+                types[(self.offset(index).since(batch.first_offset) as usize).min(types.len() - 1)],
+            )
+        })
     }
 
     /// Whether a request's batches are ascending, and have a valid type for each offset.
     pub fn are_well_formed(batches: &[AcknowledgementBatch], may_renew: bool) -> bool {
-        let is_valid =
-            |AcknowledgementBatch { first_offset: first, last_offset: last, acknowledge_types: types }: &AcknowledgementBatch| {
-                (Offset::ZERO..=*last).contains(first)
-                    && (types.len() == 1 || last.since(*first) == types.len() as i64 - 1)
-                    && types.iter().all(|kind| (GAP..RENEW).contains(kind) || (*kind == RENEW && may_renew))
-            };
-        batches.iter().all(is_valid) && batches.is_sorted_by(|one, next| one.last_offset < next.first_offset)
+        let is_valid = |AcknowledgementBatch {
+                            first_offset: first,
+                            last_offset: last,
+                            acknowledge_types: types,
+                        }: &AcknowledgementBatch| {
+            (Offset::ZERO..=*last).contains(first)
+                && (types.len() == 1 || last.since(*first) == types.len() as i64 - 1)
+                && types
+                    .iter()
+                    .all(|kind| (GAP..RENEW).contains(kind) || (*kind == RENEW && may_renew))
+        };
+        batches.iter().all(is_valid)
+            && batches.is_sorted_by(|one, next| one.last_offset < next.first_offset)
     }
 
-    /// Releases the records of a session that has ended. That counts as a delivery, so a record that crashes its consumer reaches its limit.
+    /// Releases the records of a session that has ended. That counts as a delivery, so a record
+    /// that crashes its consumer reaches its limit.
     pub fn release_all(&mut self, settings: &ShareSettings, holder: Holder) {
-        let is_other = |record: &Record| mutant!(ShareReleaseStopsEarly) && record.status == Status::Acquired && record.holder != holder;
-        for record in self.records.iter_mut().take_while(|record| !is_other(record)).filter(|record| record.is_held_by(holder)) {
+        let is_other = |record: &Record| {
+            mutant!(ShareReleaseStopsEarly)
+                && record.status == Status::Acquired
+                && record.holder != holder
+        };
+        for record in self
+            .records
+            .iter_mut()
+            .take_while(|record| !is_other(record))
+            .filter(|record| record.is_held_by(holder))
+        {
             record.deliveries -= u8::from(mutant!(ShareCloseUncounted));
             record.release(settings);
             self.changes += 1;
@@ -321,7 +414,11 @@ impl Window {
 
     /// Releases the records whose locks have expired.
     pub fn expire(&mut self, now: Instant, settings: &ShareSettings) {
-        for record in self.records.iter_mut().filter(|record| record.status == Status::Acquired && record.locked_until <= now) {
+        for record in self
+            .records
+            .iter_mut()
+            .filter(|record| record.status == Status::Acquired && record.locked_until <= now)
+        {
             probe!("the lock of a shared record expires");
             record.release(settings);
             self.changes += 1;
@@ -338,8 +435,8 @@ impl Window {
         }
     }
 
-    /// The number of complete records above the start, and the batches to store. An acquired record is stored as it was before, so the loss of
-    /// a leader does not count as a delivery.
+    /// The number of complete records above the start, and the batches to store. An acquired record
+    /// is stored as it was before, so the loss of a leader does not count as a delivery.
     pub fn to_store(&self) -> (i32, Vec<StateBatch>) {
         let mut batches = Vec::new();
         for (index, record) in self.records.iter().enumerate() {
@@ -351,12 +448,28 @@ impl Window {
             };
             if (delivery_state, deliveries) != (AVAILABLE, 0) {
                 let (offset, delivery_count) = (self.offset(index), deliveries.into());
-                state::push(&mut batches, StateBatch { first_offset: offset, last_offset: offset, delivery_state, delivery_count });
+                state::push(
+                    &mut batches,
+                    StateBatch {
+                        first_offset: offset,
+                        last_offset: offset,
+                        delivery_state,
+                        delivery_count,
+                    },
+                );
             }
         }
         let above = state::merge(self.stored.iter(), self.end());
-        let complete = batches.iter().chain(&above).filter(|batch| batch.delivery_state != AVAILABLE);
-        (complete.map(|batch| batch.last_offset.since(batch.first_offset) + 1).sum::<i64>().try_into().unwrap_or(i32::MAX), batches)
+        let complete =
+            batches.iter().chain(&above).filter(|batch| batch.delivery_state != AVAILABLE);
+        (
+            complete
+                .map(|batch| batch.last_offset.since(batch.first_offset) + 1)
+                .sum::<i64>()
+                .try_into()
+                .unwrap_or(i32::MAX),
+            batches,
+        )
     }
 
     fn drop_complete(&mut self) {
@@ -370,8 +483,17 @@ impl Window {
         if self.records.capacity() > 4 * self.records.len() {
             self.records.shrink_to(2 * self.records.len());
         }
-        self.first_available = self.records.iter().position(|record| record.status == Status::Available).map(|index| self.offset(index));
-        self.first_expiry = self.records.iter().filter(|record| record.status == Status::Acquired).map(|record| record.locked_until).min();
+        self.first_available = self
+            .records
+            .iter()
+            .position(|record| record.status == Status::Available)
+            .map(|index| self.offset(index));
+        self.first_expiry = self
+            .records
+            .iter()
+            .filter(|record| record.status == Status::Acquired)
+            .map(|record| record.locked_until)
+            .min();
     }
 }
 
@@ -389,14 +511,18 @@ struct Acquisition {
 }
 
 impl Acquisition {
-    /// After half of its deliveries, a record comes with half as many others each time, and the last time alone. So a record that crashes its
-    /// consumer does not use up the deliveries of its batch (KAFKA-17541).
+    /// After half of its deliveries, a record comes with half as many others each time, and the
+    /// last time alone. So a record that crashes its consumer does not use up the deliveries of its
+    /// batch (KAFKA-17541).
     fn admits(&mut self, record: &Record, settings: &ShareSettings) -> bool {
         let threshold = settings.deliveries_max.div_ceil(2).max(2);
         let is_suspect = record.deliveries >= threshold && !mutant!(ShareBatchPoisoned);
         let is_last = is_suspect && record.deliveries.saturating_add(1) >= settings.deliveries_max;
         if self.count == 0 && is_suspect {
-            let halved = record.neighbors.checked_shr(u32::from(record.deliveries - threshold) + 1).unwrap_or(0);
+            let halved = record
+                .neighbors
+                .checked_shr(u32::from(record.deliveries - threshold) + 1)
+                .unwrap_or(0);
             self.cap = Some(if is_last { 1 } else { halved.into() });
             return true;
         }
@@ -406,8 +532,16 @@ impl Acquisition {
     fn add(&mut self, offset: Offset, delivery_count: i16) {
         self.count += 1;
         match self.acquired.last_mut() {
-            Some(last) if last.last_offset.plus(1) == offset && last.delivery_count == delivery_count => last.last_offset = offset,
-            Some(_) | None => self.acquired.push(AcquiredRecords { first_offset: offset, last_offset: offset, delivery_count }),
+            Some(last)
+                if last.last_offset.plus(1) == offset && last.delivery_count == delivery_count =>
+            {
+                last.last_offset = offset
+            }
+            Some(_) | None => self.acquired.push(AcquiredRecords {
+                first_offset: offset,
+                last_offset: offset,
+                delivery_count,
+            }),
         }
     }
 }

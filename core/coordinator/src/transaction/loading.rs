@@ -1,4 +1,5 @@
-//! A shard's life on the coordinator runtime: loaded from its log, informed of what is committed, and unloaded.
+//! A shard's life on the coordinator runtime: loaded from its log, informed of what is committed,
+//! and unloaded.
 
 use super::shard::Shard;
 use super::{Event, Status, Timer, TransactionCoordinator};
@@ -32,7 +33,8 @@ impl TransactionCoordinator {
     pub fn load(&mut self, now: Now, at: PartitionIndex, log: Range<Offset>, high: Offset) {
         self.unload(at);
         self.next_load += 1;
-        let mut loading = Loading { run: self.next_load, end: log.end, shard: Shard::default(), unreadable: 0 };
+        let mut loading =
+            Loading { run: self.next_load, end: log.end, shard: Shard::default(), unreadable: 0 };
         loading.shard.flights.reached(high);
         self.continue_load(now, at, loading, log.start);
     }
@@ -56,13 +58,20 @@ impl TransactionCoordinator {
 
     fn continue_load(&mut self, now: Now, at: PartitionIndex, loading: Loading, from: Offset) {
         if from < loading.end {
-            self.decisions.push_back(Decision::Load { partition: at, run: loading.run, from, until: loading.end });
+            self.decisions.push_back(Decision::Load {
+                partition: at,
+                run: loading.run,
+                from,
+                until: loading.end,
+            });
             self.loading.insert(at, loading);
             return;
         }
         let Loading { mut shard, end, unreadable, .. } = loading;
         if unreadable > 0 {
-            self.decisions.push_back(Decision::Warn(format!("skipping {unreadable} unreadable records in __transaction_state-{at}")));
+            self.decisions.push_back(Decision::Warn(format!(
+                "skipping {unreadable} unreadable records in __transaction_state-{at}"
+            )));
         }
         shard.flights.loaded_up_to(end);
         let open: Vec<_> = shard.open().map(|(id, txn)| (id.clone(), txn.status)).collect();
@@ -103,7 +112,9 @@ impl TransactionCoordinator {
         if self.shards.remove(&at).is_none() {
             return;
         }
-        self.decisions.retain(|decision| !matches!(decision, Decision::Append { partition, .. } if *partition == at));
+        self.decisions.retain(
+            |decision| !matches!(decision, Decision::Append { partition, .. } if *partition == at),
+        );
         self.timers.retain(|(_, timer)| !matches!(timer, Timer::Transaction(shard, _) | Timer::Expiration(shard) if *shard == at));
         self.fail_waiters(at);
         self.events.push_back(Event::Unloaded(at));

@@ -1,9 +1,12 @@
-//! The transaction coordinator: transactional ids and their transactions, as the records of `__transaction_state` rebuild them.
+//! The transaction coordinator: transactional ids and their transactions, as the records of
+//! `__transaction_state` rebuild them.
 //!
-//! Like the group coordinator, it applies a change at once, has it appended, and responds only when the state that it reports is committed. A transaction
-//! is decided when its `Prepare` record is committed. Then its markers are written, and a `Complete` record lets the next one begin.
+//! Like the group coordinator, it applies a change at once, has it appended, and responds only when
+//! the state that it reports is committed. A transaction is decided when its `Prepare` record is
+//! committed. Then its markers are written, and a `Complete` record lets the next one begin.
 //!
-//! It knows no wire messages and no partition leaders: the broker submits [`Operation`]s and carries out [`Event`]s.
+//! It knows no wire messages and no partition leaders: the broker submits [`Operation`]s and
+//! carries out [`Event`]s.
 
 mod loading;
 mod requests;
@@ -59,7 +62,8 @@ impl Config {
         Self {
             timeout_max_ms: number(fixed, "transaction.max.timeout.ms"),
             expiration_ms: number(fixed, "transactional.id.expiration.ms"),
-            expiration_check: Duration::from_millis(check_ms.unsigned_abs()).max(EXPIRATION_CHECK_MIN),
+            expiration_check: Duration::from_millis(check_ms.unsigned_abs())
+                .max(EXPIRATION_CHECK_MIN),
             bytes_max: Limits::of(fixed).get(Limit::TransactionCoordinatorBytes),
         }
     }
@@ -186,7 +190,13 @@ impl TransactionCoordinator {
     /// See `View::coordinator_records`.
     pub fn dump(&self, at: PartitionIndex) -> Option<Vec<(ProducerId, Payload)>> {
         let entries = self.shards.get(&at)?.entries();
-        Some(entries.map(|(id, entry)| (ProducerId::NONE, transaction::encode(id, Some(&entry.txn.to_value())))).collect())
+        Some(
+            entries
+                .map(|(id, entry)| {
+                    (ProducerId::NONE, transaction::encode(id, Some(&entry.txn.to_value())))
+                })
+                .collect(),
+        )
     }
 
     /// The transactions that have begun and are not complete.
@@ -208,7 +218,13 @@ impl TransactionCoordinator {
 
     /// All markers of `Event::WriteMarkers` are committed.
     pub fn on_markers_written(&mut self, now: Now, at: PartitionIndex, id: &Arc<str>) {
-        let Some(Entry { txn: txn @ Transaction { status: Status::Prepare { is_commit }, .. }, .. }) = self.entry(at, id) else { return };
+        let Some(Entry {
+            txn: txn @ Transaction { status: Status::Prepare { is_commit }, .. },
+            ..
+        }) = self.entry(at, id)
+        else {
+            return;
+        };
         self.write(now, at, id, rules::complete(txn, *is_commit));
         self.unblock(now, id);
     }
@@ -240,8 +256,12 @@ impl TransactionCoordinator {
         let txn = &self.entry(at, id).expect("only an ongoing transaction has a timer").txn;
         let next = Rules { wall: now.wall, is_v2: self.is_v2, spare_id: &mut None }.fence(txn);
         if self.timeout_warnings.allows(now.at) {
-            let (name, producer, timeout_ms) = (&id[..id.floor_char_boundary(256)], next.producer.id.0, next.timeout_ms);
-            let text = format!("aborting the transaction of {name:?} (producer id {producer}): it timed out after {timeout_ms} ms");
+            let (name, producer, timeout_ms) =
+                (&id[..id.floor_char_boundary(256)], next.producer.id.0, next.timeout_ms);
+            let text = format!(
+                "aborting the transaction of {name:?} (producer id {producer}): it timed out \
+                 after {timeout_ms} ms"
+            );
             self.decisions.push_back(Decision::Warn(text));
         }
         self.write(now, at, id, next);
@@ -260,19 +280,28 @@ impl TransactionCoordinator {
 
     fn append(&mut self, at: PartitionIndex, records: BatchBuilder) -> Mark {
         let mark = self.shard(at).flights.plan();
-        self.decisions.push_back(Decision::Append { partition: at, mark, batch: records.finish(Identity::NONE) });
+        self.decisions.push_back(Decision::Append {
+            partition: at,
+            mark,
+            batch: records.finish(Identity::NONE),
+        });
         mark
     }
 
     /// Arranges what follows from the state of an id: its timeout, or its markers.
     fn schedule(&mut self, now: Now, at: PartitionIndex, id: &Arc<str>) {
-        let &Entry { txn: Transaction { status, started, timeout_ms, .. }, mark, timeout } = self.entry(at, id).expect("the id exists");
+        let &Entry { txn: Transaction { status, started, timeout_ms, .. }, mark, timeout } =
+            self.entry(at, id).expect("the id exists");
         match (status, timeout) {
-            (Status::Ongoing, Some(_)) | (Status::Empty | Status::Prepare { .. } | Status::Complete { .. }, None) => {}
+            (Status::Ongoing, Some(_))
+            | (Status::Empty | Status::Prepare { .. } | Status::Complete { .. }, None) => {}
             (Status::Ongoing, None) => {
-                // In doubt the later time counts: an abort loses nothing that was committed, while an open transaction blocks consumers.
+                // In doubt the later time counts: an abort loses nothing that was committed, while
+                // an open transaction blocks consumers.
                 let elapsed_ms = now.wall.0.saturating_sub(started.0).max(0);
-                let timeout = now.at.after(Duration::from_millis(u64::try_from(i64::from(timeout_ms) - elapsed_ms).unwrap_or(0)));
+                let timeout = now.at.after(Duration::from_millis(
+                    u64::try_from(i64::from(timeout_ms) - elapsed_ms).unwrap_or(0),
+                ));
                 self.timers.insert((timeout, Timer::Transaction(at, id.clone())));
                 self.shard(at).set_timeout(id, Some(timeout));
             }
@@ -293,9 +322,20 @@ impl TransactionCoordinator {
             match after {
                 AfterCommit::Respond(waiter) => self.respond(waiter),
                 AfterCommit::WriteMarkers(id) => {
-                    let txn = &self.entry(at, &id).expect("an id stays until its markers are written").txn;
-                    let (is_commit, partitions) = (txn.status == Status::Prepare { is_commit: true }, txn.partitions.clone());
-                    let decided = Decided { shard: at, producer: txn.producer, is_commit, is_v2: txn.is_v2, partitions, id };
+                    let txn = &self
+                        .entry(at, &id)
+                        .expect("an id stays until its markers are written")
+                        .txn;
+                    let (is_commit, partitions) =
+                        (txn.status == Status::Prepare { is_commit: true }, txn.partitions.clone());
+                    let decided = Decided {
+                        shard: at,
+                        producer: txn.producer,
+                        is_commit,
+                        is_v2: txn.is_v2,
+                        partitions,
+                        id,
+                    };
                     self.events.push_back(Event::WriteMarkers(decided));
                 }
             }
@@ -308,8 +348,15 @@ impl TransactionCoordinator {
 
     /// Deletes the ids that have been unused for `transactional.id.expiration.ms`.
     fn expire(&mut self, now: Now, at: PartitionIndex) {
-        let before = now.wall.0.saturating_sub(self.uncertainty_ms).saturating_sub(self.config.expiration_ms);
-        let expired = self.shard(at).entries().filter(|(_, entry)| !entry.txn.is_open() && entry.txn.updated.0 <= before);
+        let before = now
+            .wall
+            .0
+            .saturating_sub(self.uncertainty_ms)
+            .saturating_sub(self.config.expiration_ms);
+        let expired = self
+            .shard(at)
+            .entries()
+            .filter(|(_, entry)| !entry.txn.is_open() && entry.txn.updated.0 <= before);
         let ids: Vec<_> = expired.map(|(id, _)| id.clone()).take(TOMBSTONES_MAX).collect();
         if !ids.is_empty() {
             probe!("a transactional id expires");
@@ -319,7 +366,11 @@ impl TransactionCoordinator {
             ids.iter().for_each(|id| self.shard(at).remove(id, mark));
         }
         // Many ids may expire together. Requests are served between the steps.
-        let pause = if ids.len() == TOMBSTONES_MAX { EXPIRATION_CHECK_MIN } else { self.config.expiration_check };
+        let pause = if ids.len() == TOMBSTONES_MAX {
+            EXPIRATION_CHECK_MIN
+        } else {
+            self.config.expiration_check
+        };
         self.timers.insert((now.at.after(pause), Timer::Expiration(at)));
     }
 }

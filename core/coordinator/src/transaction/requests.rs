@@ -1,4 +1,5 @@
-//! Operations on their way to a response: blocked while the previous transaction completes, then held until the state that they report is committed.
+//! Operations on their way to a response: blocked while the previous transaction completes, then
+//! held until the state that they report is committed.
 
 use super::rules::{Rules, Step};
 use super::shard::AfterCommit;
@@ -34,11 +35,18 @@ pub(super) struct Waiter {
 impl TransactionCoordinator {
     /// Starts an operation on the id in shard `at`. `Event::Completed` follows.
     ///
-    /// Kafka fails an operation with `CONCURRENT_TRANSACTIONS` while the previous transaction completes, and the client backs off. Here it first waits up
-    /// to `patience`, which is usually enough.
-    pub fn submit(&mut self, now: Now, part: Part, (at, id): (PartitionIndex, &str), operation: Operation, patience: Duration) {
-        let is_timeout_invalid =
-            matches!(operation, Operation::Init { timeout_ms, .. } if !(1..=self.config.timeout_max_ms).contains(&timeout_ms.into()));
+    /// Kafka fails an operation with `CONCURRENT_TRANSACTIONS` while the previous transaction
+    /// completes, and the client backs off. Here it first waits up to `patience`, which is usually
+    /// enough.
+    pub fn submit(
+        &mut self,
+        now: Now,
+        part: Part,
+        (at, id): (PartitionIndex, &str),
+        operation: Operation,
+        patience: Duration,
+    ) {
+        let is_timeout_invalid = matches!(operation, Operation::Init { timeout_ms, .. } if !(1..=self.config.timeout_max_ms).contains(&timeout_ms.into()));
         let code = if id.is_empty() {
             ErrorCode::INVALID_REQUEST
         } else if is_timeout_invalid {
@@ -48,8 +56,16 @@ impl TransactionCoordinator {
         } else if !self.has_shard(at) {
             ErrorCode::NOT_COORDINATOR
         } else {
-            return self
-                .run(now, Waiter { part, shard: at, id: id.into(), deadline: now.at.after(patience), stage: Stage::Blocked(operation) });
+            return self.run(
+                now,
+                Waiter {
+                    part,
+                    shard: at,
+                    id: id.into(),
+                    deadline: now.at.after(patience),
+                    stage: Stage::Blocked(operation),
+                },
+            );
         };
         self.events.push_back(Event::Completed(part, Err(code)));
     }
@@ -63,22 +79,33 @@ impl TransactionCoordinator {
             if self.shard(at).flights.is_safe(mark) {
                 return self.events.push_back(Event::Completed(waiter.part, outcome));
             }
-            (waiter.stage, waiter.deadline) = (Stage::Held(mark, outcome), now.at.after(COMMIT_TIMEOUT));
+            (waiter.stage, waiter.deadline) =
+                (Stage::Held(mark, outcome), now.at.after(COMMIT_TIMEOUT));
         }
         self.next_waiter += 1;
         let number = self.next_waiter;
         match waiter.stage {
             Stage::Blocked(_) => self.blocked.insert((id, number)),
-            Stage::Held(mark, _) => self.shard(at).waits.insert((mark, AfterCommit::Respond(number))),
+            Stage::Held(mark, _) => {
+                self.shard(at).waits.insert((mark, AfterCommit::Respond(number)))
+            }
         };
         self.timers.insert((waiter.deadline, Timer::Request(number)));
         self.waiters.insert(number, waiter);
     }
 
     /// `None` if the operation is blocked.
-    fn apply(&mut self, now: Now, at: PartitionIndex, id: &Arc<str>, operation: &Operation) -> Result<Option<Reply>, ErrorCode> {
+    fn apply(
+        &mut self,
+        now: Now,
+        at: PartitionIndex,
+        id: &Arc<str>,
+        operation: &Operation,
+    ) -> Result<Option<Reply>, ErrorCode> {
         let known = self.shards[&at].get(id).map(|entry| &entry.txn);
-        let Step { write, reply } = Rules { wall: now.wall, is_v2: self.is_v2, spare_id: &mut self.spare_id }.apply(known, operation)?;
+        let Step { write, reply } =
+            Rules { wall: now.wall, is_v2: self.is_v2, spare_id: &mut self.spare_id }
+                .apply(known, operation)?;
         if let Some(next) = write {
             self.check_room(now, id, known.map(|txn| txn.bytes(id)), &next)?;
             self.write(now, at, id, next);
@@ -86,9 +113,17 @@ impl TransactionCoordinator {
         Ok(reply)
     }
 
-    /// New ids leave a quarter of `transaction.coordinator.max.bytes` to the transactions of the existing ones. Clients retry the error.
-    fn check_room(&mut self, now: Now, id: &str, before: Option<usize>, next: &Transaction) -> Result<(), ErrorCode> {
-        let (limit, growth) = (self.config.bytes_max, next.bytes(id).saturating_sub(before.unwrap_or(0)));
+    /// New ids leave a quarter of `transaction.coordinator.max.bytes` to the transactions of the
+    /// existing ones. Clients retry the error.
+    fn check_room(
+        &mut self,
+        now: Now,
+        id: &str,
+        before: Option<usize>,
+        next: &Transaction,
+    ) -> Result<(), ErrorCode> {
+        let (limit, growth) =
+            (self.config.bytes_max, next.bytes(id).saturating_sub(before.unwrap_or(0)));
         let usable = if before.is_some() { limit } else { share_of_new(limit) };
         if growth == 0 || self.bytes() + growth <= usable {
             return Ok(());
@@ -96,17 +131,28 @@ impl TransactionCoordinator {
         if self.warnings.allows(now.at) {
             let id = &id[..id.floor_char_boundary(256)];
             self.decisions.push_back(Decision::Warn(format!(
-                "rejecting transactional id {id:?}: transaction.coordinator.max.bytes ({limit}) reached; reuse ids, lower \
-                 transactional.id.expiration.ms or raise the limit"
+                "rejecting transactional id {id:?}: transaction.coordinator.max.bytes ({limit}) \
+                 reached; reuse ids, lower transactional.id.expiration.ms or raise the limit"
             )));
         }
-        // librdkafka retries any error of InitProducerId, but fails the transaction if it cannot add a partition for lack of quota.
-        Err(if before.is_some() { ErrorCode::COORDINATOR_LOAD_IN_PROGRESS } else { ErrorCode::THROTTLING_QUOTA_EXCEEDED })
+        // librdkafka retries any error of InitProducerId, but fails the transaction if it cannot
+        // add a partition for lack of quota.
+        Err(if before.is_some() {
+            ErrorCode::COORDINATOR_LOAD_IN_PROGRESS
+        } else {
+            ErrorCode::THROTTLING_QUOTA_EXCEEDED
+        })
     }
 
-    /// Repeats the operations that have waited for an id's transaction to complete, in the order of their arrival.
+    /// Repeats the operations that have waited for an id's transaction to complete, in the order of
+    /// their arrival.
     pub(super) fn unblock(&mut self, now: Now, id: &Arc<str>) {
-        for number in self.blocked.range((id.clone(), 0)..=(id.clone(), u64::MAX)).map(|(_, number)| *number).collect::<Vec<_>>() {
+        for number in self
+            .blocked
+            .range((id.clone(), 0)..=(id.clone(), u64::MAX))
+            .map(|(_, number)| *number)
+            .collect::<Vec<_>>()
+        {
             let waiter = self.take(number);
             self.run(now, waiter);
         }
@@ -125,7 +171,8 @@ impl TransactionCoordinator {
             && let Some(mut entry) = self.entry(waiter.shard, &waiter.id).cloned()
         {
             let is_aborting = matches!(&waiter.stage, Stage::Blocked(Operation::Init { current, .. }) if *current == entry.txn.retrying);
-            let is_writing = matches!(waiter.stage, Stage::Held(_, Ok(Reply::Producer(_)))) && entry.txn.status == super::Status::Empty;
+            let is_writing = matches!(waiter.stage, Stage::Held(_, Ok(Reply::Producer(_))))
+                && entry.txn.status == super::Status::Empty;
             if (is_aborting || is_writing) && entry.txn.retrying.take().is_some() {
                 self.shard(waiter.shard).insert(waiter.id.clone(), entry);
             }
@@ -141,7 +188,13 @@ impl TransactionCoordinator {
     }
 
     pub(super) fn fail_waiters(&mut self, at: PartitionIndex) {
-        for number in self.waiters.iter().filter(|(_, waiter)| waiter.shard == at).map(|(number, _)| *number).collect::<Vec<_>>() {
+        for number in self
+            .waiters
+            .iter()
+            .filter(|(_, waiter)| waiter.shard == at)
+            .map(|(number, _)| *number)
+            .collect::<Vec<_>>()
+        {
             let part = self.take(number).part;
             self.events.push_back(Event::Completed(part, Err(ErrorCode::NOT_COORDINATOR)));
         }
@@ -152,7 +205,8 @@ impl TransactionCoordinator {
         self.timers.remove(&(waiter.deadline, Timer::Request(number)));
         match (&waiter.stage, self.shards.get_mut(&waiter.shard)) {
             (Stage::Blocked(_), _) => self.blocked.remove(&(waiter.id.clone(), number)),
-            (Stage::Held(mark, _), shard) => shard.is_some_and(|shard| shard.waits.remove(&(*mark, AfterCommit::Respond(number)))),
+            (Stage::Held(mark, _), shard) => shard
+                .is_some_and(|shard| shard.waits.remove(&(*mark, AfterCommit::Respond(number)))),
         };
         waiter
     }

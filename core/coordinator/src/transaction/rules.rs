@@ -1,4 +1,5 @@
-//! What each operation does to a transactional id. Source: Kafka's `TransactionCoordinator`, KIP-98, KIP-360 and KIP-890.
+//! What each operation does to a transactional id. Source: Kafka's `TransactionCoordinator`,
+//! KIP-98, KIP-360 and KIP-890.
 
 use super::state::{Partitions, Producer, Status, Transaction};
 use klamm_protocol::error::ErrorCode;
@@ -72,29 +73,53 @@ pub(super) struct Rules<'a> {
 }
 
 impl Rules<'_> {
-    pub(super) fn apply(&mut self, known: Option<&Transaction>, operation: &Operation) -> Result<Step, ErrorCode> {
+    pub(super) fn apply(
+        &mut self,
+        known: Option<&Transaction>,
+        operation: &Operation,
+    ) -> Result<Step, ErrorCode> {
         match (operation, known) {
             (Operation::Init { timeout_ms, .. }, None) => {
                 let producer = self.new_producer()?;
                 write(Transaction::new(producer, *timeout_ms), Reply::Producer(producer))
             }
             (Operation::Describe, None) => Err(ErrorCode::TRANSACTIONAL_ID_NOT_FOUND),
-            (Operation::Add { .. } | Operation::Verify { .. } | Operation::End { .. }, None) => Err(ErrorCode::INVALID_PRODUCER_ID_MAPPING),
-            (Operation::Init { timeout_ms, current }, Some(txn)) => self.init(txn, *timeout_ms, *current),
-            (Operation::Add { producer, partitions, is_v2 }, Some(txn)) => self.add(txn, *producer, partitions, *is_v2),
-            (Operation::Verify { producer, partitions }, Some(txn)) => verify(txn, *producer, partitions),
-            (Operation::End { producer, is_commit, is_v2: false }, Some(txn)) => end(txn, *producer, *is_commit),
-            (Operation::End { producer, is_commit, is_v2: true }, Some(txn)) => self.end_v2(txn, *producer, *is_commit),
+            (Operation::Add { .. } | Operation::Verify { .. } | Operation::End { .. }, None) => {
+                Err(ErrorCode::INVALID_PRODUCER_ID_MAPPING)
+            }
+            (Operation::Init { timeout_ms, current }, Some(txn)) => {
+                self.init(txn, *timeout_ms, *current)
+            }
+            (Operation::Add { producer, partitions, is_v2 }, Some(txn)) => {
+                self.add(txn, *producer, partitions, *is_v2)
+            }
+            (Operation::Verify { producer, partitions }, Some(txn)) => {
+                verify(txn, *producer, partitions)
+            }
+            (Operation::End { producer, is_commit, is_v2: false }, Some(txn)) => {
+                end(txn, *producer, *is_commit)
+            }
+            (Operation::End { producer, is_commit, is_v2: true }, Some(txn)) => {
+                self.end_v2(txn, *producer, *is_commit)
+            }
             (Operation::Describe, Some(txn)) => reply(Reply::Description(Box::new(txn.clone()))),
         }
     }
 
     /// Clients retry the error, by which time the broker has another block of ids.
     fn new_producer(&mut self) -> Result<Producer, ErrorCode> {
-        Ok(Producer { id: self.spare_id.take().ok_or(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)?, epoch: ProducerEpoch(0) })
+        Ok(Producer {
+            id: self.spare_id.take().ok_or(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)?,
+            epoch: ProducerEpoch(0),
+        })
     }
 
-    fn init(&mut self, txn: &Transaction, timeout_ms: i32, current: Option<Producer>) -> Result<Step, ErrorCode> {
+    fn init(
+        &mut self,
+        txn: &Transaction,
+        timeout_ms: i32,
+        current: Option<Producer>,
+    ) -> Result<Step, ErrorCode> {
         let is_retry = current.is_some() && current == txn.retrying;
         if !is_retry && current.is_some_and(|current| current != txn.producer) {
             return Err(ErrorCode::PRODUCER_FENCED);
@@ -104,7 +129,10 @@ impl Rules<'_> {
             Status::Ongoing if is_retry => return Err(ErrorCode::PRODUCER_FENCED),
             Status::Ongoing if !mutant!(InitPidNoAbort) => {
                 probe!("a new producer instance aborts the transaction of its predecessor");
-                return Ok(Step { write: Some(Transaction { retrying: current, ..self.fence(txn) }), reply: None });
+                return Ok(Step {
+                    write: Some(Transaction { retrying: current, ..self.fence(txn) }),
+                    reply: None,
+                });
             }
             Status::Empty | Status::Ongoing | Status::Complete { .. } => {}
         }
@@ -114,10 +142,18 @@ impl Rules<'_> {
             probe!("a transactional id whose epochs are used up gets a new producer id");
             (producer, previous_id) = (self.new_producer()?, txn.producer.id);
         }
-        write(Transaction { previous_id, retrying: current, ..Transaction::new(producer, timeout_ms) }, Reply::Producer(producer))
+        write(
+            Transaction {
+                previous_id,
+                retrying: current,
+                ..Transaction::new(producer, timeout_ms)
+            },
+            Reply::Producer(producer),
+        )
     }
 
-    /// Aborts an ongoing transaction against its producer's will. The markers have a higher epoch, so the producer cannot continue it.
+    /// Aborts an ongoing transaction against its producer's will. The markers have a higher epoch,
+    /// so the producer cannot continue it.
     pub(super) fn fence(&self, txn: &Transaction) -> Transaction {
         Transaction {
             producer: txn.producer.bumped(),
@@ -129,7 +165,13 @@ impl Rules<'_> {
         }
     }
 
-    fn add(&self, txn: &Transaction, producer: Producer, partitions: &Partitions, is_v2: bool) -> Result<Step, ErrorCode> {
+    fn add(
+        &self,
+        txn: &Transaction,
+        producer: Producer,
+        partitions: &Partitions,
+        is_v2: bool,
+    ) -> Result<Step, ErrorCode> {
         let is_completing = matches!(txn.status, Status::Prepare { .. });
         if is_completing && producer.id == txn.next_id && producer.id != ProducerId::NONE {
             return WAIT;
@@ -147,37 +189,64 @@ impl Rules<'_> {
         }
         let started = if txn.status == Status::Ongoing { txn.started } else { self.wall };
         let mut next = Transaction { status: Status::Ongoing, started, is_v2, ..txn.clone() };
-        missing.into_iter().for_each(|(topic, indexes)| next.partitions.entry(topic).or_default().extend(indexes));
+        missing
+            .into_iter()
+            .for_each(|(topic, indexes)| next.partitions.entry(topic).or_default().extend(indexes));
         write(next, Reply::Missing(Partitions::new()))
     }
 
-    /// The request of a retry has the epoch before the current one, so it cannot be mistaken for the end of the next transaction.
-    fn end_v2(&mut self, txn: &Transaction, producer: Producer, is_commit: bool) -> Result<Step, ErrorCode> {
-        let has_rotated =
-            producer.id == txn.previous_id && producer.epoch == Producer::LAST_EPOCH && txn.producer.epoch == ProducerEpoch(0);
-        // If the last transaction did not bump the epoch, a new instance did, and this is its predecessor.
+    /// The request of a retry has the epoch before the current one, so it cannot be mistaken for
+    /// the end of the next transaction.
+    fn end_v2(
+        &mut self,
+        txn: &Transaction,
+        producer: Producer,
+        is_commit: bool,
+    ) -> Result<Step, ErrorCode> {
+        let has_rotated = producer.id == txn.previous_id
+            && producer.epoch == Producer::LAST_EPOCH
+            && txn.producer.epoch == ProducerEpoch(0);
+        // If the last transaction did not bump the epoch, a new instance did, and this is its
+        // predecessor.
         let is_retry = txn.is_v2 && (has_rotated || producer.bumped() == txn.producer);
         match txn.status {
-            Status::Prepare { is_commit: decided } | Status::Complete { is_commit: decided } if is_retry => {
-                let next =
-                    if txn.next_id == ProducerId::NONE { txn.producer } else { Producer { id: txn.next_id, epoch: ProducerEpoch(0) } };
+            Status::Prepare { is_commit: decided } | Status::Complete { is_commit: decided }
+                if is_retry =>
+            {
+                let next = if txn.next_id == ProducerId::NONE {
+                    txn.producer
+                } else {
+                    Producer { id: txn.next_id, epoch: ProducerEpoch(0) }
+                };
                 return match (decided == is_commit, next.epoch <= Producer::LAST_EPOCH) {
                     (false, _) => Err(ErrorCode::INVALID_TXN_STATE),
                     (true, false) => Err(ErrorCode::PRODUCER_FENCED),
                     (true, true) => reply(Reply::Producer(next)),
                 };
             }
-            Status::Prepare { .. } if producer == txn.producer || producer.id == txn.next_id => return WAIT,
+            Status::Prepare { .. } if producer == txn.producer || producer.id == txn.next_id => {
+                return WAIT;
+            }
             Status::Ongoing if is_retry && mutant!(LateEndTxn) => {}
-            Status::Empty | Status::Ongoing | Status::Prepare { .. } | Status::Complete { .. } => check_producer(txn, producer)?,
+            Status::Empty | Status::Ongoing | Status::Prepare { .. } | Status::Complete { .. } => {
+                check_producer(txn, producer)?
+            }
         }
-        // A producer aborts when it does not know whether its first batch has begun the transaction.
+        // A producer aborts when it does not know whether its first batch has begun the
+        // transaction.
         if txn.status != Status::Ongoing && is_commit {
             return Err(ErrorCode::INVALID_TXN_STATE);
         }
         let started = if txn.status == Status::Ongoing { txn.started } else { self.wall };
         let (producer, retrying) = (txn.producer.bumped(), Some(txn.producer));
-        let mut next = Transaction { producer, retrying, status: Status::Prepare { is_commit }, started, is_v2: true, ..txn.clone() };
+        let mut next = Transaction {
+            producer,
+            retrying,
+            status: Status::Prepare { is_commit },
+            started,
+            is_v2: true,
+            ..txn.clone()
+        };
         if producer.epoch <= Producer::LAST_EPOCH {
             return write(next, Reply::Producer(producer));
         }
@@ -190,9 +259,15 @@ impl Rules<'_> {
 
 /// The state of a transaction whose markers are all written.
 pub(super) fn complete(txn: &Transaction, is_commit: bool) -> Transaction {
-    let mut next = Transaction { status: Status::Complete { is_commit }, partitions: Partitions::new(), next_id: ProducerId::NONE, ..*txn };
+    let mut next = Transaction {
+        status: Status::Complete { is_commit },
+        partitions: Partitions::new(),
+        next_id: ProducerId::NONE,
+        ..*txn
+    };
     if txn.next_id != ProducerId::NONE {
-        (next.producer, next.previous_id) = (Producer { id: txn.next_id, epoch: ProducerEpoch(0) }, txn.producer.id);
+        (next.producer, next.previous_id) =
+            (Producer { id: txn.next_id, epoch: ProducerEpoch(0) }, txn.producer.id);
     }
     next
 }
@@ -211,13 +286,18 @@ fn check_producer(txn: &Transaction, producer: Producer) -> Result<(), ErrorCode
 fn missing(txn: &Transaction, partitions: &Partitions) -> Partitions {
     let mut missing = partitions.clone();
     missing.retain(|topic, indexes| {
-        indexes.retain(|index| !txn.partitions.get(topic).is_some_and(|added| added.contains(index)));
+        indexes
+            .retain(|index| !txn.partitions.get(topic).is_some_and(|added| added.contains(index)));
         !indexes.is_empty()
     });
     missing
 }
 
-fn verify(txn: &Transaction, producer: Producer, partitions: &Partitions) -> Result<Step, ErrorCode> {
+fn verify(
+    txn: &Transaction,
+    producer: Producer,
+    partitions: &Partitions,
+) -> Result<Step, ErrorCode> {
     check_producer(txn, producer)?;
     if matches!(txn.status, Status::Prepare { .. }) {
         return Err(ErrorCode::CONCURRENT_TRANSACTIONS);
@@ -225,16 +305,22 @@ fn verify(txn: &Transaction, producer: Producer, partitions: &Partitions) -> Res
     reply(Reply::Missing(missing(txn, partitions)))
 }
 
-/// In the original protocol all transactions of a producer share an epoch, so a delayed request ends whichever is ongoing (KAFKA-17754).
+/// In the original protocol all transactions of a producer share an epoch, so a delayed request
+/// ends whichever is ongoing (KAFKA-17754).
 fn end(txn: &Transaction, producer: Producer, is_commit: bool) -> Result<Step, ErrorCode> {
     check_producer(txn, producer)?;
     match txn.status {
-        Status::Ongoing => {
-            write(Transaction { status: Status::Prepare { is_commit }, is_v2: false, ..txn.clone() }, Reply::Producer(producer))
-        }
-        Status::Prepare { is_commit: decided } | Status::Complete { is_commit: decided } if decided == is_commit => {
+        Status::Ongoing => write(
+            Transaction { status: Status::Prepare { is_commit }, is_v2: false, ..txn.clone() },
+            Reply::Producer(producer),
+        ),
+        Status::Prepare { is_commit: decided } | Status::Complete { is_commit: decided }
+            if decided == is_commit =>
+        {
             reply(Reply::Producer(producer))
         }
-        Status::Empty | Status::Prepare { .. } | Status::Complete { .. } => Err(ErrorCode::INVALID_TXN_STATE),
+        Status::Empty | Status::Prepare { .. } | Status::Complete { .. } => {
+            Err(ErrorCode::INVALID_TXN_STATE)
+        }
     }
 }

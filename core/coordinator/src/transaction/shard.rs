@@ -74,7 +74,8 @@ impl Shard {
             self.open.remove(&id);
         }
         self.bytes += entry.txn.bytes(&id);
-        self.bytes -= self.entries.insert(id.clone(), entry).map_or(0, |before| before.txn.bytes(&id));
+        self.bytes -=
+            self.entries.insert(id.clone(), entry).map_or(0, |before| before.txn.bytes(&id));
     }
 
     pub(super) fn set_timeout(&mut self, id: &str, timeout: Option<Instant>) {
@@ -94,7 +95,9 @@ impl Shard {
         for record in records {
             let decoded = record.ok().and_then(|record| transaction::decode(&record.payload).ok());
             match decoded.map(|(id, value)| (id, value.map(Transaction::from_value))) {
-                Some((id, Some(Some(txn)))) => self.insert(id.into(), Entry { txn, mark: Mark::LOADED, timeout: None }),
+                Some((id, Some(Some(txn)))) => {
+                    self.insert(id.into(), Entry { txn, mark: Mark::LOADED, timeout: None })
+                }
                 Some((id, None)) => self.remove(&id, Mark::LOADED),
                 Some((_, Some(None))) | None => unreadable += 1,
             }

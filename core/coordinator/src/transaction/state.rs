@@ -54,8 +54,16 @@ impl Status {
         Self::Complete { is_commit: false },
     ];
     /// Kafka's names, in the same order. It never writes the last two.
-    pub const NAMES: [&str; 8] =
-        ["Empty", "Ongoing", "PrepareCommit", "PrepareAbort", "CompleteCommit", "CompleteAbort", "Dead", "PrepareEpochFence"];
+    pub const NAMES: [&str; 8] = [
+        "Empty",
+        "Ongoing",
+        "PrepareCommit",
+        "PrepareAbort",
+        "CompleteCommit",
+        "CompleteAbort",
+        "Dead",
+        "PrepareEpochFence",
+    ];
 
     fn number(self) -> usize {
         Self::ALL.iter().position(|status| *status == self).expect("every status is listed")
@@ -74,14 +82,16 @@ pub struct Transaction {
     pub(super) previous_id: ProducerId,
     /// The id that it gets when this transaction is complete, because its epochs have run out.
     pub(super) next_id: ProducerId,
-    /// The incarnation that may ask again for the current one (KIP-360). As in Kafka, this is not in the record.
+    /// The incarnation that may ask again for the current one (KIP-360). As in Kafka, this is not
+    /// in the record.
     pub(super) retrying: Option<Producer>,
     pub timeout_ms: i32,
     pub status: Status,
     pub partitions: Partitions,
     pub(super) updated: Timestamp,
     pub started: Timestamp,
-    /// Whether it follows transaction version 2, in which every transaction ends with an epoch bump (KIP-890).
+    /// Whether it follows transaction version 2, in which every transaction ends with an epoch bump
+    /// (KIP-890).
     pub(super) is_v2: bool,
 }
 
@@ -108,7 +118,10 @@ impl Transaction {
 
     /// Estimated memory, with the name `id`.
     pub(super) fn bytes(&self, id: &str) -> usize {
-        let topics = self.partitions.iter().map(|(topic, indexes)| TOPIC_BYTES + topic.len() + indexes.len() * PARTITION_BYTES);
+        let topics = self
+            .partitions
+            .iter()
+            .map(|(topic, indexes)| TOPIC_BYTES + topic.len() + indexes.len() * PARTITION_BYTES);
         ID_BYTES + id.len() + topics.sum::<usize>()
     }
 
@@ -124,7 +137,8 @@ impl Transaction {
             producer_epoch: self.producer.epoch,
             transaction_timeout_ms: self.timeout_ms,
             transaction_status: i8::try_from(self.status.number()).expect("there are six"),
-            transaction_partitions: (self.status != Status::Empty).then(|| self.partitions.iter().map(topic).collect()),
+            transaction_partitions: (self.status != Status::Empty)
+                .then(|| self.partitions.iter().map(topic).collect()),
             transaction_last_update_timestamp_ms: self.updated,
             transaction_start_timestamp_ms: self.started,
             client_transaction_version: if self.is_v2 { 2 } else { 0 },
@@ -141,7 +155,9 @@ impl Transaction {
             retrying: None,
             timeout_ms: value.transaction_timeout_ms,
             status: *Status::ALL.get(usize::try_from(value.transaction_status).ok()?)?,
-            partitions: topics.map(|topic| (topic.topic, topic.partition_ids.into_iter().collect())).collect(),
+            partitions: topics
+                .map(|topic| (topic.topic, topic.partition_ids.into_iter().collect()))
+                .collect(),
             updated: value.transaction_last_update_timestamp_ms,
             started: value.transaction_start_timestamp_ms,
             is_v2: value.client_transaction_version >= 2,

@@ -25,11 +25,22 @@ struct Rig {
 
 impl Rig {
     fn new() -> Self {
-        let config =
-            Config { timeout_max_ms: 60_000, expiration_ms: 100_000, expiration_check: Duration::from_secs(1), bytes_max: 1 << 20 };
+        let config = Config {
+            timeout_max_ms: 60_000,
+            expiration_ms: 100_000,
+            expiration_check: Duration::from_secs(1),
+            bytes_max: 1 << 20,
+        };
         let (log, outcomes, decided) = Default::default();
         let now = Now { at: Instant(1), wall: Timestamp(1_000_000) };
-        let mut rig = Self { coordinator: TransactionCoordinator::new(config), log, now, next_id: 0, outcomes, decided };
+        let mut rig = Self {
+            coordinator: TransactionCoordinator::new(config),
+            log,
+            now,
+            next_id: 0,
+            outcomes,
+            decided,
+        };
         rig.coordinator.set_v2(true);
         rig.reload();
         rig
@@ -87,7 +98,10 @@ impl Rig {
     }
 
     fn pass(&mut self, ms: u32) {
-        self.now = Now { at: self.now.at.after(Duration::from_millis(ms.into())), wall: Timestamp(self.now.wall.0 + i64::from(ms)) };
+        self.now = Now {
+            at: self.now.at.after(Duration::from_millis(ms.into())),
+            wall: Timestamp(self.now.wall.0 + i64::from(ms)),
+        };
         self.coordinator.tick(self.now);
         self.drain();
     }
@@ -119,7 +133,11 @@ impl Rig {
 }
 
 fn add(producer: Producer) -> Operation {
-    Operation::Add { producer, partitions: [("t".to_owned(), [PartitionIndex(0)].into())].into(), is_v2: true }
+    Operation::Add {
+        producer,
+        partitions: [("t".to_owned(), [PartitionIndex(0)].into())].into(),
+        is_v2: true,
+    }
 }
 
 fn end(producer: Producer, is_commit: bool) -> Operation {
@@ -139,9 +157,15 @@ fn neither_the_response_nor_the_markers_precede_the_commit_of_the_decision() {
     rig.submit(end(producer, true));
     assert!(rig.outcomes.is_empty() && rig.decided.is_empty());
     rig.pass(5_000);
-    assert_eq!(rig.outcomes, [Err(ErrorCode::COORDINATOR_NOT_AVAILABLE), Err(ErrorCode::COORDINATOR_NOT_AVAILABLE)]);
+    assert_eq!(
+        rig.outcomes,
+        [Err(ErrorCode::COORDINATOR_NOT_AVAILABLE), Err(ErrorCode::COORDINATOR_NOT_AVAILABLE)]
+    );
     rig.commit();
-    assert_eq!(rig.decided.iter().map(|decided| (decided.producer, decided.is_commit)).collect::<Vec<_>>(), [(producer.bumped(), true)]);
+    assert_eq!(
+        rig.decided.iter().map(|decided| (decided.producer, decided.is_commit)).collect::<Vec<_>>(),
+        [(producer.bumped(), true)]
+    );
 }
 
 #[test]
@@ -161,7 +185,10 @@ fn the_next_transaction_waits_briefly_for_the_markers_of_the_previous_one() {
 #[test]
 fn a_producer_may_repeat_its_epoch_bump_until_another_instance_starts() {
     let (mut rig, first) = Rig::at_epoch(ProducerEpoch(3));
-    assert_eq!((rig.producer(resume(first)), rig.producer(resume(first))), (first.bumped(), first.bumped()));
+    assert_eq!(
+        (rig.producer(resume(first)), rig.producer(resume(first))),
+        (first.bumped(), first.bumped())
+    );
     rig.producer(INIT);
     assert_eq!(
         (rig.ask(resume(first)), rig.ask(resume(first.bumped()))),
@@ -196,7 +223,10 @@ fn the_transaction_of_the_last_epoch_hands_over_to_a_new_producer_id_across_fail
     assert_eq!(rig.decided[0].producer, Producer { id: last.id, epoch: ProducerEpoch(i16::MAX) });
     assert_eq!(rig.producer(end(last, true)), next);
     rig.reload();
-    assert_eq!((rig.producer(end(last, true)), rig.ask(end(last, false))), (next, Err(ErrorCode::INVALID_TXN_STATE)));
+    assert_eq!(
+        (rig.producer(end(last, true)), rig.ask(end(last, false))),
+        (next, Err(ErrorCode::INVALID_TXN_STATE))
+    );
     rig.ask(add(next)).unwrap();
     assert!(rig.ask(end(last, true)).is_err());
     assert_eq!(rig.status(), Some(Status::Ongoing));

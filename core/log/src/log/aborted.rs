@@ -1,8 +1,9 @@
 //! The aborted transactions of a log, which `read_committed` consumers must skip.
 //!
-//! They are all in memory. Those of a sealed segment are also in its `.txnindex` file, in Kafka's format. That format has no checksum, and a missing file
-//! looks like a segment without aborts, so the producer snapshot lists each file with its checksum, and holds the entries that are in no file yet.
-//! Recovery rebuilds the entries from the log if a file does not match.
+//! They are all in memory. Those of a sealed segment are also in its `.txnindex` file, in Kafka's
+//! format. That format has no checksum, and a missing file looks like a segment without aborts, so
+//! the producer snapshot lists each file with its checksum, and holds the entries that are in no
+//! file yet. Recovery rebuilds the entries from the log if a file does not match.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use klamm_protocol::id::{Offset, ProducerId};
@@ -23,7 +24,14 @@ pub fn index_path(folder: &str, base: Offset) -> String {
 /// The entries of an index file whose markers are at or above `offset`.
 #[must_use]
 pub fn entries_from(index: &[u8], offset: Offset) -> Bytes {
-    index.as_chunks::<ENTRY_BYTES>().0.iter().filter(|entry| get_entry(&mut &entry[..]).last >= offset).flatten().copied().collect()
+    index
+        .as_chunks::<ENTRY_BYTES>()
+        .0
+        .iter()
+        .filter(|entry| get_entry(&mut &entry[..]).last >= offset)
+        .flatten()
+        .copied()
+        .collect()
 }
 
 /// An aborted transaction in one partition.
@@ -47,8 +55,8 @@ struct IndexFile {
     crc: u32,
 }
 
-/// Leads the list of files in a snapshot of format version 6. Earlier releases take it for the index of a deleted segment and drop it, so their own
-/// snapshots never have it.
+/// Leads the list of files in a snapshot of format version 6. Earlier releases take it for the
+/// index of a deleted segment and drop it, so their own snapshots never have it.
 const VERSION_6: IndexFile = IndexFile { base: Offset(-1), end: Offset(-1), crc: 6 };
 
 /// The aborted transactions of a log, in the order of their markers.
@@ -73,7 +81,8 @@ impl Aborted {
         self.entries.partition_point(|entry| entry.last < marker)
     }
 
-    /// The transactions that a read from `from` up to `until` must skip. If they are too many, the read has to end earlier, at the returned offset.
+    /// The transactions that a read from `from` up to `until` must skip. If they are too many, the
+    /// read has to end earlier, at the returned offset.
     pub fn within(&self, from: Offset, until: Offset) -> (Vec<AbortedTxn>, Offset) {
         let mut found = Vec::new();
         for entry in self.entries.range(self.position(from)..) {
@@ -87,7 +96,8 @@ impl Aborted {
         (found, until)
     }
 
-    /// Forgets the transactions that ended below `offset`, whose records are gone. Returns the base offsets of the files that are no longer needed.
+    /// Forgets the transactions that ended below `offset`, whose records are gone. Returns the base
+    /// offsets of the files that are no longer needed.
     pub fn forget_below(&mut self, offset: Offset) -> Vec<Offset> {
         self.entries.drain(..self.position(offset));
         self.files.extract_if(.., |file| file.end <= offset).map(|file| file.base).collect()
@@ -96,7 +106,9 @@ impl Aborted {
     /// The content of the index of a segment that spans `base..end`.
     pub(super) fn encode_index(&self, base: Offset, end: Offset) -> Bytes {
         let mut bytes = BytesMut::new();
-        self.entries.range(self.position(base)..self.position(end)).for_each(|entry| put_entry(&mut bytes, entry));
+        self.entries
+            .range(self.position(base)..self.position(end))
+            .for_each(|entry| put_entry(&mut bytes, entry));
         bytes.freeze()
     }
 
@@ -115,8 +127,12 @@ impl Aborted {
         self.files.retain(|file| file.end <= base);
     }
 
-    /// Assigns the entries that are in no file yet to the segments that span `segments`. Returns the files to write.
-    pub(super) fn seal(&mut self, segments: impl Iterator<Item = (Offset, Offset)>) -> Vec<(Offset, Bytes)> {
+    /// Assigns the entries that are in no file yet to the segments that span `segments`. Returns
+    /// the files to write.
+    pub(super) fn seal(
+        &mut self,
+        segments: impl Iterator<Item = (Offset, Offset)>,
+    ) -> Vec<(Offset, Bytes)> {
         let Some(unsealed) = self.first_unsealed() else { return Vec::new() };
         let mut written = Vec::new();
         for (base, end) in segments.filter(|(_, end)| *end > unsealed) {
@@ -131,38 +147,56 @@ impl Aborted {
         written
     }
 
-    /// The files that sealed segments should have, but that are not listed yet. `segments` are their base and end offsets.
+    /// The files that sealed segments should have, but that are not listed yet. `segments` are
+    /// their base and end offsets.
     #[must_use]
-    pub fn unlisted_files(&self, segments: impl Iterator<Item = (Offset, Offset)>) -> Vec<(Offset, Bytes)> {
-        let unlisted = segments.filter(|(base, _)| self.files.binary_search_by_key(base, |file| file.base).is_err());
-        unlisted.map(|(base, end)| (base, self.encode_index(base, end))).filter(|(_, bytes)| !bytes.is_empty()).collect()
+    pub fn unlisted_files(
+        &self,
+        segments: impl Iterator<Item = (Offset, Offset)>,
+    ) -> Vec<(Offset, Bytes)> {
+        let unlisted = segments
+            .filter(|(base, _)| self.files.binary_search_by_key(base, |file| file.base).is_err());
+        unlisted
+            .map(|(base, end)| (base, self.encode_index(base, end)))
+            .filter(|(_, bytes)| !bytes.is_empty())
+            .collect()
     }
 
-    /// The aborted transactions for a snapshot at `at`, from Kafka's index files. `indexes` has the base offset, end offset and file of each segment,
-    /// in order. `None` if a file is malformed.
+    /// The aborted transactions for a snapshot at `at`, from Kafka's index files. `indexes` has the
+    /// base offset, end offset and file of each segment, in order. `None` if a file is malformed.
     #[must_use]
     pub fn import(indexes: &[(Offset, Offset, Bytes)], at: Offset) -> Option<Self> {
         let mut aborted = Self::default();
-        for (base, end, bytes) in indexes.iter().filter(|(base, _, bytes)| *base < at && !bytes.is_empty()) {
+        for (base, end, bytes) in
+            indexes.iter().filter(|(base, _, bytes)| *base < at && !bytes.is_empty())
+        {
             for mut chunk in bytes.chunks(ENTRY_BYTES) {
-                let entry = (chunk.len() == ENTRY_BYTES && chunk.starts_with(&[0, 0])).then(|| get_entry(&mut chunk))?;
-                let is_in_order = aborted.entries.back().is_none_or(|previous| previous.last < entry.last);
-                (is_in_order && entry.first < entry.last && (*base..*end).contains(&entry.last)).then_some(())?;
+                let entry = (chunk.len() == ENTRY_BYTES && chunk.starts_with(&[0, 0]))
+                    .then(|| get_entry(&mut chunk))?;
+                let is_in_order =
+                    aborted.entries.back().is_none_or(|previous| previous.last < entry.last);
+                (is_in_order && entry.first < entry.last && (*base..*end).contains(&entry.last))
+                    .then_some(())?;
                 aborted.entries.extend((entry.last < at).then_some(entry));
             }
-            aborted.files.extend((*end <= at).then(|| IndexFile { base: *base, end: *end, crc: crc32c::crc32c(bytes) }));
+            aborted.files.extend((*end <= at).then(|| IndexFile {
+                base: *base,
+                end: *end,
+                crc: crc32c::crc32c(bytes),
+            }));
         }
         Some(aborted)
     }
 
-    /// Whether it was decoded from a snapshot before format version 6, and is not loaded yet. If that log has moved between directories, entries may
-    /// be missing.
+    /// Whether it was decoded from a snapshot before format version 6, and is not loaded yet. If
+    /// that log has moved between directories, entries may be missing.
     #[must_use]
     pub fn is_legacy(&self) -> bool {
         self.is_legacy
     }
 
-    /// Makes a snapshot [legacy](Self::is_legacy), even if it has no transaction state and therefore no version.
+    /// Makes a snapshot [legacy](Self::is_legacy), even if it has no transaction state and
+    /// therefore no version.
     pub fn mark_legacy(&mut self) {
         self.is_legacy = true;
     }
@@ -172,14 +206,25 @@ impl Aborted {
         self.files.iter().map(|file| file.base)
     }
 
-    /// Completes a decoded snapshot with the contents of its [`files`](Self::files). Returns `false`, and changes nothing, if one does not match.
+    /// Completes a decoded snapshot with the contents of its [`files`](Self::files). Returns
+    /// `false`, and changes nothing, if one does not match.
     #[must_use]
     pub fn load(&mut self, contents: &[Bytes]) -> bool {
-        if contents.len() != self.files.len() || self.files.iter().zip(contents).any(|(file, bytes)| crc32c::crc32c(bytes) != file.crc) {
+        if contents.len() != self.files.len()
+            || self
+                .files
+                .iter()
+                .zip(contents)
+                .any(|(file, bytes)| crc32c::crc32c(bytes) != file.crc)
+        {
             return false;
         }
-        let sealed = contents.iter().flat_map(|bytes| bytes.as_chunks::<ENTRY_BYTES>().0).map(|entry| get_entry(&mut &entry[..]));
-        self.entries = sealed.chain(self.entries.range(self.position(self.sealed_end())..).copied()).collect();
+        let sealed = contents
+            .iter()
+            .flat_map(|bytes| bytes.as_chunks::<ENTRY_BYTES>().0)
+            .map(|entry| get_entry(&mut &entry[..]));
+        self.entries =
+            sealed.chain(self.entries.range(self.position(self.sealed_end())..).copied()).collect();
         self.is_legacy = false;
         true
     }
@@ -199,27 +244,41 @@ impl Aborted {
             out.put_i64(file.end.0);
             out.put_u32(file.crc);
         }
-        self.entries.range(self.position(self.sealed_end())..).for_each(|entry| put_entry(out, entry));
+        self.entries
+            .range(self.position(self.sealed_end())..)
+            .for_each(|entry| put_entry(out, entry));
     }
 
     /// Reads what `encode` wrote, to the end of `bytes`.
     pub(super) fn decode(mut bytes: &[u8]) -> Option<Self> {
         let count = usize::try_from(bytes.try_get_u64().ok()?).ok()?;
         let (files, entries) = bytes.split_at_checked(count.checked_mul(FILE_BYTES)?)?;
-        let file = |mut bytes: &[u8]| IndexFile { base: Offset(bytes.get_i64()), end: Offset(bytes.get_i64()), crc: bytes.get_u32() };
-        let mut files = files.as_chunks::<FILE_BYTES>().0.iter().map(|entry| file(entry)).peekable();
+        let file = |mut bytes: &[u8]| IndexFile {
+            base: Offset(bytes.get_i64()),
+            end: Offset(bytes.get_i64()),
+            crc: bytes.get_u32(),
+        };
+        let mut files =
+            files.as_chunks::<FILE_BYTES>().0.iter().map(|entry| file(entry)).peekable();
         let is_legacy = files.next_if_eq(&VERSION_6).is_none();
         entries.len().is_multiple_of(ENTRY_BYTES).then(|| Self {
             is_legacy,
             files: files.collect(),
-            entries: entries.as_chunks::<ENTRY_BYTES>().0.iter().map(|entry| get_entry(&mut &entry[..])).collect(),
+            entries: entries
+                .as_chunks::<ENTRY_BYTES>()
+                .0
+                .iter()
+                .map(|entry| get_entry(&mut &entry[..]))
+                .collect(),
         })
     }
 }
 
 fn put_entry(out: &mut BytesMut, entry: &AbortedTxn) {
     out.put_i16(0);
-    [entry.producer.0, entry.first.0, entry.last.0, entry.stable.0].into_iter().for_each(|number| out.put_i64(number));
+    [entry.producer.0, entry.first.0, entry.last.0, entry.stable.0]
+        .into_iter()
+        .for_each(|number| out.put_i64(number));
 }
 
 fn get_entry(bytes: &mut &[u8]) -> AbortedTxn {
@@ -238,13 +297,21 @@ mod tests {
 
     /// Transactions of one record each, with their markers at 1, 3, 5 and so on.
     fn aborted(count: i64) -> Aborted {
-        let entry =
-            |at| AbortedTxn { producer: ProducerId(at), first: Offset(2 * at), last: Offset(2 * at + 1), stable: Offset(2 * at + 2) };
+        let entry = |at| AbortedTxn {
+            producer: ProducerId(at),
+            first: Offset(2 * at),
+            last: Offset(2 * at + 1),
+            stable: Offset(2 * at + 2),
+        };
         Aborted { entries: (0..count).map(entry).collect(), ..Aborted::default() }
     }
 
     fn seal(aborted: &mut Aborted, segments: &[(i64, i64)]) -> Vec<Bytes> {
-        aborted.seal(segments.iter().map(|(base, end)| (Offset(*base), Offset(*end)))).into_iter().map(|(_, bytes)| bytes).collect()
+        aborted
+            .seal(segments.iter().map(|(base, end)| (Offset(*base), Offset(*end))))
+            .into_iter()
+            .map(|(_, bytes)| bytes)
+            .collect()
     }
 
     fn reopened(aborted: &Aborted) -> Aborted {
@@ -257,9 +324,17 @@ mod tests {
     fn a_read_gets_the_transactions_that_overlap_it_even_if_they_end_later() {
         let mut all = aborted(3);
         all.entries.iter_mut().skip(1).for_each(|entry| entry.stable = Offset(2));
-        all.push(AbortedTxn { producer: ProducerId(9), first: Offset(2), last: Offset(20), stable: Offset(21) });
+        all.push(AbortedTxn {
+            producer: ProducerId(9),
+            first: Offset(2),
+            last: Offset(20),
+            stable: Offset(21),
+        });
         let (found, until) = all.within(Offset(2), Offset(4));
-        assert_eq!((found.iter().map(|entry| entry.producer.0).collect::<Vec<_>>(), until), (vec![1, 9], Offset(4)));
+        assert_eq!(
+            (found.iter().map(|entry| entry.producer.0).collect::<Vec<_>>(), until),
+            (vec![1, 9], Offset(4))
+        );
     }
 
     #[test]

@@ -10,9 +10,11 @@ pub const HIGHS_FILE: &str = "replication-offset-checkpoint";
 /// Where each log begins, unless that is where its first segment does.
 pub const STARTS_FILE: &str = "log-start-offset-checkpoint";
 
-/// The last epoch and end offset of a metadata log that was dropped as corrupt. The file exists until the log is re-replicated that far.
+/// The last epoch and end offset of a metadata log that was dropped as corrupt. The file exists
+/// until the log is re-replicated that far.
 pub const RECOVERY_FLOOR_FILE: &str = "__cluster_metadata-0/recovery-floor";
-/// The name under which the store reports the last epoch and end offset to which the metadata log was synced. It is not a file.
+/// The name under which the store reports the last epoch and end offset to which the metadata log
+/// was synced. It is not a file.
 pub const SYNCED_METADATA: &str = "__cluster_metadata-0/synced";
 
 /// The text for the last epoch and end offset of a log.
@@ -24,11 +26,13 @@ pub fn encode_tail((epoch, end): (LeaderEpoch, Offset)) -> Bytes {
 /// Reads that text; `None` if it is malformed.
 #[must_use]
 pub fn decode_tail(bytes: &[u8]) -> Option<(LeaderEpoch, Offset)> {
-    let (epoch, end) = str::from_utf8(bytes).ok()?.strip_prefix("0\n")?.strip_suffix('\n')?.split_once(' ')?;
+    let (epoch, end) =
+        str::from_utf8(bytes).ok()?.strip_prefix("0\n")?.strip_suffix('\n')?.split_once(' ')?;
     Some((LeaderEpoch(epoch.parse().ok()?), Offset(end.parse().ok()?)))
 }
 
-/// The text of a file that names an offset for each log's folder: version, count, one `topic partition offset` a line.
+/// The text of a file that names an offset for each log's folder: version, count, one
+/// `topic partition offset` a line.
 ///
 /// # Panics
 /// If a folder is not named `topic-partition`.
@@ -36,7 +40,8 @@ pub fn decode_tail(bytes: &[u8]) -> Option<(LeaderEpoch, Offset)> {
 pub fn encode(offsets: &BTreeMap<String, Offset>) -> String {
     let mut text = format!("0\n{}\n", offsets.len());
     for (folder, offset) in offsets {
-        let (topic, partition) = folder.rsplit_once('-').expect("a log's folder is topic-partition");
+        let (topic, partition) =
+            folder.rsplit_once('-').expect("a log's folder is topic-partition");
         writeln!(text, "{topic} {partition} {offset}").expect("a string takes everything");
     }
     text
@@ -54,7 +59,8 @@ pub fn decode(text: &str) -> Option<BTreeMap<String, Offset>> {
     for line in lines {
         let mut words = line.split_whitespace();
         let (topic, partition, offset) = (words.next()?, words.next()?, words.next()?);
-        // It would be read as the end of the topic's name, and be written back as a line that cannot be read.
+        // It would be read as the end of the topic's name, and be written back as a line that
+        // cannot be read.
         if partition.contains('-') {
             return None;
         }
@@ -69,9 +75,11 @@ mod tests {
 
     #[test]
     fn checkpoints_read_back_and_refuse_nonsense() {
-        let offsets = BTreeMap::from([("a-b-0".to_owned(), Offset(7)), ("t-12".to_owned(), Offset(1 << 40))]);
+        let offsets =
+            BTreeMap::from([("a-b-0".to_owned(), Offset(7)), ("t-12".to_owned(), Offset(1 << 40))]);
         assert_eq!(decode(&encode(&offsets)), Some(offsets));
-        for text in ["", "1\n0\n", "0\n2\na 0 1\n", "0\n1\na 0\n", "0\n1\na 0 x\n", "0\n1\na - 7\n"] {
+        for text in ["", "1\n0\n", "0\n2\na 0 1\n", "0\n1\na 0\n", "0\n1\na 0 x\n", "0\n1\na - 7\n"]
+        {
             assert_eq!(decode(text), None, "{text:?}");
         }
     }

@@ -1,9 +1,12 @@
-//! Log compaction policy: which records are removed, and which log is compacted next. The store does the file I/O.
+//! Log compaction policy: which records are removed, and which log is compacted next. The store
+//! does the file I/O.
 //!
-//! A record is kept until a newer one has the same key. A tombstone is kept until its batch's delete horizon, which is set by the first
-//! compaction that sees it (KIP-534) after the other replicas have. An empty batch is kept while producer state depends on it, or if it is the last compacted batch.
-//! The records of an aborted transaction are removed. A marker is treated like a tombstone once nothing is left of its transaction.
-//! Batches that cannot be decoded are left unchanged.
+//! A record is kept until a newer one has the same key. A tombstone is kept until its batch's
+//! delete horizon, which is set by the first compaction that sees it (KIP-534) after the other
+//! replicas have. An empty batch is kept while producer state depends on it, or if it is the last
+//! compacted batch. The records of an aborted transaction are removed. A marker is treated like a
+//! tombstone once nothing is left of its transaction. Batches that cannot be decoded are left
+//! unchanged.
 //!
 //! Source: Kafka's `LogCleaner`, `Cleaner` and `LogCleanerManager`.
 
@@ -30,7 +33,8 @@ use std::collections::BTreeSet;
 
 /// Markers that one compaction may remove. Each takes memory until then.
 const SPENT_MARKERS_MAX: usize = 1 << 20;
-/// Records whose keys are looked up together. Each lookup misses the CPU's caches, and the misses overlap only if little else is done between them.
+/// Records whose keys are looked up together. Each lookup misses the CPU's caches, and the misses
+/// overlap only if little else is done between them.
 const LOOKUP_RECORDS: usize = 256;
 
 /// What decides about records beside the records.
@@ -40,7 +44,8 @@ pub struct Terms {
     pub wall: Timestamp,
     /// How long tombstones stay that are found now.
     pub delete_retention_ms: i64,
-    /// Tombstones stay though their time is over: a replica has yet to fetch them, and would keep what they delete.
+    /// Tombstones stay though their time is over: a replica has yet to fetch them, and would keep
+    /// what they delete.
     pub keeps_tombstones: bool,
     /// The producers that are remembered.
     pub producers: BTreeSet<ProducerId>,
@@ -50,12 +55,14 @@ pub struct Terms {
     pub key_bytes: u64,
 }
 
-/// What a cleaning has read: the newest offset of each key in what is dirty, and the producers as of its end.
+/// What a cleaning has read: the newest offset of each key in what is dirty, and the producers as
+/// of its end.
 #[derive(Clone, Debug)]
 pub struct Newest {
     offsets: OffsetMap,
     salt: u64,
-    /// Not as of the log's end: what stands behind may be lost or cut, and those before must be known then.
+    /// Not as of the log's end: what stands behind may be lost or cut, and those before must be
+    /// known then.
     producers: Producers,
     /// Behind the last batch that was taken in.
     end: Offset,
@@ -77,7 +84,8 @@ impl Newest {
         Self::with_salt(room, 0)
     }
 
-    /// As [`new`](Self::new). Keys are compared by their digests, and `salt` must be unpredictable for the clients that choose them.
+    /// As [`new`](Self::new). Keys are compared by their digests, and `salt` must be unpredictable
+    /// for the clients that choose them.
     #[must_use]
     pub fn with_salt(room: u64, salt: u64) -> Self {
         Self {
@@ -93,28 +101,38 @@ impl Newest {
         }
     }
 
-    /// From `offset` on, another replica may still serve the records that a tombstone or marker removes, so its retention must not begin.
+    /// From `offset` on, another replica may still serve the records that a tombstone or marker
+    /// removes, so its retention must not begin.
     pub fn set_peers_cleaned(&mut self, offset: Offset) {
         self.peers_cleaned = offset;
     }
 
-    /// Supplies the outcomes of the transactions in the dirty section. Without them, transactional batches are left unchanged.
+    /// Supplies the outcomes of the transactions in the dirty section. Without them, transactional
+    /// batches are left unchanged.
     pub fn set_outcomes(&mut self, outcomes: Outcomes) {
         self.outcomes = outcomes;
     }
 
-    /// Whether this batch of the dirty section can be compacted: it is in no transaction, or the outcome of that is known.
+    /// Whether this batch of the dirty section can be compacted: it is in no transaction, or the
+    /// outcome of that is known.
     #[must_use]
     pub fn is_decided(&self, header: &BatchHeader) -> bool {
         self.is_aborted(header).is_some()
     }
 
     fn is_aborted(&self, header: &BatchHeader) -> Option<bool> {
-        let may_be_aborted = header.is_transactional() && !header.is_control() && header.base_offset >= self.clean_end;
-        if may_be_aborted && !mutant!(CleanPastLso) { self.outcomes.is_aborted(header) } else { Some(false) }
+        let may_be_aborted = header.is_transactional()
+            && !header.is_control()
+            && header.base_offset >= self.clean_end;
+        if may_be_aborted && !mutant!(CleanPastLso) {
+            self.outcomes.is_aborted(header)
+        } else {
+            Some(false)
+        }
     }
 
-    /// Whether another batch may be taken in. The last one may take more than there is: a log whose batches are larger is cleaned all the same.
+    /// Whether another batch may be taken in. The last one may take more than there is: a log whose
+    /// batches are larger is cleaned all the same.
     #[must_use]
     pub fn has_room(&self) -> bool {
         self.offsets.has_room()
@@ -129,7 +147,8 @@ impl Newest {
     /// As [`pass`](Self::pass), for a log that may have transactions.
     pub fn pass_batch(&mut self, batch: &Batch) {
         let header = batch.header();
-        let is_spent = self.producers.transactions().first_offset(header.producer_id).is_none() || mutant!(MarkerRemovedEarly);
+        let is_spent = self.producers.transactions().first_offset(header.producer_id).is_none()
+            || mutant!(MarkerRemovedEarly);
         if header.is_control() && is_spent && self.spent_markers.len() < SPENT_MARKERS_MAX {
             self.spent_markers.push(header.base_offset);
         }
@@ -158,7 +177,10 @@ impl Newest {
     pub fn take_in_within(&mut self, batch: &Batch, work: &mut Work) -> Result<(), OverBudget> {
         let header = batch.header();
         // A batch that cannot be decoded to its end supersedes no record, so it is checked first.
-        if !header.is_control() && self.is_aborted(header) == Some(false) && finished(check_records(batch, work))?.is_ok() {
+        if !header.is_control()
+            && self.is_aborted(header) == Some(false)
+            && finished(check_records(batch, work))?.is_ok()
+        {
             let read = read_records(batch, self.salt, &mut Work::unlimited(), |records| {
                 for record in records.iter().filter(|record| record.body.has_key) {
                     self.offsets.insert(record.key, record.head.offset(header));
@@ -175,8 +197,13 @@ impl Newest {
         if mutant!(CleanForgetsProducers) {
             return false;
         }
-        let producer = self.producers.get(header.producer_id).filter(|_| terms.producers.contains(&header.producer_id));
-        producer.is_some_and(|producer| producer.batches.iter().any(|batch| batch.last_offset == header.last_offset()))
+        let producer = self
+            .producers
+            .get(header.producer_id)
+            .filter(|_| terms.producers.contains(&header.producer_id));
+        producer.is_some_and(|producer| {
+            producer.batches.iter().any(|batch| batch.last_offset == header.last_offset())
+        })
     }
 
     /// Whether a marker no longer says anything about a batch or a producer.
@@ -213,19 +240,31 @@ pub fn left_of(batch: &Batch, newest: &Newest, terms: &Terms) -> Left {
 ///
 /// # Errors
 /// The budget ran out.
-pub fn left_of_within(batch: &Batch, newest: &Newest, terms: &Terms, work: &mut Work) -> Result<Left, OverBudget> {
+pub fn left_of_within(
+    batch: &Batch,
+    newest: &Newest,
+    terms: &Terms,
+    work: &mut Work,
+) -> Result<Left, OverBudget> {
     let header = batch.header();
-    // Of what stands behind the keys that were read no older record has gone, so that no tombstone may.
-    let Some(is_aborted) = newest.is_aborted(header).filter(|_| header.base_offset < newest.end) else { return Ok(Left::Whole) };
+    // Of what stands behind the keys that were read no older record has gone, so that no tombstone
+    // may.
+    let Some(is_aborted) = newest.is_aborted(header).filter(|_| header.base_offset < newest.end)
+    else {
+        return Ok(Left::Whole);
+    };
     if header.is_control() && !newest.is_obsolete(header, terms) {
         return Ok(Left::Whole);
     }
     let horizon = header.delete_horizon();
-    let is_over = horizon.is_some_and(|horizon| terms.wall >= horizon && !terms.keeps_tombstones) || mutant!(TombstoneEarly);
+    let is_over = horizon.is_some_and(|horizon| terms.wall >= horizon && !terms.keeps_tombstones)
+        || mutant!(TombstoneEarly);
     let (mut kept, mut latest, mut has_tombstone) = (Vec::new(), None, false);
     let read = read_records(batch, newest.salt, work, |records| {
         let first = kept.len();
-        kept.extend(records.iter().map(|record| header.is_control() || !newest.has_newer(record.key, record.head.offset(header))));
+        kept.extend(records.iter().map(|record| {
+            header.is_control() || !newest.has_newer(record.key, record.head.offset(header))
+        }));
         for (Record { head, body, .. }, stays) in records.iter().zip(&mut kept[first..]) {
             let is_tombstone = !body.has_value || header.is_control();
             let is_expired = is_tombstone && is_over;
@@ -241,9 +280,12 @@ pub fn left_of_within(batch: &Batch, newest: &Newest, terms: &Terms, work: &mut 
         return Ok(Left::Whole);
     }
     let is_remembered = newest.needs(header, terms);
-    let needs_horizon = has_tombstone && horizon.is_none() && header.next_offset() <= newest.peers_cleaned;
-    let fresh = needs_horizon.then(|| Timestamp(terms.wall.0.saturating_add(terms.delete_retention_ms)));
-    // So a committed batch stands behind each gap: whoever is in sync has that one's epoch, and is not told to cut within the gap.
+    let needs_horizon =
+        has_tombstone && horizon.is_none() && header.next_offset() <= newest.peers_cleaned;
+    let fresh =
+        needs_horizon.then(|| Timestamp(terms.wall.0.saturating_add(terms.delete_retention_ms)));
+    // So a committed batch stands behind each gap: whoever is in sync has that one's epoch, and is
+    // not told to cut within the gap.
     let is_last = header.next_offset() == newest.end;
     if !kept.contains(&true) && !is_remembered && !is_last {
         if header.is_control() {
@@ -275,7 +317,12 @@ fn check_records(batch: &Batch, work: &mut Work) -> Result<(), ScanError> {
 }
 
 /// Passes all records to `visit`, up to `LOOKUP_RECORDS` at a time.
-fn read_records(batch: &Batch, salt: u64, work: &mut Work, mut visit: impl FnMut(&[Record])) -> Result<(), ScanError> {
+fn read_records(
+    batch: &Batch,
+    salt: u64,
+    work: &mut Work,
+    mut visit: impl FnMut(&[Record]),
+) -> Result<(), ScanError> {
     let (mut key, mut records) = (Key::new(salt), Vec::new());
     scan(batch, Origin::Log, work, |scanner| {
         while let Some((head, body)) = scanner.next_keyed_record(|piece| key.push(piece))? {
@@ -307,12 +354,22 @@ pub struct Dirt {
 }
 
 impl Dirt {
-    /// Looks at a log that begins at `start`, was cleaned up to `cleaned`, and is committed below `limit`. `None` where nothing may be cleaned.
+    /// Looks at a log that begins at `start`, was cleaned up to `cleaned`, and is committed below
+    /// `limit`. `None` where nothing may be cleaned.
     #[must_use]
-    pub fn of(segments: &Segments, start: Offset, cleaned: Offset, limit: Offset, config: &TopicConfig, wall: Timestamp) -> Option<Self> {
+    pub fn of(
+        segments: &Segments,
+        start: Offset,
+        cleaned: Offset,
+        limit: Offset,
+        config: &TopicConfig,
+        wall: Timestamp,
+    ) -> Option<Self> {
         let from = cleaned.max(start);
-        let mut dirt = Self { from, until: from, clean_bytes: 0, dirty_bytes: 0, is_overdue: false };
-        // The last batch stays, lest a follower that fetches it all ends below its leader: it may stand before an active segment that is empty.
+        let mut dirt =
+            Self { from, until: from, clean_bytes: 0, dirty_bytes: 0, is_overdue: false };
+        // The last batch stays, lest a follower that fetches it all ends below its leader: it may
+        // stand before an active segment that is empty.
         let last = segments.all().iter().rposition(|segment| segment.bytes > 0).unwrap_or(0);
         for pair in segments.all()[..=last].windows(2) {
             let (segment, end) = (&pair[0], pair[1].base);
@@ -320,8 +377,11 @@ impl Dirt {
                 dirt.clean_bytes += segment.bytes;
                 continue;
             }
-            let age = |time: Timestamp| if time == Timestamp::NONE { 0 } else { wall.0.saturating_sub(time.0) };
-            let is_young = config.min_compaction_lag_ms > 0 && age(segment.max_timestamp) < config.min_compaction_lag_ms;
+            let age = |time: Timestamp| {
+                if time == Timestamp::NONE { 0 } else { wall.0.saturating_sub(time.0) }
+            };
+            let is_young = config.min_compaction_lag_ms > 0
+                && age(segment.max_timestamp) < config.min_compaction_lag_ms;
             if end > limit || (segment.bytes > 0 && is_young) {
                 break;
             }
@@ -335,7 +395,8 @@ impl Dirt {
     /// The share that is dirty, in millionths.
     #[must_use]
     pub fn ppm(&self) -> u32 {
-        let ppm = u128::from(self.dirty_bytes) * 1_000_000 / u128::from(self.dirty_bytes + self.clean_bytes).max(1);
+        let ppm = u128::from(self.dirty_bytes) * 1_000_000
+            / u128::from(self.dirty_bytes + self.clean_bytes).max(1);
         u32::try_from(ppm).expect("a share")
     }
 

@@ -1,7 +1,8 @@
 //! Copies a log with its state. The source must not be compacted or truncated meanwhile.
 //!
-//! The copy derives its aborted transactions, their index files and its producer snapshots from its own batches, so they always describe its own
-//! segments. It takes from the source only what no batch says: the producers of deleted segments, and the leader epochs of removed batches.
+//! The copy derives its aborted transactions, their index files and its producer snapshots from its
+//! own batches, so they always describe its own segments. It takes from the source only what no
+//! batch says: the producers of deleted segments, and the leader epochs of removed batches.
 
 use super::Log;
 use crate::log::store_op::Ops;
@@ -21,7 +22,14 @@ impl Log {
     }
 
     /// Appends the next batch of `source`.
-    pub fn copy_batch(&mut self, source: &Self, batch: &Batch, config: &TopicConfig, wall: Timestamp, ops: &mut Ops) {
+    pub fn copy_batch(
+        &mut self,
+        source: &Self,
+        batch: &Batch,
+        config: &TopicConfig,
+        wall: Timestamp,
+        ops: &mut Ops,
+    ) {
         self.copy_epochs(source, batch.header().base_offset, ops);
         self.append_stamped(batch, config, wall, ops);
     }

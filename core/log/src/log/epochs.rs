@@ -1,4 +1,5 @@
-//! The start offset of each leader epoch (Kafka's `LeaderEpochFileCache`, KIP-101, KIP-279), and the `leader-epoch-checkpoint` format.
+//! The start offset of each leader epoch (Kafka's `LeaderEpochFileCache`, KIP-101, KIP-279), and
+//! the `leader-epoch-checkpoint` format.
 
 use klamm_protocol::id::{LeaderEpoch, Offset};
 use klamm_protocol::mutant;
@@ -10,12 +11,14 @@ use std::fmt::Write as _;
 pub struct Epochs(Vec<(LeaderEpoch, Offset)>);
 
 impl Epochs {
-    /// Notes that `epoch` appended at `start`. Nothing happens where the epoch is already known or older.
+    /// Notes that `epoch` appended at `start`. Nothing happens where the epoch is already known or
+    /// older.
     pub fn assign(&mut self, epoch: LeaderEpoch, start: Offset) {
         if self.latest().is_some_and(|latest| epoch <= latest) {
             return;
         }
-        // An epoch that began at or behind this offset has no record left below it: it is as if it never wrote.
+        // An epoch that began at or behind this offset has no record left below it: it is as if it
+        // never wrote.
         self.0.retain(|(_, at)| *at < start);
         self.0.push((epoch, start));
     }
@@ -32,8 +35,9 @@ impl Epochs {
         &self.0
     }
 
-    /// The largest known epoch at or below `asked`, and where it ended (`OffsetForLeaderEpoch`). An epoch before all that is known ended where that
-    /// begins: what a follower has of it beyond was never committed, or is deleted here (Kafka's `LeaderEpochFileCache.endOffsetFor`).
+    /// The largest known epoch at or below `asked`, and where it ended (`OffsetForLeaderEpoch`). An
+    /// epoch before all that is known ended where that begins: what a follower has of it beyond was
+    /// never committed, or is deleted here (Kafka's `LeaderEpochFileCache.endOffsetFor`).
     #[must_use]
     pub fn end_of(&self, asked: LeaderEpoch, log_end: Offset) -> (LeaderEpoch, Offset) {
         let next = self.0.partition_point(|(epoch, _)| *epoch <= asked);
@@ -48,14 +52,17 @@ impl Epochs {
         Some(self.0.get(next.checked_sub(1)?)?.0)
     }
 
-    /// Whether the batch, read back from this log, was written in the epoch that it names. No checksum covers that, since leaders write it anew.
+    /// Whether the batch, read back from this log, was written in the epoch that it names. No
+    /// checksum covers that, since leaders write it anew.
     #[must_use]
     pub fn explain(&self, header: &BatchHeader) -> bool {
-        self.at(header.base_offset).is_none_or(|epoch| epoch == header.leader_epoch) || mutant!(RottenEpochTaken)
+        self.at(header.base_offset).is_none_or(|epoch| epoch == header.leader_epoch)
+            || mutant!(RottenEpochTaken)
     }
 
-    /// How many of the `batches` that a leader in epoch `current` sent may follow, from the first one on: none is of an epoch before the one that stands
-    /// in front of it, nor of one that is yet to come (KAFKA-18723).
+    /// How many of the `batches` that a leader in epoch `current` sent may follow, from the first
+    /// one on: none is of an epoch before the one that stands in front of it, nor of one that is
+    /// yet to come (KAFKA-18723).
     #[must_use]
     pub fn followed_by(&self, batches: &[Batch], current: LeaderEpoch) -> usize {
         let mut last = self.latest().unwrap_or(LeaderEpoch(-1));
@@ -72,14 +79,16 @@ impl Epochs {
         self.0.retain(|(_, start)| *start < end);
     }
 
-    /// Forgets what a log of `start..end` has no record of. Of one that is empty the newest epoch stays, as when its records are deleted: else it would not be
-    /// told that an unclean leader never had them.
+    /// Forgets what a log of `start..end` has no record of. Of one that is empty the newest epoch
+    /// stays, as when its records are deleted: else it would not be told that an unclean leader
+    /// never had them.
     pub fn cut_to(&mut self, start: Offset, end: Offset) {
         let is_emptied = start == end && start > Offset::ZERO;
         self.cut_end(if is_emptied { end.plus(1) } else { end });
     }
 
-    /// Moves the beginning to `start`: the epoch that holds `start` begins there, older ones are forgotten.
+    /// Moves the beginning to `start`: the epoch that holds `start` begins there, older ones are
+    /// forgotten.
     pub fn cut_start(&mut self, start: Offset) {
         let keep = self.0.partition_point(|(_, at)| *at <= start).saturating_sub(1);
         self.0.drain(..keep);
@@ -168,7 +177,10 @@ mod tests {
             epochs.cut_to(Offset(start), Offset(end));
             epochs.latest()
         };
-        assert_eq!([of(0, 20), of(20, 20), of(19, 19)], [Some(LeaderEpoch(3)), Some(LeaderEpoch(4)), Some(LeaderEpoch(3))]);
+        assert_eq!(
+            [of(0, 20), of(20, 20), of(19, 19)],
+            [Some(LeaderEpoch(3)), Some(LeaderEpoch(4)), Some(LeaderEpoch(3))]
+        );
         assert_eq!(of(0, 0), None, "nothing was ever deleted");
     }
 

@@ -1,4 +1,5 @@
-//! The in-memory state of one partition's log. It does no I/O: it issues store operations and is notified of their results.
+//! The in-memory state of one partition's log. It does no I/O: it issues store operations and is
+//! notified of their results.
 //!
 //! ```text
 //!        start ≤ high ≤ durable        durable = synced under fsync, written under page-cache
@@ -103,7 +104,8 @@ pub struct FoundLog {
     pub state: Result<Recovered, StoreFault>,
 }
 
-/// Producer snapshots within a segment are one more interval apart for each such part of their size.
+/// Producer snapshots within a segment are one more interval apart for each such part of their
+/// size.
 const SNAPSHOT_BYTES_PER_INTERVAL: u64 = 256 << 10;
 
 /// A live log.
@@ -119,12 +121,14 @@ pub struct Log {
     syncing: bool,
     segments: Segments,
     epochs: Epochs,
-    /// The same of all segments that are there, as the file has them: until its start is durable, a crash takes the log back to where the first segment begins.
+    /// The same of all segments that are there, as the file has them: until its start is durable, a
+    /// crash takes the log back to where the first segment begins.
     file_epochs: Epochs,
     producers: Producers,
     has_gaps: bool,
     cleaned: Offset,
-    /// The producer snapshots that were recovered or saved, or (`false`) given to the store to be saved.
+    /// The producer snapshots that were recovered or saved, or (`false`) given to the store to be
+    /// saved.
     snapshots: SortedMap<Offset, bool>,
     /// The bytes that were appended since the last snapshot, and that snapshot's size.
     bytes_since_snapshot: u64,
@@ -133,11 +137,13 @@ pub struct Log {
     epochs_unsaved: bool,
     /// That file lacks the latest epochs, and has not been given to the store yet.
     epochs_deferred: bool,
-    /// The markers that may be above the high watermark, each with the first offset of the oldest transaction that was open before it.
+    /// The markers that may be above the high watermark, each with the first offset of the oldest
+    /// transaction that was open before it.
     unreplicated: VecDeque<(Offset, Offset)>,
     /// `unreplicated` lacks the markers below this offset, because recovery has replayed them.
     recovered_end: Offset,
-    /// The transaction indexes that the last rolls have completed, by base offset, until they are given to the store.
+    /// The transaction indexes that the last rolls have completed, by base offset, until they are
+    /// given to the store.
     sealed_indexes: Vec<(Offset, Bytes)>,
 }
 
@@ -192,7 +198,8 @@ impl Log {
         self.start
     }
 
-    /// Whether it is empty, and `batch` holds its first offset, but not as the first one of its records.
+    /// Whether it is empty, and `batch` holds its first offset, but not as the first one of its
+    /// records.
     #[must_use]
     pub fn begins_within(&self, batch: &Batch) -> bool {
         let header = batch.header();
@@ -244,9 +251,12 @@ impl Log {
         &self.segments
     }
 
-    /// Notes when segments were last written, by base offset, according to a clock that may have been `lag_ms` behind.
+    /// Notes when segments were last written, by base offset, according to a clock that may have
+    /// been `lag_ms` behind.
     pub fn note_write_times(&mut self, times: &[(Offset, Timestamp)], lag_ms: i64) {
-        times.iter().for_each(|(base, time)| self.segments.note_written(*base, Timestamp(time.0.saturating_add(lag_ms))));
+        times.iter().for_each(|(base, time)| {
+            self.segments.note_written(*base, Timestamp(time.0.saturating_add(lag_ms)))
+        });
     }
 
     /// Takes `wall` as the write time of the segments for which that is unknown.
@@ -266,22 +276,35 @@ impl Log {
         &self.producers
     }
 
-    /// Whether it may have restarted without the producers of earlier offsets: it has neither batches nor producers, and ends above 0.
+    /// Whether it may have restarted without the producers of earlier offsets: it has neither
+    /// batches nor producers, and ends above 0.
     pub fn may_lack_producers(&self) -> bool {
-        self.end > Offset::ZERO && self.segments.all()[0].base == self.end && self.producers.is_empty()
+        self.end > Offset::ZERO
+            && self.segments.all()[0].base == self.end
+            && self.producers.is_empty()
     }
 
-    /// The last stable offset, given the high watermark: every transaction that began below it has a committed marker.
+    /// The last stable offset, given the high watermark: every transaction that began below it has
+    /// a committed marker.
     #[must_use]
     pub fn stable(&self, high: Offset) -> Offset {
-        let ending = self.unreplicated.get(self.unreplicated.partition_point(|(marker, _)| *marker < high)).map(|(_, oldest)| *oldest);
-        let oldest = ending.or_else(|| self.producers.transactions().oldest().map(|(first, _)| first));
+        let ending = self
+            .unreplicated
+            .get(self.unreplicated.partition_point(|(marker, _)| *marker < high))
+            .map(|(_, oldest)| *oldest);
+        let oldest =
+            ending.or_else(|| self.producers.transactions().oldest().map(|(first, _)| first));
         oldest.map_or(high, |first| first.max(self.start).min(high))
     }
 
-    /// Compaction stays below this offset, so that it never acts on a marker that may still be truncated.
+    /// Compaction stays below this offset, so that it never acts on a marker that may still be
+    /// truncated.
     pub fn compactable(&self, high: Offset) -> Offset {
-        if high < self.recovered_end && !self.producers.transactions().is_empty() { self.start.min(high) } else { self.stable(high) }
+        if high < self.recovered_end && !self.producers.transactions().is_empty() {
+            self.start.min(high)
+        } else {
+            self.stable(high)
+        }
     }
 
     /// The high watermark has advanced.
@@ -295,7 +318,8 @@ impl Log {
         self.sealed_indexes.extend(self.producers.aborted_mut().seal(sealed));
     }
 
-    /// Takes the transaction indexes that are to be saved, by base offset. Nothing waits for that, since recovery rebuilds a missing one.
+    /// Takes the transaction indexes that are to be saved, by base offset. Nothing waits for that,
+    /// since recovery rebuilds a missing one.
     pub fn take_sealed_indexes(&mut self) -> Vec<(Offset, Bytes)> {
         std::mem::take(&mut self.sealed_indexes)
     }
@@ -307,16 +331,24 @@ impl Log {
 
     /// Whether a sealed segment may lack its transaction index.
     pub fn lacks_indexes(&self) -> bool {
-        self.producers.transactions().aborted().first_unsealed().is_some_and(|marker| marker < self.segments.active().base)
+        self.producers
+            .transactions()
+            .aborted()
+            .first_unsealed()
+            .is_some_and(|marker| marker < self.segments.active().base)
     }
 
-    /// What a clean shutdown saves, in this order. The store refuses the snapshot if it could not save the epochs.
+    /// What a clean shutdown saves, in this order. The store refuses the snapshot if it could not
+    /// save the epochs.
     pub fn shutdown_files(&self) -> impl Iterator<Item = (String, Bytes)> {
-        let epochs = (self.epochs_unsaved || self.epochs_deferred).then(|| self.epoch_checkpoint()).map(|file| (file.name, file.bytes));
+        let epochs = (self.epochs_unsaved || self.epochs_deferred)
+            .then(|| self.epoch_checkpoint())
+            .map(|file| (file.name, file.bytes));
         epochs.into_iter().chain(self.active_index()).chain([self.snapshot()])
     }
 
-    /// The transaction index of the active segment, if it has entries. It is only for Kafka and its tools.
+    /// The transaction index of the active segment, if it has entries. It is only for Kafka and its
+    /// tools.
     pub fn active_index(&self) -> Option<(String, Bytes)> {
         let base = self.segments.active().base;
         let bytes = self.producers.transactions().aborted().encode_index(base, self.end);
@@ -333,8 +365,8 @@ impl Log {
         self.producers.evict_marker_only();
     }
 
-    /// Takes `batch` in at the end, under `epoch`, rolling first where it must. What the store has to do is pushed to `ops`, in order.
-    /// Returns the stamped batch.
+    /// Takes `batch` in at the end, under `epoch`, rolling first where it must. What the store has
+    /// to do is pushed to `ops`, in order. Returns the stamped batch.
     pub fn append_as_leader(
         &mut self,
         batch: &Batch,
@@ -348,11 +380,25 @@ impl Log {
         stamped
     }
 
-    /// Takes in a batch as its leader stamped it: it begins at the end, or behind it, where compaction has taken away what stood between.
-    pub fn append_stamped(&mut self, stamped: &Batch, config: &TopicConfig, wall: Timestamp, ops: &mut store_op::Ops) {
+    /// Takes in a batch as its leader stamped it: it begins at the end, or behind it, where
+    /// compaction has taken away what stood between.
+    pub fn append_stamped(
+        &mut self,
+        stamped: &Batch,
+        config: &TopicConfig,
+        wall: Timestamp,
+        ops: &mut store_op::Ops,
+    ) {
         let header = *stamped.header();
-        assert!(header.base_offset >= self.end, "a batch at {} at the end {} of {}", header.base_offset, self.end, self.name);
-        // Behind a gap a new epoch is taken to begin with that: the one before may have ended anywhere in it.
+        assert!(
+            header.base_offset >= self.end,
+            "a batch at {} at the end {} of {}",
+            header.base_offset,
+            self.end,
+            self.name
+        );
+        // Behind a gap a new epoch is taken to begin with that: the one before may have ended
+        // anywhere in it.
         let gap = self.end;
         if header.base_offset > gap {
             probe!("a follower takes in a batch behind a gap");
@@ -360,12 +406,16 @@ impl Log {
         }
         let is_far = |base: Offset| header.last_offset().since(base) > i64::from(i32::MAX);
         if is_far(self.end) {
-            // KAFKA-4451: behind a gap that compaction has left no file of the segment before could name it.
+            // KAFKA-4451: behind a gap that compaction has left no file of the segment before could
+            // name it.
             probe!("a segment begins behind a gap of billions");
             self.end = header.base_offset;
         }
         let active = self.segments.active();
-        if is_far(active.base) || active.must_roll(&header, config, wall) || self.segments.must_roll_untimed(config, wall) {
+        if is_far(active.base)
+            || active.must_roll(&header, config, wall)
+            || self.segments.must_roll_untimed(config, wall)
+        {
             self.roll_segment(ops);
         }
         let before = self.epochs.latest();
@@ -377,11 +427,17 @@ impl Log {
         self.segments.append(&header);
         self.segments.note_append(wall);
         self.bytes_since_snapshot += u64::from(header.bytes);
-        if let Some((oldest, _)) = self.producers.transactions().oldest().filter(|_| header.is_control()) {
+        if let Some((oldest, _)) =
+            self.producers.transactions().oldest().filter(|_| header.is_control())
+        {
             self.unreplicated.push_back((header.base_offset, oldest));
         }
         self.producers.replay_batch(stamped);
-        ops.writes.push(StoreOp::Append { log: self.id, at: self.end, batches: vec![stamped.clone()] });
+        ops.writes.push(StoreOp::Append {
+            log: self.id,
+            at: self.end,
+            batches: vec![stamped.clone()],
+        });
         self.end = header.next_offset();
     }
 
@@ -393,7 +449,8 @@ impl Log {
         self.save_producers(ops);
     }
 
-    /// Recovery reads only what stands behind the newest snapshot: none is taken while the file of the epochs lacks some of those before.
+    /// Recovery reads only what stands behind the newest snapshot: none is taken while the file of
+    /// the epochs lacks some of those before.
     fn save_producers(&mut self, ops: &mut store_op::Ops) {
         if mutant!(DiscardUnremembered) || self.epochs_unsaved {
             return;
@@ -407,25 +464,43 @@ impl Log {
         ops.saves.push(SmallFile { name, bytes, holds: Holds::Producers(self.end) });
     }
 
-    /// Takes a producer snapshot within the active segment every `interval` bytes, from which recovery can begin. Returns the names of the
-    /// earlier such snapshots that a committed one has replaced.
-    pub fn snapshot_if_due(&mut self, interval: u64, high: Offset, ops: &mut store_op::Ops) -> Vec<String> {
-        let is_due = self.bytes_since_snapshot >= interval.saturating_mul(1 + self.snapshot_bytes / SNAPSHOT_BYTES_PER_INTERVAL);
+    /// Takes a producer snapshot within the active segment every `interval` bytes, from which
+    /// recovery can begin. Returns the names of the earlier such snapshots that a committed one has
+    /// replaced.
+    pub fn snapshot_if_due(
+        &mut self,
+        interval: u64,
+        high: Offset,
+        ops: &mut store_op::Ops,
+    ) -> Vec<String> {
+        let is_due = self.bytes_since_snapshot
+            >= interval.saturating_mul(1 + self.snapshot_bytes / SNAPSHOT_BYTES_PER_INTERVAL);
         let is_saving = || self.snapshots.values().next_back() == Some(&false);
         if !is_due || self.durability != Durability::Fsync || self.epochs_unsaved || is_saving() {
             return Vec::new();
         }
         probe!("a producer snapshot is taken within a segment");
         let committed = self.committed_snapshot(high).unwrap_or_default();
-        let is_at_base = |at: &Offset| self.segments.all().binary_search_by_key(at, |segment| segment.base).is_ok();
-        let replaced: Vec<Offset> = self.snapshots.extract_if(..committed, |at, _| !is_at_base(at)).map(|(at, _)| at).collect();
+        let is_at_base = |at: &Offset| {
+            self.segments.all().binary_search_by_key(at, |segment| segment.base).is_ok()
+        };
+        let replaced: Vec<Offset> = self
+            .snapshots
+            .extract_if(..committed, |at, _| !is_at_base(at))
+            .map(|(at, _)| at)
+            .collect();
         self.save_producers(ops);
         replaced.into_iter().map(|at| snapshot_path(&self.name, at)).collect()
     }
 
-    /// The last saved snapshot that is committed and within the durable part of the log. A later one may still be truncated.
+    /// The last saved snapshot that is committed and within the durable part of the log. A later
+    /// one may still be truncated.
     fn committed_snapshot(&self, high: Offset) -> Option<Offset> {
-        self.snapshots.range(..=high.min(self.durable())).rev().find(|(_, is_saved)| **is_saved).map(|(at, _)| *at)
+        self.snapshots
+            .range(..=high.min(self.durable()))
+            .rev()
+            .find(|(_, is_saved)| **is_saved)
+            .map(|(at, _)| *at)
     }
 
     /// Whether the store has saved the epochs.
@@ -484,14 +559,16 @@ impl Log {
         self.snapshots.remove(&at);
     }
 
-    /// Adopts the producers of another copy of this log with the same end offset. The aborted transactions stay, since they describe this copy's records.
+    /// Adopts the producers of another copy of this log with the same end offset. The aborted
+    /// transactions stay, since they describe this copy's records.
     pub(crate) fn learn_producers(&mut self, producers: &Producers) {
         let aborted = std::mem::take(self.producers.aborted_mut());
         self.producers = producers.clone();
         *self.producers.aborted_mut() = aborted;
     }
 
-    /// Whether the snapshots that were given to the store have become durable is not known, and nobody will say so.
+    /// Whether the snapshots that were given to the store have become durable is not known, and
+    /// nobody will say so.
     pub fn forget_snapshots(&mut self) {
         self.snapshots.clear();
     }
@@ -506,7 +583,8 @@ impl Log {
         self.durability == Durability::Fsync
     }
 
-    /// Whether a sync is due; the caller must then issue it. At most one is under way: the next covers all that came meanwhile.
+    /// Whether a sync is due; the caller must then issue it. At most one is under way: the next
+    /// covers all that came meanwhile.
     pub fn wants_sync(&mut self) -> bool {
         self.syncs_appends() && self.begin_sync()
     }
@@ -520,7 +598,12 @@ impl Log {
 
     /// The store has written up to `end`.
     pub fn wrote(&mut self, end: Offset) {
-        assert!(self.written <= end && end <= self.end, "written up to {end}, between {} and {}", self.written, self.end);
+        assert!(
+            self.written <= end && end <= self.end,
+            "written up to {end}, between {} and {}",
+            self.written,
+            self.end
+        );
         self.written = end;
     }
 
@@ -531,7 +614,8 @@ impl Log {
         self.synced = self.synced.max(end);
     }
 
-    /// Moves the start up to `to` (retention, `DeleteRecords`). The segments below stay until they are discarded.
+    /// Moves the start up to `to` (retention, `DeleteRecords`). The segments below stay until they
+    /// are discarded.
     pub fn raise_start(&mut self, to: Offset, ops: &mut store_op::Ops) {
         if to <= self.start {
             return;
@@ -543,9 +627,10 @@ impl Log {
         self.epochs.cut_start(to);
     }
 
-    /// Discards the segments below the start whose producers a durable snapshot holds: after a crash nothing else would tell what a producer's next
-    /// batch is. Where none does, one is taken now, and the segments go another time. A snapshot that is not committed, or lies above what is durable
-    /// here, may be cut off, and does not count.
+    /// Discards the segments below the start whose producers a durable snapshot holds: after a
+    /// crash nothing else would tell what a producer's next batch is. Where none does, one is taken
+    /// now, and the segments go another time. A snapshot that is not committed, or lies above what
+    /// is durable here, may be cut off, and does not count.
     pub fn discard_segments(&mut self, high: Offset, ops: &mut store_op::Ops) {
         if let Some(at) = self.committed_snapshot(high) {
             self.discard_segments_below(at, ops);
@@ -553,7 +638,11 @@ impl Log {
         if mutant!(DiscardUnremembered) {
             return self.discard_segments_below(self.end, ops);
         }
-        let Some(base) = self.segments.all().get(1).map(|next| next.base).filter(|base| *base <= self.start) else { return };
+        let Some(base) =
+            self.segments.all().get(1).map(|next| next.base).filter(|base| *base <= self.start)
+        else {
+            return;
+        };
         if self.snapshots.range(base..).next().is_none() {
             probe!("a producer snapshot is taken so that segments can go");
             self.save_producers(ops);
@@ -586,7 +675,13 @@ impl Log {
 
     /// What a cleaning needs to know of it.
     #[must_use]
-    pub fn terms(&self, config: &TopicConfig, wall: Timestamp, key_bytes: u64, keeps_tombstones: bool) -> Terms {
+    pub fn terms(
+        &self,
+        config: &TopicConfig,
+        wall: Timestamp,
+        key_bytes: u64,
+        keeps_tombstones: bool,
+    ) -> Terms {
         Terms {
             wall,
             keeps_tombstones,
@@ -603,33 +698,64 @@ impl Log {
         Dirt::of(&self.segments, self.start, self.cleaned, limit, config, wall)
     }
 
-    /// The store has cleaned it, or a part. The producer snapshots of segments that were joined to others go, below the newest one that is durable,
-    /// and so do their transaction indexes, if they have no aborted records left. Returns their names.
+    /// The store has cleaned it, or a part. The producer snapshots of segments that were joined to
+    /// others go, below the newest one that is durable, and so do their transaction indexes, if
+    /// they have no aborted records left. Returns their names.
     pub fn take_over_cleaned(&mut self, cleaned: &Cleaned) -> Vec<String> {
         self.has_gaps |= cleaned.has_gaps;
         self.cleaned = cleaned.dirty;
         let joined = self.segments.replace(&cleaned.segments, cleaned.until);
-        let newest = self.snapshots.iter().rev().find(|(_, is_saved)| **is_saved).map_or(Offset::ZERO, |(at, _)| *at);
-        let gone: Vec<Offset> = joined.into_iter().filter(|base| *base < newest && self.snapshots.remove(base).is_some()).collect();
+        let newest = self
+            .snapshots
+            .iter()
+            .rev()
+            .find(|(_, is_saved)| **is_saved)
+            .map_or(Offset::ZERO, |(at, _)| *at);
+        let gone: Vec<Offset> = joined
+            .into_iter()
+            .filter(|base| *base < newest && self.snapshots.remove(base).is_some())
+            .collect();
         let mut forgotten = self.producers.aborted_mut().forget_below(self.cleaned);
-        // The store has moved the entries of joined segments into the index of the segment that remains.
-        forgotten.retain(|base| self.segments.all().binary_search_by_key(base, |segment| segment.base).is_err());
+        // The store has moved the entries of joined segments into the index of the segment that
+        // remains.
+        forgotten.retain(|base| {
+            self.segments.all().binary_search_by_key(base, |segment| segment.base).is_err()
+        });
         let indexes = forgotten.into_iter().map(|base| aborted::index_path(&self.name, base));
         gone.into_iter().map(|at| snapshot_path(&self.name, at)).chain(indexes).collect()
     }
 
     fn epoch_checkpoint(&self) -> SmallFile {
-        SmallFile { name: format!("{}/leader-epoch-checkpoint", self.name), bytes: self.file_epochs.encode().into(), holds: Holds::Epochs }
+        SmallFile {
+            name: format!("{}/leader-epoch-checkpoint", self.name),
+            bytes: self.file_epochs.encode().into(),
+            holds: Holds::Epochs,
+        }
     }
 
     /// What must hold of it after every step.
     pub fn check(&self, high: Offset) {
         assert!(self.start <= high, "start {} passed high {high} of {}", self.start, self.name);
         assert!(high <= self.end, "high {high} passed the end {} of {}", self.end, self.name);
-        assert!(self.written <= self.end, "written {} passed end {} of {}", self.written, self.end, self.name);
-        assert!(self.segments.active().base <= self.end, "the active segment begins behind the end of {}", self.name);
+        assert!(
+            self.written <= self.end,
+            "written {} passed end {} of {}",
+            self.written,
+            self.end,
+            self.name
+        );
+        assert!(
+            self.segments.active().base <= self.end,
+            "the active segment begins behind the end of {}",
+            self.name
+        );
         let is_held = |(_, at): &(LeaderEpoch, Offset)| *at < self.end || *at == self.start;
-        assert!(self.epochs.entries().last().is_none_or(is_held), "{} knows an epoch that begins behind its end {}", self.name, self.end);
+        assert!(
+            self.epochs.entries().last().is_none_or(is_held),
+            "{} knows an epoch that begins behind its end {}",
+            self.name,
+            self.end
+        );
     }
 }
 
@@ -675,7 +801,8 @@ mod tests {
     fn rolled() -> Log {
         let mut log = Log::new(LogId(1), "t-0".to_owned(), Durability::Fsync, Recovered::empty());
         let none = Properties::new();
-        let config = TopicConfig::new(&none, Layers { broker: &none, cluster: &none, fixed: &none });
+        let config =
+            TopicConfig::new(&none, Layers { broker: &none, cluster: &none, fixed: &none });
         let mut ops = Ops::default();
         log.append_as_leader(&numbered(0), LeaderEpoch(0), &config, Timestamp(1000), &mut ops);
         log.roll_segment(&mut ops);
@@ -689,27 +816,47 @@ mod tests {
     fn segments_of_one_age_roll_at_different_times() {
         let none = Properties::new();
         let rolling = |jitter: &str, age: i64| {
-            let own = [("segment.ms", "1000"), ("segment.jitter.ms", jitter)].map(|(name, value)| (name.to_owned(), value.to_owned()));
-            let config = TopicConfig::new(&Properties::from(own), Layers { broker: &none, cluster: &none, fixed: &none });
+            let own = [("segment.ms", "1000"), ("segment.jitter.ms", jitter)]
+                .map(|(name, value)| (name.to_owned(), value.to_owned()));
+            let config = TopicConfig::new(
+                &Properties::from(own),
+                Layers { broker: &none, cluster: &none, fixed: &none },
+            );
             let rolls = |base: &i64| {
                 let mut segment = Segment::empty(Offset(*base));
                 segment.append(numbered(0).header());
-                let next = BatchHeader { base_offset: Offset(base + 1), max_timestamp: Timestamp(1000 + age), ..*numbered(1).header() };
+                let next = BatchHeader {
+                    base_offset: Offset(base + 1),
+                    max_timestamp: Timestamp(1000 + age),
+                    ..*numbered(1).header()
+                };
                 segment.must_roll(&next, &config, Timestamp(1000 + age))
             };
             (0..100).filter(rolls).count()
         };
         assert_eq!([rolling("0", 1000), rolling("0", 1001), rolling("1000", 1001)], [0, 100, 100]);
-        assert!((30..70).contains(&rolling("1000", 500)), "about half of them: {}", rolling("1000", 500));
-        assert!((1..20).contains(&rolling("100", 910)), "and none long before: {}", rolling("100", 910));
+        assert!(
+            (30..70).contains(&rolling("1000", 500)),
+            "about half of them: {}",
+            rolling("1000", 500)
+        );
+        assert!(
+            (1..20).contains(&rolling("100", 910)),
+            "and none long before: {}",
+            rolling("100", 910)
+        );
         assert_eq!(rolling("100", 900), 0);
     }
 
     #[test]
     fn an_index_is_not_full_before_it_has_as_many_batches_as_entries() {
         let none = Properties::new();
-        let own = [("index.interval.bytes", "0"), ("segment.index.bytes", "24")].map(|(name, value)| (name.to_owned(), value.to_owned()));
-        let config = TopicConfig::new(&Properties::from(own), Layers { broker: &none, cluster: &none, fixed: &none });
+        let own = [("index.interval.bytes", "0"), ("segment.index.bytes", "24")]
+            .map(|(name, value)| (name.to_owned(), value.to_owned()));
+        let config = TopicConfig::new(
+            &Properties::from(own),
+            Layers { broker: &none, cluster: &none, fixed: &none },
+        );
         let mut segment = Segment::empty(Offset(0));
         let rolls = [0, 1, 2, 3].map(|at| {
             let next = BatchHeader { base_offset: Offset(at), ..*numbered(0).header() };
@@ -725,34 +872,65 @@ mod tests {
     fn behind_a_gap_of_billions_a_segment_begins() {
         passes!("a segment begins behind a gap of billions");
         let none = Properties::new();
-        let config = TopicConfig::new(&none, Layers { broker: &none, cluster: &none, fixed: &none });
+        let config =
+            TopicConfig::new(&none, Layers { broker: &none, cluster: &none, fixed: &none });
         let mut log = Log::new(LogId(1), "t-0".to_owned(), Durability::Fsync, Recovered::empty());
-        for (base, bases) in [(3_000_000_000, vec![0, 3_000_000_000]), (3_000_000_009, vec![0, 3_000_000_000])] {
-            log.append_stamped(&numbered(0).stamp(Offset(base), LeaderEpoch(0)), &config, Timestamp(1000), &mut Ops::default());
-            assert_eq!(log.segments().all().iter().map(|segment| segment.base.0).collect::<Vec<_>>(), bases);
+        for (base, bases) in
+            [(3_000_000_000, vec![0, 3_000_000_000]), (3_000_000_009, vec![0, 3_000_000_000])]
+        {
+            log.append_stamped(
+                &numbered(0).stamp(Offset(base), LeaderEpoch(0)),
+                &config,
+                Timestamp(1000),
+                &mut Ops::default(),
+            );
+            assert_eq!(
+                log.segments().all().iter().map(|segment| segment.base.0).collect::<Vec<_>>(),
+                bases
+            );
             assert_eq!(log.end(), Offset(base + 1));
         }
         let mut ops = Ops::default();
-        log.append_stamped(&numbered(0).stamp(Offset(9_000_000_000), LeaderEpoch(1)), &config, Timestamp(1000), &mut ops);
-        assert_eq!(log.epochs().end_of(LeaderEpoch(0), log.end()), (LeaderEpoch(0), Offset(3_000_000_010)));
+        log.append_stamped(
+            &numbered(0).stamp(Offset(9_000_000_000), LeaderEpoch(1)),
+            &config,
+            Timestamp(1000),
+            &mut ops,
+        );
+        assert_eq!(
+            log.epochs().end_of(LeaderEpoch(0), log.end()),
+            (LeaderEpoch(0), Offset(3_000_000_010))
+        );
         assert!(matches!(
             ops.writes[..],
-            [StoreOp::Roll { at: Offset(9_000_000_000), .. }, StoreOp::Append { at: Offset(9_000_000_000), .. }]
+            [
+                StoreOp::Roll { at: Offset(9_000_000_000), .. },
+                StoreOp::Append { at: Offset(9_000_000_000), .. }
+            ]
         ));
     }
 
     #[test]
     fn segments_without_a_time_do_not_keep_what_is_behind_them() {
         let none = Properties::new();
-        let own = [("retention.ms", "1000")].map(|(name, value)| (name.to_owned(), value.to_owned()));
-        let config = TopicConfig::new(&Properties::from(own), Layers { broker: &none, cluster: &none, fixed: &none });
+        let own =
+            [("retention.ms", "1000")].map(|(name, value)| (name.to_owned(), value.to_owned()));
+        let config = TopicConfig::new(
+            &Properties::from(own),
+            Layers { broker: &none, cluster: &none, fixed: &none },
+        );
         let segment = |base: i64, bytes: u64, time: i64| Segment {
             bytes,
             first_timestamp: Timestamp(time),
             max_timestamp: Timestamp(time),
             ..Segment::empty(Offset(base))
         };
-        let mut segments = Segments::new(vec![segment(0, 9, -1), segment(10, 0, -1), segment(20, 9, 5_000), segment(30, 9, 9_000)]);
+        let mut segments = Segments::new(vec![
+            segment(0, 9, -1),
+            segment(10, 0, -1),
+            segment(20, 9, 5_000),
+            segment(30, 9, 9_000),
+        ]);
         segments.date_unknown(Timestamp(5_000));
         let from = |wall| segments.retained_from(Offset(0), Offset(99), &config, Timestamp(wall)).0;
         assert_eq!([from(6_000), from(6_001)], [0, 30]);
@@ -779,42 +957,74 @@ mod tests {
     #[test]
     fn a_snapshot_within_a_segment_is_removed_only_when_a_later_one_is_committed() {
         let (mut log, none) = (rolled(), Properties::new());
-        let config = TopicConfig::new(&none, Layers { broker: &none, cluster: &none, fixed: &none });
+        let config =
+            TopicConfig::new(&none, Layers { broker: &none, cluster: &none, fixed: &none });
         let interval = 2 * u64::from(numbered(0).header().bytes);
-        // Appends and syncs a batch. Returns whether a snapshot is taken, and those that are removed.
+        // Appends and syncs a batch. Returns whether a snapshot is taken, and those that are
+        // removed.
         let append = |log: &mut Log, high: i64| {
             let mut ops = Ops::default();
-            log.append_as_leader(&numbered(log.end().0 as i32), log.epochs().latest().unwrap(), &config, Timestamp(1000), &mut ops);
+            log.append_as_leader(
+                &numbered(log.end().0 as i32),
+                log.epochs().latest().unwrap(),
+                &config,
+                Timestamp(1000),
+                &mut ops,
+            );
             log.synced_to(log.end());
             let removed = log.snapshot_if_due(interval, Offset(high), &mut ops);
             (!ops.saves.is_empty(), removed)
         };
-        assert_eq!([append(&mut log, 0), append(&mut log, 0)], [(false, vec![]), (false, vec![])], "the roll's is not saved yet");
+        assert_eq!(
+            [append(&mut log, 0), append(&mut log, 0)],
+            [(false, vec![]), (false, vec![])],
+            "the roll's is not saved yet"
+        );
         log.producers_saved(Offset(1), true);
         assert_eq!(append(&mut log, 0), (true, vec![]));
         let first = log.end();
-        for (high, removed) in [(first, vec![]), (first.plus(1), vec![]), (first.plus(2), vec![snapshot_path("t-0", first)])] {
+        for (high, removed) in [
+            (first, vec![]),
+            (first.plus(1), vec![]),
+            (first.plus(2), vec![snapshot_path("t-0", first)]),
+        ] {
             log.producers_saved(log.end(), true);
-            assert_eq!([append(&mut log, high.0), append(&mut log, high.0)], [(false, vec![]), (true, removed)]);
+            assert_eq!(
+                [append(&mut log, high.0), append(&mut log, high.0)],
+                [(false, vec![]), (true, removed)]
+            );
         }
-        assert_eq!(log.committed_snapshot(Offset(1)), Some(Offset(1)), "that of the segment's base stays");
+        assert_eq!(
+            log.committed_snapshot(Offset(1)),
+            Some(Offset(1)),
+            "that of the segment's base stays"
+        );
     }
 
     /// Else a disk that was full at a crash could stay full: no new snapshot can be saved there.
     #[test]
     fn a_snapshot_that_was_recovered_counts() {
         let segments = vec![Segment::empty(Offset(0)), Segment::empty(Offset(1))];
-        let found = Recovered { start: Offset(1), end: Offset(1), segments, snapshot: Some(Offset(1)), ..Recovered::empty() };
+        let found = Recovered {
+            start: Offset(1),
+            end: Offset(1),
+            segments,
+            snapshot: Some(Offset(1)),
+            ..Recovered::empty()
+        };
         let mut log = Log::new(LogId(1), "t-0".to_owned(), Durability::Fsync, found);
         assert_eq!(discard(&mut log, 0), Ops::default(), "it may be cut off yet");
         assert_eq!(discard(&mut log, 1).writes, [GOES]);
     }
 
-    /// Seed 42 of three nodes: the start was not durable when the node died, and the file said of the first records that they were of the next epoch.
+    /// Seed 42 of three nodes: the start was not durable when the node died, and the file said of
+    /// the first records that they were of the next epoch.
     #[test]
     fn the_file_of_epochs_tells_of_all_segments_that_are_there() {
         let mut epochs = Epochs::default();
-        [(11, 0), (12, 2)].iter().for_each(|(epoch, at)| epochs.assign(LeaderEpoch(*epoch), Offset(*at)));
+        [(11, 0), (12, 2)]
+            .iter()
+            .for_each(|(epoch, at)| epochs.assign(LeaderEpoch(*epoch), Offset(*at)));
         let text = epochs.encode();
         let found = Recovered { end: Offset(5), epochs, ..Recovered::empty() };
         let mut log = Log::new(LogId(1), "t-0".into(), Durability::Fsync, found);
@@ -823,7 +1033,8 @@ mod tests {
         assert_eq!(log.epoch_checkpoint().bytes, text);
     }
 
-    /// Seed 30369 of two nodes: recovery found an epoch, had no room to save it, and a snapshot told the next one to pass it over.
+    /// Seed 30369 of two nodes: recovery found an epoch, had no room to save it, and a snapshot
+    /// told the next one to pass it over.
     #[test]
     fn epochs_that_recovery_could_not_save_are_saved_before_any_snapshot() {
         let mut epochs = Epochs::default();
@@ -849,7 +1060,9 @@ mod tests {
         log.producers_saved(Offset(1), false);
         let again = discard(&mut log, 1);
         assert!(again.writes.is_empty(), "{again:?}");
-        let [SmallFile { name, holds: Holds::Producers(Offset(1)), .. }] = &again.saves[..] else { panic!("{again:?}") };
+        let [SmallFile { name, holds: Holds::Producers(Offset(1)), .. }] = &again.saves[..] else {
+            panic!("{again:?}")
+        };
         assert_eq!(name, "t-0/00000000000000000001.snapshot");
         assert_eq!(discard(&mut log, 1), Ops::default(), "once at a time");
         log.producers_saved(Offset(1), true);
@@ -861,11 +1074,17 @@ mod tests {
         rolled().check(Offset(1));
         panics("start 1 passed high 0", || rolled().check(Offset(0)));
         panics("high 2 passed the end 1", || rolled().check(Offset(2)));
-        panics("written 2 passed end 1", || Log { written: Offset(2), ..rolled() }.check(Offset(1)));
+        panics("written 2 passed end 1", || {
+            Log { written: Offset(2), ..rolled() }.check(Offset(1))
+        });
         let segments = Segments::new(vec![Segment::empty(Offset(2))]);
-        panics("the active segment begins behind the end", || Log { segments, ..rolled() }.check(Offset(1)));
+        panics("the active segment begins behind the end", || {
+            Log { segments, ..rolled() }.check(Offset(1))
+        });
         let mut epochs = Epochs::default();
         epochs.assign(LeaderEpoch(1), Offset(2));
-        panics("knows an epoch that begins behind its end", || Log { epochs, ..rolled() }.check(Offset(1)));
+        panics("knows an epoch that begins behind its end", || {
+            Log { epochs, ..rolled() }.check(Offset(1))
+        });
     }
 }

@@ -1,4 +1,5 @@
-//! The marker of a log from which `klamm repair` has dropped records. It stays until the replica has led or has been re-replicated.
+//! The marker of a log from which `klamm repair` has dropped records. It stays until the replica
+//! has led or has been re-replicated.
 
 use klamm_protocol::id::Offset;
 

@@ -1,7 +1,9 @@
-//! The segments that a store keeps when a log restarts. They may have the only intact copy of a batch until the log has replicated it again.
+//! The segments that a store keeps when a log restarts. They may have the only intact copy of a
+//! batch until the log has replicated it again.
 //!
-//! The broker and the store refer to them by a path that is not a file. `StoreOp::Remove` deletes the segments that it names, and `FoundDir::saved` has
-//! the path of [`ALL`] for each log that may have some.
+//! The broker and the store refer to them by a path that is not a file. `StoreOp::Remove` deletes
+//! the segments that it names, and `FoundDir::saved` has the path of [`ALL`] for each log that may
+//! have some.
 
 use klamm_protocol::id::Offset;
 

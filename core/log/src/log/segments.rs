@@ -8,17 +8,26 @@ use klamm_protocol::mutant;
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::batch::BatchHeader;
 
-/// A record is kept for this long after its append, whatever its timestamp, unless `retention.ms` is less.
+/// A record is kept for this long after its append, whatever its timestamp, unless `retention.ms`
+/// is less.
 pub const APPEND_RETENTION_MS: i64 = 86_400_000;
 
-/// Whether `retention.ms` is over at `wall` for records whose largest timestamp is `newest`, and which had all been appended by `written`.
-pub fn has_expired(config: &TopicConfig, newest: Timestamp, written: Timestamp, wall: Timestamp) -> bool {
+/// Whether `retention.ms` is over at `wall` for records whose largest timestamp is `newest`, and
+/// which had all been appended by `written`.
+pub fn has_expired(
+    config: &TopicConfig,
+    newest: Timestamp,
+    written: Timestamp,
+    wall: Timestamp,
+) -> bool {
     let Some(keep) = config.retention_ms else { return false };
     let age = |time: Timestamp| wall.0.saturating_sub(time.0);
     // Such a log append time came from a wrong clock, and would keep all later segments until then.
-    let is_misdated = config.timestamp_type == TimestampType::Append && age(newest) < -APPEND_RETENTION_MS;
+    let is_misdated =
+        config.timestamp_type == TimestampType::Append && age(newest) < -APPEND_RETENTION_MS;
     let newest = if is_misdated { written } else { newest };
-    age(newest) > keep && (age(written) > keep.min(APPEND_RETENTION_MS) || mutant!(RetentionIgnoresAppend))
+    age(newest) > keep
+        && (age(written) > keep.min(APPEND_RETENTION_MS) || mutant!(RetentionIgnoresAppend))
 }
 
 /// One segment of a log.
@@ -28,7 +37,8 @@ pub struct Segment {
     pub base: Offset,
     /// Bytes in its log file.
     pub bytes: u64,
-    /// The time of its first batch (that batch's largest time); `Timestamp::NONE` while it is empty.
+    /// The time of its first batch (that batch's largest time); `Timestamp::NONE` while it is
+    /// empty.
     pub first_timestamp: Timestamp,
     /// The largest time of its records; `Timestamp::NONE` while it is empty.
     pub max_timestamp: Timestamp,
@@ -40,7 +50,13 @@ impl Segment {
     /// An empty segment.
     #[must_use]
     pub fn empty(base: Offset) -> Self {
-        Self { base, bytes: 0, first_timestamp: Timestamp::NONE, max_timestamp: Timestamp::NONE, max_timestamp_offset: Offset::UNKNOWN }
+        Self {
+            base,
+            bytes: 0,
+            first_timestamp: Timestamp::NONE,
+            max_timestamp: Timestamp::NONE,
+            max_timestamp_offset: Offset::UNKNOWN,
+        }
     }
 
     /// Takes in a batch that was appended to it.
@@ -55,18 +71,26 @@ impl Segment {
         self.bytes += u64::from(header.bytes);
     }
 
-    /// Whether `header` must go to a new segment (Kafka's `LogSegment.shouldRoll`): by size, by the age of the first record, or because a file's
-    /// relative offsets would not reach.
+    /// Whether `header` must go to a new segment (Kafka's `LogSegment.shouldRoll`): by size, by the
+    /// age of the first record, or because a file's relative offsets would not reach.
     #[must_use]
-    pub(crate) fn must_roll(&self, header: &BatchHeader, config: &TopicConfig, wall: Timestamp) -> bool {
+    pub(crate) fn must_roll(
+        &self,
+        header: &BatchHeader,
+        config: &TopicConfig,
+        wall: Timestamp,
+    ) -> bool {
         if self.bytes == 0 {
             return false;
         }
         let full = self.bytes + u64::from(header.bytes) > u64::from(config.segment_bytes);
-        let newest = if header.max_timestamp == Timestamp::NONE { wall } else { header.max_timestamp };
+        let newest =
+            if header.max_timestamp == Timestamp::NONE { wall } else { header.max_timestamp };
         let ages_until = config.segment_ms - self.jitter(config);
-        let old = self.first_timestamp != Timestamp::NONE && newest.0.saturating_sub(self.first_timestamp.0) > ages_until;
-        // An index entry takes 8 bytes and is due once in `index_interval_bytes`; a batch has one at most, and one offset at least.
+        let old = self.first_timestamp != Timestamp::NONE
+            && newest.0.saturating_sub(self.first_timestamp.0) > ages_until;
+        // An index entry takes 8 bytes and is due once in `index_interval_bytes`; a batch has one
+        // at most, and one offset at least.
         let offsets = u64::try_from(header.base_offset.since(self.base)).unwrap_or(0);
         let entries = offsets.min(self.bytes / u64::from(config.index_interval_bytes.max(1)));
         let index_full = entries >= u64::from(config.segment_index_bytes / 8);
@@ -76,14 +100,18 @@ impl Segment {
 }
 
 impl Segment {
-    /// By how many ms it rolls earlier than its age asks for (`segment.jitter.ms`), so that logs that began at once do not roll at once. Drawn from what
-    /// tells segments apart, so that a log that is opened again rolls where it would have (Kafka draws anew).
+    /// By how many ms it rolls earlier than its age asks for (`segment.jitter.ms`), so that logs
+    /// that began at once do not roll at once. Drawn from what tells segments apart, so that a log
+    /// that is opened again rolls where it would have (Kafka draws anew).
     fn jitter(&self, config: &TopicConfig) -> i64 {
         let most = config.segment_jitter_ms.min(config.segment_ms);
         if most <= 0 {
             return 0;
         }
-        let told_apart = crc32c::crc32c_append(crc32c::crc32c(&self.base.0.to_be_bytes()), &self.first_timestamp.0.to_be_bytes());
+        let told_apart = crc32c::crc32c_append(
+            crc32c::crc32c(&self.base.0.to_be_bytes()),
+            &self.first_timestamp.0.to_be_bytes(),
+        );
         i64::from(told_apart) % most
     }
 }
@@ -94,7 +122,8 @@ pub struct Segments {
     all: Vec<Segment>,
     /// Segments that end at or below here are forgotten, whoever may still know of them.
     gone: Offset,
-    /// When this replica last appended to each segment, by base offset. Entries of segments that compaction has joined to others stay.
+    /// When this replica last appended to each segment, by base offset. Entries of segments that
+    /// compaction has joined to others stay.
     write_times: SortedMap<Offset, Timestamp>,
     /// When this process first appended to the active segment, if that began without a timestamp.
     active_since: Option<Timestamp>,
@@ -105,7 +134,12 @@ impl Segments {
     #[must_use]
     pub fn new(segments: Vec<Segment>) -> Self {
         assert!(!segments.is_empty(), "a log has at least its active segment");
-        Self { all: segments, gone: Offset::ZERO, write_times: SortedMap::new(), active_since: None }
+        Self {
+            all: segments,
+            gone: Offset::ZERO,
+            write_times: SortedMap::new(),
+            active_since: None,
+        }
     }
 
     /// All of them, oldest first.
@@ -154,7 +188,8 @@ impl Segments {
         }
     }
 
-    /// Takes `wall` as the write time of the segments for which that is unknown, or in the future because a clock was ahead.
+    /// Takes `wall` as the write time of the segments for which that is unknown, or in the future
+    /// because a clock was ahead.
     pub(crate) fn date_unknown(&mut self, wall: Timestamp) {
         self.write_times.values_mut().for_each(|time| *time = wall.min(*time));
         self.active_since = self.active_since.map(|since| since.min(wall));
@@ -179,21 +214,29 @@ impl Segments {
     fn is_aged(&self, at: usize, config: &TopicConfig, wall: Timestamp) -> bool {
         let Some(written) = self.write_time(at) else { return false };
         let newest = self.all[at].max_timestamp;
-        let goes_by_append = newest == Timestamp::NONE || (config.is_local_tier && newest > written);
+        let goes_by_append =
+            newest == Timestamp::NONE || (config.is_local_tier && newest > written);
         has_expired(config, if goes_by_append { written } else { newest }, written, wall)
     }
 
-    /// Whether the active segment began without a timestamp more than `segment.ms` ago. [`Segment::must_roll`] cannot tell its age.
+    /// Whether the active segment began without a timestamp more than `segment.ms` ago.
+    /// [`Segment::must_roll`] cannot tell its age.
     pub(crate) fn must_roll_untimed(&self, config: &TopicConfig, wall: Timestamp) -> bool {
         self.active_since.is_some_and(|since| wall.0.saturating_sub(since.0) > config.segment_ms)
     }
 
-    /// The bytes of the largest group of segments below `until` that compaction copies into one segment of at most `segment_bytes`.
+    /// The bytes of the largest group of segments below `until` that compaction copies into one
+    /// segment of at most `segment_bytes`.
     pub fn largest_group(&self, until: Offset, segment_bytes: u64) -> u64 {
-        let groups = self.all.iter().take_while(|segment| segment.base < until).scan(0, |group, segment| {
-            *group = if *group + segment.bytes <= segment_bytes { *group + segment.bytes } else { segment.bytes };
-            Some(*group)
-        });
+        let groups =
+            self.all.iter().take_while(|segment| segment.base < until).scan(0, |group, segment| {
+                *group = if *group + segment.bytes <= segment_bytes {
+                    *group + segment.bytes
+                } else {
+                    segment.bytes
+                };
+                Some(*group)
+            });
         groups.max().unwrap_or(0)
     }
 
@@ -210,18 +253,30 @@ impl Segments {
         self.all.iter().map(|s| s.bytes).sum()
     }
 
-    /// The largest time, and an offset that has it; among equals the oldest. Segments that end at or below `start` are left out.
+    /// The largest time, and an offset that has it; among equals the oldest. Segments that end at
+    /// or below `start` are left out.
     #[must_use]
     pub fn youngest(&self, start: Offset) -> Option<(Timestamp, Offset)> {
         let below = self.all.windows(2).take_while(|pair| pair[1].base <= start).count();
-        let best = self.all[below..].iter().rev().filter(|s| s.max_timestamp != Timestamp::NONE).max_by_key(|s| s.max_timestamp)?;
+        let best = self.all[below..]
+            .iter()
+            .rev()
+            .filter(|s| s.max_timestamp != Timestamp::NONE)
+            .max_by_key(|s| s.max_timestamp)?;
         Some((best.max_timestamp, best.max_timestamp_offset))
     }
 
-    /// The log start offset that retention asks for: segments go whole, oldest first, by age and by size, none that reaches above `limit`
-    /// (the high watermark). The active one counts too if it has aged; its records then lie below the returned offset.
+    /// The log start offset that retention asks for: segments go whole, oldest first, by age and by
+    /// size, none that reaches above `limit` (the high watermark). The active one counts too if it
+    /// has aged; its records then lie below the returned offset.
     #[must_use]
-    pub fn retained_from(&self, start: Offset, limit: Offset, config: &TopicConfig, wall: Timestamp) -> Offset {
+    pub fn retained_from(
+        &self,
+        start: Offset,
+        limit: Offset,
+        config: &TopicConfig,
+        wall: Timestamp,
+    ) -> Offset {
         let mut excess = match config.retention_bytes {
             Some(keep) => i128::from(self.bytes()) - i128::from(keep),
             None => i128::MIN,
@@ -229,7 +284,8 @@ impl Segments {
         let mut from = start;
         for (at, segment) in self.all.iter().enumerate() {
             let Some(next) = self.all.get(at + 1).map(|s| s.base) else { break };
-            let aged = (segment.bytes == 0 && config.retention_ms.is_some()) || self.is_aged(at, config, wall);
+            let aged = (segment.bytes == 0 && config.retention_ms.is_some())
+                || self.is_aged(at, config, wall);
             let too_big = excess >= i128::from(segment.bytes);
             if next > limit || !(aged || too_big || next <= start) {
                 break;
@@ -240,7 +296,8 @@ impl Segments {
         from
     }
 
-    /// Whether the active segment holds only records older than retention allows: it is rolled, so that it can go.
+    /// Whether the active segment holds only records older than retention allows: it is rolled, so
+    /// that it can go.
     #[must_use]
     pub fn active_aged(&self, config: &TopicConfig, wall: Timestamp) -> bool {
         self.active().bytes > 0 && self.is_aged(self.all.len() - 1, config, wall)
@@ -255,18 +312,23 @@ impl Segments {
         gone > 0
     }
 
-    /// Puts what a cleaning has made in the place of the segments below `until`. Returns the bases of those that were joined to others. What was forgotten
-    /// meanwhile stays so.
+    /// Puts what a cleaning has made in the place of the segments below `until`. Returns the bases
+    /// of those that were joined to others. What was forgotten meanwhile stays so.
     pub fn replace(&mut self, cleaned: &[Segment], until: Offset) -> Vec<Offset> {
         let kept = self.all.partition_point(|segment| segment.base < until).min(self.all.len() - 1);
-        let times: Vec<_> = cleaned.iter().map(|segment| self.written_below(segment.base.plus(1))).collect();
-        let old: Vec<Segment> = self.all.splice(..kept, cleaned.iter().copied().filter(|segment| segment.base < until)).collect();
+        let times: Vec<_> =
+            cleaned.iter().map(|segment| self.written_below(segment.base.plus(1))).collect();
+        let old: Vec<Segment> = self
+            .all
+            .splice(..kept, cleaned.iter().copied().filter(|segment| segment.base < until))
+            .collect();
         // The records of one segment may now be in several.
         for (segment, time) in cleaned.iter().filter(|segment| segment.base < until).zip(times) {
             time.into_iter().for_each(|time| self.note_written(segment.base, time));
         }
         self.discard(self.gone);
-        let is_there = |base: Offset| self.all.binary_search_by_key(&base, |segment| segment.base).is_ok();
+        let is_there =
+            |base: Offset| self.all.binary_search_by_key(&base, |segment| segment.base).is_ok();
         old.into_iter().map(|segment| segment.base).filter(|base| !is_there(*base)).collect()
     }
 }

@@ -1,4 +1,5 @@
-//! Snapshots of the metadata log (KIP-630): their file names, and when a fetching replica needs one.
+//! Snapshots of the metadata log (KIP-630): their file names, and when a fetching replica needs
+//! one.
 //!
 //! Source: Kafka's `Snapshots` and `ReplicatedLog.validateOffsetAndEpoch`.
 
@@ -30,9 +31,13 @@ impl SnapshotId {
     pub fn of_file(path: &str) -> Option<Self> {
         let name = path.strip_prefix(METADATA_FOLDER)?.strip_prefix('/')?;
         let (end, epoch) = name.strip_suffix(CHECKPOINT)?.split_once('-')?;
-        let digits = |text: &str, count| text.len() == count && text.bytes().all(|c| c.is_ascii_digit());
+        let digits =
+            |text: &str, count| text.len() == count && text.bytes().all(|c| c.is_ascii_digit());
         let named = digits(end, 20) && digits(epoch, 10);
-        named.then_some(Self { end: Offset(end.parse().ok()?), epoch: LeaderEpoch(epoch.parse().ok()?) })
+        named.then_some(Self {
+            end: Offset(end.parse().ok()?),
+            epoch: LeaderEpoch(epoch.parse().ok()?),
+        })
     }
 }
 
@@ -41,7 +46,8 @@ impl SnapshotId {
 pub enum Standing {
     /// Its log is a part of the leader's.
     Sound,
-    /// The leader's log ends that epoch, or the one before it, at `end`: the replica parts from it there, or before.
+    /// The leader's log ends that epoch, or the one before it, at `end`: the replica parts from it
+    /// there, or before.
     Diverging {
         /// The largest epoch of the leader's that is not above the replica's.
         epoch: LeaderEpoch,
@@ -52,7 +58,8 @@ pub enum Standing {
     Behind(SnapshotId),
 }
 
-/// What a leader's log knows of a replica's. `kept` are the leader's snapshots, in order. An epoch of −1 is that of a log without records.
+/// What a leader's log knows of a replica's. `kept` are the leader's snapshots, in order. An epoch
+/// of −1 is that of a log without records.
 pub fn standing(
     (start, end): (Offset, Offset),
     epochs: &Epochs,
@@ -63,7 +70,8 @@ pub fn standing(
     let latest = kept.next_back().or(earliest);
     if let (Some(earliest), Some(latest)) = (earliest, latest) {
         let is_between = offset == start && start > Offset::ZERO && epoch != earliest.epoch;
-        // A snapshot is shorter than the log that it stands for: whoever has nothing begins with it in any case.
+        // A snapshot is shorter than the log that it stands for: whoever has nothing begins with it
+        // in any case.
         if offset == Offset::ZERO || offset < start || is_between || epoch < earliest.epoch {
             return Standing::Behind(latest);
         }
@@ -73,7 +81,11 @@ pub fn standing(
     }
     // An epoch that only the snapshot below the log knows ends where the log's first one begins.
     let (known, at) = epochs.end_of(epoch, end);
-    if known == epoch && at >= offset { Standing::Sound } else { Standing::Diverging { epoch: known, end: at } }
+    if known == epoch && at >= offset {
+        Standing::Sound
+    } else {
+        Standing::Diverging { epoch: known, end: at }
+    }
 }
 
 #[cfg(test)]
@@ -84,10 +96,22 @@ mod tests {
         SnapshotId { end: Offset(end), epoch: LeaderEpoch(epoch) }
     }
 
-    fn told(log: (i64, i64), entries: &[(i32, i64)], kept: &[SnapshotId], (offset, epoch): (i64, i32)) -> Standing {
+    fn told(
+        log: (i64, i64),
+        entries: &[(i32, i64)],
+        kept: &[SnapshotId],
+        (offset, epoch): (i64, i32),
+    ) -> Standing {
         let mut epochs = Epochs::default();
-        entries.iter().for_each(|(epoch, start)| epochs.assign(LeaderEpoch(*epoch), Offset(*start)));
-        standing((Offset(log.0), Offset(log.1)), &epochs, &mut kept.iter().copied(), (Offset(offset), LeaderEpoch(epoch)))
+        entries
+            .iter()
+            .for_each(|(epoch, start)| epochs.assign(LeaderEpoch(*epoch), Offset(*start)));
+        standing(
+            (Offset(log.0), Offset(log.1)),
+            &epochs,
+            &mut kept.iter().copied(),
+            (Offset(offset), LeaderEpoch(epoch)),
+        )
     }
 
     fn diverging(epoch: i32, end: i64) -> Standing {
@@ -96,9 +120,17 @@ mod tests {
 
     #[test]
     fn names_are_kafkas_and_read_back() {
-        assert_eq!(id(7, 3).file(), "__cluster_metadata-0/00000000000000000007-0000000003.checkpoint");
+        assert_eq!(
+            id(7, 3).file(),
+            "__cluster_metadata-0/00000000000000000007-0000000003.checkpoint"
+        );
         assert_eq!(SnapshotId::of_file(&id(7, 3).file()), Some(id(7, 3)));
-        for other in ["__cluster_metadata-0/quorum-state", "__cluster_metadata-0/7-3.checkpoint", "bootstrap.checkpoint", "t-0/"] {
+        for other in [
+            "__cluster_metadata-0/quorum-state",
+            "__cluster_metadata-0/7-3.checkpoint",
+            "bootstrap.checkpoint",
+            "t-0/",
+        ] {
             assert_eq!(SnapshotId::of_file(other), None, "{other}");
         }
     }
@@ -137,7 +169,9 @@ mod tests {
 
     #[test]
     fn whoever_took_the_latest_snapshot_stands_well() {
-        for (log, entries) in [((100, 120), vec![(5, 100)]), ((0, 120), vec![(4, 0), (5, 90)]), ((100, 100), vec![])] {
+        for (log, entries) in
+            [((100, 120), vec![(5, 100)]), ((0, 120), vec![(4, 0), (5, 90)]), ((100, 100), vec![])]
+        {
             assert_eq!(told(log, &entries, &[id(100, 5)], (100, 5)), Standing::Sound);
         }
     }

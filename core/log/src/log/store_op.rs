@@ -1,4 +1,5 @@
-//! The store operations that a log issues, and the results that it handles. Exported by [`crate::store`], which states their contract.
+//! The store operations that a log issues, and the results that it handles. Exported by
+//! [`crate::store`], which states their contract.
 
 use super::SmallFile;
 use super::clean::Terms;
@@ -11,7 +12,8 @@ use klamm_protocol::wire::batch::Batch;
 /// One operation. Names are relative to a log directory and never contain `..`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum StoreOp {
-    /// Makes the folder `name` (Kafka's `topic-partition`) with an empty segment at offset 0, durably.
+    /// Makes the folder `name` (Kafka's `topic-partition`) with an empty segment at offset 0,
+    /// durably.
     Create {
         /// Its handle from now on.
         log: LogId,
@@ -22,7 +24,8 @@ pub enum StoreOp {
         /// Goes to `partition.metadata`.
         topic: Uuid,
     },
-    /// Durably removes the log: the folder is renamed at once and unlinked later. Regions that were located stay readable for a while.
+    /// Durably removes the log: the folder is renamed at once and unlinked later. Regions that were
+    /// located stay readable for a while.
     Delete {
         /// Which.
         log: LogId,
@@ -35,14 +38,17 @@ pub enum StoreOp {
         log: LogId,
         /// The base offset of the first batch: must be the log's end.
         at: Offset,
-        /// In order, each beginning where the one before ended; later, where the leader's log has a gap.
+        /// In order, each beginning where the one before ended; later, where the leader's log has a
+        /// gap.
         batches: Vec<Batch>,
     },
-    /// Seals the active segment and begins the next at `at`. The sealed one is synced before the recovery point passes it.
+    /// Seals the active segment and begins the next at `at`. The sealed one is synced before the
+    /// recovery point passes it.
     Roll {
         /// Which.
         log: LogId,
-        /// The new segment's base offset: the log's end, or behind it, where compaction has taken away what stood between.
+        /// The new segment's base offset: the log's end, or behind it, where compaction has taken
+        /// away what stood between.
         at: Offset,
     },
     /// Makes all appends issued before durable.
@@ -57,16 +63,18 @@ pub enum StoreOp {
         /// The new end; if it lies inside of a batch, that batch goes whole.
         to: Offset,
     },
-    /// Drops everything that the log holds, so that it begins and ends at `at`, durably: no record, no leader epoch, no producer. A log that is
-    /// `Damaged` takes it as well, and is whole again; so does one that a full disk has closed. The files of the segments above `at` stay
-    /// as [replaced segments](super::replaced).
+    /// Drops everything that the log holds, so that it begins and ends at `at`, durably: no record,
+    /// no leader epoch, no producer. A log that is `Damaged` takes it as well, and is whole again;
+    /// so does one that a full disk has closed. The files of the segments above `at` stay as
+    /// [replaced segments](super::replaced).
     Restart {
         /// Which.
         log: LogId,
         /// Its only offset.
         at: Offset,
     },
-    /// Moves the log start up, and unlinks the segments that end at or below `below`; never the active one.
+    /// Moves the log start up, and unlinks the segments that end at or below `below`; never the
+    /// active one.
     Discard {
         /// Which.
         log: LogId,
@@ -75,7 +83,8 @@ pub enum StoreOp {
         /// At most `start`.
         below: Offset,
     },
-    /// Reduces sealed segments to the newest record of each key, and joins small ones. Offsets stay. What is not known to be durable stays as it is.
+    /// Reduces sealed segments to the newest record of each key, and joins small ones. Offsets
+    /// stay. What is not known to be durable stays as it is.
     Clean {
         /// Which.
         log: LogId,
@@ -85,7 +94,8 @@ pub enum StoreOp {
         until: Offset,
         /// What else decides.
         terms: Box<Terms>,
-        /// The other replicas have compacted their logs up to here. Later tombstones and markers get no delete horizon yet.
+        /// The other replicas have compacted their logs up to here. Later tombstones and markers
+        /// get no delete horizon yet.
         peers_cleaned: Offset,
     },
     /// Closes the log and recovers it from its files, as at start.
@@ -93,7 +103,8 @@ pub enum StoreOp {
         /// Which.
         log: LogId,
     },
-    /// Finds and verifies the bytes of whole batches from the one that holds `from` up to `until`, within one segment.
+    /// Finds and verifies the bytes of whole batches from the one that holds `from` up to `until`,
+    /// within one segment.
     Locate {
         /// Which.
         log: LogId,
@@ -172,7 +183,8 @@ pub struct Ops {
 /// A log that was cleaned.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Cleaned {
-    /// Below here no key has a newer record below here: what is dirty begins here now. Where it was, if the cleaning ended early.
+    /// Below here no key has a newer record below here: what is dirty begins here now. Where it
+    /// was, if the cleaning ended early.
     pub dirty: Offset,
     /// Exclusive: the base offset of the first segment that is as it was.
     pub until: Offset,
@@ -189,7 +201,8 @@ pub struct Cleaned {
 /// How an operation ended badly.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum StoreFault {
-    /// The log directory is offline: this operation, everything outstanding there, and everything to come there fails.
+    /// The log directory is offline: this operation, everything outstanding there, and everything
+    /// to come there fails.
     Offline {
         /// Which directory.
         dir: DirId,
@@ -203,7 +216,8 @@ pub enum StoreFault {
         /// What is wrong, for the operator.
         why: String,
     },
-    /// The disk is full: what was half written was cut back. Appends and `Truncate` of this log fail until `Reopen`; one that could not be made is unknown.
+    /// The disk is full: what was half written was cut back. Appends and `Truncate` of this log
+    /// fail until `Reopen`; one that could not be made is unknown.
     Full,
     /// An append of this log failed before; it wants `Reopen`.
     Closed,
@@ -224,7 +238,8 @@ impl std::fmt::Display for StoreFault {
 }
 
 impl StoreFault {
-    /// Whether the log lacks nothing but [the producers of its deleted segments](super::producers::SNAPSHOTS_LOST).
+    /// Whether the log lacks nothing but [the producers of its deleted
+    /// segments](super::producers::SNAPSHOTS_LOST).
     #[must_use]
     pub fn is_loss_of_snapshots(&self) -> bool {
         matches!(self, Self::Damaged { why, .. } if why == super::producers::SNAPSHOTS_LOST)

@@ -1,6 +1,8 @@
-//! A cache of the newest batches, which serves fetches at the end of a log without reading the disk.
+//! A cache of the newest batches, which serves fetches at the end of a log without reading the
+//! disk.
 //!
-//! One size limit covers all logs, and the oldest append is evicted first. A batch shares the buffer that it was received in.
+//! One size limit covers all logs, and the oldest append is evicted first. A batch shares the
+//! buffer that it was received in.
 
 use bytes::Bytes;
 use klamm_protocol::collections::SortedMap;
@@ -60,7 +62,12 @@ impl Tails {
 
     /// What must hold of it after every step.
     pub fn check(&self) {
-        assert!(self.held <= self.limit, "{} bytes of batches are held in memory, and {} may be", self.held, self.limit);
+        assert!(
+            self.held <= self.limit,
+            "{} bytes of batches are held in memory, and {} may be",
+            self.held,
+            self.limit
+        );
     }
 
     /// The offset behind the oldest batch that is held of `log`.
@@ -76,11 +83,13 @@ impl Tails {
         self.order.retain(|other| *other != log);
     }
 
-    /// Forgets what a log holds below `offset`: it was cleaned there. Who read on here what is gone from the disk would later miss the tombstone that went with it.
+    /// Forgets what a log holds below `offset`: it was cleaned there. Who read on here what is gone
+    /// from the disk would later miss the tombstone that went with it.
     pub fn forget_below(&mut self, log: LogId, offset: Offset) {
         let Some(batches) = self.logs.get_mut(&log) else { return };
         let mut gone = batches.partition_point(|batch| batch.header().next_offset() <= offset);
-        self.held -= batches.drain(..gone).map(|batch| u64::from(batch.header().bytes)).sum::<u64>();
+        self.held -=
+            batches.drain(..gone).map(|batch| u64::from(batch.header().bytes)).sum::<u64>();
         if batches.is_empty() {
             self.logs.remove(&log);
         }
@@ -97,17 +106,33 @@ impl Tails {
     }
 
     /// As `read`, for a response, which keeps the batches in memory until it has been sent.
-    pub fn share(&self, log: LogId, from: Offset, until: Offset, max_bytes: u64) -> Option<InMemory> {
+    pub fn share(
+        &self,
+        log: LogId,
+        from: Offset,
+        until: Offset,
+        max_bytes: u64,
+    ) -> Option<InMemory> {
         if self.is_bypassed { None } else { self.read(log, from, until, max_bytes) }
     }
 
-    /// Whole batches from the one that holds `from`, all below `until`, at most `max_bytes` but at least one. `None` where `from` is not in memory.
+    /// Whole batches from the one that holds `from`, all below `until`, at most `max_bytes` but at
+    /// least one. `None` where `from` is not in memory.
     #[must_use]
-    pub fn read(&self, log: LogId, from: Offset, until: Offset, max_bytes: u64) -> Option<InMemory> {
+    pub fn read(
+        &self,
+        log: LogId,
+        from: Offset,
+        until: Offset,
+        max_bytes: u64,
+    ) -> Option<InMemory> {
         let mut found = InMemory { pieces: Vec::new(), bytes: 0, is_full: false };
-        for batch in self.starting_at(log, from)?.take_while(|batch| batch.header().next_offset() <= until) {
+        for batch in
+            self.starting_at(log, from)?.take_while(|batch| batch.header().next_offset() <= until)
+        {
             let size = u64::from(batch.header().bytes);
-            found.is_full = (found.bytes > 0 || mutant!(LargeBatchStuck)) && found.bytes + size > max_bytes;
+            found.is_full =
+                (found.bytes > 0 || mutant!(LargeBatchStuck)) && found.bytes + size > max_bytes;
             if found.is_full {
                 break;
             }
@@ -124,9 +149,15 @@ impl Tails {
 
     fn starting_at(&self, log: LogId, from: Offset) -> Option<vec_deque::Iter<'_, Batch>> {
         let batches = self.logs.get(&log)?;
-        // Followers and most consumers want the last few, and a search among thousands would miss the processor's cache at each step.
+        // Followers and most consumers want the last few, and a search among thousands would miss
+        // the processor's cache at each step.
         let is_before = |batch: &Batch| batch.header().next_offset() <= from;
-        let among_last = batches.iter().rev().take(LAST_FEW).position(is_before).map(|behind| batches.len() - behind);
+        let among_last = batches
+            .iter()
+            .rev()
+            .take(LAST_FEW)
+            .position(is_before)
+            .map(|behind| batches.len() - behind);
         let at = among_last.unwrap_or_else(|| batches.partition_point(is_before));
         (batches.get(at)?.header().base_offset <= from).then(|| batches.range(at..))
     }
@@ -143,13 +174,20 @@ mod tests {
 
     fn batch(offset: i64) -> Batch {
         let mut builder = BatchBuilder::new(Compression::None, None);
-        builder.push(Timestamp(0), &Payload { key: None, value: Some(Bytes::from_static(b"v")), headers: Vec::new() });
+        builder.push(
+            Timestamp(0),
+            &Payload { key: None, value: Some(Bytes::from_static(b"v")), headers: Vec::new() },
+        );
         builder.finish(Identity::NONE).stamp(Offset(offset), LeaderEpoch(0))
     }
 
     /// From where on `log` is in memory, of the offsets 0 to 9.
     fn held(tails: &Tails, log: u64) -> Option<i64> {
-        (0..10).find(|from| tails.read(LogId(log), Offset(*from), Offset(10), 1).is_some_and(|found| found.bytes > 0))
+        (0..10).find(|from| {
+            tails
+                .read(LogId(log), Offset(*from), Offset(10), 1)
+                .is_some_and(|found| found.bytes > 0)
+        })
     }
 
     #[test]
@@ -157,8 +195,13 @@ mod tests {
         let (mut tails, end) = (Tails::new(u64::MAX), 3 * LAST_FEW as i64);
         (1..end).for_each(|offset| tails.push(LogId(1), batch(offset)));
         for from in 0..=end {
-            let found = tails.read(LogId(1), Offset(from), Offset(end), 1).map(|found| found.pieces);
-            assert_eq!(found, (1..end).contains(&from).then(|| batch(from).pieces().cloned().collect()), "from {from}");
+            let found =
+                tails.read(LogId(1), Offset(from), Offset(end), 1).map(|found| found.pieces);
+            assert_eq!(
+                found,
+                (1..end).contains(&from).then(|| batch(from).pieces().cloned().collect()),
+                "from {from}"
+            );
         }
     }
 
@@ -182,6 +225,8 @@ mod tests {
     #[test]
     fn no_more_is_held_than_may_be() {
         Tails { held: 10, ..Tails::new(10) }.check();
-        panics("11 bytes of batches are held in memory, and 10 may be", || Tails { held: 11, ..Tails::new(10) }.check());
+        panics("11 bytes of batches are held in memory, and 10 may be", || {
+            Tails { held: 11, ..Tails::new(10) }.check()
+        });
     }
 }

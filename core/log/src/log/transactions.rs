@@ -1,5 +1,5 @@
-//! The transactions in a partition: which are open, which were aborted, and each producer's last marker. It is part of the producer state, and is
-//! rebuilt with it.
+//! The transactions in a partition: which are open, which were aborted, and each producer's last
+//! marker. It is part of the producer state, and is rebuilt with it.
 
 use super::aborted::{Aborted, AbortedTxn};
 use bytes::{Buf, BufMut, BytesMut};
@@ -90,26 +90,49 @@ impl Transactions {
         }
     }
 
-    /// A marker may find no open transaction: it was sent twice, or the producer wrote nothing to this partition.
+    /// A marker may find no open transaction: it was sent twice, or the producer wrote nothing to
+    /// this partition.
     pub(super) fn on_marker(&mut self, header: &BatchHeader, marker: Marker) {
-        let entry = Entry { open: None, coordinator_epoch: marker.coordinator_epoch, since: header.max_timestamp };
-        let Some(first) = self.producers.insert(marker.producer, entry).and_then(|before| before.open) else { return };
+        let entry = Entry {
+            open: None,
+            coordinator_epoch: marker.coordinator_epoch,
+            since: header.max_timestamp,
+        };
+        let Some(first) =
+            self.producers.insert(marker.producer, entry).and_then(|before| before.open)
+        else {
+            return;
+        };
         self.open.remove(&first);
         if !marker.is_commit {
             let oldest = self.oldest().filter(|_| !mutant!(AbortIndexStopsEarly));
             let stable = oldest.map_or(header.next_offset(), |(first, _)| first);
-            self.aborted.push(AbortedTxn { producer: marker.producer, first, last: header.base_offset, stable });
+            self.aborted.push(AbortedTxn {
+                producer: marker.producer,
+                first,
+                last: header.base_offset,
+                stable,
+            });
         }
     }
 
-    /// Adds a producer as Kafka's snapshot has it. Both numbers are -1 for a producer without transactions. `None` if it contradicts an earlier entry.
-    pub(super) fn restore(&mut self, producer: ProducerId, first_offset: Offset, coordinator_epoch: i32, since: Timestamp) -> Option<()> {
+    /// Adds a producer as Kafka's snapshot has it. Both numbers are -1 for a producer without
+    /// transactions. `None` if it contradicts an earlier entry.
+    pub(super) fn restore(
+        &mut self,
+        producer: ProducerId,
+        first_offset: Offset,
+        coordinator_epoch: i32,
+        since: Timestamp,
+    ) -> Option<()> {
         let open = Some(first_offset).filter(|first| first.0 >= 0);
         if open.is_none() && coordinator_epoch < 0 {
             return Some(());
         }
-        let is_new = self.producers.insert(producer, Entry { open, coordinator_epoch, since }).is_none();
-        (is_new && open.is_none_or(|first| self.open.insert(first, producer).is_none())).then_some(())
+        let is_new =
+            self.producers.insert(producer, Entry { open, coordinator_epoch, since }).is_none();
+        (is_new && open.is_none_or(|first| self.open.insert(first, producer).is_none()))
+            .then_some(())
     }
 
     /// Forgets the producers for which `is_known` returns `false`.
@@ -118,11 +141,17 @@ impl Transactions {
         self.open.retain(|_, producer| is_known(*producer));
     }
 
-    /// Without what a replay from `offset` finds: the aborted transactions, and the open ones that begin there or later.
+    /// Without what a replay from `offset` finds: the aborted transactions, and the open ones that
+    /// begin there or later.
     pub(super) fn before(&self, offset: Offset) -> Self {
-        let earlier = |entry: &Entry| Entry { open: entry.open.filter(|first| *first < offset), ..*entry };
+        let earlier =
+            |entry: &Entry| Entry { open: entry.open.filter(|first| *first < offset), ..*entry };
         Self {
-            producers: self.producers.iter().map(|(producer, entry)| (*producer, earlier(entry))).collect(),
+            producers: self
+                .producers
+                .iter()
+                .map(|(producer, entry)| (*producer, earlier(entry)))
+                .collect(),
             open: self.open.range(..offset).map(|(first, producer)| (*first, *producer)).collect(),
             aborted: Aborted::default(),
         }
@@ -136,7 +165,13 @@ impl Transactions {
         out.put_u64(self.producers.len() as u64);
         for (producer, entry) in &self.producers {
             out.put_i64(producer.0);
-            out.put_i64(entry.open.filter(|_| !mutant!(SnapshotForgetsOpenTxn)).unwrap_or(Offset::UNKNOWN).0);
+            out.put_i64(
+                entry
+                    .open
+                    .filter(|_| !mutant!(SnapshotForgetsOpenTxn))
+                    .unwrap_or(Offset::UNKNOWN)
+                    .0,
+            );
             out.put_i32(entry.coordinator_epoch);
             out.put_i64(entry.since.0);
         }
@@ -153,8 +188,18 @@ impl Transactions {
         let mut transactions = Self { aborted: Aborted::decode(aborted)?, ..Self::default() };
         for entry in entries.as_chunks::<ENTRY_BYTES>().0 {
             let mut bytes = &entry[..];
-            let (producer, open) = (ProducerId(bytes.get_i64()), Some(Offset(bytes.get_i64())).filter(|first| first.0 >= 0));
-            transactions.producers.insert(producer, Entry { open, coordinator_epoch: bytes.get_i32(), since: Timestamp(bytes.get_i64()) });
+            let (producer, open) = (
+                ProducerId(bytes.get_i64()),
+                Some(Offset(bytes.get_i64())).filter(|first| first.0 >= 0),
+            );
+            transactions.producers.insert(
+                producer,
+                Entry {
+                    open,
+                    coordinator_epoch: bytes.get_i32(),
+                    since: Timestamp(bytes.get_i64()),
+                },
+            );
             transactions.open.extend(open.map(|first| (first, producer)));
         }
         Some(transactions)

@@ -1,7 +1,8 @@
-//! The follower state of a partition: its leader and its high watermark. The broker's fetcher decides what to fetch, for all of a leader's
-//! partitions together.
+//! The follower state of a partition: its leader and its high watermark. The broker's fetcher
+//! decides what to fetch, for all of a leader's partitions together.
 //!
-//! Invariants: `high` ≤ the log end offset, and a diverging tail is truncated before the leader's high watermark is adopted (KAFKA-14704).
+//! Invariants: `high` ≤ the log end offset, and a diverging tail is truncated before the leader's
+//! high watermark is adopted (KAFKA-14704).
 
 use crate::log::Log;
 use klamm_protocol::id::{BrokerId, LeaderEpoch, Offset};
@@ -27,16 +28,19 @@ pub struct Follower {
 /// What a follower does after `OFFSET_OUT_OF_RANGE`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Astray {
-    /// The leader has deleted the records that the follower needs, or the logs do not overlap. Delete the whole log and start at this offset.
+    /// The leader has deleted the records that the follower needs, or the logs do not overlap.
+    /// Delete the whole log and start at this offset.
     Begin(Offset),
-    /// The follower is ahead of the leader. Truncate to this offset; the leader epochs reveal any further divergence.
+    /// The follower is ahead of the leader. Truncate to this offset; the leader epochs reveal any
+    /// further divergence.
     Cut(Offset),
     /// The offset is now within the leader's log. Fetch again.
     Fetch,
 }
 
 impl Follower {
-    /// Creates the follower state for `log`, in which everything below `high` is known to be committed.
+    /// Creates the follower state for `log`, in which everything below `high` is known to be
+    /// committed.
     #[must_use]
     pub fn new(epoch: LeaderEpoch, leader: Option<BrokerId>, log: Log, high: Offset) -> Self {
         let high = high.clamp(log.start(), log.end());
@@ -54,8 +58,9 @@ impl Follower {
     #[must_use]
     pub fn astray(&self, held: &Range<Offset>) -> Astray {
         let end = self.log.end();
-        // KAFKA-2143: an end offset above the leader's was mistaken for one below the leader's start offset. A log that starts above the
-        // leader's end offset does not overlap with the leader's log.
+        // KAFKA-2143: an end offset above the leader's was mistaken for one below the leader's
+        // start offset. A log that starts above the leader's end offset does not overlap with the
+        // leader's log.
         if end < held.start || self.log.start() > held.end {
             Astray::Begin(held.start)
         } else if end > held.end {
@@ -75,12 +80,14 @@ impl Follower {
         has_advanced
     }
 
-    /// Records the leader's log start offset. The leader sends it only once, so it is kept until it can be applied.
+    /// Records the leader's log start offset. The leader sends it only once, so it is kept until it
+    /// can be applied.
     pub fn told_start(&mut self, start: Offset) {
         self.leader_start = self.leader_start.max(start);
     }
 
-    /// The highest allowed log start offset. Above the durable end offset, a crash would leave an empty log without producer state.
+    /// The highest allowed log start offset. Above the durable end offset, a crash would leave an
+    /// empty log without producer state.
     #[must_use]
     pub fn start(&self) -> Offset {
         self.leader_start.min(self.high).min(self.log.durable())
@@ -102,17 +109,26 @@ mod tests {
 
     fn out_of_range(log: Range<i64>, held: Range<i64>) -> Astray {
         let (start, end) = (Offset(log.start), Offset(log.end));
-        let found = Recovered { start, end, segments: vec![Segment::empty(start)], ..Recovered::empty() };
+        let found =
+            Recovered { start, end, segments: vec![Segment::empty(start)], ..Recovered::empty() };
         let log = Log::new(LogId(1), "t-0".to_owned(), Durability::Fsync, found);
-        Follower::new(LeaderEpoch(1), Some(BrokerId(2)), log, end).astray(&(Offset(held.start)..Offset(held.end)))
+        Follower::new(LeaderEpoch(1), Some(BrokerId(2)), log, end)
+            .astray(&(Offset(held.start)..Offset(held.end)))
     }
 
     #[test]
     fn the_log_start_offset_does_not_pass_the_durable_end() {
         let mut log = Log::new(LogId(1), "t-0".to_owned(), Durability::Fsync, Recovered::empty());
         let none = Properties::new();
-        let config = TopicConfig::new(&none, Layers { broker: &none, cluster: &none, fixed: &none });
-        log.append_as_leader(&numbered(0), LeaderEpoch(1), &config, Timestamp(1000), &mut Ops::default());
+        let config =
+            TopicConfig::new(&none, Layers { broker: &none, cluster: &none, fixed: &none });
+        log.append_as_leader(
+            &numbered(0),
+            LeaderEpoch(1),
+            &config,
+            Timestamp(1000),
+            &mut Ops::default(),
+        );
         let mut follower = Follower::new(LeaderEpoch(1), Some(BrokerId(2)), log, Offset(0));
         follower.told_high(Offset(1));
         follower.told_start(Offset(1));
@@ -125,7 +141,11 @@ mod tests {
     #[test]
     fn only_a_log_that_does_not_overlap_the_leaders_is_deleted() {
         assert_eq!(out_of_range(0..9, 10..20), Astray::Begin(Offset(10)));
-        assert_eq!(out_of_range(9..9, 10..10), Astray::Begin(Offset(10)), "the leader has deleted everything");
+        assert_eq!(
+            out_of_range(9..9, 10..10),
+            Astray::Begin(Offset(10)),
+            "the leader has deleted everything"
+        );
         assert_eq!(out_of_range(15..21, 10..20), Astray::Cut(Offset(20)));
         assert_eq!(out_of_range(0..21, 0..0), Astray::Cut(Offset(0)));
         assert_eq!(
@@ -135,7 +155,11 @@ mod tests {
         );
         assert_eq!(out_of_range(21..25, 10..20), Astray::Begin(Offset(10)));
         for end in [10, 15, 20] {
-            assert_eq!(out_of_range(0..end, 10..20), Astray::Fetch, "the leader has appended in the meantime");
+            assert_eq!(
+                out_of_range(0..end, 10..20),
+                Astray::Fetch,
+                "the leader has appended in the meantime"
+            );
         }
     }
 }

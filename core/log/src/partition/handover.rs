@@ -1,6 +1,7 @@
 //! Which appends with acks=1 a leader may acknowledge (docs/adr/0031).
 //!
-//! Normally that is all it has written. During a handover it is only what every possible successor has, so that an election loses no acknowledged record.
+//! Normally that is all it has written. During a handover it is only what every possible successor
+//! has, so that an election loses no acknowledged record.
 
 use super::isr::Isr;
 use super::leader::Leader;
@@ -25,7 +26,8 @@ impl Leader {
         // The requests that wait for the local sync are not held back.
         let limit = if self.until_durable.is_empty() { self.log.written() } else { self.log.end() };
         let acknowledged = self.acks_one_end.min(limit);
-        let handover = self.handover.get_or_insert(Handover { until, candidates: Vec::new(), acknowledged });
+        let handover =
+            self.handover.get_or_insert(Handover { until, candidates: Vec::new(), acknowledged });
         if candidates.iter().any(|id| !handover.candidates.contains(id)) {
             handover.acknowledged = handover.acknowledged.max(acknowledged);
         }
@@ -36,8 +38,11 @@ impl Leader {
     /// The offset below which acks=1 is satisfied.
     pub fn acknowledged_by_one(&self) -> Offset {
         let written = self.log.written();
-        let Some(handover) = self.handover.as_ref().filter(|_| !mutant!(HandoverAcksAlone)) else { return written };
-        let replicated = |isr: &Isr| isr.replicated(written, &handover.candidates).max(self.high()).min(written);
+        let Some(handover) = self.handover.as_ref().filter(|_| !mutant!(HandoverAcksAlone)) else {
+            return written;
+        };
+        let replicated =
+            |isr: &Isr| isr.replicated(written, &handover.candidates).max(self.high()).min(written);
         self.isr().map_or(written, replicated)
     }
 
@@ -49,11 +54,16 @@ impl Leader {
     /// Whether `replica` is a candidate that lacks acknowledged records.
     pub fn awaits_candidate(&self, replica: BrokerId) -> bool {
         let end = self.isr().and_then(|isr| isr.end_of(replica));
-        self.handover.as_ref().is_some_and(|handover| handover.candidates.contains(&replica) && end < Some(handover.acknowledged))
+        self.handover.as_ref().is_some_and(|handover| {
+            handover.candidates.contains(&replica) && end < Some(handover.acknowledged)
+        })
     }
 
-    /// Whether a handover is in progress, and every possible successor has all acknowledged records.
+    /// Whether a handover is in progress, and every possible successor has all acknowledged
+    /// records.
     pub fn is_replaceable(&self) -> bool {
-        self.handover.as_ref().is_some_and(|handover| self.acknowledged_by_one() >= handover.acknowledged)
+        self.handover
+            .as_ref()
+            .is_some_and(|handover| self.acknowledged_by_one() >= handover.acknowledged)
     }
 }

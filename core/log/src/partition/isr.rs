@@ -1,10 +1,12 @@
-//! The in-sync replicas (ISR), which must have a record before it is committed, and pending changes to them.
+//! The in-sync replicas (ISR), which must have a record before it is committed, and pending changes
+//! to them.
 //!
 //! ```text
 //!   maximal ISR = confirmed ISR ∪ proposed ISR: a joining replica counts at once, a leaving one until its removal is confirmed (KIP-497)
 //! ```
 //!
-//! Decides which replicas may join and which must leave. The caller sends the proposals to the controller.
+//! Decides which replicas may join and which must leave. The caller sends the proposals to the
+//! controller.
 
 use klamm_protocol::id::{BrokerId, Offset};
 use klamm_protocol::time::Instant;
@@ -16,7 +18,8 @@ use std::time::Duration;
 /// The leader's view of a follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Replica {
-    /// Its last fetch offset, which is its durable end offset. `None` before its first fetch in this epoch.
+    /// Its last fetch offset, which is its durable end offset. `None` before its first fetch in
+    /// this epoch.
     end: Option<Offset>,
     /// Its log start offset. `Offset::UNKNOWN` before its first fetch in this epoch.
     start: Offset,
@@ -57,9 +60,16 @@ pub struct Isr {
 }
 
 impl Isr {
-    /// Starts from the controller's assignment. No follower has fetched yet, and each gets the full lag time from `now`.
+    /// Starts from the controller's assignment. No follower has fetched yet, and each gets the full
+    /// lag time from `now`.
     #[must_use]
-    pub fn new(me: BrokerId, replicas: &[BrokerId], isr: &[BrokerId], partition_epoch: i32, now: Instant) -> Self {
+    pub fn new(
+        me: BrokerId,
+        replicas: &[BrokerId],
+        isr: &[BrokerId],
+        partition_epoch: i32,
+        now: Instant,
+    ) -> Self {
         let mut new = Self {
             me,
             replicas: BTreeMap::new(),
@@ -124,7 +134,8 @@ impl Isr {
         self.min = min;
     }
 
-    /// Sets whether the controller knows the directory of the leader's log. Nothing is committed until it does.
+    /// Sets whether the controller knows the directory of the leader's log. Nothing is committed
+    /// until it does.
     pub fn set_placed(&mut self, is_placed: bool) {
         self.is_placed = is_placed;
     }
@@ -134,19 +145,21 @@ impl Isr {
         self.has_elr = has_elr;
     }
 
-    /// Whether the controller has removed members and keeps them in the ELR. They would miss newly committed records, so nothing is committed
-    /// until the leader has confirmed the ISR.
+    /// Whether the controller has removed members and keeps them in the ELR. They would miss newly
+    /// committed records, so nothing is committed until the leader has confirmed the ISR.
     #[must_use]
     pub fn is_unconfirmed(&self) -> bool {
         self.has_elr && !self.is_under_min()
     }
 
-    /// The effective minimum ISR size: `min.insync.replicas`, capped at the number of replicas, which a reassignment may raise.
+    /// The effective minimum ISR size: `min.insync.replicas`, capped at the number of replicas,
+    /// which a reassignment may raise.
     fn effective_min(&self) -> usize {
         self.min.clamp(1, self.replicas.len() + 1)
     }
 
-    /// Whether the ISR is below the minimum. The high watermark then does not advance, and acks=all is rejected.
+    /// Whether the ISR is below the minimum. The high watermark then does not advance, and acks=all
+    /// is rejected.
     #[must_use]
     pub fn is_under_min(&self) -> bool {
         self.confirmed.len() < self.effective_min()
@@ -159,8 +172,11 @@ impl Isr {
     }
 
     fn is_maximal(&self, id: BrokerId) -> bool {
-        let joins = |proposed: &BTreeSet<BrokerId>| proposed.contains(&id) && !mutant!(HwCommittedIsr);
-        self.confirmed.contains(&id) || self.proposed.as_ref().is_some_and(joins) || joins(&self.doubted)
+        let joins =
+            |proposed: &BTreeSet<BrokerId>| proposed.contains(&id) && !mutant!(HwCommittedIsr);
+        self.confirmed.contains(&id)
+            || self.proposed.as_ref().is_some_and(joins)
+            || joins(&self.doubted)
     }
 
     /// The members of the maximal ISR, unordered and possibly repeated.
@@ -168,43 +184,64 @@ impl Isr {
         self.confirmed.iter().chain(self.proposed.iter().flatten()).chain(&self.doubted)
     }
 
-    /// The lowest durable end offset in the maximal ISR; `own` is the leader's. `None` if a member has not fetched yet, the leader's
-    /// [directory is not assigned](Self::set_placed), or the ISR is [unconfirmed](Self::is_unconfirmed) or below the minimum (KIP-966: records
-    /// committed then could be lost in an election from the ELR).
+    /// The lowest durable end offset in the maximal ISR; `own` is the leader's. `None` if a member
+    /// has not fetched yet, the leader's [directory is not assigned](Self::set_placed), or the ISR
+    /// is [unconfirmed](Self::is_unconfirmed) or below the minimum (KIP-966: records committed then
+    /// could be lost in an election from the ELR).
     #[must_use]
     pub fn committed(&self, own: Offset) -> Option<Offset> {
-        if !self.is_placed || (self.is_under_min() && !mutant!(HwUnderMin)) || (self.is_unconfirmed() && !mutant!(IsrUnconfirmed)) {
+        if !self.is_placed
+            || (self.is_under_min() && !mutant!(HwUnderMin))
+            || (self.is_unconfirmed() && !mutant!(IsrUnconfirmed))
+        {
             return None;
         }
         let members = self.replicas.iter().filter(|(id, _)| self.is_maximal(**id));
         members.map(|(_, replica)| replica.end).try_fold(own, |least, end| Some(least.min(end?)))
     }
 
-    /// The lowest durable end offset of the followers in the maximal ISR or in `others`, and at most `own`. One that has not fetched yet counts as empty.
+    /// The lowest durable end offset of the followers in the maximal ISR or in `others`, and at
+    /// most `own`. One that has not fetched yet counts as empty.
     pub(crate) fn replicated(&self, own: Offset, others: &[BrokerId]) -> Offset {
-        let followers = self.replicas.iter().filter(|(id, _)| self.is_maximal(**id) || others.contains(id));
+        let followers =
+            self.replicas.iter().filter(|(id, _)| self.is_maximal(**id) || others.contains(id));
         followers.map(|(_, replica)| replica.end.unwrap_or(Offset::ZERO)).fold(own, Offset::min)
     }
 
-    /// The lowest log start offset of the leader (`own`) and the live followers. `Offset::UNKNOWN` if one of them has not fetched yet.
+    /// The lowest log start offset of the leader (`own`) and the live followers. `Offset::UNKNOWN`
+    /// if one of them has not fetched yet.
     #[must_use]
     pub fn low(&self, own: Offset, is_live: impl Fn(BrokerId) -> bool) -> Offset {
-        self.replicas.iter().filter(|(id, _)| is_live(**id)).map(|(_, replica)| replica.start).fold(own, Offset::min)
+        self.replicas
+            .iter()
+            .filter(|(id, _)| is_live(**id))
+            .map(|(_, replica)| replica.start)
+            .fold(own, Offset::min)
     }
 
     /// The highest log start offset of all replicas, once each has fetched in this epoch.
     pub fn highest_start(&self, own: Offset) -> Option<Offset> {
-        self.replicas.iter().try_fold(own, |highest, (_, replica)| (replica.start != Offset::UNKNOWN).then_some(highest.max(replica.start)))
+        self.replicas.iter().try_fold(own, |highest, (_, replica)| {
+            (replica.start != Offset::UNKNOWN).then_some(highest.max(replica.start))
+        })
     }
 
-    /// Selects a read replica among the confirmed members that satisfy `may` and whose log contains `offset` or ends there: the highest end
-    /// offset wins, then the latest caught-up time. Replicas outside the ISR are excluded because their lag is unbounded (KAFKA-14372).
+    /// Selects a read replica among the confirmed members that satisfy `may` and whose log contains
+    /// `offset` or ends there: the highest end offset wins, then the latest caught-up time.
+    /// Replicas outside the ISR are excluded because their lag is unbounded (KAFKA-14372).
     #[must_use]
     pub fn fullest(&self, offset: Offset, may: impl Fn(BrokerId) -> bool) -> Option<BrokerId> {
         let is_member = |id: &BrokerId| self.confirmed.contains(id) || mutant!(PreferredNotInSync);
-        let holds = |replica: &Replica| replica.start <= offset && replica.end >= Some(offset) && !replica.is_corrupt;
-        let members = self.replicas.iter().filter(|(id, replica)| is_member(id) && holds(replica) && may(**id));
-        members.max_by_key(|(id, replica)| (replica.end, replica.caught_up, **id)).map(|(id, _)| *id)
+        let holds = |replica: &Replica| {
+            replica.start <= offset && replica.end >= Some(offset) && !replica.is_corrupt
+        };
+        let members = self
+            .replicas
+            .iter()
+            .filter(|(id, replica)| is_member(id) && holds(replica) && may(**id));
+        members
+            .max_by_key(|(id, replica)| (replica.end, replica.caught_up, **id))
+            .map(|(id, _)| *id)
     }
 
     /// Excludes a follower from [`fullest`](Self::fullest).
@@ -214,22 +251,36 @@ impl Isr {
         }
     }
 
-    /// The offset that the minimum number of ISR members have made durable. Used only by the `AckMinIsrOnly` mutant.
+    /// The offset that the minimum number of ISR members have made durable. Used only by the
+    /// `AckMinIsrOnly` mutant.
     pub(super) fn reached_by_min(&self, own: Offset) -> Option<Offset> {
-        let members = self.replicas.iter().filter(|(id, _)| self.confirmed.contains(*id)).filter_map(|(_, replica)| replica.end);
+        let members = self
+            .replicas
+            .iter()
+            .filter(|(id, _)| self.confirmed.contains(*id))
+            .filter_map(|(_, replica)| replica.end);
         let mut ends: Vec<Offset> = members.chain([own]).collect();
         ends.sort_unstable_by(|one, other| other.cmp(one));
         ends.get(self.effective_min() - 1).copied()
     }
 
-    /// Records a fetch from `id`, whose log durably holds the range `has`. `end` is the leader's end offset.
-    pub fn fetched(&mut self, now: Instant, id: BrokerId, broker_epoch: i64, has: Range<Offset>, end: Offset) {
+    /// Records a fetch from `id`, whose log durably holds the range `has`. `end` is the leader's
+    /// end offset.
+    pub fn fetched(
+        &mut self,
+        now: Instant,
+        id: BrokerId,
+        broker_epoch: i64,
+        has: Range<Offset>,
+        end: Offset,
+    ) {
         let Some(replica) = self.replicas.get_mut(&id) else { return };
         let offset = has.end;
         if offset >= end {
             replica.caught_up = now;
         } else if offset >= replica.fetched.1 && !mutant!(CaughtUpOnlyAtEnd) {
-            // It has reached the leader's end offset as of its previous fetch, so it was caught up at that time.
+            // It has reached the leader's end offset as of its previous fetch, so it was caught up
+            // at that time.
             replica.caught_up = replica.caught_up.max(replica.fetched.0);
         }
         replica.fetched = (now, end);
@@ -237,9 +288,13 @@ impl Isr {
         replica.broker_epoch = broker_epoch;
     }
 
-    /// If `id` is a confirmed member that has fetched up to `end`, the leader's end offset, counts it as caught up until `until`. Returns whether it is.
+    /// If `id` is a confirmed member that has fetched up to `end`, the leader's end offset, counts
+    /// it as caught up until `until`. Returns whether it is.
     pub fn stays_caught_up(&mut self, id: BrokerId, end: Offset, until: Instant) -> bool {
-        let replica = self.replicas.get_mut(&id).filter(|replica| replica.end == Some(end) && self.confirmed.contains(&id));
+        let replica = self
+            .replicas
+            .get_mut(&id)
+            .filter(|replica| replica.end == Some(end) && self.confirmed.contains(&id));
         replica.map(|replica| replica.caught_up = until).is_some()
     }
 
@@ -251,7 +306,8 @@ impl Isr {
         }
     }
 
-    /// The broker epoch of `id` when it was proposed, or −1 if it had not fetched. A later incarnation may have fewer records (KIP-903).
+    /// The broker epoch of `id` when it was proposed, or −1 if it had not fetched. A later
+    /// incarnation may have fewer records (KIP-903).
     #[must_use]
     pub fn proposed_epoch(&self, id: BrokerId) -> i64 {
         if mutant!(ProposalNamesNewest) {
@@ -272,22 +328,32 @@ impl Isr {
         self.replicas.get(&id).is_none_or(|replica| now.since(replica.fetched.0) > lag_max)
     }
 
-    /// Whether `id` lacks records below `end`, the leader's end offset, and has not been caught up for longer than `lag_max`.
+    /// Whether `id` lacks records below `end`, the leader's end offset, and has not been caught up
+    /// for longer than `lag_max`.
     pub fn lags(&self, id: BrokerId, now: Instant, lag_max: Duration, end: Offset) -> bool {
-        self.replicas.get(&id).is_some_and(|replica| replica.end < Some(end) && now.since(replica.caught_up) > lag_max)
+        self.replicas.get(&id).is_some_and(|replica| {
+            replica.end < Some(end) && now.since(replica.caught_up) > lag_max
+        })
     }
 
-    /// The expanded ISR to propose, if any. Adds the followers that satisfy `may` and have fetched up to `reached`: both the high watermark and
-    /// the start of the leader epoch (KAFKA-7128: the high watermark may lag right after an election).
+    /// The expanded ISR to propose, if any. Adds the followers that satisfy `may` and have fetched
+    /// up to `reached`: both the high watermark and the start of the leader epoch (KAFKA-7128: the
+    /// high watermark may lag right after an election).
     #[must_use]
-    pub fn joined(&self, reached: Offset, may: impl Fn(BrokerId, i64) -> bool) -> Option<BTreeSet<BrokerId>> {
+    pub fn joined(
+        &self,
+        reached: Offset,
+        may: impl Fn(BrokerId, i64) -> bool,
+    ) -> Option<BTreeSet<BrokerId>> {
         if self.proposed.is_some() {
             return None;
         }
         let is_ready = |replica: &Replica| replica.end.is_some_and(|end| end >= reached);
         let outside = self.replicas.iter().filter(|(id, _)| !self.confirmed.contains(*id));
-        let mut isr: BTreeSet<BrokerId> =
-            outside.filter(|(id, replica)| is_ready(replica) && may(**id, replica.broker_epoch)).map(|(id, _)| *id).collect();
+        let mut isr: BTreeSet<BrokerId> = outside
+            .filter(|(id, replica)| is_ready(replica) && may(**id, replica.broker_epoch))
+            .map(|(id, _)| *id)
+            .collect();
         if isr.is_empty() {
             return None;
         }
@@ -295,32 +361,45 @@ impl Isr {
         Some(isr)
     }
 
-    /// The shrunk ISR to propose, if a member has not been caught up for longer than `lag_max`. `end` is the leader's end offset.
+    /// The shrunk ISR to propose, if a member has not been caught up for longer than `lag_max`.
+    /// `end` is the leader's end offset.
     #[must_use]
-    pub fn shrunk(&self, now: Instant, lag_max: Duration, end: Offset) -> Option<BTreeSet<BrokerId>> {
+    pub fn shrunk(
+        &self,
+        now: Instant,
+        lag_max: Duration,
+        end: Offset,
+    ) -> Option<BTreeSet<BrokerId>> {
         if self.proposed.is_some() {
             return None;
         }
-        let isr: BTreeSet<BrokerId> = self.confirmed.iter().copied().filter(|id| !self.lags(*id, now, lag_max, end)).collect();
+        let isr: BTreeSet<BrokerId> = self
+            .confirmed
+            .iter()
+            .copied()
+            .filter(|id| !self.lags(*id, now, lag_max, end))
+            .collect();
         (isr.len() < self.confirmed.len()).then_some(isr)
     }
 
     /// Records a proposal that is being sent to the controller.
     pub fn propose(&mut self, isr: BTreeSet<BrokerId>) {
         assert!(self.proposed.is_none(), "only one ISR change may be in flight");
-        self.proposed_epochs = isr.iter().filter_map(|id| Some((*id, self.replicas.get(id)?.broker_epoch))).collect();
+        self.proposed_epochs =
+            isr.iter().filter_map(|id| Some((*id, self.replicas.get(id)?.broker_epoch))).collect();
         self.proposed = Some(isr);
     }
 
-    /// Withdraws a rejected proposal of which an earlier attempt may still be accepted. Proposing the confirmed ISR bumps the partition epoch,
-    /// which invalidates all attempts. Until then, their members stay in the maximal ISR.
+    /// Withdraws a rejected proposal of which an earlier attempt may still be accepted. Proposing
+    /// the confirmed ISR bumps the partition epoch, which invalidates all attempts. Until then,
+    /// their members stay in the maximal ISR.
     fn withdraw(&mut self) {
         self.doubted.extend(self.proposed.take().into_iter().flatten());
         self.propose(self.confirmed.clone());
     }
 
-    /// Handles the rejection of the proposal. It is final unless an earlier attempt may still be accepted (`may_be_granted`), or the
-    /// proposal was itself withdrawing one that may.
+    /// Handles the rejection of the proposal. It is final unless an earlier attempt may still be
+    /// accepted (`may_be_granted`), or the proposal was itself withdrawing one that may.
     pub fn refused(&mut self, may_be_granted: bool) -> Refusal {
         if may_be_granted || !self.doubted.is_empty() {
             if !mutant!(ProposalNotTakenBack) {
@@ -332,18 +411,25 @@ impl Isr {
         Refusal::ForGood
     }
 
-    /// Handles the acceptance of the proposal, which may arrive before the metadata that it was based on. A removed member counts until that
-    /// metadata arrives: if the minimum was raised earlier, the member may be in the ELR (KIP-966), and electing it would lose records
+    /// Handles the acceptance of the proposal, which may arrive before the metadata that it was
+    /// based on. A removed member counts until that metadata arrives: if the minimum was raised
+    /// earlier, the member may be in the ELR (KIP-966), and electing it would lose records
     /// committed without it.
-    pub fn granted(&mut self, replicas: &[BrokerId], isr: &[BrokerId], partition_epoch: i32, now: Instant) {
+    pub fn granted(
+        &mut self,
+        replicas: &[BrokerId],
+        isr: &[BrokerId],
+        partition_epoch: i32,
+        now: Instant,
+    ) {
         let mut former = self.confirmed.iter().chain(&self.doubted);
         let is_ahead = partition_epoch > self.partition_epoch && !mutant!(GrantedAhead);
         if is_ahead && !former.all(|member| isr.contains(member)) {
             probe!("an ISR shrink is accepted ahead of the metadata");
             return;
         }
-        // An expansion must not advance the high watermark early either. Under the current minimum the ISR may still be too small, and the
-        // ELR would lack those records.
+        // An expansion must not advance the high watermark early either. Under the current minimum
+        // the ISR may still be too small, and the ELR would lack those records.
         if is_ahead && self.is_under_min() && !mutant!(GrownAhead) {
             probe!("an ISR below the minimum expands ahead of the metadata");
             return;
@@ -351,14 +437,22 @@ impl Isr {
         self.decided(replicas, isr, partition_epoch, now);
     }
 
-    /// Applies the controller's partition state, unless its partition epoch is not newer than the known one.
-    pub fn decided(&mut self, replicas: &[BrokerId], isr: &[BrokerId], partition_epoch: i32, now: Instant) {
+    /// Applies the controller's partition state, unless its partition epoch is not newer than the
+    /// known one.
+    pub fn decided(
+        &mut self,
+        replicas: &[BrokerId],
+        isr: &[BrokerId],
+        partition_epoch: i32,
+        now: Instant,
+    ) {
         if partition_epoch <= self.partition_epoch {
             return;
         }
         self.partition_epoch = partition_epoch;
         self.confirmed = isr.iter().copied().collect();
-        // Any proposal was made for an older partition epoch, so it has been applied or will be rejected.
+        // Any proposal was made for an older partition epoch, so it has been applied or will be
+        // rejected.
         self.abandon_proposals();
         self.assign(replicas, now);
     }
@@ -393,7 +487,11 @@ mod tests {
         isr.fetched(at(10), other, 7, Offset(0)..Offset(5), Offset(5));
         // The pause lasts from second 20 to second 60.
         isr.paused(Duration::from_secs(40));
-        assert_eq!(isr.shrunk(at(60), lag_max, Offset(6)), None, "a record is appended before it could fetch");
+        assert_eq!(
+            isr.shrunk(at(60), lag_max, Offset(6)),
+            None,
+            "a record is appended before it could fetch"
+        );
         assert_eq!(isr.shrunk(at(80), lag_max, Offset(6)), None);
         assert_eq!(isr.shrunk(at(81), lag_max, Offset(6)), Some([me].into()));
     }
@@ -405,7 +503,10 @@ mod tests {
         isr.fetched(Instant(1), other, 7, Offset(0)..Offset(5), Offset(5));
         isr.propose([me, other].into());
         assert_eq!(isr.refused(true), Refusal::TakesBack);
-        assert_eq!((isr.proposed(), isr.committed(Offset(9))), (Some(&[me].into()), Some(Offset(5))));
+        assert_eq!(
+            (isr.proposed(), isr.committed(Offset(9))),
+            (Some(&[me].into()), Some(Offset(5)))
+        );
         isr.decided(&[me, other], &[me], 1, Instant(2));
         assert_eq!((isr.proposed(), isr.committed(Offset(9))), (None, Some(Offset(9))));
     }
@@ -418,11 +519,14 @@ mod tests {
         isr.fetched(Instant(1), third, 5, Offset(0)..Offset(9), Offset(9));
         isr.propose([me, other, third].into());
         assert_eq!(isr.refused(true), Refusal::TakesBack);
-        // The withdrawal has a stale broker epoch of `other`, so no attempt of it can be accepted. `third` is down, and would block the high
-        // watermark unless the withdrawal is repeated.
+        // The withdrawal has a stale broker epoch of `other`, so no attempt of it can be accepted.
+        // `third` is down, and would block the high watermark unless the withdrawal is repeated.
         isr.fetched(Instant(2), other, 8, Offset(0)..Offset(12), Offset(12));
         assert_eq!(isr.refused(false), Refusal::TakesBack);
-        assert_eq!((isr.proposed(), isr.proposed_epoch(other), isr.committed(Offset(12))), (Some(&[me, other].into()), 8, Some(Offset(9))));
+        assert_eq!(
+            (isr.proposed(), isr.proposed_epoch(other), isr.committed(Offset(12))),
+            (Some(&[me, other].into()), 8, Some(Offset(9)))
+        );
         isr.decided(&[me, other, third], &[me, other], 1, Instant(3));
         assert_eq!((isr.proposed(), isr.committed(Offset(12))), (None, Some(Offset(12))));
         isr.propose([me, other, third].into());
@@ -436,10 +540,17 @@ mod tests {
         isr.fetched(Instant(1), other, 7, Offset(0)..Offset(5), Offset(9));
         isr.propose([me].into());
         isr.granted(&[me, other], &[me], 1, Instant(2));
-        assert_eq!((isr.proposed(), isr.committed(Offset(9))), (Some(&[me].into()), Some(Offset(5))));
+        assert_eq!(
+            (isr.proposed(), isr.committed(Offset(9))),
+            (Some(&[me].into()), Some(Offset(5)))
+        );
         isr.set_min(2);
         isr.decided(&[me, other], &[me], 1, Instant(3));
-        assert_eq!((isr.proposed(), isr.committed(Offset(9))), (None, None), "the minimum was raised before");
+        assert_eq!(
+            (isr.proposed(), isr.committed(Offset(9))),
+            (None, None),
+            "the minimum was raised before"
+        );
         isr.propose([me, other].into());
         isr.granted(&[me, other], &[me, other], 2, Instant(4));
         assert_eq!(isr.committed(Offset(9)), None, "the minimum may have been raised further");

@@ -1,6 +1,8 @@
-//! The leader state of a partition, which decides when an append is committed. It reads no records and does no I/O.
+//! The leader state of a partition, which decides when an append is committed. It reads no records
+//! and does no I/O.
 //!
-//! Invariants: `high` ≤ the durable end offset of every member of the maximal ISR that has fetched, and `high` never decreases.
+//! Invariants: `high` ≤ the durable end offset of every member of the maximal ISR that has fetched,
+//! and `high` never decreases.
 
 use crate::log::Log;
 use crate::partition::handover::Handover;
@@ -34,13 +36,16 @@ pub enum Commit {
 pub struct Leader {
     /// The leader epoch.
     pub epoch: LeaderEpoch,
-    /// The log end offset at the start of this epoch. Until `high` reaches it, `high` may be below the previous leader's (KIP-207).
+    /// The log end offset at the start of this epoch. Until `high` reaches it, `high` may be below
+    /// the previous leader's (KIP-207).
     pub epoch_start: Offset,
     /// Its log.
     pub log: Log,
-    /// Produce requests that wait for the local write (acks=1), and during a handover for the successors.
+    /// Produce requests that wait for the local write (acks=1), and during a handover for the
+    /// successors.
     pub until_written: Waits<ProduceWait>,
-    /// Produce requests that wait for the local sync, which makes their records readable (acks=1 with no other replica in sync).
+    /// Produce requests that wait for the local sync, which makes their records readable (acks=1
+    /// with no other replica in sync).
     pub until_durable: Waits<ProduceWait>,
     /// Produce requests that wait for the high watermark (acks=all).
     pub until_high: Waits<ProduceWait>,
@@ -64,7 +69,8 @@ pub struct Advanced {
 }
 
 impl Leader {
-    /// Creates the leader state for `log`, in which everything below `high` is known to be committed.
+    /// Creates the leader state for `log`, in which everything below `high` is known to be
+    /// committed.
     #[must_use]
     pub fn new(epoch: LeaderEpoch, log: Log, high: Offset, commit: Commit) -> Self {
         // A majority of the quorum may have records that are not yet durable locally.
@@ -86,7 +92,8 @@ impl Leader {
         }
     }
 
-    /// The high watermark. All in-sync replicas have the records below it, and consumers read only those.
+    /// The high watermark. All in-sync replicas have the records below it, and consumers read only
+    /// those.
     #[must_use]
     pub fn high(&self) -> Offset {
         self.high
@@ -115,7 +122,8 @@ impl Leader {
         }
     }
 
-    /// Whether the high watermark has reached the start of this epoch. Until then, the latest offset must not be reported (KIP-207).
+    /// Whether the high watermark has reached the start of this epoch. Until then, the latest
+    /// offset must not be reported (KIP-207).
     #[must_use]
     pub fn knows_its_end(&self) -> bool {
         self.high >= self.epoch_start || mutant!(ElectServesLowHw)
@@ -123,7 +131,11 @@ impl Leader {
 
     /// The offset below which acks=all is satisfied: the high watermark.
     pub fn acknowledged(&self) -> Offset {
-        let by_min = if mutant!(AckMinIsrOnly) { self.isr().and_then(|isr| isr.reached_by_min(self.log.durable())) } else { None };
+        let by_min = if mutant!(AckMinIsrOnly) {
+            self.isr().and_then(|isr| isr.reached_by_min(self.log.durable()))
+        } else {
+            None
+        };
         by_min.unwrap_or_default().max(self.high)
     }
 
@@ -144,8 +156,13 @@ impl Leader {
             return None;
         }
         // A majority of voters may have records that are not yet durable locally.
-        let limit = if matches!(self.commit, Commit::Quorum) { self.log.end() } else { self.log.durable() };
-        assert!(high <= limit, "the high watermark {high} of {} would exceed {limit}", self.log.name());
+        let limit =
+            if matches!(self.commit, Commit::Quorum) { self.log.end() } else { self.log.durable() };
+        assert!(
+            high <= limit,
+            "the high watermark {high} of {} would exceed {limit}",
+            self.log.name()
+        );
         self.high = high;
         self.log.on_committed(high);
         Some(Advanced { high })

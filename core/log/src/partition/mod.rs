@@ -35,13 +35,16 @@ pub struct Partition {
     pub log: LogId,
     /// The component that writes its records.
     pub owner: Owner,
-    /// The incarnation of the log. Incremented when the log is truncated or recovered again, which invalidates store operations in flight.
+    /// The incarnation of the log. Incremented when the log is truncated or recovered again, which
+    /// invalidates store operations in flight.
     pub life: u32,
     /// The high watermark when the replica was last a leader or follower.
     pub high: Offset,
-    /// A corrupt batch found in the log. The log stays in use until another replica can take over as leader.
+    /// A corrupt batch found in the log. The log stays in use until another replica can take over
+    /// as leader.
     pub damage: Option<Damage>,
-    /// The previous leader state. The replica does not lead while its log is reopened, but its pending ISR change may still be accepted.
+    /// The previous leader state. The replica does not lead while its log is reopened, but its
+    /// pending ISR change may still be accepted.
     pub led: Option<Led>,
     /// The batch to append first, once the log is open.
     pub first: Option<Batch>,
@@ -79,12 +82,14 @@ pub enum Shape {
     },
 }
 
-/// The component that writes a partition's records, and is notified when its high watermark advances.
+/// The component that writes a partition's records, and is notified when its high watermark
+/// advances.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Owner {
     /// Clients produce to it.
     Clients,
-    /// A coordinator: of groups for `__consumer_offsets`, of transactions for `__transaction_state`, and of share partitions for `__share_group_state`.
+    /// A coordinator: of groups for `__consumer_offsets`, of transactions for
+    /// `__transaction_state`, and of share partitions for `__share_group_state`.
     Groups,
     /// The controller: `__cluster_metadata`.
     Controller,
@@ -139,9 +144,11 @@ pub enum Loss {
     Directory,
     /// Only this log is unusable: it has a corrupt batch below the recovery point.
     Log,
-    /// No data is lost. A log operation failed because the disk is full, and is retried when there is space.
+    /// No data is lost. A log operation failed because the disk is full, and is retried when there
+    /// is space.
     Room,
-    /// The log is lost and the controller no longer relies on this replica, so it may be re-replicated.
+    /// The log is lost and the controller no longer relies on this replica, so it may be
+    /// re-replicated.
     Given,
 }
 
@@ -162,7 +169,9 @@ impl Role {
     pub fn led(&self, now: Instant) -> Option<Led> {
         match self {
             Self::Leader(_) if mutant!(LedForgotten) => None,
-            Self::Leader(leader) => leader.isr().map(|isr| Led { epoch: leader.epoch, isr: isr.clone(), until: now }),
+            Self::Leader(leader) => {
+                leader.isr().map(|isr| Led { epoch: leader.epoch, isr: isr.clone(), until: now })
+            }
             Self::Opening | Self::Follower(_) | Self::Offline { .. } => None,
         }
     }

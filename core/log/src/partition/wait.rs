@@ -1,4 +1,5 @@
-//! Operations that wait for an offset. When a watermark advances, all that it has reached are released together.
+//! Operations that wait for an offset. When a watermark advances, all that it has reached are
+//! released together.
 
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::Offset;

@@ -1,5 +1,5 @@
-//! The objects that let a bucket restore its cluster: the catalog of topics, the offsets of groups, and how far the uploads have come.
-//! Each is a line of JSON and a line with its checksum.
+//! The objects that let a bucket restore its cluster: the catalog of topics, the offsets of groups,
+//! and how far the uploads have come. Each is a line of JSON and a line with its checksum.
 
 use super::UNKNOWN_FORMAT;
 use bytes::Bytes;
@@ -56,7 +56,8 @@ pub struct GroupOffset {
     pub metadata: String,
 }
 
-/// A topic that a share group reads. The group's positions are in the share coordinators, and are not in the bucket.
+/// A topic that a share group reads. The group's positions are in the share coordinators, and are
+/// not in the bucket.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SharedTopic {
     /// The group id.
@@ -78,7 +79,8 @@ pub struct Uploaded {
 
 impl Uploaded {
     pub fn encode_all(all: &[Self]) -> Bytes {
-        let rows: Vec<Value> = all.iter().map(|it| json!([it.topic.to_string(), it.partition.0, it.by.0])).collect();
+        let rows: Vec<Value> =
+            all.iter().map(|it| json!([it.topic.to_string(), it.partition.0, it.by.0])).collect();
         encode(&json!({"version": VERSION, "uploaded": rows}))
     }
 
@@ -89,7 +91,11 @@ impl Uploaded {
     pub fn decode_all(content: &[u8]) -> Result<Vec<Self>, String> {
         let row = |it: &Value| {
             let topic = RemoteTopicId::parse(it[0].as_str()?)?;
-            Some(Self { topic, partition: PartitionIndex(number(&it[1])?), by: Timestamp(number(&it[2])?) })
+            Some(Self {
+                topic,
+                partition: PartitionIndex(number(&it[1])?),
+                by: Timestamp(number(&it[2])?),
+            })
         };
         decode(content, |it| it["uploaded"].as_array()?.iter().map(row).collect())
     }
@@ -107,8 +113,7 @@ impl Catalog {
             })
         };
         let topics: Vec<Value> = self.topics.iter().map(topic).collect();
-        let mut all =
-            json!({"version": VERSION, "cluster": self.cluster, "time": self.time.0, "defaults": self.defaults, "topics": topics});
+        let mut all = json!({"version": VERSION, "cluster": self.cluster, "time": self.time.0, "defaults": self.defaults, "topics": topics});
         if let Some(source) = self.restored_from {
             all["restored_from"] = source.to_string().into();
         }
@@ -125,7 +130,11 @@ impl Catalog {
                 name: text(&it["name"])?,
                 partitions: number(&it["partitions"])?,
                 replication_factor: number(&it["replication_factor"])?,
-                remote: if it["folder"].is_null() { None } else { Some(RemoteTopicId::parse(it["folder"].as_str()?)?) },
+                remote: if it["folder"].is_null() {
+                    None
+                } else {
+                    Some(RemoteTopicId::parse(it["folder"].as_str()?)?)
+                },
                 configs: properties(&it["configs"])?,
             })
         };
@@ -143,8 +152,11 @@ impl Catalog {
 
 impl GroupOffset {
     pub fn encode_all(offsets: impl Iterator<Item = Self>, shared: &[SharedTopic]) -> Bytes {
-        let rows: Vec<Value> =
-            offsets.map(|it| json!([it.group, it.topic.to_string(), it.partition.0, it.offset.0, it.metadata])).collect();
+        let rows: Vec<Value> = offsets
+            .map(|it| {
+                json!([it.group, it.topic.to_string(), it.partition.0, it.offset.0, it.metadata])
+            })
+            .collect();
         let shared: Vec<Value> = shared.iter().map(|it| json!([it.group, it.topic])).collect();
         encode(&json!({"version": VERSION, "offsets": rows, "share": shared}))
     }
@@ -189,7 +201,8 @@ fn encode(document: &Value) -> Bytes {
 }
 
 fn decode<T>(content: &[u8], read: impl FnOnce(&Value) -> Option<T>) -> Result<T, String> {
-    let (line, rest) = content.split_at(content.iter().position(|byte| *byte == b'\n').unwrap_or(0));
+    let (line, rest) =
+        content.split_at(content.iter().position(|byte| *byte == b'\n').unwrap_or(0));
     if rest != checksum_line(line).as_bytes() {
         return Err("checksum mismatch".to_owned());
     }

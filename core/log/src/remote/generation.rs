@@ -1,7 +1,9 @@
-//! The generations by which a cluster recognizes its bucket, and shows that it is the latest writer (docs/adr/0033).
+//! The generations by which a cluster recognizes its bucket, and shows that it is the latest writer
+//! (docs/adr/0033).
 //!
-//! The metadata log announces each generation before a broker writes it, and records it afterwards. So a bucket that lacks the recorded ones is
-//! another bucket or an older copy, and one with an unknown generation has another writer.
+//! The metadata log announces each generation before a broker writes it, and records it afterwards.
+//! So a bucket that lacks the recorded ones is another bucket or an older copy, and one with an
+//! unknown generation has another writer.
 
 use klamm_config::remote::Owner;
 use klamm_protocol::mutant;
@@ -25,7 +27,8 @@ impl Generation {
     #[must_use]
     pub fn parse(name: &str) -> Option<Self> {
         let (number, token) = name.strip_prefix(PREFIX)?.split_once('-')?;
-        Some(Self { number: number.parse().ok()?, token: u64::from_str_radix(token, 16).ok()? }).filter(|it| it.to_string() == name)
+        Some(Self { number: number.parse().ok()?, token: u64::from_str_radix(token, 16).ok()? })
+            .filter(|it| it.to_string() == name)
     }
 
     /// The key of its object.
@@ -54,7 +57,8 @@ pub enum Ownership {
     Missing,
 }
 
-/// What the metadata log records. The default is the state of a cluster that an earlier release has tiered.
+/// What the metadata log records. The default is the state of a cluster that an earlier release has
+/// tiered.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Generations {
     /// Drawn at each takeover, and 0 before the first. Manifests carry it.
@@ -77,12 +81,22 @@ impl Generations {
     pub fn advanced(&self, token: u64) -> Self {
         let earlier = &self.written[self.written.len().saturating_sub(KEPT - 1)..];
         let next = Generation { number: self.next.number + 1, token };
-        Self { lineage: self.lineage, is_new: false, next, written: [earlier, &[self.next]].concat() }
+        Self {
+            lineage: self.lineage,
+            is_new: false,
+            next,
+            written: [earlier, &[self.next]].concat(),
+        }
     }
 
     /// Claims whatever folder the brokers reach.
     pub fn taken_over(&self, token: u64) -> Self {
-        Self { lineage: token, is_new: true, next: Generation { number: self.next.number + 1, token }, written: Vec::new() }
+        Self {
+            lineage: token,
+            is_new: true,
+            next: Generation { number: self.next.number + 1, token },
+            written: Vec::new(),
+        }
     }
 
     pub fn has_written(&self) -> bool {
@@ -103,8 +117,11 @@ impl Generations {
         let oldest = self.written.first().unwrap_or(&self.next).number;
         let has_foreign = found().any(|it| it.number >= oldest && !self.is_own(it));
         // The announced one may have been written to a bucket that was swapped in just before.
-        let is_identified =
-            if self.has_written() { found().any(|it| self.written.contains(&it)) } else { names.iter().any(|name| name == "catalog") };
+        let is_identified = if self.has_written() {
+            found().any(|it| self.written.contains(&it))
+        } else {
+            names.iter().any(|name| name == "catalog")
+        };
         if self.is_taking_over() {
             Ownership::Unclaimed
         } else if has_foreign && !mutant!(ForeignWriterIgnored) {
@@ -149,7 +166,8 @@ mod tests {
     use super::*;
 
     fn names(generations: &[(u64, u64)]) -> Vec<String> {
-        let generations = generations.iter().map(|&(number, token)| Generation { number, token }.to_string());
+        let generations =
+            generations.iter().map(|&(number, token)| Generation { number, token }.to_string());
         generations.chain(["catalog".to_owned()]).collect()
     }
 
@@ -177,10 +195,16 @@ mod tests {
         for (record, when_empty, with_catalog, with_other_writer) in [
             (Generations::default(), Ownership::Missing, Ownership::Own, Ownership::Foreign),
             (Generations::first(11, false), Ownership::Missing, Ownership::Own, Ownership::Foreign),
-            (Generations::first(11, true), Ownership::Unclaimed, Ownership::Own, Ownership::Foreign),
+            (
+                Generations::first(11, true),
+                Ownership::Unclaimed,
+                Ownership::Own,
+                Ownership::Foreign,
+            ),
             (taken, Ownership::Unclaimed, Ownership::Unclaimed, Ownership::Unclaimed),
         ] {
-            let found = [Vec::new(), names(&[]), names(&[(9, 19)])].map(|names| record.ownership(&names));
+            let found =
+                [Vec::new(), names(&[]), names(&[(9, 19)])].map(|names| record.ownership(&names));
             assert_eq!(found, [when_empty, with_catalog, with_other_writer], "{record}");
         }
     }

@@ -36,7 +36,11 @@ impl Inspection {
             batches.push((position, header));
             position += header.bytes as usize;
         }
-        let (((_, first), (_, last)), index) = batches.first().zip(batches.last()).zip(object.get(position..)).ok_or("it is incomplete")?;
+        let (((_, first), (_, last)), index) = batches
+            .first()
+            .zip(batches.last())
+            .zip(object.get(position..))
+            .ok_or("it is incomplete")?;
         let size = |bytes: usize| u32::try_from(bytes).map_err(|_| "it is too large");
         let mut segment = RemoteSegment {
             base: Index::base(index).unwrap_or(first.base_offset),
@@ -49,16 +53,26 @@ impl Inspection {
             last_epoch: last.leader_epoch,
         };
         let index = Index::decode(&segment, index)?;
-        if !index.blocks.iter().all(|block| block.matches(&object[block.bytes.start as usize..block.bytes.end as usize])) {
+        if !index.blocks.iter().all(|block| {
+            block.matches(&object[block.bytes.start as usize..block.bytes.end as usize])
+        }) {
             return Err("checksum mismatch".to_owned());
         }
-        let newest = index.blocks.iter().map(|block| block.max_timestamp).filter(|time| *time != Timestamp::NONE).max();
-        (segment.end, segment.max_timestamp) = (last.next_offset(), newest.unwrap_or(segment.max_timestamp));
+        let newest = index
+            .blocks
+            .iter()
+            .map(|block| block.max_timestamp)
+            .filter(|time| *time != Timestamp::NONE)
+            .max();
+        (segment.end, segment.max_timestamp) =
+            (last.next_offset(), newest.unwrap_or(segment.max_timestamp));
         let (mut ended, mut open, mut last_commit) = (SortedSet::new(), SortedSet::new(), None);
         for (position, header) in batches.iter().filter(|(_, header)| header.is_transactional()) {
             if !header.is_control() {
                 open.insert(header.producer_id);
-            } else if let Some(marker) = Batch::first(&object.slice(*position..)).ok().as_ref().and_then(Marker::of) {
+            } else if let Some(marker) =
+                Batch::first(&object.slice(*position..)).ok().as_ref().and_then(Marker::of)
+            {
                 open.remove(&marker.producer);
                 ended.insert(marker.producer);
                 last_commit = last_commit.max(marker.is_commit.then_some(header.max_timestamp));
@@ -67,7 +81,12 @@ impl Inspection {
         for producer in index.aborted_across(segment.end) {
             open.remove(&producer);
         }
-        Ok(Self { segment, ended: ended.into_iter().collect(), open: open.into_iter().collect(), last_commit })
+        Ok(Self {
+            segment,
+            ended: ended.into_iter().collect(),
+            open: open.into_iter().collect(),
+            last_commit,
+        })
     }
 
     /// Verifies that it is the object which a manifest lists.
@@ -75,8 +94,9 @@ impl Inspection {
     /// # Errors
     /// It is another.
     pub fn matching(self, listed: &RemoteSegment) -> Result<Self, String> {
-        let is_same =
-            (self.segment.bytes, self.segment.index_bytes) == (listed.bytes, listed.index_bytes) && self.segment.end >= listed.end;
+        let is_same = (self.segment.bytes, self.segment.index_bytes)
+            == (listed.bytes, listed.index_bytes)
+            && self.segment.end >= listed.end;
         if is_same { Ok(self) } else { Err("it does not match the manifest".to_owned()) }
     }
 }

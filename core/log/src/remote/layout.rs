@@ -105,18 +105,23 @@ pub fn sequences(names: &[String]) -> impl Iterator<Item = u64> {
 pub struct SegmentName {
     /// The sequence number of the manifest with which its writer claimed the partition.
     pub term: u64,
-    /// Rises within a term, and is at least the second since 1970 in which its last record was appended. Older releases count from 0.
+    /// Rises within a term, and is at least the second since 1970 in which its last record was
+    /// appended. Older releases count from 0.
     pub number: u32,
 }
 
 impl SegmentName {
-    /// The first name from number `next` on for a segment whose records were all appended by `written`.
+    /// The first name from number `next` on for a segment whose records were all appended by
+    /// `written`.
     pub fn new(term: u64, next: u32, written: Timestamp) -> Self {
-        let second = u32::try_from(written.0.saturating_add(999) / 1000).ok().filter(|second| *second < u32::MAX);
+        let second = u32::try_from(written.0.saturating_add(999) / 1000)
+            .ok()
+            .filter(|second| *second < u32::MAX);
         Self { term, number: second.unwrap_or(0).max(next) }
     }
 
-    /// A time by which all its records had been appended. It is in 1970 if an older release has named the segment.
+    /// A time by which all its records had been appended. It is in 1970 if an older release has
+    /// named the segment.
     pub fn written(self) -> Timestamp {
         Timestamp(i64::from(self.number) * 1000)
     }
@@ -125,7 +130,8 @@ impl SegmentName {
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let (term, number) = text.split_once('-')?;
-        Some(Self { term: term.parse().ok()?, number: number.parse().ok()? }).filter(|name| name.to_string() == text)
+        Some(Self { term: term.parse().ok()?, number: number.parse().ok()? })
+            .filter(|name| name.to_string() == text)
     }
 }
 

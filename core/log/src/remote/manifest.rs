@@ -1,6 +1,7 @@
 //! A partition's manifest: its log start offset and its remote segments.
 //!
-//! Segments never overlap. The first may begin below `start`. They are contiguous, unless records were lost before their upload.
+//! Segments never overlap. The first may begin below `start`. They are contiguous, unless records
+//! were lost before their upload.
 
 mod rebuild;
 
@@ -52,7 +53,9 @@ impl RemoteSegment {
         out.put_i64(self.base.0);
         out.put_i64(self.end.0);
         out.put_u64(self.name.term);
-        [self.name.number, self.bytes, self.index_bytes].into_iter().for_each(|number| out.put_u32(number));
+        [self.name.number, self.bytes, self.index_bytes]
+            .into_iter()
+            .for_each(|number| out.put_u32(number));
         out.put_i64(self.max_timestamp.0);
         out.put_i32(self.first_epoch.0);
         out.put_i32(self.last_epoch.0);
@@ -119,7 +122,11 @@ impl Update {
     }
 
     pub fn put(&self, dir: PartitionDir) -> RemoteOp {
-        RemoteOp::Put { key: dir.manifest(self.header.sequence), content: vec![self.content.clone()], is_exclusive: true }
+        RemoteOp::Put {
+            key: dir.manifest(self.header.sequence),
+            content: vec![self.content.clone()],
+            is_exclusive: true,
+        }
     }
 }
 
@@ -167,10 +174,15 @@ impl Manifest {
         self.header.is_provisional = is_provisional;
     }
 
-    /// The log start offset, for a leader whose local log starts at `local_start`. If that is beyond a provisional manifest, the records below it
-    /// were deleted, and a replica that had missed the deletion has uploaded some of them.
+    /// The log start offset, for a leader whose local log starts at `local_start`. If that is
+    /// beyond a provisional manifest, the records below it were deleted, and a replica that had
+    /// missed the deletion has uploaded some of them.
     pub fn start_with(&self, local_start: Offset) -> Offset {
-        if self.header.is_provisional && self.end() < local_start { local_start } else { self.start() }
+        if self.header.is_provisional && self.end() < local_start {
+            local_start
+        } else {
+            self.start()
+        }
     }
 
     /// What was wrong with the stored manifest, if this one was rebuilt from the segments.
@@ -181,7 +193,12 @@ impl Manifest {
 
     /// Leaves a gap in place of a segment that is lost.
     pub fn forget(&mut self, name: SegmentName) {
-        if let Some(lost) = self.segments.binary_search_by_key(&name, |it| it.name).ok().and_then(|at| self.segments.remove(at)) {
+        if let Some(lost) = self
+            .segments
+            .binary_search_by_key(&name, |it| it.name)
+            .ok()
+            .and_then(|at| self.segments.remove(at))
+        {
             (self.bytes, self.header.base) = (self.bytes - u64::from(lost.bytes), None);
         }
     }
@@ -194,15 +211,23 @@ impl Manifest {
         self.header.lineage
     }
 
-    /// Takes over a manifest of another lineage, whose leader epochs mean nothing here. The next update must be a claim.
+    /// Takes over a manifest of another lineage, whose leader epochs mean nothing here. The next
+    /// update must be a claim.
     pub fn adopt(&mut self, lineage: u64, epoch: LeaderEpoch) {
         let data_epoch = self.header.data_epoch.min(epoch);
-        self.header = Header { lineage, leader_epoch: epoch, data_epoch, is_provisional: false, ..self.header };
+        self.header = Header {
+            lineage,
+            leader_epoch: epoch,
+            data_epoch,
+            is_provisional: false,
+            ..self.header
+        };
     }
 
     /// The ranges of offsets below `until` that no segment has, although they are not deleted.
     pub fn gaps(&self, until: Offset) -> impl Iterator<Item = Range<Offset>> {
-        let ends = [self.start()].into_iter().chain(self.segments.iter().map(|segment| segment.end));
+        let ends =
+            [self.start()].into_iter().chain(self.segments.iter().map(|segment| segment.end));
         let bases = self.segments.iter().map(|segment| segment.base).chain([until]);
         ends.zip(bases).map(move |(end, base)| end..base.min(until)).filter(|gap| !gap.is_empty())
     }
@@ -210,7 +235,10 @@ impl Manifest {
     /// Where the records from before `epoch` end, or the log start offset if they are deleted.
     #[must_use]
     pub(crate) fn end_before(&self, epoch: LeaderEpoch) -> Offset {
-        self.segments.iter().find(|segment| segment.first_epoch >= epoch).map_or(self.end(), |segment| segment.base)
+        self.segments
+            .iter()
+            .find(|segment| segment.first_epoch >= epoch)
+            .map_or(self.end(), |segment| segment.base)
     }
 
     /// The log start offset.
@@ -246,7 +274,8 @@ impl Manifest {
     /// Whether the manifest object with this sequence number is needed to load this state.
     #[must_use]
     pub fn needs(&self, sequence: u64) -> bool {
-        sequence == self.header.sequence || self.header.base.is_some_and(|base| base.sequence == sequence)
+        sequence == self.header.sequence
+            || self.header.base.is_some_and(|base| base.sequence == sequence)
     }
 
     /// Whether it lists the segment.
@@ -258,8 +287,17 @@ impl Manifest {
     /// The operation that creates its first copy in another folder.
     #[must_use]
     pub fn copy_to(&self, dir: PartitionDir) -> RemoteOp {
-        self.encode(Header { sequence: self.header.sequence + 1, base: None, is_provisional: false, lineage: 0, ..self.header }, Vec::new())
-            .put(dir)
+        self.encode(
+            Header {
+                sequence: self.header.sequence + 1,
+                base: None,
+                is_provisional: false,
+                lineage: 0,
+                ..self.header
+            },
+            Vec::new(),
+        )
+        .put(dir)
     }
 
     pub fn term(&self) -> u64 {
@@ -282,17 +320,29 @@ impl Manifest {
         }
         self.segments.back_mut().into_iter().for_each(|last| last.end = last.end.min(end));
         // A replica may have deleted its copy of the forgotten records because they were uploaded.
-        self.header = Header { start: self.header.start.min(end), end, base: None, is_provisional: false, ..self.header };
+        self.header = Header {
+            start: self.header.start.min(end),
+            end,
+            base: None,
+            is_provisional: false,
+            ..self.header
+        };
     }
 
     /// The update that fences all earlier writers, and raises the log start offset.
     pub fn claim(&self, leader_epoch: LeaderEpoch, start: Offset) -> Update {
-        self.extend(Header { term: self.header.sequence + 1, leader_epoch, ..self.header }, start, Vec::new())
+        self.extend(
+            Header { term: self.header.sequence + 1, leader_epoch, ..self.header },
+            start,
+            Vec::new(),
+        )
     }
 
-    /// The update that adds segments and raises the log start offset. It is not provisional if it reaches `deletable`.
+    /// The update that adds segments and raises the log start offset. It is not provisional if it
+    /// reaches `deletable`.
     pub fn update(&self, start: Offset, added: Vec<RemoteSegment>, deletable: Offset) -> Update {
-        let is_provisional = self.header.is_provisional && added.last().map_or(self.end(), |last| last.end) < deletable;
+        let is_provisional = self.header.is_provisional
+            && added.last().map_or(self.end(), |last| last.end) < deletable;
         self.extend(Header { is_provisional, ..self.header }, start, added)
     }
 
@@ -300,13 +350,19 @@ impl Manifest {
         let start = start.max(before.start);
         let end = added.last().map_or(start, |last| last.end).max(start).max(before.end);
         let data_epoch = if end > before.end { before.leader_epoch } else { before.data_epoch };
-        self.encode(Header { sequence: before.sequence + 1, data_epoch, start, end, ..before }, added)
+        self.encode(
+            Header { sequence: before.sequence + 1, data_epoch, start, end, ..before },
+            added,
+        )
     }
 
-    /// With n segments, about one update in √n lists them all, so the average size is proportional to √n.
+    /// With n segments, about one update in √n lists them all, so the average size is proportional
+    /// to √n.
     fn encode(&self, mut header: Header, added: Vec<RemoteSegment>) -> Update {
         let is_useful = |base: &Base| {
-            base.end > header.start && self.segments_from(base.end).count() + added.len() <= SHORT.max(self.segments.len().isqrt())
+            base.end > header.start
+                && self.segments_from(base.end).count() + added.len()
+                    <= SHORT.max(self.segments.len().isqrt())
         };
         header.base = header.base.filter(is_useful);
         let mut out = BytesMut::new();
@@ -325,7 +381,9 @@ impl Manifest {
         out.put_u64(header.base.map_or(0, |base| base.sequence));
         out.put_u32(header.base.map_or(0, |base| base.crc));
         let from = header.base.map_or(header.start, |base| base.end);
-        self.segments_from(from).chain(added.iter().filter(|segment| segment.end > from)).for_each(|segment| segment.encode(&mut out));
+        self.segments_from(from)
+            .chain(added.iter().filter(|segment| segment.end > from))
+            .for_each(|segment| segment.encode(&mut out));
         Update { header, added, content: seal(out) }
     }
 
@@ -349,26 +407,41 @@ impl Manifest {
 
     fn drop_deleted(&mut self) -> Vec<SegmentName> {
         let mut dropped = Vec::new();
-        while let Some(segment) = self.segments.pop_front_if(|segment| segment.end <= self.header.start) {
+        while let Some(segment) =
+            self.segments.pop_front_if(|segment| segment.end <= self.header.start)
+        {
             self.bytes -= u64::from(segment.bytes);
             dropped.push(segment.name);
         }
         dropped
     }
 
-    /// Makes the manifest that was just committed or loaded the base of the next ones, if it is complete and long.
+    /// Makes the manifest that was just committed or loaded the base of the next ones, if it is
+    /// complete and long.
     fn offer_as_base(&mut self, content: &[u8]) {
         if self.header.base.is_none() && self.segments.len() > SHORT {
-            self.header.base = Some(Base { sequence: self.header.sequence, crc: stored_crc(content), end: self.header.end });
+            self.header.base = Some(Base {
+                sequence: self.header.sequence,
+                crc: stored_crc(content),
+                end: self.header.end,
+            });
         }
     }
 
     /// Reads one object. If it has a base, the segments and the end of that are missing.
     fn decode(sequence: u64, content: &[u8]) -> Result<Self, String> {
-        let magic = [PROVISIONAL_MAGIC, TAKEN_OVER_MAGIC].into_iter().find(|magic| content.starts_with(*magic)).unwrap_or(MAGIC);
+        let magic = [PROVISIONAL_MAGIC, TAKEN_OVER_MAGIC]
+            .into_iter()
+            .find(|magic| content.starts_with(*magic))
+            .unwrap_or(MAGIC);
         let mut content = unseal(content, magic)?;
-        let lineage = if magic == TAKEN_OVER_MAGIC { content.try_get_u64().map_err(|_| "it is incomplete")? } else { 0 };
-        let (mut fields, entries) = content.split_at_checked(HEADER_BYTES).ok_or("it is incomplete")?;
+        let lineage = if magic == TAKEN_OVER_MAGIC {
+            content.try_get_u64().map_err(|_| "it is incomplete")?
+        } else {
+            0
+        };
+        let (mut fields, entries) =
+            content.split_at_checked(HEADER_BYTES).ok_or("it is incomplete")?;
         let header = Header {
             sequence: fields.get_u64(),
             term: fields.get_u64(),
@@ -376,16 +449,33 @@ impl Manifest {
             data_epoch: LeaderEpoch(fields.get_i32()),
             start: Offset(fields.get_i64()),
             end: Offset(fields.get_i64()),
-            base: Some(Base { sequence: fields.get_u64(), crc: fields.get_u32(), end: Offset::UNKNOWN }).filter(|base| base.sequence > 0),
+            base: Some(Base {
+                sequence: fields.get_u64(),
+                crc: fields.get_u32(),
+                end: Offset::UNKNOWN,
+            })
+            .filter(|base| base.sequence > 0),
             is_provisional: magic == PROVISIONAL_MAGIC,
             lineage,
         };
-        if header.sequence != sequence || !entries.len().is_multiple_of(ENTRY_BYTES) || !(Offset::ZERO..=header.end).contains(&header.start)
+        if header.sequence != sequence
+            || !entries.len().is_multiple_of(ENTRY_BYTES)
+            || !(Offset::ZERO..=header.end).contains(&header.start)
         {
             return Err("its fields contradict each other".to_owned());
         }
-        let segments: VecDeque<_> = entries.as_chunks::<ENTRY_BYTES>().0.iter().map(|entry| RemoteSegment::decode(entry)).collect();
-        Ok(Self { header, bytes: segments.iter().map(|segment| u64::from(segment.bytes)).sum(), segments, rebuilt: None })
+        let segments: VecDeque<_> = entries
+            .as_chunks::<ENTRY_BYTES>()
+            .0
+            .iter()
+            .map(|entry| RemoteSegment::decode(entry))
+            .collect();
+        Ok(Self {
+            header,
+            bytes: segments.iter().map(|segment| u64::from(segment.bytes)).sum(),
+            segments,
+            rebuilt: None,
+        })
     }
 }
 
@@ -393,7 +483,8 @@ fn stored_crc(content: &[u8]) -> u32 {
     content.last_chunk().map_or(0, |crc| u32::from_be_bytes(*crc))
 }
 
-/// Finds and reads the newest manifest of a partition. It fails if a writer replaces that meanwhile, and can then be repeated.
+/// Finds and reads the newest manifest of a partition. It fails if a writer replaces that
+/// meanwhile, and can then be repeated.
 #[derive(Clone, Debug)]
 pub struct ManifestLoader {
     dir: PartitionDir,
@@ -440,12 +531,24 @@ impl ManifestLoader {
     /// The operation failed, or the manifest is corrupt.
     pub fn advance(self, outcome: RemoteOutcome) -> Result<LoadStep, Unreadable> {
         let Some(sequence) = self.reading else {
-            let failed = |fault| Unreadable { why: format!("cannot list {}: {fault}", self.dir.manifests()), damage: None };
+            let failed = |fault| Unreadable {
+                why: format!("cannot list {}: {fault}", self.dir.manifests()),
+                damage: None,
+            };
             let names = outcome.map_err(failed)?.into_names();
-            return Ok(sequences(&names).max().map_or(LoadStep::Done(None), |newest| self.read(newest, None)));
+            return Ok(sequences(&names)
+                .max()
+                .map_or(LoadStep::Done(None), |newest| self.read(newest, None)));
         };
-        let error = |why: String, damage| Unreadable { why: format!("cannot read {}: {why}", self.dir.manifest(sequence)), damage };
-        let content = outcome.map_err(|fault| error(fault.to_string(), (fault == RemoteFault::NotFound).then_some(0)))?.into_content();
+        let error = |why: String, damage| Unreadable {
+            why: format!("cannot read {}: {why}", self.dir.manifest(sequence)),
+            damage,
+        };
+        let content = outcome
+            .map_err(|fault| {
+                error(fault.to_string(), (fault == RemoteFault::NotFound).then_some(0))
+            })?
+            .into_content();
         let unreadable = |why: String| {
             let hash = (content.len() as u64) << 32 | u64::from(crc32c::crc32c(&content));
             let damage = (why != UNKNOWN_FORMAT).then_some(hash);
@@ -455,18 +558,27 @@ impl ManifestLoader {
         match (&self.head, manifest.header.base) {
             (None, Some(base)) => return Ok(self.read(base.sequence, Some(Box::new(manifest)))),
             (None, None) => manifest.offer_as_base(&content),
-            (Some(head), None) if head.header.base.is_some_and(|base| base.crc == stored_crc(&content)) => {
+            (Some(head), None)
+                if head.header.base.is_some_and(|base| base.crc == stored_crc(&content)) =>
+            {
                 let base = head.header.base.map(|base| Base { end: manifest.header.end, ..base });
                 manifest.header = Header { base, ..head.header };
                 head.segments.iter().for_each(|segment| manifest.push(*segment));
                 manifest.drop_deleted();
             }
-            (Some(_), _) => return Err(unreadable("it is not the base that the newest manifest names".to_owned())),
+            (Some(_), _) => {
+                return Err(unreadable(
+                    "it is not the base that the newest manifest names".to_owned(),
+                ));
+            }
         }
         Ok(LoadStep::Done(Some(manifest)))
     }
 
     fn read(&self, sequence: u64, head: Option<Box<Manifest>>) -> LoadStep {
-        LoadStep::Next(Self { dir: self.dir, reading: Some(sequence), head }, RemoteOp::Get { key: self.dir.manifest(sequence) })
+        LoadStep::Next(
+            Self { dir: self.dir, reading: Some(sequence), head },
+            RemoteOp::Get { key: self.dir.manifest(sequence) },
+        )
     }
 }

@@ -1,7 +1,8 @@
 //! The operations on a bucket, and their results.
 //!
-//! The driver completes each operation once, within a bounded time, in any order. One that fails may still take effect, even much later. A completed
-//! write is durable, and visible to every later read and listing.
+//! The driver completes each operation once, within a bounded time, in any order. One that fails
+//! may still take effect, even much later. A completed write is durable, and visible to every later
+//! read and listing.
 
 use super::Inspection;
 use super::layout::SegmentName;
@@ -101,11 +102,19 @@ impl RemoteReply {
     /// The result of a `Get`.
     #[must_use]
     pub fn into_content(self) -> Bytes {
-        if let Self::Content(content) = self { content } else { unreachable!("a read was completed with {self:?}") }
+        if let Self::Content(content) = self {
+            content
+        } else {
+            unreachable!("a read was completed with {self:?}")
+        }
     }
 
     pub fn into_ranges(self) -> Vec<Bytes> {
-        if let Self::Ranges(ranges) = self { ranges } else { unreachable!("a read was completed with {self:?}") }
+        if let Self::Ranges(ranges) = self {
+            ranges
+        } else {
+            unreachable!("a read was completed with {self:?}")
+        }
     }
 
     /// The result of an `Inspect`.
@@ -113,13 +122,21 @@ impl RemoteReply {
     /// # Errors
     /// The segment is corrupt.
     pub fn into_inspection(self) -> Result<Inspection, String> {
-        if let Self::Inspected(found) = self { found.map(|it| *it) } else { unreachable!("an inspection was completed with {self:?}") }
+        if let Self::Inspected(found) = self {
+            found.map(|it| *it)
+        } else {
+            unreachable!("an inspection was completed with {self:?}")
+        }
     }
 
     /// The result of a `List`.
     #[must_use]
     pub fn into_names(self) -> Vec<String> {
-        if let Self::Names(names) = self { names } else { unreachable!("a listing was completed with {self:?}") }
+        if let Self::Names(names) = self {
+            names
+        } else {
+            unreachable!("a listing was completed with {self:?}")
+        }
     }
 }
 
@@ -144,11 +161,15 @@ impl std::fmt::Display for RemoteFault {
     }
 }
 
-/// Finds the first record of a batch that is at or after both `from` and `time`. It decompresses the batch.
+/// Finds the first record of a batch that is at or after both `from` and `time`. It decompresses
+/// the batch.
 ///
 /// # Errors
 /// The records cannot be decoded.
 pub fn find_time(batch: &Batch, time: Timestamp, from: Offset) -> RemoteOutcome {
-    let found = scan::find_time(batch, time, from, &mut Work::unlimited()).expect("the budget is unlimited");
-    found.map(RemoteReply::Found).map_err(|why| RemoteFault::Failed(format!("the records cannot be decoded: {why}")))
+    let found = scan::find_time(batch, time, from, &mut Work::unlimited())
+        .expect("the budget is unlimited");
+    found
+        .map(RemoteReply::Found)
+        .map_err(|why| RemoteFault::Failed(format!("the records cannot be decoded: {why}")))
 }

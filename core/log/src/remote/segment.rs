@@ -1,4 +1,5 @@
-//! The format of a remote segment: batches in blocks, followed by an index of the blocks and the aborted transactions.
+//! The format of a remote segment: batches in blocks, followed by an index of the blocks and the
+//! aborted transactions.
 
 use super::layout::SegmentName;
 use super::{RemoteSegment, seal, unseal};
@@ -47,15 +48,27 @@ impl Index {
     pub fn decode(segment: &RemoteSegment, content: &[u8]) -> Result<Self, String> {
         let mut content = unseal(content, MAGIC)?;
         let count = content.try_get_u32().map_err(|_| "it is incomplete")? as usize;
-        let (entries, aborted) = content.split_at_checked(count.saturating_mul(BLOCK_ENTRY)).ok_or("it is incomplete")?;
+        let (entries, aborted) = content
+            .split_at_checked(count.saturating_mul(BLOCK_ENTRY))
+            .ok_or("it is incomplete")?;
         let (mut offset, mut position) = (segment.base, 0);
         let mut block = |mut entry: &[u8]| {
-            let (offsets, bytes) = (offset..Offset(entry.get_i64()), position..position + u64::from(entry.get_u32()));
+            let (offsets, bytes) =
+                (offset..Offset(entry.get_i64()), position..position + u64::from(entry.get_u32()));
             (offset, position) = (offsets.end, bytes.end);
-            Block { offsets, bytes, max_timestamp: Timestamp(entry.get_i64()), crc: entry.get_u32() }
+            Block {
+                offsets,
+                bytes,
+                max_timestamp: Timestamp(entry.get_i64()),
+                crc: entry.get_u32(),
+            }
         };
-        let blocks: Vec<Block> = entries.as_chunks::<BLOCK_ENTRY>().0.iter().map(|entry| block(entry)).collect();
-        if position != u64::from(segment.bytes) || offset < segment.end || blocks.iter().any(|block| block.offsets.is_empty()) {
+        let blocks: Vec<Block> =
+            entries.as_chunks::<BLOCK_ENTRY>().0.iter().map(|entry| block(entry)).collect();
+        if position != u64::from(segment.bytes)
+            || offset < segment.end
+            || blocks.iter().any(|block| block.offsets.is_empty())
+        {
             return Err("it does not match the manifest".to_owned());
         }
         let txn = |mut entry: &[u8]| AbortedTxn {
@@ -64,14 +77,24 @@ impl Index {
             last: Offset(entry.get_i64()),
             stable: Offset::UNKNOWN,
         };
-        Ok(Self { blocks, aborted: aborted.as_chunks::<ABORTED_ENTRY>().0.iter().map(|entry| txn(entry)).collect() })
+        Ok(Self {
+            blocks,
+            aborted: aborted
+                .as_chunks::<ABORTED_ENTRY>()
+                .0
+                .iter()
+                .map(|entry| txn(entry))
+                .collect(),
+        })
     }
 
-    /// The segment's first offset, which follows the last whole entry. Before format version 10 it was only in the manifest.
+    /// The segment's first offset, which follows the last whole entry. Before format version 10 it
+    /// was only in the manifest.
     pub(super) fn base(content: &[u8]) -> Option<Offset> {
         let mut content = unseal(content, MAGIC).ok()?;
         let count = content.try_get_u32().ok()? as usize;
-        let (_, rest) = content.get(count.checked_mul(BLOCK_ENTRY)?..)?.as_chunks::<ABORTED_ENTRY>();
+        let (_, rest) =
+            content.get(count.checked_mul(BLOCK_ENTRY)?..)?.as_chunks::<ABORTED_ENTRY>();
         rest.first_chunk().map(|bytes| Offset(i64::from_be_bytes(*bytes)))
     }
 
@@ -87,7 +110,8 @@ impl Index {
 
     /// The aborted transactions that a reader of `block` must skip.
     pub fn aborted_in(&self, block: &Block) -> Vec<AbortedTxn> {
-        let later = &self.aborted[self.aborted.partition_point(|txn| txn.last < block.offsets.start)..];
+        let later =
+            &self.aborted[self.aborted.partition_point(|txn| txn.last < block.offsets.start)..];
         later.iter().filter(|txn| txn.first < block.offsets.end).copied().collect()
     }
 }
@@ -106,7 +130,14 @@ pub struct SegmentBuilder {
 
 impl SegmentBuilder {
     pub fn new(base: Offset, block_bytes: u64) -> Self {
-        Self { base, block_bytes, blocks: Vec::new(), aborted: SortedMap::new(), epochs: None, pieces: Vec::new() }
+        Self {
+            base,
+            block_bytes,
+            blocks: Vec::new(),
+            aborted: SortedMap::new(),
+            epochs: None,
+            pieces: Vec::new(),
+        }
     }
 
     pub fn end(&self) -> Offset {
@@ -117,36 +148,62 @@ impl SegmentBuilder {
         self.blocks.last().map_or(0, |block| block.bytes.end)
     }
 
-    /// Adds the batches of one read. `aborted` must include every aborted transaction with records in them.
+    /// Adds the batches of one read. `aborted` must include every aborted transaction with records
+    /// in them.
     pub fn extend(&mut self, batches: &[Batch], aborted: &[AbortedTxn]) {
         batches.iter().for_each(|batch| self.add_to_index(batch));
         let end = self.end();
-        self.aborted.extend(aborted.iter().filter(|txn| txn.first < end).map(|txn| (txn.last, *txn)));
+        self.aborted
+            .extend(aborted.iter().filter(|txn| txn.first < end).map(|txn| (txn.last, *txn)));
         let pieces: Vec<&Bytes> = batches.iter().flat_map(Batch::pieces).collect();
         if pieces.iter().all(|piece| piece.len() >= PIECE_BYTES) {
             self.pieces.extend(pieces.into_iter().cloned());
         } else {
-            self.pieces.push(pieces.into_iter().map(|piece| &piece[..]).collect::<Vec<_>>().concat().into());
+            self.pieces.push(
+                pieces.into_iter().map(|piece| &piece[..]).collect::<Vec<_>>().concat().into(),
+            );
         }
     }
 
     fn add_to_index(&mut self, batch: &Batch) {
         let (header, offset, position) = (batch.header(), self.end(), self.bytes());
-        assert!(header.next_offset() > offset, "the batch at {} does not continue a remote segment at {offset}", header.base_offset);
-        if self.blocks.last().is_none_or(|block| block.len() + u64::from(header.bytes) > self.block_bytes) {
-            self.blocks.push(Block { offsets: offset..offset, bytes: position..position, max_timestamp: Timestamp::NONE, crc: 0 });
+        assert!(
+            header.next_offset() > offset,
+            "the batch at {} does not continue a remote segment at {offset}",
+            header.base_offset
+        );
+        if self
+            .blocks
+            .last()
+            .is_none_or(|block| block.len() + u64::from(header.bytes) > self.block_bytes)
+        {
+            self.blocks.push(Block {
+                offsets: offset..offset,
+                bytes: position..position,
+                max_timestamp: Timestamp::NONE,
+                crc: 0,
+            });
         }
         let block = self.blocks.last_mut().expect("added above");
-        (block.offsets.end, block.bytes.end) = (header.next_offset(), position + u64::from(header.bytes));
+        (block.offsets.end, block.bytes.end) =
+            (header.next_offset(), position + u64::from(header.bytes));
         block.max_timestamp = block.max_timestamp.max(header.max_timestamp);
         block.crc = batch.pieces().fold(block.crc, |crc, piece| crc32c::crc32c_append(crc, piece));
-        self.epochs.get_or_insert((header.leader_epoch, header.leader_epoch)).1 = header.leader_epoch;
+        self.epochs.get_or_insert((header.leader_epoch, header.leader_epoch)).1 =
+            header.leader_epoch;
     }
 
-    /// The manifest entry and the object, unless there is no batch. Records without timestamps are retained as if they were from `wall`.
-    pub fn finish(mut self, name: SegmentName, wall: Timestamp) -> Option<(RemoteSegment, Vec<Bytes>)> {
+    /// The manifest entry and the object, unless there is no batch. Records without timestamps are
+    /// retained as if they were from `wall`.
+    pub fn finish(
+        mut self,
+        name: SegmentName,
+        wall: Timestamp,
+    ) -> Option<(RemoteSegment, Vec<Bytes>)> {
         let (first_epoch, last_epoch) = self.epochs?;
-        let small = |number: u64| u32::try_from(number).expect("a segment is limited to 1 GiB and one batch");
+        let small = |number: u64| {
+            u32::try_from(number).expect("a segment is limited to 1 GiB and one batch")
+        };
         let mut index = BytesMut::from(&MAGIC[..]);
         index.put_u32(small(self.blocks.len() as u64));
         for block in &self.blocks {
@@ -155,9 +212,13 @@ impl SegmentBuilder {
             index.put_i64(block.max_timestamp.0);
             index.put_u32(block.crc);
         }
-        self.aborted.values().flat_map(|txn| [txn.producer.0, txn.first.0, txn.last.0]).for_each(|number| index.put_i64(number));
+        self.aborted
+            .values()
+            .flat_map(|txn| [txn.producer.0, txn.first.0, txn.last.0])
+            .for_each(|number| index.put_i64(number));
         index.put_i64(self.base.0);
-        let (index, newest) = (seal(index), self.blocks.iter().map(|block| block.max_timestamp).max());
+        let (index, newest) =
+            (seal(index), self.blocks.iter().map(|block| block.max_timestamp).max());
         let segment = RemoteSegment {
             base: self.base,
             end: self.end(),

@@ -2,7 +2,10 @@
 
 use super::layout::{self, PartitionDir, SegmentName};
 use super::segment::{Index, SegmentBuilder};
-use super::{Catalog, CatalogTopic, GroupOffset, LoadStep, Manifest, ManifestLoader, RemoteFault, RemoteOp, RemoteReply, RemoteSegment};
+use super::{
+    Catalog, CatalogTopic, GroupOffset, LoadStep, Manifest, ManifestLoader, RemoteFault, RemoteOp,
+    RemoteReply, RemoteSegment,
+};
 use crate::log::aborted::AbortedTxn;
 use bytes::{Bytes, BytesMut};
 use klamm_config::remote::{Origin, Owner, RemoteTopicId};
@@ -39,17 +42,25 @@ impl Folder {
 
     /// Deletes what a writer would.
     fn prune(&mut self, manifest: &Manifest) {
-        layout::sequences(&self.names()).filter(|it| !manifest.needs(*it)).for_each(|it| drop(self.0.remove(&dir().manifest(it))));
+        layout::sequences(&self.names())
+            .filter(|it| !manifest.needs(*it))
+            .for_each(|it| drop(self.0.remove(&dir().manifest(it))));
     }
 
     fn load(&self) -> Result<Option<Manifest>, String> {
-        let mut step = ManifestLoader::start(dir()).0.advance(Ok(RemoteReply::Names(self.names())))?;
+        let mut step =
+            ManifestLoader::start(dir()).0.advance(Ok(RemoteReply::Names(self.names())))?;
         loop {
             step = match step {
                 LoadStep::Done(manifest) => return Ok(manifest),
                 LoadStep::Next(loader, op) => {
                     let RemoteOp::Get { key } = op else { panic!("{op:?}") };
-                    loader.advance(self.0.get(&key).map(|it| RemoteReply::Content(it.clone().into())).ok_or(RemoteFault::NotFound))?
+                    loader.advance(
+                        self.0
+                            .get(&key)
+                            .map(|it| RemoteReply::Content(it.clone().into()))
+                            .ok_or(RemoteFault::NotFound),
+                    )?
                 }
             };
         }
@@ -57,15 +68,30 @@ impl Folder {
 }
 
 fn segment(base: Offset, offsets: i64, name: SegmentName) -> RemoteSegment {
-    let (first_epoch, last_epoch, max_timestamp) = (LeaderEpoch(1), LeaderEpoch(2), Timestamp(base.0 * 10));
-    RemoteSegment { base, end: base.plus(offsets), name, bytes: 100 + name.number, index_bytes: 36, max_timestamp, first_epoch, last_epoch }
+    let (first_epoch, last_epoch, max_timestamp) =
+        (LeaderEpoch(1), LeaderEpoch(2), Timestamp(base.0 * 10));
+    RemoteSegment {
+        base,
+        end: base.plus(offsets),
+        name,
+        bytes: 100 + name.number,
+        index_bytes: 36,
+        max_timestamp,
+        first_epoch,
+        last_epoch,
+    }
 }
 
 /// Commits `count` segments, one at a time. Also returns the bytes written.
 fn appended(count: u32, offsets: i64) -> (Folder, Manifest, usize) {
-    let (mut folder, mut manifest, mut written) = (Folder::default(), Manifest::empty(Offset::ZERO), 0);
+    let (mut folder, mut manifest, mut written) =
+        (Folder::default(), Manifest::empty(Offset::ZERO), 0);
     for number in 0..count {
-        let update = manifest.update(Offset::ZERO, vec![segment(manifest.end(), offsets, SegmentName { number, ..NAME })], Offset::ZERO);
+        let update = manifest.update(
+            Offset::ZERO,
+            vec![segment(manifest.end(), offsets, SegmentName { number, ..NAME })],
+            Offset::ZERO,
+        );
         written += folder.put(update.put(dir()));
         manifest.apply(update);
         folder.prune(&manifest);
@@ -80,7 +106,10 @@ fn damaged(content: &[u8]) -> impl Iterator<Item = Vec<u8>> {
         copy[bit / 8] ^= 1 << (bit % 8);
         copy
     };
-    (0..content.len()).map(|len| content[..len].to_vec()).chain((0..content.len() * 8).map(flip)).chain([[content, b"\0"].concat()])
+    (0..content.len())
+        .map(|len| content[..len].to_vec())
+        .chain((0..content.len() * 8).map(flip))
+        .chain([[content, b"\0"].concat()])
 }
 
 /// Changes a sealed object, and gives it a matching checksum.
@@ -100,8 +129,15 @@ struct Model {
 
 impl Model {
     fn of(manifest: &Manifest) -> Self {
-        assert_eq!(manifest.bytes(), manifest.segments().iter().map(|it| u64::from(it.bytes)).sum::<u64>());
-        Self { start: manifest.start(), end: manifest.end(), segments: manifest.segments().iter().copied().collect() }
+        assert_eq!(
+            manifest.bytes(),
+            manifest.segments().iter().map(|it| u64::from(it.bytes)).sum::<u64>()
+        );
+        Self {
+            start: manifest.start(),
+            end: manifest.end(),
+            segments: manifest.segments().iter().copied().collect(),
+        }
     }
 
     fn truncate(&mut self, end: Offset) {
@@ -124,7 +160,8 @@ fn a_manifest_loads_as_it_was_committed() {
     let mut with_base = 0;
     for seed in 0..30 {
         let (mut rng, mut folder) = (ChaCha8Rng::seed_from_u64(seed), Folder::default());
-        let (mut manifest, mut model, mut next_number) = (Manifest::empty(Offset::ZERO), Model::default(), 0);
+        let (mut manifest, mut model, mut next_number) =
+            (Manifest::empty(Offset::ZERO), Model::default(), 0);
         assert_eq!(folder.load(), Ok(None));
         for step in 0..200 {
             let (update, dropped) = if step == 0 || rng.random_ratio(1, 10) {
@@ -138,17 +175,31 @@ fn a_manifest_loads_as_it_was_committed() {
             } else {
                 let mut added: Vec<RemoteSegment> = Vec::new();
                 for _ in 0..rng.random_range(0..4) {
-                    let base = added.last().map_or(model.end, |last| last.end).plus(rng.random_ratio(1, 20).into());
-                    added.push(segment(base, rng.random_range(1..6), SegmentName { term: manifest.term(), number: next_number }));
+                    let base = added
+                        .last()
+                        .map_or(model.end, |last| last.end)
+                        .plus(rng.random_ratio(1, 20).into());
+                    added.push(segment(
+                        base,
+                        rng.random_range(1..6),
+                        SegmentName { term: manifest.term(), number: next_number },
+                    ));
                     next_number += 1;
                 }
-                let start = Offset(if rng.random_ratio(1, 15) { rng.random_range(0..model.end.0 + 10) } else { 0 });
+                let start = Offset(if rng.random_ratio(1, 15) {
+                    rng.random_range(0..model.end.0 + 10)
+                } else {
+                    0
+                });
                 (manifest.update(start, added.clone(), Offset::ZERO), model.update(start, &added))
             };
             folder.put(update.put(dir()));
             assert_eq!(manifest.apply(update), dropped, "seed {seed}, step {step}");
             assert_eq!(Model::of(&manifest), model, "seed {seed}, step {step}");
-            assert!(model.segments.iter().all(|it| manifest.lists(it.name)) && !dropped.iter().any(|it| manifest.lists(*it)));
+            assert!(
+                model.segments.iter().all(|it| manifest.lists(it.name))
+                    && !dropped.iter().any(|it| manifest.lists(*it))
+            );
             folder.prune(&manifest);
             with_base += folder.0.len() - 1;
             assert_eq!(folder.load(), Ok(Some(manifest.clone())), "seed {seed}, step {step}");
@@ -192,7 +243,11 @@ fn the_data_epoch_rises_only_with_the_end() {
 fn a_local_start_overrides_a_manifest_only_until_that_has_all_that_may_have_been_deleted() {
     let (mut folder, mut manifest) = (Folder::default(), Manifest::provisional(Offset::ZERO));
     let mut upload = |number| {
-        let update = manifest.update(Offset::ZERO, vec![segment(manifest.end(), 50, SegmentName { number, ..NAME })], Offset(100));
+        let update = manifest.update(
+            Offset::ZERO,
+            vec![segment(manifest.end(), 50, SegmentName { number, ..NAME })],
+            Offset(100),
+        );
         folder.put(update.put(dir()));
         manifest.apply(update);
         folder.load().unwrap().unwrap()
@@ -217,7 +272,9 @@ fn a_damaged_manifest_or_base_is_an_error() {
         for content in damaged(content) {
             let mut folder = folder.clone();
             folder.0.insert(key.clone(), content);
-            assert!(folder.load().is_err_and(|why| why.starts_with(&format!("cannot read {key}: "))));
+            assert!(
+                folder.load().is_err_and(|why| why.starts_with(&format!("cannot read {key}: ")))
+            );
         }
     }
 }
@@ -233,28 +290,55 @@ fn a_manifest_with_a_valid_checksum_must_also_fit() {
         folder.load().unwrap_err()
     };
     assert!(error(&base, None).ends_with("the object does not exist"));
-    assert!(error(&base, appended(9, 4).0.0.remove(&base)).ends_with("it is not the base that the newest manifest names"));
-    assert!(error(&head, Some(folder.0[&base].clone())).ends_with("its fields contradict each other"));
-    assert!(error(&head, Some(resealed(&folder.0[&head], |it| it[3] = b'2'))).ends_with("a newer release may have written it"));
-    assert!(error(&head, Some(resealed(&folder.0[&head], |it| it.truncate(20)))).ends_with("it is incomplete"));
-    assert!(error(&head, Some(resealed(&folder.0[&head], |it| it.truncate(60)))).ends_with("its fields contradict each other"));
+    assert!(
+        error(&base, appended(9, 4).0.0.remove(&base))
+            .ends_with("it is not the base that the newest manifest names")
+    );
+    assert!(
+        error(&head, Some(folder.0[&base].clone())).ends_with("its fields contradict each other")
+    );
+    assert!(
+        error(&head, Some(resealed(&folder.0[&head], |it| it[3] = b'2')))
+            .ends_with("a newer release may have written it")
+    );
+    assert!(
+        error(&head, Some(resealed(&folder.0[&head], |it| it.truncate(20))))
+            .ends_with("it is incomplete")
+    );
+    assert!(
+        error(&head, Some(resealed(&folder.0[&head], |it| it.truncate(60))))
+            .ends_with("its fields contradict each other")
+    );
 }
 
 /// Two records.
 fn batch(base: i64, time: i64, value_bytes: usize) -> Batch {
     let mut builder = BatchBuilder::new(Compression::None, None);
-    let payload = Payload { key: None, value: Some(vec![7; value_bytes].into()), headers: Vec::new() };
+    let payload =
+        Payload { key: None, value: Some(vec![7; value_bytes].into()), headers: Vec::new() };
     (0..2).for_each(|_| builder.push(Timestamp(time), &payload));
     builder.finish(Identity::NONE).stamp(Offset(base), LeaderEpoch((base / 4) as i32))
 }
 
 fn aborted(first: i64, marker: i64) -> AbortedTxn {
-    AbortedTxn { producer: ProducerId(first), first: Offset(first), last: Offset(marker), stable: Offset::UNKNOWN }
+    AbortedTxn {
+        producer: ProducerId(first),
+        first: Offset(first),
+        last: Offset(marker),
+        stable: Offset::UNKNOWN,
+    }
 }
 
-/// The offsets 10 to 20 in the blocks 10..14, 14..16 (one large batch) and 16..20. Returns the entry, the batches and the index.
+/// The offsets 10 to 20 in the blocks 10..14, 14..16 (one large batch) and 16..20. Returns the
+/// entry, the batches and the index.
 fn built() -> (RemoteSegment, Bytes, Bytes) {
-    let batches = [batch(10, 5, 10), batch(12, 3, 10), batch(14, 9, 40_000), batch(16, 1, 10), batch(18, 2, 10)];
+    let batches = [
+        batch(10, 5, 10),
+        batch(12, 3, 10),
+        batch(14, 9, 40_000),
+        batch(16, 1, 10),
+        batch(18, 2, 10),
+    ];
     let mut builder = SegmentBuilder::new(Offset(10), 250);
     builder.extend(&batches[..2], &[aborted(4, 11), aborted(12, 15), aborted(17, 30)]);
     builder.extend(&batches[2..3], &[aborted(12, 15)]);
@@ -262,22 +346,40 @@ fn built() -> (RemoteSegment, Bytes, Bytes) {
     let (segment, pieces) = builder.finish(NAME, Timestamp(99)).expect("it has batches");
     let mut content = Bytes::from(pieces.concat());
     let index = content.split_off(segment.bytes as usize);
-    assert_eq!(content, batches.iter().flat_map(Batch::pieces).cloned().collect::<Vec<_>>().concat());
+    assert_eq!(
+        content,
+        batches.iter().flat_map(Batch::pieces).cloned().collect::<Vec<_>>().concat()
+    );
     (segment, content, index)
 }
 
 #[test]
 fn an_index_locates_blocks_and_their_aborted_transactions() {
     let (segment, content, index) = built();
-    assert_eq!((segment.base, segment.end, segment.max_timestamp), (Offset(10), Offset(20), Timestamp(9)));
-    assert_eq!((segment.first_epoch, segment.last_epoch, segment.index_bytes as usize), (LeaderEpoch(2), LeaderEpoch(4), index.len()));
+    assert_eq!(
+        (segment.base, segment.end, segment.max_timestamp),
+        (Offset(10), Offset(20), Timestamp(9))
+    );
+    assert_eq!(
+        (segment.first_epoch, segment.last_epoch, segment.index_bytes as usize),
+        (LeaderEpoch(2), LeaderEpoch(4), index.len())
+    );
     let index = Index::decode(&segment, &index).unwrap();
-    let blocks: Vec<_> =
-        index.blocks.iter().map(|it| (it.offsets.start.0..it.offsets.end.0, it.max_timestamp.0, index.aborted_in(it))).collect();
-    let expected =
-        [(10..14, 5, vec![aborted(4, 11), aborted(12, 15)]), (14..16, 9, vec![aborted(12, 15)]), (16..20, 2, vec![aborted(17, 30)])];
+    let blocks: Vec<_> = index
+        .blocks
+        .iter()
+        .map(|it| (it.offsets.start.0..it.offsets.end.0, it.max_timestamp.0, index.aborted_in(it)))
+        .collect();
+    let expected = [
+        (10..14, 5, vec![aborted(4, 11), aborted(12, 15)]),
+        (14..16, 9, vec![aborted(12, 15)]),
+        (16..20, 2, vec![aborted(17, 30)]),
+    ];
     assert_eq!(blocks, expected);
-    assert_eq!([0, 13, 14, 19, 20].map(|offset| index.blocks_from(Offset(offset)).len()), [3, 3, 2, 1, 0]);
+    assert_eq!(
+        [0, 13, 14, 19, 20].map(|offset| index.blocks_from(Offset(offset)).len()),
+        [3, 3, 2, 1, 0]
+    );
     for block in &index.blocks {
         let bytes = content.slice(block.bytes.start as usize..block.bytes.end as usize);
         assert!(block.matches(&bytes));
@@ -289,11 +391,15 @@ fn an_index_locates_blocks_and_their_aborted_transactions() {
 fn a_damaged_index_or_block_is_detected() {
     let (segment, content, index) = built();
     assert!(damaged(&index).all(|index| Index::decode(&segment, &index).is_err()));
-    assert!(Index::decode(&segment, &resealed(&index, |it| it[4] = 0xff)).is_err(), "more blocks than bytes");
+    assert!(
+        Index::decode(&segment, &resealed(&index, |it| it[4] = 0xff)).is_err(),
+        "more blocks than bytes"
+    );
     assert!(Index::decode(&RemoteSegment { bytes: segment.bytes + 1, ..segment }, &index).is_err());
     assert!(Index::decode(&RemoteSegment { base: Offset(14), ..segment }, &index).is_err());
     assert!(Index::decode(&RemoteSegment { end: Offset(21), ..segment }, &index).is_err());
-    let truncated = Index::decode(&RemoteSegment { end: Offset(14), ..segment }, &index).expect("a manifest may end within a segment");
+    let truncated = Index::decode(&RemoteSegment { end: Offset(14), ..segment }, &index)
+        .expect("a manifest may end within a segment");
     let block = &truncated.blocks[0];
     assert!(damaged(&content[..block.len() as usize]).all(|bytes| !block.matches(&bytes)));
 }
@@ -303,13 +409,18 @@ fn a_segment_describes_itself_unless_it_is_damaged() {
     let mut builder = SegmentBuilder::new(Offset(7), 250);
     builder.extend(&[batch(10, 5, 10), batch(12, 3, 200)], &[aborted(4, 11)]);
     let (segment, pieces) = builder.finish(NAME, Timestamp(99)).unwrap();
-    let (content, inspect) = (pieces.concat(), |content: Vec<u8>| super::Inspection::of(NAME, &content.into()).map(|it| it.segment));
+    let (content, inspect) = (pieces.concat(), |content: Vec<u8>| {
+        super::Inspection::of(NAME, &content.into()).map(|it| it.segment)
+    });
     assert_eq!(inspect(content.clone()), Ok(segment));
     assert!(damaged(&content).all(|content| inspect(content).is_err()));
 
     let (batches, index) = content.split_at(segment.bytes as usize);
     let of_format_8 = [batches, &resealed(index, |it| it.truncate(it.len() - 8))].concat();
-    assert_eq!(inspect(of_format_8), Ok(RemoteSegment { base: Offset(10), index_bytes: segment.index_bytes - 8, ..segment }));
+    assert_eq!(
+        inspect(of_format_8),
+        Ok(RemoteSegment { base: Offset(10), index_bytes: segment.index_bytes - 8, ..segment })
+    );
 }
 
 #[test]
@@ -323,10 +434,22 @@ fn a_segment_needs_a_batch_but_no_timestamp() {
 #[test]
 fn a_catalog_is_read_back_unless_it_is_damaged() {
     let configs = [("retention.ms".to_owned(), "1\n\"é".to_owned())].into();
-    let tiered = CatalogTopic { name: "a".to_owned(), partitions: 3, replication_factor: 2, remote: Some(TOPIC), configs };
-    let topics = vec![tiered.clone(), CatalogTopic { name: "b".to_owned(), remote: None, ..tiered.clone() }];
-    let catalog =
-        Catalog { cluster: "c".to_owned(), time: Timestamp(5), restored_from: Some(TOPIC.owner), defaults: tiered.configs, topics };
+    let tiered = CatalogTopic {
+        name: "a".to_owned(),
+        partitions: 3,
+        replication_factor: 2,
+        remote: Some(TOPIC),
+        configs,
+    };
+    let topics =
+        vec![tiered.clone(), CatalogTopic { name: "b".to_owned(), remote: None, ..tiered.clone() }];
+    let catalog = Catalog {
+        cluster: "c".to_owned(),
+        time: Timestamp(5),
+        restored_from: Some(TOPIC.owner),
+        defaults: tiered.configs,
+        topics,
+    };
     let content = catalog.encode();
     assert_eq!(Catalog::decode(&content), Ok(catalog));
     assert!(damaged(&content).all(|content| Catalog::decode(&content).is_err()));
@@ -336,7 +459,13 @@ fn a_catalog_is_read_back_unless_it_is_damaged() {
 #[test]
 fn group_offsets_are_read_back_unless_they_are_damaged() {
     let (group, metadata) = ("g\n/".to_owned(), "\0".to_owned());
-    let offsets = vec![GroupOffset { group, topic: TOPIC, partition: PartitionIndex(1), offset: Offset(i64::MAX), metadata }];
+    let offsets = vec![GroupOffset {
+        group,
+        topic: TOPIC,
+        partition: PartitionIndex(1),
+        offset: Offset(i64::MAX),
+        metadata,
+    }];
     let shared = vec![super::SharedTopic { group: "workers".to_owned(), topic: "jobs".to_owned() }];
     let content = GroupOffset::encode_all(offsets.iter().cloned(), &shared);
     assert_eq!(super::SharedTopic::decode_all(&content), Ok(shared));
@@ -346,17 +475,31 @@ fn group_offsets_are_read_back_unless_they_are_damaged() {
 
 #[test]
 fn a_document_of_a_later_version_is_refused() {
-    let read = |line: &str| GroupOffset::decode_all(format!("{line}\n{{\"crc32c\":{}}}\n", crc32c::crc32c(line.as_bytes())).as_bytes());
+    let read = |line: &str| {
+        GroupOffset::decode_all(
+            format!("{line}\n{{\"crc32c\":{}}}\n", crc32c::crc32c(line.as_bytes())).as_bytes(),
+        )
+    };
     assert_eq!(read(r#"{"version":1,"offsets":[],"added":0}"#), Ok(Vec::new()));
-    assert!(read(r#"{"version":2,"offsets":[]}"#).unwrap_err().ends_with("a newer release may have written it"));
+    assert!(
+        read(r#"{"version":2,"offsets":[]}"#)
+            .unwrap_err()
+            .ends_with("a newer release may have written it")
+    );
 }
 
 #[test]
 fn keys_follow_the_layout() {
     assert_eq!(layout::catalog_dir(TOPIC.owner), "00000000000000ab/catalog");
     assert_eq!(layout::groups_dir(TOPIC.owner), "00000000000000ab/groups");
-    assert_eq!(dir().manifest(31), "00000000000000ab/topics/7-0000000c/2/manifests/00000000000000000031");
-    assert_eq!(dir().segment(NAME), "00000000000000ab/topics/7-0000000c/2/segments/00000000000000000001-0000000000");
+    assert_eq!(
+        dir().manifest(31),
+        "00000000000000ab/topics/7-0000000c/2/manifests/00000000000000000031"
+    );
+    assert_eq!(
+        dir().segment(NAME),
+        "00000000000000ab/topics/7-0000000c/2/segments/00000000000000000001-0000000000"
+    );
 }
 
 #[test]
@@ -364,11 +507,20 @@ fn a_name_has_one_spelling() {
     for name in [NAME, SegmentName { term: u64::MAX, number: u32::MAX }] {
         assert_eq!(SegmentName::parse(&name.to_string()), Some(name));
     }
-    assert_eq!(["", "1-0", "00000000000000000001-0000000000#1", "+0000000000000000001-0000000000"].map(SegmentName::parse), [None; 4]);
+    assert_eq!(
+        ["", "1-0", "00000000000000000001-0000000000#1", "+0000000000000000001-0000000000"]
+            .map(SegmentName::parse),
+        [None; 4]
+    );
     assert_eq!(["ab", "00000000000000AB", "klamm-bucket"].map(Owner::parse), [None; 3]);
     assert_eq!(RemoteTopicId::parse(&TOPIC.to_string()), Some(TOPIC));
-    assert_eq!(["00000000000000ab/topics/07-0000000c", "00000000000000ab/topics/7-0000000c/.."].map(RemoteTopicId::parse), [None; 2]);
-    let restored = |epoch| Origin::Restored { source: TOPIC, partitions: 3, leader_epoch: LeaderEpoch(epoch) };
+    assert_eq!(
+        ["00000000000000ab/topics/07-0000000c", "00000000000000ab/topics/7-0000000c/.."]
+            .map(RemoteTopicId::parse),
+        [None; 2]
+    );
+    let restored =
+        |epoch| Origin::Restored { source: TOPIC, partitions: 3, leader_epoch: LeaderEpoch(epoch) };
     for origin in [Origin::Created, Origin::Altered { bucket: 0xab }, restored(1000)] {
         assert_eq!(Origin::parse(&origin.to_string()), Some(origin));
     }
@@ -377,10 +529,25 @@ fn a_name_has_one_spelling() {
 
 #[test]
 fn a_listing_may_have_other_names() {
-    let names = ["00000000000000000010", "notes.txt", "00000000000000000009", "99", "00000000000000000011#1"].map(str::to_owned);
+    let names = [
+        "00000000000000000010",
+        "notes.txt",
+        "00000000000000000009",
+        "99",
+        "00000000000000000011#1",
+    ]
+    .map(str::to_owned);
     assert_eq!(Vec::from_iter(layout::newest(&names)), [&names[0]]);
     assert_eq!(Vec::from_iter(layout::sequences(&names)), [10, 9]);
-    let groups =
-        ["0000000002-00000000000000000005", "0000000002-00000000000000000005-2", "0000000001-00000000000000000900"].map(str::to_owned);
-    assert_eq!(Vec::from_iter(layout::newest(&groups)), [&groups[0], &groups[1]], "the leader epoch counts before the offset");
+    let groups = [
+        "0000000002-00000000000000000005",
+        "0000000002-00000000000000000005-2",
+        "0000000001-00000000000000000900",
+    ]
+    .map(str::to_owned);
+    assert_eq!(
+        Vec::from_iter(layout::newest(&groups)),
+        [&groups[0], &groups[1]],
+        "the leader epoch counts before the offset"
+    );
 }

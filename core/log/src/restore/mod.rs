@@ -1,5 +1,6 @@
-//! The decisions of a restore: which cluster and topics it takes, what it creates, and in what the result differs from the source. The driver reads the
-//! bucket and the cluster, and carries the plan out.
+//! The decisions of a restore: which cluster and topics it takes, what it creates, and in what the
+//! result differs from the source. The driver reads the bucket and the cluster, and carries the
+//! plan out.
 
 mod plan;
 mod source;

@@ -1,4 +1,5 @@
-//! What a restore does. It is built from the catalog, then from the cluster's topics, the source's partitions, and its groups.
+//! What a restore does. It is built from the catalog, then from the cluster's topics, the source's
+//! partitions, and its groups.
 
 use super::topic::{self, Existing, Topic};
 use super::{Error, FormatTime, Options, Verified};
@@ -45,7 +46,17 @@ impl Plan {
     pub fn new(source: Owner, catalog: Catalog, options: &Options) -> Result<Self, Error> {
         let topics = topic::select(&catalog, options)?;
         let (warnings, shortfalls, splits, groups, share_groups) = Default::default();
-        Ok(Self { source, cluster: catalog.cluster, time: catalog.time, topics, warnings, shortfalls, splits, groups, share_groups })
+        Ok(Self {
+            source,
+            cluster: catalog.cluster,
+            time: catalog.time,
+            topics,
+            warnings,
+            shortfalls,
+            splits,
+            groups,
+            share_groups,
+        })
     }
 
     /// The number of groups whose offsets it commits.
@@ -57,13 +68,19 @@ impl Plan {
     /// The size of the partitions that are not restored yet.
     #[must_use]
     pub fn pending_bytes(&self) -> u64 {
-        self.pending().into_iter().map(|(topic, partition)| self.topics[topic].manifests[partition].bytes()).sum()
+        self.pending()
+            .into_iter()
+            .map(|(topic, partition)| self.topics[topic].manifests[partition].bytes())
+            .sum()
     }
 
     /// The partitions that are not restored yet, as indexes into `topics` and their `manifests`.
     #[must_use]
     pub fn pending(&self) -> Vec<(usize, usize)> {
-        let all = self.topics.iter().enumerate().flat_map(|(at, topic)| (0..topic.done.len()).map(move |partition| (at, partition)));
+        let all =
+            self.topics.iter().enumerate().flat_map(|(at, topic)| {
+                (0..topic.done.len()).map(move |partition| (at, partition))
+            });
         all.filter(|(topic, partition)| !self.topics[*topic].done[*partition]).collect()
     }
 
@@ -72,7 +89,9 @@ impl Plan {
     /// # Errors
     /// Another topic has one of their names.
     pub fn adopt(&mut self, existing: &SortedMap<String, Existing>) -> Result<(), Error> {
-        let conflicts = self.topics.iter_mut().filter_map(|topic| topic.adopt(existing.get(&topic.entry.name)?, &mut self.warnings).err());
+        let conflicts = self.topics.iter_mut().filter_map(|topic| {
+            topic.adopt(existing.get(&topic.entry.name)?, &mut self.warnings).err()
+        });
         Error::unless_empty(conflicts.collect())
     }
 
@@ -82,64 +101,119 @@ impl Plan {
         self.topics.iter().filter(|topic| !topic.exists).map(Topic::request).collect()
     }
 
-    /// Adds the next partition of the topic `at`, with what the source has of it, and what an earlier run has restored.
-    pub fn add_partition(&mut self, at: usize, source: Option<Verified>, restored: Option<Manifest>) {
+    /// Adds the next partition of the topic `at`, with what the source has of it, and what an
+    /// earlier run has restored.
+    pub fn add_partition(
+        &mut self,
+        at: usize,
+        source: Option<Verified>,
+        restored: Option<Manifest>,
+    ) {
         let topic = &mut self.topics[at];
         let name = topic.partition(topic.done.len());
-        self.shortfalls.extend(topic.shortfalls(source.as_ref(), restored.as_ref()).iter().map(|what| format!("{name}: {what}")));
+        self.shortfalls.extend(
+            topic
+                .shortfalls(source.as_ref(), restored.as_ref())
+                .iter()
+                .map(|what| format!("{name}: {what}")),
+        );
         let rebuilt = source.as_ref().and_then(|it| it.manifest.rebuilt());
-        self.warnings.extend(rebuilt.map(|why| format!("{name}: rebuilt the manifest from its segments: {why}")));
+        self.warnings.extend(
+            rebuilt.map(|why| format!("{name}: rebuilt the manifest from its segments: {why}")),
+        );
         topic.transactions.push(source.as_ref().map(|it| it.transactions).unwrap_or_default());
         topic.done.push(restored.is_some());
-        topic.manifests.push(restored.or(source.map(|it| it.manifest)).unwrap_or(Manifest::empty(Offset::ZERO)));
+        topic.manifests.push(
+            restored.or(source.map(|it| it.manifest)).unwrap_or(Manifest::empty(Offset::ZERO)),
+        );
     }
 
-    /// A partition of [`Self::pending`] has been copied with this manifest, and without the segments that were `lost` meanwhile.
+    /// A partition of [`Self::pending`] has been copied with this manifest, and without the
+    /// segments that were `lost` meanwhile.
     pub fn on_copied(&mut self, (topic, at): (usize, usize), manifest: Manifest, lost: &[String]) {
         let topic = &mut self.topics[topic];
         (topic.manifests[at], topic.done[at]) = (manifest, true);
         self.shortfalls.extend(lost.iter().map(|what| format!("{}: {what}", topic.partition(at))));
     }
 
-    /// Warns of the records that the new topics would delete at once, given their `effective` configs.
+    /// Warns of the records that the new topics would delete at once, given their `effective`
+    /// configs.
     pub fn check_retention(&mut self, effective: &SortedMap<String, Properties>, now: Timestamp) {
-        let warning = |topic: &Topic| topic.retention_warning(effective.get(&topic.entry.name)?, now);
+        let warning =
+            |topic: &Topic| topic.retention_warning(effective.get(&topic.entry.name)?, now);
         self.warnings.extend(self.topics.iter().filter_map(warning));
     }
 
     /// One partition of each topic that has been uploaded after the catalog, which lacks it.
     #[must_use]
-    pub fn unlisted_topics(&self, uploaded: &[Uploaded]) -> SortedMap<RemoteTopicId, PartitionIndex> {
-        let listed: SortedMap<_, _> = self.topics.iter().filter_map(|it| Some((it.entry.remote?, it.entry.partitions))).collect();
-        let is_unlisted = |it: &&Uploaded| it.by > self.time && listed.get(&it.topic).is_none_or(|count| it.partition.0 >= *count);
+    pub fn unlisted_topics(
+        &self,
+        uploaded: &[Uploaded],
+    ) -> SortedMap<RemoteTopicId, PartitionIndex> {
+        let listed: SortedMap<_, _> = self
+            .topics
+            .iter()
+            .filter_map(|it| Some((it.entry.remote?, it.entry.partitions)))
+            .collect();
+        let is_unlisted = |it: &&Uploaded| {
+            it.by > self.time && listed.get(&it.topic).is_none_or(|count| it.partition.0 >= *count)
+        };
         uploaded.iter().filter(is_unlisted).map(|it| (it.topic, it.partition)).collect()
     }
 
-    /// A transaction is whole if all partitions were uploaded up to the time of its commit. `uploaded` must have been read before the manifests.
+    /// A transaction is whole if all partitions were uploaded up to the time of its commit.
+    /// `uploaded` must have been read before the manifests.
     pub fn find_splits(&mut self, uploaded: Option<Vec<Uploaded>>, time: FormatTime) {
-        let all = || self.topics.iter().flat_map(|topic| topic.transactions.iter().enumerate().map(move |(at, it)| (topic, at, it)));
-        let cut = all().filter(|(.., it)| it.is_cut).map(|(topic, at, _)| topic.partition(at));
-        self.splits = cut.map(|name| format!("{name}: it ends inside a committed transaction")).collect();
-        let Some(last_commit) = all().filter_map(|(.., it)| it.last_commit).max().filter(|_| all().count() > 1) else { return };
-        let Some(uploaded) = uploaded else {
-            return self
-                .warnings
-                .push("the source's release has not recorded its uploads, so transactions may be restored in part".to_owned());
+        let all = || {
+            self.topics.iter().flat_map(|topic| {
+                topic.transactions.iter().enumerate().map(move |(at, it)| (topic, at, it))
+            })
         };
-        let complete: SortedSet<_> = uploaded.iter().filter(|it| it.by >= last_commit).map(|it| (it.topic, it.partition)).collect();
-        let is_complete = |topic: &Topic, index: PartitionIndex| topic.entry.remote.is_some_and(|id| complete.contains(&(id, index)));
-        let mut behind = all().map(|(topic, at, _)| (topic, topic.partition(at))).filter(|(topic, it)| !is_complete(topic, it.partition));
+        let cut = all().filter(|(.., it)| it.is_cut).map(|(topic, at, _)| topic.partition(at));
+        self.splits =
+            cut.map(|name| format!("{name}: it ends inside a committed transaction")).collect();
+        let Some(last_commit) =
+            all().filter_map(|(.., it)| it.last_commit).max().filter(|_| all().count() > 1)
+        else {
+            return;
+        };
+        let Some(uploaded) = uploaded else {
+            return self.warnings.push(
+                "the source's release has not recorded its uploads, so transactions may be \
+                 restored in part"
+                    .to_owned(),
+            );
+        };
+        let complete: SortedSet<_> = uploaded
+            .iter()
+            .filter(|it| it.by >= last_commit)
+            .map(|it| (it.topic, it.partition))
+            .collect();
+        let is_complete = |topic: &Topic, index: PartitionIndex| {
+            topic.entry.remote.is_some_and(|id| complete.contains(&(id, index)))
+        };
+        let mut behind = all()
+            .map(|(topic, at, _)| (topic, topic.partition(at)))
+            .filter(|(topic, it)| !is_complete(topic, it.partition));
         if let Some((_, first)) = behind.next() {
             let (count, time) = (1 + behind.count(), time(last_commit));
-            self.splits.push(format!("{count} partition(s), such as {first}, may lack records of the transactions committed by {time}"));
+            self.splits.push(format!(
+                "{count} partition(s), such as {first}, may lack records of the transactions \
+                 committed by {time}"
+            ));
         }
     }
 
     /// A partition that is restored already has its offsets, or they have been deleted since.
     pub fn add_groups(&mut self, offsets: Vec<GroupOffset>) {
-        let topics: SortedMap<RemoteTopicId, &Topic> = self.topics.iter().filter_map(|topic| Some((topic.entry.remote?, topic))).collect();
+        let topics: SortedMap<RemoteTopicId, &Topic> =
+            self.topics.iter().filter_map(|topic| Some((topic.entry.remote?, topic))).collect();
         for row in offsets {
-            let Some((topic, at)) = topics.get(&row.topic).zip(usize::try_from(row.partition.0).ok()) else { continue };
+            let Some((topic, at)) =
+                topics.get(&row.topic).zip(usize::try_from(row.partition.0).ok())
+            else {
+                continue;
+            };
             if topic.done.get(at) == Some(&false) {
                 let position = (row.offset.min(topic.manifests[at].end()), row.metadata);
                 self.groups.entry(row.group).or_default().insert(topic.partition(at), position);
@@ -147,18 +221,28 @@ impl Plan {
         }
     }
 
-    /// The bucket does not have their positions. By default they would start at the end, and skip the records that were waiting.
+    /// The bucket does not have their positions. By default they would start at the end, and skip
+    /// the records that were waiting.
     pub fn add_share_groups(&mut self, shared: Vec<SharedTopic>) {
-        let topics: SortedMap<&str, &Topic> = self.topics.iter().map(|topic| (topic.entry.name.as_str(), topic)).collect();
+        let topics: SortedMap<&str, &Topic> =
+            self.topics.iter().map(|topic| (topic.entry.name.as_str(), topic)).collect();
         for row in shared {
             let Some(topic) = topics.get(row.topic.as_str()) else { continue };
-            for at in (0..usize::try_from(topic.entry.partitions).unwrap_or(0)).filter(|at| topic.done.get(*at) != Some(&true)) {
+            for at in (0..usize::try_from(topic.entry.partitions).unwrap_or(0))
+                .filter(|at| topic.done.get(*at) != Some(&true))
+            {
                 let start = topic.manifests.get(at).map_or(Offset::ZERO, Manifest::start);
-                self.share_groups.entry(row.group.clone()).or_default().insert(topic.partition(at), start);
+                self.share_groups
+                    .entry(row.group.clone())
+                    .or_default()
+                    .insert(topic.partition(at), start);
             }
         }
         for group in self.share_groups.keys() {
-            self.warnings.push(format!("share group `{group}` starts at the earliest restored records, and gets the accepted ones again"));
+            self.warnings.push(format!(
+                "share group `{group}` starts at the earliest restored records, and gets the \
+                 accepted ones again"
+            ));
         }
     }
 }

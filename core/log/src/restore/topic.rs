@@ -1,4 +1,5 @@
-//! One topic of a restore: how it is created, whether an existing one is from an earlier run, and what it lacks.
+//! One topic of a restore: how it is created, whether an existing one is from an earlier run, and
+//! what it lacks.
 
 use super::verified::{Transactions, Verified};
 use super::{Error, Options};
@@ -10,7 +11,8 @@ use klamm_protocol::time::Timestamp;
 use klamm_protocol::topic::TopicPartition;
 use klamm_protocol::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig};
 
-/// How far the leader epochs of a restored topic begin above those in the bucket. Clients may have seen later ones, and the source may still run.
+/// How far the leader epochs of a restored topic begin above those in the bucket. Clients may have
+/// seen later ones, and the source may still run.
 const EPOCH_MARGIN: i32 = 1000;
 
 /// A topic in a [`Plan`](super::Plan).
@@ -47,19 +49,44 @@ pub struct Existing {
 }
 
 pub(super) fn select(catalog: &Catalog, options: &Options) -> Result<Vec<Topic>, Error> {
-    let unknown = options.topics.iter().filter(|name| catalog.topics.iter().all(|topic| topic.name != **name));
-    Error::unless_empty(unknown.map(|name| format!("the catalog has no topic `{name}`; --dry-run without --topic lists them")).collect())?;
+    let unknown = options
+        .topics
+        .iter()
+        .filter(|name| catalog.topics.iter().all(|topic| topic.name != **name));
+    Error::unless_empty(
+        unknown
+            .map(|name| {
+                format!("the catalog has no topic `{name}`; --dry-run without --topic lists them")
+            })
+            .collect(),
+    )?;
     let restored = |topic: &CatalogTopic| {
         let mut entry = topic.clone();
         let replaced = options.configs.iter().filter(|_| topic.remote.is_some());
         // The throttles name brokers of the source.
-        let stored = catalog.defaults.iter().chain(&topic.configs).filter(|(name, value)| has_effect(name, value));
+        let stored = catalog
+            .defaults
+            .iter()
+            .chain(&topic.configs)
+            .filter(|(name, value)| has_effect(name, value));
         let configs = stored.chain(replaced).filter(|it| !it.0.ends_with(".throttled.replicas"));
         entry.configs = configs.map(|(name, value)| (name.clone(), value.clone())).collect();
         entry.replication_factor = options.replication_factor.unwrap_or(topic.replication_factor);
-        Topic { entry, manifests: Vec::new(), done: Vec::new(), transactions: Vec::new(), exists: false, target: None }
+        Topic {
+            entry,
+            manifests: Vec::new(),
+            done: Vec::new(),
+            transactions: Vec::new(),
+            exists: false,
+            target: None,
+        }
     };
-    Ok(catalog.topics.iter().filter(|topic| options.topics.is_empty() || options.topics.contains(&topic.name)).map(restored).collect())
+    Ok(catalog
+        .topics
+        .iter()
+        .filter(|topic| options.topics.is_empty() || options.topics.contains(&topic.name))
+        .map(restored)
+        .collect())
 }
 
 /// A cluster that was taken over from Kafka may have stored configs that klamm ignores.
@@ -71,46 +98,82 @@ impl Topic {
     /// The name of a partition.
     #[must_use]
     pub fn partition(&self, at: usize) -> TopicPartition {
-        TopicPartition::new(self.entry.name.as_str(), i32::try_from(at).expect("the catalog counts partitions in 32 bits"))
+        TopicPartition::new(
+            self.entry.name.as_str(),
+            i32::try_from(at).expect("the catalog counts partitions in 32 bits"),
+        )
     }
 
     /// `restored` is the manifest of a partition that an earlier run has restored.
-    pub(super) fn shortfalls(&self, source: Option<&Verified>, restored: Option<&Manifest>) -> Vec<String> {
+    pub(super) fn shortfalls(
+        &self,
+        source: Option<&Verified>,
+        restored: Option<&Manifest>,
+    ) -> Vec<String> {
         let Some(Verified { manifest: source, lost, .. }) = source else {
-            return vec!["the source has no object of it, so it is empty; it was never uploaded, or its folder is missing".to_owned()];
+            return vec![
+                "the source has no object of it, so it is empty; it was never uploaded, or its \
+                 folder is missing"
+                    .to_owned(),
+            ];
         };
-        if let Some(why) = source.rebuilt().filter(|_| source.segments().is_empty() && lost.is_empty()) {
-            return vec![format!("it has no records, and the offset at which it continues is lost: {why}")];
+        if let Some(why) =
+            source.rebuilt().filter(|_| source.segments().is_empty() && lost.is_empty())
+        {
+            return vec![format!(
+                "it has no records, and the offset at which it continues is lost: {why}"
+            )];
         }
         let Some((restored, target)) = restored.zip(self.target) else {
-            let gaps = source.gaps(source.end()).map(|gap| format!("the source lacks the offsets {} to {}", gap.start, gap.end));
+            let gaps = source
+                .gaps(source.end())
+                .map(|gap| format!("the source lacks the offsets {} to {}", gap.start, gap.end));
             return if lost.is_empty() { gaps.collect() } else { lost.clone() };
         };
         let end = restored.end_before(target.leader_epoch);
         if end < source.end() {
             let now = source.end();
             return vec![format!(
-                "an earlier restore ended at offset {end}, but the source now ends at {now}; delete the topic, and restore it again"
+                "an earlier restore ended at offset {end}, but the source now ends at {now}; \
+                 delete the topic, and restore it again"
             )];
         }
-        restored.gaps(end).map(|gap| format!("an earlier restore has left out the offsets {} to {}", gap.start, gap.end)).collect()
+        restored
+            .gaps(end)
+            .map(|gap| {
+                format!("an earlier restore has left out the offsets {} to {}", gap.start, gap.end)
+            })
+            .collect()
     }
 
-    pub(super) fn adopt(&mut self, existing: &Existing, warnings: &mut Vec<String>) -> Result<(), String> {
+    pub(super) fn adopt(
+        &mut self,
+        existing: &Existing,
+        warnings: &mut Vec<String>,
+    ) -> Result<(), String> {
         let (name, hidden) = (&self.entry.name, existing.hidden.as_ref()?);
-        match (self.entry.remote, RemoteTopicId::of(hidden).zip(hidden.get(ORIGIN).and_then(|text| Origin::parse(text)))) {
+        match (
+            self.entry.remote,
+            RemoteTopicId::of(hidden).zip(hidden.get(ORIGIN).and_then(|text| Origin::parse(text))),
+        ) {
             // Nothing marks such a topic as restored, and the restore does not write to it.
             (None, _) if usize::try_from(self.entry.partitions) == Ok(existing.partitions) => {}
-            (Some(wanted), Some((id, Origin::Restored { source, partitions, leader_epoch }))) if source == wanted => {
+            (Some(wanted), Some((id, Origin::Restored { source, partitions, leader_epoch })))
+                if source == wanted =>
+            {
                 if partitions < self.entry.partitions {
-                    warnings.push(format!("`{name}` has grown since its restore began; only {partitions} partition(s) are restored"));
+                    warnings.push(format!(
+                        "`{name}` has grown since its restore began; only {partitions} \
+                         partition(s) are restored"
+                    ));
                     self.entry.partitions = partitions;
                 }
                 self.target = Some(Target { id, leader_epoch });
             }
             _ => {
                 return Err(format!(
-                    "topic `{name}` already exists, and is not from this restore; delete it, or choose the other topics with --topic"
+                    "topic `{name}` already exists, and is not from this restore; delete it, or \
+                     choose the other topics with --topic"
                 ));
             }
         }
@@ -119,25 +182,43 @@ impl Topic {
     }
 
     pub(super) fn request(&self) -> CreatableTopic {
-        let highest = self.manifests.iter().map(|manifest| manifest.leader_epoch().0).max().unwrap_or(0);
-        let (partitions, leader_epoch) = (self.entry.partitions, LeaderEpoch(highest.saturating_add(EPOCH_MARGIN)));
-        // Kafka and older releases refuse the origin of a topic that is not tiered, so it is sent only where defaults could conflict.
-        let may_conflict = self.entry.configs.keys().any(|name| name.ends_with(".compaction.lag.ms") || name == "flush.messages");
+        let highest =
+            self.manifests.iter().map(|manifest| manifest.leader_epoch().0).max().unwrap_or(0);
+        let (partitions, leader_epoch) =
+            (self.entry.partitions, LeaderEpoch(highest.saturating_add(EPOCH_MARGIN)));
+        // Kafka and older releases refuse the origin of a topic that is not tiered, so it is sent
+        // only where defaults could conflict.
+        let may_conflict = self
+            .entry
+            .configs
+            .keys()
+            .any(|name| name.ends_with(".compaction.lag.ms") || name == "flush.messages");
         let origin = match self.entry.remote {
             Some(source) => Some(Origin::Restored { source, partitions, leader_epoch }.to_string()),
             None => may_conflict.then(|| RESTORED_UNTIERED.to_owned()),
         };
-        let configs = self.entry.configs.clone().into_iter().chain(origin.map(|origin| (ORIGIN.to_owned(), origin)));
+        let configs = self
+            .entry
+            .configs
+            .clone()
+            .into_iter()
+            .chain(origin.map(|origin| (ORIGIN.to_owned(), origin)));
         CreatableTopic {
             name: self.entry.name.clone(),
             num_partitions: partitions,
             replication_factor: self.entry.replication_factor,
             assignments: Vec::new(),
-            configs: configs.map(|(name, value)| CreatableTopicConfig { name, value: Some(value) }).collect(),
+            configs: configs
+                .map(|(name, value)| CreatableTopicConfig { name, value: Some(value) })
+                .collect(),
         }
     }
 
-    pub(super) fn retention_warning(&self, effective: &Properties, now: Timestamp) -> Option<String> {
+    pub(super) fn retention_warning(
+        &self,
+        effective: &Properties,
+        now: Timestamp,
+    ) -> Option<String> {
         effective.get("cleanup.policy").filter(|policy| policy.contains("delete"))?;
         let limit = |name: &str| effective.get(name)?.parse::<u64>().ok();
         let (ms, bytes) = (limit("retention.ms"), limit("retention.bytes"));
@@ -150,10 +231,11 @@ impl Topic {
             });
             expired.last().map_or(0, |last| last.end.since(manifest.start()))
         };
-        let count = Some(self.manifests.iter().map(expired).sum::<i64>()).filter(|count| *count > 0)?;
+        let count =
+            Some(self.manifests.iter().map(expired).sum::<i64>()).filter(|count| *count > 0)?;
         Some(format!(
-            "`{}`: retention will delete {count} of the restored offsets at once; to keep them, restore the topic with \
-             `--config retention.ms=-1 --config retention.bytes=-1`",
+            "`{}`: retention will delete {count} of the restored offsets at once; to keep them, \
+             restore the topic with `--config retention.ms=-1 --config retention.bytes=-1`",
             self.entry.name
         ))
     }

@@ -1,4 +1,5 @@
-//! What the segments of a partition of the source have shown: those that are lost, and transactions that the bucket may have only in part.
+//! What the segments of a partition of the source have shown: those that are lost, and transactions
+//! that the bucket may have only in part.
 
 use crate::remote::layout::{PartitionDir, SegmentName};
 use crate::remote::{Inspection, Manifest, RemoteSegment};
@@ -47,7 +48,11 @@ impl Inspections {
     }
 
     fn damaged(&self, manifest: &Manifest) -> Vec<(RemoteSegment, &String)> {
-        manifest.segments().iter().filter_map(|it| Some((*it, self.0.get(&it.name)?.as_ref().err()?))).collect()
+        manifest
+            .segments()
+            .iter()
+            .filter_map(|it| Some((*it, self.0.get(&it.name)?.as_ref().err()?)))
+            .collect()
     }
 
     /// Whether a segment of `manifest` is missing or corrupt.
@@ -56,17 +61,20 @@ impl Inspections {
         !self.damaged(manifest).is_empty()
     }
 
-    /// Whether a running source has deleted a damaged segment of `manifest`, or has uploaded its records again.
+    /// Whether a running source has deleted a damaged segment of `manifest`, or has uploaded its
+    /// records again.
     #[must_use]
     pub fn is_outdated(&self, manifest: &Manifest, newer: &Manifest) -> bool {
-        let is_replaced = |lost: &RemoteSegment| !newer.lists(lost.name) && newer.rebuilt().is_none();
+        let is_replaced =
+            |lost: &RemoteSegment| !newer.lists(lost.name) && newer.rebuilt().is_none();
         self.damaged(manifest).iter().any(|(it, _)| it.end <= newer.start() || is_replaced(it))
     }
 
     /// The result, once no segment is unread.
     #[must_use]
     pub fn finish(self, dir: PartitionDir, mut manifest: Manifest) -> Verified {
-        let (damaged, mut open, mut last_commit) = (self.damaged(&manifest), SortedSet::new(), None);
+        let (damaged, mut open, mut last_commit) =
+            (self.damaged(&manifest), SortedSet::new(), None);
         for inspection in manifest.segments().iter().flat_map(|it| &self.0[&it.name]) {
             open.retain(|producer| inspection.ended.binary_search(producer).is_err());
             open.extend(inspection.open.iter().copied());
@@ -74,12 +82,21 @@ impl Inspections {
         }
         damaged.iter().for_each(|(segment, _)| manifest.forget(segment.name));
         let lost = damaged.iter().map(|(segment, why)| describe_loss(dir, segment, why)).collect();
-        Verified { manifest, lost, transactions: Transactions { last_commit, is_cut: !open.is_empty() } }
+        Verified {
+            manifest,
+            lost,
+            transactions: Transactions { last_commit, is_cut: !open.is_empty() },
+        }
     }
 }
 
 /// The line of the report for a segment that is left out.
 #[must_use]
 pub fn describe_loss(dir: PartitionDir, segment: &RemoteSegment, why: &str) -> String {
-    format!("the offsets {} to {} are not restored: cannot read {}: {why}", segment.base, segment.end, dir.segment(segment.name))
+    format!(
+        "the offsets {} to {} are not restored: cannot read {}: {why}",
+        segment.base,
+        segment.end,
+        dir.segment(segment.name)
+    )
 }

@@ -16,7 +16,8 @@ pub type Outcome = Result<Stored, StoreFault>;
 pub enum Stored {
     /// `Create`, `Delete`, `Roll`, `Discard`, `Save`, `Remove`: nothing more to say.
     Done,
-    /// A producer snapshot was not saved: that of a later segment waits behind it, at or below the log's start, so that its own is about to go.
+    /// A producer snapshot was not saved: that of a later segment waits behind it, at or below the
+    /// log's start, so that its own is about to go.
     Superseded,
     /// `Append`: written up to here, readable.
     Appended {

@@ -1,4 +1,5 @@
-//! What a node applies of the settings that delete or admit: the most protective value among its file and all registered nodes (docs/adr/0029).
+//! What a node applies of the settings that delete or admit: the most protective value among its
+//! file and all registered nodes (docs/adr/0029).
 
 use super::features::MIN_ISR;
 use super::image::{Image, Resource};
@@ -24,13 +25,25 @@ pub struct Member<'a> {
 }
 
 impl Image {
-    /// A broker counts until it is unregistered, also while it is down. A controller cannot be unregistered, so it counts while it is a voter.
+    /// A broker counts until it is unregistered, also while it is down. A controller cannot be
+    /// unregistered, so it counts while it is a voter.
     pub fn members<'a>(&'a self, voters: Option<&'a Voters>) -> impl Iterator<Item = Member<'a>> {
-        let member = |id: &BrokerId, incarnation, is_broker, features| Member { id: *id, incarnation, is_broker, features };
-        let brokers = self.brokers().iter().map(move |(id, it)| member(id, it.incarnation, true, &it.features));
-        let is_voter = move |id: BrokerId| voters.is_none_or(|voters| voters.is_empty() || voters.get(id).is_some());
+        let member = |id: &BrokerId, incarnation, is_broker, features| Member {
+            id: *id,
+            incarnation,
+            is_broker,
+            features,
+        };
+        let brokers = self
+            .brokers()
+            .iter()
+            .map(move |(id, it)| member(id, it.incarnation, true, &it.features));
+        let is_voter = move |id: BrokerId| {
+            voters.is_none_or(|voters| voters.is_empty() || voters.get(id).is_some())
+        };
         let controllers = self.controllers().iter().filter(move |(id, _)| is_voter(**id));
-        brokers.chain(controllers.map(move |(id, it)| member(id, it.incarnation, false, &it.features)))
+        brokers
+            .chain(controllers.map(move |(id, it)| member(id, it.incarnation, false, &it.features)))
     }
 }
 
@@ -63,19 +76,41 @@ impl<'a> Agreement<'a> {
         let kept = image.kept_settings(config.id, is_broker, names.iter().map(String::as_str));
         names.extend(kept);
         let settings = NodeSettings::decode(names.iter().map(String::as_str)).unwrap_or_default();
-        let mut groups = registered_groups(image, image.members(None).filter(|member| member.id != config.id));
-        groups.push(Group { nodes: vec![config.id], is_broker, settings, dynamic: image.properties(&Resource::broker(config.id)) });
+        let mut groups =
+            registered_groups(image, image.members(None).filter(|member| member.id != config.id));
+        groups.push(Group {
+            nodes: vec![config.id],
+            is_broker,
+            settings,
+            dynamic: image.properties(&Resource::broker(config.id)),
+        });
         Self { image, config, is_broker, groups, is_registered: false }
     }
 
-    /// Until the process `incarnation` has registered, both its file and its previous registration count.
-    pub fn new(image: &'a Image, voters: Option<&'a Voters>, config: &'a BrokerConfig, is_broker: bool, incarnation: Uuid) -> Self {
-        let is_this_process = |member: &Member<'_>| member.id == config.id && member.incarnation == incarnation;
-        let is_registered = image.members(voters).filter(is_this_process).any(|member| setting_features(member.features).next().is_some());
+    /// Until the process `incarnation` has registered, both its file and its previous registration
+    /// count.
+    pub fn new(
+        image: &'a Image,
+        voters: Option<&'a Voters>,
+        config: &'a BrokerConfig,
+        is_broker: bool,
+        incarnation: Uuid,
+    ) -> Self {
+        let is_this_process =
+            |member: &Member<'_>| member.id == config.id && member.incarnation == incarnation;
+        let is_registered = image
+            .members(voters)
+            .filter(is_this_process)
+            .any(|member| setting_features(member.features).next().is_some());
         let mut groups = registered_groups(image, image.members(voters));
         if !is_registered {
             let dynamic = image.properties(&Resource::broker(config.id));
-            groups.push(Group { nodes: Vec::new(), is_broker, settings: NodeSettings::of_file(&config.fixed), dynamic });
+            groups.push(Group {
+                nodes: Vec::new(),
+                is_broker,
+                settings: NodeSettings::of_file(&config.fixed),
+                dynamic,
+            });
         }
         Self { image, config, is_broker, groups, is_registered }
     }
@@ -89,8 +124,12 @@ impl<'a> Agreement<'a> {
     pub fn overrides(&self) -> Option<Properties> {
         let dynamic = self.image.properties(&Resource::broker(self.config.id));
         let mut overrides = dynamic.clone();
-        for setting in SETTINGS.iter().filter(|setting| self.is_broker || setting.is_used_by_controller) {
-            let own = self.dynamic_value(setting, dynamic).or_else(|| setting.value_in(&self.config.fixed));
+        for setting in
+            SETTINGS.iter().filter(|setting| self.is_broker || setting.is_used_by_controller)
+        {
+            let own = self
+                .dynamic_value(setting, dynamic)
+                .or_else(|| setting.value_in(&self.config.fixed));
             let own = own.unwrap_or_else(|| setting.default_value());
             if let Some(applied) = self.applied(setting).filter(|applied| *applied != own) {
                 overrides.insert(setting.name.to_owned(), applied);
@@ -99,10 +138,15 @@ impl<'a> Agreement<'a> {
         (overrides != *dynamic && !mutant!(OwnRetentionApplies)).then_some(overrides)
     }
 
-    /// The largest `min.insync.replicas` in the nodes' files. A broker that does not set it stands for `unset`.
+    /// The largest `min.insync.replicas` in the nodes' files. A broker that does not set it stands
+    /// for `unset`.
     pub(super) fn min_isr_of_files(&self, unset: usize) -> usize {
         let set = |group: &Group<'_>| group.settings.values.get(MIN_ISR)?.parse().ok();
-        self.groups.iter().filter_map(|group| set(group).or(group.is_broker.then_some(unset))).max().unwrap_or(unset)
+        self.groups
+            .iter()
+            .filter_map(|group| set(group).or(group.is_broker.then_some(unset)))
+            .max()
+            .unwrap_or(unset)
     }
 
     pub fn authorizer(&self) -> Authorizer {
@@ -123,37 +167,69 @@ impl<'a> Agreement<'a> {
         let mut found = Vec::new();
         for setting in &SETTINGS {
             let outcome = format!("`{}` applies", self.applied(setting).unwrap_or_default());
-            found.extend(self.difference(setting.name, &outcome, |group| self.value(setting, group)));
+            found.extend(
+                self.difference(setting.name, &outcome, |group| self.value(setting, group)),
+            );
         }
         // With ELR there is always a dynamic default. The files still decide for new topics.
         if self.image.properties(&Resource::all_brokers()).contains_key(MIN_ISR) {
-            let in_file = |group: &Group<'_>| group.settings.values.get(MIN_ISR).cloned().or(group.is_broker.then(|| "not set".to_owned()));
-            found.extend(self.difference(MIN_ISR, "the cluster's dynamic default applies, or the largest if that is 1,", in_file));
+            let in_file = |group: &Group<'_>| {
+                group
+                    .settings
+                    .values
+                    .get(MIN_ISR)
+                    .cloned()
+                    .or(group.is_broker.then(|| "not set".to_owned()))
+            };
+            found.extend(self.difference(
+                MIN_ISR,
+                "the cluster's dynamic default applies, or the largest if that is 1,",
+                in_file,
+            ));
         }
         let policy = |group: &Group<'_>| Policy::new(&group.settings.values);
         let enabled = |group: &Group<'_>| Some(policy(group)).filter(Policy::is_enabled);
-        let is_set = |group: &Group<'_>| Some(if policy(group).is_enabled() { "set" } else { "not set" }.to_owned());
+        let is_set = |group: &Group<'_>| {
+            Some(if policy(group).is_enabled() { "set" } else { "not set" }.to_owned())
+        };
         found.extend(self.difference(AUTHORIZER, "all nodes authorize requests", is_set));
-        found.extend(self.difference(ALLOW_EVERYONE, "`false` applies", |group| Some(enabled(group)?.allows_by_default().to_string())));
-        found.extend(self.difference(SUPER_USERS, "only the common ones apply", |group| Some(enabled(group)?.describe_super_users())));
+        found.extend(self.difference(ALLOW_EVERYONE, "`false` applies", |group| {
+            Some(enabled(group)?.allows_by_default().to_string())
+        }));
+        found.extend(self.difference(SUPER_USERS, "only the common ones apply", |group| {
+            Some(enabled(group)?.describe_super_users())
+        }));
         for group in &self.groups {
             for key in group.settings.kept.iter().filter(|key| !self.is_overridden(key, group)) {
                 let node = describe(&group.nodes);
-                found.push(format!("{node} no longer sets {key}, so its previous value applies until its file sets the key again"));
+                found.push(format!(
+                    "{node} no longer sets {key}, so its previous value applies until its file \
+                     sets the key again"
+                ));
             }
         }
         found
     }
 
-    fn difference(&self, key: &str, outcome: &str, value: impl Fn(&Group<'_>) -> Option<String>) -> Option<String> {
+    fn difference(
+        &self,
+        key: &str,
+        outcome: &str,
+        value: impl Fn(&Group<'_>) -> Option<String>,
+    ) -> Option<String> {
         let mut by_value: BTreeMap<String, Vec<BrokerId>> = BTreeMap::new();
         for group in &self.groups {
             if let Some(value) = value(group) {
                 by_value.entry(value).or_default().extend(&group.nodes);
             }
         }
-        let values: Vec<String> = by_value.iter().map(|(value, nodes)| format!("`{value}` on {}", describe(nodes))).collect();
-        (values.len() > 1).then(|| format!("{key} is {}, so {outcome} until the nodes agree", values.join(" but ")))
+        let values: Vec<String> = by_value
+            .iter()
+            .map(|(value, nodes)| format!("`{value}` on {}", describe(nodes)))
+            .collect();
+        (values.len() > 1).then(|| {
+            format!("{key} is {}, so {outcome} until the nodes agree", values.join(" but "))
+        })
     }
 
     fn applied(&self, setting: &Setting) -> Option<String> {
@@ -164,35 +240,55 @@ impl<'a> Agreement<'a> {
     /// What these nodes would apply on their own. `None` if they have no opinion.
     fn value(&self, setting: &Setting, group: &Group<'_>) -> Option<String> {
         let has_default = group.is_broker || setting.has_default_on_controller();
-        let own = setting.value_in(&group.settings.values).or_else(|| has_default.then(|| setting.default_value()));
-        setting.value_in(group.dynamic).or_else(|| own.map(|own| self.dynamic_value(setting, group.dynamic).unwrap_or(own)))
+        let own = setting
+            .value_in(&group.settings.values)
+            .or_else(|| has_default.then(|| setting.default_value()));
+        setting
+            .value_in(group.dynamic)
+            .or_else(|| own.map(|own| self.dynamic_value(setting, group.dynamic).unwrap_or(own)))
     }
 
     fn dynamic_value(&self, setting: &Setting, dynamic: &Properties) -> Option<String> {
-        setting.value_in(dynamic).or_else(|| setting.value_in(self.image.properties(&Resource::all_brokers())))
+        setting
+            .value_in(dynamic)
+            .or_else(|| setting.value_in(self.image.properties(&Resource::all_brokers())))
     }
 
     fn is_overridden(&self, key: &str, group: &Group<'_>) -> bool {
-        SETTINGS.iter().any(|setting| setting.name == key && self.dynamic_value(setting, group.dynamic).is_some())
+        SETTINGS.iter().any(|setting| {
+            setting.name == key && self.dynamic_value(setting, group.dynamic).is_some()
+        })
     }
 }
 
-fn registered_groups<'a>(image: &'a Image, members: impl Iterator<Item = Member<'a>>) -> Vec<Group<'a>> {
+fn registered_groups<'a>(
+    image: &'a Image,
+    members: impl Iterator<Item = Member<'a>>,
+) -> Vec<Group<'a>> {
     let mut alike: BTreeMap<(bool, Vec<&str>, &Properties), Vec<BrokerId>> = BTreeMap::new();
     for member in members {
-        let (names, dynamic) = (setting_features(member.features).collect(), image.properties(&Resource::broker(member.id)));
+        let (names, dynamic) = (
+            setting_features(member.features).collect(),
+            image.properties(&Resource::broker(member.id)),
+        );
         alike.entry((member.is_broker, names, dynamic)).or_default().push(member.id);
     }
     let mut groups = Vec::new();
     for ((is_broker, names, dynamic), nodes) in alike {
-        groups.extend(NodeSettings::decode(names).map(|settings| Group { nodes, is_broker, settings, dynamic }));
+        groups.extend(NodeSettings::decode(names).map(|settings| Group {
+            nodes,
+            is_broker,
+            settings,
+            dynamic,
+        }));
     }
     groups
 }
 
 fn describe(nodes: &[BrokerId]) -> String {
     let sorted: std::collections::BTreeSet<&BrokerId> = nodes.iter().collect();
-    let shown: Vec<String> = sorted.iter().take(NODES_SHOWN).map(|id| format!("node {id}")).collect();
+    let shown: Vec<String> =
+        sorted.iter().take(NODES_SHOWN).map(|id| format!("node {id}")).collect();
     match sorted.len() {
         ..=NODES_SHOWN => shown.join(", "),
         count => format!("{} and {} more", shown.join(", "), count - NODES_SHOWN),

@@ -1,6 +1,7 @@
 //! Plans IncrementalAlterConfigs and AlterConfigs. Each resource is changed atomically.
 //!
-//! Source: Kafka's `ConfigAdminManager` and `ConfigurationControlManager`; messages confirmed on 4.3.1.
+//! Source: Kafka's `ConfigAdminManager` and `ConfigurationControlManager`; messages confirmed on
+//! 4.3.1.
 
 use super::features::{METADATA_FEATURE, MIN_ISR, SECURITY_CONFIGS};
 use super::image::{Resource, ResourceKind};
@@ -10,7 +11,10 @@ use super::{clear_elr, is_kafka};
 use klamm_config::client_metrics::{SUBSCRIPTIONS_MAX, Subscription};
 use klamm_config::share::ShareConfig;
 use klamm_config::streams::StreamsConfig;
-use klamm_config::{Durability, Key, Kind, Layers, Properties, broker, changed, connections, dynamic, group, remote, security, topic};
+use klamm_config::{
+    Durability, Key, Kind, Layers, Properties, broker, changed, connections, dynamic, group,
+    remote, security, topic,
+};
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::BrokerId;
@@ -42,38 +46,67 @@ impl Planner<'_> {
         &mut self,
         request: &incremental::IncrementalAlterConfigsRequest,
     ) -> Plan<incremental::IncrementalAlterConfigsResponse> {
-        let named: Vec<(i8, &str)> = request.resources.iter().map(|r| (r.resource_type, r.resource_name.as_str())).collect();
+        let named: Vec<(i8, &str)> =
+            request.resources.iter().map(|r| (r.resource_type, r.resource_name.as_str())).collect();
         let mut records = Vec::new();
         let mut responses = Vec::new();
         for (asked, is_twice) in request.resources.iter().zip(repeated(&named)) {
-            let planned = self.judge_resource(asked.resource_type, &asked.resource_name, is_twice).and_then(|resource| {
-                self.settle(&resource, &altered(&resource, self.image.properties(&resource), &asked.configs)?, &records)
-            });
+            let planned = self
+                .judge_resource(asked.resource_type, &asked.resource_name, is_twice)
+                .and_then(|resource| {
+                    self.settle(
+                        &resource,
+                        &altered(&resource, self.image.properties(&resource), &asked.configs)?,
+                        &records,
+                    )
+                });
             let (error_code, error_message) = keep(planned, &mut records);
             let (resource_type, resource_name) = (asked.resource_type, asked.resource_name.clone());
-            responses.push(incremental::AlterConfigsResourceResponse { error_code, error_message, resource_type, resource_name });
+            responses.push(incremental::AlterConfigsResourceResponse {
+                error_code,
+                error_message,
+                resource_type,
+                resource_name,
+            });
         }
         if request.validate_only {
             records.clear();
         }
         let records = clear_elr::unambiguous(self.image, records);
-        Plan { records, response: incremental::IncrementalAlterConfigsResponse { responses, ..Default::default() } }
+        Plan {
+            records,
+            response: incremental::IncrementalAlterConfigsResponse {
+                responses,
+                ..Default::default()
+            },
+        }
     }
 
     /// Plans the replacement of all settings of resources.
-    pub fn alter_configs(&mut self, request: &whole::AlterConfigsRequest) -> Plan<whole::AlterConfigsResponse> {
-        let named: Vec<(i8, &str)> = request.resources.iter().map(|r| (r.resource_type, r.resource_name.as_str())).collect();
+    pub fn alter_configs(
+        &mut self,
+        request: &whole::AlterConfigsRequest,
+    ) -> Plan<whole::AlterConfigsResponse> {
+        let named: Vec<(i8, &str)> =
+            request.resources.iter().map(|r| (r.resource_type, r.resource_name.as_str())).collect();
         let mut records = Vec::new();
         let mut responses = Vec::new();
         for (asked, is_twice) in request.resources.iter().zip(repeated(&named)) {
-            let planned = self.judge_resource(asked.resource_type, &asked.resource_name, is_twice).and_then(|resource| {
-                let mut after = replaced(&asked.configs)?;
-                self.restore_default_min_isr(&resource, &mut after);
-                self.settle(&resource, &after, &records)
-            });
+            let planned = self
+                .judge_resource(asked.resource_type, &asked.resource_name, is_twice)
+                .and_then(|resource| {
+                    let mut after = replaced(&asked.configs)?;
+                    self.restore_default_min_isr(&resource, &mut after);
+                    self.settle(&resource, &after, &records)
+                });
             let (error_code, error_message) = keep(planned, &mut records);
             let (resource_type, resource_name) = (asked.resource_type, asked.resource_name.clone());
-            responses.push(whole::AlterConfigsResourceResponse { error_code, error_message, resource_type, resource_name });
+            responses.push(whole::AlterConfigsResourceResponse {
+                error_code,
+                error_message,
+                resource_type,
+                resource_name,
+            });
         }
         if request.validate_only {
             records.clear();
@@ -94,14 +127,27 @@ impl Planner<'_> {
             ResourceKind::Broker if name.is_empty() => {}
             ResourceKind::Broker => self.judge_broker(name)?,
             ResourceKind::BrokerLogger => {
-                return Err(invalid("A log level must be set with IncrementalAlterConfigs, in a request without other resources."));
+                return Err(invalid(
+                    "A log level must be set with IncrementalAlterConfigs, in a request without \
+                     other resources.",
+                ));
             }
-            ResourceKind::ClientMetrics if name.is_empty() => return Err(invalid("A client metrics subscription needs a name.")),
+            ResourceKind::ClientMetrics if name.is_empty() => {
+                return Err(invalid("A client metrics subscription needs a name."));
+            }
             ResourceKind::ClientMetrics => {}
-            ResourceKind::Group if name.is_empty() => return Err(invalid("Default group resources are not allowed.")),
+            ResourceKind::Group if name.is_empty() => {
+                return Err(invalid("Default group resources are not allowed."));
+            }
             // Kafka 3.9 would write them into its snapshots with an unknown type.
-            ResourceKind::Group if self.image.features().get(METADATA_FEATURE) <= Some(&KAFKA_3_9) && self.image.has_kafka_node() => {
-                return Err(invalid("Group configs need a metadata.version of 4.0 or later while a node runs Apache Kafka."));
+            ResourceKind::Group
+                if self.image.features().get(METADATA_FEATURE) <= Some(&KAFKA_3_9)
+                    && self.image.has_kafka_node() =>
+            {
+                return Err(invalid(
+                    "Group configs need a metadata.version of 4.0 or later while a node runs \
+                     Apache Kafka.",
+                ));
             }
             ResourceKind::Group => {}
         }
@@ -111,26 +157,49 @@ impl Planner<'_> {
     fn judge_broker(&self, name: &str) -> Result<(), Refusal> {
         match name.parse::<i32>() {
             Err(_) => Err(invalid(format!("Node id must be an integer, but it is: {name}"))),
-            // In a cluster each broker judges its own before it forwards them; here anyone's come in that is known.
-            Ok(id) if id != self.config.id.0 && !self.image.brokers().contains_key(&BrokerId(id)) => {
-                Err(invalid(format!("Unexpected broker id, expected {}, but received {name}", self.config.id)))
+            // In a cluster each broker judges its own before it forwards them; here anyone's come
+            // in that is known.
+            Ok(id)
+                if id != self.config.id.0 && !self.image.brokers().contains_key(&BrokerId(id)) =>
+            {
+                Err(invalid(format!(
+                    "Unexpected broker id, expected {}, but received {name}",
+                    self.config.id
+                )))
             }
             Ok(_) => Ok(()),
         }
     }
 
-    /// The records that make `after` the settings of `resource`. `earlier` are those of the request's other resources.
-    fn settle(&mut self, resource: &Resource, after: &Properties, earlier: &[Record]) -> Result<Vec<Record>, Refusal> {
+    /// The records that make `after` the settings of `resource`. `earlier` are those of the
+    /// request's other resources.
+    fn settle(
+        &mut self,
+        resource: &Resource,
+        after: &Properties,
+        earlier: &[Record],
+    ) -> Result<Vec<Record>, Refusal> {
         let current = self.image.properties(resource);
-        if *resource == Resource::all_brokers() && after.get(remote::GENERATIONS).is_some_and(|value| value == remote::TAKE_OVER) {
+        if *resource == Resource::all_brokers()
+            && after.get(remote::GENERATIONS).is_some_and(|value| value == remote::TAKE_OVER)
+        {
             return self.take_over_bucket();
         }
-        if let Some((name, _)) = after.iter().find(|(name, value)| remote::is_hidden(name) && current.get(*name) != Some(value)) {
-            return Err(Refusal::new(ErrorCode::INVALID_CONFIG, format!("Only the controller sets {name}.")));
+        if let Some((name, _)) = after
+            .iter()
+            .find(|(name, value)| remote::is_hidden(name) && current.get(*name) != Some(value))
+        {
+            return Err(Refusal::new(
+                ErrorCode::INVALID_CONFIG,
+                format!("Only the controller sets {name}."),
+            ));
         }
         let (before, after) = (&without_hidden(current), &without_hidden(after));
         if after.values().any(|value| value.len() > STRING_MAX) {
-            let words = format!("The configuration value cannot be added because it exceeds the maximum value size of {STRING_MAX} bytes.");
+            let words = format!(
+                "The configuration value cannot be added because it exceeds the maximum value \
+                 size of {STRING_MAX} bytes."
+            );
             return Err(Refusal::new(ErrorCode::INVALID_CONFIG, words));
         }
         self.judge_min_isr(resource, before, after)?;
@@ -141,26 +210,47 @@ impl Planner<'_> {
         let mut records = difference(resource, before, after);
         records.extend(self.void_elr(resource, after));
         if resource.kind == ResourceKind::Topic {
-            records.extend(self.tiering_records(&resource.name, after, self.image.altered_origin(), earlier));
+            records.extend(self.tiering_records(
+                &resource.name,
+                after,
+                self.image.altered_origin(),
+                earlier,
+            ));
             records.extend(self.fence_followers(&resource.name, after));
         }
         Ok(records)
     }
 
     fn check_subscription_count(&self, earlier: &[Record]) -> Result<(), Refusal> {
-        let configs = earlier.iter().filter_map(|record| if let Record::Config(config) = record { Some(config) } else { None });
-        let added = configs.filter(|config| config.resource_type == ResourceKind::ClientMetrics.wire()).map(|config| &config.resource_name);
-        let names: SortedSet<&String> = self.image.subscriptions().map(|(name, _)| name).chain(added).collect();
+        let configs = earlier.iter().filter_map(|record| {
+            if let Record::Config(config) = record { Some(config) } else { None }
+        });
+        let added = configs
+            .filter(|config| config.resource_type == ResourceKind::ClientMetrics.wire())
+            .map(|config| &config.resource_name);
+        let names: SortedSet<&String> =
+            self.image.subscriptions().map(|(name, _)| name).chain(added).collect();
         if names.len() < SUBSCRIPTIONS_MAX {
             return Ok(());
         }
-        let why = format!("A cluster can have at most {SUBSCRIPTIONS_MAX} client metrics subscriptions. Delete one first.");
+        let why = format!(
+            "A cluster can have at most {SUBSCRIPTIONS_MAX} client metrics subscriptions. Delete \
+             one first."
+        );
         Err(Refusal::new(ErrorCode::POLICY_VIOLATION, why))
     }
 
     /// Under ELR all brokers go by one minimum: see `features.rs`.
-    fn judge_min_isr(&self, resource: &Resource, before: &Properties, after: &Properties) -> Result<(), Refusal> {
-        if !self.image.has_elr() || resource.kind != ResourceKind::Broker || before.get(MIN_ISR) == after.get(MIN_ISR) {
+    fn judge_min_isr(
+        &self,
+        resource: &Resource,
+        before: &Properties,
+        after: &Properties,
+    ) -> Result<(), Refusal> {
+        if !self.image.has_elr()
+            || resource.kind != ResourceKind::Broker
+            || before.get(MIN_ISR) == after.get(MIN_ISR)
+        {
             return Ok(());
         }
         let words = if !resource.name.is_empty() {
@@ -173,23 +263,35 @@ impl Planner<'_> {
         Err(Refusal::new(ErrorCode::INVALID_CONFIG, words))
     }
 
-    /// KIP-966: with a lower minimum the high watermark moves again, without those that are eligible. They are no longer from here on.
-    /// A higher one changes nothing for them, and leaves the partitions that nobody leads their way back. Which of the two it is shows when it is replayed: another
-    /// part of the same request may change the minimum, too.
+    /// KIP-966: with a lower minimum the high watermark moves again, without those that are
+    /// eligible. They are no longer from here on. A higher one changes nothing for them, and leaves
+    /// the partitions that nobody leads their way back. Which of the two it is shows when it is
+    /// replayed: another part of the same request may change the minimum, too.
     fn void_elr(&self, resource: &Resource, after: &Properties) -> Option<Record> {
-        if mutant!(ElrOutlivesMinimum) || !self.image.has_elr() || self.image.properties(resource).get(MIN_ISR) == after.get(MIN_ISR) {
+        if mutant!(ElrOutlivesMinimum)
+            || !self.image.has_elr()
+            || self.image.properties(resource).get(MIN_ISR) == after.get(MIN_ISR)
+        {
             return None;
         }
         let topic_name = match resource.kind {
             ResourceKind::Topic => resource.name.clone(),
             ResourceKind::Broker if resource.name.is_empty() => String::new(),
-            ResourceKind::Broker | ResourceKind::BrokerLogger | ResourceKind::ClientMetrics | ResourceKind::Group => return None,
+            ResourceKind::Broker
+            | ResourceKind::BrokerLogger
+            | ResourceKind::ClientMetrics
+            | ResourceKind::Group => return None,
         };
         Some(Record::ClearElr(ClearElrRecord { topic_name }))
     }
 
     /// A stored config never blocks a change that does not concern it.
-    fn judge_settings_of(&self, resource: &Resource, before: &Properties, after: &Properties) -> Result<(), Refusal> {
+    fn judge_settings_of(
+        &self,
+        resource: &Resource,
+        before: &Properties,
+        after: &Properties,
+    ) -> Result<(), Refusal> {
         match resource.kind {
             ResourceKind::Topic => self.judge_topic_settings(&resource.name, before, after),
             ResourceKind::Broker => self.judge_broker_settings(resource, after),
@@ -201,19 +303,32 @@ impl Planner<'_> {
                     .map_err(|why| Refusal::new(ErrorCode::INVALID_CONFIG, why))
             }
             ResourceKind::ClientMetrics => {
-                let affected = if Subscription::parse(before).is_ok() { after } else { &changed(before, after) };
-                Subscription::parse(affected).map(drop).map_err(|(code, why)| Refusal::new(code, why))
+                let affected = if Subscription::parse(before).is_ok() {
+                    after
+                } else {
+                    &changed(before, after)
+                };
+                Subscription::parse(affected)
+                    .map(drop)
+                    .map_err(|(code, why)| Refusal::new(code, why))
             }
             ResourceKind::BrokerLogger => Ok(()),
         }
     }
 
-    fn judge_topic_settings(&self, topic: &str, before: &Properties, after: &Properties) -> Result<(), Refusal> {
+    fn judge_topic_settings(
+        &self,
+        topic: &str,
+        before: &Properties,
+        after: &Properties,
+    ) -> Result<(), Refusal> {
         if topic.is_empty() {
             return Err(invalid("Default topic resources are not allowed."));
         }
-        name::validate(topic).map_err(|why| Refusal::new(ErrorCode::INVALID_TOPIC_EXCEPTION, why))?;
-        let (layers, invalid_config) = (self.image.layers(self.config), |why| Refusal::new(ErrorCode::INVALID_CONFIG, why));
+        name::validate(topic)
+            .map_err(|why| Refusal::new(ErrorCode::INVALID_TOPIC_EXCEPTION, why))?;
+        let (layers, invalid_config) =
+            (self.image.layers(self.config), |why| Refusal::new(ErrorCode::INVALID_CONFIG, why));
         topic::validate_keys(&changed(before, after)).map_err(invalid_config)?;
         if topic::lags(before, layers) != topic::lags(after, layers) {
             topic::validate_lags(after, layers).map_err(invalid_config)?;
@@ -228,23 +343,38 @@ impl Planner<'_> {
     }
 
     /// A topic cannot be synced more often than its brokers sync anything.
-    pub(super) fn judge_flushes(&self, before: &Properties, after: &Properties) -> Result<(), String> {
+    pub(super) fn judge_flushes(
+        &self,
+        before: &Properties,
+        after: &Properties,
+    ) -> Result<(), String> {
         // A time is no promise to whoever is acknowledged, and tools set it.
         const FLUSHES: [&str; 2] = ["flush.messages", "log.flush.interval.messages"];
-        let asks =
-            |name: &&str| after.get(*name).is_some_and(|value| value.trim() != i64::MAX.to_string() && before.get(*name) != Some(value));
+        let asks = |name: &&str| {
+            after.get(*name).is_some_and(|value| {
+                value.trim() != i64::MAX.to_string() && before.get(*name) != Some(value)
+            })
+        };
         match FLUSHES.iter().find(|name| asks(name)) {
             Some(name) if self.config.durability == Durability::PageCache => Err(format!(
-                "{name} has no effect with log.durability=page-cache, which never syncs; brokers with log.durability=fsync sync every append"
+                "{name} has no effect with log.durability=page-cache, which never syncs; brokers \
+                 with log.durability=fsync sync every append"
             )),
             _ => Ok(()),
         }
     }
 
-    fn judge_broker_settings(&self, resource: &Resource, after: &Properties) -> Result<(), Refusal> {
+    fn judge_broker_settings(
+        &self,
+        resource: &Resource,
+        after: &Properties,
+    ) -> Result<(), Refusal> {
         let before = self.image.properties(resource);
         dynamic::validate_change(before, after, !resource.name.is_empty()).map_err(invalid)?;
-        if after.iter().any(|(name, value)| security::affects_access(name) && before.get(name) != Some(value)) {
+        if after
+            .iter()
+            .any(|(name, value)| security::affects_access(name) && before.get(name) != Some(value))
+        {
             self.check_security_support()?;
         }
         self.judge_flushes(before, after).map_err(invalid)?;
@@ -253,8 +383,13 @@ impl Planner<'_> {
         }
         // The broker-wide defaults must go together too.
         let current = self.image.layers(self.config);
-        let with =
-            |configs| if resource.name.is_empty() { Layers { cluster: configs, ..current } } else { Layers { broker: configs, ..current } };
+        let with = |configs| {
+            if resource.name.is_empty() {
+                Layers { cluster: configs, ..current }
+            } else {
+                Layers { broker: configs, ..current }
+            }
+        };
         let layers = with(after);
         if [connections::MAX_PER_IP, connections::OVERRIDES, connections::CREATION_RATE]
             .iter()
@@ -270,26 +405,42 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// A node of an earlier release would forward a security config without validating it, and then ignore it.
+    /// A node of an earlier release would forward a security config without validating it, and then
+    /// ignore it.
     fn check_security_support(&self) -> Result<(), Refusal> {
         let brokers = self.image.brokers().iter().map(|(id, broker)| (id, &broker.features));
-        let mut nodes = brokers.chain(self.image.controllers().iter().map(|(id, controller)| (id, &controller.features)));
-        match nodes.find(|(_, features)| !features.contains_key(SECURITY_CONFIGS.0) && !is_kafka(features)) {
-            Some((id, _)) => Err(invalid(format!("Node {id} runs a version of klamm without dynamic security configs. Upgrade it first."))),
+        let mut nodes = brokers.chain(
+            self.image.controllers().iter().map(|(id, controller)| (id, &controller.features)),
+        );
+        match nodes
+            .find(|(_, features)| !features.contains_key(SECURITY_CONFIGS.0) && !is_kafka(features))
+        {
+            Some((id, _)) => Err(invalid(format!(
+                "Node {id} runs a version of klamm without dynamic security configs. Upgrade it \
+                 first."
+            ))),
             None => Ok(()),
         }
     }
 }
 
 /// The configs of a resource after the changes of an `IncrementalAlterConfigs` request.
-pub fn altered(resource: &Resource, before: &Properties, changes: &[incremental::AlterableConfig]) -> Result<Properties, Refusal> {
+pub fn altered(
+    resource: &Resource,
+    before: &Properties,
+    changes: &[incremental::AlterableConfig],
+) -> Result<Properties, Refusal> {
     let mut after = before.clone();
     for (name, op) in read_ops(changes)? {
         let value = match op {
             Op::Set(value) => Some(value),
             Op::Delete => None,
-            Op::Append(items) => Some(append(&list_now(resource, &name, before, "APPEND")?, &items)),
-            Op::Subtract(items) => Some(subtract(&list_now(resource, &name, before, "SUBTRACT")?, &items)),
+            Op::Append(items) => {
+                Some(append(&list_now(resource, &name, before, "APPEND")?, &items))
+            }
+            Op::Subtract(items) => {
+                Some(subtract(&list_now(resource, &name, before, "SUBTRACT")?, &items))
+            }
         };
         match value {
             Some(value) => drop(after.insert(name, value)),
@@ -307,14 +458,21 @@ pub fn replaced(configs: &[whole::AlterableConfig]) -> Result<Properties, Refusa
 }
 
 fn without_hidden(configs: &Properties) -> Properties {
-    configs.iter().filter(|(name, _)| !remote::is_hidden(name)).map(|(name, value)| (name.clone(), value.clone())).collect()
+    configs
+        .iter()
+        .filter(|(name, _)| !remote::is_hidden(name))
+        .map(|(name, value)| (name.clone(), value.clone()))
+        .collect()
 }
 
 fn invalid(words: impl Into<String>) -> Refusal {
     Refusal::new(ErrorCode::INVALID_REQUEST, words)
 }
 
-fn keep(planned: Result<Vec<Record>, Refusal>, records: &mut Vec<Record>) -> (ErrorCode, Option<String>) {
+fn keep(
+    planned: Result<Vec<Record>, Refusal>,
+    records: &mut Vec<Record>,
+) -> (ErrorCode, Option<String>) {
     match planned {
         Ok(more) => {
             records.extend(more);
@@ -333,7 +491,12 @@ fn repeated(named: &[(i8, &str)]) -> Vec<bool> {
 
 fn read_ops(configs: &[incremental::AlterableConfig]) -> Result<Ops, Refusal> {
     judge_names(configs.iter().map(|c| c.name.as_str()))?;
-    judge_values(configs.iter().filter(|c| c.config_operation != 1 && c.value.is_none()).map(|c| c.name.as_str()))?;
+    judge_values(
+        configs
+            .iter()
+            .filter(|c| c.config_operation != 1 && c.value.is_none())
+            .map(|c| c.name.as_str()),
+    )?;
     let mut ops = Ops::new();
     for config in configs {
         let value = config.value.clone().unwrap_or_default();
@@ -361,23 +524,40 @@ fn judge_names<'a>(names: impl Iterator<Item = &'a str>) -> Result<(), Refusal> 
 
 fn judge_values<'a>(null: impl Iterator<Item = &'a str>) -> Result<(), Refusal> {
     let null: Vec<&str> = null.collect();
-    if null.is_empty() { Ok(()) } else { Err(invalid(format!("Null value not supported for : {}", null.join(", ")))) }
+    if null.is_empty() {
+        Ok(())
+    } else {
+        Err(invalid(format!("Null value not supported for : {}", null.join(", "))))
+    }
 }
 
 /// The items of a list setting before it is changed: what was set, else its default.
-fn list_now(resource: &Resource, name: &str, before: &Properties, op: &str) -> Result<Vec<String>, Refusal> {
+fn list_now(
+    resource: &Resource,
+    name: &str,
+    before: &Properties,
+    op: &str,
+) -> Result<Vec<String>, Refusal> {
     let (key, words): (Option<&Key>, String) = match resource.kind {
         ResourceKind::Broker => {
-            let known = broker::key(name).or((name == dynamic::METRIC_REPORTERS.name).then_some(&dynamic::METRIC_REPORTERS));
+            let known = broker::key(name)
+                .or((name == dynamic::METRIC_REPORTERS.name).then_some(&dynamic::METRIC_REPORTERS));
             let words = match known {
-                Some(_) => format!("Config value {} is not allowed for config key: {name}", op.to_lowercase()),
+                Some(_) => format!(
+                    "Config value {} is not allowed for config key: {name}",
+                    op.to_lowercase()
+                ),
                 None => format!("Unknown config name: {name}"),
             };
             (known, words)
         }
-        ResourceKind::Topic | ResourceKind::BrokerLogger | ResourceKind::ClientMetrics | ResourceKind::Group => {
-            (topic::key(name).map(|k| &k.key), format!("Can't {op} to key {name} because its type is not LIST."))
-        }
+        ResourceKind::Topic
+        | ResourceKind::BrokerLogger
+        | ResourceKind::ClientMetrics
+        | ResourceKind::Group => (
+            topic::key(name).map(|k| &k.key),
+            format!("Can't {op} to key {name} because its type is not LIST."),
+        ),
     };
     let Some(key) = key.filter(|key| key.kind == Kind::List) else {
         return Err(Refusal::new(ErrorCode::INVALID_CONFIG, words));
@@ -394,7 +574,11 @@ fn append(now: &[String], items: &str) -> String {
 
 fn subtract(now: &[String], items: &str) -> String {
     let gone: SortedSet<&str> = items.split(',').collect();
-    now.iter().filter(|item| !gone.contains(item.as_str())).map(String::as_str).collect::<Vec<_>>().join(",")
+    now.iter()
+        .filter(|item| !gone.contains(item.as_str()))
+        .map(String::as_str)
+        .collect::<Vec<_>>()
+        .join(",")
 }
 
 fn difference(resource: &Resource, before: &Properties, after: &Properties) -> Vec<Record> {

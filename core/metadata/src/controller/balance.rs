@@ -1,4 +1,5 @@
-//! Periodic elections: moving leadership back to preferred replicas, and unclean elections for leaderless partitions where allowed.
+//! Periodic elections: moving leadership back to preferred replicas, and unclean elections for
+//! leaderless partitions where allowed.
 //!
 //! Source: Kafka's `ReplicationControlManager`.
 
@@ -9,17 +10,20 @@ use super::plan::{Plan, Planner};
 use klamm_protocol::id::BrokerId;
 use klamm_protocol::id::PartitionId;
 
-/// Elections in one plan (Kafka's `MAX_ELECTIONS_PER_IMBALANCE`): the others wait for the next, so that a batch stays small.
+/// Elections in one plan (Kafka's `MAX_ELECTIONS_PER_IMBALANCE`): the others wait for the next, so
+/// that a batch stays small.
 const ELECTIONS_MAX: usize = 1000;
 
 impl Planner<'_> {
-    /// Elects preferred replicas that are eligible and do not lead, a bounded number. Answers whether there may be more
-    /// (`auto.leader.rebalance.enable`; every `leader.imbalance.check.interval.seconds`).
+    /// Elects preferred replicas that are eligible and do not lead, a bounded number. Answers
+    /// whether there may be more (`auto.leader.rebalance.enable`; every
+    /// `leader.imbalance.check.interval.seconds`).
     pub fn balance_leaders(&mut self) -> Plan<bool> {
         self.balance_leaders_with(&Demotions::default())
     }
 
-    /// The same, without the replicas whose log directories are not healthy, or whose brokers are unreachable.
+    /// The same, without the replicas whose log directories are not healthy, or whose brokers are
+    /// unreachable.
     pub fn balance_leaders_with(&mut self, demotions: &Demotions) -> Plan<bool> {
         let mut draft = Draft::new(self);
         for id in self.image.imbalanced() {
@@ -27,16 +31,24 @@ impl Planner<'_> {
                 break;
             }
             let Some(partition) = self.image.partition(*id) else { continue };
-            let is_fit = |id: &BrokerId| demotions.is_healthy(&draft, partition, *id) && !demotions.is_unreachable(&draft, *id);
-            if partition.replicas.first().is_some_and(|preferred| partition.isr.contains(preferred) && is_fit(preferred)) {
-                draft.change(*id, Target { election: Election::Preferred, ..Target::of(partition) });
+            let is_fit = |id: &BrokerId| {
+                demotions.is_healthy(&draft, partition, *id)
+                    && !demotions.is_unreachable(&draft, *id)
+            };
+            if partition
+                .replicas
+                .first()
+                .is_some_and(|preferred| partition.isr.contains(preferred) && is_fit(preferred))
+            {
+                draft
+                    .change(*id, Target { election: Election::Preferred, ..Target::of(partition) });
             }
         }
         Plan { response: draft.len() >= ELECTIONS_MAX, records: draft.finish() }
     }
 
-    /// Elects any live replica where nobody leads and the topic allows it, a bounded number. Answers whether there may be more
-    /// (every `unclean.leader.election.interval.ms`).
+    /// Elects any live replica where nobody leads and the topic allows it, a bounded number.
+    /// Answers whether there may be more (every `unclean.leader.election.interval.ms`).
     pub fn elect_unclean_leaders(&mut self) -> Plan<bool> {
         let mut draft = Draft::new(self);
         let waiting: Vec<PartitionId> = self.image.leaderless().iter().copied().collect();

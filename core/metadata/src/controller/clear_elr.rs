@@ -1,7 +1,10 @@
-//! `ClearElrRecord`, which empties the eligible leader replicas of a topic, or of all, after `min.insync.replicas` has changed (KIP-966).
+//! `ClearElrRecord`, which empties the eligible leader replicas of a topic, or of all, after
+//! `min.insync.replicas` has changed (KIP-966).
 //!
-//! Kafka clears every partition. klamm spares those whose ISR is still below the minimum: nothing is committed there, so the eligible replicas have
-//! every record, and no other replica may lead if the ISR is lost. Where the two differ, the controller writes a record for each partition instead.
+//! Kafka clears every partition. klamm spares those whose ISR is still below the minimum: nothing
+//! is committed there, so the eligible replicas have every record, and no other replica may lead if
+//! the ISR is lost. Where the two differ, the controller writes a record for each partition
+//! instead.
 
 use super::features::MIN_ISR;
 use super::image::{Image, Resource};
@@ -10,13 +13,22 @@ use klamm_protocol::id::PartitionId;
 use klamm_protocol::wire::records::metadata::PartitionChangeRecord;
 
 impl Image {
-    /// The partitions with an ELR or a last known ELR, each with whether klamm spares it. An empty name means every topic.
+    /// The partitions with an ELR or a last known ELR, each with whether klamm spares it. An empty
+    /// name means every topic.
     pub(super) fn with_eligible(&self, topic: &str) -> Vec<(PartitionId, bool)> {
-        let (of_all, mut found) = (self.properties(&Resource::all_brokers()).get(MIN_ISR), Vec::new());
+        let (of_all, mut found) =
+            (self.properties(&Resource::all_brokers()).get(MIN_ISR), Vec::new());
         for topic in self.topics().filter(|it| topic.is_empty() || &*it.name == topic) {
             let configured = self.properties(&Resource::topic(&topic.name)).get(MIN_ISR).or(of_all);
-            let min = configured.and_then(|text| text.trim().parse().ok()).filter(|_| self.has_elr()).map(|min: usize| min.max(1));
-            for (index, partition) in topic.partitions.iter().filter(|(_, it)| !it.elr.is_empty() || !it.last_known_elr.is_empty()) {
+            let min = configured
+                .and_then(|text| text.trim().parse().ok())
+                .filter(|_| self.has_elr())
+                .map(|min: usize| min.max(1));
+            for (index, partition) in topic
+                .partitions
+                .iter()
+                .filter(|(_, it)| !it.elr.is_empty() || !it.last_known_elr.is_empty())
+            {
                 let is_spared = min.is_some_and(|min| partition.isr.len() < partition.min_isr(min));
                 found.push((PartitionId { topic: topic.id, index: *index }, is_spared));
             }
@@ -32,14 +44,25 @@ pub(super) fn unambiguous(image: &Image, records: Vec<Record>) -> Vec<Record> {
     }
     let (mut image, mut written) = (image.clone(), Vec::new());
     for record in records {
-        let partitions = if let Record::ClearElr(clear) = &record { image.with_eligible(&clear.topic_name) } else { Vec::new() };
+        let partitions = if let Record::ClearElr(clear) = &record {
+            image.with_eligible(&clear.topic_name)
+        } else {
+            Vec::new()
+        };
         let first = written.len();
         if partitions.iter().any(|(_, is_spared)| *is_spared) {
-            written.extend(partitions.into_iter().filter(|(_, is_spared)| !is_spared).map(|(id, _)| cleared(id)));
+            written.extend(
+                partitions
+                    .into_iter()
+                    .filter(|(_, is_spared)| !is_spared)
+                    .map(|(id, _)| cleared(id)),
+            );
         } else {
             written.push(record);
         }
-        written[first..].iter().for_each(|record| drop(image.replay(record).expect("a planned record fits its image")));
+        written[first..].iter().for_each(|record| {
+            drop(image.replay(record).expect("a planned record fits its image"))
+        });
     }
     written
 }

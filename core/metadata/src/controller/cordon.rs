@@ -1,4 +1,5 @@
-//! Cordoned brokers get no replicas of new partitions (KIP-1066). klamm cordons only whole brokers, and only by their dynamic config.
+//! Cordoned brokers get no replicas of new partitions (KIP-1066). klamm cordons only whole brokers,
+//! and only by their dynamic config.
 
 use super::image::{Image, Resource};
 use super::record::Record;
@@ -16,13 +17,20 @@ pub fn is_cordon(key: &str, value: &str) -> bool {
 
 impl Image {
     pub fn is_cordoned(&self, broker: BrokerId) -> bool {
-        self.properties(&Resource::broker(broker)).get(KEY).is_some_and(|value| is_cordon(KEY, value))
+        self.properties(&Resource::broker(broker))
+            .get(KEY)
+            .is_some_and(|value| is_cordon(KEY, value))
     }
 
     /// A new broker may get the id of one that is unregistered.
     pub(super) fn uncordon(&self, broker: BrokerId) -> Option<Record> {
         let Resource { kind, name } = Resource::broker(broker);
-        let record = ConfigRecord { resource_type: kind.wire(), resource_name: name, name: KEY.to_owned(), value: None };
+        let record = ConfigRecord {
+            resource_type: kind.wire(),
+            resource_name: name,
+            name: KEY.to_owned(),
+            value: None,
+        };
         self.is_cordoned(broker).then_some(Record::Config(record))
     }
 }

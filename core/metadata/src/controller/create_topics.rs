@@ -1,6 +1,8 @@
-//! Plans CreateTopics. Names, counts, assignments and configs are validated in Kafka's order, with Kafka's messages.
+//! Plans CreateTopics. Names, counts, assignments and configs are validated in Kafka's order, with
+//! Kafka's messages.
 //!
-//! Source: Kafka's `ReplicationControlManager.createTopics` and `ControllerApis.createTopics`; messages confirmed on 4.3.1.
+//! Source: Kafka's `ReplicationControlManager.createTopics` and `ControllerApis.createTopics`;
+//! messages confirmed on 4.3.1.
 
 use super::draft::new_directory;
 use super::image::{Image, Resource};
@@ -16,7 +18,8 @@ use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{BrokerId, LeaderEpoch, PartitionIndex, Uuid};
 use klamm_protocol::topic::name;
 use klamm_protocol::wire::api::create_topics::{
-    CreatableTopic, CreatableTopicConfigs, CreatableTopicResult, CreateTopicsRequest, CreateTopicsResponse,
+    CreatableTopic, CreatableTopicConfigs, CreatableTopicResult, CreateTopicsRequest,
+    CreateTopicsResponse,
 };
 use klamm_protocol::wire::records::metadata::{ConfigRecord, PartitionRecord, TopicRecord};
 use rand::RngExt as _;
@@ -34,14 +37,22 @@ pub(super) struct PartitionRoom {
 impl PartitionRoom {
     pub(super) fn of(planner: &Planner<'_>) -> Self {
         let limit = Limits::new(planner.image.layers(planner.config)).get(Limit::Partitions);
-        Self { left: limit.saturating_sub(planner.image.topics().map(|topic| topic.partitions.len()).sum()), limit }
+        Self {
+            left: limit
+                .saturating_sub(planner.image.topics().map(|topic| topic.partitions.len()).sum()),
+            limit,
+        }
     }
 
     pub(super) fn check(&self, partitions: usize) -> Result<(), Refusal> {
         if partitions <= self.left {
             return Ok(());
         }
-        let message = format!("Unable to create {partitions} partition(s): the cluster would exceed max.partitions ({}).", self.limit);
+        let message = format!(
+            "Unable to create {partitions} partition(s): the cluster would exceed max.partitions \
+             ({}).",
+            self.limit
+        );
         Err(Refusal::new(ErrorCode::POLICY_VIOLATION, message))
     }
 
@@ -56,8 +67,13 @@ impl Planner<'_> {
         self.create_topics_with(request, self.image.brokers().len())
     }
 
-    /// The same, with the defaults for a cluster of so many brokers, which need not all have registered yet.
-    pub fn create_topics_with(&mut self, request: &CreateTopicsRequest, brokers: usize) -> Plan<CreateTopicsResponse> {
+    /// The same, with the defaults for a cluster of so many brokers, which need not all have
+    /// registered yet.
+    pub fn create_topics_with(
+        &mut self,
+        request: &CreateTopicsRequest,
+        brokers: usize,
+    ) -> Plan<CreateTopicsResponse> {
         let mut records = Vec::new();
         let mut topics = Vec::new();
         let too_many = wanted_partitions(request, self.config.num_partitions) > PARTITIONS_MAX;
@@ -66,14 +82,20 @@ impl Planner<'_> {
         let mut room = PartitionRoom::of(self);
         for asked in unique {
             let result = if too_many {
-                Err(Refusal::new(ErrorCode::POLICY_VIOLATION, "Excessively large number of partitions per request."))
+                Err(Refusal::new(
+                    ErrorCode::POLICY_VIOLATION,
+                    "Excessively large number of partitions per request.",
+                ))
             } else {
                 self.create_topic(asked, brokers, &mut taken, &mut room, &mut records)
             };
             topics.push(result.unwrap_or_else(|refusal| refused(&asked.name, refusal)));
         }
         for name in twice {
-            topics.push(refused(name, Refusal::new(ErrorCode::INVALID_REQUEST, "Duplicate topic name.")));
+            topics.push(refused(
+                name,
+                Refusal::new(ErrorCode::INVALID_REQUEST, "Duplicate topic name."),
+            ));
         }
         if request.validate_only {
             records.clear();
@@ -91,7 +113,11 @@ impl Planner<'_> {
     ) -> Result<CreatableTopicResult, Refusal> {
         self.judge_name(&asked.name, taken)?;
         let (mut own, origin) = self.judge_settings(asked)?;
-        let replicas = if asked.assignments.is_empty() { self.place_new(asked, brokers)? } else { self.judge_assignments(asked)? };
+        let replicas = if asked.assignments.is_empty() {
+            self.place_new(asked, brokers)?
+        } else {
+            self.judge_assignments(asked)?
+        };
         self.add_default_min_isr(&mut own, replicas[0].len());
         // Groups and transactions must work in a cluster that is at its limit.
         if !name::is_internal(&asked.name) {
@@ -127,9 +153,13 @@ impl Planner<'_> {
             let words = format!("Creation of internal topic {name} is prohibited.");
             return Err(Refusal::new(ErrorCode::INVALID_REQUEST, words));
         }
-        name::validate(name).map_err(|why| Refusal::new(ErrorCode::INVALID_TOPIC_EXCEPTION, why))?;
+        name::validate(name)
+            .map_err(|why| Refusal::new(ErrorCode::INVALID_TOPIC_EXCEPTION, why))?;
         if self.image.topic(name).is_some() {
-            return Err(Refusal::new(ErrorCode::TOPIC_ALREADY_EXISTS, format!("Topic '{name}' already exists.")));
+            return Err(Refusal::new(
+                ErrorCode::TOPIC_ALREADY_EXISTS,
+                format!("Topic '{name}' already exists."),
+            ));
         }
         match taken.get(&name::unified(name)) {
             Some(other) if name.contains(['.', '_']) => {
@@ -141,13 +171,16 @@ impl Planner<'_> {
     }
 
     fn judge_settings(&self, asked: &CreatableTopic) -> Result<(Properties, Origin), Refusal> {
-        let null: Vec<&str> = asked.configs.iter().filter(|c| c.value.is_none()).map(|c| c.name.as_str()).collect();
+        let null: Vec<&str> =
+            asked.configs.iter().filter(|c| c.value.is_none()).map(|c| c.name.as_str()).collect();
         if !null.is_empty() {
             let words = format!("Null value not supported for topic configs: {}", null.join(","));
             return Err(Refusal::new(ErrorCode::INVALID_CONFIG, words));
         }
-        let mut own: Properties = asked.configs.iter().filter_map(|c| Some((c.name.clone(), c.value.clone()?))).collect();
-        // The lost cluster ran with the configs of a restored topic, even if they do not fit each other or the defaults.
+        let mut own: Properties =
+            asked.configs.iter().filter_map(|c| Some((c.name.clone(), c.value.clone()?))).collect();
+        // The lost cluster ran with the configs of a restored topic, even if they do not fit each
+        // other or the defaults.
         let is_restored = own.contains_key(klamm_config::remote::ORIGIN);
         let origin = tiering::take_origin(&mut own)?;
         for (key, value) in internal_topics::required_configs(&asked.name) {
@@ -164,21 +197,39 @@ impl Planner<'_> {
         Ok((own, origin))
     }
 
-    fn place_new(&mut self, asked: &CreatableTopic, brokers: usize) -> Result<Vec<Vec<BrokerId>>, Refusal> {
+    fn place_new(
+        &mut self,
+        asked: &CreatableTopic,
+        brokers: usize,
+    ) -> Result<Vec<Vec<BrokerId>>, Refusal> {
         if asked.replication_factor < -1 || asked.replication_factor == 0 {
             let words = "Replication factor must be larger than 0, or -1 to use the default value.";
             return Err(Refusal::new(ErrorCode::INVALID_REPLICATION_FACTOR, words));
         }
         if asked.num_partitions < -1 || asked.num_partitions == 0 {
-            return Err(Refusal::new(ErrorCode::INVALID_PARTITIONS, "Number of partitions was set to an invalid non-positive value."));
+            return Err(Refusal::new(
+                ErrorCode::INVALID_PARTITIONS,
+                "Number of partitions was set to an invalid non-positive value.",
+            ));
         }
-        let partitions = if asked.num_partitions == -1 { self.config.num_partitions } else { asked.num_partitions };
-        let factor = if asked.replication_factor == -1 { self.default_replication_factor(brokers) } else { asked.replication_factor };
+        let partitions = if asked.num_partitions == -1 {
+            self.config.num_partitions
+        } else {
+            asked.num_partitions
+        };
+        let factor = if asked.replication_factor == -1 {
+            self.default_replication_factor(brokers)
+        } else {
+            asked.replication_factor
+        };
         let partitions = usize::try_from(partitions).expect("positive");
         place::place(self.image, partitions, factor, self.rng).map_err(|why| {
             let mut words = format!("Unable to replicate the partition {factor} time(s): {why}");
             if asked.replication_factor == -1 && factor > 1 {
-                words.push_str(" Start the other brokers, or set a lower default.replication.factor on the controllers.");
+                words.push_str(
+                    " Start the other brokers, or set a lower default.replication.factor on the \
+                     controllers.",
+                );
             }
             Refusal::new(ErrorCode::INVALID_REPLICATION_FACTOR, words)
         })
@@ -186,7 +237,9 @@ impl Planner<'_> {
 
     fn judge_assignments(&self, asked: &CreatableTopic) -> Result<Vec<Vec<BrokerId>>, Refusal> {
         let no = |what: &str| {
-            let words = format!("A manual partition assignment was specified, but {what} was not set to -1.");
+            let words = format!(
+                "A manual partition assignment was specified, but {what} was not set to -1."
+            );
             Err(Refusal::new(ErrorCode::INVALID_REQUEST, words))
         };
         if asked.replication_factor != -1 {
@@ -200,7 +253,8 @@ impl Planner<'_> {
         for assignment in &asked.assignments {
             let index = assignment.partition_index;
             if assigned.contains_key(&index) {
-                let words = format!("Found multiple manual partition assignments for partition {index}");
+                let words =
+                    format!("Found multiple manual partition assignments for partition {index}");
                 return Err(Refusal::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, words));
             }
             place::judge(self.image, &assignment.broker_ids, factor)?;
@@ -223,7 +277,11 @@ impl Planner<'_> {
             let shown = match source {
                 // Kafka answers what was asked for as it was written.
                 Source::Topic => own.get(topic_key.key.name).cloned(),
-                Source::Group | Source::Broker | Source::Cluster | Source::Static | Source::Default => value.map(|v| v.to_string()),
+                Source::Group
+                | Source::Broker
+                | Source::Cluster
+                | Source::Static
+                | Source::Default => value.map(|v| v.to_string()),
             };
             CreatableTopicConfigs {
                 name: topic_key.key.name.to_owned(),
@@ -238,17 +296,28 @@ impl Planner<'_> {
 }
 
 /// Refuses replicas of which nobody could lead.
-pub(super) fn judge_active(image: &Image, index: PartitionIndex, replicas: &[BrokerId]) -> Result<(), Refusal> {
+pub(super) fn judge_active(
+    image: &Image,
+    index: PartitionIndex,
+    replicas: &[BrokerId],
+) -> Result<(), Refusal> {
     if replicas.iter().any(|id| image.is_active(*id)) {
         return Ok(());
     }
-    let words =
-        format!("All brokers specified in the manual partition assignment for partition {index} are fenced or in controlled shutdown.");
+    let words = format!(
+        "All brokers specified in the manual partition assignment for partition {index} are \
+         fenced or in controlled shutdown."
+    );
     Err(Refusal::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, words))
 }
 
 /// A new partition: led by its first active replica, with all active ones in sync.
-pub(super) fn partition_record(image: &Image, topic: Uuid, index: usize, replicas: &[BrokerId]) -> Record {
+pub(super) fn partition_record(
+    image: &Image,
+    topic: Uuid,
+    index: usize,
+    replicas: &[BrokerId],
+) -> Record {
     let isr: Vec<BrokerId> = replicas.iter().copied().filter(|id| image.is_active(*id)).collect();
     let directory = |id: &BrokerId| new_directory(image.brokers().get(id));
     Record::Partition(PartitionRecord {
@@ -287,7 +356,8 @@ fn refused(name: &str, refusal: Refusal) -> CreatableTopicResult {
 /// The topics that are asked for once, and the names of the others.
 fn split_duplicates(request: &CreateTopicsRequest) -> (Vec<&CreatableTopic>, SortedSet<&str>) {
     let mut seen = SortedSet::new();
-    let twice: SortedSet<&str> = request.topics.iter().map(|t| t.name.as_str()).filter(|name| !seen.insert(*name)).collect();
+    let twice: SortedSet<&str> =
+        request.topics.iter().map(|t| t.name.as_str()).filter(|name| !seen.insert(*name)).collect();
     let unique = request.topics.iter().filter(|t| !twice.contains(t.name.as_str())).collect();
     (unique, twice)
 }
@@ -303,7 +373,11 @@ fn wanted_partitions(request: &CreateTopicsRequest, default: i32) -> i64 {
 
 /// The names in use, by what metrics make of them.
 fn collisions(image: &Image) -> BTreeMap<String, String> {
-    image.topics().filter(|t| t.name.contains(['.', '_'])).map(|t| (name::unified(&t.name), t.name.to_string())).collect()
+    image
+        .topics()
+        .filter(|t| t.name.contains(['.', '_']))
+        .map(|t| (name::unified(&t.name), t.name.to_string()))
+        .collect()
 }
 
 /// An id that nobody has. Kafka keeps the first hundred and never prints one with a leading dash.

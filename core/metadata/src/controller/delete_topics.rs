@@ -1,4 +1,5 @@
-//! Plans DeleteTopics, by name or by id. Source: Kafka's `ControllerApis.deleteTopics`; messages confirmed on 4.3.1.
+//! Plans DeleteTopics, by name or by id. Source: Kafka's `ControllerApis.deleteTopics`; messages
+//! confirmed on 4.3.1.
 
 use super::image::Resource;
 use super::plan::{Plan, Planner, Refusal};
@@ -7,7 +8,9 @@ use klamm_protocol::collections::SortedSet;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::Uuid;
 use klamm_protocol::mutant;
-use klamm_protocol::wire::api::delete_topics::{DeletableTopicResult, DeleteTopicsRequest, DeleteTopicsResponse};
+use klamm_protocol::wire::api::delete_topics::{
+    DeletableTopicResult, DeleteTopicsRequest, DeleteTopicsResponse,
+};
 use klamm_protocol::wire::records::metadata::{ConfigRecord, RemoveTopicRecord};
 
 /// The most configs that one request unsets, which keeps its batch within Kafka's limit of 8 MiB.
@@ -23,18 +26,34 @@ enum Asked {
 }
 
 impl Planner<'_> {
-    /// Plans the topics that exist; the others are refused one by one. `version` decides what a broker that may not delete says.
-    pub fn delete_topics(&mut self, version: i16, request: &DeleteTopicsRequest) -> Plan<DeleteTopicsResponse> {
-        let (asked, malformed): (Vec<_>, Vec<_>) =
-            all_asked(request).into_iter().partition(|one| matches!(one, Asked::Name(_) | Asked::Id(_)));
+    /// Plans the topics that exist; the others are refused one by one. `version` decides what a
+    /// broker that may not delete says.
+    pub fn delete_topics(
+        &mut self,
+        version: i16,
+        request: &DeleteTopicsRequest,
+    ) -> Plan<DeleteTopicsResponse> {
+        let (asked, malformed): (Vec<_>, Vec<_>) = all_asked(request)
+            .into_iter()
+            .partition(|one| matches!(one, Asked::Name(_) | Asked::Id(_)));
         let mut seen = SortedSet::new();
         let twice: SortedSet<&Asked> = asked.iter().filter(|one| !seen.insert(*one)).collect();
-        let found: Vec<_> =
-            seen.iter().copied().chain(&malformed).map(|one| (one, self.find_deletable(version, one, twice.contains(&one)))).collect();
-        let by_id: SortedSet<Uuid> =
-            found.iter().filter(|(one, _)| matches!(one, Asked::Id(_))).filter_map(|(_, f)| Some(f.as_ref().ok()?.1)).collect();
-        let by_name: SortedSet<Uuid> =
-            found.iter().filter(|(one, _)| matches!(one, Asked::Name(_))).filter_map(|(_, f)| Some(f.as_ref().ok()?.1)).collect();
+        let found: Vec<_> = seen
+            .iter()
+            .copied()
+            .chain(&malformed)
+            .map(|one| (one, self.find_deletable(version, one, twice.contains(&one))))
+            .collect();
+        let by_id: SortedSet<Uuid> = found
+            .iter()
+            .filter(|(one, _)| matches!(one, Asked::Id(_)))
+            .filter_map(|(_, f)| Some(f.as_ref().ok()?.1))
+            .collect();
+        let by_name: SortedSet<Uuid> = found
+            .iter()
+            .filter(|(one, _)| matches!(one, Asked::Name(_)))
+            .filter_map(|(_, f)| Some(f.as_ref().ok()?.1))
+            .collect();
         let mut records = Vec::new();
         let (mut responses, mut unset) = (Vec::new(), Vec::new());
         for (one, found) in found {
@@ -43,10 +62,21 @@ impl Planner<'_> {
             match one {
                 // A topic that is asked for both ways stays, and is answered once.
                 Asked::Id(_) if is_both => {}
-                Asked::Name(name) if is_both || twice.contains(&&Asked::Id(id)) => responses.push(named_twice(name, id)),
+                Asked::Name(name) if is_both || twice.contains(&&Asked::Id(id)) => {
+                    responses.push(named_twice(name, id))
+                }
                 Asked::Name(_) | Asked::Id(_) | Asked::Neither | Asked::Both(..) => {
-                    records.extend(found.as_ref().ok().map(|(_, id)| Record::RemoveTopic(RemoveTopicRecord { topic_id: *id })));
-                    unset.extend(found.iter().flat_map(|(name, _)| self.unset_configs(name)).take(UNSET_MAX - unset.len()));
+                    records.extend(
+                        found.as_ref().ok().map(|(_, id)| {
+                            Record::RemoveTopic(RemoveTopicRecord { topic_id: *id })
+                        }),
+                    );
+                    unset.extend(
+                        found
+                            .iter()
+                            .flat_map(|(name, _)| self.unset_configs(name))
+                            .take(UNSET_MAX - unset.len()),
+                    );
                     responses.push(result(one, found));
                 }
             }
@@ -55,7 +85,8 @@ impl Planner<'_> {
         Plan { records, response: DeleteTopicsResponse { responses, ..Default::default() } }
     }
 
-    /// When Kafka replays a topic's creation and deletion together, it keeps the configs, and gives them to the next topic of that name.
+    /// When Kafka replays a topic's creation and deletion together, it keeps the configs, and gives
+    /// them to the next topic of that name.
     pub(super) fn unset_configs(&self, topic: &str) -> Vec<Record> {
         let resource = Resource::topic(topic);
         let unset = |name: &String| ConfigRecord {
@@ -64,15 +95,29 @@ impl Planner<'_> {
             name: name.clone(),
             value: None,
         };
-        self.image.properties(&resource).keys().filter(|_| !mutant!(SettingsOutlive)).map(unset).map(Record::Config).collect()
+        self.image
+            .properties(&resource)
+            .keys()
+            .filter(|_| !mutant!(SettingsOutlive))
+            .map(unset)
+            .map(Record::Config)
+            .collect()
     }
 
-    fn find_deletable(&self, version: i16, asked: &Asked, is_twice: bool) -> Result<(String, Uuid), Refusal> {
-        let key = klamm_config::broker::key("delete.topic.enable").expect("the key is in the table");
+    fn find_deletable(
+        &self,
+        version: i16,
+        asked: &Asked,
+        is_twice: bool,
+    ) -> Result<(String, Uuid), Refusal> {
+        let key =
+            klamm_config::broker::key("delete.topic.enable").expect("the key is in the table");
         if self.image.layers(self.config).of(key).0.as_deref() != Some("true") {
             return Err(match version {
                 ..3 => Refusal::new(ErrorCode::INVALID_REQUEST, "Topic deletion is disabled."),
-                _ => Refusal::new(ErrorCode::TOPIC_DELETION_DISABLED, "Topic deletion is disabled."),
+                _ => {
+                    Refusal::new(ErrorCode::TOPIC_DELETION_DISABLED, "Topic deletion is disabled.")
+                }
             });
         }
         let no = |words: &str| Err(Refusal::new(ErrorCode::INVALID_REQUEST, words));
@@ -86,10 +131,15 @@ impl Planner<'_> {
         };
         match topic {
             Some(topic) => {
-                self.protect_internal_topic(&topic.name, "Deleting it would erase the state of all its groups or transactions")?;
+                self.protect_internal_topic(
+                    &topic.name,
+                    "Deleting it would erase the state of all its groups or transactions",
+                )?;
                 Ok((topic.name.to_string(), topic.id))
             }
-            None if unknown == ErrorCode::UNKNOWN_TOPIC_ID => Err(Refusal::new(unknown, "This server does not host this topic ID.")),
+            None if unknown == ErrorCode::UNKNOWN_TOPIC_ID => {
+                Err(Refusal::new(unknown, "This server does not host this topic ID."))
+            }
             None => Err(Refusal::new(unknown, "This server does not host this topic-partition.")),
         }
     }
@@ -120,7 +170,17 @@ fn result(asked: &Asked, found: Result<(String, Uuid), Refusal>) -> DeletableTop
         Asked::Both(name, id) => (Some(name.clone()), *id),
     };
     match found {
-        Ok((name, id)) => DeletableTopicResult { name: Some(name), topic_id: id, error_code: ErrorCode::NONE, error_message: None },
-        Err(refusal) => DeletableTopicResult { name, topic_id, error_code: refusal.code, error_message: refusal.message },
+        Ok((name, id)) => DeletableTopicResult {
+            name: Some(name),
+            topic_id: id,
+            error_code: ErrorCode::NONE,
+            error_message: None,
+        },
+        Err(refusal) => DeletableTopicResult {
+            name,
+            topic_id,
+            error_code: refusal.code,
+            error_message: refusal.message,
+        },
     }
 }

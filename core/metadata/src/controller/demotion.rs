@@ -1,7 +1,8 @@
 //! Moves work away from log directories that are stalled, slow or full (docs/adr/0020).
 //!
-//! Brokers report their directories, and the active controller keeps the reports in memory only. A replica is demoted only in favor of ISR members
-//! whose directories are healthy and much faster, so nothing moves when all disks are slow.
+//! Brokers report their directories, and the active controller keeps the reports in memory only. A
+//! replica is demoted only in favor of ISR members whose directories are healthy and much faster,
+//! so nothing moves when all disks are slow.
 
 mod unreachable;
 
@@ -29,7 +30,8 @@ pub enum DirCondition {
     /// None of the others.
     #[default]
     Healthy,
-    /// It has recovered, and its replicas rejoin only the ISRs that need them (`log.dir.probation.ms`).
+    /// It has recovered, and its replicas rejoin only the ISRs that need them
+    /// (`log.dir.probation.ms`).
     Probation,
     /// Its free space is below the reserve.
     Full,
@@ -41,7 +43,8 @@ pub enum DirCondition {
 
 impl DirCondition {
     /// Every condition. Its position here is its code in requests and responses.
-    pub const ALL: &[Self] = &[Self::Healthy, Self::Probation, Self::Full, Self::Slow, Self::Stalled];
+    pub const ALL: &[Self] =
+        &[Self::Healthy, Self::Probation, Self::Full, Self::Slow, Self::Stalled];
 
     /// Its name in metrics and messages.
     #[must_use]
@@ -75,7 +78,8 @@ pub struct HealthReport {
     pub dirs: Vec<(Uuid, DirReport)>,
     /// The brokers from which it cannot fetch.
     pub unreachable: Vec<BrokerId>,
-    /// The broker cannot follow the metadata log, and needs the current leaders of its partitions in the response.
+    /// The broker cannot follow the metadata log, and needs the current leaders of its partitions
+    /// in the response.
     pub wants_leaders: bool,
 }
 
@@ -96,7 +100,11 @@ impl Demoted {
         successor: Option<BrokerId>,
     ) {
         if leaving.is_some() || successor.is_some() {
-            draft.demote(id, leaving.into_iter().fold(Target::of(partition), Target::without), successor);
+            draft.demote(
+                id,
+                leaving.into_iter().fold(Target::of(partition), Target::without),
+                successor,
+            );
             self.replicas += usize::from(leaving.is_some());
             self.leaders += usize::from(successor.is_some());
         }
@@ -114,25 +122,45 @@ impl Demotions {
         Self { activated: now, reports: SortedMap::new() }
     }
 
-    /// Records a report of a registered broker, and demotes the replicas in its impaired directories.
-    pub fn report(&mut self, now: Instant, planner: &Planner<'_>, report: HealthReport) -> Plan<Demoted> {
-        let (broker, mut draft, mut demoted) = (report.broker, Draft::new(planner), Demoted::default());
-        if draft.broker(broker).is_none_or(|registration| registration.incarnation != report.incarnation) {
+    /// Records a report of a registered broker, and demotes the replicas in its impaired
+    /// directories.
+    pub fn report(
+        &mut self,
+        now: Instant,
+        planner: &Planner<'_>,
+        report: HealthReport,
+    ) -> Plan<Demoted> {
+        let (broker, mut draft, mut demoted) =
+            (report.broker, Draft::new(planner), Demoted::default());
+        if draft
+            .broker(broker)
+            .is_none_or(|registration| registration.incarnation != report.incarnation)
+        {
             return Plan { records: Vec::new(), response: demoted };
         }
-        let is_due = now.since(self.activated) >= WARM_UP && report.dirs.iter().any(|(_, dir)| dir.condition.is_impaired());
+        let is_due = now.since(self.activated) >= WARM_UP
+            && report.dirs.iter().any(|(_, dir)| dir.condition.is_impaired());
         self.reports.insert(broker, (now, report));
         self.expire(now);
         for id in is_due.then(|| planner.image.assigned(broker)).into_iter().flatten() {
             let min_isr = draft.min_isr(id.topic);
-            let Some(partition) = planner.image.partition(id).filter(|partition| partition.isr.contains(&broker)) else { continue };
+            let Some(partition) =
+                planner.image.partition(id).filter(|partition| partition.isr.contains(&broker))
+            else {
+                continue;
+            };
             if !self.dir_of(&draft, partition, broker).condition.is_impaired() {
                 continue;
             }
             let healthier = self.healthier(&draft, partition, &partition.isr, broker);
             let successor = healthier.first().copied().filter(|_| partition.leader == Some(broker));
-            let leaves = is_enough(&healthier, partition, if mutant!(DemotionBelowMin) { 1 } else { min_isr });
-            // A stalled leader that min.insync.replicas needs still hands over: no other replica could catch up from it.
+            let leaves = is_enough(
+                &healthier,
+                partition,
+                if mutant!(DemotionBelowMin) { 1 } else { min_isr },
+            );
+            // A stalled leader that min.insync.replicas needs still hands over: no other replica
+            // could catch up from it.
             demoted.apply(&mut draft, (id, partition), leaves.then_some(broker), successor);
         }
         Plan { records: draft.finish(), response: demoted }
@@ -142,7 +170,8 @@ impl Demotions {
         self.reports.retain(|_, (at, _)| now.since(*at) < REPORT_LIFETIME);
     }
 
-    /// Whether `member` must stay out of the ISR that a leader proposes, because that has enough healthier members.
+    /// Whether `member` must stay out of the ISR that a leader proposes, because that has enough
+    /// healthier members.
     pub(super) fn keeps_out(
         &self,
         draft: &Draft<'_>,
@@ -152,40 +181,92 @@ impl Demotions {
         member: BrokerId,
     ) -> bool {
         // A mere suspicion does not leave a partition with one copy.
-        let min_isr = if self.dir_of(draft, partition, member).condition == DirCondition::Probation { min_isr.max(2) } else { min_isr };
+        let min_isr = if self.dir_of(draft, partition, member).condition == DirCondition::Probation
+        {
+            min_isr.max(2)
+        } else {
+            min_isr
+        };
         !partition.isr.contains(&member)
             && !self.is_healthy(draft, partition, member)
             && is_enough(&self.healthier(draft, partition, proposed, member), partition, min_isr)
     }
 
-    pub(super) fn is_healthy(&self, draft: &Draft<'_>, partition: &Partition, broker: BrokerId) -> bool {
+    pub(super) fn is_healthy(
+        &self,
+        draft: &Draft<'_>,
+        partition: &Partition,
+        broker: BrokerId,
+    ) -> bool {
         self.dir_of(draft, partition, broker).condition == DirCondition::Healthy
     }
 
-    /// The members of `isr` that would serve the partition better than `broker`, in the order of its replicas.
-    fn healthier(&self, draft: &Draft<'_>, partition: &Partition, isr: &[BrokerId], broker: BrokerId) -> Vec<BrokerId> {
+    /// The members of `isr` that would serve the partition better than `broker`, in the order of
+    /// its replicas.
+    fn healthier(
+        &self,
+        draft: &Draft<'_>,
+        partition: &Partition,
+        isr: &[BrokerId],
+        broker: BrokerId,
+    ) -> Vec<BrokerId> {
         let own = self.dir_of(draft, partition, broker);
         let is_healthier = |other: &BrokerId| {
             let dir = self.dir_of(draft, partition, *other);
-            // A broker's directories may share a disk, and one that is rarely written can look fast by luck.
-            let dirs = self.reports.get(other).into_iter().flat_map(|(_, report)| &report.dirs).map(|(_, dir)| dir.wait);
-            let wait = if own.condition == DirCondition::Slow { dirs.max().unwrap_or_default() } else { dir.wait };
-            let is_faster = own.condition < DirCondition::Slow || wait.saturating_mul(SLOWER_BY) <= own.wait;
-            let may_lead = draft.broker(*other).is_some_and(|registration| registration.may_lead(partition.directory(*other)));
-            let worst = if own.condition == DirCondition::Stalled { DirCondition::Probation } else { DirCondition::Healthy };
-            may_lead && !self.is_unreachable(draft, *other) && ((dir.condition <= worst && is_faster) || mutant!(DemotionNeedless))
+            // A broker's directories may share a disk, and one that is rarely written can look fast
+            // by luck.
+            let dirs = self
+                .reports
+                .get(other)
+                .into_iter()
+                .flat_map(|(_, report)| &report.dirs)
+                .map(|(_, dir)| dir.wait);
+            let wait = if own.condition == DirCondition::Slow {
+                dirs.max().unwrap_or_default()
+            } else {
+                dir.wait
+            };
+            let is_faster =
+                own.condition < DirCondition::Slow || wait.saturating_mul(SLOWER_BY) <= own.wait;
+            let may_lead = draft
+                .broker(*other)
+                .is_some_and(|registration| registration.may_lead(partition.directory(*other)));
+            let worst = if own.condition == DirCondition::Stalled {
+                DirCondition::Probation
+            } else {
+                DirCondition::Healthy
+            };
+            may_lead
+                && !self.is_unreachable(draft, *other)
+                && ((dir.condition <= worst && is_faster) || mutant!(DemotionNeedless))
         };
-        partition.replicas.iter().copied().filter(|other| *other != broker && isr.contains(other)).filter(is_healthier).collect()
+        partition
+            .replicas
+            .iter()
+            .copied()
+            .filter(|other| *other != broker && isr.contains(other))
+            .filter(is_healthier)
+            .collect()
     }
 
     fn dir_of(&self, draft: &Draft<'_>, partition: &Partition, broker: BrokerId) -> DirReport {
-        let Some(((_, report), registration)) = self.reports.get(&broker).zip(draft.broker(broker)) else { return DirReport::default() };
-        let of = |id: &Uuid| report.dirs.iter().find(|(dir, _)| dir == id).map(|(_, dir)| *dir).unwrap_or_default();
+        let Some(((_, report), registration)) = self.reports.get(&broker).zip(draft.broker(broker))
+        else {
+            return DirReport::default();
+        };
+        let of = |id: &Uuid| {
+            report.dirs.iter().find(|(dir, _)| dir == id).map(|(_, dir)| *dir).unwrap_or_default()
+        };
         match partition.directory(broker).filter(|dir| registration.directories.contains(dir)) {
             _ if report.incarnation != registration.incarnation => DirReport::default(),
             Some(dir) => of(&dir),
             // A new replica goes to the broker's best directory.
-            None => registration.directories.iter().map(of).min_by_key(|dir| dir.condition).unwrap_or_default(),
+            None => registration
+                .directories
+                .iter()
+                .map(of)
+                .min_by_key(|dir| dir.condition)
+                .unwrap_or_default(),
         }
     }
 }

@@ -1,4 +1,5 @@
-//! A plan in progress: the image plus the records planned so far, so that later steps see the effect of earlier ones.
+//! A plan in progress: the image plus the records planned so far, so that later steps see the
+//! effect of earlier ones.
 
 use super::change::{self, Election, Rules, Target};
 use super::features::{ISR_CONFIRMATION, LOG_END_REPORTS};
@@ -19,15 +20,18 @@ pub mod directory {
 
     /// The replica lies in a directory that nobody has told.
     pub(crate) const MIGRATING: Uuid = Uuid::ZERO;
-    /// The replica's broker has not told yet which one it chose. Until then nothing is committed on it.
+    /// The replica's broker has not told yet which one it chose. Until then nothing is committed on
+    /// it.
     pub const UNASSIGNED: Uuid = Uuid([0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1]);
     /// The replica lies in a directory that failed.
     pub const LOST: Uuid = Uuid([0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 2]);
-    /// As [`LOST`], and nothing of the log can be read: an unclean election loses nothing by it. klamm's own, and only in requests.
+    /// As [`LOST`], and nothing of the log can be read: an unclean election loses nothing by it.
+    /// klamm's own, and only in requests.
     pub const UNOPENED: Uuid = Uuid([0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 99]);
 
-    /// The replica still has its log, although it is written off or its former directory is gone. The same request names its directory, or [`LOST`].
-    /// Only klamm uses this, and only in requests.
+    /// The replica still has its log, although it is written off or its former directory is gone.
+    /// The same request names its directory, or [`LOST`]. Only klamm uses this, and only in
+    /// requests.
     pub const KEPT: Uuid = Uuid([0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 98]);
 
     /// Whether no directory may have this identity.
@@ -57,7 +61,14 @@ pub(super) struct Draft<'a> {
 impl<'a> Draft<'a> {
     pub(super) fn new(planner: &Planner<'a>) -> Self {
         let (partitions, brokers, rules) = Default::default();
-        Self { image: planner.image, config: planner.config, records: Vec::new(), partitions, brokers, rules }
+        Self {
+            image: planner.image,
+            config: planner.config,
+            records: Vec::new(),
+            partitions,
+            brokers,
+            rules,
+        }
     }
 
     pub(super) fn image(&self) -> &'a Image {
@@ -74,7 +85,8 @@ impl<'a> Draft<'a> {
         self.brokers.get(&id).or_else(|| self.image.brokers().get(&id))
     }
 
-    /// From here on `broker` counts as `registration`. Its own record is pushed by the caller, where the log needs it.
+    /// From here on `broker` counts as `registration`. Its own record is pushed by the caller,
+    /// where the log needs it.
     pub(super) fn count_as(&mut self, broker: BrokerId, registration: Registration) {
         self.brokers.insert(broker, registration);
     }
@@ -99,36 +111,54 @@ impl<'a> Draft<'a> {
 
     /// Brings a partition nearer to its target. Answers whether anything changed.
     ///
-    /// The replicas that stay in the ISR may be down as well, and may come back corrupt. So those that leave it stay eligible, whatever
-    /// `min.insync.replicas` is, until a leader confirms the new ISR.
+    /// The replicas that stay in the ISR may be down as well, and may come back corrupt. So those
+    /// that leave it stay eligible, whatever `min.insync.replicas` is, until a leader confirms the
+    /// new ISR.
     pub(super) fn change(&mut self, id: PartitionId, target: Target) -> bool {
         self.change_and_elect(id, target, None)
     }
 
     /// Like [`Self::change`]. With a `leader`, no other replica may lead afterwards.
-    pub(super) fn change_and_elect(&mut self, id: PartitionId, target: Target, leader: Option<BrokerId>) -> bool {
+    pub(super) fn change_and_elect(
+        &mut self,
+        id: PartitionId,
+        target: Target,
+        leader: Option<BrokerId>,
+    ) -> bool {
         self.change_with(id, self.least_min_isr(&target), target, leader)
     }
 
     /// Like [`Self::change_and_elect`], for a target without a replica whose broker stays active.
     ///
-    /// Kafka's leader would keep waiting for that replica for `replica.lag.time.max.ms`, unless it gets a new leader epoch.
+    /// Kafka's leader would keep waiting for that replica for `replica.lag.time.max.ms`, unless it
+    /// gets a new leader epoch.
     pub(super) fn demote(&mut self, id: PartitionId, target: Target, successor: Option<BrokerId>) {
-        let Some(mut record) = self.record_of(id, self.least_min_isr(&target), target, successor) else { return };
+        let Some(mut record) = self.record_of(id, self.least_min_isr(&target), target, successor)
+        else {
+            return;
+        };
         let leader = self.partition(id).and_then(|partition| partition.changed(&record).leader);
-        record.leader = leader.filter(|leader| self.image.is_kafka_broker(*leader)).unwrap_or(record.leader);
+        record.leader =
+            leader.filter(|leader| self.image.is_kafka_broker(*leader)).unwrap_or(record.leader);
         self.push_change(id, record);
     }
 
-    /// Makes `leader` the leader of a partition that has none, whatever its log holds. Unless it `is_compared` with all logs that could be more
-    /// complete, the other replicas give up the committed records that it lacks.
-    pub(super) fn elect_uncleanly(&mut self, id: PartitionId, leader: BrokerId, is_compared: bool) -> bool {
+    /// Makes `leader` the leader of a partition that has none, whatever its log holds. Unless it
+    /// `is_compared` with all logs that could be more complete, the other replicas give up the
+    /// committed records that it lacks.
+    pub(super) fn elect_uncleanly(
+        &mut self,
+        id: PartitionId,
+        leader: BrokerId,
+        is_compared: bool,
+    ) -> bool {
         let Some(partition) = self.partition(id) else { return false };
         let target = Target { election: Election::Unclean, is_compared, ..Target::of(partition) };
         self.change_and_elect(id, target, Some(leader))
     }
 
-    /// Makes `leader` the only eligible replica, because it has committed records that the current leader and its followers lack.
+    /// Makes `leader` the only eligible replica, because it has committed records that the current
+    /// leader and its followers lack.
     pub(super) fn replace_leader(&mut self, id: PartitionId, leader: BrokerId) {
         let none = self.image.has_elr().then(Vec::new);
         let record = PartitionChangeRecord {
@@ -144,10 +174,16 @@ impl<'a> Draft<'a> {
         self.push_change(id, record);
     }
 
-    /// Begins a leader epoch in which the followers give up the committed records that `leader` lacks.
+    /// Begins a leader epoch in which the followers give up the committed records that `leader`
+    /// lacks.
     pub(super) fn force_leader(&mut self, id: PartitionId, leader: BrokerId) {
-        let record =
-            PartitionChangeRecord { partition_id: id.index, topic_id: id.topic, leader, klamm_is_forced: true, ..Default::default() };
+        let record = PartitionChangeRecord {
+            partition_id: id.index,
+            topic_id: id.topic,
+            leader,
+            klamm_is_forced: true,
+            ..Default::default()
+        };
         self.push_change(id, record);
     }
 
@@ -156,7 +192,9 @@ impl<'a> Draft<'a> {
     }
 
     fn all_announce(&self, brokers: &[BrokerId], feature: &str) -> bool {
-        brokers.iter().all(|id| self.broker(*id).is_none_or(|broker| broker.features.contains_key(feature)))
+        brokers
+            .iter()
+            .all(|id| self.broker(*id).is_none_or(|broker| broker.features.contains_key(feature)))
     }
 
     /// Like [`Self::change`], for an ISR that the partition's leader asked for.
@@ -164,8 +202,16 @@ impl<'a> Draft<'a> {
         self.change_with(id, 1, target, None)
     }
 
-    fn change_with(&mut self, id: PartitionId, least_min_isr: usize, target: Target, only_candidate: Option<BrokerId>) -> bool {
-        self.record_of(id, least_min_isr, target, only_candidate).map(|record| self.push_change(id, record)).is_some()
+    fn change_with(
+        &mut self,
+        id: PartitionId,
+        least_min_isr: usize,
+        target: Target,
+        only_candidate: Option<BrokerId>,
+    ) -> bool {
+        self.record_of(id, least_min_isr, target, only_candidate)
+            .map(|record| self.push_change(id, record))
+            .is_some()
     }
 
     fn record_of(
@@ -178,12 +224,21 @@ impl<'a> Draft<'a> {
         let rules = self.rules_of(id.topic);
         let min_isr = rules.min_isr.max(least_min_isr);
         let partition = self.partition(id)?;
-        let may_lead = |broker| only_candidate.is_none_or(|only| only == broker) && self.may_lead(partition, &target, broker);
+        let may_lead = |broker| {
+            only_candidate.is_none_or(|only| only == broker)
+                && self.may_lead(partition, &target, broker)
+        };
         let directory = |broker| self.directory(broker);
-        let rules = Rules { may_lead: &may_lead, directory: &directory, min_isr, has_elr: self.image.has_elr() };
+        let rules = Rules {
+            may_lead: &may_lead,
+            directory: &directory,
+            min_isr,
+            has_elr: self.image.has_elr(),
+        };
         // Kafka's controller would not keep the last known ELR up to date, and later elect from it.
-        let compares_logs =
-            self.all_announce(&target.replicas, LOG_END_REPORTS.0) && !self.image.has_kafka_controller() && !mutant!(LastLeaderElected);
+        let compares_logs = self.all_announce(&target.replicas, LOG_END_REPORTS.0)
+            && !self.image.has_kafka_controller()
+            && !mutant!(LastLeaderElected);
         change::change_with(id, partition, target.clone(), &rules, compares_logs)
     }
 
@@ -193,7 +248,8 @@ impl<'a> Draft<'a> {
         self.records.push(Record::PartitionChange(record));
     }
 
-    /// Whether `broker` is alive, not on its way down, and has the directory where its replica lies.
+    /// Whether `broker` is alive, not on its way down, and has the directory where its replica
+    /// lies.
     fn may_lead(&self, partition: &Partition, target: &Target, broker: BrokerId) -> bool {
         let Some(registration) = self.broker(broker) else { return false };
         let lies = match target.moved {
@@ -203,7 +259,8 @@ impl<'a> Draft<'a> {
         registration.may_lead(lies)
     }
 
-    /// Where a new replica lies: a broker with one directory has no choice, one with several says later what it chose.
+    /// Where a new replica lies: a broker with one directory has no choice, one with several says
+    /// later what it chose.
     pub(super) fn directory(&self, broker: BrokerId) -> Uuid {
         new_directory(self.broker(broker))
     }
@@ -234,11 +291,17 @@ pub(super) fn new_directory(broker: Option<&Registration>) -> Uuid {
 
 fn topic_rules(image: &Image, config: &BrokerConfig, topic: Uuid) -> TopicRules {
     let none = klamm_config::Properties::new();
-    let own = image.topic_by_id(topic).map_or(&none, |topic| image.properties(&Resource::topic(&topic.name)));
-    let effective = |name| topic::key(name).and_then(|key| key.effective(own, image.layers(config)).0);
+    let own = image
+        .topic_by_id(topic)
+        .map_or(&none, |topic| image.properties(&Resource::topic(&topic.name)));
+    let effective =
+        |name| topic::key(name).and_then(|key| key.effective(own, image.layers(config)).0);
     let min_isr = match effective("min.insync.replicas") {
         Some(Value::Number(min)) => usize::try_from(min).unwrap_or(1),
         Some(Value::Flag(_) | Value::Ratio(_) | Value::Text(_) | Value::List(_)) | None => 1,
     };
-    TopicRules { min_isr, is_unclean: effective("unclean.leader.election.enable") == Some(Value::Flag(true)) }
+    TopicRules {
+        min_isr,
+        is_unclean: effective("unclean.leader.election.enable") == Some(Value::Flag(true)),
+    }
 }

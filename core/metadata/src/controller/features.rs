@@ -9,13 +9,16 @@ use super::record::Record;
 use klamm_config::topic;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::wire::api::api_versions::TRANSACTION_FEATURE;
-use klamm_protocol::wire::api::update_features::{FeatureUpdateKey, UpdatableFeatureResult, UpdateFeaturesRequest, UpdateFeaturesResponse};
+use klamm_protocol::wire::api::update_features::{
+    FeatureUpdateKey, UpdatableFeatureResult, UpdateFeaturesRequest, UpdateFeaturesResponse,
+};
 use klamm_protocol::wire::records::metadata::{ClearElrRecord, ConfigRecord, FeatureLevelRecord};
 use std::ops::RangeInclusive;
 
 /// The feature that decides how the metadata log's records are written.
 pub const METADATA_FEATURE: &str = "metadata.version";
-/// At level 1, the voters of the metadata quorum can be changed (KIP-853). It is recorded in control records, not in the image.
+/// At level 1, the voters of the metadata quorum can be changed (KIP-853). It is recorded in
+/// control records, not in the image.
 pub const KRAFT_FEATURE: &str = "kraft.version";
 /// Below it records cannot say who is eligible: `eligible.leader.replicas.version` 1 needs 4.0-IV1.
 const METADATA_VERSION_OF_ELR: i16 = 23;
@@ -34,39 +37,53 @@ pub const SUPPORTED: &[(&str, i16, i16)] = &[
 
 /// The features that brokers and controllers announce when they register.
 pub fn announced() -> impl Iterator<Item = &'static (&'static str, i16, i16)> {
-    SUPPORTED.iter().chain(&[(KRAFT_FEATURE, 0, 1), SECURITY_RECORDS, SECURITY_CONFIGS, TIERED_STORAGE, LOG_CONFLICTS, TIERED_START])
+    SUPPORTED.iter().chain(&[
+        (KRAFT_FEATURE, 0, 1),
+        SECURITY_RECORDS,
+        SECURITY_CONFIGS,
+        TIERED_STORAGE,
+        LOG_CONFLICTS,
+        TIERED_START,
+    ])
 }
 
-/// Announced in a broker's registration, and never finalized: as leader, the broker commits nothing while the ELR is not empty, and
-/// confirms the ISR with AlterPartition (docs/adr/0008).
+/// Announced in a broker's registration, and never finalized: as leader, the broker commits nothing
+/// while the ELR is not empty, and confirms the ISR with AlterPartition (docs/adr/0008).
 pub const ISR_CONFIRMATION: (&str, i16, i16) = ("klamm.isr.confirmation", 0, 1);
 
-/// Announced in a broker's registration, and never finalized: the broker reports the log ends of partitions without a leader (docs/adr/0019).
+/// Announced in a broker's registration, and never finalized: the broker reports the log ends of
+/// partitions without a leader (docs/adr/0019).
 pub const LOG_END_REPORTS: (&str, i16, i16) = ("klamm.log.end.reports", 0, 1);
 
-/// Announced in the registrations of brokers and controllers, and never finalized: the node can read the records of ACLs, SCRAM credentials
-/// and quotas.
+/// Announced in the registrations of brokers and controllers, and never finalized: the node can
+/// read the records of ACLs, SCRAM credentials and quotas.
 pub(crate) const SECURITY_RECORDS: (&str, i16, i16) = ("klamm.security.records", 0, 1);
 
 /// Announced like `SECURITY_RECORDS`: the node validates and applies dynamic TLS configs.
 pub(crate) const SECURITY_CONFIGS: (&str, i16, i16) = ("klamm.security.configs", 0, 1);
 
-/// Announced like `SECURITY_RECORDS`: as the active controller, the node keeps the hidden configs of tiered topics.
+/// Announced like `SECURITY_RECORDS`: as the active controller, the node keeps the hidden configs
+/// of tiered topics.
 pub(crate) const TIERED_STORAGE: (&str, i16, i16) = ("klamm.tiered.storage", 0, 1);
 
-/// Announced like `SECURITY_RECORDS`: the node records or follows the log start offsets of tiered partitions in the metadata (docs/adr/0035).
+/// Announced like `SECURITY_RECORDS`: the node records or follows the log start offsets of tiered
+/// partitions in the metadata (docs/adr/0035).
 pub(crate) const TIERED_START: (&str, i16, i16) = ("klamm.tiered.start", 0, 1);
 
-/// Announced like `SECURITY_RECORDS`: the node takes part in resolving conflicts between the logs of replicas (docs/adr/0027).
+/// Announced like `SECURITY_RECORDS`: the node takes part in resolving conflicts between the logs
+/// of replicas (docs/adr/0027).
 pub const LOG_CONFLICTS: (&str, i16, i16) = ("klamm.log.conflicts", 0, 1);
 
-/// Announced in a broker's registration, and never finalized: as leader, the broker answers FetchSnapshot with a partition's producer state.
+/// Announced in a broker's registration, and never finalized: as leader, the broker answers
+/// FetchSnapshot with a partition's producer state.
 pub const PRODUCER_SNAPSHOTS: (&str, i16, i16) = ("klamm.producer.snapshots", 0, 1);
 
-/// Announced in a broker's registration, and never finalized: as leader, the broker confirms the handovers that the controller requests (docs/adr/0031).
+/// Announced in a broker's registration, and never finalized: as leader, the broker confirms the
+/// handovers that the controller requests (docs/adr/0031).
 pub const HANDOVER: (&str, i16, i16) = ("klamm.handover", 0, 1);
 
-/// Announced in a broker's registration, and never finalized. Earlier releases announce `share.version` without serving share groups.
+/// Announced in a broker's registration, and never finalized. Earlier releases announce
+/// `share.version` without serving share groups.
 pub const SHARE_GROUPS: (&str, i16, i16) = ("klamm.share.groups", 0, 1);
 
 /// Like `SHARE_GROUPS`, for `streams.version`.
@@ -83,7 +100,9 @@ enum Direction {
 impl Direction {
     fn of(version: i16, update: &FeatureUpdateKey) -> Option<Self> {
         match update.upgrade_type {
-            _ if version == 0 => Some(if update.allow_downgrade { Self::SafeDowngrade } else { Self::Upgrade }),
+            _ if version == 0 => {
+                Some(if update.allow_downgrade { Self::SafeDowngrade } else { Self::Upgrade })
+            }
             1 => Some(Self::Upgrade),
             2 => Some(Self::SafeDowngrade),
             3 => Some(Self::UnsafeDowngrade),
@@ -93,7 +112,8 @@ impl Direction {
 }
 
 impl Planner<'_> {
-    /// What a controller writes first when it has become the active one: the features of a cluster that has none.
+    /// What a controller writes first when it has become the active one: the features of a cluster
+    /// that has none.
     pub fn activate(&mut self) -> Vec<Record> {
         if !self.image.features().is_empty() {
             return Vec::new();
@@ -110,25 +130,42 @@ impl Planner<'_> {
         records
     }
 
-    /// Under ELR every broker must go by the same `min.insync.replicas`: a leader that goes by a lower one than the controller would
-    /// acknowledge what an eligible replica has not got. So the controller's is set for all, and no broker keeps its own.
+    /// Under ELR every broker must go by the same `min.insync.replicas`: a leader that goes by a
+    /// lower one than the controller would acknowledge what an eligible replica has not got. So the
+    /// controller's is set for all, and no broker keeps its own.
     fn one_min_isr(&self) -> Vec<Record> {
         let record = |resource: Resource, value: Option<String>| {
             let (resource_type, resource_name) = (resource.kind.wire(), resource.name);
-            Record::Config(ConfigRecord { resource_type, resource_name, name: MIN_ISR.to_owned(), value })
+            Record::Config(ConfigRecord {
+                resource_type,
+                resource_name,
+                name: MIN_ISR.to_owned(),
+                value,
+            })
         };
         let own = self.image.brokers().keys().map(|id| Resource::broker(*id));
-        let mut records: Vec<Record> = own.filter(|r| self.image.properties(r).contains_key(MIN_ISR)).map(|r| record(r, None)).collect();
+        let mut records: Vec<Record> = own
+            .filter(|r| self.image.properties(r).contains_key(MIN_ISR))
+            .map(|r| record(r, None))
+            .collect();
         if !self.image.properties(&Resource::all_brokers()).contains_key(MIN_ISR) {
             let key = topic::key(MIN_ISR).expect("a name of our own table");
-            let value = key.effective(&klamm_config::Properties::new(), self.image.layers(self.config)).0;
-            records.push(record(Resource::all_brokers(), Some(value.map_or_else(|| "1".to_owned(), |v| v.to_string()))));
+            let value =
+                key.effective(&klamm_config::Properties::new(), self.image.layers(self.config)).0;
+            records.push(record(
+                Resource::all_brokers(),
+                Some(value.map_or_else(|| "1".to_owned(), |v| v.to_string())),
+            ));
         }
         records
     }
 
     /// Plans new feature levels, all or none.
-    pub fn update_features(&mut self, version: i16, request: &UpdateFeaturesRequest) -> Plan<UpdateFeaturesResponse> {
+    pub fn update_features(
+        &mut self,
+        version: i16,
+        request: &UpdateFeaturesRequest,
+    ) -> Plan<UpdateFeaturesResponse> {
         let mut records = Vec::new();
         for update in &request.feature_updates {
             match self.update_feature(version, update, &request.feature_updates) {
@@ -142,10 +179,18 @@ impl Planner<'_> {
         Plan { records, response: accepted(version, request) }
     }
 
-    fn update_feature(&self, version: i16, update: &FeatureUpdateKey, all: &[FeatureUpdateKey]) -> Result<Vec<Record>, Refusal> {
+    fn update_feature(
+        &self,
+        version: i16,
+        update: &FeatureUpdateKey,
+        all: &[FeatureUpdateKey],
+    ) -> Result<Vec<Record>, Refusal> {
         let (name, wanted) = (update.feature.as_str(), update.max_version_level);
         let no = |why: String| {
-            Err(Refusal::new(ErrorCode::INVALID_UPDATE_VERSION, format!("Invalid update version {wanted} for feature {name}. {why}")))
+            Err(Refusal::new(
+                ErrorCode::INVALID_UPDATE_VERSION,
+                format!("Invalid update version {wanted} for feature {name}. {why}"),
+            ))
         };
         let Some(direction) = Direction::of(version, update) else {
             return no("The controller does not support the given upgrade type.".to_owned());
@@ -161,25 +206,34 @@ impl Planner<'_> {
         }
         let now = self.image.features().get(name).copied().unwrap_or(0);
         if wanted < now && direction == Direction::Upgrade {
-            let why = "Can't downgrade the version of this feature without setting the upgrade type to either safe or unsafe downgrade.";
+            let why = "Can't downgrade the version of this feature without setting the upgrade \
+                       type to either safe or unsafe downgrade.";
             return no(why.to_owned());
         }
         if wanted > now && direction != Direction::Upgrade {
             return no("Can't downgrade to a newer version.".to_owned());
         }
         if name == METADATA_FEATURE {
-            return self.judge_metadata_version(now, wanted, direction).map(|()| vec![level(name, wanted)]);
+            return self
+                .judge_metadata_version(now, wanted, direction)
+                .map(|()| vec![level(name, wanted)]);
         }
-        let metadata = all.iter().find(|u| u.feature == METADATA_FEATURE).map(|u| u.max_version_level);
-        let metadata = metadata.or_else(|| self.image.features().get(METADATA_FEATURE).copied()).unwrap_or(0);
+        let metadata =
+            all.iter().find(|u| u.feature == METADATA_FEATURE).map(|u| u.max_version_level);
+        let metadata =
+            metadata.or_else(|| self.image.features().get(METADATA_FEATURE).copied()).unwrap_or(0);
         if name == ELR_FEATURE && wanted > 0 && metadata < METADATA_VERSION_OF_ELR {
             return no(format!(
-                "{name} could not be set to {wanted} because it depends on {METADATA_FEATURE} level {METADATA_VERSION_OF_ELR}"
+                "{name} could not be set to {wanted} because it depends on {METADATA_FEATURE} \
+                 level {METADATA_VERSION_OF_ELR}"
             ));
         }
-        if let Some(partition) = self.waits_for_eligible().filter(|_| name == ELR_FEATURE && wanted == 0) {
+        if let Some(partition) =
+            self.waits_for_eligible().filter(|_| name == ELR_FEATURE && wanted == 0)
+        {
             return no(format!(
-                "{partition} has no leader, and this change would discard its eligible leader replicas. Start its brokers first."
+                "{partition} has no leader, and this change would discard its eligible leader \
+                 replicas. Start its brokers first."
             ));
         }
         Ok(self.switch(name, now, wanted))
@@ -188,35 +242,56 @@ impl Planner<'_> {
     /// A partition of which only the ELR, or its last leader, says who may lead it.
     fn waits_for_eligible(&self) -> Option<String> {
         self.image.topics().find_map(|topic| {
-            let (index, _) =
-                topic.partitions.iter().find(|(_, p)| p.isr.is_empty() && !(p.elr.is_empty() && p.last_known_elr.is_empty()))?;
+            let (index, _) = topic.partitions.iter().find(|(_, p)| {
+                p.isr.is_empty() && !(p.elr.is_empty() && p.last_known_elr.is_empty())
+            })?;
             Some(format!("{}-{index}", topic.name))
         })
     }
 
     /// Why somebody could not work with the level.
     fn reason_not_supported(&self, name: &str, level: i16) -> Option<String> {
-        let ours = SUPPORTED.iter().find(|(feature, _, _)| *feature == name).map(|(_, min, max)| *min..=*max);
-        let of = |features: &std::collections::BTreeMap<String, (i16, i16)>| features.get(name).map(|(min, max)| *min..=*max);
+        let ours = SUPPORTED
+            .iter()
+            .find(|(feature, _, _)| *feature == name)
+            .map(|(_, min, max)| *min..=*max);
+        let of = |features: &std::collections::BTreeMap<String, (i16, i16)>| {
+            features.get(name).map(|(min, max)| *min..=*max)
+        };
         let local = (format!("Local controller {}", self.config.id), ours);
-        let brokers = self.image.brokers().iter().map(|(id, b)| (format!("Broker {id}"), of(&b.features)));
+        let brokers =
+            self.image.brokers().iter().map(|(id, b)| (format!("Broker {id}"), of(&b.features)));
         let others = self.image.controllers().iter().filter(|(id, _)| **id != self.config.id);
         let controllers = others.map(|(id, c)| (format!("Controller {id}"), of(&c.features)));
-        std::iter::once(local).chain(brokers).chain(controllers).find_map(|(who, range)| lacks(&who, range, level))
+        std::iter::once(local)
+            .chain(brokers)
+            .chain(controllers)
+            .find_map(|(who, range)| lacks(&who, range, level))
     }
 
     /// Going back is possible where no record is written otherwise; klamm writes one level only.
-    fn judge_metadata_version(&self, now: i16, wanted: i16, direction: Direction) -> Result<(), Refusal> {
+    fn judge_metadata_version(
+        &self,
+        now: i16,
+        wanted: i16,
+        direction: Direction,
+    ) -> Result<(), Refusal> {
         if wanted >= now {
             return Ok(());
         }
         let why = match direction {
-            Direction::UnsafeDowngrade => "Unsafe metadata downgrade is not supported in this version.",
+            Direction::UnsafeDowngrade => {
+                "Unsafe metadata downgrade is not supported in this version."
+            }
             Direction::Upgrade | Direction::SafeDowngrade => {
-                "Refusing to perform the requested downgrade because it might delete metadata information."
+                "Refusing to perform the requested downgrade because it might delete metadata \
+                 information."
             }
         };
-        Err(Refusal::new(ErrorCode::INVALID_UPDATE_VERSION, format!("Invalid metadata.version {wanted}. {why}")))
+        Err(Refusal::new(
+            ErrorCode::INVALID_UPDATE_VERSION,
+            format!("Invalid metadata.version {wanted}. {why}"),
+        ))
     }
 
     fn switch(&self, name: &str, now: i16, wanted: i16) -> Vec<Record> {
@@ -236,7 +311,9 @@ fn lacks(who: &str, range: Option<RangeInclusive<i16>>, level: i16) -> Option<St
         None if level == 0 => None,
         None => Some(format!("{who} does not support this feature.")),
         Some(range) if range.contains(&level) => None,
-        Some(range) => Some(format!("{who} only supports versions {}-{}", range.start(), range.end())),
+        Some(range) => {
+            Some(format!("{who} only supports versions {}-{}", range.start(), range.end()))
+        }
     }
 }
 
@@ -244,14 +321,23 @@ fn level(name: &str, feature_level: i16) -> Record {
     Record::FeatureLevel(FeatureLevelRecord { name: name.to_owned(), feature_level })
 }
 
-/// Plans a request that may also upgrade `kraft.version` to 1. The quorum does that itself, so this returns whether it must.
-pub fn plan_beside_kraft(planner: &mut Planner<'_>, version: i16, request: &UpdateFeaturesRequest) -> (Plan<UpdateFeaturesResponse>, bool) {
+/// Plans a request that may also upgrade `kraft.version` to 1. The quorum does that itself, so this
+/// returns whether it must.
+pub fn plan_beside_kraft(
+    planner: &mut Planner<'_>,
+    version: i16,
+    request: &UpdateFeaturesRequest,
+) -> (Plan<UpdateFeaturesResponse>, bool) {
     let mut others = request.clone();
     others.feature_updates.retain(|update| {
-        !(update.feature == KRAFT_FEATURE && update.max_version_level == 1 && Direction::of(version, update) == Some(Direction::Upgrade))
+        !(update.feature == KRAFT_FEATURE
+            && update.max_version_level == 1
+            && Direction::of(version, update) == Some(Direction::Upgrade))
     });
     let plan = planner.update_features(version, &others);
-    if others.feature_updates.len() == request.feature_updates.len() || !plan.response.error_code.is_none() {
+    if others.feature_updates.len() == request.feature_updates.len()
+        || !plan.response.error_code.is_none()
+    {
         return (plan, false);
     }
     (Plan { response: accepted(version, request), ..plan }, true)
@@ -259,7 +345,10 @@ pub fn plan_beside_kraft(planner: &mut Planner<'_>, version: i16, request: &Upda
 
 /// The quorum cannot upgrade `kraft.version`, so no feature changes.
 pub fn kraft_refusal(why: String) -> Plan<UpdateFeaturesResponse> {
-    Plan { records: Vec::new(), response: refused(Refusal::new(ErrorCode::INVALID_UPDATE_VERSION, why)) }
+    Plan {
+        records: Vec::new(),
+        response: refused(Refusal::new(ErrorCode::INVALID_UPDATE_VERSION, why)),
+    }
 }
 
 fn accepted(version: i16, request: &UpdateFeaturesRequest) -> UpdateFeaturesResponse {
@@ -268,13 +357,19 @@ fn accepted(version: i16, request: &UpdateFeaturesRequest) -> UpdateFeaturesResp
         error_code: ErrorCode::NONE,
         error_message: Some(ErrorCode::NONE.name().to_owned()),
     };
-    let results = if version <= 1 { request.feature_updates.iter().map(result).collect() } else { Vec::new() };
+    let results = if version <= 1 {
+        request.feature_updates.iter().map(result).collect()
+    } else {
+        Vec::new()
+    };
     UpdateFeaturesResponse { error_message: None, results, ..Default::default() }
 }
 
 fn refused(refusal: Refusal) -> UpdateFeaturesResponse {
     let (error_code, words) = outcome(Err(refusal));
     let words = words.unwrap_or_default();
-    let error_message = Some(format!("The update failed for all features since the following feature had an error: {words}"));
+    let error_message = Some(format!(
+        "The update failed for all features since the following feature had an error: {words}"
+    ));
     UpdateFeaturesResponse { error_code, error_message, ..Default::default() }
 }

@@ -1,6 +1,8 @@
-//! The metadata image: the state that results from replaying the metadata log. The same records always give the same image.
+//! The metadata image: the state that results from replaying the metadata log. The same records
+//! always give the same image.
 //!
-//! A record that is inconsistent with the current state is an error. Source: Kafka's `MetadataImage` and its delta (KIP-631, KIP-966).
+//! A record that is inconsistent with the current state is an error. Source: Kafka's
+//! `MetadataImage` and its delta (KIP-631, KIP-966).
 
 use super::index::Index;
 use super::preserved::Preserved;
@@ -13,8 +15,8 @@ use klamm_protocol::id::{BrokerId, PartitionIndex, ProducerId, Uuid};
 use klamm_protocol::mutant;
 use klamm_protocol::wire::api::broker_heartbeat::KlammHandover;
 use klamm_protocol::wire::records::metadata::{
-    BrokerRegistrationChangeRecord, ConfigRecord, PartitionChangeRecord, PartitionRecord, RegisterBrokerRecord, RegisterControllerRecord,
-    TopicRecord, UnregisterBrokerRecord,
+    BrokerRegistrationChangeRecord, ConfigRecord, PartitionChangeRecord, PartitionRecord,
+    RegisterBrokerRecord, RegisterControllerRecord, TopicRecord, UnregisterBrokerRecord,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -139,15 +141,20 @@ impl Image {
     /// Every topic from `name` on, by name.
     pub fn topics_from(&self, name: &str) -> impl Iterator<Item = &Topic> {
         let from = (std::ops::Bound::Included(name), std::ops::Bound::Unbounded);
-        self.names.range::<str, _>(from).map(|(_, id)| self.topic_by_id(*id).expect("each name has its topic"))
+        self.names
+            .range::<str, _>(from)
+            .map(|(_, id)| self.topic_by_id(*id).expect("each name has its topic"))
     }
 
-    /// The topics that are new or different since `before`, by id. It is fast if both images are copies of one.
+    /// The topics that are new or different since `before`, by id. It is fast if both images are
+    /// copies of one.
     pub fn changed_topics<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = &'a Topic> {
         let mut earlier = before.topics.iter().peekable();
         self.topics.iter().filter_map(move |(id, topic)| {
             while earlier.next_if(|(other, _)| *other < id).is_some() {}
-            let is_same = earlier.peek().is_some_and(|(_, other)| Arc::ptr_eq(other, topic) || *other == topic);
+            let is_same = earlier
+                .peek()
+                .is_some_and(|(_, other)| Arc::ptr_eq(other, topic) || *other == topic);
             (!is_same).then_some(&**topic)
         })
     }
@@ -157,13 +164,16 @@ impl Image {
         let mut others = other.topics.iter().peekable();
         for (id, topic) in &mut self.topics {
             while others.next_if(|(other, _)| *other < id).is_some() {}
-            if let Some((_, equal)) = others.peek().filter(|(_, other)| !Arc::ptr_eq(other, topic) && **other == *topic) {
+            if let Some((_, equal)) =
+                others.peek().filter(|(_, other)| !Arc::ptr_eq(other, topic) && **other == *topic)
+            {
                 *topic = Arc::clone(equal);
             }
         }
     }
 
-    /// How many topics, configured resources and brokers there are, and the next producer id: a quick look whether two images may be the same.
+    /// How many topics, configured resources and brokers there are, and the next producer id: a
+    /// quick look whether two images may be the same.
     #[must_use]
     pub fn counts(&self) -> (usize, usize, usize, i64) {
         (self.topics.len(), self.configs.len(), self.brokers.len(), self.next_producer_id)
@@ -184,7 +194,10 @@ impl Image {
     /// The client metrics subscriptions, by name.
     pub fn subscriptions(&self) -> impl Iterator<Item = (&String, &Properties)> {
         let first = Resource { kind: ResourceKind::ClientMetrics, name: String::new() };
-        let configs = self.configs.range(first..).take_while(|(resource, _)| resource.kind == ResourceKind::ClientMetrics);
+        let configs = self
+            .configs
+            .range(first..)
+            .take_while(|(resource, _)| resource.kind == ResourceKind::ClientMetrics);
         configs.map(|(resource, configs)| (&resource.name, configs))
     }
 
@@ -287,7 +300,10 @@ impl Image {
     #[must_use]
     pub fn layers<'a>(&'a self, config: &'a BrokerConfig) -> Layers<'a> {
         Layers {
-            broker: config.overrides.as_ref().unwrap_or_else(|| self.properties(&Resource::broker(config.id))),
+            broker: config
+                .overrides
+                .as_ref()
+                .unwrap_or_else(|| self.properties(&Resource::broker(config.id))),
             cluster: self.properties(&Resource::all_brokers()),
             fixed: &config.fixed,
         }
@@ -306,7 +322,9 @@ impl Image {
     pub fn apply(&mut self, entry: &Entry) -> Result<Change, Contradiction> {
         match entry {
             Entry::Cluster(record) => self.replay(record),
-            Entry::Security(record) => self.security.replay(record).map(|()| Change::Other).map_err(Contradiction),
+            Entry::Security(record) => {
+                self.security.replay(record).map(|()| Change::Other).map_err(Contradiction)
+            }
             Entry::Preserved(record) => {
                 self.preserved.replay(record);
                 Ok(Change::Other)
@@ -344,12 +362,19 @@ impl Image {
                 Ok(Change::HandoversRequested { leaderships: record.klamm_handovers.clone() })
             }
             // `Controller::commit` holds back the records of a transaction until it has ended.
-            Record::NoOp(_) | Record::BeginTransaction(_) | Record::EndTransaction(_) | Record::AbortTransaction(_) => Ok(Change::Other),
+            Record::NoOp(_)
+            | Record::BeginTransaction(_)
+            | Record::EndTransaction(_)
+            | Record::AbortTransaction(_) => Ok(Change::Other),
         }
     }
 
     fn register(&mut self, record: &RegisterBrokerRecord) -> Change {
-        let endpoints = record.end_points.iter().map(|e| (e.name.clone(), e.host.clone(), e.port, e.security_protocol)).collect();
+        let endpoints = record
+            .end_points
+            .iter()
+            .map(|e| (e.name.clone(), e.host.clone(), e.port, e.security_protocol))
+            .collect();
         let former = self.brokers.get(&record.broker_id).and_then(|former| former.last_served);
         let registration = Registration {
             incarnation: record.incarnation_id,
@@ -360,7 +385,11 @@ impl Image {
             rack: record.rack.clone(),
             endpoints,
             directories: record.log_dirs.clone(),
-            features: record.features.iter().map(|f| (f.name.clone(), (f.min_supported_version, f.max_supported_version))).collect(),
+            features: record
+                .features
+                .iter()
+                .map(|f| (f.name.clone(), (f.min_supported_version, f.max_supported_version)))
+                .collect(),
         };
         self.brokers.insert(record.broker_id, registration);
         Change::Other
@@ -370,9 +399,10 @@ impl Image {
         let id = record.broker_id;
         match self.brokers.get(&id).map(|b| b.epoch) {
             None => refuse(format!("cannot unregister broker {id}: it is not registered")),
-            Some(epoch) if epoch != record.broker_epoch => {
-                refuse(format!("cannot unregister broker {id}: the record has epoch {}, expected {epoch}", record.broker_epoch))
-            }
+            Some(epoch) if epoch != record.broker_epoch => refuse(format!(
+                "cannot unregister broker {id}: the record has epoch {}, expected {epoch}",
+                record.broker_epoch
+            )),
             Some(_) => {
                 self.brokers.remove(&id);
                 Ok(Change::Other)
@@ -383,16 +413,30 @@ impl Image {
     fn register_controller(&mut self, record: &RegisterControllerRecord) -> Change {
         let registration = ControllerRegistration {
             incarnation: record.incarnation_id,
-            endpoints: record.end_points.iter().map(|e| (e.name.clone(), e.host.clone(), e.port, e.security_protocol)).collect(),
-            features: record.features.iter().map(|f| (f.name.clone(), (f.min_supported_version, f.max_supported_version))).collect(),
+            endpoints: record
+                .end_points
+                .iter()
+                .map(|e| (e.name.clone(), e.host.clone(), e.port, e.security_protocol))
+                .collect(),
+            features: record
+                .features
+                .iter()
+                .map(|f| (f.name.clone(), (f.min_supported_version, f.max_supported_version)))
+                .collect(),
         };
         self.controllers.insert(record.controller_id, registration);
         Change::Other
     }
 
-    fn change_registration(&mut self, record: &BrokerRegistrationChangeRecord) -> Result<Change, Contradiction> {
+    fn change_registration(
+        &mut self,
+        record: &BrokerRegistrationChangeRecord,
+    ) -> Result<Change, Contradiction> {
         let Some(broker) = self.brokers.get_mut(&record.broker_id) else {
-            return refuse(format!("cannot change broker {}: it is not registered", record.broker_id));
+            return refuse(format!(
+                "cannot change broker {}: it is not registered",
+                record.broker_id
+            ));
         };
         if broker.epoch != record.broker_epoch {
             return refuse(format!(
@@ -414,14 +458,25 @@ impl Image {
 
     fn fence(&mut self, id: BrokerId, epoch: i64, fenced: bool) -> Result<Change, Contradiction> {
         let fenced = if fenced { 1 } else { -1 };
-        self.change_registration(&BrokerRegistrationChangeRecord { broker_id: id, broker_epoch: epoch, fenced, ..Default::default() })
+        self.change_registration(&BrokerRegistrationChangeRecord {
+            broker_id: id,
+            broker_epoch: epoch,
+            fenced,
+            ..Default::default()
+        })
     }
 
-    /// A record that klamm and Kafka would replay differently comes from Kafka or from an earlier release (`clear_elr.rs`).
+    /// A record that klamm and Kafka would replay differently comes from Kafka or from an earlier
+    /// release (`clear_elr.rs`).
     fn clear_elr(&mut self, name: &str) -> Change {
         let (mut partitions, is_kafkas) = (Vec::new(), self.has_kafka_controller());
-        for (id, _) in self.with_eligible(name).into_iter().filter(|(_, is_spared)| is_kafkas || !is_spared) {
-            let partition = self.topics.get_mut(&id.topic).and_then(|topic| Arc::make_mut(topic).partitions.get_mut(&id.index));
+        for (id, _) in
+            self.with_eligible(name).into_iter().filter(|(_, is_spared)| is_kafkas || !is_spared)
+        {
+            let partition = self
+                .topics
+                .get_mut(&id.topic)
+                .and_then(|topic| Arc::make_mut(topic).partitions.get_mut(&id.index));
             let partition = partition.expect("it was just listed");
             partition.elr.clear();
             partition.last_known_elr.clear();
@@ -433,12 +488,20 @@ impl Image {
     }
 
     fn create_topic(&mut self, record: &TopicRecord) -> Result<Change, Contradiction> {
-        if self.names.contains_key(record.name.as_str()) || self.topics.contains_key(&record.topic_id) {
-            return refuse(format!("cannot create topic {} ({}): it already exists", record.name, record.topic_id));
+        if self.names.contains_key(record.name.as_str())
+            || self.topics.contains_key(&record.topic_id)
+        {
+            return refuse(format!(
+                "cannot create topic {} ({}): it already exists",
+                record.name, record.topic_id
+            ));
         }
         let name: Arc<str> = record.name.as_str().into();
         self.names.insert(name.clone(), record.topic_id);
-        self.topics.insert(record.topic_id, Arc::new(Topic { id: record.topic_id, name, partitions: BTreeMap::new() }));
+        self.topics.insert(
+            record.topic_id,
+            Arc::new(Topic { id: record.topic_id, name, partitions: BTreeMap::new() }),
+        );
         Ok(Change::TopicCreated { topic: record.topic_id })
     }
 
@@ -463,17 +526,28 @@ impl Image {
         };
         let partition = Partition::of(record);
         partition.check(&topic.name, index)?;
-        self.index.update(PartitionId { topic: id, index }, topic.partitions.get(&index), Some(&partition));
+        self.index.update(
+            PartitionId { topic: id, index },
+            topic.partitions.get(&index),
+            Some(&partition),
+        );
         topic.partitions.insert(index, partition);
         Ok(Change::PartitionCreated { topic: id, index })
     }
 
-    fn change_partition(&mut self, record: &PartitionChangeRecord) -> Result<Change, Contradiction> {
+    fn change_partition(
+        &mut self,
+        record: &PartitionChangeRecord,
+    ) -> Result<Change, Contradiction> {
         let (id, index) = (record.topic_id, record.partition_id);
         let known =
-            self.topics.get_mut(&id).map(Arc::make_mut).and_then(|topic| topic.partitions.get_mut(&index).map(|p| (topic.name.clone(), p)));
+            self.topics.get_mut(&id).map(Arc::make_mut).and_then(|topic| {
+                topic.partitions.get_mut(&index).map(|p| (topic.name.clone(), p))
+            });
         let Some((name, partition)) = known else {
-            return refuse(format!("cannot change partition {index} of topic {id}: it does not exist"));
+            return refuse(format!(
+                "cannot change partition {index} of topic {id}: it does not exist"
+            ));
         };
         let changed = partition.changed(record);
         changed.check(&name, index)?;
@@ -484,7 +558,10 @@ impl Image {
 
     fn configure(&mut self, record: &ConfigRecord) -> Result<Change, Contradiction> {
         let Some(kind) = ResourceKind::of(record.resource_type) else {
-            return refuse(format!("config record for unknown resource type {}", record.resource_type));
+            return refuse(format!(
+                "config record for unknown resource type {}",
+                record.resource_type
+            ));
         };
         let resource = Resource { kind, name: record.resource_name.clone() };
         let properties = self.configs.entry(resource.clone()).or_default();
@@ -495,14 +572,19 @@ impl Image {
         if properties.is_empty() {
             self.configs.remove(&resource);
         }
-        // The counters of tiered storage are no defaults of topics, which would all have to be configured again.
-        let is_counter = kind == ResourceKind::Broker && before.is_some() && remote::is_hidden(&record.name);
+        // The counters of tiered storage are no defaults of topics, which would all have to be
+        // configured again.
+        let is_counter =
+            kind == ResourceKind::Broker && before.is_some() && remote::is_hidden(&record.name);
         Ok(if is_counter { Change::Other } else { Change::Configured { resource } })
     }
 
     fn give_producer_ids(&mut self, next: ProducerId) -> Result<Change, Contradiction> {
         if next.0 < self.next_producer_id {
-            return refuse(format!("the next producer id {next} is below the current one, {}", self.next_producer_id));
+            return refuse(format!(
+                "the next producer id {next} is below the current one, {}",
+                self.next_producer_id
+            ));
         }
         self.next_producer_id = next.0;
         Ok(Change::Other)

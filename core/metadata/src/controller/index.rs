@@ -1,4 +1,5 @@
-//! An index from brokers to their partitions, so that fencing a broker does not scan all partitions.
+//! An index from brokers to their partitions, so that fencing a broker does not scan all
+//! partitions.
 //!
 //! It is derived state, maintained during replay, and can be rebuilt from the partitions.
 
@@ -39,7 +40,12 @@ impl Index {
     }
 
     /// A partition was `before` and is `after`.
-    pub(super) fn update(&mut self, id: PartitionId, before: Option<&Partition>, after: Option<&Partition>) {
+    pub(super) fn update(
+        &mut self,
+        id: PartitionId,
+        before: Option<&Partition>,
+        after: Option<&Partition>,
+    ) {
         if let Some(before) = before {
             before.replicas.iter().for_each(|broker| remove(&mut self.assigned, *broker, id));
             if let Some(leader) = before.leader {

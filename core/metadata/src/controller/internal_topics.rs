@@ -1,4 +1,5 @@
-//! Refuses the requests that would destroy the offsets, groups and transactions in an internal topic.
+//! Refuses the requests that would destroy the offsets, groups and transactions in an internal
+//! topic.
 
 use super::image::Resource;
 use super::plan::{Planner, Refusal};
@@ -9,27 +10,43 @@ use klamm_protocol::topic::name;
 const PROTECTION: &str = "internal.topic.protection.enable";
 
 impl Planner<'_> {
-    /// Refuses an action on an internal topic, unless the operator has turned the protection off. `what` says what it would do.
+    /// Refuses an action on an internal topic, unless the operator has turned the protection off.
+    /// `what` says what it would do.
     pub(super) fn protect_internal_topic(&self, topic: &str, what: &str) -> Result<(), Refusal> {
         let key = broker::key(PROTECTION).expect("the property is in the key table");
-        if !name::is_internal(topic) || self.image.layers(self.config).of(key).0.as_deref() == Some("false") {
+        if !name::is_internal(topic)
+            || self.image.layers(self.config).of(key).0.as_deref() == Some("false")
+        {
             return Ok(());
         }
-        let message = format!("{topic} is an internal topic. {what}. To do it anyway, first set the cluster config {PROTECTION}=false.");
+        let message = format!(
+            "{topic} is an internal topic. {what}. To do it anyway, first set the cluster config \
+             {PROTECTION}=false."
+        );
         Err(Refusal::new(ErrorCode::POLICY_VIOLATION, message))
     }
 
-    /// Refuses configs under which an internal topic would begin to lose records that its coordinator needs.
-    pub(super) fn check_internal_configs(&self, topic: &str, after: &Properties) -> Result<(), Refusal> {
+    /// Refuses configs under which an internal topic would begin to lose records that its
+    /// coordinator needs.
+    pub(super) fn check_internal_configs(
+        &self,
+        topic: &str,
+        after: &Properties,
+    ) -> Result<(), Refusal> {
         if !name::is_internal(topic) {
             return Ok(());
         }
-        let was_safe = self.image.topic(topic).is_none() || self.keeps_records(topic, self.image.properties(&Resource::topic(topic)));
+        let was_safe = self.image.topic(topic).is_none()
+            || self.keeps_records(topic, self.image.properties(&Resource::topic(topic)));
         if !was_safe || self.keeps_records(topic, after) {
             return Ok(());
         }
-        let needed: Vec<String> = required_configs(topic).iter().map(|(key, value)| format!("{key}={value}")).collect();
-        self.protect_internal_topic(topic, &format!("Without {}, its coordinator would lose state", needed.join(", ")))
+        let needed: Vec<String> =
+            required_configs(topic).iter().map(|(key, value)| format!("{key}={value}")).collect();
+        self.protect_internal_topic(
+            topic,
+            &format!("Without {}, its coordinator would lose state", needed.join(", ")),
+        )
     }
 
     fn keeps_records(&self, topic: &str, own: &Properties) -> bool {
@@ -47,7 +64,9 @@ impl Planner<'_> {
 pub(super) fn required_configs(topic: &str) -> &'static [(&'static str, &'static str)] {
     match topic {
         name::OFFSETS_TOPIC | name::TRANSACTIONS_TOPIC => &[("cleanup.policy", "compact")],
-        name::SHARE_STATE_TOPIC => &[("cleanup.policy", "delete"), ("retention.bytes", "-1"), ("retention.ms", "-1")],
+        name::SHARE_STATE_TOPIC => {
+            &[("cleanup.policy", "delete"), ("retention.bytes", "-1"), ("retention.ms", "-1")]
+        }
         _ => &[],
     }
 }

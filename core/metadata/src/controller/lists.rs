@@ -4,24 +4,34 @@ use super::image::{Image, Partition, ResourceKind};
 use klamm_protocol::collections::SortedSet;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::PartitionIndex;
-use klamm_protocol::wire::api::list_config_resources::{ConfigResource, ListConfigResourcesRequest, ListConfigResourcesResponse};
+use klamm_protocol::wire::api::list_config_resources::{
+    ConfigResource, ListConfigResourcesRequest, ListConfigResourcesResponse,
+};
 use klamm_protocol::wire::api::list_partition_reassignments::{
-    ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse, OngoingPartitionReassignment, OngoingTopicReassignment,
+    ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse,
+    OngoingPartitionReassignment, OngoingTopicReassignment,
 };
 
 /// Moves under way (KIP-455).
 #[must_use]
-pub fn reassignments(image: &Image, request: &ListPartitionReassignmentsRequest) -> ListPartitionReassignmentsResponse {
+pub fn reassignments(
+    image: &Image,
+    request: &ListPartitionReassignmentsRequest,
+) -> ListPartitionReassignmentsResponse {
     let under_way = |name: &str, wanted: Option<&[PartitionIndex]>| {
         let topic = image.topic(name)?;
-        let indexes: SortedSet<&PartitionIndex> =
-            wanted.map_or_else(|| topic.partitions.keys().collect(), |wanted| wanted.iter().collect());
+        let indexes: SortedSet<&PartitionIndex> = wanted
+            .map_or_else(|| topic.partitions.keys().collect(), |wanted| wanted.iter().collect());
         let found = indexes.into_iter().filter_map(|index| topic.partitions.get_key_value(index));
-        let partitions: Vec<_> = found.filter(|(_, p)| p.is_moving()).map(|(index, p)| ongoing(*index, p)).collect();
-        (!partitions.is_empty()).then(|| OngoingTopicReassignment { name: name.to_owned(), partitions })
+        let partitions: Vec<_> =
+            found.filter(|(_, p)| p.is_moving()).map(|(index, p)| ongoing(*index, p)).collect();
+        (!partitions.is_empty())
+            .then(|| OngoingTopicReassignment { name: name.to_owned(), partitions })
     };
     let topics = match &request.topics {
-        Some(asked) => asked.iter().filter_map(|t| under_way(&t.name, Some(&t.partition_indexes))).collect(),
+        Some(asked) => {
+            asked.iter().filter_map(|t| under_way(&t.name, Some(&t.partition_indexes))).collect()
+        }
         None => image.topics().filter_map(|t| under_way(&t.name, None)).collect(),
     };
     ListPartitionReassignmentsResponse { error_message: None, topics, ..Default::default() }
@@ -36,14 +46,28 @@ fn ongoing(index: PartitionIndex, partition: &Partition) -> OngoingPartitionReas
     }
 }
 
-/// What can be configured (KIP-1142): every topic and broker, and whatever else has settings. Version 0 knows client metrics only.
+/// What can be configured (KIP-1142): every topic and broker, and whatever else has settings.
+/// Version 0 knows client metrics only.
 #[must_use]
-pub fn config_resources(image: &Image, version: i16, request: &ListConfigResourcesRequest) -> ListConfigResourcesResponse {
-    let all = [ResourceKind::Topic, ResourceKind::Broker, ResourceKind::BrokerLogger, ResourceKind::ClientMetrics, ResourceKind::Group];
+pub fn config_resources(
+    image: &Image,
+    version: i16,
+    request: &ListConfigResourcesRequest,
+) -> ListConfigResourcesResponse {
+    let all = [
+        ResourceKind::Topic,
+        ResourceKind::Broker,
+        ResourceKind::BrokerLogger,
+        ResourceKind::ClientMetrics,
+        ResourceKind::Group,
+    ];
     let mut kinds = SortedSet::new();
     for number in &request.resource_types {
         let Some(kind) = ResourceKind::of(*number) else {
-            return ListConfigResourcesResponse { error_code: ErrorCode::UNSUPPORTED_VERSION, ..Default::default() };
+            return ListConfigResourcesResponse {
+                error_code: ErrorCode::UNSUPPORTED_VERSION,
+                ..Default::default()
+            };
         };
         kinds.insert(kind);
     }
@@ -56,12 +80,18 @@ pub fn config_resources(image: &Image, version: i16, request: &ListConfigResourc
     for kind in kinds {
         let names: Vec<String> = match kind {
             ResourceKind::Topic => image.topics().map(|t| t.name.to_string()).collect(),
-            ResourceKind::Broker | ResourceKind::BrokerLogger => image.brokers().keys().map(ToString::to_string).collect(),
+            ResourceKind::Broker | ResourceKind::BrokerLogger => {
+                image.brokers().keys().map(ToString::to_string).collect()
+            }
             ResourceKind::ClientMetrics | ResourceKind::Group => {
                 image.configured().filter(|r| r.kind == kind).map(|r| r.name.clone()).collect()
             }
         };
-        config_resources.extend(names.into_iter().map(|resource_name| ConfigResource { resource_name, resource_type: kind.wire() }));
+        config_resources.extend(
+            names
+                .into_iter()
+                .map(|resource_name| ConfigResource { resource_name, resource_type: kind.wire() }),
+        );
     }
     ListConfigResourcesResponse { config_resources, ..Default::default() }
 }

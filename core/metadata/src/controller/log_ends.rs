@@ -1,11 +1,15 @@
-//! Elects the replica with the longest log when none is known to have all committed records (KIP-966, docs/adr/0019).
+//! Elects the replica with the longest log when none is known to have all committed records
+//! (KIP-966, docs/adr/0019).
 //!
-//! A replica that restarts uncleanly moves from the ISR or ELR to the last known ELR. If one of its members has lost nothing, the longest log has
-//! every committed record. So the election waits until all of them have reported where their logs end. It can do without one whose log is
-//! unreadable, if `min.insync.replicas` others have reported. A repaired log yields to one that may be complete.
+//! A replica that restarts uncleanly moves from the ISR or ELR to the last known ELR. If one of its
+//! members has lost nothing, the longest log has every committed record. So the election waits
+//! until all of them have reported where their logs end. It can do without one whose log is
+//! unreadable, if `min.insync.replicas` others have reported. A repaired log yields to one that may
+//! be complete.
 //!
-//! A member of the ELR that has crashed may be running on an old copy of its disk. It is elected once a second member has reported, and only if its
-//! log is the longer one. If no other member has a readable log, one of the last known ELR takes that part.
+//! A member of the ELR that has crashed may be running on an old copy of its disk. It is elected
+//! once a second member has reported, and only if its log is the longer one. If no other member has
+//! a readable log, one of the last known ELR takes that part.
 //!
 //! A follower that has committed records which its leader lacks reports that too (docs/adr/0027).
 
@@ -17,7 +21,8 @@ use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{BrokerId, LeaderEpoch, Offset, Uuid};
 
-/// The end of a replica's log. It cannot change while its partition has no leader, or while it has a conflict with the leader's.
+/// The end of a replica's log. It cannot change while its partition has no leader, or while it has
+/// a conflict with the leader's.
 #[derive(Clone, Copy, Debug)]
 pub struct LogEnd {
     pub partition: PartitionId,
@@ -38,7 +43,8 @@ pub struct LogEnd {
 /// How a follower's log relates to that of a leader which lacks some of its committed records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Conflict {
-    /// The follower has all that the leader had when it was elected, and the leader has committed nothing since.
+    /// The follower has all that the leader had when it was elected, and the leader has committed
+    /// nothing since.
     LeaderIsBehind = 1,
     /// The leader has other records at those offsets, which may be committed too.
     Forked = 2,
@@ -60,11 +66,17 @@ impl LogEnd {
     fn yields_to(&self, other: &Self, state: &Partition) -> bool {
         let Some(LogDefect::Repaired { min_end }) = self.defect else { return false };
         let is_as_long = (other.last_epoch, other.offset) >= (self.last_epoch, self.offset);
-        other.defect.is_none() && (is_as_long || (state.last_known_elr.contains(&other.broker) && other.offset >= min_end))
+        other.defect.is_none()
+            && (is_as_long
+                || (state.last_known_elr.contains(&other.broker) && other.offset >= min_end))
     }
 
     fn is_current(&self, image: &Image) -> bool {
-        let Some((state, broker)) = image.partition(self.partition).zip(image.brokers().get(&self.broker)) else { return false };
+        let Some((state, broker)) =
+            image.partition(self.partition).zip(image.brokers().get(&self.broker))
+        else {
+            return false;
+        };
         state.leader.is_some() == self.conflict.is_some()
             && state.replicas.contains(&self.broker)
             && (state.leader_epoch, broker.incarnation) == (self.leader_epoch, self.incarnation)
@@ -76,18 +88,30 @@ impl LogEnd {
 pub struct LogEnds(SortedMap<(PartitionId, BrokerId), LogEnd>);
 
 impl LogEnds {
-    /// Takes in reports, and plans the elections that waited for them. Returns the logs of the new leaders.
+    /// Takes in reports, and plans the elections that waited for them. Returns the logs of the new
+    /// leaders.
     pub fn report(&mut self, planner: &Planner<'_>, reports: &[LogEnd]) -> Plan<Vec<LogEnd>> {
         let image = planner.image;
         self.0.retain(|_, end| end.is_current(image));
-        self.0.extend(reports.iter().filter(|end| end.is_current(image)).map(|end| ((end.partition, end.broker), *end)));
+        self.0.extend(
+            reports
+                .iter()
+                .filter(|end| end.is_current(image))
+                .map(|end| ((end.partition, end.broker), *end)),
+        );
         let (mut draft, mut elected) = (Draft::new(planner), Vec::new());
         for report in reports.iter().filter(|end| end.is_current(image)) {
             let (id, min_isr) = (report.partition, draft.min_isr(report.partition.topic));
             // An earlier report may have led to an election.
-            let Some(state) = draft.partition(id).filter(|state| state.leader_epoch == report.leader_epoch) else { continue };
+            let Some(state) =
+                draft.partition(id).filter(|state| state.leader_epoch == report.leader_epoch)
+            else {
+                continue;
+            };
             if report.conflict.is_some() {
-                if report.conflict == Some(Conflict::LeaderIsBehind) && self.candidates(image, id).any(|end| end.broker == report.broker) {
+                if report.conflict == Some(Conflict::LeaderIsBehind)
+                    && self.candidates(image, id).any(|end| end.broker == report.broker)
+                {
                     draft.replace_leader(id, report.broker);
                     elected.push(*report);
                 }
@@ -108,9 +132,19 @@ impl LogEnds {
         reports.any(|end| end.is_current(image) && end.conflict == Some(Conflict::Forked))
     }
 
-    /// The replicas to elect from, once a member of the ELR has a second log to be compared with, or cannot get one.
-    fn comparable(&self, image: &Image, id: PartitionId, state: &Partition) -> Option<Vec<BrokerId>> {
-        let reported = |members: &[BrokerId]| self.candidates(image, id).filter(|end| members.contains(&end.broker)).collect::<Vec<_>>();
+    /// The replicas to elect from, once a member of the ELR has a second log to be compared with,
+    /// or cannot get one.
+    fn comparable(
+        &self,
+        image: &Image,
+        id: PartitionId,
+        state: &Partition,
+    ) -> Option<Vec<BrokerId>> {
+        let reported = |members: &[BrokerId]| {
+            self.candidates(image, id)
+                .filter(|end| members.contains(&end.broker))
+                .collect::<Vec<_>>()
+        };
         let only = match reported(&state.elr)[..] {
             _ if !state.isr.is_empty() => return None,
             [] => return None,
@@ -123,23 +157,39 @@ impl LogEnds {
         }
         let peers: Vec<BrokerId> = state.peers_of(only.broker).collect();
         let former = reported(&peers);
-        let is_complete = !former.is_empty() || peers.iter().all(|peer| is_offline(peer) || !image.brokers().contains_key(peer));
-        let is_longer = |end: &&LogEnd| end.defect.is_none() && (end.last_epoch, end.offset) > (only.last_epoch, only.offset);
-        is_complete.then(|| former.iter().filter(is_longer).chain([&only]).map(|end| end.broker).collect())
+        let is_complete = !former.is_empty()
+            || peers.iter().all(|peer| is_offline(peer) || !image.brokers().contains_key(peer));
+        let is_longer = |end: &&LogEnd| {
+            end.defect.is_none() && (end.last_epoch, end.offset) > (only.last_epoch, only.offset)
+        };
+        is_complete
+            .then(|| former.iter().filter(is_longer).chain([&only]).map(|end| end.broker).collect())
     }
 
     fn is_offline(&self, image: &Image, id: PartitionId, broker: BrokerId) -> bool {
-        self.0.get(&(id, broker)).is_some_and(|end| end.is_current(image) && end.offset == Offset::UNKNOWN)
+        self.0
+            .get(&(id, broker))
+            .is_some_and(|end| end.is_current(image) && end.offset == Offset::UNKNOWN)
     }
 
     /// Whether no replica is eligible, and the reports suffice to choose one.
-    fn are_complete(&self, image: &Image, id: PartitionId, state: &Partition, min_isr: usize) -> bool {
-        let has_reported = |member: &BrokerId| self.candidates(image, id).any(|end| end.broker == *member);
-        let (reported, missing): (Vec<BrokerId>, Vec<BrokerId>) = state.last_known_elr.iter().copied().partition(has_reported);
+    fn are_complete(
+        &self,
+        image: &Image,
+        id: PartitionId,
+        state: &Partition,
+        min_isr: usize,
+    ) -> bool {
+        let has_reported =
+            |member: &BrokerId| self.candidates(image, id).any(|end| end.broker == *member);
+        let (reported, missing): (Vec<BrokerId>, Vec<BrokerId>) =
+            state.last_known_elr.iter().copied().partition(has_reported);
         let can_be_spared = |member: &BrokerId| {
             // An operator has given up a broker that is not registered.
             let Some(broker) = image.brokers().get(member) else { return true };
-            self.is_offline(image, id, *member) && broker.is_active() && reported.len() >= state.min_isr(min_isr)
+            self.is_offline(image, id, *member)
+                && broker.is_active()
+                && reported.len() >= state.min_isr(min_isr)
         };
         state.isr.is_empty()
             && state.elr.is_empty()
@@ -148,11 +198,15 @@ impl LogEnds {
             && !self.awaits_complete_log(image, id, state)
     }
 
-    /// Whether a repaired log might still yield to a running replica. That need not be a member: it may have left the ISR last, with all records.
+    /// Whether a repaired log might still yield to a running replica. That need not be a member: it
+    /// may have left the ISR last, with all records.
     fn awaits_complete_log(&self, image: &Image, id: PartitionId, state: &Partition) -> bool {
         let is_repaired = |end: &LogEnd| matches!(end.defect, Some(LogDefect::Repaired { .. }));
         let will_report = |replica: &BrokerId| {
-            image.brokers().get(replica).is_some_and(|it| it.is_active() && it.features.contains_key(LOG_END_REPORTS.0))
+            image
+                .brokers()
+                .get(replica)
+                .is_some_and(|it| it.is_active() && it.features.contains_key(LOG_END_REPORTS.0))
                 && !self.0.get(&(id, *replica)).is_some_and(|end| end.is_current(image))
         };
         self.candidates(image, id).any(|end| is_repaired(&end) && !self.yields(image, &end, state))
@@ -163,32 +217,62 @@ impl LogEnds {
         self.candidates(image, end.partition).any(|other| end.yields_to(&other, state))
     }
 
-    /// Plans an operator's unclean election of the longest log that has been reported, if there is one.
+    /// Plans an operator's unclean election of the longest log that has been reported, if there is
+    /// one.
     pub(super) fn force_longest(&self, draft: &mut Draft<'_>, id: PartitionId) -> Option<LogEnd> {
         let replicas = draft.partition(id)?.replicas.clone();
         self.elect_longest(draft, id, &replicas, false)
     }
 
-    fn elect_longest(&self, draft: &mut Draft<'_>, id: PartitionId, among: &[BrokerId], is_compared: bool) -> Option<LogEnd> {
-        let (image, state) = (draft.image(), draft.partition(id).filter(|state| state.leader.is_none())?);
+    fn elect_longest(
+        &self,
+        draft: &mut Draft<'_>,
+        id: PartitionId,
+        among: &[BrokerId],
+        is_compared: bool,
+    ) -> Option<LogEnd> {
+        let (image, state) =
+            (draft.image(), draft.partition(id).filter(|state| state.leader.is_none())?);
         // A log without an epoch is empty, and everything below its end was committed and deleted.
-        let deleted = self.candidates(image, id).filter(|end| end.last_epoch.0 < 0).map(|end| end.offset).max();
+        let deleted = self
+            .candidates(image, id)
+            .filter(|end| end.last_epoch.0 < 0)
+            .map(|end| end.offset)
+            .max();
         let rank = |end: &LogEnd| {
-            let (yields, is_member) = (self.yields(image, end, state), state.last_known_elr.contains(&end.broker));
-            (Some(end.offset) >= deleted, !yields, end.last_epoch, end.offset, is_member, end.defect != Some(LogDefect::Corrupt))
+            let (yields, is_member) =
+                (self.yields(image, end, state), state.last_known_elr.contains(&end.broker));
+            (
+                Some(end.offset) >= deleted,
+                !yields,
+                end.last_epoch,
+                end.offset,
+                is_member,
+                end.defect != Some(LogDefect::Corrupt),
+            )
         };
         // The last of equal logs wins, which should be the preferred replica.
-        let longest = self.candidates(image, id).rev().filter(|end| among.contains(&end.broker)).max_by_key(rank)?;
+        let longest = self
+            .candidates(image, id)
+            .rev()
+            .filter(|end| among.contains(&end.broker))
+            .max_by_key(rank)?;
         draft.elect_uncleanly(id, longest.broker, is_compared).then_some(longest)
     }
 
     /// The reported logs of the replicas that can lead, in the order of the assignment.
-    fn candidates<'a>(&'a self, image: &'a Image, id: PartitionId) -> impl DoubleEndedIterator<Item = LogEnd> + 'a {
+    fn candidates<'a>(
+        &'a self,
+        image: &'a Image,
+        id: PartitionId,
+    ) -> impl DoubleEndedIterator<Item = LogEnd> + 'a {
         let live = image.partition(id).into_iter().flat_map(move |state| {
-            state
-                .replicas
-                .iter()
-                .filter(move |broker| image.brokers().get(*broker).is_some_and(|it| it.may_lead(state.directory(**broker))))
+            state.replicas.iter().filter(move |broker| {
+                image
+                    .brokers()
+                    .get(*broker)
+                    .is_some_and(|it| it.may_lead(state.directory(**broker)))
+            })
         });
         live.filter_map(move |broker| self.0.get(&(id, *broker)).copied())
             .filter(move |end| end.is_current(image) && end.offset != Offset::UNKNOWN)

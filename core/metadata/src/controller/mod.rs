@@ -1,14 +1,16 @@
-//! The controller: the metadata log's records, the image built from them, and plans that turn requests into new records.
+//! The controller: the metadata log's records, the image built from them, and plans that turn
+//! requests into new records.
 //!
-//! A plan is computed from an image and appended to the log. It takes effect when it is committed, that is, synced by a majority of the
-//! voters.
+//! A plan is computed from an image and appended to the log. It takes effect when it is committed,
+//! that is, synced by a majority of the voters.
 //!
 //! ```text
 //!   liveness (soft state, clock) ─┐
 //!   requests ─────────────────────┼─► Planner ─► draft ─► change (one partition) ─► records ─► image + index
 //! ```
 //!
-//! `change.rs` computes every partition change; `fence.rs` applies a broker's state change to its partitions.
+//! `change.rs` computes every partition change; `fence.rs` applies a broker's state change to its
+//! partitions.
 
 mod agreement;
 pub mod alter_configs;

@@ -1,6 +1,7 @@
 //! The settings that delete or admit, as one node registers them (docs/adr/0029).
 //!
-//! They are the names of features that are never finalized, because Kafka's controller keeps those and drops unknown tagged fields.
+//! They are the names of features that are never finalized, because Kafka's controller keeps those
+//! and drops unknown tagged fields.
 
 use super::image::{Image, Resource};
 use crate::security::{ALLOW_EVERYONE, AUTHORIZER, SUPER_USERS};
@@ -32,8 +33,12 @@ pub struct NodeSettings {
 
 impl NodeSettings {
     pub fn of_file(fixed: &Properties) -> Self {
-        let deleting = SETTINGS.iter().filter_map(|setting| Some((setting.name.to_owned(), setting.value_in(fixed)?)));
-        let admitting = ACCESS_KEYS.into_iter().filter_map(|key| Some((key.to_owned(), fixed.get(key)?.trim().to_owned())));
+        let deleting = SETTINGS
+            .iter()
+            .filter_map(|setting| Some((setting.name.to_owned(), setting.value_in(fixed)?)));
+        let admitting = ACCESS_KEYS
+            .into_iter()
+            .filter_map(|key| Some((key.to_owned(), fixed.get(key)?.trim().to_owned())));
         Self { values: deleting.chain(admitting).collect(), kept: Vec::new() }
     }
 
@@ -49,7 +54,11 @@ impl NodeSettings {
         for name in names {
             has_marker |= name == MARKER;
             let kept = name.strip_prefix(KEPT);
-            let Some((key, value)) = kept.or(name.strip_prefix(SET)).and_then(|rest| rest.split_once('=')) else { continue };
+            let Some((key, value)) =
+                kept.or(name.strip_prefix(SET)).and_then(|rest| rest.split_once('='))
+            else {
+                continue;
+            };
             if let Some(earlier) = settings.values.get_mut(key) {
                 earlier.push(';');
                 earlier.push_str(value);
@@ -64,13 +73,19 @@ impl NodeSettings {
     /// The keys of `self` that `next` lacks, and whose defaults would delete or admit more.
     fn lost_in(&self, next: &Self, is_broker: bool) -> Vec<&'static str> {
         let mut lost = Vec::new();
-        for setting in SETTINGS.iter().filter(|setting| is_broker || setting.is_used_by_controller) {
+        for setting in SETTINGS.iter().filter(|setting| is_broker || setting.is_used_by_controller)
+        {
             let default = setting.default_value();
-            if setting.value_in(&self.values).is_some_and(|value| setting.most_protective(value, default.clone()) != default) {
+            if setting
+                .value_in(&self.values)
+                .is_some_and(|value| setting.most_protective(value, default.clone()) != default)
+            {
                 lost.push(setting.name);
             }
         }
-        if self.values.get(AUTHORIZER).is_some_and(|class| !class.is_empty()) && !next.values.contains_key(AUTHORIZER) {
+        if self.values.get(AUTHORIZER).is_some_and(|class| !class.is_empty())
+            && !next.values.contains_key(AUTHORIZER)
+        {
             lost.extend(ACCESS_KEYS);
         }
         lost.retain(|key| self.values.contains_key(*key) && !next.values.contains_key(*key));
@@ -80,36 +95,68 @@ impl NodeSettings {
 
 fn encode(prefix: &str, key: &str, value: &str) -> Vec<String> {
     let parts: Vec<&str> = value.split(';').collect();
-    parts.chunks(PRINCIPALS_PER_FEATURE).map(|chunk| format!("{prefix}{key}={}", chunk.join(";"))).collect()
+    parts
+        .chunks(PRINCIPALS_PER_FEATURE)
+        .map(|chunk| format!("{prefix}{key}={}", chunk.join(";")))
+        .collect()
 }
 
 /// The features of a registration that hold its settings.
 pub(super) fn setting_features(features: &Features) -> impl Iterator<Item = &str> {
     let from = (std::ops::Bound::Included(MARKER), std::ops::Bound::Unbounded);
-    features.range::<str, _>(from).map(|(name, _)| name.as_str()).take_while(|name| name.starts_with(MARKER))
+    features
+        .range::<str, _>(from)
+        .map(|(name, _)| name.as_str())
+        .take_while(|name| name.starts_with(MARKER))
 }
 
 impl Image {
-    /// The features to add to a new registration of the only broker, or of the only dedicated controller. No other node would object if its file lost
-    /// a line, so its previous value stays until the file sets the key again.
-    pub(super) fn kept_settings<'a>(&self, id: BrokerId, is_broker: bool, names: impl IntoIterator<Item = &'a str>) -> Vec<String> {
-        let brokers = self.brokers().iter().filter(|_| is_broker).map(|(id, broker)| (*id, &broker.features));
-        let controllers = self.controllers().iter().filter(|_| !is_broker).map(|(id, controller)| (*id, &controller.features));
-        let peers: Vec<(BrokerId, &Features)> = brokers.chain(controllers).filter(|(_, it)| it.contains_key(MARKER)).collect();
-        let previous = peers.iter().find(|(peer, _)| *peer == id).and_then(|(_, it)| NodeSettings::decode(setting_features(it)));
-        let Some((previous, next)) = previous.zip(NodeSettings::decode(names)) else { return Vec::new() };
+    /// The features to add to a new registration of the only broker, or of the only dedicated
+    /// controller. No other node would object if its file lost a line, so its previous value stays
+    /// until the file sets the key again.
+    pub(super) fn kept_settings<'a>(
+        &self,
+        id: BrokerId,
+        is_broker: bool,
+        names: impl IntoIterator<Item = &'a str>,
+    ) -> Vec<String> {
+        let brokers =
+            self.brokers().iter().filter(|_| is_broker).map(|(id, broker)| (*id, &broker.features));
+        let controllers = self
+            .controllers()
+            .iter()
+            .filter(|_| !is_broker)
+            .map(|(id, controller)| (*id, &controller.features));
+        let peers: Vec<(BrokerId, &Features)> =
+            brokers.chain(controllers).filter(|(_, it)| it.contains_key(MARKER)).collect();
+        let previous = peers
+            .iter()
+            .find(|(peer, _)| *peer == id)
+            .and_then(|(_, it)| NodeSettings::decode(setting_features(it)));
+        let Some((previous, next)) = previous.zip(NodeSettings::decode(names)) else {
+            return Vec::new();
+        };
         let mut lost = previous.lost_in(&next, is_broker);
         lost.retain(|key| peers.len() == 1 || previous.kept.iter().any(|kept| kept == key));
         lost.into_iter().flat_map(|key| encode(KEPT, key, &previous.values[key])).collect()
     }
 
-    /// The keys that only this broker sets, and whose defaults would delete or admit more on the other brokers.
+    /// The keys that only this broker sets, and whose defaults would delete or admit more on the
+    /// other brokers.
     pub(super) fn settings_only_of(&self, id: BrokerId) -> Vec<&'static str> {
         let (mut own, mut others) = (NodeSettings::default(), None);
         for (broker, registration) in self.brokers() {
-            let Some(file) = NodeSettings::decode(setting_features(&registration.features)) else { continue };
-            let settings = if *broker == id { &mut own } else { others.get_or_insert_with(NodeSettings::default) };
-            settings.values.extend(file.values.into_iter().chain(self.properties(&Resource::broker(*broker)).clone()));
+            let Some(file) = NodeSettings::decode(setting_features(&registration.features)) else {
+                continue;
+            };
+            let settings = if *broker == id {
+                &mut own
+            } else {
+                others.get_or_insert_with(NodeSettings::default)
+            };
+            settings.values.extend(
+                file.values.into_iter().chain(self.properties(&Resource::broker(*broker)).clone()),
+            );
         }
         let mut lost = others.map_or_else(Vec::new, |others| own.lost_in(&others, true));
         lost.retain(|key| !self.properties(&Resource::all_brokers()).contains_key(*key));
@@ -124,10 +171,17 @@ mod tests {
 
     #[test]
     fn a_long_list_of_super_users_is_registered_in_few_features() {
-        let users: Vec<String> = (0..2000).map(|number| format!("User:CN=client-{number},O=a")).collect();
-        let features = NodeSettings::of_file(&Properties::from([(SUPER_USERS.to_owned(), users.join(";"))])).features();
+        let users: Vec<String> =
+            (0..2000).map(|number| format!("User:CN=client-{number},O=a")).collect();
+        let features =
+            NodeSettings::of_file(&Properties::from([(SUPER_USERS.to_owned(), users.join(";"))]))
+                .features();
         assert!(features.len() < 200 && features.iter().all(|name| name.len() < 1000));
-        let decoded = NodeSettings::decode(features.iter().rev().map(String::as_str)).expect("it has the marker");
-        assert!(decoded.values[SUPER_USERS].split(';').collect::<SortedSet<_>>() == users.iter().map(String::as_str).collect());
+        let decoded = NodeSettings::decode(features.iter().rev().map(String::as_str))
+            .expect("it has the marker");
+        assert!(
+            decoded.values[SUPER_USERS].split(';').collect::<SortedSet<_>>()
+                == users.iter().map(String::as_str).collect()
+        );
     }
 }

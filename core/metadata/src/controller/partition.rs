@@ -32,13 +32,17 @@ pub struct Partition {
     pub elr: Vec<BrokerId>,
     /// The last leader, when nobody is eligible any more.
     pub last_known_elr: Vec<BrokerId>,
-    /// The members of the ELR that have started without a clean shutdown since they left the ISR. Their disks could be old copies.
+    /// The members of the ELR that have started without a clean shutdown since they left the ISR.
+    /// Their disks could be old copies.
     pub unverified: Vec<BrokerId>,
-    /// The last leader epoch whose election an operator has allowed to lose committed records, or -1.
+    /// The last leader epoch whose election an operator has allowed to lose committed records, or
+    /// -1.
     pub forced_epoch: LeaderEpoch,
-    /// The first leader epoch, since all replicas were last in sync, whose leader was elected after a crash with no other log to compare, or -1.
+    /// The first leader epoch, since all replicas were last in sync, whose leader was elected after
+    /// a crash with no other log to compare, or -1.
     pub unverified_epoch: LeaderEpoch,
-    /// The log start offset, if the partition is tiered. Its folder is 0 until a leader has reported one.
+    /// The log start offset, if the partition is tiered. Its folder is 0 until a leader has
+    /// reported one.
     pub tiered_start: KlammTieredStart,
 }
 
@@ -63,7 +67,8 @@ impl Partition {
         }
     }
 
-    /// How many members the ISR must have before records count as acknowledged: `min.insync.replicas`, but no more than there are replicas.
+    /// How many members the ISR must have before records count as acknowledged:
+    /// `min.insync.replicas`, but no more than there are replicas.
     #[must_use]
     pub fn min_isr(&self, configured: usize) -> usize {
         configured.min(self.replicas.len())
@@ -82,18 +87,28 @@ impl Partition {
         self.isr.iter().chain(&self.elr).any(|member| *member != broker)
     }
 
-    /// Whether no other replica than the one on `broker` is eligible, but one was until it started uncleanly.
+    /// Whether no other replica than the one on `broker` is eligible, but one was until it started
+    /// uncleanly.
     #[must_use]
     pub fn has_only_former_members(&self, broker: BrokerId) -> bool {
-        !self.is_held_by_others(broker) && self.last_known_elr.iter().any(|member| *member != broker)
+        !self.is_held_by_others(broker)
+            && self.last_known_elr.iter().any(|member| *member != broker)
     }
 
-    /// Whether the replica on `broker` can be given up: another one that holds all that is committed can lead at once. Whoever is away may have
-    /// lost something, and says so only when it comes back. One whose log needs a comparison can lead only if a second one is there.
+    /// Whether the replica on `broker` can be given up: another one that holds all that is
+    /// committed can lead at once. Whoever is away may have lost something, and says so only when
+    /// it comes back. One whose log needs a comparison can lead only if a second one is there.
     #[must_use]
     pub fn can_spare(&self, broker: BrokerId, brokers: &BTreeMap<BrokerId, Registration>) -> bool {
-        let others = || self.isr.iter().chain(&self.elr).filter(|member| **member != broker && self.can_lead(**member, brokers));
-        let awaits_peer = |member: &BrokerId| self.unverified.contains(member) && self.peers_of(*member).any(|it| it != broker);
+        let others = || {
+            self.isr
+                .iter()
+                .chain(&self.elr)
+                .filter(|member| **member != broker && self.can_lead(**member, brokers))
+        };
+        let awaits_peer = |member: &BrokerId| {
+            self.unverified.contains(member) && self.peers_of(*member).any(|it| it != broker)
+        };
         !others().all(awaits_peer) || others().count() >= 2
     }
 
@@ -104,7 +119,8 @@ impl Partition {
         holds && brokers.get(&broker).is_some_and(|known| known.may_lead(self.directory(broker)))
     }
 
-    /// Whether `broker` can be elected from the ELR only once its log has been compared with that of another member, or of a former one.
+    /// Whether `broker` can be elected from the ELR only once its log has been compared with that
+    /// of another member, or of a former one.
     #[must_use]
     pub(crate) fn needs_comparison(&self, broker: BrokerId) -> bool {
         self.unverified.contains(&broker) && self.peers_of(broker).next().is_some()
@@ -115,11 +131,13 @@ impl Partition {
         self.elr.iter().chain(&self.last_known_elr).copied().filter(move |member| *member != broker)
     }
 
-    /// Whether records could not be acknowledged without the replica on `broker`, while another one is on its way back already. `min`: what is
-    /// configured, as in [`Self::min_isr`].
+    /// Whether records could not be acknowledged without the replica on `broker`, while another one
+    /// is on its way back already. `min`: what is configured, as in [`Self::min_isr`].
     #[must_use]
     pub fn needs(&self, broker: BrokerId, min: usize) -> bool {
-        self.isr.contains(&broker) && self.isr.len() == self.min_isr(min) && self.isr.len() < self.replicas.len()
+        self.isr.contains(&broker)
+            && self.isr.len() == self.min_isr(min)
+            && self.isr.len() < self.replicas.len()
     }
 
     /// Whether replicas are on their way in or out.
@@ -128,7 +146,8 @@ impl Partition {
         !self.adding.is_empty() || !self.removing.is_empty()
     }
 
-    /// The partition after `record`. A leader in the record means an election, even if it is the same one.
+    /// The partition after `record`. A leader in the record means an election, even if it is the
+    /// same one.
     pub fn changed(&self, record: &PartitionChangeRecord) -> Self {
         let mut next = self.clone();
         let set = |field: &mut Vec<BrokerId>, value: &Option<Vec<BrokerId>>| {
@@ -171,8 +190,11 @@ impl Partition {
 
     /// Whether `record` elects the only candidate after its unclean shutdown.
     fn elects_unverified(&self, record: &PartitionChangeRecord) -> bool {
-        let has_crashed = self.unverified.contains(&record.leader) || (record.leader_recovery_state == 1 && !record.klamm_is_forced);
-        has_crashed && !self.is_held_by_others(record.leader) && !self.has_only_former_members(record.leader)
+        let has_crashed = self.unverified.contains(&record.leader)
+            || (record.leader_recovery_state == 1 && !record.klamm_is_forced);
+        has_crashed
+            && !self.is_held_by_others(record.leader)
+            && !self.has_only_former_members(record.leader)
     }
 
     pub(super) fn check(&self, topic: &str, index: PartitionIndex) -> Result<(), Contradiction> {
@@ -180,13 +202,19 @@ impl Partition {
             return refuse(format!("{topic}-{index} has no replicas"));
         }
         if let Some(stranger) = self.isr.iter().find(|member| !self.replicas.contains(member)) {
-            return refuse(format!("{topic}-{index}: broker {stranger} is in the ISR but is not a replica"));
+            return refuse(format!(
+                "{topic}-{index}: broker {stranger} is in the ISR but is not a replica"
+            ));
         }
         if let Some(both) = self.isr.iter().find(|member| self.elr.contains(member)) {
-            return refuse(format!("{topic}-{index}: broker {both} is in both the ISR and the ELR"));
+            return refuse(format!(
+                "{topic}-{index}: broker {both} is in both the ISR and the ELR"
+            ));
         }
         match self.leader {
-            Some(leader) if !self.isr.contains(&leader) => refuse(format!("{topic}-{index}: leader {leader} is not in the ISR")),
+            Some(leader) if !self.isr.contains(&leader) => {
+                refuse(format!("{topic}-{index}: leader {leader} is not in the ISR"))
+            }
             Some(_) | None => Ok(()),
         }
     }

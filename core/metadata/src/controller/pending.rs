@@ -1,4 +1,5 @@
-//! This node's view of the metadata log: the committed image, the uncommitted records and, on the active controller, the planned image.
+//! This node's view of the metadata log: the committed image, the uncommitted records and, on the
+//! active controller, the planned image.
 //!
 //! ```text
 //!   committed image ──► records in the log ──► planned image
@@ -64,10 +65,12 @@ pub struct Controller {
     /// Where the log ends.
     end: Offset,
     uncommitted: VecDeque<Uncommitted>,
-    /// The committed records of a transaction that has not ended (KIP-868), with their offsets. Only Kafka begins one.
+    /// The committed records of a transaction that has not ended (KIP-868), with their offsets.
+    /// Only Kafka begins one.
     transaction: Option<Vec<(i64, Entry)>>,
     active: Option<Active>,
-    /// Who waits for the log to be committed up to where; what waited when this node ceased to lead goes on to wait.
+    /// Who waits for the log to be committed up to where; what waited when this node ceased to lead
+    /// goes on to wait.
     waiting: VecDeque<(CommitId, Offset)>,
     next: u64,
 }
@@ -123,7 +126,8 @@ impl Controller {
         }
     }
 
-    /// Whether a transaction is open. No snapshot can be taken then, and a new active controller must abort it.
+    /// Whether a transaction is open. No snapshot can be taken then, and a new active controller
+    /// must abort it.
     pub fn is_in_transaction(&self) -> bool {
         self.transaction.is_some()
     }
@@ -142,7 +146,12 @@ impl Controller {
         let (base, end) = (batch.header().base_offset, batch.header().next_offset());
         assert!(base >= self.end, "a batch at {base} of a metadata log that ends at {}", self.end);
         let records = record::read_entries(batch)?.into_iter().map(|(_, record)| record).collect();
-        self.uncommitted.push_back(Uncommitted { base, end, size: Size::of(batch.header()), records });
+        self.uncommitted.push_back(Uncommitted {
+            base,
+            end,
+            size: Size::of(batch.header()),
+            records,
+        });
         self.end = end;
         Ok(())
     }
@@ -150,12 +159,22 @@ impl Controller {
     /// A control batch is in the log: it holds nothing for the image.
     pub fn pass(&mut self, header: &BatchHeader) {
         let (base, end) = (header.base_offset, header.next_offset());
-        assert!(base >= self.end, "a control batch at {base} of a metadata log that ends at {}", self.end);
-        self.uncommitted.push_back(Uncommitted { base, end, size: Size::of(header), records: Vec::new() });
+        assert!(
+            base >= self.end,
+            "a control batch at {base} of a metadata log that ends at {}",
+            self.end
+        );
+        self.uncommitted.push_back(Uncommitted {
+            base,
+            end,
+            size: Size::of(header),
+            records: Vec::new(),
+        });
         self.end = end;
     }
 
-    /// The log was cut: nothing from `to` on counts. Returns the proposals that are lost for good: whoever leads does not have them.
+    /// The log was cut: nothing from `to` on counts. Returns the proposals that are lost for good:
+    /// whoever leads does not have them.
     pub fn cut(&mut self, to: Offset) -> Vec<CommitId> {
         assert!(to >= self.applied, "committed metadata is cut at {to}, below {}", self.applied);
         assert!(!self.is_active(), "only the log of a follower is cut");
@@ -167,10 +186,15 @@ impl Controller {
         self.waiting.split_off(lost).into_iter().map(|(id, _)| id).collect()
     }
 
-    /// A snapshot stands for the log below `end`, whose last batch has that time: the log begins there, without a record. What it changes is told
-    /// with the next commit. Returns the proposals whose fate is unknown: a snapshot does not tell what it was made from.
+    /// A snapshot stands for the log below `end`, whose last batch has that time: the log begins
+    /// there, without a record. What it changes is told with the next commit. Returns the proposals
+    /// whose fate is unknown: a snapshot does not tell what it was made from.
     pub fn restore(&mut self, image: Image, end: Offset, time: Timestamp) -> Vec<CommitId> {
-        assert!(end >= self.applied, "committed metadata goes back from {} to a snapshot at {end}", self.applied);
+        assert!(
+            end >= self.applied,
+            "committed metadata goes back from {} to a snapshot at {end}",
+            self.applied
+        );
         assert!(!self.is_active(), "an active controller has all that is committed");
         self.untold.extend(self.committed.changes_to(&image));
         self.uncommitted.clear();
@@ -180,13 +204,15 @@ impl Controller {
         std::mem::take(&mut self.waiting).into_iter().map(|(id, _)| id).collect()
     }
 
-    /// This node leads the quorum, and everything that was in the log when it began is committed: plans may be made.
+    /// This node leads the quorum, and everything that was in the log when it began is committed:
+    /// plans may be made.
     pub fn activate(&mut self) {
         assert!(self.uncommitted.is_empty(), "the log is committed up to {} only", self.applied);
         self.active = Some(Active { planned: self.committed.clone() });
     }
 
-    /// This node does not lead any more. The next leader has what was proposed, or cuts it: then its fate is told.
+    /// This node does not lead any more. The next leader has what was proposed, or cuts it: then
+    /// its fate is told.
     pub fn deactivate(&mut self) {
         let Some(active) = self.active.take() else { return };
         if mutant!(RenounceNoSnapshot) && self.applied_control {
@@ -194,18 +220,25 @@ impl Controller {
         }
     }
 
-    /// Takes a plan's records into the planned image. Returns what to wait for, and the batch to append at `end`.
+    /// Takes a plan's records into the planned image. Returns what to wait for, and the batch to
+    /// append at `end`.
     ///
-    /// Without records there is nothing to append, but the answer still waits for what it was made from.
+    /// Without records there is nothing to append, but the answer still waits for what it was made
+    /// from.
     ///
     /// # Panics
-    /// If the records contradict the planned image: a plan is made from it, so that is our own bug. If this is not the active controller.
+    /// If the records contradict the planned image: a plan is made from it, so that is our own bug.
+    /// If this is not the active controller.
     pub fn propose(&mut self, records: Vec<Record>, at: Timestamp) -> (CommitId, Option<Batch>) {
         self.propose_entries(records.into_iter().map(Entry::from).collect(), at)
     }
 
     /// Like [`propose`](Self::propose), for records of any kind.
-    pub fn propose_entries(&mut self, records: Vec<Entry>, at: Timestamp) -> (CommitId, Option<Batch>) {
+    pub fn propose_entries(
+        &mut self,
+        records: Vec<Entry>,
+        at: Timestamp,
+    ) -> (CommitId, Option<Batch>) {
         let active = self.active.as_mut().expect("only the active controller proposes");
         for record in &records {
             if let Err(Contradiction(why)) = active.planned.apply(record) {
@@ -219,7 +252,12 @@ impl Controller {
         self.next += 1;
         self.waiting.push_back((id, self.end));
         if let Some(batch) = &batch {
-            self.uncommitted.push_back(Uncommitted { base, end: self.end, size: Size::of(batch.header()), records });
+            self.uncommitted.push_back(Uncommitted {
+                base,
+                end: self.end,
+                size: Size::of(batch.header()),
+                records,
+            });
         }
         (id, batch)
     }
@@ -229,7 +267,8 @@ impl Controller {
     /// # Errors
     /// A record that does not fit what came before it: the log is not one that a controller wrote.
     pub fn commit(&mut self, high: Offset) -> Result<Committed, String> {
-        let mut committed = Committed { changes: std::mem::take(&mut self.untold), ..Committed::default() };
+        let mut committed =
+            Committed { changes: std::mem::take(&mut self.untold), ..Committed::default() };
         while self.uncommitted.front().is_some_and(|first| first.end <= high) {
             let first = self.uncommitted.pop_front().expect("looked at above");
             let is_control = first.records.is_empty();
@@ -237,7 +276,8 @@ impl Controller {
                 self.replay(at, record, &mut committed.changes)?;
             }
             committed.bytes += u64::from(first.size.bytes);
-            (self.applied, self.applied_time, self.applied_control) = (first.end, first.size.time, is_control);
+            (self.applied, self.applied_time, self.applied_control) =
+                (first.end, first.size.time, is_control);
         }
         while self.waiting.front().is_some_and(|(_, end)| *end <= self.applied) {
             committed.done.extend(self.waiting.pop_front().map(|(id, _)| id));
@@ -247,16 +287,26 @@ impl Controller {
 
     fn replay(&mut self, at: i64, record: Entry, changes: &mut Vec<Change>) -> Result<(), String> {
         match (record, &mut self.transaction) {
-            (Entry::Cluster(Record::BeginTransaction(_)), None) => self.transaction = Some(Vec::new()),
+            (Entry::Cluster(Record::BeginTransaction(_)), None) => {
+                self.transaction = Some(Vec::new())
+            }
             (Entry::Cluster(Record::BeginTransaction(_)), Some(_)) => {
                 return Err(format!("at offset {at}: a transaction begins within another"));
             }
             (Entry::Cluster(Record::AbortTransaction(_)), _) => self.transaction = None,
             (Entry::Cluster(Record::EndTransaction(_)), _) => {
-                self.transaction.take().into_iter().flatten().try_for_each(|(at, record)| self.replay(at, record, changes))?;
+                self.transaction
+                    .take()
+                    .into_iter()
+                    .flatten()
+                    .try_for_each(|(at, record)| self.replay(at, record, changes))?;
             }
             (record, Some(held)) => held.push((at, record)),
-            (record, None) => changes.push(self.committed.apply(&record).map_err(|Contradiction(why)| format!("at offset {at}: {why}"))?),
+            (record, None) => changes.push(
+                self.committed
+                    .apply(&record)
+                    .map_err(|Contradiction(why)| format!("at offset {at}: {why}"))?,
+            ),
         }
         Ok(())
     }
@@ -264,8 +314,16 @@ impl Controller {
     /// What must hold after every step.
     pub fn check(&self) {
         let ends = self.uncommitted.iter().map(|batch| batch.end);
-        assert!(ends.clone().zip(ends.skip(1)).all(|(a, b)| a < b), "batches of the metadata log out of order");
-        assert!(self.applied <= self.end, "metadata replayed up to {}, past the end {}", self.applied, self.end);
+        assert!(
+            ends.clone().zip(ends.skip(1)).all(|(a, b)| a < b),
+            "batches of the metadata log out of order"
+        );
+        assert!(
+            self.applied <= self.end,
+            "metadata replayed up to {}, past the end {}",
+            self.applied,
+            self.end
+        );
         let waits = || self.waiting.iter().map(|(_, end)| *end);
         assert!(
             waits().is_sorted() && waits().all(|end| end <= self.end),
@@ -275,7 +333,11 @@ impl Controller {
         if let Some(active) = &self.active
             && self.uncommitted.is_empty()
         {
-            assert_eq!(self.committed.counts(), active.planned.counts(), "everything is committed, and the images differ");
+            assert_eq!(
+                self.committed.counts(),
+                active.planned.counts(),
+                "everything is committed, and the images differ"
+            );
         }
     }
 
@@ -286,7 +348,10 @@ impl Controller {
         if let Some(active) = &self.active
             && self.uncommitted.is_empty()
         {
-            assert!(self.committed == active.planned, "everything is committed, and the images differ");
+            assert!(
+                self.committed == active.planned,
+                "everything is committed, and the images differ"
+            );
         }
     }
 
@@ -316,15 +381,30 @@ mod tests {
 
     #[test]
     fn the_records_of_a_transaction_take_effect_only_when_it_ends() {
-        let (begin, topic) = (Record::BeginTransaction(Default::default()), Record::Topic(TopicRecord::default()));
-        for (last, topics) in [(Record::EndTransaction(Default::default()), 1), (Record::AbortTransaction(Default::default()), 0)] {
+        let (begin, topic) =
+            (Record::BeginTransaction(Default::default()), Record::Topic(TopicRecord::default()));
+        for (last, topics) in [
+            (Record::EndTransaction(Default::default()), 1),
+            (Record::AbortTransaction(Default::default()), 0),
+        ] {
             let mut controller = Controller::default();
             for (at, record) in (0..).zip([begin.clone(), topic.clone(), last]) {
-                assert_eq!((controller.is_in_transaction(), controller.image().topics().count()), (at > 0, 0));
-                controller.take_in(&record::batch(&[record], Timestamp(0)).stamp(Offset(at), klamm_protocol::id::LeaderEpoch(1))).unwrap();
+                assert_eq!(
+                    (controller.is_in_transaction(), controller.image().topics().count()),
+                    (at > 0, 0)
+                );
+                controller
+                    .take_in(
+                        &record::batch(&[record], Timestamp(0))
+                            .stamp(Offset(at), klamm_protocol::id::LeaderEpoch(1)),
+                    )
+                    .unwrap();
                 controller.commit(Offset(at + 1)).unwrap();
             }
-            assert_eq!((controller.is_in_transaction(), controller.image().topics().count()), (false, topics));
+            assert_eq!(
+                (controller.is_in_transaction(), controller.image().topics().count()),
+                (false, topics)
+            );
         }
     }
 
@@ -337,8 +417,14 @@ mod tests {
         let mut swapped = proposing();
         swapped.uncommitted.swap(0, 1);
         panics("batches of the metadata log out of order", || swapped.check());
-        panics("metadata replayed up to 3, past the end 2", || Controller { applied: Offset(3), ..proposing() }.check());
-        panics("a proposal waits past the end 1", || Controller { end: Offset(1), ..proposing() }.check());
-        panics("the images differ", || Controller { committed: Image::default(), ..committed }.check());
+        panics("metadata replayed up to 3, past the end 2", || {
+            Controller { applied: Offset(3), ..proposing() }.check()
+        });
+        panics("a proposal waits past the end 1", || {
+            Controller { end: Offset(1), ..proposing() }.check()
+        });
+        panics("the images differ", || {
+            Controller { committed: Image::default(), ..committed }.check()
+        });
     }
 }

@@ -1,11 +1,13 @@
-//! Replica placement for new partitions: leaders round-robin over active brokers, replicas spread over racks, fenced brokers last.
+//! Replica placement for new partitions: leaders round-robin over active brokers, replicas spread
+//! over racks, fenced brokers last.
 //!
 //! ```text
 //!   racks a: 1 4   b: 2 5   c: 3      in turn 1 2 3 4 5
 //!   partition 0: 1 2 3    1: 2 3 4    2: 3 4 5 …        each leads once, no two replicas in one rack
 //! ```
 //!
-//! Existing replicas are never moved. Source: KIP-36 for the order; Kafka's `StripedReplicaPlacer` for eligibility and error messages.
+//! Existing replicas are never moved. Source: KIP-36 for the order; Kafka's `StripedReplicaPlacer`
+//! for eligibility and error messages.
 
 use super::image::Image;
 use super::plan::Refusal;
@@ -19,45 +21,70 @@ use rand::RngExt as _;
 /// A broker that may be given a replica, and its rack.
 type Candidate<'a> = (BrokerId, Option<&'a str>);
 
-/// The replicas of `partitions` new partitions with `factor` replicas each. The first of each is an active broker.
+/// The replicas of `partitions` new partitions with `factor` replicas each. The first of each is an
+/// active broker.
 ///
 /// # Errors
 /// Why so many replicas cannot be had, in Kafka's words.
-pub fn place(image: &Image, partitions: usize, factor: i16, rng: &mut Rng) -> Result<Vec<Vec<BrokerId>>, String> {
+pub fn place(
+    image: &Image,
+    partitions: usize,
+    factor: i16,
+    rng: &mut Rng,
+) -> Result<Vec<Vec<BrokerId>>, String> {
     let active = in_turn(image, |b| b.is_active());
-    // A broker that is fenced or shutting down is expected back. Its replicas start outside the ISR.
-    let fenced = in_turn(image, |b| !(b.is_active() || (b.is_stopping && mutant!(StoppedBrokerUnusable))));
+    // A broker that is fenced or shutting down is expected back. Its replicas start outside the
+    // ISR.
+    let fenced =
+        in_turn(image, |b| !(b.is_active() || (b.is_stopping && mutant!(StoppedBrokerUnusable))));
     if active.is_empty() {
-        return Err("All brokers are currently fenced or have all their log directories cordoned.".to_owned());
+        return Err("All brokers are currently fenced or have all their log directories cordoned."
+            .to_owned());
     }
     let factor = usize::try_from(factor).expect("judged before");
     let usable = active.len() + fenced.len();
     if factor > usable {
         return Err(format!(
-            "The target replication factor of {factor} cannot be reached because only {usable} broker(s) are registered or some brokers have \
-             all their log directories cordoned."
+            "The target replication factor of {factor} cannot be reached because only {usable} \
+             broker(s) are registered or some brokers have all their log directories cordoned."
         ));
     }
     let start: usize = rng.random_range(0..active.len());
-    Ok((0..partitions).map(|partition| spread(&active, &fenced, start, partition, factor)).collect())
+    Ok((0..partitions)
+        .map(|partition| spread(&active, &fenced, start, partition, factor))
+        .collect())
 }
 
 /// The brokers for which `is_meant` holds, one of each rack in turn.
-fn in_turn(image: &Image, is_meant: impl Fn(&super::image::Registration) -> bool) -> Vec<Candidate<'_>> {
+fn in_turn(
+    image: &Image,
+    is_meant: impl Fn(&super::image::Registration) -> bool,
+) -> Vec<Candidate<'_>> {
     let mut racks: SortedMap<Option<&str>, Vec<BrokerId>> = SortedMap::new();
-    for (id, broker) in image.brokers().iter().filter(|(id, b)| is_meant(b) && !image.is_cordoned(**id)) {
+    for (id, broker) in
+        image.brokers().iter().filter(|(id, b)| is_meant(b) && !image.is_cordoned(**id))
+    {
         racks.entry(broker.rack.as_deref()).or_default().push(*id);
     }
     let longest = racks.values().map(Vec::len).max().unwrap_or(0);
-    let round = |at: usize| racks.iter().filter_map(move |(rack, ids)| ids.get(at).map(|id| (*id, *rack)));
+    let round =
+        |at: usize| racks.iter().filter_map(move |(rack, ids)| ids.get(at).map(|id| (*id, *rack)));
     (0..longest).flat_map(round).collect()
 }
 
-/// The replicas of a partition: its leader in turn from `start` on, then the next ones of other racks, then of any.
-fn spread(active: &[Candidate<'_>], fenced: &[Candidate<'_>], start: usize, partition: usize, factor: usize) -> Vec<BrokerId> {
+/// The replicas of a partition: its leader in turn from `start` on, then the next ones of other
+/// racks, then of any.
+fn spread(
+    active: &[Candidate<'_>],
+    fenced: &[Candidate<'_>],
+    start: usize,
+    partition: usize,
+    factor: usize,
+) -> Vec<BrokerId> {
     let turn = start + partition;
     let (count, leader) = (active.len(), turn % active.len());
-    // Each time round the followers begin one further on: else one broker's partitions would all have the same followers.
+    // Each time round the followers begin one further on: else one broker's partitions would all
+    // have the same followers.
     let shift = partition / count;
     let follower = |step: usize| active[(leader + 1 + (shift + step) % (count - 1).max(1)) % count];
     let followers = (0..count - 1).map(follower);
@@ -77,7 +104,8 @@ fn spread(active: &[Candidate<'_>], fenced: &[Candidate<'_>], start: usize, part
     chosen
 }
 
-/// Judges replicas that a client chose itself; `factor` is how many the other partitions of the topic have.
+/// Judges replicas that a client chose itself; `factor` is how many the other partitions of the
+/// topic have.
 ///
 /// # Errors
 /// INVALID_REPLICA_ASSIGNMENT.
@@ -90,16 +118,21 @@ pub fn judge(image: &Image, replicas: &[BrokerId], factor: Option<usize>) -> Res
     sorted.shared_sort();
     for (at, id) in sorted.iter().enumerate() {
         if !image.brokers().contains_key(id) {
-            return no(format!("The manual partition assignment includes broker {id}, but no such broker is registered."));
+            return no(format!(
+                "The manual partition assignment includes broker {id}, but no such broker is \
+                 registered."
+            ));
         }
         if at > 0 && sorted[at - 1] == *id {
-            return no(format!("The manual partition assignment includes the broker {id} more than once."));
+            return no(format!(
+                "The manual partition assignment includes the broker {id} more than once."
+            ));
         }
     }
     match factor {
         Some(factor) if factor != replicas.len() => no(format!(
-            "The manual partition assignment includes a partition with {} replica(s), but this is not consistent with previous partitions, \
-             which have {factor} replica(s).",
+            "The manual partition assignment includes a partition with {} replica(s), but this is \
+             not consistent with previous partitions, which have {factor} replica(s).",
             replicas.len()
         )),
         Some(_) | None => Ok(()),
@@ -114,13 +147,20 @@ mod tests {
     fn whole_rounds_of_partitions_give_each_broker_as_many_replicas_from_any_start() {
         let racks = [Some("a"), Some("b"), Some("a"), Some("b")];
         for racks in [&[None; 3][..], &[None; 5], &racks] {
-            let active: Vec<Candidate<'_>> = (0..).map(BrokerId).zip(racks.iter().copied()).collect();
+            let active: Vec<Candidate<'_>> =
+                (0..).map(BrokerId).zip(racks.iter().copied()).collect();
             for (start, rounds) in (0..active.len()).flat_map(|start| [(start, 1), (start, 2)]) {
                 let mut replicas = vec![0; active.len()];
-                for broker in (0..rounds * active.len()).flat_map(|partition| spread(&active, &[], start, partition, 2)) {
+                for broker in (0..rounds * active.len())
+                    .flat_map(|partition| spread(&active, &[], start, partition, 2))
+                {
                     replicas[broker.0 as usize] += 1;
                 }
-                assert_eq!(replicas, vec![2 * rounds; active.len()], "from {start} with racks {racks:?}");
+                assert_eq!(
+                    replicas,
+                    vec![2 * rounds; active.len()],
+                    "from {start} with racks {racks:?}"
+                );
             }
         }
     }

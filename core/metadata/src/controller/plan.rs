@@ -1,4 +1,5 @@
-//! A plan: the records that carry out a request, and its response. It is computed from an image without changing it.
+//! A plan: the records that carry out a request, and its response. It is computed from an image
+//! without changing it.
 //!
 //! The response may be sent only once the records, and everything in that image, are committed.
 

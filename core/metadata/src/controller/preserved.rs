@@ -1,7 +1,10 @@
-//! The metadata of features that klamm does not serve. It is replayed and written to snapshots, and never acted on.
+//! The metadata of features that klamm does not serve. It is replayed and written to snapshots, and
+//! never acted on.
 
 use klamm_protocol::collections::SortedMap;
-use klamm_protocol::wire::records::metadata::{DelegationTokenRecord, PreservedRecord, ZkMigrationStateRecord};
+use klamm_protocol::wire::records::metadata::{
+    DelegationTokenRecord, PreservedRecord, ZkMigrationStateRecord,
+};
 
 /// Delegation tokens, and the state of a migration from ZooKeeper.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -13,8 +16,12 @@ pub struct Preserved {
 impl Preserved {
     pub(super) fn replay(&mut self, record: &PreservedRecord) {
         match record {
-            PreservedRecord::DelegationToken(token) => drop(self.tokens.insert(token.token_id.clone(), token.clone())),
-            PreservedRecord::RemoveDelegationToken(removed) => drop(self.tokens.remove(&removed.token_id)),
+            PreservedRecord::DelegationToken(token) => {
+                drop(self.tokens.insert(token.token_id.clone(), token.clone()))
+            }
+            PreservedRecord::RemoveDelegationToken(removed) => {
+                drop(self.tokens.remove(&removed.token_id))
+            }
             PreservedRecord::ZkMigrationState(state) => self.zk_migration = Some(state.clone()),
         }
     }

@@ -5,7 +5,8 @@ use super::image::{Image, SHARE_FEATURE, STREAMS_FEATURE};
 use klamm_protocol::id::BrokerId;
 use std::collections::BTreeMap;
 
-/// Kafka announces `kraft.version` since 3.9. Every release of klamm that does so also announces features of its own.
+/// Kafka announces `kraft.version` since 3.9. Every release of klamm that does so also announces
+/// features of its own.
 pub fn is_kafka(features: &BTreeMap<String, (i16, i16)>) -> bool {
     features.contains_key(KRAFT_FEATURE) && !features.contains_key(SECURITY_RECORDS.0)
 }
@@ -22,7 +23,10 @@ impl Image {
     /// Whether a feature is enabled, and every broker serves it: those of klamm announce `marker`.
     fn is_served(&self, feature: &str, marker: &str) -> bool {
         self.features().get(feature).is_some_and(|level| *level >= 1)
-            && self.brokers().values().all(|it| it.features.contains_key(marker) || is_kafka(&it.features))
+            && self
+                .brokers()
+                .values()
+                .all(|it| it.features.contains_key(marker) || is_kafka(&it.features))
     }
 
     pub fn is_kafka_broker(&self, id: BrokerId) -> bool {
@@ -34,7 +38,8 @@ impl Image {
     }
 
     pub(super) fn has_kafka_node(&self) -> bool {
-        self.has_kafka_controller() || self.brokers().values().any(|broker| is_kafka(&broker.features))
+        self.has_kafka_controller()
+            || self.brokers().values().any(|broker| is_kafka(&broker.features))
     }
 
     pub fn is_kafka_controller(&self, id: BrokerId) -> bool {

@@ -63,8 +63,12 @@ fn version(record: &Record) -> i16 {
     match record {
         Record::RegisterBroker(_) => 3,
         Record::BrokerRegistrationChange(_) => 2,
-        Record::Partition(p) => elr_version(p.eligible_leader_replicas.is_some() || p.last_known_elr.is_some()),
-        Record::PartitionChange(p) => elr_version(p.eligible_leader_replicas.is_some() || p.last_known_elr.is_some()),
+        Record::Partition(p) => {
+            elr_version(p.eligible_leader_replicas.is_some() || p.last_known_elr.is_some())
+        }
+        Record::PartitionChange(p) => {
+            elr_version(p.eligible_leader_replicas.is_some() || p.last_known_elr.is_some())
+        }
         Record::UnregisterBroker(_)
         | Record::Topic(_)
         | Record::Config(_)
@@ -104,11 +108,14 @@ pub(crate) fn entry_batch(entries: &[Entry], at: Timestamp) -> Batch {
 fn batch_of(values: impl ExactSizeIterator<Item = Bytes>, at: Timestamp) -> Batch {
     assert!(values.len() > 0, "a batch has records");
     let mut builder = BatchBuilder::new(Compression::None, None);
-    values.for_each(|value| builder.push(at, &Payload { key: None, value: Some(value), headers: Vec::new() }));
+    values.for_each(|value| {
+        builder.push(at, &Payload { key: None, value: Some(value), headers: Vec::new() })
+    });
     builder.finish(Identity::NONE)
 }
 
-/// The records of a batch of the metadata log and where they stand. A control batch holds none for us.
+/// The records of a batch of the metadata log and where they stand. A control batch holds none for
+/// us.
 ///
 /// # Errors
 /// What is wrong with it, for the operator.
@@ -124,17 +131,25 @@ pub fn read_entries(batch: &Batch) -> Result<Vec<(Offset, Entry)>, String> {
     read_with(batch, |value| Entry::decode(&value))
 }
 
-fn read_with<T>(batch: &Batch, decode: fn(Bytes) -> Result<T, Malformed>) -> Result<Vec<(Offset, T)>, String> {
+fn read_with<T>(
+    batch: &Batch,
+    decode: fn(Bytes) -> Result<T, Malformed>,
+) -> Result<Vec<(Offset, T)>, String> {
     if batch.header().is_control() {
         return Ok(Vec::new());
     }
     let base = batch.header().base_offset;
-    let records = Records::of(batch, BATCH_BYTES_MAX).map_err(|bad| format!("the batch at offset {base}: {bad}"))?;
+    let records = Records::of(batch, BATCH_BYTES_MAX)
+        .map_err(|bad| format!("the batch at offset {base}: {bad}"))?;
     let mut all = Vec::new();
     for record in records {
         let record = record.map_err(|bad| format!("the batch at offset {base}: {bad}"))?;
-        let value = record.payload.value.ok_or_else(|| format!("the record at offset {} has no value", record.offset))?;
-        let decoded = decode(value).map_err(|why| format!("the record at offset {}: {why}", record.offset))?;
+        let value = record
+            .payload
+            .value
+            .ok_or_else(|| format!("the record at offset {} has no value", record.offset))?;
+        let decoded = decode(value)
+            .map_err(|why| format!("the record at offset {}: {why}", record.offset))?;
         all.push((record.offset, decoded));
     }
     Ok(all)

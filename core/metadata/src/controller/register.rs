@@ -1,5 +1,5 @@
-//! Plans broker and controller registration, and broker unregistration. Source: Kafka's `ClusterControlManager` (KIP-631, KIP-919,
-//! KIP-966).
+//! Plans broker and controller registration, and broker unregistration. Source: Kafka's
+//! `ClusterControlManager` (KIP-631, KIP-919, KIP-966).
 
 use super::draft::{Draft, directory};
 use super::image::Registration;
@@ -8,23 +8,29 @@ use super::record::Record;
 use klamm_protocol::collections::SortedSet;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{BrokerId, Offset, Uuid};
-use klamm_protocol::wire::api::broker_registration::{self as api, BrokerRegistrationRequest, BrokerRegistrationResponse};
+use klamm_protocol::wire::api::broker_registration::{
+    self as api, BrokerRegistrationRequest, BrokerRegistrationResponse,
+};
 use klamm_protocol::wire::api::controller_registration::{
     self as controller_api, ControllerRegistrationRequest, ControllerRegistrationResponse,
 };
-use klamm_protocol::wire::api::unregister_broker::{UnregisterBrokerRequest, UnregisterBrokerResponse};
+use klamm_protocol::wire::api::unregister_broker::{
+    UnregisterBrokerRequest, UnregisterBrokerResponse,
+};
 use klamm_protocol::wire::records::metadata::{
-    BrokerEndpoint, BrokerFeature, ControllerEndpoint, ControllerFeature, RegisterBrokerRecord, RegisterControllerRecord,
-    UnregisterBrokerRecord,
+    BrokerEndpoint, BrokerFeature, ControllerEndpoint, ControllerFeature, RegisterBrokerRecord,
+    RegisterControllerRecord, UnregisterBrokerRecord,
 };
 use klamm_protocol::{mutant, probe};
 
 impl Planner<'_> {
-    /// Plans a registration. `at` is where the first record will stand: a new registration's epoch is its record's offset.
-    /// `is_live` says whether the broker that holds the id has a session ([`super::Liveness::has_session`]).
+    /// Plans a registration. `at` is where the first record will stand: a new registration's epoch
+    /// is its record's offset. `is_live` says whether the broker that holds the id has a session
+    /// ([`super::Liveness::has_session`]).
     ///
-    /// A new process is fenced until its heartbeats say that it has caught up. What its former life held counts on only if it
-    /// presents that registration's epoch, or the last one's that was unfenced, else its records may be lost (KIP-966).
+    /// A new process is fenced until its heartbeats say that it has caught up. What its former life
+    /// held counts on only if it presents that registration's epoch, or the last one's that was
+    /// unfenced, else its records may be lost (KIP-966).
     pub(crate) fn register_broker(
         &mut self,
         request: &BrokerRegistrationRequest,
@@ -32,11 +38,15 @@ impl Planner<'_> {
         is_live: bool,
     ) -> Plan<BrokerRegistrationResponse> {
         if let Err(error_code) = self.judge_registration(request, is_live) {
-            return Plan { records: Vec::new(), response: BrokerRegistrationResponse { error_code, ..Default::default() } };
+            return Plan {
+                records: Vec::new(),
+                response: BrokerRegistrationResponse { error_code, ..Default::default() },
+            };
         }
         let mut draft = Draft::new(self);
         let existing = self.image.brokers().get(&request.broker_id);
-        let mut record = match existing.filter(|known| known.incarnation == request.incarnation_id) {
+        let mut record = match existing.filter(|known| known.incarnation == request.incarnation_id)
+        {
             Some(same) => RegisterBrokerRecord {
                 broker_epoch: same.epoch,
                 fenced: same.is_fenced,
@@ -45,23 +55,43 @@ impl Planner<'_> {
             },
             None => {
                 draft.succeed(request, existing);
-                let epoch = at.plus(i64::try_from(draft.len()).expect("bounded by the partitions")).0;
+                let epoch =
+                    at.plus(i64::try_from(draft.len()).expect("bounded by the partitions")).0;
                 RegisterBrokerRecord { broker_epoch: epoch, fenced: true, ..registration(request) }
             }
         };
-        let kept = self.image.kept_settings(request.broker_id, true, request.features.iter().map(|feature| feature.name.as_str()));
-        record.features.extend(kept.into_iter().map(|name| BrokerFeature { name, min_supported_version: 0, max_supported_version: 1 }));
+        let kept = self.image.kept_settings(
+            request.broker_id,
+            true,
+            request.features.iter().map(|feature| feature.name.as_str()),
+        );
+        record.features.extend(kept.into_iter().map(|name| BrokerFeature {
+            name,
+            min_supported_version: 0,
+            max_supported_version: 1,
+        }));
         let broker_epoch = record.broker_epoch;
         draft.push(Record::RegisterBroker(record));
-        Plan { records: draft.finish(), response: BrokerRegistrationResponse { broker_epoch, ..Default::default() } }
+        Plan {
+            records: draft.finish(),
+            response: BrokerRegistrationResponse { broker_epoch, ..Default::default() },
+        }
     }
 
-    fn judge_registration(&self, request: &BrokerRegistrationRequest, is_live: bool) -> Result<(), ErrorCode> {
+    fn judge_registration(
+        &self,
+        request: &BrokerRegistrationRequest,
+        is_live: bool,
+    ) -> Result<(), ErrorCode> {
         if request.cluster_id != self.config.cluster {
             return Err(ErrorCode::INCONSISTENT_CLUSTER_ID);
         }
         let id = request.broker_id;
-        let is_other = self.image.brokers().get(&id).is_some_and(|known| known.incarnation != request.incarnation_id);
+        let is_other = self
+            .image
+            .brokers()
+            .get(&id)
+            .is_some_and(|known| known.incarnation != request.incarnation_id);
         if is_other && is_live {
             return Err(ErrorCode::DUPLICATE_BROKER_REGISTRATION);
         }
@@ -77,7 +107,12 @@ impl Planner<'_> {
 
     fn judge_directories(&self, id: BrokerId, dirs: &[Uuid]) -> Result<(), ErrorCode> {
         let is_twice = |(at, dir): (usize, &Uuid)| dirs[..at].contains(dir);
-        let is_anothers = |dir: &Uuid| self.image.brokers().iter().any(|(other, b)| *other != id && b.directories.contains(dir));
+        let is_anothers = |dir: &Uuid| {
+            self.image
+                .brokers()
+                .iter()
+                .any(|(other, b)| *other != id && b.directories.contains(dir))
+        };
         let is_wrong = dirs.is_empty()
             || dirs.iter().any(|dir| directory::is_reserved(*dir))
             || dirs.iter().enumerate().any(is_twice)
@@ -85,10 +120,14 @@ impl Planner<'_> {
         if is_wrong { Err(ErrorCode::INVALID_REGISTRATION) } else { Ok(()) }
     }
 
-    /// Whoever registers must work with every level that the cluster has decided on. What it does not name it has at level 0.
+    /// Whoever registers must work with every level that the cluster has decided on. What it does
+    /// not name it has at level 0.
     fn judge_features(&self, features: &[api::Feature]) -> Result<(), ErrorCode> {
         for (name, level) in self.image.features() {
-            let supported = features.iter().find(|f| f.name == *name).map_or(0..=0, |f| f.min_supported_version..=f.max_supported_version);
+            let supported = features
+                .iter()
+                .find(|f| f.name == *name)
+                .map_or(0..=0, |f| f.min_supported_version..=f.max_supported_version);
             if !supported.contains(level) {
                 return Err(ErrorCode::UNSUPPORTED_VERSION);
             }
@@ -96,36 +135,67 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// Plans that a broker is forgotten: it leaves every ISR and ELR, for it will not come back as the same.
-    pub fn unregister_broker(&mut self, request: &UnregisterBrokerRequest) -> Plan<UnregisterBrokerResponse> {
+    /// Plans that a broker is forgotten: it leaves every ISR and ELR, for it will not come back as
+    /// the same.
+    pub fn unregister_broker(
+        &mut self,
+        request: &UnregisterBrokerRequest,
+    ) -> Plan<UnregisterBrokerResponse> {
         let id = request.broker_id;
         let refuse = |error_code, message: String| Plan {
             records: Vec::new(),
-            response: UnregisterBrokerResponse { error_code, error_message: Some(message), ..Default::default() },
+            response: UnregisterBrokerResponse {
+                error_code,
+                error_message: Some(message),
+                ..Default::default()
+            },
         };
         let Some(registration) = self.image.brokers().get(&id) else {
-            return refuse(ErrorCode::BROKER_ID_NOT_REGISTERED, format!("Broker ID {id} is not currently registered"));
+            return refuse(
+                ErrorCode::BROKER_ID_NOT_REGISTERED,
+                format!("Broker ID {id} is not currently registered"),
+            );
         };
         let keys = self.image.settings_only_of(id).join(", ");
         if !keys.is_empty() {
             let remedy = "Set the intended values on the other brokers first";
-            let message = format!("Only broker {id} sets {keys}, and the defaults would delete or admit more. {remedy}.");
+            let message = format!(
+                "Only broker {id} sets {keys}, and the defaults would delete or admit more. \
+                 {remedy}."
+            );
             return refuse(ErrorCode::POLICY_VIOLATION, message);
         }
         let mut draft = Draft::new(self);
         draft.count_as(id, Registration { is_fenced: true, ..registration.clone() });
         draft.lose(id);
-        draft.push(Record::UnregisterBroker(UnregisterBrokerRecord { broker_id: id, broker_epoch: registration.epoch }));
+        draft.push(Record::UnregisterBroker(UnregisterBrokerRecord {
+            broker_id: id,
+            broker_epoch: registration.epoch,
+        }));
         self.image.uncordon(id).into_iter().for_each(|record| draft.push(record));
         Plan { records: draft.finish(), response: UnregisterBrokerResponse::default() }
     }
 
     /// Plans a controller's registration: what it can work with, and where it is found.
-    pub fn register_controller(&mut self, request: &ControllerRegistrationRequest) -> Plan<ControllerRegistrationResponse> {
+    pub fn register_controller(
+        &mut self,
+        request: &ControllerRegistrationRequest,
+    ) -> Plan<ControllerRegistrationResponse> {
         let mut record = controller_registration(request);
-        let kept = self.image.kept_settings(request.controller_id, false, request.features.iter().map(|feature| feature.name.as_str()));
-        record.features.extend(kept.into_iter().map(|name| ControllerFeature { name, min_supported_version: 0, max_supported_version: 1 }));
-        Plan { records: vec![Record::RegisterController(record)], response: ControllerRegistrationResponse::default() }
+        let kept = self.image.kept_settings(
+            request.controller_id,
+            false,
+            request.features.iter().map(|feature| feature.name.as_str()),
+        );
+        record.features.extend(kept.into_iter().map(|name| ControllerFeature {
+            name,
+            min_supported_version: 0,
+            max_supported_version: 1,
+        }));
+        Plan {
+            records: vec![Record::RegisterController(record)],
+            response: ControllerRegistrationResponse::default(),
+        }
     }
 }
 
@@ -136,10 +206,13 @@ impl Draft<'_> {
         if let Some(former) = former {
             self.count_as(id, Registration { is_fenced: true, ..former.clone() });
         }
-        let is_clean = former.is_some_and(|former| former.is_kept_by(request.previous_broker_epoch)) || mutant!(UncleanKeepsIsr);
+        let is_clean = former
+            .is_some_and(|former| former.is_kept_by(request.previous_broker_epoch))
+            || mutant!(UncleanKeepsIsr);
         if is_clean {
             let sorted = |dirs: &[Uuid]| dirs.iter().copied().collect::<SortedSet<Uuid>>();
-            if former.is_some_and(|former| sorted(&former.directories) != sorted(&request.log_dirs)) {
+            if former.is_some_and(|former| sorted(&former.directories) != sorted(&request.log_dirs))
+            {
                 probe!("a broker registers with other directories than before");
                 self.lose_untold(id);
             }

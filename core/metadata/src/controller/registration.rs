@@ -11,7 +11,8 @@ pub struct Registration {
     pub incarnation: Uuid,
     /// The registration.
     pub epoch: i64,
-    /// The last registration under which it was not fenced: since then it was given nothing that it could lose. `None`: it never was.
+    /// The last registration under which it was not fenced: since then it was given nothing that it
+    /// could lose. `None`: it never was.
     pub last_served: Option<i64>,
     /// Whether it must not lead.
     pub is_fenced: bool,
@@ -51,14 +52,18 @@ impl Registration {
         self.is_active() && dir.is_none_or(|dir| self.has_directory(dir))
     }
 
-    /// Whether whoever presents the epoch `presented` has lost nothing that counts for this registration: it is its epoch, or not older than that of the
-    /// last one that was not fenced. A broker that dies before its new epoch is on its disk presents one before, and may do so several times in a row.
+    /// Whether whoever presents the epoch `presented` has lost nothing that counts for this
+    /// registration: it is its epoch, or not older than that of the last one that was not fenced. A
+    /// broker that dies before its new epoch is on its disk presents one before, and may do so
+    /// several times in a row.
     #[must_use]
     pub(crate) fn is_kept_by(&self, presented: i64) -> bool {
-        presented == self.epoch || self.last_served.is_some_and(|served| (served..self.epoch).contains(&presented))
+        presented == self.epoch
+            || self.last_served.is_some_and(|served| (served..self.epoch).contains(&presented))
     }
 
-    /// Whether a replica that lies in `dir` can be read: a directory that is not told counts as there.
+    /// Whether a replica that lies in `dir` can be read: a directory that is not told counts as
+    /// there.
     #[must_use]
     pub fn has_directory(&self, dir: Uuid) -> bool {
         match dir {

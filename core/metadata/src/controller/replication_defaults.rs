@@ -1,4 +1,5 @@
-//! The replication factor and `min.insync.replicas` of a new topic, if neither its creator nor the operator has chosen them (docs/adr/0031).
+//! The replication factor and `min.insync.replicas` of a new topic, if neither its creator nor the
+//! operator has chosen them (docs/adr/0031).
 
 use super::Agreement;
 use super::features::MIN_ISR;
@@ -21,23 +22,39 @@ impl Planner<'_> {
         i16::try_from(brokers.clamp(1, DEFAULT_REPLICAS)).expect("at most three")
     }
 
-    /// Makes a new topic need a majority of its replicas, or what the nodes' files ask for. As a config of the topic, that affects no existing topic, and Kafka and older releases obey it.
+    /// Makes a new topic need a majority of its replicas, or what the nodes' files ask for. As a
+    /// config of the topic, that affects no existing topic, and Kafka and older releases obey it.
     pub(super) fn add_default_min_isr(&self, own: &mut Properties, replicas: usize) {
-        if replicas == 1 || own.contains_key(MIN_ISR) || !self.is_min_isr_unset() || mutant!(DefaultMinIsrOne) {
+        if replicas == 1
+            || own.contains_key(MIN_ISR)
+            || !self.is_min_isr_unset()
+            || mutant!(DefaultMinIsrOne)
+        {
             return;
         }
-        let majority = if self.image.brokers().len() >= DEFAULT_REPLICAS { replicas / 2 + 1 } else { 1 };
-        let nodes = Agreement::new(self.image, None, self.config, Roles::of(&self.config.fixed).broker, Uuid::ZERO);
+        let majority =
+            if self.image.brokers().len() >= DEFAULT_REPLICAS { replicas / 2 + 1 } else { 1 };
+        let nodes = Agreement::new(
+            self.image,
+            None,
+            self.config,
+            Roles::of(&self.config.fixed).broker,
+            Uuid::ZERO,
+        );
         if let min @ 2.. = nodes.min_isr_of_files(majority) {
             own.insert(MIN_ISR.to_owned(), min.to_string());
         }
     }
 
-    /// AlterConfigs resets the configs that it omits. If a topic has its own `min.insync.replicas`, that goes back to the value of a new topic.
+    /// AlterConfigs resets the configs that it omits. If a topic has its own `min.insync.replicas`,
+    /// that goes back to the value of a new topic.
     pub(super) fn restore_default_min_isr(&self, resource: &Resource, after: &mut Properties) {
-        let has_own = resource.kind == ResourceKind::Topic && self.image.properties(resource).contains_key(MIN_ISR);
+        let has_own = resource.kind == ResourceKind::Topic
+            && self.image.properties(resource).contains_key(MIN_ISR);
         let topic = self.image.topic(&resource.name).filter(|_| has_own);
-        let replicas = topic.and_then(|topic| topic.partitions.values().map(|it| it.replicas.len() - it.adding.len()).min());
+        let replicas = topic.and_then(|topic| {
+            topic.partitions.values().map(|it| it.replicas.len() - it.adding.len()).min()
+        });
         if let Some(replicas) = replicas {
             self.add_default_min_isr(after, replicas);
         }
@@ -52,7 +69,9 @@ impl Planner<'_> {
             // Enabling ELR stores the default, which then hides the value in any file.
             Some(value) => value.trim() == "1",
             // The brokers' files apply, and those of Kafka are unknown to a dedicated controller.
-            None => Roles::of(&self.config.fixed).broker && !self.config.fixed.contains_key(MIN_ISR),
+            None => {
+                Roles::of(&self.config.fixed).broker && !self.config.fixed.contains_key(MIN_ISR)
+            }
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Writes the image as a snapshot (KIP-630), reads it back, and computes the difference between two images.
+//! Writes the image as a snapshot (KIP-630), reads it back, and computes the difference between two
+//! images.
 //!
 //! Source: Kafka's `MetadataImage.write`, with the same record order.
 
@@ -13,8 +14,9 @@ use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::batch::Batch;
 use klamm_protocol::wire::records::control::{self, ControlRecord, QuorumOf};
 use klamm_protocol::wire::records::metadata::{
-    BrokerEndpoint, BrokerFeature, ConfigRecord, ControllerEndpoint, ControllerFeature, FeatureLevelRecord, PartitionRecord,
-    ProducerIdsRecord, RegisterBrokerRecord, RegisterControllerRecord, TopicRecord,
+    BrokerEndpoint, BrokerFeature, ConfigRecord, ControllerEndpoint, ControllerFeature,
+    FeatureLevelRecord, PartitionRecord, ProducerIdsRecord, RegisterBrokerRecord,
+    RegisterControllerRecord, TopicRecord,
 };
 
 /// So many records go into one batch.
@@ -38,9 +40,18 @@ pub fn encode(image: &Image, quorum: &QuorumOf, epoch: LeaderEpoch, time: Timest
     if mutant!(SnapshotForgetsIds) {
         records.retain(|record| !matches!(record, Record::ProducerIds(_)));
     }
-    let others = image.security().records().map(Entry::from).chain(image.preserved().records().map(Entry::Preserved));
+    let others = image
+        .security()
+        .records()
+        .map(Entry::from)
+        .chain(image.preserved().records().map(Entry::Preserved));
     let entries: Vec<Entry> = records.into_iter().map(Entry::from).chain(others).collect();
-    control::checkpoint(quorum, epoch, time, entries.chunks(BATCH_RECORDS).map(|entries| record::entry_batch(entries, time)))
+    control::checkpoint(
+        quorum,
+        epoch,
+        time,
+        entries.chunks(BATCH_RECORDS).map(|entries| record::entry_batch(entries, time)),
+    )
 }
 
 /// Reads a snapshot.
@@ -59,20 +70,34 @@ pub fn decode(snapshot: &Bytes) -> Result<Contents, String> {
             }
         }
         for (at, record) in record::read_entries(&batch)? {
-            contents.image.apply(&record).map_err(|Contradiction(why)| format!("at offset {at}: {why}"))?;
+            contents
+                .image
+                .apply(&record)
+                .map_err(|Contradiction(why)| format!("at offset {at}: {why}"))?;
         }
     }
     Ok(contents)
 }
 
 impl Image {
-    /// Records whose replay makes this image, without its [`security`](Self::security) and [`preserved`](Self::preserved) parts.
+    /// Records whose replay makes this image, without its [`security`](Self::security) and
+    /// [`preserved`](Self::preserved) parts.
     #[must_use]
     pub fn records(&self) -> Vec<Record> {
-        let level = |(name, level): (&String, &i16)| FeatureLevelRecord { name: name.clone(), feature_level: *level };
+        let level = |(name, level): (&String, &i16)| FeatureLevelRecord {
+            name: name.clone(),
+            feature_level: *level,
+        };
         let features = self.features().iter().map(level).map(Record::FeatureLevel);
-        let brokers = self.brokers().iter().flat_map(|(id, broker)| broker_records(*id, broker)).map(Record::RegisterBroker);
-        let controllers = self.controllers().iter().map(|(id, known)| Record::RegisterController(controller_record(*id, known)));
+        let brokers = self
+            .brokers()
+            .iter()
+            .flat_map(|(id, broker)| broker_records(*id, broker))
+            .map(Record::RegisterBroker);
+        let controllers = self
+            .controllers()
+            .iter()
+            .map(|(id, known)| Record::RegisterController(controller_record(*id, known)));
         let topics = self.topics().flat_map(topic_records);
         let configs = self.configured().flat_map(|resource| self.config_records(resource));
         let next_producer_id = self.next_producer_id();
@@ -104,27 +129,41 @@ impl Image {
             if before.is_none() {
                 changes.push(Change::TopicCreated { topic: topic.id });
             }
-            changes.extend(topic.partitions.iter().filter_map(|(index, partition)| match before.and_then(|t| t.partitions.get(index)) {
-                None => Some(Change::PartitionCreated { topic: topic.id, index: *index }),
-                Some(known) => (known != partition).then_some(Change::PartitionChanged { topic: topic.id, index: *index }),
+            changes.extend(topic.partitions.iter().filter_map(|(index, partition)| {
+                match before.and_then(|t| t.partitions.get(index)) {
+                    None => Some(Change::PartitionCreated { topic: topic.id, index: *index }),
+                    Some(known) => (known != partition)
+                        .then_some(Change::PartitionChanged { topic: topic.id, index: *index }),
+                }
             }));
         }
         let unlike = |resource: &&Resource| self.properties(resource) != next.properties(resource);
-        let mut unlike: Vec<&Resource> = self.configured().chain(next.configured()).filter(unlike).collect();
+        let mut unlike: Vec<&Resource> =
+            self.configured().chain(next.configured()).filter(unlike).collect();
         unlike.shared_sort();
         unlike.dedup();
-        changes.extend(unlike.into_iter().map(|resource| Change::Configured { resource: resource.clone() }));
+        changes.extend(
+            unlike.into_iter().map(|resource| Change::Configured { resource: resource.clone() }),
+        );
         // Something else may differ, for which it is enough to know that.
         changes.push(Change::Other);
         changes
     }
 }
 
-/// A fenced broker may have served under an earlier registration, which must not be forgotten: it is told first.
-fn broker_records(id: BrokerId, broker: &Registration) -> impl Iterator<Item = RegisterBrokerRecord> {
+/// A fenced broker may have served under an earlier registration, which must not be forgotten: it
+/// is told first.
+fn broker_records(
+    id: BrokerId,
+    broker: &Registration,
+) -> impl Iterator<Item = RegisterBrokerRecord> {
     let record = broker_record(id, broker);
     let served = broker.last_served.filter(|_| broker.is_fenced);
-    let served = served.map(|epoch| RegisterBrokerRecord { broker_epoch: epoch, fenced: false, ..record.clone() });
+    let served = served.map(|epoch| RegisterBrokerRecord {
+        broker_epoch: epoch,
+        fenced: false,
+        ..record.clone()
+    });
     served.into_iter().chain([record])
 }
 
@@ -154,7 +193,10 @@ fn broker_record(id: BrokerId, broker: &Registration) -> RegisterBrokerRecord {
     }
 }
 
-fn controller_record(id: BrokerId, controller: &ControllerRegistration) -> RegisterControllerRecord {
+fn controller_record(
+    id: BrokerId,
+    controller: &ControllerRegistration,
+) -> RegisterControllerRecord {
     let endpoint = |(name, host, port, security): &(String, String, u16, i16)| ControllerEndpoint {
         name: name.clone(),
         host: host.clone(),
@@ -177,12 +219,17 @@ fn controller_record(id: BrokerId, controller: &ControllerRegistration) -> Regis
 
 fn topic_records(topic: &Topic) -> impl Iterator<Item = Record> + '_ {
     let first = Record::Topic(TopicRecord { name: topic.name.to_string(), topic_id: topic.id });
-    let partition =
-        |(index, partition): (&PartitionIndex, &super::image::Partition)| Record::Partition(partition_record(topic, *index, partition));
+    let partition = |(index, partition): (&PartitionIndex, &super::image::Partition)| {
+        Record::Partition(partition_record(topic, *index, partition))
+    };
     std::iter::once(first).chain(topic.partitions.iter().map(partition))
 }
 
-fn partition_record(topic: &Topic, index: PartitionIndex, partition: &super::image::Partition) -> PartitionRecord {
+fn partition_record(
+    topic: &Topic,
+    index: PartitionIndex,
+    partition: &super::image::Partition,
+) -> PartitionRecord {
     let some = |brokers: &Vec<BrokerId>| (!brokers.is_empty()).then(|| brokers.clone());
     PartitionRecord {
         partition_id: index,

@@ -1,4 +1,5 @@
-//! Decides whether a topic may be tiered, issues its folder in the bucket, and keeps brokers that could not serve it out of the cluster (docs/adr/0024).
+//! Decides whether a topic may be tiered, issues its folder in the bucket, and keeps brokers that
+//! could not serve it out of the cluster (docs/adr/0024).
 
 use super::features::{TIERED_START, TIERED_STORAGE};
 use super::image::{Image, Resource, ResourceKind};
@@ -15,7 +16,8 @@ use klamm_protocol::wire::api::broker_heartbeat::{KlammStartRequest, KlammTiered
 use klamm_protocol::wire::records::metadata::{ConfigRecord, PartitionChangeRecord};
 use rand::RngExt as _;
 
-/// Announced in the registration of a broker that has a bucket, followed by a checksum of its URL. It is never finalized.
+/// Announced in the registration of a broker that has a bucket, followed by a checksum of its URL.
+/// It is never finalized.
 const BUCKET_FEATURE: &str = "klamm.bucket.";
 
 /// The feature that a broker with this bucket announces.
@@ -28,7 +30,12 @@ fn bucket_of<'a>(mut features: impl Iterator<Item = &'a String>) -> Option<&'a S
 }
 
 fn record(resource: Resource, name: &str, value: Option<String>) -> Record {
-    Record::Config(ConfigRecord { resource_type: resource.kind.wire(), resource_name: resource.name, name: name.to_owned(), value })
+    Record::Config(ConfigRecord {
+        resource_type: resource.kind.wire(),
+        resource_name: resource.name,
+        name: name.to_owned(),
+        value,
+    })
 }
 
 fn generations_record(generations: &Generations) -> Record {
@@ -37,7 +44,10 @@ fn generations_record(generations: &Generations) -> Record {
 
 impl Image {
     pub fn generations(&self) -> Generations {
-        self.properties(&Resource::all_brokers()).get(GENERATIONS).and_then(|text| Generations::parse(text)).unwrap_or_default()
+        self.properties(&Resource::all_brokers())
+            .get(GENERATIONS)
+            .and_then(|text| Generations::parse(text))
+            .unwrap_or_default()
     }
 
     /// The number of the generation that a broker writes next.
@@ -54,8 +64,14 @@ impl Image {
 
     /// The names and folders of all tiered topics.
     pub fn tiered_topics(&self) -> impl Iterator<Item = (&str, RemoteTopicId)> {
-        let topics = self.last_remote_id().into_iter().flat_map(|_| self.configured()).filter(|it| it.kind == ResourceKind::Topic);
-        topics.filter_map(|topic| Some((topic.name.as_str(), RemoteTopicId::of(self.properties(topic))?)))
+        let topics = self
+            .last_remote_id()
+            .into_iter()
+            .flat_map(|_| self.configured())
+            .filter(|it| it.kind == ResourceKind::Topic);
+        topics.filter_map(|topic| {
+            Some((topic.name.as_str(), RemoteTopicId::of(self.properties(topic))?))
+        })
     }
 
     /// The folder that was issued last.
@@ -63,9 +79,11 @@ impl Image {
         RemoteTopicId::of(self.properties(&Resource::all_brokers()))
     }
 
-    /// Whether this metadata log has issued the folder. Any other may belong to a topic that a repair has dropped, so its objects must stay.
+    /// Whether this metadata log has issued the folder. Any other may belong to a topic that a
+    /// repair has dropped, so its objects must stay.
     pub fn has_issued(&self, id: RemoteTopicId) -> bool {
-        let newest = self.last_remote_id().filter(|last| last.series == id.series).map(|last| last.number);
+        let newest =
+            self.last_remote_id().filter(|last| last.series == id.series).map(|last| last.number);
         newest.or_else(|| self.closed_at(id)).is_some_and(|last| id.number <= last)
     }
 
@@ -74,7 +92,8 @@ impl Image {
         self.properties(&Resource::all_brokers()).get(&id.closing_key())?.parse().ok()
     }
 
-    /// What a new controller writes before it issues a folder. Its log may lack numbers that the last series has used.
+    /// What a new controller writes before it issues a folder. Its log may lack numbers that the
+    /// last series has used.
     pub fn close_remote_series(&self) -> Option<Record> {
         let last = self.last_remote_id().filter(|last| self.closed_at(*last).is_none())?;
         Some(record(Resource::all_brokers(), &last.closing_key(), Some(last.number.to_string())))
@@ -87,65 +106,116 @@ impl Image {
         Some(&self.partition(id)?.tiered_start).filter(|start| start.folder == folder)
     }
 
-    /// Whether a registered broker, or the active `controller`, takes the start of a tiered log from the manifest alone.
+    /// Whether a registered broker, or the active `controller`, takes the start of a tiered log
+    /// from the manifest alone.
     pub fn lacks_tiered_starts(&self, controller: Option<BrokerId>) -> bool {
         let controller = controller.and_then(|id| self.controllers().get(&id));
-        let mut features = self.brokers().values().map(|it| &it.features).chain(controller.map(|it| &it.features));
+        let mut features =
+            self.brokers().values().map(|it| &it.features).chain(controller.map(|it| &it.features));
         features.any(|it| !it.contains_key(TIERED_START.0))
     }
 
-    /// The record of a log start offset that `broker` asks for, unless the request is outdated. Only a later leader may lower it (docs/adr/0035).
-    pub fn record_tiered_start(&self, broker: BrokerId, request: &KlammStartRequest) -> Option<Record> {
+    /// The record of a log start offset that `broker` asks for, unless the request is outdated.
+    /// Only a later leader may lower it (docs/adr/0035).
+    pub fn record_tiered_start(
+        &self,
+        broker: BrokerId,
+        request: &KlammStartRequest,
+    ) -> Option<Record> {
         let KlammStartRequest { topic_id, partition_index, mut start } = request.clone();
         let state = self.partition(PartitionId { topic: topic_id, index: partition_index })?;
-        let (folder, before) = (self.remote_id(&self.topic_by_id(topic_id)?.name)?.number.cast_signed(), &state.tiered_start);
-        let is_current = (Some(broker), start.leader_epoch, start.folder) == (state.leader, state.leader_epoch, folder);
+        let (folder, before) = (
+            self.remote_id(&self.topic_by_id(topic_id)?.name)?.number.cast_signed(),
+            &state.tiered_start,
+        );
+        let is_current = (Some(broker), start.leader_epoch, start.folder)
+            == (state.leader, state.leader_epoch, folder);
         // The leader may not have read its previous request yet.
         start.has_manifest |= before.has_manifest && before.folder == folder;
         let is_newer = (start.folder, start.leader_epoch, start.offset, start.has_manifest)
             > (before.folder, before.leader_epoch, before.offset, before.has_manifest);
-        let change = PartitionChangeRecord { partition_id: partition_index, topic_id, klamm_tiered_start: start, ..Default::default() };
-        (is_current && is_newer && change.klamm_tiered_start.offset.0 >= 0).then_some(Record::PartitionChange(change))
+        let change = PartitionChangeRecord {
+            partition_id: partition_index,
+            topic_id,
+            klamm_tiered_start: start,
+            ..Default::default()
+        };
+        (is_current && is_newer && change.klamm_tiered_start.offset.0 >= 0)
+            .then_some(Record::PartitionChange(change))
     }
 
-    /// Whether a broker with these features could serve the tiered topics. A cluster can change its bucket's URL only while all brokers are down.
-    pub(super) fn admits_bucket<'a>(&self, id: BrokerId, features: impl Iterator<Item = &'a String>) -> bool {
+    /// Whether a broker with these features could serve the tiered topics. A cluster can change its
+    /// bucket's URL only while all brokers are down.
+    pub(super) fn admits_bucket<'a>(
+        &self,
+        id: BrokerId,
+        features: impl Iterator<Item = &'a String>,
+    ) -> bool {
         let bucket = bucket_of(features);
-        let mut others = self.brokers().iter().filter(|(other, broker)| **other != id && !broker.is_fenced);
-        self.tiered_topics().next().is_none() || (bucket.is_some() && others.all(|(_, broker)| bucket_of(broker.features.keys()) == bucket))
+        let mut others =
+            self.brokers().iter().filter(|(other, broker)| **other != id && !broker.is_fenced);
+        self.tiered_topics().next().is_none()
+            || (bucket.is_some()
+                && others.all(|(_, broker)| bucket_of(broker.features.keys()) == bucket))
     }
 
     /// The origin of an existing topic that is tiered now.
     pub(super) fn altered_origin(&self) -> Origin {
         let feature = self.brokers().values().find_map(|broker| bucket_of(broker.features.keys()));
-        Origin::Altered { bucket: feature.and_then(|name| u32::from_str_radix(&name[BUCKET_FEATURE.len()..], 16).ok()).unwrap_or_default() }
+        Origin::Altered {
+            bucket: feature
+                .and_then(|name| u32::from_str_radix(&name[BUCKET_FEATURE.len()..], 16).ok())
+                .unwrap_or_default(),
+        }
     }
 
     fn check_buckets(&self) -> Result<(), String> {
-        let buckets = || self.brokers().iter().map(|(id, broker)| (*id, bucket_of(broker.features.keys())));
-        let Some((first, bucket)) = buckets().find(|(_, bucket)| bucket.is_some()) else { return Err(remote::DISABLED.to_owned()) };
+        let buckets =
+            || self.brokers().iter().map(|(id, broker)| (*id, bucket_of(broker.features.keys())));
+        let Some((first, bucket)) = buckets().find(|(_, bucket)| bucket.is_some()) else {
+            return Err(remote::DISABLED.to_owned());
+        };
         if self.has_kafka_node() {
             return Err("A topic cannot be tiered while a node runs Apache Kafka.".to_owned());
         }
-        // It would drop a topic's folder with `AlterConfigs`, and the brokers would then delete the objects.
-        if let Some((id, _)) = self.controllers().iter().find(|(_, controller)| !controller.features.contains_key(TIERED_STORAGE.0)) {
-            return Err(format!("A topic cannot be tiered: controller {id} runs a version of klamm without tiered storage."));
+        // It would drop a topic's folder with `AlterConfigs`, and the brokers would then delete the
+        // objects.
+        if let Some((id, _)) = self
+            .controllers()
+            .iter()
+            .find(|(_, controller)| !controller.features.contains_key(TIERED_STORAGE.0))
+        {
+            return Err(format!(
+                "A topic cannot be tiered: controller {id} runs a version of klamm without tiered \
+                 storage."
+            ));
         }
         match buckets().find(|(_, other)| *other != bucket) {
-            Some((id, _)) => {
-                Err(format!("A topic cannot be tiered: broker {id} does not have the same {} as broker {first}.", remote::URL))
-            }
+            Some((id, _)) => Err(format!(
+                "A topic cannot be tiered: broker {id} does not have the same {} as broker \
+                 {first}.",
+                remote::URL
+            )),
             None => Ok(()),
         }
     }
 }
 
 impl Planner<'_> {
-    /// Checks the configs that a topic would have, without the hidden ones. `stored` are those that it has been tiered with.
-    pub(super) fn check_tiering(&self, topic: &str, stored: Option<&Properties>, after: &Properties) -> Result<(), Refusal> {
-        let (layers, was_tiered) = (self.image.layers(self.config), self.image.remote_id(topic).is_some());
+    /// Checks the configs that a topic would have, without the hidden ones. `stored` are those that
+    /// it has been tiered with.
+    pub(super) fn check_tiering(
+        &self,
+        topic: &str,
+        stored: Option<&Properties>,
+        after: &Properties,
+    ) -> Result<(), Refusal> {
+        let (layers, was_tiered) =
+            (self.image.layers(self.config), self.image.remote_id(topic).is_some());
         let enabling = match remote::is_enabled(after, layers) && !was_tiered {
-            true if name::is_internal(topic) => Err("An internal topic cannot be tiered.".to_owned()),
+            true if name::is_internal(topic) => {
+                Err("An internal topic cannot be tiered.".to_owned())
+            }
             true => self.image.check_buckets(),
             false => Ok(()),
         };
@@ -156,20 +226,39 @@ impl Planner<'_> {
 
     /// Checks that no tiered topic would inherit compaction from these defaults.
     pub(super) fn check_tiered_defaults(&self, after: Layers<'_>) -> Result<(), String> {
-        let is_compacted = |name: &str, layers| topic::has_policy("compact", self.image.properties(&Resource::topic(name)), layers);
+        let is_compacted = |name: &str, layers| {
+            topic::has_policy("compact", self.image.properties(&Resource::topic(name)), layers)
+        };
         let before = self.image.layers(self.config);
-        match self.image.tiered_topics().find(|(name, _)| is_compacted(name, after) && !is_compacted(name, before)) {
-            Some((name, _)) => Err(format!("The tiered topic {name} cannot be compacted. Set its own cleanup.policy first.")),
+        match self
+            .image
+            .tiered_topics()
+            .find(|(name, _)| is_compacted(name, after) && !is_compacted(name, before))
+        {
+            Some((name, _)) => Err(format!(
+                "The tiered topic {name} cannot be compacted. Set its own cleanup.policy first."
+            )),
             None => Ok(()),
         }
     }
 
-    /// The records that give a topic its folder, or take it away. `earlier` are the request's records so far.
-    pub(super) fn tiering_records(&mut self, topic: &str, after: &Properties, origin: Origin, earlier: &[Record]) -> Vec<Record> {
-        match (self.image.remote_id(topic).is_some(), remote::is_enabled(after, self.image.layers(self.config))) {
+    /// The records that give a topic its folder, or take it away. `earlier` are the request's
+    /// records so far.
+    pub(super) fn tiering_records(
+        &mut self,
+        topic: &str,
+        after: &Properties,
+        origin: Origin,
+        earlier: &[Record],
+    ) -> Vec<Record> {
+        match (
+            self.image.remote_id(topic).is_some(),
+            remote::is_enabled(after, self.image.layers(self.config)),
+        ) {
             (false, true) => {
                 let id = self.next_remote_id(earlier);
-                let first = (id.number == 1).then(|| generations_record(&Generations::first(self.new_token(), true)));
+                let first = (id.number == 1)
+                    .then(|| generations_record(&Generations::first(self.new_token(), true)));
                 // The counter comes last: a number that it has reached must never seem unused.
                 let issued = [
                     record(Resource::topic(topic), ORIGIN, Some(origin.to_string())),
@@ -178,34 +267,53 @@ impl Planner<'_> {
                 ];
                 first.into_iter().chain(issued).collect()
             }
-            (true, false) => [ID, ORIGIN].map(|name| record(Resource::topic(topic), name, None)).into(),
+            (true, false) => {
+                [ID, ORIGIN].map(|name| record(Resource::topic(topic), name, None)).into()
+            }
             (false, false) | (true, true) => Vec::new(),
         }
     }
 
-    /// Bumps the leader epochs of an existing topic that becomes tiered. A follower that had not read this metadata yet would take its leader's local
-    /// start for the log start offset, and tell consumers that the uploaded records are deleted.
+    /// Bumps the leader epochs of an existing topic that becomes tiered. A follower that had not
+    /// read this metadata yet would take its leader's local start for the log start offset, and
+    /// tell consumers that the uploaded records are deleted.
     pub(super) fn fence_followers(&self, name: &str, after: &Properties) -> Vec<Record> {
-        let is_enabled_now = self.image.remote_id(name).is_none() && remote::is_enabled(after, self.image.layers(self.config));
-        let Some(topic) = self.image.topic(name).filter(|_| is_enabled_now) else { return Vec::new() };
-        let leaders = topic.partitions.iter().filter_map(|(index, partition)| Some((*index, partition.leader?)));
-        let bump = |(partition_id, leader)| PartitionChangeRecord { partition_id, topic_id: topic.id, leader, ..Default::default() };
+        let is_enabled_now = self.image.remote_id(name).is_none()
+            && remote::is_enabled(after, self.image.layers(self.config));
+        let Some(topic) = self.image.topic(name).filter(|_| is_enabled_now) else {
+            return Vec::new();
+        };
+        let leaders = topic
+            .partitions
+            .iter()
+            .filter_map(|(index, partition)| Some((*index, partition.leader?)));
+        let bump = |(partition_id, leader)| PartitionChangeRecord {
+            partition_id,
+            topic_id: topic.id,
+            leader,
+            ..Default::default()
+        };
         leaders.map(bump).map(Record::PartitionChange).collect()
     }
 
-    /// Announces the next generation if a heartbeat has the token of the current one, or if an earlier release has left none (docs/adr/0033).
+    /// Announces the next generation if a heartbeat has the token of the current one, or if an
+    /// earlier release has left none (docs/adr/0033).
     pub fn advance_generation(&mut self, written_token: u64) -> Option<Record> {
         let current = self.image.last_remote_id().map(|_| self.image.generations())?;
         if current.next.number == 0 {
             return Some(generations_record(&Generations::first(self.new_token(), false)));
         }
-        (written_token == current.next.token).then(|| generations_record(&current.advanced(self.new_token())))
+        (written_token == current.next.token)
+            .then(|| generations_record(&current.advanced(self.new_token())))
     }
 
     /// Lets the brokers claim the bucket that they reach, whatever it holds.
     pub(super) fn take_over_bucket(&mut self) -> Result<Vec<Record>, Refusal> {
         if self.image.last_remote_id().is_none() {
-            return Err(Refusal::new(ErrorCode::INVALID_CONFIG, "No topic of this cluster has been tiered.".to_owned()));
+            return Err(Refusal::new(
+                ErrorCode::INVALID_CONFIG,
+                "No topic of this cluster has been tiered.".to_owned(),
+            ));
         }
         Ok(vec![generations_record(&self.image.generations().taken_over(self.new_token()))])
     }
@@ -216,10 +324,18 @@ impl Planner<'_> {
     }
 
     fn next_remote_id(&mut self, earlier: &[Record]) -> RemoteTopicId {
-        let configs = earlier.iter().rev().filter_map(|record| if let Record::Config(config) = record { Some(config) } else { None });
-        let issued = configs.filter(|config| config.name == ID).find_map(|config| RemoteTopicId::parse(config.value.as_ref()?));
+        let configs = earlier.iter().rev().filter_map(|record| {
+            if let Record::Config(config) = record { Some(config) } else { None }
+        });
+        let issued = configs
+            .filter(|config| config.name == ID)
+            .find_map(|config| RemoteTopicId::parse(config.value.as_ref()?));
         let last = issued.or_else(|| self.image.last_remote_id());
-        let mut id = last.unwrap_or_else(|| RemoteTopicId { owner: Owner(self.rng.random()), number: 0, series: self.rng.random() });
+        let mut id = last.unwrap_or_else(|| RemoteTopicId {
+            owner: Owner(self.rng.random()),
+            number: 0,
+            series: self.rng.random(),
+        });
         while self.image.closed_at(id).is_some() {
             id.series = self.rng.random();
         }
@@ -230,19 +346,26 @@ impl Planner<'_> {
 /// Removes the origin from the configs of a new topic.
 pub(super) fn take_origin(own: &mut Properties) -> Result<Origin, Refusal> {
     let Some(text) = own.remove(ORIGIN) else { return Ok(Origin::Created) };
-    let is_tiered = own.get(remote::ENABLE).is_some_and(|value| value.trim().eq_ignore_ascii_case("true"));
+    let is_tiered =
+        own.get(remote::ENABLE).is_some_and(|value| value.trim().eq_ignore_ascii_case("true"));
     if !is_tiered && text == remote::RESTORED_UNTIERED {
         return Ok(Origin::Created);
     }
-    let restored = Origin::parse(&text).filter(|origin| is_tiered && matches!(origin, Origin::Restored { .. }));
-    restored.ok_or_else(|| Refusal::new(ErrorCode::INVALID_CONFIG, format!("{ORIGIN} is only for `klamm restore`.")))
+    let restored = Origin::parse(&text)
+        .filter(|origin| is_tiered && matches!(origin, Origin::Restored { .. }));
+    restored.ok_or_else(|| {
+        Refusal::new(ErrorCode::INVALID_CONFIG, format!("{ORIGIN} is only for `klamm restore`."))
+    })
 }
 
-/// Lets a restored partition begin as after an unclean election, so that its leader waits for the bucket.
+/// Lets a restored partition begin as after an unclean election, so that its leader waits for the
+/// bucket.
 pub(super) fn prepare_for_restore(record: &mut Record, origin: Origin) {
-    if let (Record::Partition(partition), Origin::Restored { partitions, leader_epoch, .. }) = (record, origin)
+    if let (Record::Partition(partition), Origin::Restored { partitions, leader_epoch, .. }) =
+        (record, origin)
         && partition.partition_id.0 < partitions
     {
-        (partition.isr, partition.leader_epoch, partition.leader_recovery_state) = (vec![partition.leader], leader_epoch, 1);
+        (partition.isr, partition.leader_epoch, partition.leader_recovery_state) =
+            (vec![partition.leader], leader_epoch, 1);
     }
 }

@@ -80,11 +80,18 @@ impl Quorum {
 
     /// Gives up calls that take too long.
     pub(super) fn expire_calls(&mut self, now: Instant) {
-        let late: Vec<CallId> = self.calls.iter().filter(|(_, called)| called.until <= now).map(|(call, _)| *call).collect();
+        let late: Vec<CallId> = self
+            .calls
+            .iter()
+            .filter(|(_, called)| called.until <= now)
+            .map(|(call, _)| *call)
+            .collect();
         for call in late {
             let Some(called) = self.calls.remove(&call) else { continue };
             // While a disk is stalled, calls that have never left would pile up.
-            match self.held.iter().position(|(_, action)| matches!(action, Action::Call { call: held, .. } if *held == call)) {
+            match self.held.iter().position(
+                |(_, action)| matches!(action, Action::Call { call: held, .. } if *held == call),
+            ) {
                 Some(at) => drop(self.held.remove(at)),
                 None => self.emit(Action::HangUp { call }),
             }
@@ -122,7 +129,10 @@ impl Quorum {
         Request::Vote(vote::VoteRequest {
             cluster_id: Some(self.config.cluster.clone()),
             voter_id: to.0,
-            topics: vec![vote::TopicData { topic_name: replies::TOPIC.into(), partitions: vec![partition] }],
+            topics: vec![vote::TopicData {
+                topic_name: replies::TOPIC.into(),
+                partitions: vec![partition],
+            }],
         })
     }
 
@@ -137,13 +147,23 @@ impl Quorum {
         Request::BeginQuorumEpoch(begin::BeginQuorumEpochRequest {
             cluster_id: Some(self.config.cluster.clone()),
             voter_id: to.0,
-            topics: vec![begin::TopicData { topic_name: replies::TOPIC.into(), partitions: vec![partition] }],
-            leader_endpoints: vec![begin::LeaderEndpoint { name: self.config.listener.clone(), host, port }],
+            topics: vec![begin::TopicData {
+                topic_name: replies::TOPIC.into(),
+                partitions: vec![partition],
+            }],
+            leader_endpoints: vec![begin::LeaderEndpoint {
+                name: self.config.listener.clone(),
+                host,
+                port,
+            }],
         })
     }
 
     fn end_request(&self, successors: &[(BrokerId, Uuid)]) -> Request {
-        let candidate = |(id, directory): &(BrokerId, Uuid)| end::ReplicaInfo { candidate_id: *id, candidate_directory_id: *directory };
+        let candidate = |(id, directory): &(BrokerId, Uuid)| end::ReplicaInfo {
+            candidate_id: *id,
+            candidate_directory_id: *directory,
+        };
         let partition = end::PartitionData {
             partition_index: PartitionIndex(0),
             leader_id: self.config.me,
@@ -154,13 +174,21 @@ impl Quorum {
         let Address { host, port } = self.config.address.clone();
         Request::EndQuorumEpoch(end::EndQuorumEpochRequest {
             cluster_id: Some(self.config.cluster.clone()),
-            topics: vec![end::TopicData { topic_name: replies::TOPIC.into(), partitions: vec![partition] }],
-            leader_endpoints: vec![end::LeaderEndpoint { name: self.config.listener.clone(), host, port }],
+            topics: vec![end::TopicData {
+                topic_name: replies::TOPIC.into(),
+                partitions: vec![partition],
+            }],
+            leader_endpoints: vec![end::LeaderEndpoint {
+                name: self.config.listener.clone(),
+                host,
+                port,
+            }],
         })
     }
 
-    /// Whom a node that does not lead should fetch from: the leader, or, while none is known, the voters and bootstrap servers by turns.
-    /// `None` while there is nobody, while it is too early (`deadline` says when to ask again), and while an election is not yet durable.
+    /// Whom a node that does not lead should fetch from: the leader, or, while none is known, the
+    /// voters and bootstrap servers by turns. `None` while there is nobody, while it is too early
+    /// (`deadline` says when to ask again), and while an election is not yet durable.
     pub fn fetch_target(&mut self, now: Instant) -> Option<Peer> {
         if matches!(self.role, Role::Leader(_)) || self.saved < self.last_save {
             return None;
@@ -171,14 +199,19 @@ impl Quorum {
         }
         self.pace.asked = false;
         if let Some(known) = self.role.leader() {
-            return Some(Peer { id: known.id, address: known.address.clone(), lane: Lane::Metadata });
+            return Some(Peer {
+                id: known.id,
+                address: known.address.clone(),
+                lane: Lane::Metadata,
+            });
         }
         let target = self.somebody()?;
         self.pace.next = now.after(self.pause());
         Some(target)
     }
 
-    /// It grows when all have been asked in vain: that one is dead says nothing of the next. A leader is asked well before it is doubted.
+    /// It grows when all have been asked in vain: that one is dead says nothing of the next. A
+    /// leader is asked well before it is doubted.
     fn pause(&mut self) -> Duration {
         if self.role.leader().is_some() {
             return self.retry(self.pace.failed).min(self.config.fetch_timeout / 2);
@@ -189,7 +222,11 @@ impl Quorum {
 
     /// Who may know who leads.
     fn informants(&self) -> Vec<(BrokerId, Address)> {
-        let voters = self.voters().iter().filter(|voter| voter.id != self.config.me).map(|voter| (voter.id, voter.address.clone()));
+        let voters = self
+            .voters()
+            .iter()
+            .filter(|voter| voter.id != self.config.me)
+            .map(|voter| (voter.id, voter.address.clone()));
         let mut peers: Vec<(BrokerId, Address)> = voters.collect();
         for address in &self.config.bootstrap {
             let mine = self.config.may_vote && *address == self.config.address;
@@ -205,7 +242,8 @@ impl Quorum {
         if peers.is_empty() {
             return None;
         }
-        let turn = self.pace.turn.unwrap_or_else(|| self.rng.random_range(0..peers.len())) % peers.len();
+        let turn =
+            self.pace.turn.unwrap_or_else(|| self.rng.random_range(0..peers.len())) % peers.len();
         self.pace.turn = Some(turn + 1);
         let (id, address) = peers.swap_remove(turn);
         Some(Peer { id, address, lane: Lane::Metadata })

@@ -11,8 +11,12 @@ use klamm_protocol::id::{LeaderEpoch, Offset, Uuid};
 use klamm_protocol::request::Token;
 use klamm_protocol::time::Instant;
 use klamm_protocol::wire::api::add_raft_voter::{AddRaftVoterRequest, AddRaftVoterResponse};
-use klamm_protocol::wire::api::remove_raft_voter::{RemoveRaftVoterRequest, RemoveRaftVoterResponse};
-use klamm_protocol::wire::api::update_raft_voter::{CurrentLeader, UpdateRaftVoterRequest, UpdateRaftVoterResponse};
+use klamm_protocol::wire::api::remove_raft_voter::{
+    RemoveRaftVoterRequest, RemoveRaftVoterResponse,
+};
+use klamm_protocol::wire::api::update_raft_voter::{
+    CurrentLeader, UpdateRaftVoterRequest, UpdateRaftVoterResponse,
+};
 use klamm_protocol::{mutant, probe};
 use std::time::Duration;
 
@@ -63,7 +67,8 @@ impl Quorum {
 
     fn judge_add(&self, now: Instant, body: &AddRaftVoterRequest) -> Result<Voters, ErrorCode> {
         self.check_leader(body.cluster_id.as_deref(), self.election.epoch)?;
-        let split = self.split(listeners(body.listeners.iter().map(|it| (&it.name, &it.host, it.port))));
+        let split =
+            self.split(listeners(body.listeners.iter().map(|it| (&it.name, &it.host, it.port))));
         if body.voter_id.0 < 0 || body.voter_directory_id == Uuid::ZERO {
             return Err(ErrorCode::INVALID_REQUEST);
         }
@@ -74,7 +79,9 @@ impl Quorum {
             return Err(ErrorCode::DUPLICATE_VOTER);
         }
         // A voter that lags would hold the high watermark back, or leave it without a spare.
-        let Role::Leader(leader) = &self.role else { return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER) };
+        let Role::Leader(leader) = &self.role else {
+            return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+        };
         let caught_up = leader.progress(&voter).and_then(|progress| progress.caught_up);
         if caught_up.is_none_or(|then| now.since(then.at) >= CAUGHT_UP_WITHIN) {
             probe!("a replica is to vote that lags");
@@ -84,13 +91,26 @@ impl Quorum {
     }
 
     /// An operator removes a voter.
-    pub fn remove_voter(&mut self, now: Instant, token: Token, body: RemoveRaftVoterRequest, tail: Tail) {
+    pub fn remove_voter(
+        &mut self,
+        now: Instant,
+        token: Token,
+        body: RemoveRaftVoterRequest,
+        tail: Tail,
+    ) {
         self.see(now, tail);
         match self.judge_remove(&body) {
             Ok(voters) if !self.is_majority_fetching(now, &voters) => {
                 probe!("a removal would leave no running majority of the voters");
-                let error_message = Some("A majority of the remaining voters must be running, each with its own disk.".to_owned());
-                let response = RemoveRaftVoterResponse { throttle_time_ms: 0, error_code: ErrorCode::REQUEST_TIMED_OUT, error_message };
+                let error_message = Some(
+                    "A majority of the remaining voters must be running, each with its own disk."
+                        .to_owned(),
+                );
+                let response = RemoveRaftVoterResponse {
+                    throttle_time_ms: 0,
+                    error_code: ErrorCode::REQUEST_TIMED_OUT,
+                    error_message,
+                };
                 self.emit(Action::Reply { token, body: Response::RemoveRaftVoter(response) });
             }
             Ok(voters) => {
@@ -109,21 +129,35 @@ impl Quorum {
         }
         self.check_free()?;
         // Without the last voter nobody could ever commit anything, not even its removal.
-        if !self.voters().contains((body.voter_id, body.voter_directory_id)) || self.voters().len() == 1 {
+        if !self.voters().contains((body.voter_id, body.voter_directory_id))
+            || self.voters().len() == 1
+        {
             return Err(ErrorCode::VOTER_NOT_FOUND);
         }
         Ok(self.voters().without(body.voter_id))
     }
 
-    /// A voter set applies as soon as it is appended. If a majority of it has lost its disks, no leader can be elected to take it back.
+    /// A voter set applies as soon as it is appended. If a majority of it has lost its disks, no
+    /// leader can be elected to take it back.
     fn is_majority_fetching(&self, now: Instant, voters: &Voters) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
-        let has_fetched = |voter: &Voter| leader.progress(voter).is_some_and(|it| now.since(it.asked.at) < self.config.fetch_timeout);
-        voters.iter().filter(|voter| voter.id == self.config.me || has_fetched(voter)).count() >= voters.majority()
+        let has_fetched = |voter: &Voter| {
+            leader
+                .progress(voter)
+                .is_some_and(|it| now.since(it.asked.at) < self.config.fetch_timeout)
+        };
+        voters.iter().filter(|voter| voter.id == self.config.me || has_fetched(voter)).count()
+            >= voters.majority()
     }
 
     /// A voter tells its endpoint. It is answered at once, as in Kafka.
-    pub fn update_voter(&mut self, now: Instant, token: Token, body: UpdateRaftVoterRequest, tail: Tail) {
+    pub fn update_voter(
+        &mut self,
+        now: Instant,
+        token: Token,
+        body: UpdateRaftVoterRequest,
+        tail: Tail,
+    ) {
         self.see(now, tail);
         let error = match self.judge_update(&body) {
             Ok(voters) => {
@@ -139,10 +173,14 @@ impl Quorum {
 
     fn judge_update(&self, body: &UpdateRaftVoterRequest) -> Result<Voters, ErrorCode> {
         self.check_leader(body.cluster_id.as_deref(), body.current_leader_epoch)?;
-        let (address, others) = self.split(listeners(body.listeners.iter().map(|it| (&it.name, &it.host, it.port))))?;
+        let (address, others) =
+            self.split(listeners(body.listeners.iter().map(|it| (&it.name, &it.host, it.port))))?;
         let range = &body.k_raft_version_feature;
         // The quorum is at kraft.version 1 wherever its voters can be changed.
-        if body.voter_id.0 < 0 || body.voter_directory_id == Uuid::ZERO || !(0..=1).contains(&range.min_supported_version) {
+        if body.voter_id.0 < 0
+            || body.voter_directory_id == Uuid::ZERO
+            || !(0..=1).contains(&range.min_supported_version)
+        {
             return Err(ErrorCode::INVALID_REQUEST);
         }
         if range.max_supported_version < 1 {
@@ -152,29 +190,53 @@ impl Quorum {
         if !self.voters().contains((body.voter_id, body.voter_directory_id)) {
             return Err(ErrorCode::VOTER_NOT_FOUND);
         }
-        Ok(self.voters().with_listeners(Voter { id: body.voter_id, directory: body.voter_directory_id, address }, others))
+        Ok(self.voters().with_listeners(
+            Voter { id: body.voter_id, directory: body.voter_directory_id, address },
+            others,
+        ))
     }
 
-    /// Upgrades to `kraft.version` 1: writes the static voters to the log, with the directory ids of their latest fetches.
+    /// Upgrades to `kraft.version` 1: writes the static voters to the log, with the directory ids
+    /// of their latest fetches.
     pub fn make_dynamic(&mut self, now: Instant, validate_only: bool) -> Result<(), String> {
         if !self.voters().is_static() {
             return Ok(());
         }
         let leader = match &self.role {
-            Role::Leader(leader) if leader.high.is_some() && matches!(leader.change, Change::None) => leader,
-            Role::Leader(_) | Role::Unattached(_) | Role::Prospective(_) | Role::Candidate(_) | Role::Follower(_) | Role::Resigned(_) => {
+            Role::Leader(leader)
+                if leader.high.is_some() && matches!(leader.change, Change::None) =>
+            {
+                leader
+            }
+            Role::Leader(_)
+            | Role::Unattached(_)
+            | Role::Prospective(_)
+            | Role::Candidate(_)
+            | Role::Follower(_)
+            | Role::Resigned(_) => {
                 return Err("The leader of the quorum is changing. Try again.".to_owned());
             }
         };
         let with_directory = |voter: &Voter| {
-            let fetched = leader.replicas.iter().filter(|((id, directory), _)| *id == voter.id && *directory != Uuid::ZERO);
+            let fetched = leader
+                .replicas
+                .iter()
+                .filter(|((id, directory), _)| *id == voter.id && *directory != Uuid::ZERO);
             let latest = fetched.max_by_key(|(_, progress)| progress.asked.at);
-            let recent = latest.filter(|(_, progress)| now.since(progress.asked.at) < self.config.fetch_timeout);
-            let directory = if voter.id == self.config.me { Some(self.config.directory) } else { recent.map(|((_, id), _)| *id) };
-            let directory = directory.ok_or_else(|| format!("Voter {} is not running. Start all voters first.", voter.id))?;
+            let recent = latest
+                .filter(|(_, progress)| now.since(progress.asked.at) < self.config.fetch_timeout);
+            let directory = if voter.id == self.config.me {
+                Some(self.config.directory)
+            } else {
+                recent.map(|((_, id), _)| *id)
+            };
+            let directory = directory.ok_or_else(|| {
+                format!("Voter {} is not running. Start all voters first.", voter.id)
+            })?;
             Ok(Voter { directory, ..voter.clone() })
         };
-        let voters = self.voters().iter().map(with_directory).collect::<Result<Voters, String>>()?;
+        let voters =
+            self.voters().iter().map(with_directory).collect::<Result<Voters, String>>()?;
         if !validate_only {
             self.change(voters, None);
         }
@@ -183,13 +245,18 @@ impl Quorum {
 
     fn updated(&self, error_code: ErrorCode) -> Response {
         let news = self.news();
-        let current_leader = news.leader.map_or_else(CurrentLeader::default, |known| CurrentLeader {
-            leader_id: known.id,
-            leader_epoch: news.epoch,
-            host: known.address.host,
-            port: i32::from(known.address.port),
-        });
-        Response::UpdateRaftVoter(UpdateRaftVoterResponse { throttle_time_ms: 0, error_code, current_leader })
+        let current_leader =
+            news.leader.map_or_else(CurrentLeader::default, |known| CurrentLeader {
+                leader_id: known.id,
+                leader_epoch: news.epoch,
+                host: known.address.host,
+                port: i32::from(known.address.port),
+            });
+        Response::UpdateRaftVoter(UpdateRaftVoterResponse {
+            throttle_time_ms: 0,
+            error_code,
+            current_leader,
+        })
     }
 
     fn check_leader(&self, cluster: Option<&str>, epoch: LeaderEpoch) -> Result<(), ErrorCode> {
@@ -212,9 +279,12 @@ impl Quorum {
 
     /// Whether the voters may change now.
     fn check_free(&self) -> Result<(), ErrorCode> {
-        let Role::Leader(leader) = &self.role else { return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER) };
-        // Two changes at once could leave two majorities without a common voter; so could a change that an older leader left uncommitted, which
-        // is why something of this epoch must be committed first.
+        let Role::Leader(leader) = &self.role else {
+            return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+        };
+        // Two changes at once could leave two majorities without a common voter; so could a change
+        // that an older leader left uncommitted, which is why something of this epoch must be
+        // committed first.
         let busy = !matches!(leader.change, Change::None);
         let is_free = !busy && leader.high.is_some_and(|high| self.voters_at() < high);
         if !is_free && !mutant!(TwoChangesAtOnce) {
@@ -297,7 +367,15 @@ impl Quorum {
 fn answer(asked: Asked, error_code: ErrorCode) -> Response {
     let error_message = (!error_code.is_none()).then(|| error_code.message().to_string());
     match asked {
-        Asked::Add { .. } => Response::AddRaftVoter(AddRaftVoterResponse { throttle_time_ms: 0, error_code, error_message }),
-        Asked::Remove => Response::RemoveRaftVoter(RemoveRaftVoterResponse { throttle_time_ms: 0, error_code, error_message }),
+        Asked::Add { .. } => Response::AddRaftVoter(AddRaftVoterResponse {
+            throttle_time_ms: 0,
+            error_code,
+            error_message,
+        }),
+        Asked::Remove => Response::RemoveRaftVoter(RemoveRaftVoterResponse {
+            throttle_time_ms: 0,
+            error_code,
+            error_message,
+        }),
     }
 }

@@ -11,7 +11,8 @@ use klamm_protocol::id::{BrokerId, Offset, PartitionIndex};
 use klamm_protocol::request::Token;
 use klamm_protocol::time::{Now, Timestamp};
 use klamm_protocol::wire::api::describe_quorum::{
-    DescribeQuorumRequest, DescribeQuorumResponse, Listener, Node, PartitionResult, ReplicaState, TopicResult,
+    DescribeQuorumRequest, DescribeQuorumResponse, Listener, Node, PartitionResult, ReplicaState,
+    TopicResult,
 };
 
 impl Quorum {
@@ -23,12 +24,17 @@ impl Quorum {
         self.advance(now.at);
     }
 
-    /// How many records of the metadata log each voter lacks, as its leader knows it; empty where another node leads. One that was never heard of lacks all.
+    /// How many records of the metadata log each voter lacks, as its leader knows it; empty where
+    /// another node leads. One that was never heard of lacks all.
     #[must_use]
     pub fn voter_lags(&self) -> Vec<(BrokerId, u64)> {
         let Role::Leader(leader) = &self.role else { return Vec::new() };
         let end = |voter: &Voter| {
-            if voter.is(self.me()) { self.tail.end } else { leader.progress(voter).map_or(Offset::ZERO, |progress| progress.end) }
+            if voter.is(self.me()) {
+                self.tail.end
+            } else {
+                leader.progress(voter).map_or(Offset::ZERO, |progress| progress.end)
+            }
         };
         let lag = |voter: &Voter| u64::try_from(self.tail.end.since(end(voter))).unwrap_or(0);
         self.voters().iter().map(|voter| (voter.id, lag(voter))).collect()
@@ -38,11 +44,19 @@ impl Quorum {
     pub fn is_fetching(&self, id: BrokerId, now: klamm_protocol::time::Instant) -> Option<bool> {
         let Role::Leader(leader) = &self.role else { return None };
         let progress = self.voters().get(id).and_then(|voter| leader.progress(voter));
-        Some(progress.is_some_and(|progress| now.since(progress.asked.at) < self.config.fetch_timeout))
+        Some(
+            progress
+                .is_some_and(|progress| now.since(progress.asked.at) < self.config.fetch_timeout),
+        )
     }
 
     fn described(&self, now: Now, body: &DescribeQuorumRequest) -> DescribeQuorumResponse {
-        let only = super::replies::only(&body.topics, |topic| &topic.topic_name, |topic| &topic.partitions, |it| it.partition_index);
+        let only = super::replies::only(
+            &body.topics,
+            |topic| &topic.topic_name,
+            |topic| &topic.partitions,
+            |it| it.partition_index,
+        );
         if only.is_none() {
             return refused_each(body);
         }
@@ -59,7 +73,13 @@ impl Quorum {
             let (last_fetch_timestamp, last_caught_up_timestamp) =
                 progress.map_or((Timestamp::NONE, Timestamp::NONE), |progress| progress.wall());
             let log_end_offset = progress.map_or(Offset::UNKNOWN, |progress| progress.end);
-            ReplicaState { replica_id, replica_directory_id, log_end_offset, last_fetch_timestamp, last_caught_up_timestamp }
+            ReplicaState {
+                replica_id,
+                replica_directory_id,
+                log_end_offset,
+                last_fetch_timestamp,
+                last_caught_up_timestamp,
+            }
         };
         let mine = ReplicaState {
             replica_id: self.config.me,
@@ -69,11 +89,16 @@ impl Quorum {
             last_caught_up_timestamp: now.wall,
         };
         let voter = |voter: &Voter| {
-            let state = if voter.is(self.me()) { mine.clone() } else { state(voter.replica(), leader.progress(voter)) };
+            let state = if voter.is(self.me()) {
+                mine.clone()
+            } else {
+                state(voter.replica(), leader.progress(voter))
+            };
             // Zero for a static voter.
             ReplicaState { replica_directory_id: voter.directory, ..state }
         };
-        let observers = leader.replicas.iter().filter(|(replica, _)| !self.voters().contains(**replica));
+        let observers =
+            leader.replicas.iter().filter(|(replica, _)| !self.voters().contains(**replica));
         let removed = (!self.is_voter()).then(|| mine.clone());
         PartitionResult {
             partition_index: PartitionIndex(0),
@@ -83,23 +108,41 @@ impl Quorum {
             leader_epoch: self.election.epoch,
             high_watermark: leader.high.unwrap_or(Offset::UNKNOWN),
             current_voters: self.voters().iter().map(voter).collect(),
-            observers: observers.map(|(replica, progress)| state(*replica, Some(progress))).chain(removed).collect(),
+            observers: observers
+                .map(|(replica, progress)| state(*replica, Some(progress)))
+                .chain(removed)
+                .collect(),
         }
     }
 
     fn node(&self, voter: &Voter) -> Node {
         let endpoints = self.voters().endpoints(voter, &self.config.listener).into_iter();
-        Node { node_id: voter.id, listeners: endpoints.map(|it| Listener { name: it.name, host: it.host, port: it.port }).collect() }
+        Node {
+            node_id: voter.id,
+            listeners: endpoints
+                .map(|it| Listener { name: it.name, host: it.host, port: it.port })
+                .collect(),
+        }
     }
 }
 
 fn failed(partition_index: PartitionIndex, error_code: ErrorCode) -> PartitionResult {
-    PartitionResult { partition_index, error_code, error_message: Some(error_code.message().into()), ..Default::default() }
+    PartitionResult {
+        partition_index,
+        error_code,
+        error_message: Some(error_code.message().into()),
+        ..Default::default()
+    }
 }
 
 fn with_partition(partition: PartitionResult) -> DescribeQuorumResponse {
     let topic = TopicResult { topic_name: TOPIC.into(), partitions: vec![partition] };
-    DescribeQuorumResponse { error_code: ErrorCode::NONE, error_message: Some(String::new()), topics: vec![topic], nodes: Vec::new() }
+    DescribeQuorumResponse {
+        error_code: ErrorCode::NONE,
+        error_message: Some(String::new()),
+        topics: vec![topic],
+        nodes: Vec::new(),
+    }
 }
 
 /// Of another topic nothing is known, partition by partition.
@@ -107,7 +150,16 @@ fn refused_each(body: &DescribeQuorumRequest) -> DescribeQuorumResponse {
     let unknown = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
     let topics = body.topics.iter().map(|topic| TopicResult {
         topic_name: topic.topic_name.clone(),
-        partitions: topic.partitions.iter().map(|partition| failed(partition.partition_index, unknown)).collect(),
+        partitions: topic
+            .partitions
+            .iter()
+            .map(|partition| failed(partition.partition_index, unknown))
+            .collect(),
     });
-    DescribeQuorumResponse { error_code: ErrorCode::NONE, error_message: Some(String::new()), topics: topics.collect(), nodes: Vec::new() }
+    DescribeQuorumResponse {
+        error_code: ErrorCode::NONE,
+        error_message: Some(String::new()),
+        topics: topics.collect(),
+        nodes: Vec::new(),
+    }
 }

@@ -1,4 +1,5 @@
-//! A voter's durable election state: the latest epoch, its leader, and the vote cast in it. Stored in Kafka's `quorum-state` file.
+//! A voter's durable election state: the latest epoch, its leader, and the vote cast in it. Stored
+//! in Kafka's `quorum-state` file.
 
 use super::voters::Replica;
 use klamm_protocol::id::{BrokerId, LeaderEpoch, Uuid};
@@ -14,7 +15,8 @@ pub struct Election {
     pub leader: Option<BrokerId>,
     /// Whom this node voted for in that epoch.
     pub voted: Option<Replica>,
-    /// The node has started with an empty log, and has not caught up with a leader since. Kafka ignores this field.
+    /// The node has started with an empty log, and has not caught up with a leader since. Kafka
+    /// ignores this field.
     pub is_catching_up: bool,
 }
 
@@ -30,12 +32,16 @@ impl Election {
     #[must_use]
     pub fn encode(&self) -> String {
         let id = |id: Option<BrokerId>| id.map_or(-1, |id| id.0);
-        let (voted, directory) = (self.voted.map(|(id, _)| id), self.voted.map_or(Uuid::ZERO, |(_, directory)| directory));
+        let (voted, directory) = (
+            self.voted.map(|(id, _)| id),
+            self.voted.map_or(Uuid::ZERO, |(_, directory)| directory),
+        );
         let flag = if self.is_catching_up { "\"klammCatchingUp\":true," } else { "" };
         let mut text = String::new();
         write!(
             text,
-            "{{\"leaderId\":{},\"leaderEpoch\":{},\"votedId\":{},\"votedDirectoryId\":\"{directory}\",{flag}\"data_version\":1}}",
+            "{{\"leaderId\":{},\"leaderEpoch\":{},\"votedId\":{},\"votedDirectoryId\":\"\
+             {directory}\",{flag}\"data_version\":1}}",
             id(self.leader),
             self.epoch,
             id(voted)
@@ -46,11 +52,15 @@ impl Election {
 
     /// Reads the file, of version 0 or 1. Unknown keys are passed over.
     pub fn decode(text: &str) -> Result<Self, BadElection> {
-        let fields: Map<String, Value> = serde_json::from_str(text).map_err(|e| BadElection { why: e.to_string() })?;
+        let fields: Map<String, Value> =
+            serde_json::from_str(text).map_err(|e| BadElection { why: e.to_string() })?;
         let number = |key: &str, missing: i32| match fields.get(key) {
             None => Ok(missing),
             Some(value) => {
-                let number = value.as_i64().or_else(|| value.as_str()?.parse().ok()).and_then(|number| i32::try_from(number).ok());
+                let number = value
+                    .as_i64()
+                    .or_else(|| value.as_str()?.parse().ok())
+                    .and_then(|number| i32::try_from(number).ok());
                 number.ok_or_else(|| BadElection { why: format!("{key} is {value}, not a number") })
             }
         };
@@ -59,9 +69,17 @@ impl Election {
         if epoch < 0 {
             return Err(BadElection { why: format!("leaderEpoch is {epoch}") });
         }
-        let directory = fields.get("votedDirectoryId").map_or(Some(Uuid::ZERO), |value| Uuid::parse(value.as_str()?));
-        let directory = directory.ok_or_else(|| BadElection { why: "votedDirectoryId is not an id".into() })?;
+        let directory = fields
+            .get("votedDirectoryId")
+            .map_or(Some(Uuid::ZERO), |value| Uuid::parse(value.as_str()?));
+        let directory =
+            directory.ok_or_else(|| BadElection { why: "votedDirectoryId is not an id".into() })?;
         let is_catching_up = fields.get("klammCatchingUp") == Some(&Value::Bool(true));
-        Ok(Self { epoch: LeaderEpoch(epoch), leader: id("leaderId")?, voted: id("votedId")?.map(|id| (id, directory)), is_catching_up })
+        Ok(Self {
+            epoch: LeaderEpoch(epoch),
+            leader: id("leaderId")?,
+            voted: id("votedId")?.map(|id| (id, directory)),
+            is_catching_up,
+        })
     }
 }

@@ -21,7 +21,11 @@ impl Quorum {
 
     /// The election of `Action::Save { number }` is durable, and so is each before it.
     pub fn saved(&mut self, now: Instant, number: u64) {
-        assert!(number <= self.last_save, "save {number} is durable, but the last was {}", self.last_save);
+        assert!(
+            number <= self.last_save,
+            "save {number} is durable, but the last was {}",
+            self.last_save
+        );
         self.excuse_leader(now);
         self.saved = self.saved.max(number);
         while let Some((_, action)) = self.held.pop_front_if(|(needs, _)| *needs <= self.saved) {
@@ -45,8 +49,9 @@ impl Quorum {
         self.advance(now);
     }
 
-    /// Leader only: a replica asked, in this node's epoch, for what follows `offset`, so it has everything below durable. Not told of a fetch that
-    /// was answered with a diverging epoch or an error (KAFKA-13141).
+    /// Leader only: a replica asked, in this node's epoch, for what follows `offset`, so it has
+    /// everything below durable. Not told of a fetch that was answered with a diverging epoch or an
+    /// error (KAFKA-13141).
     pub fn fetched(&mut self, now: Now, replica: Replica, offset: Offset) {
         let (me, end) = (self.me(), self.tail.end);
         if let Role::Leader(leader) = &mut self.role
@@ -58,7 +63,8 @@ impl Quorum {
         self.advance(now.at);
     }
 
-    /// Leader only: a replica asked in this node's epoch, and what it has does not count: it is to cut its log, or takes a snapshot. It listens.
+    /// Leader only: a replica asked in this node's epoch, and what it has does not count: it is to
+    /// cut its log, or takes a snapshot. It listens.
     pub fn listens(&mut self, now: Instant, replica: Replica) {
         let is_voter = self.voters().contains(replica);
         if let Role::Leader(leader) = &mut self.role
@@ -70,12 +76,19 @@ impl Quorum {
     }
 
     /// An answer or a request tells an epoch and its leader. A newer epoch is taken up.
-    pub fn heard(&mut self, now: Instant, epoch: LeaderEpoch, leader: Option<BrokerId>, address: Option<Address>) {
+    pub fn heard(
+        &mut self,
+        now: Instant,
+        epoch: LeaderEpoch,
+        leader: Option<BrokerId>,
+        address: Option<Address>,
+    ) {
         self.learn(now, epoch, leader, address);
         self.advance(now);
     }
 
-    /// The leader of `epoch` answered a fetch without an error, a diverging epoch included: it is alive.
+    /// The leader of `epoch` answered a fetch without an error, a diverging epoch included: it is
+    /// alive.
     pub fn fetch_answered(&mut self, now: Instant, epoch: LeaderEpoch) {
         if epoch == self.election.epoch
             && let Some(leader) = self.role.leader().cloned()
@@ -87,7 +100,8 @@ impl Quorum {
         self.advance(now);
     }
 
-    /// The leader told its high watermark, and this node has everything below it: so it knows whether the voters it knows are settled.
+    /// The leader told its high watermark, and this node has everything below it: so it knows
+    /// whether the voters it knows are settled.
     pub fn committed(&mut self, now: Instant, high: Offset) {
         self.settle(high.min(self.tail.end));
         self.advance(now);
@@ -106,7 +120,8 @@ impl Quorum {
 
     /// A voters record was appended at `at` (by this node or by its leader): it holds from now on.
     pub fn voters_changed(&mut self, now: Instant, at: Offset, voters: Voters) {
-        // After a restart, the leader's address is that of the first voter set, which the log may have replaced.
+        // After a restart, the leader's address is that of the first voter set, which the log may
+        // have replaced.
         if let Role::Follower(Follower { leader, hears: false, .. }) = &mut self.role
             && let Some(voter) = voters.get(leader.id)
         {
@@ -128,7 +143,8 @@ impl Quorum {
         self.count_anew(now);
     }
 
-    /// A leader's snapshot stands for the log below `to`, which begins there without a record; it names the voters, if they can change.
+    /// A leader's snapshot stands for the log below `to`, which begins there without a record; it
+    /// names the voters, if they can change.
     pub fn restored(&mut self, now: Instant, to: Offset, voters: Option<Voters>, tail: Tail) {
         self.see(now, tail);
         self.committed = self.committed.max(to);
@@ -137,7 +153,8 @@ impl Quorum {
         self.count_anew(now);
     }
 
-    /// The connection to `peer` closed and a new one was refused: its process is gone. A voter that follows it pre-votes at once.
+    /// The connection to `peer` closed and a new one was refused: its process is gone. A voter that
+    /// follows it pre-votes at once.
     pub fn gone(&mut self, now: Instant, peer: BrokerId) {
         if matches!(&self.role, Role::Follower(follower) if follower.leader.id == peer) {
             probe!("a leader's process is gone");
@@ -153,7 +170,8 @@ impl Quorum {
         self.advance(now);
     }
 
-    /// This node cannot write its log. If it leads, and the other voters are a majority, it hands over. Returns whether it did.
+    /// This node cannot write its log. If it leads, and the other voters are a majority, it hands
+    /// over. Returns whether it did.
     pub fn hand_over(&mut self, now: Instant) -> bool {
         let has_resigned = self.others().len() >= self.voters().majority() && self.step_down(now);
         self.advance(now);
@@ -180,14 +198,20 @@ impl Quorum {
     pub(super) fn see(&mut self, now: Instant, tail: Tail) {
         self.excuse_leader(now);
         if matches!(self.role, Role::Leader(_)) {
-            assert!(tail.end >= self.tail.end, "a leader's log was cut from {} to {}", self.tail.end, tail.end);
+            assert!(
+                tail.end >= self.tail.end,
+                "a leader's log was cut from {} to {}",
+                self.tail.end,
+                tail.end
+            );
         }
         self.tail = tail;
     }
 
-    /// A follower does not fetch while its own disk is behind, so a leader's silence tells nothing then. Else disks that are slow at the same time, as on
-    /// one machine, would depose a leader that is well; it resigns by itself if that lasts half as long again. One that has said that it leads no more is
-    /// not excused.
+    /// A follower does not fetch while its own disk is behind, so a leader's silence tells nothing
+    /// then. Else disks that are slow at the same time, as on one machine, would depose a leader
+    /// that is well; it resigns by itself if that lasts half as long again. One that has said that
+    /// it leads no more is not excused.
     pub(super) fn excuse_leader(&mut self, now: Instant) {
         let is_behind = self.tail.durable < self.tail.end || self.saved < self.last_save;
         let until = now.after(self.config.fetch_timeout);
@@ -202,7 +226,13 @@ impl Quorum {
         }
     }
 
-    pub(super) fn learn(&mut self, now: Instant, epoch: LeaderEpoch, leader: Option<BrokerId>, address: Option<Address>) {
+    pub(super) fn learn(
+        &mut self,
+        now: Instant,
+        epoch: LeaderEpoch,
+        leader: Option<BrokerId>,
+        address: Option<Address>,
+    ) {
         if epoch < self.election.epoch || epoch == NO_EPOCH {
             return;
         }
@@ -214,20 +244,30 @@ impl Quorum {
         }
     }
 
-    /// `address` is the one that another node uses. That may be another listener of the leader, with another security protocol, so it is ignored if
-    /// the voter set lists it as such, or if the voters are static and so come from this node's own configuration.
+    /// `address` is the one that another node uses. That may be another listener of the leader,
+    /// with another security protocol, so it is ignored if the voter set lists it as such, or if
+    /// the voters are static and so come from this node's own configuration.
     fn known(&self, id: BrokerId, address: Option<Address>) -> Option<Known> {
         let voter = self.voters().get(id);
         let is_static = voter.is_some_and(|voter| voter.directory == Uuid::ZERO);
-        let address = address.filter(|address| !is_static && self.voters().other_listeners(id).all(|(_, other)| other != address));
+        let address = address.filter(|address| {
+            !is_static && self.voters().other_listeners(id).all(|(_, other)| other != address)
+        });
         Some(Known { id, address: address.or_else(|| Some(voter?.address.clone()))? })
     }
 
-    pub(super) fn take_up(&mut self, now: Instant, epoch: LeaderEpoch, leader: Option<BrokerId>, known: Option<Known>) {
+    pub(super) fn take_up(
+        &mut self,
+        now: Instant,
+        epoch: LeaderEpoch,
+        leader: Option<BrokerId>,
+        known: Option<Known>,
+    ) {
         let until = self.role.until();
         self.save(Election { epoch, leader, voted: None, ..self.election });
         if leader == Some(self.config.me) {
-            // The others know that this node led an epoch that it has forgotten. It does not lead it again.
+            // The others know that this node led an epoch that it has forgotten. It does not lead
+            // it again.
             probe!("a leader was told of its own forgotten epoch");
             let until = now.after(self.election_timeout());
             let role = self.resigned(now, Vec::new(), until);

@@ -26,7 +26,8 @@ pub struct Config {
     pub may_vote: bool,
     /// `controller.quorum.bootstrap.servers`: whom to ask while no voter is known.
     pub bootstrap: Vec<Address>,
-    /// `controller.quorum.election.timeout.ms`: how long an election may take, and how long a voter waits for one to end.
+    /// `controller.quorum.election.timeout.ms`: how long an election may take, and how long a voter
+    /// waits for one to end.
     pub election_timeout: Duration,
     /// `controller.quorum.fetch.timeout.ms`: how long a leader may be silent.
     pub fetch_timeout: Duration,
@@ -50,7 +51,8 @@ pub struct Tail {
 /// Something to do, in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Make this durable, then call `saved(number)`. A newer one replaces an older one, so they must reach the disk in order.
+    /// Make this durable, then call `saved(number)`. A newer one replaces an older one, so they
+    /// must reach the disk in order.
     Save {
         /// Comes back.
         number: u64,
@@ -78,15 +80,16 @@ pub enum Action {
         /// How.
         body: Response,
     },
-    /// This node leads. Append a `LeaderChangeMessage` as control batch of this epoch now, before anything else of the epoch: the high watermark
-    /// moves only from there on.
+    /// This node leads. Append a `LeaderChangeMessage` as control batch of this epoch now, before
+    /// anything else of the epoch: the high watermark moves only from there on.
     Lead {
         /// The epoch of this leadership.
         epoch: LeaderEpoch,
         /// The voters that elected it.
         granting: Vec<Voter>,
     },
-    /// This node does not lead (any more): it follows another leader, or waits for one. Once for each change of epoch or leader.
+    /// This node does not lead (any more): it follows another leader, or waits for one. Once for
+    /// each change of epoch or leader.
     Follow {
         /// The newest epoch.
         epoch: LeaderEpoch,
@@ -95,7 +98,8 @@ pub enum Action {
     },
     /// Leader only: a majority of the voters has everything below it durable.
     High(Offset),
-    /// Leader only (KIP-853): append a `VotersRecord` as control batch of this epoch now, and tell `voters_changed`.
+    /// Leader only (KIP-853): append a `VotersRecord` as control batch of this epoch now, and tell
+    /// `voters_changed`.
     Change {
         /// The epoch of this leadership.
         epoch: LeaderEpoch,

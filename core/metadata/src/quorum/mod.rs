@@ -1,21 +1,29 @@
-//! Leader election and commit tracking for the metadata quorum (KRaft: KIP-595, pre-vote KIP-996, dynamic voters KIP-853).
+//! Leader election and commit tracking for the metadata quorum (KRaft: KIP-595, pre-vote KIP-996,
+//! dynamic voters KIP-853).
 //!
-//! It does no I/O and does not hold the log. The broker reports changes to the log and carries out the actions that it returns.
+//! It does no I/O and does not hold the log. The broker reports changes to the log and carries out
+//! the actions that it returns.
 //!
 //! ```text
 //! after each broker input:  pass in events and requests;  while let Some(action) = quorum.poll_action() { … };  tick at quorum.deadline()
 //! ```
 //!
-//! Responses, requests and leadership changes are held back until the epoch and vote that they depend on are durable.
+//! Responses, requests and leadership changes are held back until the epoch and vote that they
+//! depend on are durable.
 //!
 //! The broker must follow these rules:
 //!
 //! - Finish handling a fetch response (truncating, appending) before calling `fetch_target` again.
-//! - Send a fetch in `epoch()`, and use its response only if it comes from `leader()` in that same epoch.
-//! - Report any fetch with a newer epoch through `heard`, without a leader. Otherwise its sender could never fetch again.
-//! - For one response, call `fetch_failed` before `heard`, because a leader named in it is contacted immediately.
-//! - Replace the log with a snapshot only through `restored`, and only while this node is not a leader or running for election.
-//! - After a truncation, call `appended`, then `truncated`. After an append, call `appended`, then `voters_changed` for each voters record.
+//! - Send a fetch in `epoch()`, and use its response only if it comes from `leader()` in that same
+//!   epoch.
+//! - Report any fetch with a newer epoch through `heard`, without a leader. Otherwise its sender
+//!   could never fetch again.
+//! - For one response, call `fetch_failed` before `heard`, because a leader named in it is
+//!   contacted immediately.
+//! - Replace the log with a snapshot only through `restored`, and only while this node is not a
+//!   leader or running for election.
+//! - After a truncation, call `appended`, then `truncated`. After an append, call `appended`, then
+//!   `voters_changed` for each voters record.
 
 mod ballot;
 mod calls;
@@ -35,7 +43,10 @@ mod turn;
 mod voters;
 
 #[cfg(test)]
-#[expect(clippy::wildcard_enum_match_arm, reason = "of all the wire's messages, the quorum's are looked at")]
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "of all the wire's messages, the quorum's are looked at"
+)]
 mod tests;
 
 pub use election::{BadElection, Election};
@@ -56,7 +67,8 @@ use role::{Follower, Known, Role, Unattached};
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-/// A node that has just started, or lost its leader to a vacancy, stands after at most this long: enough to let another be first.
+/// A node that has just started, or lost its leader to a vacancy, stands after at most this long:
+/// enough to let another be first.
 const SOON: Duration = Duration::from_millis(50);
 
 /// No epoch follows this one, so nobody is believed to be in it.
@@ -70,9 +82,11 @@ pub struct Quorum {
     role: Role,
     /// The voters that were let go first since this role began.
     yielded: BTreeSet<BrokerId>,
-    /// The epoch in which this node has just lost its leader, or refused a candidate with a shorter log.
+    /// The epoch in which this node has just lost its leader, or refused a candidate with a shorter
+    /// log.
     vacant_epoch: Option<LeaderEpoch>,
-    /// The voters from each voters record on; those that the node started with stand before the log.
+    /// The voters from each voters record on; those that the node started with stand before the
+    /// log.
     voters: SortedMap<Offset, Voters>,
     tail: Tail,
     /// The last epoch and end offset that the log had before it was dropped as corrupt.
@@ -97,10 +111,18 @@ pub struct Quorum {
 }
 
 impl Quorum {
-    /// A node that has just started. `voters` are those that it was formatted or configured with, or those of its snapshot; for each voters record
-    /// that the log holds, `voters_changed` follows.
+    /// A node that has just started. `voters` are those that it was formatted or configured with,
+    /// or those of its snapshot; for each voters record that the log holds, `voters_changed`
+    /// follows.
     #[must_use]
-    pub fn new(config: Config, election: Election, voters: Voters, tail: Tail, now: Instant, mut rng: Rng) -> Self {
+    pub fn new(
+        config: Config,
+        election: Election,
+        voters: Voters,
+        tail: Tail,
+        now: Instant,
+        mut rng: Rng,
+    ) -> Self {
         // Nobody can be waited for where there is only one voter.
         let patience = if voters.len() == 1 { 0.0 } else { rng.random_range(0.0..1.0) };
         let until = now.after(SOON.mul_f64(patience));
@@ -132,22 +154,38 @@ impl Quorum {
 
     fn start(&mut self, now: Instant, until: Instant) {
         if self.tail.epoch > self.election.epoch {
-            // The file was lost or is older than the log: whoever wrote that epoch's records was elected in it.
-            self.save(Election { epoch: self.tail.epoch, leader: None, voted: None, ..self.election });
+            // The file was lost or is older than the log: whoever wrote that epoch's records was
+            // elected in it.
+            self.save(Election {
+                epoch: self.tail.epoch,
+                leader: None,
+                voted: None,
+                ..self.election
+            });
         }
         let Some(leader) = self.election.leader else { return };
         if leader == self.config.me {
-            // KAFKA-10527: this node's log may have lost what it acknowledged as leader of this epoch. It never leads it again.
-            self.role = if mutant!(SameEpochLeader) { self.led_before(now) } else { self.resigned(now, Vec::new(), until) };
+            // KAFKA-10527: this node's log may have lost what it acknowledged as leader of this
+            // epoch. It never leads it again.
+            self.role = if mutant!(SameEpochLeader) {
+                self.led_before(now)
+            } else {
+                self.resigned(now, Vec::new(), until)
+            };
         } else if let Some(voter) = self.voters().get(leader) {
             let known = Known { id: leader, address: voter.address.clone() };
-            self.role = Role::Follower(Follower { leader: known, until: now.after(self.config.fetch_timeout), hears: false });
+            self.role = Role::Follower(Follower {
+                leader: known,
+                until: now.after(self.config.fetch_timeout),
+                hears: false,
+            });
         }
         self.tell();
     }
 
-    /// The log once ended at `end` in `epoch`, and was dropped as corrupt. Until it is that long again, this node does not stand for election and votes
-    /// only for candidates whose logs are: a leader may have counted those records towards a majority.
+    /// The log once ended at `end` in `epoch`, and was dropped as corrupt. Until it is that long
+    /// again, this node does not stand for election and votes only for candidates whose logs are: a
+    /// leader may have counted those records towards a majority.
     pub fn set_floor(&mut self, epoch: LeaderEpoch, end: Offset) {
         if !mutant!(RecoveringVoterVotes) {
             self.floor = (epoch, end);
@@ -165,7 +203,8 @@ impl Quorum {
         self.actions.pop_front()
     }
 
-    /// Chance goes on from `rng`: for exhaustive exploration, where equal states must have equal futures.
+    /// Chance goes on from `rng`: for exhaustive exploration, where equal states must have equal
+    /// futures.
     pub fn reseed(&mut self, rng: Rng) {
         self.rng = rng;
     }
@@ -196,7 +235,11 @@ impl Quorum {
     pub fn high(&self) -> Option<Offset> {
         match &self.role {
             Role::Leader(leader) => leader.high,
-            Role::Unattached(_) | Role::Prospective(_) | Role::Candidate(_) | Role::Follower(_) | Role::Resigned(_) => None,
+            Role::Unattached(_)
+            | Role::Prospective(_)
+            | Role::Candidate(_)
+            | Role::Follower(_)
+            | Role::Resigned(_) => None,
         }
     }
 
@@ -233,18 +276,47 @@ impl Quorum {
     /// Panics if something that must hold does not.
     pub fn check(&self) {
         let Election { epoch, leader, voted, .. } = self.election;
-        assert!(self.tail.durable <= self.tail.end, "durable end {} passed the end {}", self.tail.durable, self.tail.end);
-        assert!(self.tail.epoch <= epoch, "the log is at epoch {}, the quorum at {epoch}", self.tail.epoch);
-        assert!(self.saved <= self.last_save, "save {} is durable, but the last was {}", self.saved, self.last_save);
-        assert!(self.held.iter().all(|(number, _)| *number > self.saved), "something waits for a durable save: {:?}", self.held);
+        assert!(
+            self.tail.durable <= self.tail.end,
+            "durable end {} passed the end {}",
+            self.tail.durable,
+            self.tail.end
+        );
+        assert!(
+            self.tail.epoch <= epoch,
+            "the log is at epoch {}, the quorum at {epoch}",
+            self.tail.epoch
+        );
+        assert!(
+            self.saved <= self.last_save,
+            "save {} is durable, but the last was {}",
+            self.saved,
+            self.last_save
+        );
+        assert!(
+            self.held.iter().all(|(number, _)| *number > self.saved),
+            "something waits for a durable save: {:?}",
+            self.held
+        );
         match &self.role {
             Role::Leader(it) => {
                 assert_eq!(leader, Some(self.config.me), "leads epoch {epoch}");
-                assert!(it.high <= Some(self.tail.end), "high {:?} passed the end {}", it.high, self.tail.end);
+                assert!(
+                    it.high <= Some(self.tail.end),
+                    "high {:?} passed the end {}",
+                    it.high,
+                    self.tail.end
+                );
             }
-            Role::Follower(it) => assert_eq!(leader, Some(it.leader.id), "follows in epoch {epoch}"),
-            Role::Candidate(_) => assert_eq!((leader, voted), (None, Some(self.me())), "stands in epoch {epoch}"),
-            Role::Resigned(_) => assert_eq!(leader, Some(self.config.me), "resigned from epoch {epoch}"),
+            Role::Follower(it) => {
+                assert_eq!(leader, Some(it.leader.id), "follows in epoch {epoch}")
+            }
+            Role::Candidate(_) => {
+                assert_eq!((leader, voted), (None, Some(self.me())), "stands in epoch {epoch}")
+            }
+            Role::Resigned(_) => {
+                assert_eq!(leader, Some(self.config.me), "resigned from epoch {epoch}")
+            }
             Role::Unattached(_) | Role::Prospective(_) => {}
         }
     }
@@ -255,15 +327,22 @@ impl Quorum {
 
     /// Whether this node may stand for election.
     fn may_stand(&self) -> bool {
-        (self.is_voter() || self.may_be_needed()) && !self.stopping && (self.tail.epoch, self.tail.end) >= self.floor
+        (self.is_voter() || self.may_be_needed())
+            && !self.stopping
+            && (self.tail.epoch, self.tail.end) >= self.floor
     }
 
-    /// Whether this node was removed by a record that may not be committed. If only this node has it, the voters left lack its vote, which it
-    /// cannot give, being ahead of them; so it must be able to lead until the record is committed (Ongaro's dissertation, 4.2.2).
+    /// Whether this node was removed by a record that may not be committed. If only this node has
+    /// it, the voters left lack its vote, which it cannot give, being ahead of them; so it must be
+    /// able to lead until the record is committed (Ongaro's dissertation, 4.2.2).
     fn may_be_needed(&self) -> bool {
         let mut newest = self.voters.iter().rev();
-        let removed = newest.next().is_some_and(|(at, voters)| *at >= self.committed && !voters.contains(self.me()));
-        removed && self.config.may_vote && newest.next().is_some_and(|(_, voters)| voters.contains(self.me()))
+        let removed = newest
+            .next()
+            .is_some_and(|(at, voters)| *at >= self.committed && !voters.contains(self.me()));
+        removed
+            && self.config.may_vote
+            && newest.next().is_some_and(|(_, voters)| voters.contains(self.me()))
     }
 
     fn is_only_voter(&self) -> bool {
@@ -276,8 +355,14 @@ impl Quorum {
     }
 
     fn save(&mut self, election: Election) {
-        assert!(election.epoch >= self.election.epoch, "epoch {} after {}", election.epoch, self.election.epoch);
-        let election = Election { is_catching_up: self.trusts.own() == trust::Trust::Empty, ..election };
+        assert!(
+            election.epoch >= self.election.epoch,
+            "epoch {} after {}",
+            election.epoch,
+            self.election.epoch
+        );
+        let election =
+            Election { is_catching_up: self.trusts.own() == trust::Trust::Empty, ..election };
         if election == self.election {
             return;
         }
@@ -288,6 +373,10 @@ impl Quorum {
 
     /// Lets something leave, once what it depends on is durable.
     fn emit(&mut self, action: io::Action) {
-        if self.saved < self.last_save { self.held.push_back((self.last_save, action)) } else { self.actions.push_back(action) }
+        if self.saved < self.last_save {
+            self.held.push_back((self.last_save, action))
+        } else {
+            self.actions.push_back(action)
+        }
     }
 }

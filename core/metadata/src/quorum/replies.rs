@@ -44,7 +44,11 @@ pub(super) fn vote(news: &News, error: ErrorCode, granted: bool, trust: Trust) -
         vote_granted: granted,
         klamm_trust: trust as i8,
     };
-    let endpoint = |known: &Known| vote::NodeEndpoint { node_id: known.id, host: known.address.host.clone(), port: known.address.port };
+    let endpoint = |known: &Known| vote::NodeEndpoint {
+        node_id: known.id,
+        host: known.address.host.clone(),
+        port: known.address.port,
+    };
     Response::Vote(vote::VoteResponse {
         error_code: ErrorCode::NONE,
         topics: vec![vote::TopicResult { topic_name: TOPIC.into(), partitions: vec![partition] }],
@@ -57,9 +61,17 @@ pub(super) fn vote_refused(error: ErrorCode) -> Response {
 }
 
 pub(super) fn begin(news: &News, error: ErrorCode) -> Response {
-    let partition =
-        begin::PartitionResult { partition_index: PartitionIndex(0), error_code: error, leader_id: news.id(), leader_epoch: news.epoch };
-    let endpoint = |known: &Known| begin::NodeEndpoint { node_id: known.id, host: known.address.host.clone(), port: known.address.port };
+    let partition = begin::PartitionResult {
+        partition_index: PartitionIndex(0),
+        error_code: error,
+        leader_id: news.id(),
+        leader_epoch: news.epoch,
+    };
+    let endpoint = |known: &Known| begin::NodeEndpoint {
+        node_id: known.id,
+        host: known.address.host.clone(),
+        port: known.address.port,
+    };
     Response::BeginQuorumEpoch(begin::BeginQuorumEpochResponse {
         error_code: ErrorCode::NONE,
         topics: vec![begin::TopicResult { topic_name: TOPIC.into(), partitions: vec![partition] }],
@@ -68,13 +80,24 @@ pub(super) fn begin(news: &News, error: ErrorCode) -> Response {
 }
 
 pub(super) fn begin_refused(error: ErrorCode) -> Response {
-    Response::BeginQuorumEpoch(begin::BeginQuorumEpochResponse { error_code: error, ..Default::default() })
+    Response::BeginQuorumEpoch(begin::BeginQuorumEpochResponse {
+        error_code: error,
+        ..Default::default()
+    })
 }
 
 pub(super) fn end(news: &News, error: ErrorCode) -> Response {
-    let partition =
-        end::PartitionResult { partition_index: PartitionIndex(0), error_code: error, leader_id: news.id(), leader_epoch: news.epoch };
-    let endpoint = |known: &Known| end::NodeEndpoint { node_id: known.id, host: known.address.host.clone(), port: known.address.port };
+    let partition = end::PartitionResult {
+        partition_index: PartitionIndex(0),
+        error_code: error,
+        leader_id: news.id(),
+        leader_epoch: news.epoch,
+    };
+    let endpoint = |known: &Known| end::NodeEndpoint {
+        node_id: known.id,
+        host: known.address.host.clone(),
+        port: known.address.port,
+    };
     Response::EndQuorumEpoch(end::EndQuorumEpochResponse {
         error_code: ErrorCode::NONE,
         topics: vec![end::TopicResult { topic_name: TOPIC.into(), partitions: vec![partition] }],
@@ -83,5 +106,8 @@ pub(super) fn end(news: &News, error: ErrorCode) -> Response {
 }
 
 pub(super) fn end_refused(error: ErrorCode) -> Response {
-    Response::EndQuorumEpoch(end::EndQuorumEpochResponse { error_code: error, ..Default::default() })
+    Response::EndQuorumEpoch(end::EndQuorumEpochResponse {
+        error_code: error,
+        ..Default::default()
+    })
 }

@@ -16,7 +16,8 @@ use klamm_protocol::address::Address;
 use klamm_protocol::id::BrokerId;
 use klamm_protocol::time::Instant;
 
-/// What this node is in the quorum, for views and metrics. A node without a vote is `Unattached` or a `Follower`.
+/// What this node is in the quorum, for views and metrics. A node without a vote is `Unattached` or
+/// a `Follower`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum State {
     /// Knows no leader, and waits for one.
@@ -84,7 +85,8 @@ pub(super) struct Follower {
     pub(super) leader: Known,
     /// The leader counts as silent then.
     pub(super) until: Instant,
-    /// Whether it has an answer of this leader, and no reason to doubt it since: then it refuses pre-votes (KIP-996).
+    /// Whether it has an answer of this leader, and no reason to doubt it since: then it refuses
+    /// pre-votes (KIP-996).
     pub(super) hears: bool,
 }
 

@@ -52,7 +52,8 @@ impl Round {
     pub(super) fn tries(&self, id: BrokerId, call: CallId) -> Option<u32> {
         match self.get(id) {
             Some(Ask::Out { call: out, tries }) if out == call => Some(tries),
-            Some(Ask::Out { .. } | Ask::Due { .. } | Ask::Yes | Ask::No | Ask::LacksPreVote) | None => None,
+            Some(Ask::Out { .. } | Ask::Due { .. } | Ask::Yes | Ask::No | Ask::LacksPreVote)
+            | None => None,
         }
     }
 
@@ -81,7 +82,10 @@ impl Round {
 
     /// The peers that granted a pre-vote, or that have no pre-votes.
     pub(super) fn presumed_yes(&self) -> impl Iterator<Item = BrokerId> + '_ {
-        self.0.iter().filter(|(_, ask)| matches!(ask, Ask::Yes | Ask::LacksPreVote)).map(|(id, _)| *id)
+        self.0
+            .iter()
+            .filter(|(_, ask)| matches!(ask, Ask::Yes | Ask::LacksPreVote))
+            .map(|(id, _)| *id)
     }
 
     /// Who said yes, or may: it has not been asked, or has not answered yet.

@@ -1,7 +1,10 @@
-//! Builds the [`QuorumConfig`] at startup from the static configuration and the metadata snapshots found on disk.
+//! Builds the [`QuorumConfig`] at startup from the static configuration and the metadata snapshots
+//! found on disk.
 
 use klamm_config::broker::{BrokerConfig, number, text};
-use klamm_config::quorum::{METADATA_FOLDER, MetadataLog, addresses, listener_names, voter, voters};
+use klamm_config::quorum::{
+    METADATA_FOLDER, MetadataLog, addresses, listener_names, voter, voters,
+};
 use klamm_config::{Endpoint, QuorumConfig, Roles};
 use klamm_log::log::FoundDir;
 use klamm_log::log::snapshot::SnapshotId;
@@ -11,11 +14,17 @@ use klamm_protocol::wire::records::control::{self, QuorumOf};
 use klamm_protocol::wire::records::raft::VotersRecordVoter;
 use std::time::Duration;
 
-/// The quorum settings of a node. Its metadata log is in the directory where one was found, else it goes into `dir`.
+/// The quorum settings of a node. Its metadata log is in the directory where one was found, else it
+/// goes into `dir`.
 ///
 /// # Errors
-/// One line: a property makes no sense, or a snapshot of the metadata log is damaged that nothing else stands for.
-pub fn configure(broker: &BrokerConfig, dir: DirId, found: &[FoundDir]) -> Result<QuorumConfig, String> {
+/// One line: a property makes no sense, or a snapshot of the metadata log is damaged that nothing
+/// else stands for.
+pub fn configure(
+    broker: &BrokerConfig,
+    dir: DirId,
+    found: &[FoundDir],
+) -> Result<QuorumConfig, String> {
     let metadata = found.iter().find(|dir| dir.logs.iter().any(|log| log.name == METADATA_FOLDER));
     let dir = metadata.map_or(dir, |found| found.dir);
     let directory = broker.dirs.get(usize::from(dir.0)).map_or(Uuid::ZERO, |dir| dir.id);
@@ -24,13 +33,17 @@ pub fn configure(broker: &BrokerConfig, dir: DirId, found: &[FoundDir]) -> Resul
     let voters = voters(&text(fixed, "controller.quorum.voters"))?;
     let servers = addresses(&text(fixed, "controller.quorum.bootstrap.servers"))?;
     let names_others = voters.iter().any(|(id, _)| *id != broker.id) || !servers.is_empty();
-    let saved = metadata.map_or(Ok(None), |found| newest_quorum(found, names_others))?.unwrap_or_default();
+    let saved =
+        metadata.map_or(Ok(None), |found| newest_quorum(found, names_others))?.unwrap_or_default();
     let listeners = listener_names(fixed);
     let initial = if !saved.voters.is_empty() {
         saved
     } else if !voters.is_empty() {
         let name = listeners.first().map_or("", String::as_str);
-        QuorumOf { version: 0, voters: voters.iter().map(|(id, address)| fixed_voter(*id, address, name)).collect() }
+        QuorumOf {
+            version: 0,
+            voters: voters.iter().map(|(id, address)| fixed_voter(*id, address, name)).collect(),
+        }
     } else if servers.is_empty() && roles.controller {
         QuorumOf { version: 1, voters: vec![voter(broker.id, directory, &broker.controllers)] }
     } else {
@@ -43,7 +56,11 @@ pub fn configure(broker: &BrokerConfig, dir: DirId, found: &[FoundDir]) -> Resul
         dir,
         directory,
         initial,
-        bootstrap: if servers.is_empty() { voters.into_iter().map(|(_, address)| address).collect() } else { servers },
+        bootstrap: if servers.is_empty() {
+            voters.into_iter().map(|(_, address)| address).collect()
+        } else {
+            servers
+        },
         listeners,
         election_timeout: ms("controller.quorum.election.timeout.ms"),
         election_backoff_max: ms("controller.quorum.election.backoff.max.ms"),
@@ -57,20 +74,35 @@ pub fn configure(broker: &BrokerConfig, dir: DirId, found: &[FoundDir]) -> Resul
 
 /// A voter of `controller.quorum.voters`: whatever directory it has.
 fn fixed_voter(id: BrokerId, address: &Address, listener: &str) -> VotersRecordVoter {
-    let endpoint = Endpoint { name: listener.to_owned(), host: address.host.clone(), port: address.port, security: 0 };
+    let endpoint = Endpoint {
+        name: listener.to_owned(),
+        host: address.host.clone(),
+        port: address.port,
+        security: 0,
+    };
     voter(id, Uuid::ZERO, &[endpoint])
 }
 
-/// What the newest whole snapshot says of the quorum. An older one will do, for its voters are overtaken by those of the log; and so
-/// will none, where the log is there from its beginning or can be fetched from other nodes. What a format wrote down is in no log.
+/// What the newest whole snapshot says of the quorum. An older one will do, for its voters are
+/// overtaken by those of the log; and so will none, where the log is there from its beginning or
+/// can be fetched from other nodes. What a format wrote down is in no log.
 fn newest_quorum(dir: &FoundDir, can_fetch: bool) -> Result<Option<QuorumOf>, String> {
-    let is_whole = dir.logs.iter().any(|log| log.name == METADATA_FOLDER && log.state.as_ref().is_ok_and(|log| log.start.0 == 0));
+    let is_whole = dir.logs.iter().any(|log| {
+        log.name == METADATA_FOLDER && log.state.as_ref().is_ok_and(|log| log.start.0 == 0)
+    });
     let mut damage = None;
-    for (name, id, bytes) in dir.saved.iter().rev().filter_map(|(name, bytes)| Some((name, SnapshotId::of_file(name)?, bytes))) {
+    for (name, id, bytes) in dir
+        .saved
+        .iter()
+        .rev()
+        .filter_map(|(name, bytes)| Some((name, SnapshotId::of_file(name)?, bytes)))
+    {
         match control::quorum_of(bytes) {
             Ok(quorum) => return Ok(Some(quorum)),
             Err(_) if (is_whole || can_fetch) && id.end.0 > 0 => {}
-            Err(why) => drop(damage.get_or_insert_with(|| format!("the snapshot {name} is corrupt: {why}"))),
+            Err(why) => {
+                drop(damage.get_or_insert_with(|| format!("the snapshot {name} is corrupt: {why}")))
+            }
         }
     }
     damage.map_or(Ok(None), Err)
@@ -90,15 +122,28 @@ mod tests {
     const DIRECTORIES: [Uuid; 2] = [Uuid([1; 16]), Uuid([2; 16])];
 
     fn broker(fixed: &[(&str, &str)]) -> BrokerConfig {
-        let fixed = fixed.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-        let dirs = DIRECTORIES.iter().map(|id| LogDir { path: "data".to_owned(), id: *id }).collect();
+        let fixed =
+            fixed.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+        let dirs =
+            DIRECTORIES.iter().map(|id| LogDir { path: "data".to_owned(), id: *id }).collect();
         BrokerConfig::new(BrokerId(3), "c", vec![], dirs, fixed).expect("valid")
     }
 
     fn found(dir: u16, saved: &[(&str, Bytes)]) -> FoundDir {
-        let log = FoundLog { log: LogId(0), name: METADATA_FOLDER.to_owned(), topic: Uuid::ZERO, state: Err(StoreFault::Gone) };
+        let log = FoundLog {
+            log: LogId(0),
+            name: METADATA_FOLDER.to_owned(),
+            topic: Uuid::ZERO,
+            state: Err(StoreFault::Gone),
+        };
         let saved = saved.iter().map(|(name, bytes)| ((*name).to_owned(), bytes.clone())).collect();
-        FoundDir { dir: DirId(dir), id: DIRECTORIES[usize::from(dir)], clean: None, logs: vec![log], saved }
+        FoundDir {
+            dir: DirId(dir),
+            id: DIRECTORIES[usize::from(dir)],
+            clean: None,
+            logs: vec![log],
+            saved,
+        }
     }
 
     fn checkpoint(id: i32) -> Bytes {
@@ -113,8 +158,14 @@ mod tests {
     fn without_any_key_a_node_is_its_own_quorum() {
         let config = configure(&broker(&[]), DirId(0), &[]).expect("valid");
         assert_eq!(config.roles, Roles { broker: true, controller: true });
-        assert_eq!((ids(&config), config.initial.voters[0].voter_directory_id), (vec![3], DIRECTORIES[0]));
-        assert_eq!((config.election_timeout, config.fetch_timeout), (Duration::from_secs(1), Duration::from_secs(2)));
+        assert_eq!(
+            (ids(&config), config.initial.voters[0].voter_directory_id),
+            (vec![3], DIRECTORIES[0])
+        );
+        assert_eq!(
+            (config.election_timeout, config.fetch_timeout),
+            (Duration::from_secs(1), Duration::from_secs(2))
+        );
     }
 
     #[test]
@@ -125,16 +176,27 @@ mod tests {
             ("__cluster_metadata-0/00000000000000000020-0000000003.checkpoint", checkpoint(2)),
             ("__cluster_metadata-0/quorum-state", Bytes::new()),
         ];
-        let broker = broker(&[("controller.quorum.bootstrap.servers", "a:1,[::1]:2"), ("process.roles", "controller")]);
+        let broker = broker(&[
+            ("controller.quorum.bootstrap.servers", "a:1,[::1]:2"),
+            ("process.roles", "controller"),
+        ]);
         let config = configure(&broker, DirId(0), &[found(1, &saved)]).expect("valid");
         assert_eq!((ids(&config), config.initial.version), (vec![2], 1));
         assert_eq!((config.dir, config.directory), (DirId(1), DIRECTORIES[1]));
-        assert_eq!(config.bootstrap.iter().map(ToString::to_string).collect::<Vec<_>>(), ["a:1", "[::1]:2"]);
+        assert_eq!(
+            config.bootstrap.iter().map(ToString::to_string).collect::<Vec<_>>(),
+            ["a:1", "[::1]:2"]
+        );
         assert_eq!(config.roles, Roles { broker: false, controller: true });
         let damaged = [(saved[2].0, saved[2].1.slice(..100))];
-        let fetching = configure(&broker, DirId(0), &[found(1, &damaged)]).expect("it can ask the bootstrap servers");
+        let fetching = configure(&broker, DirId(0), &[found(1, &damaged)])
+            .expect("it can ask the bootstrap servers");
         assert!(fetching.initial.voters.is_empty());
-        assert!(configure(&self::broker(&[]), DirId(0), &[found(1, &damaged)]).expect_err("cut").contains("corrupt"));
+        assert!(
+            configure(&self::broker(&[]), DirId(0), &[found(1, &damaged)])
+                .expect_err("cut")
+                .contains("corrupt")
+        );
     }
 
     #[test]
@@ -142,7 +204,8 @@ mod tests {
         let starts = |end: u64, start: i64| {
             let name = format!("{METADATA_FOLDER}/{end:020}-0000000000.checkpoint");
             let mut dir = found(0, &[(&name, checkpoint(2).slice(..100))]);
-            dir.logs[0].state = Ok(Recovered { start: klamm_protocol::id::Offset(start), ..Recovered::empty() });
+            dir.logs[0].state =
+                Ok(Recovered { start: klamm_protocol::id::Offset(start), ..Recovered::empty() });
             configure(&broker(&[]), DirId(0), &[dir]).is_ok()
         };
         assert_eq!([starts(20, 0), starts(20, 20), starts(0, 0)], [true, false, false]);
@@ -150,15 +213,21 @@ mod tests {
 
     #[test]
     fn who_has_no_snapshot_asks_the_bootstrap_servers() {
-        let broker = broker(&[("controller.quorum.bootstrap.servers", "a:1"), ("process.roles", "broker")]);
+        let broker =
+            broker(&[("controller.quorum.bootstrap.servers", "a:1"), ("process.roles", "broker")]);
         let config = configure(&broker, DirId(0), &[]).expect("valid");
         assert_eq!((ids(&config), config.bootstrap.len()), (vec![], 1));
     }
 
     #[test]
     fn fixed_voters_have_no_directories() {
-        let config = configure(&broker(&[("controller.quorum.voters", "3@a:1, 4@b:2")]), DirId(0), &[]).expect("valid");
-        assert_eq!((ids(&config), config.initial.version, config.bootstrap.len()), (vec![3, 4], 0, 2));
+        let config =
+            configure(&broker(&[("controller.quorum.voters", "3@a:1, 4@b:2")]), DirId(0), &[])
+                .expect("valid");
+        assert_eq!(
+            (ids(&config), config.initial.version, config.bootstrap.len()),
+            (vec![3, 4], 0, 2)
+        );
         assert_eq!(config.initial.voters[1].voter_directory_id, Uuid::ZERO);
         assert_eq!(config.initial.voters[1].endpoints[0].name, "CONTROLLER");
         for bad in ["3", "x@a:1", "3@a", "3@a:0", "-1@a:1", "3@a:1,3@b:1"] {

@@ -1,7 +1,8 @@
 //! How far a voter's log counts in an election (docs/adr/0027).
 //!
-//! Raft assumes that a voter keeps all that it has acknowledged. One that starts on an empty disk or an old copy has not, and cannot know it. So
-//! a candidate asks for more than a majority of pre-votes until a voter has been in contact with a leader.
+//! Raft assumes that a voter keeps all that it has acknowledged. One that starts on an empty disk
+//! or an old copy has not, and cannot know it. So a candidate asks for more than a majority of
+//! pre-votes until a voter has been in contact with a leader.
 
 use super::role::Role;
 use super::{Election, Quorum};
@@ -19,14 +20,17 @@ const GRACE_MAX: Duration = Duration::from_secs(20);
 /// What is known about a voter's log. The numbers are sent in the response to a pre-vote.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Trust {
-    /// The process has led, or has caught up with a leader. Kafka and older releases always count as this.
+    /// The process has led, or has caught up with a leader. Kafka and older releases always count
+    /// as this.
     #[default]
     Current = 0,
     /// The process has only what it found on its disk.
     Restarted = 1,
-    /// The node started with an empty log, and has not caught up. A part of the log is no more proof, so this outlasts a restart.
+    /// The node started with an empty log, and has not caught up. A part of the log is no more
+    /// proof, so this outlasts a restart.
     Empty = 2,
-    /// The node has another directory than the voter had. It has no vote, and no records that count.
+    /// The node has another directory than the voter had. It has no vote, and no records that
+    /// count.
     Replaced = 3,
 }
 
@@ -58,7 +62,10 @@ pub(super) struct Trusts {
 
 impl Trusts {
     pub(super) fn new(election: Election) -> Self {
-        Self { own: if election.is_catching_up { Trust::Empty } else { Trust::Current }, ..Self::default() }
+        Self {
+            own: if election.is_catching_up { Trust::Empty } else { Trust::Current },
+            ..Self::default()
+        }
     }
 
     pub(super) fn own(&self) -> Trust {
@@ -95,23 +102,37 @@ impl Quorum {
         if !self.is_majority(granting.iter().copied()) {
             return false;
         }
-        let is_unanimous = self.others().iter().all(|id| granting.contains(id) || self.trusts.of(*id) == Trust::Replaced);
-        let has_current = self.trusts.own == Trust::Current || granting.iter().any(|id| self.trusts.of(*id) == Trust::Current);
-        is_unanimous || (self.have_logs(granting) && (has_current || matches!(self.trusts.grace, Grace::Over)))
+        let is_unanimous = self
+            .others()
+            .iter()
+            .all(|id| granting.contains(id) || self.trusts.of(*id) == Trust::Replaced);
+        let has_current = self.trusts.own == Trust::Current
+            || granting.iter().any(|id| self.trusts.of(*id) == Trust::Current);
+        is_unanimous
+            || (self.have_logs(granting)
+                && (has_current || matches!(self.trusts.grace, Grace::Over)))
     }
 
     /// Whether this node and `granting` are a majority without the empty voters.
     fn have_logs(&self, granting: &[BrokerId]) -> bool {
-        let peers = granting.iter().filter(|id| self.voters().get(**id).is_some() && self.trusts.of(**id) != Trust::Empty);
-        peers.count() + usize::from(self.is_voter() && self.trusts.own != Trust::Empty) >= self.voters().majority()
+        let peers = granting
+            .iter()
+            .filter(|id| self.voters().get(**id).is_some() && self.trusts.of(**id) != Trust::Empty);
+        peers.count() + usize::from(self.is_voter() && self.trusts.own != Trust::Empty)
+            >= self.voters().majority()
     }
 
-    /// The grace period begins when a majority has first granted its pre-votes. The retries to the other voters notice its end.
+    /// The grace period begins when a majority has first granted its pre-votes. The retries to the
+    /// other voters notice its end.
     pub(super) fn update_grace(&mut self, now: Instant) {
         let Role::Prospective(prospective) = &self.role else { return };
         match self.trusts.grace {
-            Grace::NotBegun if self.have_logs(&prospective.ballots.presumed_yes().collect::<Vec<_>>()) => {
-                self.trusts.grace = Grace::Until(now.after(GRACE_MAX.min(self.config.fetch_timeout * GRACE_FETCH_TIMEOUTS)));
+            Grace::NotBegun
+                if self.have_logs(&prospective.ballots.presumed_yes().collect::<Vec<_>>()) =>
+            {
+                self.trusts.grace = Grace::Until(
+                    now.after(GRACE_MAX.min(self.config.fetch_timeout * GRACE_FETCH_TIMEOUTS)),
+                );
             }
             Grace::Until(end) if end <= now && self.trusts.own != Trust::Current => {
                 probe!("a restarted majority stops waiting for the other voters");

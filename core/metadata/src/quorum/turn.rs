@@ -21,7 +21,8 @@ impl Quorum {
     pub(super) fn advance(&mut self, now: Instant) {
         self.excuse_leader(now);
         self.update_grace(now);
-        // From no role is the way further than by way of Unattached, Prospective and Candidate to Leader.
+        // From no role is the way further than by way of Unattached, Prospective and Candidate to
+        // Leader.
         for _ in 0..8 {
             if !self.turn(now) {
                 break;
@@ -34,20 +35,36 @@ impl Quorum {
 
     fn turn(&mut self, now: Instant) -> bool {
         match &self.role {
-            Role::Unattached(it) if self.may_stand() && (it.until <= now || self.is_only_voter()) => self.sound_out(now, None, it.lost),
-            Role::Resigned(it) if self.may_stand() && (it.until <= now || self.is_only_voter()) => self.sound_out(now, None, 0),
+            Role::Unattached(it)
+                if self.may_stand() && (it.until <= now || self.is_only_voter()) =>
+            {
+                self.sound_out(now, None, it.lost)
+            }
+            Role::Resigned(it) if self.may_stand() && (it.until <= now || self.is_only_voter()) => {
+                self.sound_out(now, None, 0)
+            }
             Role::Unattached(_) | Role::Resigned(_) => false,
             Role::Prospective(_) | Role::Candidate(_) if !self.may_stand() => self.wait(now, 0),
-            Role::Prospective(it) if self.has_won_pre_vote(&it.ballots) && it.yields_until.is_none_or(|at| at <= now) => {
+            Role::Prospective(it)
+                if self.has_won_pre_vote(&it.ballots)
+                    && it.yields_until.is_none_or(|at| at <= now) =>
+            {
                 self.stand(now, it.lost)
             }
-            Role::Prospective(it) if it.until <= now && self.are_presumed_sufficient(&it.ballots) => self.stand(now, it.lost),
+            Role::Prospective(it)
+                if it.until <= now && self.are_presumed_sufficient(&it.ballots) =>
+            {
+                self.stand(now, it.lost)
+            }
             Role::Prospective(it) if it.until <= now => {
                 self.vacant_epoch = None;
                 self.sound_out(now, it.leader.clone(), it.lost)
             }
-            Role::Candidate(it) if self.saved >= it.own && self.is_majority(it.ballots.yes()) => self.lead(now),
-            // Unreachable voters count as refusals, so two candidates that split the other votes need not wait for the timeout.
+            Role::Candidate(it) if self.saved >= it.own && self.is_majority(it.ballots.yes()) => {
+                self.lead(now)
+            }
+            // Unreachable voters count as refusals, so two candidates that split the other votes
+            // need not wait for the timeout.
             Role::Candidate(it) if it.until <= now || !self.is_majority(it.ballots.hopes()) => {
                 probe!("an election was lost");
                 let (lost, wait) = (it.lost + 1, self.lost(it.lost));
@@ -68,18 +85,21 @@ impl Quorum {
         others + usize::from(self.is_voter()) >= self.voters().majority()
     }
 
-    /// Voters without pre-votes count at once only if this node has seen that there is no leader. Otherwise they count when the round times out,
-    /// which gives this node the time to find a leader.
+    /// Voters without pre-votes count at once only if this node has seen that there is no leader.
+    /// Otherwise they count when the round times out, which gives this node the time to find a
+    /// leader.
     fn has_won_pre_vote(&self, ballots: &Round) -> bool {
         let is_vacant = self.vacant_epoch == Some(self.election.epoch);
-        self.are_sufficient(&ballots.yes().collect::<Vec<_>>()) || (is_vacant && self.are_presumed_sufficient(ballots))
+        self.are_sufficient(&ballots.yes().collect::<Vec<_>>())
+            || (is_vacant && self.are_presumed_sufficient(ballots))
     }
 
     fn are_presumed_sufficient(&self, ballots: &Round) -> bool {
         self.are_sufficient(&ballots.presumed_yes().collect::<Vec<_>>())
     }
 
-    /// The leader of this node is silent, or gone: stop waiting for it. A voter sees whether the others think so too (KIP-996).
+    /// The leader of this node is silent, or gone: stop waiting for it. A voter sees whether the
+    /// others think so too (KIP-996).
     pub(super) fn doubt(&mut self, now: Instant) -> bool {
         // A node that has never reached this leader may only have an outdated address.
         if matches!(self.role, Role::Follower(Follower { hears: true, .. })) {
@@ -92,7 +112,13 @@ impl Quorum {
     fn sound_out(&mut self, now: Instant, leader: Option<Known>, lost: u32) -> bool {
         let ballots = Round::new(self.others(), now);
         let until = now.after(self.election_timeout());
-        self.turn_into(Role::Prospective(Prospective { ballots, until, leader, lost, yields_until: None }))
+        self.turn_into(Role::Prospective(Prospective {
+            ballots,
+            until,
+            leader,
+            lost,
+            yields_until: None,
+        }))
     }
 
     fn stand(&mut self, now: Instant, lost: u32) -> bool {
@@ -108,9 +134,11 @@ impl Quorum {
         let Role::Candidate(candidate) = &self.role else { return false };
         let mut granting: Vec<BrokerId> = candidate.ballots.yes().chain([self.config.me]).collect();
         granting.shared_sort();
-        let granting = granting.into_iter().filter_map(|id| self.voters().get(id).cloned()).collect();
+        let granting =
+            granting.into_iter().filter_map(|id| self.voters().get(id).cloned()).collect();
         self.trust_log();
-        // On the disk before the first record is: so that a restart knows that this epoch was led (KAFKA-10527).
+        // On the disk before the first record is: so that a restart knows that this epoch was led
+        // (KAFKA-10527).
         self.save(Election { leader: Some(self.config.me), ..self.election });
         let leader = Leader::new(self.me(), self.voters(), now);
         self.turn_into(Role::Leader(Box::new(leader)));
@@ -142,20 +170,25 @@ impl Quorum {
         self.tell_again(now);
         self.turn_change(now);
         if !self.is_voter() && self.voters_at() < self.high().unwrap_or_default() {
-            // KIP-853: a leader that removed itself leads until that is committed, and is not counted for it.
+            // KIP-853: a leader that removed itself leads until that is committed, and is not
+            // counted for it.
             probe!("a leader that was removed resigned");
             return self.step_down(now);
         }
         false
     }
 
-    /// A voter that knows of this leader but does not fetch is told again: it may have lost it meanwhile.
+    /// A voter that knows of this leader but does not fetch is told again: it may have lost it
+    /// meanwhile.
     fn tell_again(&mut self, now: Instant) {
         let pause = self.config.fetch_timeout / 2;
         let voters = self.voters().clone();
         let Role::Leader(leader) = &mut self.role else { return };
         for (id, _) in leader.telling.due(now) {
-            let heard = voters.get(id).and_then(|voter| leader.progress(voter)).map(|progress| progress.asked.at.after(pause));
+            let heard = voters
+                .get(id)
+                .and_then(|voter| leader.progress(voter))
+                .map(|progress| progress.asked.at.after(pause));
             if let Some(at) = heard.filter(|at| *at > now) {
                 leader.telling.set(id, Ask::Due { at, tries: 0 });
             }
@@ -165,7 +198,8 @@ impl Quorum {
     /// When a leader has not heard from a majority for too long: somebody else leads, perhaps.
     pub(super) fn quorum_deadline(&self) -> Option<Instant> {
         let Role::Leader(leader) = &self.role else { return None };
-        let heard = leader.majority_heard(self.me(), self.voters()).filter(|_| !mutant!(NoCheckQuorum))?;
+        let heard =
+            leader.majority_heard(self.me(), self.voters()).filter(|_| !mutant!(NoCheckQuorum))?;
         Some(heard.after(self.config.fetch_timeout + self.config.fetch_timeout / 2))
     }
 
@@ -196,9 +230,13 @@ impl Quorum {
     pub(super) fn turn_into(&mut self, role: Role) -> bool {
         if matches!(self.role, Role::Leader(_)) {
             self.give_up_change();
-            // It must not begin to lead after it stopped to: a record that it appends now could be counted although this node votes for another.
-            self.held.retain(|(_, action)| !matches!(action, Action::Lead { .. } | Action::Change { .. }));
-            self.actions.retain(|action| !matches!(action, Action::Lead { .. } | Action::Change { .. }));
+            // It must not begin to lead after it stopped to: a record that it appends now could be
+            // counted although this node votes for another.
+            self.held.retain(|(_, action)| {
+                !matches!(action, Action::Lead { .. } | Action::Change { .. })
+            });
+            self.actions
+                .retain(|action| !matches!(action, Action::Lead { .. } | Action::Change { .. }));
         }
         self.role = role;
         self.yielded.clear();
@@ -225,7 +263,8 @@ impl Quorum {
         self.config.election_timeout.mul_f64(self.rng.random_range(1.0..2.0))
     }
 
-    /// How long to wait after an election was lost, the `lost`th in a row: by chance, below a bound that doubles.
+    /// How long to wait after an election was lost, the `lost`th in a row: by chance, below a bound
+    /// that doubles.
     fn lost(&mut self, lost: u32) -> Duration {
         let bound = LOST_FIRST.saturating_mul(1 << lost.min(20)).min(self.config.backoff_max);
         bound.mul_f64(self.rng.random_range(0.1..1.0))
@@ -243,7 +282,9 @@ impl Quorum {
             Role::Prospective(_) | Role::Candidate(_) | Role::Leader(_) | Role::Follower(_) => true,
         };
         let round = match &self.role {
-            Role::Prospective(it) if self.has_won_pre_vote(&it.ballots) => it.ballots.deadline().into_iter().chain(it.yields_until).min(),
+            Role::Prospective(it) if self.has_won_pre_vote(&it.ballots) => {
+                it.ballots.deadline().into_iter().chain(it.yields_until).min()
+            }
             Role::Prospective(it) => it.ballots.deadline(),
             Role::Candidate(it) => it.ballots.deadline(),
             Role::Leader(it) => it.telling.deadline(),
@@ -267,8 +308,11 @@ impl Quorum {
         let ask = match (kind, yes) {
             (Kind::Begin, true) => Ask::Due { at: later, tries: 0 },
             (_, true) => Ask::Yes,
-            // A pre-vote binds nobody: what is refused now, since the leader was just heard of, may be granted soon.
-            (Kind::Vote { pre: true } | Kind::Begin | Kind::End, false) => Ask::Due { at: again, tries: 1 },
+            // A pre-vote binds nobody: what is refused now, since the leader was just heard of, may
+            // be granted soon.
+            (Kind::Vote { pre: true } | Kind::Begin | Kind::End, false) => {
+                Ask::Due { at: again, tries: 1 }
+            }
             (Kind::Vote { pre: false }, false) => Ask::No,
         };
         if let Some(round) = self.role.round() {

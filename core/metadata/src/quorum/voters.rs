@@ -1,9 +1,12 @@
-//! The voter set. A voter is a node id *and* a directory id: a wiped disk has lost its votes, so it is a different voter (KIP-853).
+//! The voter set. A voter is a node id *and* a directory id: a wiped disk has lost its votes, so it
+//! is a different voter (KIP-853).
 
 use klamm_protocol::address::Address;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{BrokerId, Uuid};
-use klamm_protocol::wire::records::raft::{Endpoint, KRaftVersionFeature, VotersRecord, VotersRecordVoter};
+use klamm_protocol::wire::records::raft::{
+    Endpoint, KRaftVersionFeature, VotersRecord, VotersRecordVoter,
+};
 
 /// A replica of the metadata log: which node, on which disk. A directory of zero is not known.
 pub type Replica = (BrokerId, Uuid);
@@ -13,17 +16,22 @@ pub type Replica = (BrokerId, Uuid);
 pub struct Voter {
     /// Its node.
     pub id: BrokerId,
-    /// Its metadata directory; zero where it is not known (yet), as with `controller.quorum.voters`.
+    /// Its metadata directory; zero where it is not known (yet), as with
+    /// `controller.quorum.voters`.
     pub directory: Uuid,
     /// Its controller listener.
     pub address: Address,
 }
 
 impl Voter {
-    /// Whether `replica` is this voter. Where one of both does not know the directory, the id decides.
+    /// Whether `replica` is this voter. Where one of both does not know the directory, the id
+    /// decides.
     #[must_use]
     pub fn is(&self, (id, directory): Replica) -> bool {
-        self.id == id && (self.directory == Uuid::ZERO || directory == Uuid::ZERO || self.directory == directory)
+        self.id == id
+            && (self.directory == Uuid::ZERO
+                || directory == Uuid::ZERO
+                || self.directory == directory)
     }
 
     /// The voter as replica.
@@ -37,7 +45,8 @@ impl Voter {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Voters {
     voters: SortedMap<BrokerId, Voter>,
-    /// The further listeners of those that have any. Other nodes may connect through them, as while a cluster moves to TLS.
+    /// The further listeners of those that have any. Other nodes may connect through them, as while
+    /// a cluster moves to TLS.
     other_listeners: SortedMap<BrokerId, Listeners>,
 }
 
@@ -46,7 +55,10 @@ pub(crate) type Listeners = SortedMap<String, Address>;
 
 impl FromIterator<Voter> for Voters {
     fn from_iter<T: IntoIterator<Item = Voter>>(voters: T) -> Self {
-        Self { voters: voters.into_iter().map(|voter| (voter.id, voter)).collect(), other_listeners: SortedMap::new() }
+        Self {
+            voters: voters.into_iter().map(|voter| (voter.id, voter)).collect(),
+            other_listeners: SortedMap::new(),
+        }
     }
 }
 
@@ -80,7 +92,8 @@ impl Voters {
         self.voters.is_empty()
     }
 
-    /// Whether these are the voters of `controller.quorum.voters`, which have no directory ids and cannot change (`kraft.version` 0).
+    /// Whether these are the voters of `controller.quorum.voters`, which have no directory ids and
+    /// cannot change (`kraft.version` 0).
     pub fn is_static(&self) -> bool {
         self.iter().any(|voter| voter.directory == Uuid::ZERO)
     }
@@ -114,7 +127,12 @@ impl Voters {
     pub(crate) fn endpoints(&self, voter: &Voter, listener: &str) -> Vec<Endpoint> {
         let others = self.other_listeners(voter.id).map(|(name, address)| (name.as_str(), address));
         let all = [(listener, &voter.address)].into_iter().chain(others);
-        all.map(|(name, address)| Endpoint { name: name.into(), host: address.host.clone(), port: address.port }).collect()
+        all.map(|(name, address)| Endpoint {
+            name: name.into(),
+            host: address.host.clone(),
+            port: address.port,
+        })
+        .collect()
     }
 
     /// These voters without one.
@@ -126,36 +144,53 @@ impl Voters {
         voters
     }
 
-    /// The control record that makes these the voters; `listener` is the name of the controllers' listener.
+    /// The control record that makes these the voters; `listener` is the name of the controllers'
+    /// listener.
     #[must_use]
     pub fn to_record(&self, listener: &str) -> VotersRecord {
         let voter = |voter: &Voter| VotersRecordVoter {
             voter_id: voter.id,
             voter_directory_id: voter.directory,
             endpoints: self.endpoints(voter, listener),
-            k_raft_version_feature: KRaftVersionFeature { min_supported_version: 0, max_supported_version: 1 },
+            k_raft_version_feature: KRaftVersionFeature {
+                min_supported_version: 0,
+                max_supported_version: 1,
+            },
         };
         VotersRecord { version: 0, voters: self.iter().map(voter).collect() }
     }
 
-    /// The voters of a control record: of each its endpoint of that name, else its first. `None` if one has no endpoint at all.
+    /// The voters of a control record: of each its endpoint of that name, else its first. `None` if
+    /// one has no endpoint at all.
     #[must_use]
     pub fn from_record(record: &VotersRecord, listener: &str) -> Option<Self> {
-        record.voters.iter().all(|voter| !voter.endpoints.is_empty()).then(|| Self::from_entries(&record.voters, listener))
+        record
+            .voters
+            .iter()
+            .all(|voter| !voter.endpoints.is_empty())
+            .then(|| Self::from_entries(&record.voters, listener))
     }
 
-    /// The same, with an empty address for a voter without endpoints: the only voter of a single-node cluster needs none.
+    /// The same, with an empty address for a voter without endpoints: the only voter of a
+    /// single-node cluster needs none.
     pub fn from_entries(entries: &[VotersRecordVoter], listener: &str) -> Self {
         entries.iter().fold(Self::default(), |voters, entry| {
-            let mut others = listeners(entry.endpoints.iter().map(|it| (&it.name, &it.host, it.port)));
-            let address = others.remove(listener).or_else(|| others.remove(&entry.endpoints.first()?.name));
+            let mut others =
+                listeners(entry.endpoints.iter().map(|it| (&it.name, &it.host, it.port)));
+            let address =
+                others.remove(listener).or_else(|| others.remove(&entry.endpoints.first()?.name));
             let address = address.unwrap_or(Address { host: String::new(), port: 0 });
-            voters.with_listeners(Voter { id: entry.voter_id, directory: entry.voter_directory_id, address }, others)
+            voters.with_listeners(
+                Voter { id: entry.voter_id, directory: entry.voter_directory_id, address },
+                others,
+            )
         })
     }
 }
 
 /// Collects the name, host and port of each listener.
 pub fn listeners<'a>(endpoints: impl Iterator<Item = (&'a String, &'a String, u16)>) -> Listeners {
-    endpoints.map(|(name, host, port)| (name.clone(), Address { host: host.clone(), port })).collect()
+    endpoints
+        .map(|(name, host, port)| (name.clone(), Address { host: host.clone(), port }))
+        .collect()
 }

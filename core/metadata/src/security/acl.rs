@@ -124,7 +124,8 @@ impl Acl {
     }
 }
 
-/// Selects ACLs. `None` and `ANY` match everything; other values must be equal, so wildcards are not expanded.
+/// Selects ACLs. `None` and `ANY` match everything; other values must be equal, so wildcards are
+/// not expanded.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Filter<'a> {
     pub(crate) resource: ResourceType,
@@ -185,7 +186,12 @@ impl Acls {
     /// The id must be unused.
     pub(super) fn insert(&mut self, id: Uuid, acl: Acl) {
         self.toggle_fingerprint(id);
-        let entries = self.by_pattern.entry((acl.resource, acl.pattern)).or_default().entry(acl.name.clone().into()).or_default();
+        let entries = self
+            .by_pattern
+            .entry((acl.resource, acl.pattern))
+            .or_default()
+            .entry(acl.name.clone().into())
+            .or_default();
         let entry = (Arc::new(acl), id);
         self.by_id.insert(id, Arc::clone(&entry.0));
         entries.insert(entries.partition_point(|other| *other < entry), entry);
@@ -207,32 +213,55 @@ impl Acls {
         Some(entry.0)
     }
 
-    fn exactly(&self, resource: ResourceType, pattern: PatternType, name: &str) -> Option<&Entries> {
+    fn exactly(
+        &self,
+        resource: ResourceType,
+        pattern: PatternType,
+        name: &str,
+    ) -> Option<&Entries> {
         self.by_pattern.get(&(resource, pattern))?.get(name.as_bytes())
     }
 
     /// The patterns that apply to a resource: its name, the wildcard, and its prefixes.
-    pub(super) fn applying_to<'a>(&'a self, resource: ResourceType, name: &'a str) -> impl Iterator<Item = &'a Entries> {
+    pub(super) fn applying_to<'a>(
+        &'a self,
+        resource: ResourceType,
+        name: &'a str,
+    ) -> impl Iterator<Item = &'a Entries> {
         let literal = move |name| self.exactly(resource, PatternType::LITERAL, name);
-        let prefixed =
-            self.by_pattern.get(&(resource, PatternType::PREFIXED)).into_iter().flat_map(|names| prefixes(names, name.as_bytes()));
-        literal(name).into_iter().chain(literal(WILDCARD).filter(|_| name != WILDCARD)).chain(prefixed)
+        let prefixed = self
+            .by_pattern
+            .get(&(resource, PatternType::PREFIXED))
+            .into_iter()
+            .flat_map(|names| prefixes(names, name.as_bytes()));
+        literal(name)
+            .into_iter()
+            .chain(literal(WILDCARD).filter(|_| name != WILDCARD))
+            .chain(prefixed)
     }
 
     /// Every pattern of a kind of resource.
     pub(super) fn of_type(&self, resource: ResourceType) -> impl Iterator<Item = &Entries> {
-        self.by_pattern.iter().filter(move |((other, _), _)| *other == resource).flat_map(|(_, names)| names.values())
+        self.by_pattern
+            .iter()
+            .filter(move |((other, _), _)| *other == resource)
+            .flat_map(|(_, names)| names.values())
     }
 
     /// The patterns that match the resource part of a filter.
     pub(crate) fn candidates<'a>(&'a self, filter: &Filter<'a>) -> Vec<&'a Entries> {
         let mut found = Vec::new();
-        let resources = ResourceType::KNOWN.iter().copied().filter(|resource| filter.resource.includes(*resource));
+        let resources = ResourceType::KNOWN
+            .iter()
+            .copied()
+            .filter(|resource| filter.resource.includes(*resource));
         if let (PatternType::MATCH, Some(name)) = (filter.pattern, filter.name) {
             return resources.flat_map(|resource| self.applying_to(resource, name)).collect();
         }
         for ((resource, pattern), names) in &self.by_pattern {
-            if filter.resource.includes(*resource) && (filter.pattern == PatternType::MATCH || filter.pattern.includes(*pattern)) {
+            if filter.resource.includes(*resource)
+                && (filter.pattern == PatternType::MATCH || filter.pattern.includes(*pattern))
+            {
                 match filter.name {
                     Some(name) => found.extend(names.get(name.as_bytes())),
                     None => found.extend(names.values()),
@@ -243,12 +272,15 @@ impl Acls {
     }
 }
 
-/// The entries whose key is a prefix of `name`. Each search skips the keys that the last one found has ruled out.
+/// The entries whose key is a prefix of `name`. Each search skips the keys that the last one found
+/// has ruled out.
 fn prefixes<'a>(names: &'a ByName, name: &'a [u8]) -> impl Iterator<Item = &'a Entries> {
     let mut longest = Some(name.len());
     std::iter::from_fn(move || {
         loop {
-            let (key, entries) = names.range::<[u8], _>((Bound::Unbounded, Bound::Included(&name[..longest?]))).next_back()?;
+            let (key, entries) = names
+                .range::<[u8], _>((Bound::Unbounded, Bound::Included(&name[..longest?])))
+                .next_back()?;
             let common = key.iter().zip(name).take_while(|(a, b)| a == b).count();
             if common == key.len() {
                 longest = common.checked_sub(1);

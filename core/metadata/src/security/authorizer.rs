@@ -1,7 +1,11 @@
-//! Decides whether a principal may perform an operation, with the semantics of Kafka's `StandardAuthorizer` (KIP-801).
+//! Decides whether a principal may perform an operation, with the semantics of Kafka's
+//! `StandardAuthorizer` (KIP-801).
 
 use super::Identity;
-use super::acl::{Acl, Acls, CLUSTER_NAME, EVERYONE, Entries, Operation, PatternType, Permission, ResourceType, WILDCARD};
+use super::acl::{
+    Acl, Acls, CLUSTER_NAME, EVERYONE, Entries, Operation, PatternType, Permission, ResourceType,
+    WILDCARD,
+};
 use super::policy::{Policy, Registered};
 use klamm_config::Properties;
 use klamm_protocol::mutant;
@@ -17,9 +21,10 @@ pub const SUPER_USERS: &str = "super.users";
 pub const ALLOW_EVERYONE: &str = "allow.everyone.if.no.acl.found";
 
 /// Why a node refuses to serve, and what the operator can do.
-pub const MISSING_AUTHORIZER: &str = "the cluster has ACLs, but this node has no authorizer and would give every client full access. \
-    Set authorizer.class.name and super.users as on the other nodes. To turn ACLs off on purpose, remove all of them first \
-    (`klamm acl list`, `klamm acl remove`), and then set authorizer.class.name to an empty value on every node";
+pub const MISSING_AUTHORIZER: &str = "the cluster has ACLs, but this node has no authorizer and would give every client full \
+     access. Set authorizer.class.name and super.users as on the other nodes. To turn ACLs off on \
+     purpose, remove all of them first (`klamm acl list`, `klamm acl remove`), and then set \
+     authorizer.class.name to an empty value on every node";
 
 /// The static part of authorization. The ACLs are in the metadata.
 #[derive(Clone, Debug, Default)]
@@ -28,7 +33,8 @@ pub struct Authorizer {
     own: Policy,
     /// For everything else than the next.
     agreed: Policy,
-    /// For `ClusterAction`, and for describing the cluster, which shows the operator where nodes disagree.
+    /// For `ClusterAction`, and for describing the cluster, which shows the operator where nodes
+    /// disagree.
     seconded: Policy,
 }
 
@@ -61,29 +67,64 @@ impl Authorizer {
         self.agreed.restricts(identity)
     }
 
-    /// Whether only the settings of other nodes keep this principal from acting as a node. `acls` is `None` until they are loaded.
+    /// Whether only the settings of other nodes keep this principal from acting as a node. `acls`
+    /// is `None` until they are loaded.
     pub fn is_node_by_own_file(&self, acls: Option<&Acls>, identity: &Identity) -> bool {
         if !self.own.restricts(identity) {
             return self.restricts(identity);
         }
-        let is_allowed = |acls| Self::decide(&self.own, acls, identity, Operation::CLUSTER_ACTION, ResourceType::CLUSTER, CLUSTER_NAME);
-        self.own.allows_by_default() != self.agreed.allows_by_default() && acls.is_some_and(is_allowed)
+        let is_allowed = |acls| {
+            Self::decide(
+                &self.own,
+                acls,
+                identity,
+                Operation::CLUSTER_ACTION,
+                ResourceType::CLUSTER,
+                CLUSTER_NAME,
+            )
+        };
+        self.own.allows_by_default() != self.agreed.allows_by_default()
+            && acls.is_some_and(is_allowed)
     }
 
     /// Whether the operation is allowed. A denying ACL wins over all allowing ones.
     #[must_use]
-    pub fn allows(&self, acls: &Acls, identity: &Identity, operation: Operation, resource: ResourceType, name: &str) -> bool {
-        let is_seconded = resource == ResourceType::CLUSTER && [Operation::CLUSTER_ACTION, Operation::DESCRIBE].contains(&operation);
+    pub fn allows(
+        &self,
+        acls: &Acls,
+        identity: &Identity,
+        operation: Operation,
+        resource: ResourceType,
+        name: &str,
+    ) -> bool {
+        let is_seconded = resource == ResourceType::CLUSTER
+            && [Operation::CLUSTER_ACTION, Operation::DESCRIBE].contains(&operation);
         Self::decide(&self.agreed, acls, identity, operation, resource, name)
-            || (is_seconded && Self::decide(&self.seconded, acls, identity, operation, resource, name))
+            || (is_seconded
+                && Self::decide(&self.seconded, acls, identity, operation, resource, name))
     }
 
-    /// Whether the principal may remove a broker. The registered settings of that broker must not be able to prevent it.
+    /// Whether the principal may remove a broker. The registered settings of that broker must not
+    /// be able to prevent it.
     pub fn allows_unregistering(&self, acls: &Acls, identity: &Identity) -> bool {
-        Self::decide(&self.seconded, acls, identity, Operation::ALTER, ResourceType::CLUSTER, CLUSTER_NAME)
+        Self::decide(
+            &self.seconded,
+            acls,
+            identity,
+            Operation::ALTER,
+            ResourceType::CLUSTER,
+            CLUSTER_NAME,
+        )
     }
 
-    fn decide(policy: &Policy, acls: &Acls, identity: &Identity, operation: Operation, resource: ResourceType, name: &str) -> bool {
+    fn decide(
+        policy: &Policy,
+        acls: &Acls,
+        identity: &Identity,
+        operation: Operation,
+        resource: ResourceType,
+        name: &str,
+    ) -> bool {
         if !policy.restricts(identity) {
             return true;
         }
@@ -105,43 +146,69 @@ impl Authorizer {
     #[must_use]
     pub fn allows_anything(&self, acls: &Acls, identity: &Identity) -> bool {
         let resources = [ResourceType::TOPIC, ResourceType::GROUP, ResourceType::CLUSTER];
-        let mut own = resources.into_iter().flat_map(|resource| acls.of_type(resource)).flat_map(|entries| of_identity(entries, identity));
-        // No literal ACL has a NUL in its name, so this finds super users and `allow.everyone.if.no.acl.found`.
+        let mut own = resources
+            .into_iter()
+            .flat_map(|resource| acls.of_type(resource))
+            .flat_map(|entries| of_identity(entries, identity));
+        // No literal ACL has a NUL in its name, so this finds super users and
+        // `allow.everyone.if.no.acl.found`.
         let is_open = |resource| self.allows(acls, identity, Operation::DESCRIBE, resource, "\0");
         resources.into_iter().any(is_open) || own.any(|acl| acl.permission == Permission::ALLOW)
     }
 
-    /// Whether there is any topic that the principal may write to (KIP-679). Reads every topic pattern once.
+    /// Whether there is any topic that the principal may write to (KIP-679). Reads every topic
+    /// pattern once.
     pub fn allows_some_write(&self, acls: &Acls, identity: &Identity) -> bool {
-        let may_write = |name: &str| self.allows(acls, identity, Operation::WRITE, ResourceType::TOPIC, name);
+        let may_write =
+            |name: &str| self.allows(acls, identity, Operation::WRITE, ResourceType::TOPIC, name);
         // No topic has a NUL in its name, so only wildcards and prefixes apply to these two.
-        let is_usable =
-            |acl: &Acl| if acl.pattern == PatternType::PREFIXED { may_write(&format!("{}\0", acl.name)) } else { may_write(&acl.name) };
+        let is_usable = |acl: &Acl| {
+            if acl.pattern == PatternType::PREFIXED {
+                may_write(&format!("{}\0", acl.name))
+            } else {
+                may_write(&acl.name)
+            }
+        };
         may_write("\0")
             || acls
                 .of_type(ResourceType::TOPIC)
                 .flat_map(|entries| of_identity(entries, identity))
-                .any(|acl| acl.permission == Permission::ALLOW && covers(acl, Operation::WRITE) && is_usable(acl))
+                .any(|acl| {
+                    acl.permission == Permission::ALLOW
+                        && covers(acl, Operation::WRITE)
+                        && is_usable(acl)
+                })
     }
 }
 
 fn of_identity<'a>(entries: &'a Entries, identity: &'a Identity) -> impl Iterator<Item = &'a Acl> {
     let of_principal = |principal: &'a str| {
         let first = entries.partition_point(|(acl, _)| acl.principal.as_str() < principal);
-        entries[first..].iter().map(|(acl, _)| &**acl).take_while(move |acl| acl.principal == principal)
+        entries[first..]
+            .iter()
+            .map(|(acl, _)| &**acl)
+            .take_while(move |acl| acl.principal == principal)
     };
-    let is_host = |acl: &&Acl| acl.host == WILDCARD || acl.host.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical() == identity.ip());
+    let is_host = |acl: &&Acl| {
+        acl.host == WILDCARD
+            || acl.host.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical() == identity.ip())
+    };
     of_principal(identity.principal()).chain(of_principal(EVERYONE)).filter(is_host)
 }
 
 /// Only allowing ACLs imply other operations.
 fn covers(acl: &Acl, operation: Operation) -> bool {
     let is_implied = match operation {
-        Operation::DESCRIBE => [Operation::READ, Operation::WRITE, Operation::DELETE, Operation::ALTER].contains(&acl.operation),
+        Operation::DESCRIBE => {
+            [Operation::READ, Operation::WRITE, Operation::DELETE, Operation::ALTER]
+                .contains(&acl.operation)
+        }
         Operation::DESCRIBE_CONFIGS => acl.operation == Operation::ALTER_CONFIGS,
         _ => false,
     };
-    acl.operation == operation || acl.operation == Operation::ALL || (is_implied && acl.permission == Permission::ALLOW)
+    acl.operation == operation
+        || acl.operation == Operation::ALL
+        || (is_implied && acl.permission == Permission::ALLOW)
 }
 
 #[cfg(test)]
@@ -151,18 +218,23 @@ mod tests {
     use proptest::prelude::*;
 
     fn acl() -> impl Strategy<Value = Acl> {
-        let one_of = |values: &'static [&'static str]| proptest::sample::select(values).prop_map(str::to_owned);
-        let (principals, hosts) = (one_of(&["User:a", "User:b", "User:*"]), one_of(&["*", "*", "10.0.0.1", "10.0.0.2"]));
+        let one_of = |values: &'static [&'static str]| {
+            proptest::sample::select(values).prop_map(str::to_owned)
+        };
+        let (principals, hosts) =
+            (one_of(&["User:a", "User:b", "User:*"]), one_of(&["*", "*", "10.0.0.1", "10.0.0.2"]));
         let names = one_of(&["*", "a", "aa", "ab", "aba", "abb", "b", "ba", "é"]);
-        (3..5_i8, names, principals, hosts, 2..9_i8, 2..4_i8).prop_map(|(pattern, name, principal, host, operation, permission)| Acl {
-            resource: ResourceType::TOPIC,
-            pattern: PatternType(pattern),
-            name,
-            principal,
-            host,
-            operation: Operation(operation),
-            permission: Permission(permission),
-        })
+        (3..5_i8, names, principals, hosts, 2..9_i8, 2..4_i8).prop_map(
+            |(pattern, name, principal, host, operation, permission)| Acl {
+                resource: ResourceType::TOPIC,
+                pattern: PatternType(pattern),
+                name,
+                principal,
+                host,
+                operation: Operation(operation),
+                permission: Permission(permission),
+            },
+        )
     }
 
     proptest! {

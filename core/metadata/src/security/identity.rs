@@ -56,23 +56,40 @@ impl Identity {
     /// An envelope that carries a request of this sender.
     pub fn envelope(&self, request_data: Bytes) -> EnvelopeRequest {
         let (principal_type, name) = self.parts();
-        let data = DefaultPrincipalData { principal_type: principal_type.to_owned(), name: name.to_owned(), token_authenticated: false };
+        let data = DefaultPrincipalData {
+            principal_type: principal_type.to_owned(),
+            name: name.to_owned(),
+            token_authenticated: false,
+        };
         let principal = [&PRINCIPAL_VERSION[..], &encode_body(&data, PRINCIPAL_SHAPE)].concat();
         let address = match self.ip {
             IpAddr::V4(ip) => ip.octets().to_vec(),
             IpAddr::V6(ip) => ip.octets().to_vec(),
         };
-        EnvelopeRequest { request_data, request_principal: Some(principal.into()), client_host_address: address.into() }
+        EnvelopeRequest {
+            request_data,
+            request_principal: Some(principal.into()),
+            client_host_address: address.into(),
+        }
     }
 
-    /// The sender of the request in an envelope; `None` if that is malformed. Nodes of the first release send no principal.
+    /// The sender of the request in an envelope; `None` if that is malformed. Nodes of the first
+    /// release send no principal.
     pub fn of_envelope(envelope: &EnvelopeRequest) -> Option<Self> {
         let address = &envelope.client_host_address[..];
-        let ip = <[u8; 4]>::try_from(address).map(IpAddr::from).or_else(|_| <[u8; 16]>::try_from(address).map(IpAddr::from)).ok()?;
+        let ip = <[u8; 4]>::try_from(address)
+            .map(IpAddr::from)
+            .or_else(|_| <[u8; 16]>::try_from(address).map(IpAddr::from))
+            .ok()?;
         let Some(principal) = &envelope.request_principal else { return Some(Self::anonymous(ip)) };
-        let data = principal.starts_with(&PRINCIPAL_VERSION).then(|| principal.slice(PRINCIPAL_VERSION.len()..))?;
+        let data = principal
+            .starts_with(&PRINCIPAL_VERSION)
+            .then(|| principal.slice(PRINCIPAL_VERSION.len()..))?;
         let data: DefaultPrincipalData = decode_body(data, PRINCIPAL_SHAPE).ok()?;
-        Some(Self { principal: format!("{}:{}", data.principal_type, data.name).into(), ip: ip.to_canonical() })
+        Some(Self {
+            principal: format!("{}:{}", data.principal_type, data.name).into(),
+            ip: ip.to_canonical(),
+        })
     }
 }
 
@@ -87,6 +104,12 @@ mod tests {
         assert_eq!(envelope.request_principal.as_deref(), Some(&b"\0\0\x05User\x06alice\0\0"[..]));
         assert_eq!(envelope.client_host_address[..], [10, 0, 0, 7]);
         assert_eq!(Identity::of_envelope(&envelope), Some(alice));
-        assert_eq!(Identity::of_envelope(&EnvelopeRequest { request_principal: Some(Bytes::new()), ..envelope }), None);
+        assert_eq!(
+            Identity::of_envelope(&EnvelopeRequest {
+                request_principal: Some(Bytes::new()),
+                ..envelope
+            }),
+            None
+        );
     }
 }

@@ -1,6 +1,8 @@
-//! Authentication, authorization and quotas: the state that the metadata log holds, and the decisions made from it.
+//! Authentication, authorization and quotas: the state that the metadata log holds, and the
+//! decisions made from it.
 //!
-//! Nothing here does I/O or draws randomness. TLS and the verification of OAuth tokens are the driver's work (docs/adr/0012).
+//! Nothing here does I/O or draws randomness. TLS and the verification of OAuth tokens are the
+//! driver's work (docs/adr/0012).
 
 pub mod acl;
 mod authorizer;
@@ -12,7 +14,9 @@ pub mod scram;
 mod secret;
 mod state;
 
-pub use authorizer::{ALLOW_EVERYONE, AUTHORIZER, Authorizer, MISSING_AUTHORIZER, STANDARD_AUTHORIZER, SUPER_USERS};
+pub use authorizer::{
+    ALLOW_EVERYONE, AUTHORIZER, Authorizer, MISSING_AUTHORIZER, STANDARD_AUTHORIZER, SUPER_USERS,
+};
 pub use identity::Identity;
 pub(crate) use policy::Policy;
 pub use secret::Secret;

@@ -1,4 +1,5 @@
-//! The configured client quotas, and which of them applies to a client (KIP-55, KIP-546, KIP-599, KIP-612).
+//! The configured client quotas, and which of them applies to a client (KIP-55, KIP-546, KIP-599,
+//! KIP-612).
 
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::wire::api::alter_client_quotas::EntityData;
@@ -24,17 +25,23 @@ pub const CONTROLLER_MUTATION_RATE: &str = "controller_mutation_rate";
 /// New connections per second, of an IP address.
 pub const CONNECTION_CREATION_RATE: &str = "connection_creation_rate";
 
-/// What a quota is set for, with its parts sorted by type. A part without a name is the default of its type.
+/// What a quota is set for, with its parts sorted by type. A part without a name is the default of
+/// its type.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Entity(pub(crate) BTreeMap<String, Option<String>>);
 
 impl Entity {
     pub(crate) fn of(parts: &[EntityData]) -> Self {
-        Self(parts.iter().map(|part| (part.entity_type.clone(), part.entity_name.clone())).collect())
+        Self(
+            parts.iter().map(|part| (part.entity_type.clone(), part.entity_name.clone())).collect(),
+        )
     }
 
     pub(crate) fn parts(&self) -> Vec<EntityData> {
-        self.0.iter().map(|(kind, name)| EntityData { entity_type: kind.clone(), entity_name: name.clone() }).collect()
+        self.0
+            .iter()
+            .map(|(kind, name)| EntityData { entity_type: kind.clone(), entity_name: name.clone() })
+            .collect()
     }
 
     pub(crate) fn text_bytes(&self) -> usize {
@@ -69,11 +76,22 @@ impl<T: Default + PartialEq> Level<T> {
 
     /// In order of precedence, each with whether the entity has this type.
     fn applying_to(&self, name: &str) -> impl Iterator<Item = (&T, bool)> {
-        self.named.get(name).into_iter().chain([&self.default]).map(|value| (value, true)).chain([(&self.absent, false)])
+        self.named
+            .get(name)
+            .into_iter()
+            .chain([&self.default])
+            .map(|value| (value, true))
+            .chain([(&self.absent, false)])
     }
 
-    fn iter(&self, kind: &'static str) -> impl Iterator<Item = (Option<(String, Option<String>)>, &T)> {
-        let named = self.named.iter().map(move |(name, value)| (Some((kind.to_owned(), Some(name.clone()))), value));
+    fn iter(
+        &self,
+        kind: &'static str,
+    ) -> impl Iterator<Item = (Option<(String, Option<String>)>, &T)> {
+        let named = self
+            .named
+            .iter()
+            .map(move |(name, value)| (Some((kind.to_owned(), Some(name.clone()))), value));
         named.chain([(Some((kind.to_owned(), None)), &self.default), (None, &self.absent)])
     }
 }
@@ -97,14 +115,21 @@ pub struct Quotas {
 
 impl Quotas {
     /// Sets or removes one value, and returns the former one.
-    pub(super) fn set(&mut self, entity: &Entity, key: &str, value: Option<Float64>) -> Option<Float64> {
+    pub(super) fn set(
+        &mut self,
+        entity: &Entity,
+        key: &str,
+        value: Option<Float64>,
+    ) -> Option<Float64> {
         let set = |values: &mut Values| match value {
             Some(value) => values.insert(key.to_owned(), value),
             None => values.remove(key),
         };
         match entity.0.get(IP) {
             Some(ip) => self.ips.update(Some(ip), set),
-            None => self.clients.update(entity.0.get(USER), |clients| clients.update(entity.0.get(CLIENT_ID), set)),
+            None => self
+                .clients
+                .update(entity.0.get(USER), |clients| clients.update(entity.0.get(CLIENT_ID), set)),
         }
     }
 
@@ -117,7 +142,9 @@ impl Quotas {
     /// Every entity that has a quota.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (Entity, &Values)> {
         let clients = self.clients.iter(USER).flat_map(|(user, clients)| {
-            clients.iter(CLIENT_ID).map(move |(client, values)| (Entity(user.clone().into_iter().chain(client).collect()), values))
+            clients.iter(CLIENT_ID).map(move |(client, values)| {
+                (Entity(user.clone().into_iter().chain(client).collect()), values)
+            })
         });
         let ips = self.ips.iter(IP).map(|(ip, values)| (Entity(ip.into_iter().collect()), values));
         clients.chain(ips).filter(|(_, values)| !values.is_empty())
@@ -131,16 +158,21 @@ impl Quotas {
     /// The most specific quota wins, and the user is more significant than the client id.
     pub fn applied(&self, key: &str, user: &str, client_id: &str) -> Option<Applied> {
         self.clients.applying_to(user).find_map(|(clients, is_per_user)| {
-            let applied =
-                |(values, is_per_client_id): (&Values, _)| Some(Applied { limit: values.get(key)?.get(), is_per_user, is_per_client_id });
+            let applied = |(values, is_per_client_id): (&Values, _)| {
+                Some(Applied { limit: values.get(key)?.get(), is_per_user, is_per_client_id })
+            };
             clients.applying_to(client_id).find_map(applied)
         })
     }
 
     /// The connection rates by address. `None` is the default.
     pub fn connection_rates(&self) -> impl Iterator<Item = (Option<IpAddr>, f64)> {
-        let named = self.ips.named.iter().filter_map(|(ip, values)| Some((Some(ip.parse::<IpAddr>().ok()?.to_canonical()), values)));
-        named.chain([(None, &self.ips.default)]).filter_map(|(ip, values)| Some((ip, values.get(CONNECTION_CREATION_RATE)?.get())))
+        let named = self.ips.named.iter().filter_map(|(ip, values)| {
+            Some((Some(ip.parse::<IpAddr>().ok()?.to_canonical()), values))
+        });
+        named
+            .chain([(None, &self.ips.default)])
+            .filter_map(|(ip, values)| Some((ip, values.get(CONNECTION_CREATION_RATE)?.get())))
     }
 }
 
@@ -151,10 +183,15 @@ mod tests {
     #[test]
     fn quotas_apply_in_kafkas_order_of_precedence() {
         let parts = |name: &'static str| [Some(Some(name)), Some(None), None];
-        let order = parts("u").into_iter().flat_map(|user| parts("c").map(|client| (user, client))).take(8);
+        let order =
+            parts("u").into_iter().flat_map(|user| parts("c").map(|client| (user, client))).take(8);
         let entity = |(user, client): (Option<Option<&str>>, Option<Option<&str>>)| {
             let parts = [(USER, user), (CLIENT_ID, client)].into_iter();
-            Entity(parts.filter_map(|(kind, name)| Some((kind.to_owned(), name?.map(str::to_owned)))).collect())
+            Entity(
+                parts
+                    .filter_map(|(kind, name)| Some((kind.to_owned(), name?.map(str::to_owned))))
+                    .collect(),
+            )
         };
         let mut quotas = Quotas::default();
         for (limit, parts) in (1..).zip(order.clone()) {
@@ -163,7 +200,11 @@ mod tests {
         assert_eq!(quotas.iter().count(), 8);
         assert_eq!(quotas.applied(CONSUMER_BYTE_RATE, "u", "c"), None);
         for (limit, parts) in (1..).zip(order) {
-            let expected = Applied { limit: limit.into(), is_per_user: parts.0.is_some(), is_per_client_id: parts.1.is_some() };
+            let expected = Applied {
+                limit: limit.into(),
+                is_per_user: parts.0.is_some(),
+                is_per_client_id: parts.1.is_some(),
+            };
             assert_eq!(quotas.applied(PRODUCER_BYTE_RATE, "u", "c"), Some(expected));
             quotas.set(&entity(parts), PRODUCER_BYTE_RATE, None);
         }

@@ -1,4 +1,5 @@
-//! SCRAM credentials, and the keys and proofs derived from a password (RFC 5802, KIP-84). The messages are in [`super::sasl`].
+//! SCRAM credentials, and the keys and proofs derived from a password (RFC 5802, KIP-84). The
+//! messages are in [`super::sasl`].
 
 use super::Secret;
 use bytes::Bytes;
@@ -47,15 +48,23 @@ impl Scram {
     /// Hashes a password, which takes milliseconds. Like Kafka, it does not normalize Unicode.
     #[must_use]
     pub fn salt_password(self, password: &Secret, salt: &[u8], iterations: i32) -> Secret {
-        let algorithm = if self == Self::Sha256 { pbkdf2::PBKDF2_HMAC_SHA256 } else { pbkdf2::PBKDF2_HMAC_SHA512 };
-        let iterations = u32::try_from(iterations).ok().and_then(NonZeroU32::new).unwrap_or(NonZeroU32::MIN);
+        let algorithm = if self == Self::Sha256 {
+            pbkdf2::PBKDF2_HMAC_SHA256
+        } else {
+            pbkdf2::PBKDF2_HMAC_SHA512
+        };
+        let iterations =
+            u32::try_from(iterations).ok().and_then(NonZeroU32::new).unwrap_or(NonZeroU32::MIN);
         let mut salted = vec![0; self.hmac_algorithm().digest_algorithm().output_len()];
         pbkdf2::derive(algorithm, iterations, salt, password.expose(), &mut salted);
         Secret::new(salted)
     }
 
     pub(super) fn hmac(self, key: &Secret, message: &str) -> Secret {
-        Secret::new(hmac::sign(&hmac::Key::new(self.hmac_algorithm(), key.expose()), message.as_bytes()).as_ref())
+        Secret::new(
+            hmac::sign(&hmac::Key::new(self.hmac_algorithm(), key.expose()), message.as_bytes())
+                .as_ref(),
+        )
     }
 
     fn hash(self, key: &Secret) -> Secret {
@@ -69,7 +78,8 @@ impl Scram {
     /// The client's proof, and the signature that it expects from the server.
     pub(super) fn prove(self, salted_password: &Secret, transcript: &str) -> (Secret, Secret) {
         let client_key = self.hmac(salted_password, "Client Key");
-        let proof = xor(client_key.expose(), self.hmac(&self.hash(&client_key), transcript).expose());
+        let proof =
+            xor(client_key.expose(), self.hmac(&self.hash(&client_key), transcript).expose());
         (proof, self.hmac(&self.hmac(salted_password, "Server Key"), transcript))
     }
 }
@@ -88,7 +98,10 @@ impl Credential {
     /// The credential for the result of [`Scram::salt_password`].
     #[must_use]
     pub fn new(scram: Scram, salted_password: &Secret, salt: &[u8], iterations: i32) -> Self {
-        let (stored_key, server_key) = (scram.hash(&scram.hmac(salted_password, "Client Key")), scram.hmac(salted_password, "Server Key"));
+        let (stored_key, server_key) = (
+            scram.hash(&scram.hmac(salted_password, "Client Key")),
+            scram.hmac(salted_password, "Server Key"),
+        );
         Self { scram, salt: Bytes::copy_from_slice(salt), iterations, stored_key, server_key }
     }
 
@@ -136,13 +149,20 @@ impl Credential {
     /// Whether it was made from this password. Takes milliseconds.
     #[must_use]
     pub fn has_password(&self, password: &Secret) -> bool {
-        *self == Self::new(self.scram, &self.scram.salt_password(password, &self.salt, self.iterations), &self.salt, self.iterations)
+        *self
+            == Self::new(
+                self.scram,
+                &self.scram.salt_password(password, &self.salt, self.iterations),
+                &self.salt,
+                self.iterations,
+            )
     }
 
     /// The server's signature, if the client's proof is right.
     pub(super) fn verify(&self, proof: &[u8], transcript: &str) -> Option<Secret> {
         let signature = self.scram.hmac(&self.stored_key, transcript);
-        let is_right = proof.len() == signature.expose().len() && self.scram.hash(&xor(proof, signature.expose())) == self.stored_key;
+        let is_right = proof.len() == signature.expose().len()
+            && self.scram.hash(&xor(proof, signature.expose())) == self.stored_key;
         is_right.then(|| self.scram.hmac(&self.server_key, transcript))
     }
 }

@@ -4,7 +4,8 @@ use std::fmt;
 use std::hash::{Hash, Hasher};
 use subtle::ConstantTimeEq as _;
 
-/// A password, key or token. `Debug` hides it, and `==` takes the same time wherever two secrets of one length differ.
+/// A password, key or token. `Debug` hides it, and `==` takes the same time wherever two secrets of
+/// one length differ.
 #[derive(Clone, Default)]
 pub struct Secret(Vec<u8>);
 

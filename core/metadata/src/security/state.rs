@@ -52,12 +52,18 @@ impl Security {
     /// The estimated memory of what a record adds.
     pub(crate) fn bytes_of(record: &SecurityRecord) -> usize {
         match record {
-            SecurityRecord::AccessControlEntry(record) => ENTRY_BYTES + Acl::of_record(record).text_bytes(),
-            SecurityRecord::UserScramCredential(record) => ENTRY_BYTES + record.name.len() + record.salt.len(),
-            SecurityRecord::ClientQuota(record) if !record.remove => ENTRY_BYTES + Entity::of(&record.entity).text_bytes(),
-            SecurityRecord::ClientQuota(_) | SecurityRecord::RemoveAccessControlEntry(_) | SecurityRecord::RemoveUserScramCredential(_) => {
-                0
+            SecurityRecord::AccessControlEntry(record) => {
+                ENTRY_BYTES + Acl::of_record(record).text_bytes()
             }
+            SecurityRecord::UserScramCredential(record) => {
+                ENTRY_BYTES + record.name.len() + record.salt.len()
+            }
+            SecurityRecord::ClientQuota(record) if !record.remove => {
+                ENTRY_BYTES + Entity::of(&record.entity).text_bytes()
+            }
+            SecurityRecord::ClientQuota(_)
+            | SecurityRecord::RemoveAccessControlEntry(_)
+            | SecurityRecord::RemoveUserScramCredential(_) => 0,
         }
     }
 
@@ -74,25 +80,33 @@ impl Security {
                 self.acls.insert(record.id, Acl::of_record(record));
                 None
             }
-            SecurityRecord::RemoveAccessControlEntry(record) => {
-                Some(self.acls.remove(record.id).ok_or_else(|| format!("cannot remove ACL {}: it does not exist", record.id))?.text_bytes())
-            }
+            SecurityRecord::RemoveAccessControlEntry(record) => Some(
+                self.acls
+                    .remove(record.id)
+                    .ok_or_else(|| format!("cannot remove ACL {}: it does not exist", record.id))?
+                    .text_bytes(),
+            ),
             SecurityRecord::UserScramCredential(record) => {
-                let credential = Credential::of_record(record).ok_or_else(|| format!("unknown SCRAM mechanism {}", record.mechanism))?;
+                let credential = Credential::of_record(record)
+                    .ok_or_else(|| format!("unknown SCRAM mechanism {}", record.mechanism))?;
                 self.credentials
                     .insert((record.name.clone(), credential.scram()), credential)
                     .map(|old| record.name.len() + old.salt().len())
             }
             SecurityRecord::RemoveUserScramCredential(record) => {
-                let removed = Scram::of_code(record.mechanism).and_then(|scram| self.credentials.remove(&(record.name.clone(), scram)));
+                let removed = Scram::of_code(record.mechanism)
+                    .and_then(|scram| self.credentials.remove(&(record.name.clone(), scram)));
                 removed.map(|old| record.name.len() + old.salt().len())
             }
             SecurityRecord::ClientQuota(record) => {
                 let entity = Entity::of(&record.entity);
-                self.quotas.set(&entity, &record.key, (!record.remove).then_some(record.value)).map(|_| entity.text_bytes())
+                self.quotas
+                    .set(&entity, &record.key, (!record.remove).then_some(record.value))
+                    .map(|_| entity.text_bytes())
             }
         };
-        self.bytes = self.bytes + Self::bytes_of(record) - freed.map_or(0, |text| ENTRY_BYTES + text);
+        self.bytes =
+            self.bytes + Self::bytes_of(record) - freed.map_or(0, |text| ENTRY_BYTES + text);
         Ok(())
     }
 
@@ -106,9 +120,14 @@ impl Security {
                 remove: false,
             })
         });
-        let acls =
-            self.acls.iter().filter(|_| !mutant!(SnapshotForgetsAcls)).map(|(id, acl)| SecurityRecord::AccessControlEntry(acl.record(id)));
-        let credentials = self.credentials().map(|(user, credential)| SecurityRecord::UserScramCredential(credential.record(user)));
+        let acls = self
+            .acls
+            .iter()
+            .filter(|_| !mutant!(SnapshotForgetsAcls))
+            .map(|(id, acl)| SecurityRecord::AccessControlEntry(acl.record(id)));
+        let credentials = self
+            .credentials()
+            .map(|(user, credential)| SecurityRecord::UserScramCredential(credential.record(user)));
         quotas.map(SecurityRecord::ClientQuota).chain(acls).chain(credentials)
     }
 }

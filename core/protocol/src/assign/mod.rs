@@ -1,7 +1,9 @@
-//! The partition assignors of the classic group protocol. They give the same results as those of Kafka's consumer.
+//! The partition assignors of the classic group protocol. They give the same results as those of
+//! Kafka's consumer.
 //!
-//! Pure functions, called by the group leader once per generation. Racks (KIP-881) are ignored. Where Kafka's result depends on the
-//! iteration order of a Java hash map, members and topics are sorted by name.
+//! Pure functions, called by the group leader once per generation. Racks (KIP-881) are ignored.
+//! Where Kafka's result depends on the iteration order of a Java hash map, members and topics are
+//! sorted by name.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,7 +39,8 @@ pub enum Assignor {
 
 impl Assignor {
     /// Every assignor.
-    pub const ALL: [Self; 4] = [Self::Range, Self::RoundRobin, Self::Sticky, Self::CooperativeSticky];
+    pub const ALL: [Self; 4] =
+        [Self::Range, Self::RoundRobin, Self::Sticky, Self::CooperativeSticky];
 
     /// Its name on the wire and in `partition.assignment.strategy`.
     #[must_use]
@@ -62,9 +65,14 @@ impl Assignor {
         self == Self::CooperativeSticky
     }
 
-    /// Assigns the partitions of `topics` (name and count) to `members`. Topics that nobody wants are left out.
+    /// Assigns the partitions of `topics` (name and count) to `members`. Topics that nobody wants
+    /// are left out.
     #[must_use]
-    pub fn assign(self, topics: &BTreeMap<Topic, u32>, members: &BTreeMap<MemberId, Member>) -> Assignment {
+    pub fn assign(
+        self,
+        topics: &BTreeMap<Topic, u32>,
+        members: &BTreeMap<MemberId, Member>,
+    ) -> Assignment {
         if members.is_empty() {
             return Assignment::new();
         }
@@ -93,7 +101,9 @@ pub struct Member {
 /// The members in Kafka's order: static ones by instance id, then the others by member id.
 fn in_order(members: &BTreeMap<MemberId, Member>) -> Vec<(&MemberId, &Member)> {
     let mut ordered: Vec<(&MemberId, &Member)> = members.iter().collect();
-    ordered.shared_sort_by_key(|(id, member)| (member.instance.is_none(), member.instance.as_deref(), *id));
+    ordered.shared_sort_by_key(|(id, member)| {
+        (member.instance.is_none(), member.instance.as_deref(), *id)
+    });
     ordered
 }
 
@@ -104,6 +114,8 @@ fn nobody_has_anything(members: &BTreeMap<MemberId, Member>) -> Assignment {
 fn partition(topic: &Topic, number: u32) -> TopicPartition {
     TopicPartition {
         topic: Topic::clone(topic),
-        partition: PartitionIndex(i32::try_from(number).expect("a partition number fits the wire's i32")),
+        partition: PartitionIndex(
+            i32::try_from(number).expect("a partition number fits the wire's i32"),
+        ),
     }
 }

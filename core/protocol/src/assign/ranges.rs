@@ -4,12 +4,17 @@ use std::collections::BTreeMap;
 
 use super::{Assignment, Member, MemberId, Topic, in_order, nobody_has_anything, partition};
 
-/// Topic by topic, each subscriber gets `n / m` neighbouring partitions, and the first `n mod m` one more.
-pub(super) fn range(topics: &BTreeMap<Topic, u32>, members: &BTreeMap<MemberId, Member>) -> Assignment {
+/// Topic by topic, each subscriber gets `n / m` neighbouring partitions, and the first `n mod m`
+/// one more.
+pub(super) fn range(
+    topics: &BTreeMap<Topic, u32>,
+    members: &BTreeMap<MemberId, Member>,
+) -> Assignment {
     let ordered = in_order(members);
     let mut assignment = nobody_has_anything(members);
     for (topic, count) in topics {
-        let subscribers: Vec<&MemberId> = ordered.iter().filter(|(_, m)| m.topics.contains(topic)).map(|(id, _)| *id).collect();
+        let subscribers: Vec<&MemberId> =
+            ordered.iter().filter(|(_, m)| m.topics.contains(topic)).map(|(id, _)| *id).collect();
         let Ok(several) = u32::try_from(subscribers.len()) else { continue };
         if several == 0 {
             continue;
@@ -26,8 +31,12 @@ pub(super) fn range(topics: &BTreeMap<Topic, u32>, members: &BTreeMap<MemberId, 
     assignment
 }
 
-/// All partitions in order, dealt to the members in turn; a member that does not want the topic is passed over.
-pub(super) fn round_robin(topics: &BTreeMap<Topic, u32>, members: &BTreeMap<MemberId, Member>) -> Assignment {
+/// All partitions in order, dealt to the members in turn; a member that does not want the topic is
+/// passed over.
+pub(super) fn round_robin(
+    topics: &BTreeMap<Topic, u32>,
+    members: &BTreeMap<MemberId, Member>,
+) -> Assignment {
     let ordered = in_order(members);
     let mut assignment = nobody_has_anything(members);
     let mut turn = 0;
@@ -39,7 +48,10 @@ pub(super) fn round_robin(topics: &BTreeMap<Topic, u32>, members: &BTreeMap<Memb
             while !ordered[turn].1.topics.contains(topic) {
                 turn = (turn + 1) % ordered.len();
             }
-            assignment.get_mut(ordered[turn].0).expect("every member has an entry").push(partition(topic, number));
+            assignment
+                .get_mut(ordered[turn].0)
+                .expect("every member has an entry")
+                .push(partition(topic, number));
             turn = (turn + 1) % ordered.len();
         }
     }

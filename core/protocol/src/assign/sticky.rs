@@ -1,16 +1,19 @@
-//! Logic shared by both sticky assignors: resolving ownership claims, choosing the algorithm, and withholding partitions that their
-//! previous owner has not yet revoked.
+//! Logic shared by both sticky assignors: resolving ownership claims, choosing the algorithm, and
+//! withholding partitions that their previous owner has not yet revoked.
 
 use crate::collections::{SortedMap, SortedSet};
 use crate::{mutant, probe};
 use std::collections::BTreeMap;
 
-use super::{Assignment, Member, MemberId, Topic, TopicPartition, partition, sticky_equal, sticky_mixed};
+use super::{
+    Assignment, Member, MemberId, Topic, TopicPartition, partition, sticky_equal, sticky_mixed,
+};
 
 /// A member by its position in the order of ids.
 pub(super) type Who = usize;
 
-/// A partition by its topic's position in the order of names, and its number. Ordered as Kafka orders partitions.
+/// A partition by its topic's position in the order of names, and its number. Ordered as Kafka
+/// orders partitions.
 pub(super) type Part = (usize, u32);
 
 /// The question, with names replaced by positions.
@@ -23,7 +26,8 @@ pub(super) struct Problem {
     pub(super) owned: Vec<Vec<Part>>,
     /// Partitions that two members of one generation claim: nobody owns them.
     pub(super) disputed: SortedSet<Part>,
-    /// Claims of an older generation than the newest: where a partition should go back to if somebody must give.
+    /// Claims of an older generation than the newest: where a partition should go back to if
+    /// somebody must give.
     pub(super) previous: SortedMap<Part, Who>,
 }
 
@@ -40,7 +44,10 @@ pub(super) struct Solution {
     pub(super) transferring: Option<SortedMap<Part, Who>>,
 }
 
-pub(super) fn assign(topics: &BTreeMap<Topic, u32>, members: &BTreeMap<MemberId, Member>) -> Answer {
+pub(super) fn assign(
+    topics: &BTreeMap<Topic, u32>,
+    members: &BTreeMap<MemberId, Member>,
+) -> Answer {
     let wanted: Vec<(&Topic, u32)> = topics
         .iter()
         .filter(|(topic, _)| members.values().any(|member| member.topics.contains(*topic)))
@@ -48,12 +55,24 @@ pub(super) fn assign(topics: &BTreeMap<Topic, u32>, members: &BTreeMap<MemberId,
         .collect();
     let ids: Vec<&MemberId> = members.keys().collect();
     let problem = Problem::new(&wanted, members);
-    let solution = if all_want_the_same(members) { sticky_equal::solve(&problem) } else { sticky_mixed::solve(&problem) };
-    let transferring = solution.transferring.unwrap_or_else(|| problem.transferring(&solution.parts));
+    let solution = if all_want_the_same(members) {
+        sticky_equal::solve(&problem)
+    } else {
+        sticky_mixed::solve(&problem)
+    };
+    let transferring =
+        solution.transferring.unwrap_or_else(|| problem.transferring(&solution.parts));
     let name = |(topic, number): Part| partition(wanted[topic].0, number);
     Answer {
-        assignment: ids.iter().zip(solution.parts).map(|(id, parts)| ((*id).clone(), parts.into_iter().map(name).collect())).collect(),
-        transferring: transferring.into_iter().map(|(part, to)| (name(part), ids[to].clone())).collect(),
+        assignment: ids
+            .iter()
+            .zip(solution.parts)
+            .map(|(id, parts)| ((*id).clone(), parts.into_iter().map(name).collect()))
+            .collect(),
+        transferring: transferring
+            .into_iter()
+            .map(|(part, to)| (name(part), ids[to].clone()))
+            .collect(),
     }
 }
 
@@ -66,36 +85,58 @@ fn all_want_the_same(members: &BTreeMap<MemberId, Member>) -> bool {
 impl Problem {
     fn new(wanted: &[(&Topic, u32)], members: &BTreeMap<MemberId, Member>) -> Self {
         let position = |topic: &Topic| wanted.binary_search_by(|(name, _)| (*name).cmp(topic)).ok();
-        let wants = members.values().map(|member| member.topics.iter().filter_map(position).collect()).collect();
+        let wants = members
+            .values()
+            .map(|member| member.topics.iter().filter_map(position).collect())
+            .collect();
         let exists = |owned: &TopicPartition| {
             let topic = position(&owned.topic)?;
             let number = u32::try_from(owned.partition.0).ok()?;
             (number < wanted[topic].1).then_some((topic, number))
         };
-        let claims: Vec<(i32, Vec<Part>)> =
-            members.values().map(|member| (member.generation, member.owned.iter().filter_map(exists).collect())).collect();
+        let claims: Vec<(i32, Vec<Part>)> = members
+            .values()
+            .map(|member| (member.generation, member.owned.iter().filter_map(exists).collect()))
+            .collect();
         let (owned, disputed) = settle(&claims);
         let previous = older_claims(&claims);
-        Self { counts: wanted.iter().map(|(_, count)| *count).collect(), wants, owned, disputed, previous }
+        Self {
+            counts: wanted.iter().map(|(_, count)| *count).collect(),
+            wants,
+            owned,
+            disputed,
+            previous,
+        }
     }
 
-    /// The partitions that somebody gets while another one, whose claim holds, has them; and those that are disputed.
+    /// The partitions that somebody gets while another one, whose claim holds, has them; and those
+    /// that are disputed.
     fn transferring(&self, parts: &[Vec<Part>]) -> SortedMap<Part, Who> {
         let by_part = |parts: &[Vec<Part>]| -> SortedMap<Part, Who> {
-            parts.iter().enumerate().flat_map(|(who, parts)| parts.iter().map(move |part| (*part, who))).collect()
+            parts
+                .iter()
+                .enumerate()
+                .flat_map(|(who, parts)| parts.iter().map(move |part| (*part, who)))
+                .collect()
         };
         let (owners, mut moves) = (by_part(&self.owned), by_part(parts));
-        moves.retain(|part, to| owners.get(part).map_or(self.disputed.contains(part), |owner| *owner != *to));
+        moves.retain(|part, to| {
+            owners.get(part).map_or(self.disputed.contains(part), |owner| *owner != *to)
+        });
         moves
     }
 
     /// Every partition, in order.
     pub(super) fn all_parts(&self) -> impl Iterator<Item = Part> + '_ {
-        self.counts.iter().enumerate().flat_map(|(topic, count)| (0..*count).map(move |number| (topic, number)))
+        self.counts
+            .iter()
+            .enumerate()
+            .flat_map(|(topic, count)| (0..*count).map(move |number| (topic, number)))
     }
 }
 
-/// Gives each partition to the newest generation that claims it. Two claims of one generation cancel each other.
+/// Gives each partition to the newest generation that claims it. Two claims of one generation
+/// cancel each other.
 fn settle(claims: &[(i32, Vec<Part>)]) -> (Vec<Vec<Part>>, SortedSet<Part>) {
     let mut owner: SortedMap<Part, Who> = SortedMap::new();
     let mut owned: Vec<Vec<Part>> = vec![Vec::new(); claims.len()];
@@ -130,7 +171,9 @@ fn settle(claims: &[(i32, Vec<Part>)]) -> (Vec<Vec<Part>>, SortedSet<Part>) {
 fn older_claims(claims: &[(i32, Vec<Part>)]) -> SortedMap<Part, Who> {
     let newest = claims.iter().map(|(generation, _)| *generation).max().unwrap_or(-1);
     let mut older: SortedMap<Part, (i32, Who)> = SortedMap::new();
-    for (who, (generation, parts)) in claims.iter().enumerate().filter(|(_, (generation, _))| *generation < newest) {
+    for (who, (generation, parts)) in
+        claims.iter().enumerate().filter(|(_, (generation, _))| *generation < newest)
+    {
         for part in parts {
             let seen = older.entry(*part).or_insert((*generation, who));
             if *generation > seen.0 {
@@ -142,10 +185,14 @@ fn older_claims(claims: &[(i32, Vec<Part>)]) -> SortedMap<Part, Who> {
 }
 
 impl Answer {
-    /// Takes back what somebody else must give up first. Its loss makes that member rejoin, and then it is assigned (KIP-429).
+    /// Takes back what somebody else must give up first. Its loss makes that member rejoin, and
+    /// then it is assigned (KIP-429).
     pub(super) fn withhold_moves(mut self) -> Assignment {
         for (moved, to) in self.transferring {
-            self.assignment.get_mut(&to).expect("moves go to members").retain(|part| *part != moved);
+            self.assignment
+                .get_mut(&to)
+                .expect("moves go to members")
+                .retain(|part| *part != moved);
         }
         self.assignment
     }

@@ -1,5 +1,5 @@
-//! The sticky algorithm for members with identical subscriptions. Each gets `n / m` partitions or one more, and keeps as many of its
-//! current ones as possible.
+//! The sticky algorithm for members with identical subscriptions. Each gets `n / m` partitions or
+//! one more, and keeps as many of its current ones as possible.
 
 use crate::collections::{SharedSort as _, SortedMap, SortedSet};
 use std::collections::VecDeque;
@@ -45,7 +45,8 @@ pub(super) fn solve(problem: &Problem) -> Solution {
 }
 
 impl Builder<'_> {
-    /// Lets one member keep what it had, up to its share. Of a surplus it keeps low partition numbers.
+    /// Lets one member keep what it had, up to its share. Of a surplus it keeps low partition
+    /// numbers.
     fn keep(&mut self, who: Who) {
         let mut owned = self.problem.owned[who].clone();
         owned.shared_sort_by_key(|(topic, number)| (*number, *topic));
@@ -67,13 +68,15 @@ impl Builder<'_> {
         self.parts[who] = owned;
     }
 
-    /// Deals what nobody kept: round and round to those below the least share, then one each to those at it.
+    /// Deals what nobody kept: round and round to those below the least share, then one each to
+    /// those at it.
     fn deal(&mut self) {
         if self.extras_left == 0 {
             self.at_least.clear();
         }
         let kept: SortedSet<Part> = self.parts.iter().flatten().copied().collect();
-        let rest: Vec<Part> = self.problem.all_parts().filter(|part| !kept.contains(part)).collect();
+        let rest: Vec<Part> =
+            self.problem.all_parts().filter(|part| !kept.contains(part)).collect();
         let mut turn = 0;
         for part in rest {
             let Some(who) = self.below_least.get(turn).copied() else {

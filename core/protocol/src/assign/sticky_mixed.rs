@@ -1,5 +1,6 @@
-//! The sticky algorithm for members with different subscriptions. It keeps valid assignments, gives the remaining partitions to the least
-//! loaded subscribers, then moves partitions while that improves the balance.
+//! The sticky algorithm for members with different subscriptions. It keeps valid assignments, gives
+//! the remaining partitions to the least loaded subscribers, then moves partitions while that
+//! improves the balance.
 
 use crate::collections::{SharedSort as _, SortedMap, SortedSet};
 
@@ -15,14 +16,19 @@ struct Builder<'a> {
     /// The members who take part in balancing, poorest first.
     poorest: SortedSet<(usize, Who)>,
     moves: Moves,
-    /// The last member and partition that showed an imbalance. They mostly still do after a move, which saves a search of all partitions.
+    /// The last member and partition that showed an imbalance. They mostly still do after a move,
+    /// which saves a search of all partitions.
     imbalance: Option<(Who, Part)>,
 }
 
 pub(super) fn solve(problem: &Problem) -> Solution {
     let mut builder = Builder::new(problem);
     let must_revoke = builder.keep();
-    let rest: Vec<Part> = builder.parts_scarcest_first().into_iter().filter(|part| !builder.owner.contains_key(part)).collect();
+    let rest: Vec<Part> = builder
+        .parts_scarcest_first()
+        .into_iter()
+        .filter(|part| !builder.owner.contains_key(part))
+        .collect();
     builder.poorest = (0..builder.parts.len()).map(|who| (builder.parts[who].len(), who)).collect();
     let fresh = builder.poorest.last().is_some_and(|(richest, _)| *richest == 0);
     builder.fill(&rest);
@@ -32,7 +38,9 @@ pub(super) fn solve(problem: &Problem) -> Solution {
 
 impl<'a> Builder<'a> {
     fn new(problem: &'a Problem) -> Self {
-        let subscribers = |topic: usize| (0..problem.wants.len()).filter(|who| problem.wants[*who].contains(&topic)).collect();
+        let subscribers = |topic: usize| {
+            (0..problem.wants.len()).filter(|who| problem.wants[*who].contains(&topic)).collect()
+        };
         Self {
             problem,
             wanted_by: (0..problem.counts.len()).map(subscribers).collect(),
@@ -44,7 +52,8 @@ impl<'a> Builder<'a> {
         }
     }
 
-    /// Lets everyone keep what it still wants. Says whether something is no longer wanted by its owner.
+    /// Lets everyone keep what it still wants. Says whether something is no longer wanted by its
+    /// owner.
     fn keep(&mut self) -> bool {
         let mut must_revoke = false;
         for (who, owned) in self.problem.owned.iter().enumerate() {
@@ -70,7 +79,9 @@ impl<'a> Builder<'a> {
     /// Gives each part to the poorest who wants its topic.
     fn fill(&mut self, rest: &[Part]) {
         for part in rest {
-            let who = self.poorest_subscriber(part.0).expect("a topic in the problem is wanted by somebody");
+            let who = self
+                .poorest_subscriber(part.0)
+                .expect("a topic in the problem is wanted by somebody");
             self.poorest.remove(&(self.parts[who].len(), who));
             self.parts[who].push(*part);
             self.owner.insert(*part, who);
@@ -79,15 +90,20 @@ impl<'a> Builder<'a> {
     }
 
     fn poorest_subscriber(&self, topic: usize) -> Option<Who> {
-        self.poorest.iter().map(|(_, who)| *who).find(|who| self.problem.wants[*who].contains(&topic))
+        self.poorest
+            .iter()
+            .map(|(_, who)| *who)
+            .find(|who| self.problem.wants[*who].contains(&topic))
     }
 
     /// Moves partitions while that helps; takes it all back if in the end it did not.
     fn balance(&mut self, mut rest: Vec<Part>, must_revoke: bool, fresh: bool) {
         let contested = |part: &Part| self.wanted_by[part.0].len() >= 2;
-        let movable: Vec<Part> = self.parts_scarcest_first().into_iter().filter(contested).collect();
+        let movable: Vec<Part> =
+            self.parts_scarcest_first().into_iter().filter(contested).collect();
         rest.retain(contested);
-        let fixed: Vec<Who> = (0..self.parts.len()).filter(|who| !self.can_take_part(*who)).collect();
+        let fixed: Vec<Who> =
+            (0..self.parts.len()).filter(|who| !self.can_take_part(*who)).collect();
         for who in fixed {
             self.poorest.remove(&(self.parts[who].len(), who));
         }
@@ -102,7 +118,8 @@ impl<'a> Builder<'a> {
         }
     }
 
-    /// A move that was made in the place of another one may be for the worse. As Kafka's, this assignor does not rely on the others to make up for it.
+    /// A move that was made in the place of another one may be for the worse. As Kafka's, this
+    /// assignor does not rely on the others to make up for it.
     fn keep_if_better(&mut self, before: (Vec<Vec<Part>>, SortedMap<Part, Who>, usize)) {
         if self.score() >= before.2 {
             probe!("sticky: moves that did not improve the balance are taken back");
@@ -112,7 +129,8 @@ impl<'a> Builder<'a> {
 
     /// Whether balancing may give this member something or take something from it.
     fn can_take_part(&self, who: Who) -> bool {
-        self.parts[who].len() < self.could_have(who) || self.parts[who].iter().any(|part| self.wanted_by[part.0].len() >= 2)
+        self.parts[who].len() < self.could_have(who)
+            || self.parts[who].iter().any(|part| self.wanted_by[part.0].len() >= 2)
     }
 
     fn could_have(&self, who: Who) -> usize {
@@ -131,8 +149,9 @@ impl<'a> Builder<'a> {
     /// Passes over `movable` until a pass moves nothing. Says whether anything was moved.
     fn reassign(&mut self, movable: &[Part]) -> bool {
         let mut moved = false;
-        // Each useful pass moves at least one partition to a poorer member, so that far fewer passes are needed than there are partitions;
-        // the bound is there against moves that undo each other.
+        // Each useful pass moves at least one partition to a poorer member, so that far fewer
+        // passes are needed than there are partitions; the bound is there against moves that undo
+        // each other.
         for _ in 0..=movable.len() {
             let mut modified = false;
             for part in movable {
@@ -152,11 +171,16 @@ impl<'a> Builder<'a> {
         moved
     }
 
-    /// Who should have the part instead: the one who had it in an older generation, else the poorest, if its owner has two more.
+    /// Who should have the part instead: the one who had it in an older generation, else the
+    /// poorest, if its owner has two more.
     fn better_owner(&self, part: Part) -> Option<Who> {
         let rich = self.parts[self.owner[&part]].len();
-        // Kafka does not ask whether the former owner still wants the topic, and now and then assigns what nobody there reads.
-        let may = |who: Who| self.poorest.contains(&(self.parts[who].len(), who)) && self.problem.wants[who].contains(&part.0);
+        // Kafka does not ask whether the former owner still wants the topic, and now and then
+        // assigns what nobody there reads.
+        let may = |who: Who| {
+            self.poorest.contains(&(self.parts[who].len(), who))
+                && self.problem.wants[who].contains(&part.0)
+        };
         let previous = self.problem.previous.get(&part).copied().filter(|who| may(*who));
         let poorer = |who: &Who| rich > self.parts[*who].len() + 1;
         previous.filter(poorer).or_else(|| self.poorest_subscriber(part.0).filter(poorer))
@@ -178,24 +202,34 @@ impl<'a> Builder<'a> {
 
     /// Whether nobody could get a partition from someone who has at least two more.
     fn is_balanced(&mut self) -> bool {
-        let (Some((min, _)), Some((max, _))) = (self.poorest.first(), self.poorest.last()) else { return true };
+        let (Some((min, _)), Some((max, _))) = (self.poorest.first(), self.poorest.last()) else {
+            return true;
+        };
         if *min + 1 >= *max {
             return true;
         }
-        let gains = |(who, part): &(Who, Part)| self.parts[*who].len() + 1 < self.parts[self.owner[part]].len();
+        let gains = |(who, part): &(Who, Part)| {
+            self.parts[*who].len() + 1 < self.parts[self.owner[part]].len()
+        };
         // From the last partition down: moves begin with the first.
         let problem = self.problem;
         let wanted = |who: Who| {
             let topics = problem.wants[who].iter().rev();
-            topics.flat_map(move |topic| (0..problem.counts[*topic]).rev().map(move |number| (who, (*topic, number))))
+            topics.flat_map(move |topic| {
+                (0..problem.counts[*topic]).rev().map(move |number| (who, (*topic, number)))
+            })
         };
-        let found = self.imbalance.filter(gains).or_else(|| self.poorest.iter().flat_map(|(_, who)| wanted(*who)).find(gains));
+        let found = self
+            .imbalance
+            .filter(gains)
+            .or_else(|| self.poorest.iter().flat_map(|(_, who)| wanted(*who)).find(gains));
         self.imbalance = found;
         found.is_none()
     }
 }
 
-/// Which partitions were moved from whom to whom, so that a move back undoes one of the same topic instead of adding a third.
+/// Which partitions were moved from whom to whom, so that a move back undoes one of the same topic
+/// instead of adding a third.
 #[derive(Default)]
 struct Moves {
     of: SortedMap<Part, (Who, Who)>,
@@ -206,7 +240,11 @@ impl Moves {
     /// The part to move instead, if one of its topic went the other way before.
     fn instead_of(&self, part: Part, from: Who, to: Who) -> Part {
         let origin = self.of.get(&part).map_or(from, |(origin, _)| *origin);
-        self.between.get(&(part.0, to, origin)).and_then(|parts| parts.first()).copied().unwrap_or(part)
+        self.between
+            .get(&(part.0, to, origin))
+            .and_then(|parts| parts.first())
+            .copied()
+            .unwrap_or(part)
     }
 
     fn record(&mut self, part: Part, from: Who, to: Who) {
@@ -234,11 +272,19 @@ mod tests {
     use super::*;
     use crate::passes;
 
-    /// What two members have who had so many of four partitions, when the first has given the second one.
+    /// What two members have who had so many of four partitions, when the first has given the
+    /// second one.
     fn after_a_move(of_first: u32) -> [usize; 2] {
-        let owned = [0..of_first, of_first..4].map(|numbers| numbers.map(|number| (0, number)).collect()).into();
-        let problem =
-            Problem { counts: vec![4], wants: vec![[0].into(); 2], owned, disputed: SortedSet::new(), previous: SortedMap::new() };
+        let owned = [0..of_first, of_first..4]
+            .map(|numbers| numbers.map(|number| (0, number)).collect())
+            .into();
+        let problem = Problem {
+            counts: vec![4],
+            wants: vec![[0].into(); 2],
+            owned,
+            disputed: SortedSet::new(),
+            previous: SortedMap::new(),
+        };
         let mut builder = Builder::new(&problem);
         builder.keep();
         builder.poorest = (0..2).map(|who| (builder.parts[who].len(), who)).collect();

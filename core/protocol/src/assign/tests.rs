@@ -6,7 +6,11 @@ fn topics(list: &[(&str, u32)]) -> BTreeMap<Topic, u32> {
 }
 
 fn wants(list: &[(&str, &[&str])]) -> BTreeMap<MemberId, Member> {
-    let member = |topics: &[&str]| Member { topics: topics.iter().map(|t| Topic::from(*t)).collect(), generation: -1, ..Member::default() };
+    let member = |topics: &[&str]| Member {
+        topics: topics.iter().map(|t| Topic::from(*t)).collect(),
+        generation: -1,
+        ..Member::default()
+    };
     list.iter().map(|(id, topics)| ((*id).to_owned(), member(topics))).collect()
 }
 
@@ -22,8 +26,14 @@ fn sets(assignment: &Assignment) -> BTreeMap<&str, BTreeSet<TopicPartition>> {
     assignment.iter().map(|(id, parts)| (id.as_str(), parts.iter().cloned().collect())).collect()
 }
 
-fn expect(assignor: Assignor, topics: &BTreeMap<Topic, u32>, members: &BTreeMap<MemberId, Member>, expected: &[(&str, &str)]) {
-    let expected: Assignment = expected.iter().map(|(id, text)| ((*id).to_owned(), parts(text))).collect();
+fn expect(
+    assignor: Assignor,
+    topics: &BTreeMap<Topic, u32>,
+    members: &BTreeMap<MemberId, Member>,
+    expected: &[(&str, &str)],
+) {
+    let expected: Assignment =
+        expected.iter().map(|(id, text)| ((*id).to_owned(), parts(text))).collect();
     let got = assignor.assign(topics, members);
     assert_eq!(sets(&got), sets(&expected), "{}", assignor.name());
 }
@@ -32,7 +42,12 @@ fn expect(assignor: Assignor, topics: &BTreeMap<Topic, u32>, members: &BTreeMap<
 fn two_topics_of_three_for_two_members() {
     let topics = topics(&[("t0", 3), ("t1", 3)]);
     let members = wants(&[("C0", &["t0", "t1"]), ("C1", &["t0", "t1"])]);
-    expect(Assignor::Range, &topics, &members, &[("C0", "t0-0 t0-1 t1-0 t1-1"), ("C1", "t0-2 t1-2")]);
+    expect(
+        Assignor::Range,
+        &topics,
+        &members,
+        &[("C0", "t0-0 t0-1 t1-0 t1-1"), ("C1", "t0-2 t1-2")],
+    );
     for assignor in [Assignor::RoundRobin, Assignor::Sticky, Assignor::CooperativeSticky] {
         expect(assignor, &topics, &members, &[("C0", "t0-0 t0-2 t1-1"), ("C1", "t0-1 t1-0 t1-2")]);
     }
@@ -42,9 +57,19 @@ fn two_topics_of_three_for_two_members() {
 fn seven_partitions_for_three_members() {
     let topics = topics(&[("t0", 7)]);
     let members = wants(&[("C0", &["t0"]), ("C1", &["t0"]), ("C2", &["t0"])]);
-    expect(Assignor::Range, &topics, &members, &[("C0", "t0-0 t0-1 t0-2"), ("C1", "t0-3 t0-4"), ("C2", "t0-5 t0-6")]);
+    expect(
+        Assignor::Range,
+        &topics,
+        &members,
+        &[("C0", "t0-0 t0-1 t0-2"), ("C1", "t0-3 t0-4"), ("C2", "t0-5 t0-6")],
+    );
     for assignor in [Assignor::RoundRobin, Assignor::Sticky, Assignor::CooperativeSticky] {
-        expect(assignor, &topics, &members, &[("C0", "t0-0 t0-3 t0-6"), ("C1", "t0-1 t0-4"), ("C2", "t0-2 t0-5")]);
+        expect(
+            assignor,
+            &topics,
+            &members,
+            &[("C0", "t0-0 t0-3 t0-6"), ("C1", "t0-1 t0-4"), ("C2", "t0-2 t0-5")],
+        );
     }
 }
 
@@ -52,9 +77,19 @@ fn seven_partitions_for_three_members() {
 fn mixed_subscriptions() {
     let topics = topics(&[("t0", 1), ("t1", 2), ("t2", 3)]);
     let members = wants(&[("C0", &["t0"]), ("C1", &["t0", "t1"]), ("C2", &["t0", "t1", "t2"])]);
-    expect(Assignor::RoundRobin, &topics, &members, &[("C0", "t0-0"), ("C1", "t1-0"), ("C2", "t1-1 t2-0 t2-1 t2-2")]);
+    expect(
+        Assignor::RoundRobin,
+        &topics,
+        &members,
+        &[("C0", "t0-0"), ("C1", "t1-0"), ("C2", "t1-1 t2-0 t2-1 t2-2")],
+    );
     for assignor in [Assignor::Sticky, Assignor::CooperativeSticky] {
-        expect(assignor, &topics, &members, &[("C0", "t0-0"), ("C1", "t1-0 t1-1"), ("C2", "t2-0 t2-1 t2-2")]);
+        expect(
+            assignor,
+            &topics,
+            &members,
+            &[("C0", "t0-0"), ("C1", "t1-0 t1-1"), ("C2", "t2-0 t2-1 t2-2")],
+        );
     }
 }
 
@@ -80,7 +115,12 @@ fn a_cooperative_move_takes_two_rebalances() {
     for (id, owned) in first {
         hold(&mut members, id, 2, owned);
     }
-    expect(Assignor::CooperativeSticky, &topics, &members, &[("C0", "t0-0 t0-1"), ("C1", "t0-3 t0-4"), ("C2", "t0-2 t0-5")]);
+    expect(
+        Assignor::CooperativeSticky,
+        &topics,
+        &members,
+        &[("C0", "t0-0 t0-1"), ("C1", "t0-3 t0-4"), ("C2", "t0-2 t0-5")],
+    );
 }
 
 fn hold(members: &mut BTreeMap<MemberId, Member>, id: &str, generation: i32, owned: &str) {
@@ -95,7 +135,8 @@ fn the_newest_generation_keeps_a_doubly_claimed_partition() {
     hold(&mut members, "C0", 5, "t0-0 t0-1");
     hold(&mut members, "C1", 6, "t0-0");
     expect(Assignor::Sticky, &topics, &members, &[("C0", "t0-1"), ("C1", "t0-0")]);
-    // In one generation neither is believed: cooperatively nobody may have it until both have rejoined.
+    // In one generation neither is believed: cooperatively nobody may have it until both have
+    // rejoined.
     hold(&mut members, "C0", 6, "t0-0");
     expect(Assignor::CooperativeSticky, &topics, &members, &[("C0", ""), ("C1", "t0-1")]);
 }
@@ -104,13 +145,24 @@ fn the_newest_generation_keeps_a_doubly_claimed_partition() {
 fn nobody_and_nothing_are_no_trouble() {
     for assignor in Assignor::ALL {
         assert!(assignor.assign(&topics(&[("t0", 3)]), &BTreeMap::new()).is_empty());
-        expect(assignor, &topics(&[]), &wants(&[("C0", &["t0"]), ("C1", &[])]), &[("C0", ""), ("C1", "")]);
-        expect(assignor, &topics(&[("t0", 1)]), &wants(&[("C0", &["t1"]), ("C1", &[])]), &[("C0", ""), ("C1", "")]);
+        expect(
+            assignor,
+            &topics(&[]),
+            &wants(&[("C0", &["t0"]), ("C1", &[])]),
+            &[("C0", ""), ("C1", "")],
+        );
+        expect(
+            assignor,
+            &topics(&[("t0", 1)]),
+            &wants(&[("C0", &["t1"]), ("C1", &[])]),
+            &[("C0", ""), ("C1", "")],
+        );
     }
 }
 
-/// Random groups and what the assignors of Kafka 4.3.1 made of them, several rebalances in a row for the sticky ones. (The order of a
-/// sticky member's list hangs on Java hash maps and is not compared.)
+/// Random groups and what the assignors of Kafka 4.3.1 made of them, several rebalances in a row
+/// for the sticky ones. (The order of a sticky member's list hangs on Java hash maps and is not
+/// compared.)
 #[test]
 fn kafka_assigns_the_same() {
     let mut cases = 0;
@@ -118,7 +170,11 @@ fn kafka_assigns_the_same() {
         let mut lines = case.lines().map(|line| line.split(' ').collect::<Vec<_>>());
         let head = lines.next().expect("an assign line");
         let assignor = Assignor::named(head[1]).expect("a known assignor");
-        let counts: Vec<(&str, u32)> = head[2..].iter().map(|t| t.split_once('=').unwrap()).map(|(t, n)| (t, n.parse().unwrap())).collect();
+        let counts: Vec<(&str, u32)> = head[2..]
+            .iter()
+            .map(|t| t.split_once('=').unwrap())
+            .map(|(t, n)| (t, n.parse().unwrap()))
+            .collect();
         let (mut members, mut expected) = (BTreeMap::new(), Assignment::new());
         for line in lines {
             if line[0] == "member" {
@@ -161,7 +217,11 @@ prop_compose! {
 }
 
 /// Everything that somebody wants is assigned exactly once, and nobody gets what it does not want.
-fn check_complete(topics: &BTreeMap<Topic, u32>, members: &BTreeMap<MemberId, Member>, assignment: &Assignment) {
+fn check_complete(
+    topics: &BTreeMap<Topic, u32>,
+    members: &BTreeMap<MemberId, Member>,
+    assignment: &Assignment,
+) {
     let mut given = BTreeSet::new();
     for (id, parts) in assignment {
         for part in parts {
@@ -169,7 +229,9 @@ fn check_complete(topics: &BTreeMap<Topic, u32>, members: &BTreeMap<MemberId, Me
             assert!(given.insert(part.clone()), "{part} is given twice");
         }
     }
-    let wanted = topics.iter().filter(|(topic, _)| members.values().any(|member| member.topics.contains(*topic)));
+    let wanted = topics
+        .iter()
+        .filter(|(topic, _)| members.values().any(|member| member.topics.contains(*topic)));
     assert_eq!(given.len(), wanted.map(|(_, count)| *count as usize).sum::<usize>());
 }
 
@@ -178,12 +240,19 @@ fn check_balanced(members: &BTreeMap<MemberId, Member>, assignment: &Assignment)
     for (rich, parts) in assignment {
         for (poor, theirs) in assignment {
             let movable = parts.iter().find(|part| members[poor].topics.contains(&part.topic));
-            assert!(parts.len() <= theirs.len() + 1 || movable.is_none(), "{movable:?} could go from {rich} to {poor}: {assignment:?}");
+            assert!(
+                parts.len() <= theirs.len() + 1 || movable.is_none(),
+                "{movable:?} could go from {rich} to {poor}: {assignment:?}"
+            );
         }
     }
 }
 
-fn after(members: &BTreeMap<MemberId, Member>, assignment: &Assignment, generation: i32) -> BTreeMap<MemberId, Member> {
+fn after(
+    members: &BTreeMap<MemberId, Member>,
+    assignment: &Assignment,
+    generation: i32,
+) -> BTreeMap<MemberId, Member> {
     let mut next = members.clone();
     for (id, member) in &mut next {
         if let Some(owned) = assignment.get(id) {
@@ -238,7 +307,8 @@ proptest! {
         prop_assert_eq!(total - kept, second["z"].len(), "only what the joiner gets has moved");
     }
 
-    /// However generations and claims are mixed up: never two owners, and after enough rebalances all is assigned and balanced.
+    /// However generations and claims are mixed up: never two owners, and after enough rebalances
+    /// all is assigned and balanced.
     #[test]
     fn cooperative_rebalances_come_to_rest((topics, members) in a_group(), claims in prop::collection::vec((0..6usize, 0..4usize, 0..8i32, 0..4i32), 0..20)) {
         let mut group = members.clone();

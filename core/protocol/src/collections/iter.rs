@@ -1,4 +1,5 @@
-//! Iterators over the chunks of a map. They avoid `Flatten` and `Chain`, which generate several times as much code.
+//! Iterators over the chunks of a map. They avoid `Flatten` and `Chain`, which generate several
+//! times as much code.
 
 use std::{fmt, slice, vec};
 
@@ -59,7 +60,9 @@ macro_rules! shared {
 iterator!(Iter<'a>, slice::Iter, iter, |(key, value)| -> (&'a K, &'a V) { (key, value) });
 iterator!(Keys<'a>, slice::Iter, iter, |(key, _)| -> &'a K { key });
 iterator!(Values<'a>, slice::Iter, iter, |(_, value)| -> &'a V { value });
-iterator!(IterMut<'a>, slice::IterMut, iter_mut, |(key, value)| -> (&'a K, &'a mut V) { (key, value) });
+iterator!(IterMut<'a>, slice::IterMut, iter_mut, |(key, value)| -> (&'a K, &'a mut V) {
+    (key, value)
+});
 iterator!(ValuesMut<'a>, slice::IterMut, iter_mut, |(_, value)| -> &'a mut V { value });
 iterator!(IntoIter, vec::IntoIter, into_iter, |(key, value)| -> (K, V) { (key, value) });
 iterator!(IntoKeys, vec::IntoIter, into_iter, |(key, _)| -> K { key });

@@ -6,8 +6,9 @@ use std::cmp::Ordering;
 use std::ops::{Bound, RangeBounds};
 use std::{iter, mem};
 
-/// Each method behaves like its namesake of `BTreeMap`, except that a range which ends before its start is empty.
-/// A lookup takes O(log n). An insertion or removal moves O(√n) entries: about 50 in a map of a million.
+/// Each method behaves like its namesake of `BTreeMap`, except that a range which ends before its
+/// start is empty. A lookup takes O(log n). An insertion or removal moves O(√n) entries: about 50
+/// in a map of a million.
 #[derive(Clone)]
 pub struct SortedMap<K, V> {
     /// None is empty. A small map has none.
@@ -29,7 +30,8 @@ const START: Position = Position { chunk: 0, index: 0 };
 /// Up to this many entries are scanned for an equal key, which is cheaper than ordering them.
 const SCAN_MAX: usize = 8;
 
-/// The value of a key, shared or mutable. It tracks no position, and takes about half the instructions of `search`.
+/// The value of a key, shared or mutable. It tracks no position, and takes about half the
+/// instructions of `search`.
 macro_rules! look_up {
     ($map:ident, $key:ident, $as_slice:ident, $split_at:ident) => {{
         let (mut chunks, mut entries) = ($map.chunks.$as_slice(), $map.tail.$as_slice());
@@ -89,11 +91,19 @@ impl<K, V> SortedMap<K, V> {
     }
 
     pub fn values_mut(&mut self) -> ValuesMut<'_, K, V> {
-        ValuesMut { front: [].iter_mut(), middle: self.chunks.iter_mut(), back: self.tail.iter_mut() }
+        ValuesMut {
+            front: [].iter_mut(),
+            middle: self.chunks.iter_mut(),
+            back: self.tail.iter_mut(),
+        }
     }
 
     pub fn into_keys(self) -> IntoKeys<K, V> {
-        IntoKeys { front: Vec::new().into_iter(), middle: self.chunks.into_iter(), back: self.tail.into_iter() }
+        IntoKeys {
+            front: Vec::new().into_iter(),
+            middle: self.chunks.into_iter(),
+            back: self.tail.into_iter(),
+        }
     }
 
     pub fn into_values(self) -> impl DoubleEndedIterator<Item = V> {
@@ -247,7 +257,11 @@ impl<K, V> SortedMap<K, V> {
             return Iter { front: [].iter(), middle: [].iter(), back: back[start.index..].iter() };
         }
         let front = &self.chunk(start.chunk)[start.index..];
-        Iter { front: front.iter(), middle: self.chunks[start.chunk + 1..end.chunk].iter(), back: back.iter() }
+        Iter {
+            front: front.iter(),
+            middle: self.chunks[start.chunk + 1..end.chunk].iter(),
+            back: back.iter(),
+        }
     }
 
     fn chunk(&self, chunk: usize) -> &[(K, V)] {
@@ -321,7 +335,11 @@ impl<K: Ord, V> SortedMap<K, V> {
         Entry { found: self.search(&key), map: self, key }
     }
 
-    pub fn extract_if(&mut self, range: impl RangeBounds<K>, mut take: impl FnMut(&K, &mut V) -> bool) -> impl Iterator<Item = (K, V)> {
+    pub fn extract_if(
+        &mut self,
+        range: impl RangeBounds<K>,
+        mut take: impl FnMut(&K, &mut V) -> bool,
+    ) -> impl Iterator<Item = (K, V)> {
         let mut at = self.start_of(range.start_bound());
         iter::from_fn(move || {
             while let Some((key, value)) = self.entry_from(&mut at)
@@ -342,11 +360,16 @@ impl<K, V> IntoIterator for SortedMap<K, V> {
     type IntoIter = IntoIter<K, V>;
 
     fn into_iter(self) -> Self::IntoIter {
-        IntoIter { front: Vec::new().into_iter(), middle: self.chunks.into_iter(), back: self.tail.into_iter() }
+        IntoIter {
+            front: Vec::new().into_iter(),
+            middle: self.chunks.into_iter(),
+            back: self.tail.into_iter(),
+        }
     }
 }
 
-/// Grows with the number of chunks, which balances moving entries against moving chunks. A power of two, like a vector's capacity.
+/// Grows with the number of chunks, which balances moving entries against moving chunks. A power of
+/// two, like a vector's capacity.
 fn chunk_len_max(entry_bytes: usize, chunks: usize) -> usize {
     (chunks / 128).max(if entry_bytes > 64 { 16 } else { 64 }).next_power_of_two()
 }

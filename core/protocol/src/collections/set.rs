@@ -86,7 +86,11 @@ impl<T: Ord> SortedSet<T> {
         Self(self.0.split_off(item))
     }
 
-    pub fn extract_if(&mut self, range: impl RangeBounds<T>, mut take: impl FnMut(&T) -> bool) -> impl Iterator<Item = T> {
+    pub fn extract_if(
+        &mut self,
+        range: impl RangeBounds<T>,
+        mut take: impl FnMut(&T) -> bool,
+    ) -> impl Iterator<Item = T> {
         self.0.extract_if(range, move |item, ()| take(item)).map(|(item, ())| item)
     }
 

@@ -1,8 +1,10 @@
-//! Sorting with one shared instance of the algorithm. The standard sorts compile to about 10 KiB for each element type and comparison.
+//! Sorting with one shared instance of the algorithm. The standard sorts compile to about 10 KiB
+//! for each element type and comparison.
 
 use std::cmp::Ordering;
 
-/// Stable sorts like the standard ones, for code that is not hot: they allocate, and compare through a function pointer.
+/// Stable sorts like the standard ones, for code that is not hot: they allocate, and compare
+/// through a function pointer.
 pub trait SharedSort<T> {
     /// Like `sort_by`.
     fn shared_sort_by(&mut self, compare: impl Fn(&T, &T) -> Ordering);

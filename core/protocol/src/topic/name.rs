@@ -29,7 +29,10 @@ pub fn validate(name: &str) -> Result<(), String> {
     } else if name.len() > LENGTH_MAX {
         format!("the length of '{name}' is longer than the max allowed length {LENGTH_MAX}")
     } else if !name.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'_' | b'-')) {
-        format!("'{name}' contains one or more characters other than ASCII alphanumerics, '.', '_' and '-'")
+        format!(
+            "'{name}' contains one or more characters other than ASCII alphanumerics, '.', '_' \
+             and '-'"
+        )
     } else {
         return Ok(());
     };
@@ -50,12 +53,20 @@ mod tests {
     fn names_are_judged_in_kafkas_words() {
         assert_eq!(validate("a.B_c-9"), Ok(()));
         assert_eq!(validate(&"x".repeat(249)), Ok(()));
-        assert!(validate(&"x".repeat(250)).expect_err("too long").ends_with("is longer than the max allowed length 249"));
-        assert_eq!(validate("").expect_err("empty"), "Topic name is invalid: the empty string is not allowed");
+        assert!(
+            validate(&"x".repeat(250))
+                .expect_err("too long")
+                .ends_with("is longer than the max allowed length 249")
+        );
+        assert_eq!(
+            validate("").expect_err("empty"),
+            "Topic name is invalid: the empty string is not allowed"
+        );
         assert_eq!(validate("..").expect_err("dots"), "Topic name is invalid: '..' is not allowed");
         assert_eq!(
             validate("a b").expect_err("a space"),
-            "Topic name is invalid: 'a b' contains one or more characters other than ASCII alphanumerics, '.', '_' and '-'"
+            "Topic name is invalid: 'a b' contains one or more characters other than ASCII \
+             alphanumerics, '.', '_' and '-'"
         );
     }
 }

@@ -44,7 +44,8 @@ macro_rules! apis {
                 }
             }
 
-            /// The versions that can be decoded and encoded. What a broker advertises is a matter of its own.
+            /// The versions that can be decoded and encoded. What a broker advertises is a matter
+            /// of its own.
             #[must_use]
             pub fn versions(self) -> RangeInclusive<i16> {
                 match self {
@@ -141,7 +142,8 @@ macro_rules! apis {
     };
 }
 
-// Versions as in Kafka 4.3. InitProducerId 6 is unstable there: not spoken unless `unstable.api.versions.enable` is set.
+// Versions as in Kafka 4.3. InitProducerId 6 is unstable there: not spoken unless
+// `unstable.api.versions.enable` is set.
 apis! {
     0 Produce: 3..=13, flexible 9, produce::{ProduceRequest, ProduceResponse};
     1 Fetch: 4..=18, flexible 12, fetch::{FetchRequest, FetchResponse};
@@ -264,7 +266,10 @@ mod tests {
             assert_eq!(ApiKey::from_number(api.number()), Some(*api));
             assert!(!api.versions().is_empty(), "{api:?}");
         }
-        assert_eq!((ApiKey::from_number(4), ApiKey::from_number(-1), ApiKey::Fetch.name()), (None, None, "Fetch"));
+        assert_eq!(
+            (ApiKey::from_number(4), ApiKey::from_number(-1), ApiKey::Fetch.name()),
+            (None, None, "Fetch")
+        );
     }
 
     #[test]

@@ -8,7 +8,9 @@ use rand_chacha::ChaCha8Rng;
 use super::frame::Records;
 use super::value::Float64;
 use crate::error::ErrorCode;
-use crate::id::{BrokerId, LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, Uuid};
+use crate::id::{
+    BrokerId, LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, Uuid,
+};
 use crate::time::Timestamp;
 
 /// Where random values come from.
@@ -59,7 +61,18 @@ macro_rules! newtypes {
     )*};
 }
 
-newtypes!(BrokerId, ErrorCode, LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, Timestamp, Float64);
+newtypes!(
+    BrokerId,
+    ErrorCode,
+    LeaderEpoch,
+    Offset,
+    PartitionIndex,
+    ProducerEpoch,
+    ProducerId,
+    Sequence,
+    Timestamp,
+    Float64
+);
 
 impl Arbitrary for bool {
     fn arbitrary(g: &mut Gen) -> Self {

@@ -1,7 +1,9 @@
-//! The record batch (magic 2): read its header, check it once at the edge, stamp it without touching its records.
+//! The record batch (magic 2): read its header, check it once at the edge, stamp it without
+//! touching its records.
 //!
-//! The checksum starts at byte 21, so base offset, length and leader epoch are rewritten in 16 fresh bytes before the untouched network buffer.
-//! Source: Kafka's `DefaultRecordBatch`. Never decodes a record: that is `record.rs`.
+//! The checksum starts at byte 21, so base offset, length and leader epoch are rewritten in 16
+//! fresh bytes before the untouched network buffer. Source: Kafka's `DefaultRecordBatch`. Never
+//! decodes a record: that is `record.rs`.
 
 use crate::id::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence};
 use crate::time::Timestamp;
@@ -98,7 +100,8 @@ pub struct BatchHeader {
     pub records: i32,
 }
 
-/// Why bytes are not a batch. Whose fault it is depends on where they came from: a client, or our disk.
+/// Why bytes are not a batch. Whose fault it is depends on where they came from: a client, or our
+/// disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum BadBatch {
     /// Fewer bytes than the batch, or its header, needs.
@@ -130,7 +133,9 @@ impl std::fmt::Display for BadBatch {
             Self::Short => f.write_str("it is incomplete"),
             Self::Length(length) => write!(f, "invalid length {length}"),
             Self::Magic(magic) => write!(f, "unsupported magic byte {magic}"),
-            Self::Crc { stored, actual } => write!(f, "checksum mismatch (stored {stored:#010x}, computed {actual:#010x})"),
+            Self::Crc { stored, actual } => {
+                write!(f, "checksum mismatch (stored {stored:#010x}, computed {actual:#010x})")
+            }
             Self::NotOne => f.write_str("expected exactly one batch"),
             Self::Count => f.write_str("invalid record count"),
             Self::Codec => f.write_str("unknown compression codec"),
@@ -140,7 +145,8 @@ impl std::fmt::Display for BadBatch {
 }
 
 impl BatchHeader {
-    /// Reads the header at the start of `bytes`, which may end anywhere behind it. Does not check the checksum.
+    /// Reads the header at the start of `bytes`, which may end anywhere behind it. Does not check
+    /// the checksum.
     ///
     /// # Errors
     /// `Short`, `Length` or `Magic`.
@@ -183,7 +189,8 @@ impl BatchHeader {
         self.offset_at(i64::from(self.last_offset_delta))
     }
 
-    /// The offset `delta` records into the batch. Saturates: no checksum covers the base offset, so it may be anything.
+    /// The offset `delta` records into the batch. Saturates: no checksum covers the base offset, so
+    /// it may be anything.
     pub(super) fn offset_at(&self, delta: i64) -> Offset {
         Offset(self.base_offset.0.saturating_add(delta))
     }
@@ -264,10 +271,15 @@ impl Batch {
     /// The same with bytes of its own: whatever it was cut from need not be kept for it.
     #[must_use]
     pub fn detached(&self) -> Self {
-        Self { header: self.header, head: Bytes::copy_from_slice(&self.head), body: Bytes::copy_from_slice(&self.body) }
+        Self {
+            header: self.header,
+            head: Bytes::copy_from_slice(&self.head),
+            body: Bytes::copy_from_slice(&self.body),
+        }
     }
 
-    /// Takes the batch at the start of `bytes`, checking its checksum; what follows it is left alone.
+    /// Takes the batch at the start of `bytes`, checking its checksum; what follows it is left
+    /// alone.
     ///
     /// # Errors
     /// Any `BadBatch` but `NotOne`.
@@ -287,7 +299,8 @@ impl Batch {
         Ok(Self { header, head: Bytes::new(), body: bytes.slice(..length) })
     }
 
-    /// Takes all batches of `bytes`; a batch cut off at the end is left out, as a fetch may cut one.
+    /// Takes all batches of `bytes`; a batch cut off at the end is left out, as a fetch may cut
+    /// one.
     ///
     /// # Errors
     /// Any `BadBatch` but `NotOne`.
@@ -298,7 +311,8 @@ impl Batch {
         }
     }
 
-    /// Takes the batches at the start of `bytes` up to the first one that is bad, and says in what way; `Short` where nothing or a part of one is left.
+    /// Takes the batches at the start of `bytes` up to the first one that is bad, and says in what
+    /// way; `Short` where nothing or a part of one is left.
     #[must_use]
     pub fn readable(bytes: &Bytes) -> (Vec<Self>, BadBatch) {
         let mut rest = bytes.clone();
@@ -314,7 +328,8 @@ impl Batch {
         }
     }
 
-    /// What a producer sent for one partition: exactly one batch of at least one record, its deltas dense (Kafka's `LogValidator`).
+    /// What a producer sent for one partition: exactly one batch of at least one record, its deltas
+    /// dense (Kafka's `LogValidator`).
     ///
     /// # Errors
     /// Any `BadBatch`.
@@ -349,28 +364,43 @@ impl Batch {
         if self.head.len() > STAMP_BYTES {
             head.put_slice(&self.head[STAMP_BYTES..]);
         }
-        let body = if self.head.is_empty() { self.body.slice(STAMP_BYTES..) } else { self.body.clone() };
+        let body =
+            if self.head.is_empty() { self.body.slice(STAMP_BYTES..) } else { self.body.clone() };
         Self { header, head: head.freeze(), body }
     }
 
-    /// The same batch with `time` as the time of all its records (`LogAppendTime`): a fresh header and a new checksum.
+    /// The same batch with `time` as the time of all its records (`LogAppendTime`): a fresh header
+    /// and a new checksum.
     #[must_use]
     pub fn append_time(&self, time: Timestamp) -> Self {
-        self.with_header(BatchHeader { attributes: self.header.attributes | APPEND_TIME, max_timestamp: time, ..self.header })
+        self.with_header(BatchHeader {
+            attributes: self.header.attributes | APPEND_TIME,
+            max_timestamp: time,
+            ..self.header
+        })
     }
 
-    /// The same batch, whose records' own times count and are `latest` at most; itself, if its header says so already.
+    /// The same batch, whose records' own times count and are `latest` at most; itself, if its
+    /// header says so already.
     #[must_use]
     pub(crate) fn create_time(self, latest: Timestamp) -> Self {
         if self.header.max_timestamp == latest && !self.header.is_log_append_time() {
             return self;
         }
-        self.with_header(BatchHeader { attributes: self.header.attributes & !APPEND_TIME, max_timestamp: latest, ..self.header })
+        self.with_header(BatchHeader {
+            attributes: self.header.attributes & !APPEND_TIME,
+            max_timestamp: latest,
+            ..self.header
+        })
     }
 
     fn with_header(&self, mut header: BatchHeader) -> Self {
         let old = self.head.len();
-        let records = if old >= HEADER_BYTES { self.body.clone() } else { self.body.slice(HEADER_BYTES - old..) };
+        let records = if old >= HEADER_BYTES {
+            self.body.clone()
+        } else {
+            self.body.slice(HEADER_BYTES - old..)
+        };
         let mut checked = BytesMut::with_capacity(HEADER_BYTES - CRC_FROM);
         header.put_checked(&mut checked);
         header.crc = crc32c::crc32c_append(crc32c::crc32c(&checked), &records);
@@ -413,10 +443,14 @@ impl BatchHeader {
     }
 }
 
-/// Builds a batch of `records` (already encoded, and compressed as the attributes say): fills in length and checksum.
+/// Builds a batch of `records` (already encoded, and compressed as the attributes say): fills in
+/// length and checksum.
 #[must_use]
 pub fn build(header: BatchHeader, records: &[u8]) -> Batch {
-    let mut header = BatchHeader { bytes: u32::try_from(HEADER_BYTES + records.len()).expect("a batch is below 4 GiB"), ..header };
+    let mut header = BatchHeader {
+        bytes: u32::try_from(HEADER_BYTES + records.len()).expect("a batch is below 4 GiB"),
+        ..header
+    };
     let mut checked = BytesMut::with_capacity(HEADER_BYTES - CRC_FROM + records.len());
     header.put_checked(&mut checked);
     checked.put_slice(records);
@@ -471,7 +505,10 @@ mod tests {
 
     #[test]
     fn append_time_makes_a_new_checksum() {
-        for batch in [sample().append_time(Timestamp(5)), sample().stamp(Offset(9), LeaderEpoch(1)).append_time(Timestamp(5))] {
+        for batch in [
+            sample().append_time(Timestamp(5)),
+            sample().stamp(Offset(9), LeaderEpoch(1)).append_time(Timestamp(5)),
+        ] {
             let stamped = batch.stamp(Offset(10), LeaderEpoch(2));
             let read = Batch::produced(&whole(&stamped)).expect("a valid checksum");
             assert!(read.header().is_log_append_time());
@@ -488,8 +525,13 @@ mod tests {
             assert_eq!(Batch::first(&good.slice(..at)), Err(BadBatch::Short), "cut at {at}");
             let mut bad = good.to_vec();
             bad[at] ^= 0x40;
-            // Base offset and leader epoch are outside of the checksum, and are the broker's to write.
-            assert_eq!(Batch::produced(&bad.into()).is_ok(), at < 8 || (12..16).contains(&at), "flip at {at}");
+            // Base offset and leader epoch are outside of the checksum, and are the broker's to
+            // write.
+            assert_eq!(
+                Batch::produced(&bad.into()).is_ok(),
+                at < 8 || (12..16).contains(&at),
+                "flip at {at}"
+            );
         }
         let mut two = good.to_vec();
         two.extend_from_slice(&good);

@@ -1,6 +1,7 @@
 //! The four codecs of record batches, in the framings that Kafka's clients write and read.
 //!
-//! Decompression is bounded by its caller: hostile bytes never cost more than the limit. Never knows what a record is.
+//! Decompression is bounded by its caller: hostile bytes never cost more than the limit. Never
+//! knows what a record is.
 
 use std::cell::RefCell;
 use std::io::{Read as _, Write as _};
@@ -18,7 +19,8 @@ pub enum BadCompression {
     TooLarge,
 }
 
-/// What `org.xerial.snappy` (the Java clients' library) writes before its blocks: a magic, version 1, compatible with version 1.
+/// What `org.xerial.snappy` (the Java clients' library) writes before its blocks: a magic, version
+/// 1, compatible with version 1.
 const XERIAL_HEADER: &[u8; 16] = b"\x82SNAPPY\x00\x00\x00\x00\x01\x00\x00\x00\x01";
 const XERIAL_MAGIC_BYTES: usize = 8;
 /// The plain bytes in one of its blocks.
@@ -35,21 +37,25 @@ const ZSTD_LEVEL: i32 = 3;
 const ZSTD_STREAM_LEVEL_MAX: i32 = 9;
 /// A thread does not keep a zstd context that has grown beyond this.
 const CONTEXT_BYTES_MAX: usize = 4 << 20;
-/// Records up to this size are compressed in one call, which lets zstd size its tables and write the content size.
+/// Records up to this size are compressed in one call, which lets zstd size its tables and write
+/// the content size.
 const PENDING_BYTES_MAX: usize = 2 << 20;
 
-/// Compresses a batch's records; `level` where the codec has levels, otherwise Kafka's default (gzip −1, zstd 3; lz4 knows only its fast
-/// level here).
+/// Compresses a batch's records; `level` where the codec has levels, otherwise Kafka's default
+/// (gzip −1, zstd 3; lz4 knows only its fast level here).
 #[must_use]
 pub fn compress(codec: Compression, level: Option<i32>, plain: &Bytes) -> Bytes {
     match codec {
         Compression::None => plain.clone(),
-        Compression::Gzip | Compression::Snappy | Compression::Lz4 => Stream::new(codec, level).finish(plain),
+        Compression::Gzip | Compression::Snappy | Compression::Lz4 => {
+            Stream::new(codec, level).finish(plain)
+        }
         Compression::Zstd => zstd(level.unwrap_or(ZSTD_LEVEL), plain),
     }
 }
 
-// To make a context costs more than a small batch; what a context was used for before does not show in what it gives.
+// To make a context costs more than a small batch; what a context was used for before does not show
+// in what it gives.
 thread_local! {
     static PACKER: RefCell<Option<zstd::bulk::Compressor<'static>>> = const { RefCell::new(None) };
     static UNPACKER: RefCell<zstd::zstd_safe::DCtx<'static>> = RefCell::new(zstd::zstd_safe::DCtx::create());
@@ -57,7 +63,9 @@ thread_local! {
 
 fn zstd(level: i32, plain: &[u8]) -> Bytes {
     PACKER.with_borrow_mut(|kept| {
-        let packer = kept.get_or_insert_with(|| zstd::bulk::Compressor::new(level).expect("zstd takes every level"));
+        let packer = kept.get_or_insert_with(|| {
+            zstd::bulk::Compressor::new(level).expect("zstd takes every level")
+        });
         packer.set_compression_level(level).expect("zstd takes every level");
         let packed = packer.compress(plain).expect("zstd compresses anything into memory");
         if packer.context_mut().sizeof() > CONTEXT_BYTES_MAX {
@@ -68,8 +76,9 @@ fn zstd(level: i32, plain: &[u8]) -> Bytes {
 }
 
 fn gzip(level: Option<i32>) -> flate2::write::GzEncoder<Vec<u8>> {
-    let level =
-        level.and_then(|level| u32::try_from(level).ok()).map_or(flate2::Compression::default(), |l| flate2::Compression::new(l.min(9)));
+    let level = level
+        .and_then(|level| u32::try_from(level).ok())
+        .map_or(flate2::Compression::default(), |l| flate2::Compression::new(l.min(9)));
     flate2::write::GzEncoder::new(Vec::new(), level)
 }
 
@@ -91,7 +100,8 @@ fn put_snappy_blocks(plain: &[u8], out: &mut Vec<u8>) {
     }
 }
 
-/// Compresses records that arrive in pieces, holding at most [`PENDING_BYTES_MAX`] of them uncompressed.
+/// Compresses records that arrive in pieces, holding at most [`PENDING_BYTES_MAX`] of them
+/// uncompressed.
 pub(super) struct Encoder {
     codec: Compression,
     level: Option<i32>,
@@ -108,7 +118,9 @@ impl Encoder {
     pub(super) fn write(&mut self, piece: &[u8]) {
         for part in piece.chunks(PENDING_BYTES_MAX) {
             if self.pending.len() + part.len() > PENDING_BYTES_MAX {
-                self.stream.get_or_insert_with(|| Stream::new(self.codec, self.level)).write(&self.pending);
+                self.stream
+                    .get_or_insert_with(|| Stream::new(self.codec, self.level))
+                    .write(&self.pending);
                 self.pending.clear();
             }
             self.pending.extend_from_slice(part);
@@ -146,7 +158,10 @@ impl Stream {
             Compression::Lz4 => Self::Lz4(Box::new(lz4())),
             Compression::Zstd => {
                 let level = level.unwrap_or(ZSTD_LEVEL).min(ZSTD_STREAM_LEVEL_MAX);
-                Self::Zstd(zstd::stream::write::Encoder::new(Vec::new(), level).expect("zstd takes every level"))
+                Self::Zstd(
+                    zstd::stream::write::Encoder::new(Vec::new(), level)
+                        .expect("zstd takes every level"),
+                )
             }
         }
     }
@@ -183,28 +198,46 @@ impl Stream {
     }
 }
 
-/// Why Kafka's Java client cannot read this framing although our decoders can (`Lz4BlockInputStream`, `SnappyInputStream`).
+/// Why Kafka's Java client cannot read this framing although our decoders can
+/// (`Lz4BlockInputStream`, `SnappyInputStream`).
 pub(super) fn unsupported_by_kafka(codec: Compression, packed: &[u8]) -> Option<&'static str> {
     match codec {
-        Compression::Lz4 if packed.starts_with(LZ4_LEGACY_MAGIC) => Some("the legacy LZ4 frame format is not supported"),
+        Compression::Lz4 if packed.starts_with(LZ4_LEGACY_MAGIC) => {
+            Some("the legacy LZ4 frame format is not supported")
+        }
         Compression::Lz4 => {
             let flags = packed.strip_prefix(LZ4_MAGIC)?.first()?;
-            (flags & LZ4_INDEPENDENT_BLOCKS == 0).then_some("LZ4 frames with linked blocks are not supported; use independent blocks")
+            (flags & LZ4_INDEPENDENT_BLOCKS == 0).then_some(
+                "LZ4 frames with linked blocks are not supported; use independent blocks",
+            )
         }
         Compression::Snappy => {
-            let version = packed.strip_prefix(&XERIAL_HEADER[..XERIAL_MAGIC_BYTES])?.first_chunk()?;
-            (i32::from_be_bytes(*version) < 1).then_some("the version in the snappy stream header is below 1")
+            let version =
+                packed.strip_prefix(&XERIAL_HEADER[..XERIAL_MAGIC_BYTES])?.first_chunk()?;
+            (i32::from_be_bytes(*version) < 1)
+                .then_some("the version in the snappy stream header is below 1")
         }
         Compression::None | Compression::Gzip | Compression::Zstd => None,
     }
 }
 
-/// What a decoder may spend on one block before it yields a byte, in the units of [`Work`](super::work::Work).
+/// What a decoder may spend on one block before it yields a byte, in the units of
+/// [`Work`](super::work::Work).
 pub(super) fn block_cost(codec: Compression, packed: &[u8]) -> u64 {
     let cost = match codec {
-        Compression::Snappy => SnappyBlocks::of(packed).map_while(Result::ok).map(|(_, length)| length).max().unwrap_or(0),
-        // The decoder zeroes a buffer of the declared block size, which is much cheaper than filling it.
-        Compression::Lz4 => packed.get(LZ4_MAGIC.len() + 1).map_or(0, |descriptor| 1 << (8 + 2 * (descriptor >> 4 & 7))) / 8,
+        Compression::Snappy => SnappyBlocks::of(packed)
+            .map_while(Result::ok)
+            .map(|(_, length)| length)
+            .max()
+            .unwrap_or(0),
+        // The decoder zeroes a buffer of the declared block size, which is much cheaper than
+        // filling it.
+        Compression::Lz4 => {
+            packed
+                .get(LZ4_MAGIC.len() + 1)
+                .map_or(0, |descriptor| 1 << (8 + 2 * (descriptor >> 4 & 7)))
+                / 8
+        }
         Compression::None | Compression::Gzip | Compression::Zstd => 0,
     };
     cost as u64
@@ -214,19 +247,26 @@ pub(super) fn block_cost(codec: Compression, packed: &[u8]) -> u64 {
 ///
 /// # Errors
 /// `TooLarge` if there is more in them; `Corrupt` if the codec cannot read them.
-pub fn decompress(codec: Compression, packed: &Bytes, limit: usize) -> Result<Bytes, BadCompression> {
+pub fn decompress(
+    codec: Compression,
+    packed: &Bytes,
+    limit: usize,
+) -> Result<Bytes, BadCompression> {
     match codec {
         Compression::None if packed.len() > limit => Err(BadCompression::TooLarge),
         Compression::None => Ok(packed.clone()),
-        Compression::Gzip | Compression::Snappy | Compression::Lz4 | Compression::Zstd => unpacked(codec, packed, limit, |plain| {
-            let mut all = Vec::new();
-            plain.read_to_end(&mut all).map_err(|_| BadCompression::Corrupt)?;
-            if all.len() > limit { Err(BadCompression::TooLarge) } else { Ok(all.into()) }
-        }),
+        Compression::Gzip | Compression::Snappy | Compression::Lz4 | Compression::Zstd => {
+            unpacked(codec, packed, limit, |plain| {
+                let mut all = Vec::new();
+                plain.read_to_end(&mut all).map_err(|_| BadCompression::Corrupt)?;
+                if all.len() > limit { Err(BadCompression::TooLarge) } else { Ok(all.into()) }
+            })
+        }
     }
 }
 
-/// Lets `with` read what is in a batch's records, to the end, but never more than one byte beyond the limit.
+/// Lets `with` read what is in a batch's records, to the end, but never more than one byte beyond
+/// the limit.
 ///
 /// # Errors
 /// What `with` says; `TooLarge` or `Corrupt` where that is known before there is anything to read.
@@ -241,7 +281,9 @@ pub(crate) fn unpacked<T, E: From<BadCompression>>(
         Compression::None => with(&mut packed.take(most)),
         Compression::Gzip => with(&mut flate2::bufread::MultiGzDecoder::new(packed).take(most)),
         Compression::Snappy => with(&mut SnappyReader::new(packed, limit)?),
-        Compression::Lz4 => with(&mut lz4_flex::frame::FrameDecoder::new(packed.chain(Beyond)).take(most)),
+        Compression::Lz4 => {
+            with(&mut lz4_flex::frame::FrameDecoder::new(packed.chain(Beyond)).take(most))
+        }
         Compression::Zstd => UNPACKER.with_borrow_mut(|context| {
             let outcome = with(&mut unzstd(context, packed, limit)?.take(most));
             if context.sizeof() > CONTEXT_BYTES_MAX {
@@ -252,7 +294,8 @@ pub(crate) fn unpacked<T, E: From<BadCompression>>(
     }
 }
 
-/// What lies behind the bytes that were sent: a decoder of lz4 takes their end for that of the frame, with or without its mark.
+/// What lies behind the bytes that were sent: a decoder of lz4 takes their end for that of the
+/// frame, with or without its mark.
 struct Beyond;
 
 impl std::io::Read for Beyond {
@@ -266,17 +309,19 @@ fn unzstd<'a>(
     packed: &'a [u8],
     limit: usize,
 ) -> Result<impl std::io::Read + use<'a>, BadCompression> {
-    context.reset(zstd::zstd_safe::ResetDirective::SessionAndParameters).map_err(|_| BadCompression::Corrupt)?;
+    context
+        .reset(zstd::zstd_safe::ResetDirective::SessionAndParameters)
+        .map_err(|_| BadCompression::Corrupt)?;
     let mut decoder = zstd::stream::read::Decoder::with_context(packed, context);
-    // A frame may ask for a window of up to 128 MiB in a few bytes. No window need be larger than what it unpacks to; 8 MiB is what the
-    // ordinary levels use, whatever the size.
+    // A frame may ask for a window of up to 128 MiB in a few bytes. No window need be larger than
+    // what it unpacks to; 8 MiB is what the ordinary levels use, whatever the size.
     let window = limit.max(1).next_power_of_two().ilog2().clamp(23, 27);
     decoder.window_log_max(window).map_err(|_| BadCompression::Corrupt)?;
     Ok(decoder)
 }
 
-/// The blocks of both snappy framings in use, each with its declared decompressed length: the Java clients' many blocks, or one raw block as
-/// librdkafka and others write.
+/// The blocks of both snappy framings in use, each with its declared decompressed length: the Java
+/// clients' many blocks, or one raw block as librdkafka and others write.
 #[derive(Clone)]
 struct SnappyBlocks<'a> {
     /// `None` after the last block, and after an error.
@@ -287,7 +332,9 @@ struct SnappyBlocks<'a> {
 impl<'a> SnappyBlocks<'a> {
     fn of(packed: &'a [u8]) -> Self {
         match packed.split_at_checked(XERIAL_HEADER.len()) {
-            Some((header, rest)) if header.starts_with(&XERIAL_HEADER[..XERIAL_MAGIC_BYTES]) => Self { rest: Some(rest), is_framed: true },
+            Some((header, rest)) if header.starts_with(&XERIAL_HEADER[..XERIAL_MAGIC_BYTES]) => {
+                Self { rest: Some(rest), is_framed: true }
+            }
             Some(_) | None => Self { rest: Some(packed), is_framed: false },
         }
     }
@@ -300,7 +347,9 @@ impl<'a> SnappyBlocks<'a> {
             (bytes, &[][..])
         };
         // The sender declares the length: do not allocate more than the block can hold.
-        let length = snap::raw::decompress_len(block).ok().filter(|length| *length <= block.len().saturating_mul(SNAPPY_MAX_RATIO))?;
+        let length = snap::raw::decompress_len(block)
+            .ok()
+            .filter(|length| *length <= block.len().saturating_mul(SNAPPY_MAX_RATIO))?;
         self.rest = self.is_framed.then_some(rest);
         Some((block, length))
     }
@@ -324,7 +373,9 @@ struct SnappyReader<'a> {
 impl<'a> SnappyReader<'a> {
     fn new(packed: &'a [u8], limit: usize) -> Result<Self, BadCompression> {
         let blocks = SnappyBlocks::of(packed);
-        blocks.clone().try_fold(limit, |left, block| left.checked_sub(block?.1).ok_or(BadCompression::TooLarge))?;
+        blocks.clone().try_fold(limit, |left, block| {
+            left.checked_sub(block?.1).ok_or(BadCompression::TooLarge)
+        })?;
         Ok(Self { blocks, block: std::io::Cursor::default() })
     }
 }
@@ -348,10 +399,17 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    const PACKED: [Compression; 4] = [Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd];
+    const PACKED: [Compression; 4] =
+        [Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd];
 
     fn text(bytes: usize) -> Bytes {
-        b"every good log deserves a reader; ".iter().copied().cycle().take(bytes).collect::<Vec<u8>>().into()
+        b"every good log deserves a reader; "
+            .iter()
+            .copied()
+            .cycle()
+            .take(bytes)
+            .collect::<Vec<u8>>()
+            .into()
     }
 
     #[test]
@@ -367,7 +425,10 @@ mod tests {
 
     #[test]
     fn levels_are_obeyed_where_there_are_any() {
-        let plain: Bytes = (0..200_000u32).flat_map(|i| (i.wrapping_mul(2_654_435_761) >> 20).to_le_bytes()).collect::<Vec<u8>>().into();
+        let plain: Bytes = (0..200_000u32)
+            .flat_map(|i| (i.wrapping_mul(2_654_435_761) >> 20).to_le_bytes())
+            .collect::<Vec<u8>>()
+            .into();
         for codec in [Compression::Gzip, Compression::Zstd] {
             let [fast, best] = [1, 9].map(|level| compress(codec, Some(level), &plain));
             assert!(best.len() < fast.len(), "{codec:?}");
@@ -379,7 +440,11 @@ mod tests {
     fn a_bomb_stops_at_the_limit() {
         for codec in PACKED {
             let packed = compress(codec, None, &Bytes::from(vec![0; 1 << 20]));
-            assert_eq!(decompress(codec, &packed, 1 << 16), Err(BadCompression::TooLarge), "{codec:?}");
+            assert_eq!(
+                decompress(codec, &packed, 1 << 16),
+                Err(BadCompression::TooLarge),
+                "{codec:?}"
+            );
         }
     }
 
@@ -390,7 +455,10 @@ mod tests {
         assert_eq!(decompress(Compression::Snappy, &raw.into(), 1 << 20), Ok(plain));
         // Five bytes that claim 4 GiB.
         let boast = Bytes::from_static(b"\xff\xff\xff\xff\x0f");
-        assert_eq!(decompress(Compression::Snappy, &boast, usize::MAX), Err(BadCompression::Corrupt));
+        assert_eq!(
+            decompress(Compression::Snappy, &boast, usize::MAX),
+            Err(BadCompression::Corrupt)
+        );
         let zeros = snap::raw::Encoder::new().compress_vec(&[0; 1 << 20]).unwrap();
         assert_eq!(
             decompress(Compression::Snappy, &zeros.into(), 1 << 20).map(|b| b.len()),

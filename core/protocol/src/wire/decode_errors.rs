@@ -10,7 +10,9 @@ impl fmt::Display for BadRecords {
         f.write_str(match self {
             Self::Codec => "unknown compression codec",
             Self::Compression(BadCompression::Corrupt) => "the compressed data is corrupt",
-            Self::Compression(BadCompression::TooLarge) => "the decompressed records exceed the size limit",
+            Self::Compression(BadCompression::TooLarge) => {
+                "the decompressed records exceed the size limit"
+            }
             Self::Malformed => "malformed records",
         })
     }

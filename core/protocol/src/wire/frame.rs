@@ -1,4 +1,5 @@
-//! What goes out: a frame as a list of pieces, of which the large ones are references. Bytes are not copied, and file regions not read, to build one.
+//! What goes out: a frame as a list of pieces, of which the large ones are references. Bytes are
+//! not copied, and file regions not read, to build one.
 
 use bytes::{Bytes, BytesMut};
 
@@ -6,7 +7,8 @@ use super::primitive::Shape;
 use crate::error::ErrorCode;
 use crate::region::Region;
 
-/// Byte strings below this are copied into the frame's own buffer: a piece of its own costs more than the copy.
+/// Byte strings below this are copied into the frame's own buffer: a piece of its own costs more
+/// than the copy.
 const COPY_BELOW: usize = 1024;
 
 /// A piece of a frame.
@@ -35,7 +37,8 @@ impl Chunk {
     }
 }
 
-/// Record batches as the wire carries them, end to end, unread. Decoding gives at most one chunk: a slice of the frame.
+/// Record batches as the wire carries them, end to end, unread. Decoding gives at most one chunk: a
+/// slice of the frame.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Records(pub Vec<Chunk>);
 
@@ -140,10 +143,18 @@ impl Writer {
     /// An empty writer.
     #[must_use]
     pub fn new(shape: Shape) -> Self {
-        Self { small: BytesMut::with_capacity(256), large: Vec::new(), in_tag: false, shape, errors: Vec::new(), is_answer: false }
+        Self {
+            small: BytesMut::with_capacity(256),
+            large: Vec::new(),
+            in_tag: false,
+            shape,
+            errors: Vec::new(),
+            is_answer: false,
+        }
     }
 
-    /// What follows is an answer. Where that quotes what was asked, it may come to more than a string can hold: the rest is left out.
+    /// What follows is an answer. Where that quotes what was asked, it may come to more than a
+    /// string can hold: the rest is left out.
     pub(crate) fn begin_answer(&mut self) {
         self.is_answer = true;
     }
@@ -207,7 +218,8 @@ impl Writer {
         self.put(&[value.to_le_bytes()[0]]);
     }
 
-    /// A length: `classic` writes it in old versions, flexible ones have a varint one larger. `None` is null.
+    /// A length: `classic` writes it in old versions, flexible ones have a varint one larger.
+    /// `None` is null.
     pub fn length(&mut self, length: Option<usize>, classic: fn(&mut Self, i32)) {
         let length = length.map(|n| i32::try_from(n).expect("a frame is shorter than 2 GiB"));
         if !self.shape.flexible {
@@ -235,7 +247,8 @@ impl Writer {
         gather(&self.chunks())
     }
 
-    /// What was written, as a frame. Its first four bytes must be there already, as zeros: they become the length.
+    /// What was written, as a frame. Its first four bytes must be there already, as zeros: they
+    /// become the length.
     #[must_use]
     pub fn frame(mut self) -> Frame {
         let len = self.small.len() + self.large.iter().map(|(_, c)| c.len()).sum::<usize>() - 4;
@@ -274,7 +287,14 @@ mod tests {
     #[test]
     fn large_bytes_and_regions_are_referenced_in_their_place() {
         let big = Bytes::from(vec![7; 5000]);
-        let region = Region { log: LogId(1), segment: Offset(0), version: 0, position: 9, len: 300, checksum: 0 };
+        let region = Region {
+            log: LogId(1),
+            segment: Offset(0),
+            version: 0,
+            position: 9,
+            len: 300,
+            checksum: 0,
+        };
         let mut w = Writer::new(FLEXIBLE);
         w.put(&[0; 4]);
         w.put(b"head");
@@ -284,7 +304,9 @@ mod tests {
         w.put(b"tail");
         let frame = w.frame();
 
-        let [Chunk::Bytes(head), Chunk::Bytes(middle), Chunk::Region(r), Chunk::Bytes(tail)] = &frame.chunks[..] else {
+        let [Chunk::Bytes(head), Chunk::Bytes(middle), Chunk::Region(r), Chunk::Bytes(tail)] =
+            &frame.chunks[..]
+        else {
             panic!("{frame:?}")
         };
         assert_eq!(middle.as_ptr(), big.as_ptr());

@@ -1,7 +1,9 @@
 //! Limits on what one request may contain, enforced while it is decoded.
 //!
-//! The frame size alone does not bound the work of a request: an array entry of one byte takes a hundred in the response, and a name that is sent once
-//! is copied or compared for each entry below it. Handlers may rely on these limits and do a small amount of work per entry, string and byte of text.
+//! The frame size alone does not bound the work of a request: an array entry of one byte takes a
+//! hundred in the response, and a name that is sent once is copied or compared for each entry below
+//! it. Handlers may rely on these limits and do a small amount of work per entry, string and byte
+//! of text.
 
 use super::apis::ApiKey;
 
@@ -11,7 +13,8 @@ pub(super) struct Limits {
     /// Array entries at any depth.
     entries: usize,
     strings: usize,
-    /// Bytes of strings. The name of a structure, which is its first string, counts again for each array entry below it.
+    /// Bytes of strings. The name of a structure, which is its first string, counts again for each
+    /// array entry below it.
     text: usize,
     /// False where the handler shares names between entries instead of copying them.
     repeats_names: bool,
@@ -28,20 +31,28 @@ pub(super) struct Scope {
 
 const TOO_MANY_ENTRIES: &str = "too many array entries in one request";
 const TOO_MANY_STRINGS: &str = "too many strings in one request";
-const TOO_MUCH_TEXT: &str = "too much text in one request (a name counts once for each entry below it)";
+const TOO_MUCH_TEXT: &str =
+    "too much text in one request (a name counts once for each entry below it)";
 
 impl Limits {
     /// For responses and stored records.
     pub(super) const NONE: Self = Self::new(usize::MAX, usize::MAX, usize::MAX);
 
     const fn new(entries: usize, strings: usize, text: usize) -> Self {
-        Self { entries, strings, text, repeats_names: true, scope: Scope { name_bytes: 0, is_named: false } }
+        Self {
+            entries,
+            strings,
+            text,
+            repeats_names: true,
+            scope: Scope { name_bytes: 0, is_named: false },
+        }
     }
 
     /// The limits for the body of a request.
     pub(super) fn of(api: ApiKey) -> Self {
         use ApiKey as K;
-        // These list listeners, features, directories, protocols or filters, never topics, partitions or groups.
+        // These list listeners, features, directories, protocols or filters, never topics,
+        // partitions or groups.
         let has_short_lists = matches!(
             api,
             K::JoinGroup
@@ -86,7 +97,10 @@ impl Limits {
         if has_costly_entries {
             return Self::new(50_000, 20_000, 16 << 20);
         }
-        Self { repeats_names: !matches!(api, K::Fetch | K::WriteShareGroupState), ..Self::new(200_000, 50_000, 16 << 20) }
+        Self {
+            repeats_names: !matches!(api, K::Fetch | K::WriteShareGroupState),
+            ..Self::new(200_000, 50_000, 16 << 20)
+        }
     }
 
     /// Counts a string of `len` bytes.
@@ -99,10 +113,14 @@ impl Limits {
         Ok(())
     }
 
-    /// Counts an array of `count` entries. Returns the scope to pass to [`Self::begin_entry`] and [`Self::end_array`].
+    /// Counts an array of `count` entries. Returns the scope to pass to [`Self::begin_entry`] and
+    /// [`Self::end_array`].
     pub(super) fn begin_array(&mut self, count: usize) -> Result<Scope, &'static str> {
         self.entries = self.entries.checked_sub(count).ok_or(TOO_MANY_ENTRIES)?;
-        self.text = self.text.checked_sub(count.saturating_mul(self.scope.name_bytes)).ok_or(TOO_MUCH_TEXT)?;
+        self.text = self
+            .text
+            .checked_sub(count.saturating_mul(self.scope.name_bytes))
+            .ok_or(TOO_MUCH_TEXT)?;
         Ok(self.scope)
     }
 

@@ -1,4 +1,5 @@
-//! `message!`: one table is one message of Kafka's protocol. It becomes plain structs, and their reading and writing in every version.
+//! `message!`: one table is one message of Kafka's protocol. It becomes plain structs, and their
+//! reading and writing in every version.
 //!
 //! ```text
 //! message! {
@@ -12,13 +13,16 @@
 //! }
 //! ```
 //!
-//! Names, versions and defaults are those of Kafka's schemas; `null`, `tag` and `default` stand in this order. Without `default` it is Rust's:
-//! zero, empty, or null (where Kafka's schema has an empty value instead, the table says `default Some(…)`).
-//! Fields named `klamm_…` are klamm's own. They have tags from 10000, which Kafka and older releases skip.
-//! A table knows neither its range of versions nor which are flexible: that is said once, in `apis!`.
+//! Names, versions and defaults are those of Kafka's schemas; `null`, `tag` and `default` stand in
+//! this order. Without `default` it is Rust's: zero, empty, or null (where Kafka's schema has an
+//! empty value instead, the table says `default Some(…)`). Fields named `klamm_…` are klamm's own.
+//! They have tags from 10000, which Kafka and older releases skip. A table knows neither its range
+//! of versions nor which are flexible: that is said once, in `apis!`.
 //!
-//! **A field that a version lacks is not written, whatever it holds.** Kafka refuses to write some of those (its fields that are not "ignorable").
-//! Here the decision to speak a version is its author's, so that a test asks instead: `assert_eq!(decode(encode(m, v)), m)` fails where something was lost.
+//! **A field that a version lacks is not written, whatever it holds.** Kafka refuses to write some
+//! of those (its fields that are not "ignorable"). Here the decision to speak a version is its
+//! author's, so that a test asks instead: `assert_eq!(decode(encode(m, v)), m)` fails where
+//! something was lost.
 
 macro_rules! message {
     ($(
@@ -121,7 +125,8 @@ macro_rules! default_of {
 /// Whether a tagged field is written.
 macro_rules! is_set {
     ($field:expr, $shape:ident, $versions:expr, $type:ty) => {
-        std::ops::RangeBounds::contains(&($versions), &$shape.version) && $field != <$type>::default()
+        std::ops::RangeBounds::contains(&($versions), &$shape.version)
+            && $field != <$type>::default()
     };
     ($field:expr, $shape:ident, $versions:expr, $type:ty, $default:expr) => {
         std::ops::RangeBounds::contains(&($versions), &$shape.version) && $field != $default
@@ -147,7 +152,10 @@ macro_rules! read_field {
         $crate::wire::value::Wire::read($r)?
     };
     ($r:ident, $shape:ident, [$null:expr]) => {
-        $crate::wire::value::read_maybe_null($r, std::ops::RangeBounds::contains(&($null), &$shape.version))?
+        $crate::wire::value::read_maybe_null(
+            $r,
+            std::ops::RangeBounds::contains(&($null), &$shape.version),
+        )?
     };
 }
 
@@ -156,7 +164,11 @@ macro_rules! write_field {
         $crate::wire::value::Wire::write($value, $w)
     };
     ($w:ident, $shape:ident, $value:expr, [$null:expr]) => {
-        $crate::wire::value::write_maybe_null($value, $w, std::ops::RangeBounds::contains(&($null), &$shape.version))
+        $crate::wire::value::write_maybe_null(
+            $value,
+            $w,
+            std::ops::RangeBounds::contains(&($null), &$shape.version),
+        )
     };
 }
 

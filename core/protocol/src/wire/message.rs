@@ -25,7 +25,12 @@ pub struct RequestHeader {
 impl RequestHeader {
     /// A header with these fields.
     #[must_use]
-    pub fn new(api: ApiKey, version: i16, correlation: CorrelationId, client_id: Option<String>) -> Self {
+    pub fn new(
+        api: ApiKey,
+        version: i16,
+        correlation: CorrelationId,
+        client_id: Option<String>,
+    ) -> Self {
         Self { api, version, correlation, client_id }
     }
 }
@@ -40,7 +45,8 @@ pub enum Refused {
         /// The version asked for.
         version: i16,
     },
-    /// No such version here: close, but answer `ApiVersions` with a body of version 0 and `UNSUPPORTED_VERSION` (KIP-511).
+    /// No such version here: close, but answer `ApiVersions` with a body of version 0 and
+    /// `UNSUPPORTED_VERSION` (KIP-511).
     UnsupportedVersion(RequestHeader),
     /// The bytes are no such request: close.
     Malformed {
@@ -54,10 +60,16 @@ pub enum Refused {
 impl std::fmt::Display for Refused {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::UnknownApi { key, version } => write!(f, "unsupported API key {key} (version {version})"),
-            Self::UnsupportedVersion(header) => write!(f, "{} version {} is not supported", header.api.name(), header.version),
+            Self::UnknownApi { key, version } => {
+                write!(f, "unsupported API key {key} (version {version})")
+            }
+            Self::UnsupportedVersion(header) => {
+                write!(f, "{} version {} is not supported", header.api.name(), header.version)
+            }
             Self::Malformed { api: None, error } => write!(f, "malformed request: {error}"),
-            Self::Malformed { api: Some(api), error } => write!(f, "{} request: {error}", api.name()),
+            Self::Malformed { api: Some(api), error } => {
+                write!(f, "{} request: {error}", api.name())
+            }
         }
     }
 }
@@ -69,17 +81,20 @@ const fn header(flexible: bool) -> Shape {
     Shape { version: 0, flexible }
 }
 
-/// The response header has tagged fields where the body has, but for `ApiVersions`: its reader may not know yet what the writer speaks (KIP-511).
+/// The response header has tagged fields where the body has, but for `ApiVersions`: its reader may
+/// not know yet what the writer speaks (KIP-511).
 fn response_header(api: ApiKey, version: i16) -> Shape {
     header(api != ApiKey::ApiVersions && api.shape(version).flexible)
 }
 
 /// Reads a request from a frame without its length prefix.
 ///
-/// Bytes after the body are ignored, as in Kafka. A request with far more entries or text than any client sends is refused as malformed.
+/// Bytes after the body are ignored, as in Kafka. A request with far more entries or text than any
+/// client sends is refused as malformed.
 pub fn decode_request(frame: Bytes) -> Result<(RequestHeader, Request), Refused> {
     let (header, mut r) = read_request_header(frame)?;
-    let body = read_request(header.api, header.version, &mut r).map_err(|error| Refused::Malformed { api: Some(header.api), error })?;
+    let body = read_request(header.api, header.version, &mut r)
+        .map_err(|error| Refused::Malformed { api: Some(header.api), error })?;
     Ok((header, body))
 }
 
@@ -90,7 +105,8 @@ pub(crate) fn read_request_header(frame: Bytes) -> Result<(RequestHeader, Reader
     let key = i16::read(&mut r).map_err(unnamed)?;
     let version = i16::read(&mut r).map_err(unnamed)?;
     let api = ApiKey::from_number(key).ok_or(Refused::UnknownApi { key, version })?;
-    let header = rest_of_header(&mut r, api, version).map_err(|error| Refused::Malformed { api: Some(api), error })?;
+    let header = rest_of_header(&mut r, api, version)
+        .map_err(|error| Refused::Malformed { api: Some(api), error })?;
     if !api.versions().contains(&version) {
         return Err(Refused::UnsupportedVersion(header));
     }
@@ -98,7 +114,11 @@ pub(crate) fn read_request_header(frame: Bytes) -> Result<(RequestHeader, Reader
 }
 
 /// Reads the body of a request, within the limits of its API.
-pub(crate) fn read_request(api: ApiKey, version: i16, r: &mut Reader) -> Result<Request, Malformed> {
+pub(crate) fn read_request(
+    api: ApiKey,
+    version: i16,
+    r: &mut Reader,
+) -> Result<Request, Malformed> {
     r.set_shape(api.shape(version));
     r.set_limits(Limits::of(api));
     Request::read(api, r)
@@ -127,7 +147,9 @@ pub fn encode_request(header: &RequestHeader, body: &Request) -> Frame {
 }
 
 /// Returns a writer at the start of the body.
-pub(crate) fn write_request_header(RequestHeader { api, version, correlation, client_id }: &RequestHeader) -> Writer {
+pub(crate) fn write_request_header(
+    RequestHeader { api, version, correlation, client_id }: &RequestHeader,
+) -> Writer {
     let (mut w, shape) = (start(*api, *version, header(false)), api.shape(*version));
     api.number().write(&mut w);
     shape.version.write(&mut w);
@@ -143,13 +165,21 @@ pub(crate) fn write_request_header(RequestHeader { api, version, correlation, cl
 /// Reads the answer to a request of `api` and `version`, from a frame without its length prefix.
 ///
 /// Bytes after the body are ignored, as in Kafka.
-pub fn decode_response(api: ApiKey, version: i16, frame: Bytes) -> Result<(CorrelationId, Response), Malformed> {
+pub fn decode_response(
+    api: ApiKey,
+    version: i16,
+    frame: Bytes,
+) -> Result<(CorrelationId, Response), Malformed> {
     let (correlation, mut r) = read_response_header(api, version, frame)?;
     Ok((correlation, Response::read(api, &mut r)?))
 }
 
 /// Returns the correlation id, and a reader at the start of the body.
-pub(crate) fn read_response_header(api: ApiKey, version: i16, frame: Bytes) -> Result<(CorrelationId, Reader), Malformed> {
+pub(crate) fn read_response_header(
+    api: ApiKey,
+    version: i16,
+    frame: Bytes,
+) -> Result<(CorrelationId, Reader), Malformed> {
     let header = response_header(api, version);
     let mut r = Reader::new(frame, header);
     let correlation = CorrelationId::read(&mut r)?;
@@ -172,7 +202,11 @@ pub fn encode_response(correlation: CorrelationId, version: i16, body: &Response
 }
 
 /// Returns a writer at the start of the body.
-pub(crate) fn write_response_header(api: ApiKey, version: i16, correlation: CorrelationId) -> Writer {
+pub(crate) fn write_response_header(
+    api: ApiKey,
+    version: i16,
+    correlation: CorrelationId,
+) -> Writer {
     let header = response_header(api, version);
     let mut w = start(api, version, header);
     correlation.write(&mut w);
@@ -216,7 +250,11 @@ pub(super) fn encode_versioned<T: Wire>(body: &T, version: i16, first_flexible: 
 }
 
 /// Reads a version, not above `latest`, and a table in that version.
-pub(super) fn decode_versioned<T: Wire>(bytes: Bytes, latest: i16, first_flexible: i16) -> Result<(i16, T), Malformed> {
+pub(super) fn decode_versioned<T: Wire>(
+    bytes: Bytes,
+    latest: i16,
+    first_flexible: i16,
+) -> Result<(i16, T), Malformed> {
     let mut r = Reader::new(bytes, header(false));
     let version = i16::read(&mut r)?;
     if !(0..=latest).contains(&version) {
@@ -240,7 +278,12 @@ mod tests {
     }
 
     fn heartbeat(version: i16) -> RequestHeader {
-        RequestHeader { api: ApiKey::Heartbeat, version, correlation: CorrelationId(7), client_id: Some("c".to_owned()) }
+        RequestHeader {
+            api: ApiKey::Heartbeat,
+            version,
+            correlation: CorrelationId(7),
+            client_id: Some("c".to_owned()),
+        }
     }
 
     /// An answer may quote what was asked, which may be as long as a string can be.
@@ -248,12 +291,25 @@ mod tests {
     fn what_an_answer_has_no_room_for_is_left_out() {
         let words = format!("{}é{}", "x".repeat(32_766), "y".repeat(9_000));
         let body = Response::from(ApiVersionsResponse::default());
-        assert!(decode_response(ApiKey::ApiVersions, 0, without_prefix(encode_response(CorrelationId(1), 0, &body))).is_ok());
-        let topic = CreatableTopicResult { name: "t".to_owned(), error_message: Some(words), ..Default::default() };
+        assert!(
+            decode_response(
+                ApiKey::ApiVersions,
+                0,
+                without_prefix(encode_response(CorrelationId(1), 0, &body))
+            )
+            .is_ok()
+        );
+        let topic = CreatableTopicResult {
+            name: "t".to_owned(),
+            error_message: Some(words),
+            ..Default::default()
+        };
         let body = CreateTopicsResponse { topics: vec![topic], ..Default::default() }.into();
         for version in [4, 7] {
             let frame = without_prefix(encode_response(CorrelationId(1), version, &body));
-            let Ok((_, Response::CreateTopics(read))) = decode_response(ApiKey::CreateTopics, version, frame) else {
+            let Ok((_, Response::CreateTopics(read))) =
+                decode_response(ApiKey::CreateTopics, version, frame)
+            else {
                 panic!("it is readable")
             };
             assert_eq!(read.topics[0].error_message, Some("x".repeat(32_766)));
@@ -262,7 +318,11 @@ mod tests {
 
     #[test]
     fn headers_follow_the_version() {
-        let body = Request::from(HeartbeatRequest { group_id: "g".to_owned(), member_id: "m".to_owned(), ..Default::default() });
+        let body = Request::from(HeartbeatRequest {
+            group_id: "g".to_owned(),
+            member_id: "m".to_owned(),
+            ..Default::default()
+        });
         let classic = without_prefix(encode_request(&heartbeat(0), &body));
         assert_eq!(classic[..], *b"\0\x0c\0\0\0\0\0\x07\0\x01c\0\x01g\0\0\0\0\0\x01m");
         let flexible = without_prefix(encode_request(&heartbeat(4), &body));
@@ -275,7 +335,11 @@ mod tests {
     #[test]
     fn the_answer_to_api_versions_has_the_oldest_header() {
         let error_code = ErrorCode::UNSUPPORTED_VERSION;
-        let heartbeat = encode_response(CorrelationId(7), 4, &HeartbeatResponse { error_code, ..Default::default() }.into());
+        let heartbeat = encode_response(
+            CorrelationId(7),
+            4,
+            &HeartbeatResponse { error_code, ..Default::default() }.into(),
+        );
         assert_eq!(without_prefix(heartbeat)[..], *b"\0\0\0\x07\0\0\0\0\0\0\x23\0");
         let body = Response::from(ApiVersionsResponse { error_code, ..Default::default() });
         let versions = without_prefix(encode_response(CorrelationId(7), 3, &body));
@@ -285,14 +349,31 @@ mod tests {
 
     #[test]
     fn what_is_not_served_is_told_apart() {
-        assert_eq!(decode_request(Bytes::from_static(b"\0\x04\0\0\0\0\0\x07\0\0")), Err(Refused::UnknownApi { key: 4, version: 0 }));
-        let header = RequestHeader { api: ApiKey::ApiVersions, version: 99, correlation: CorrelationId(7), client_id: None };
-        assert_eq!(decode_request(Bytes::from_static(b"\0\x12\0\x63\0\0\0\x07\xff\xff\0")), Err(Refused::UnsupportedVersion(header)));
+        assert_eq!(
+            decode_request(Bytes::from_static(b"\0\x04\0\0\0\0\0\x07\0\0")),
+            Err(Refused::UnknownApi { key: 4, version: 0 })
+        );
+        let header = RequestHeader {
+            api: ApiKey::ApiVersions,
+            version: 99,
+            correlation: CorrelationId(7),
+            client_id: None,
+        };
+        assert_eq!(
+            decode_request(Bytes::from_static(b"\0\x12\0\x63\0\0\0\x07\xff\xff\0")),
+            Err(Refused::UnsupportedVersion(header))
+        );
         let error = Malformed { why: "the frame ends in the middle of a number", at: 4 };
-        assert_eq!(decode_request(Bytes::from_static(b"\0\x12\0\x03")), Err(Refused::Malformed { api: Some(ApiKey::ApiVersions), error }));
+        assert_eq!(
+            decode_request(Bytes::from_static(b"\0\x12\0\x03")),
+            Err(Refused::Malformed { api: Some(ApiKey::ApiVersions), error })
+        );
         let error = Malformed { why: "an array is longer than its frame", at: 14 };
         let hostile = Bytes::from_static(b"\0\x03\0\x01\0\0\0\x07\xff\xff\x7f\xff\xff\xff\0");
-        assert_eq!(decode_request(hostile), Err(Refused::Malformed { api: Some(ApiKey::Metadata), error }));
+        assert_eq!(
+            decode_request(hostile),
+            Err(Refused::Malformed { api: Some(ApiKey::Metadata), error })
+        );
     }
 
     #[test]
@@ -302,7 +383,10 @@ mod tests {
         assert_eq!(bytes[..], [0; 4]);
         assert_eq!(encode_body(&all, ApiKey::Metadata.shape(1))[..], [0xff; 4]);
         assert_eq!(decode_body(bytes, ApiKey::Metadata.shape(0)), Ok(MetadataRequest::default()));
-        let null = decode_body::<MetadataRequest>(Bytes::from_static(&[0xff; 4]), ApiKey::Metadata.shape(0));
+        let null = decode_body::<MetadataRequest>(
+            Bytes::from_static(&[0xff; 4]),
+            ApiKey::Metadata.shape(0),
+        );
         assert_eq!(null.map_err(|e| e.why), Err("a non-nullable field is null"));
     }
 

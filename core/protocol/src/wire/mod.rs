@@ -1,4 +1,5 @@
-//! Kafka's wire formats, pure: whoever speaks them, in whichever direction, speaks them through here.
+//! Kafka's wire formats, pure: whoever speaks them, in whichever direction, speaks them through
+//! here.
 
 pub mod api;
 pub(crate) mod apis;

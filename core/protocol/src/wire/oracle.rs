@@ -1,5 +1,6 @@
-//! Every table against `kafka-protocol`, whose code comes from the same schemas by another way: random values of ours, written by us, must be read by it,
-//! written again to the same bytes, and read back by us. A version that it does not know must be named here.
+//! Every table against `kafka-protocol`, whose code comes from the same schemas by another way:
+//! random values of ours, written by us, must be read by it, written again to the same bytes, and
+//! read back by us. A version that it does not know must be named here.
 
 use std::fmt::Debug;
 use std::ops::RangeInclusive;
@@ -31,7 +32,11 @@ where
         let shape = Shape { version, flexible: version >= first_flexible };
         let known = (T::VERSIONS.min..=T::VERSIONS.max).contains(&version);
         if known {
-            assert_eq!(encode_body(&O::default(), shape), encode_theirs(&T::default(), version), "the default of {name} version {version}");
+            assert_eq!(
+                encode_body(&O::default(), shape),
+                encode_theirs(&T::default(), version),
+                "the default of {name} version {version}"
+            );
         } else {
             unknown.push(format!("{name} {version}"));
         }
@@ -39,11 +44,21 @@ where
             let bytes = encode_body(&O::arbitrary(&mut Gen::new(seed)), shape);
             if known {
                 let mut rest = bytes.clone();
-                let value = T::decode(&mut rest, version).unwrap_or_else(|e| panic!("{name} version {version} seed {seed}: {e}"));
-                assert!(rest.is_empty(), "{name} version {version} seed {seed}: {} bytes left", rest.len());
-                assert_eq!(bytes, encode_theirs(&value, version), "{name} version {version} seed {seed}");
+                let value = T::decode(&mut rest, version)
+                    .unwrap_or_else(|e| panic!("{name} version {version} seed {seed}: {e}"));
+                assert!(
+                    rest.is_empty(),
+                    "{name} version {version} seed {seed}: {} bytes left",
+                    rest.len()
+                );
+                assert_eq!(
+                    bytes,
+                    encode_theirs(&value, version),
+                    "{name} version {version} seed {seed}"
+                );
             }
-            let back: O = decode_body(bytes.clone(), shape).unwrap_or_else(|e| panic!("{name} version {version} seed {seed}: {e}"));
+            let back: O = decode_body(bytes.clone(), shape)
+                .unwrap_or_else(|e| panic!("{name} version {version} seed {seed}: {e}"));
             assert_eq!(encode_body(&back, shape), bytes, "{name} version {version} seed {seed}");
         }
     }
@@ -172,18 +187,28 @@ fn responses_agree_with_kafka_protocol() {
 #[test]
 fn records_agree_with_kafka_protocol() {
     let never = i16::MAX;
-    let mut unknown = compare::<consumer::ConsumerProtocolSubscription, theirs::ConsumerProtocolSubscription>(
-        "ConsumerProtocolSubscription",
-        0..=3,
-        never,
-    );
-    unknown.extend(compare::<consumer::ConsumerProtocolAssignment, theirs::ConsumerProtocolAssignment>(
-        "ConsumerProtocolAssignment",
-        0..=3,
-        never,
+    let mut unknown = compare::<
+        consumer::ConsumerProtocolSubscription,
+        theirs::ConsumerProtocolSubscription,
+    >("ConsumerProtocolSubscription", 0..=3, never);
+    unknown.extend(compare::<
+        consumer::ConsumerProtocolAssignment,
+        theirs::ConsumerProtocolAssignment,
+    >("ConsumerProtocolAssignment", 0..=3, never));
+    unknown.extend(compare::<raft::SnapshotHeaderRecord, theirs::SnapshotHeaderRecord>(
+        "SnapshotHeaderRecord",
+        0..=0,
+        0,
     ));
-    unknown.extend(compare::<raft::SnapshotHeaderRecord, theirs::SnapshotHeaderRecord>("SnapshotHeaderRecord", 0..=0, 0));
-    unknown.extend(compare::<raft::SnapshotFooterRecord, theirs::SnapshotFooterRecord>("SnapshotFooterRecord", 0..=0, 0));
-    unknown.extend(compare::<raft::KRaftVersionRecord, theirs::KRaftVersionRecord>("KRaftVersionRecord", 0..=0, 0));
+    unknown.extend(compare::<raft::SnapshotFooterRecord, theirs::SnapshotFooterRecord>(
+        "SnapshotFooterRecord",
+        0..=0,
+        0,
+    ));
+    unknown.extend(compare::<raft::KRaftVersionRecord, theirs::KRaftVersionRecord>(
+        "KRaftVersionRecord",
+        0..=0,
+        0,
+    ));
     assert_eq!(unknown, [""; 0]);
 }

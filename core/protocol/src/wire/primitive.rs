@@ -1,12 +1,14 @@
-//! Reads Kafka's primitive types from one frame, under a budget. Never panics, whatever the bytes say, and never allocates more than [`BUDGET_PER_BYTE`]
-//! bytes for each byte of the frame (plus one block of [`BUDGET_BASE`]).
+//! Reads Kafka's primitive types from one frame, under a budget. Never panics, whatever the bytes
+//! say, and never allocates more than [`BUDGET_PER_BYTE`] bytes for each byte of the frame (plus
+//! one block of [`BUDGET_BASE`]).
 
 use bytes::Bytes;
 
 use super::limits::Limits;
 
-/// How many bytes of memory one byte of a frame can justify. An honest frame never needs more: the densest array is one of empty strings, which take
-/// 24 bytes for 1. Arrays of tables are checked against it at their first use (see [`Reader::reserve`]).
+/// How many bytes of memory one byte of a frame can justify. An honest frame never needs more: the
+/// densest array is one of empty strings, which take 24 bytes for 1. Arrays of tables are checked
+/// against it at their first use (see [`Reader::reserve`]).
 pub(crate) const BUDGET_PER_BYTE: usize = 32;
 
 /// What a frame may cost beyond its length: the smallest frames still carry a few vectors.
@@ -122,7 +124,10 @@ impl Reader {
         }
         let text = String::from_utf8_lossy(&self.frame[self.at..self.at + len]).into_owned();
         if text.len() > STRING_MAX {
-            return Err(self.malformed("a string is not valid UTF-8, and exceeds 32767 bytes after replacing the invalid bytes"));
+            return Err(self.malformed(
+                "a string is not valid UTF-8, and exceeds 32767 bytes after replacing the invalid \
+                 bytes",
+            ));
         }
         self.limits.string(text.len()).map_err(|why| self.malformed(why))?;
         self.at += len;
@@ -145,8 +150,12 @@ impl Reader {
         Ok(value)
     }
 
-    /// A length: `classic` reads it in old versions, flexible ones have a varint one larger. `None` is null.
-    pub fn length(&mut self, classic: fn(&mut Self) -> Result<i32, Malformed>) -> Result<Option<usize>, Malformed> {
+    /// A length: `classic` reads it in old versions, flexible ones have a varint one larger. `None`
+    /// is null.
+    pub fn length(
+        &mut self,
+        classic: fn(&mut Self) -> Result<i32, Malformed>,
+    ) -> Result<Option<usize>, Malformed> {
         if !self.shape.flexible {
             return Ok(usize::try_from(classic(self)?).ok());
         }
@@ -154,7 +163,8 @@ impl Reader {
         Ok(length.map(|n| usize::try_from(n).expect("32 bits fit")))
     }
 
-    /// Room for `count` values of `T`, each at least `least` bytes on the wire, if the rest of the frame and the budget justify it.
+    /// Room for `count` values of `T`, each at least `least` bytes on the wire, if the rest of the
+    /// frame and the budget justify it.
     pub fn reserve<T>(&mut self, count: usize, least: usize) -> Result<Vec<T>, Malformed> {
         let least = least.max(1);
         debug_assert!(
@@ -167,7 +177,9 @@ impl Reader {
             return Err(self.malformed("an array is longer than its frame"));
         }
         let bytes = count.saturating_mul(size_of::<T>());
-        let Some(left) = self.budget.checked_sub(bytes) else { return Err(self.malformed("decoding the frame would use too much memory")) };
+        let Some(left) = self.budget.checked_sub(bytes) else {
+            return Err(self.malformed("decoding the frame would use too much memory"));
+        };
         self.budget = left;
         Ok(Vec::with_capacity(count))
     }
@@ -201,9 +213,13 @@ impl Reader {
         Ok(Vec::with_capacity(1))
     }
 
-    /// A section of tagged fields. `known` reads the field of a tag, or says that it does not know it: such a field is skipped.
-    /// (Kafka keeps unknown fields in its objects; nothing in klamm hands on a decoded message, so they are dropped.)
-    pub fn tags(&mut self, mut known: impl FnMut(&mut Self, u32) -> Result<bool, Malformed>) -> Result<(), Malformed> {
+    /// A section of tagged fields. `known` reads the field of a tag, or says that it does not know
+    /// it: such a field is skipped. (Kafka keeps unknown fields in its objects; nothing in klamm
+    /// hands on a decoded message, so they are dropped.)
+    pub fn tags(
+        &mut self,
+        mut known: impl FnMut(&mut Self, u32) -> Result<bool, Malformed>,
+    ) -> Result<(), Malformed> {
         for _ in 0..self.varint()? {
             let tag = self.varint()?;
             let size = usize::try_from(self.varint()?).expect("32 bits fit");
@@ -235,12 +251,19 @@ mod tests {
 
     #[test]
     fn varints_end_at_32_bits() {
-        for (bytes, value) in
-            [(&[0][..], 0), (&[0x7f], 127), (&[0x80, 1], 128), (&[0xff, 0xff, 0xff, 0xff, 0x0f], u32::MAX), (&[0x80, 0], 0)]
-        {
+        for (bytes, value) in [
+            (&[0][..], 0),
+            (&[0x7f], 127),
+            (&[0x80, 1], 128),
+            (&[0xff, 0xff, 0xff, 0xff, 0x0f], u32::MAX),
+            (&[0x80, 0], 0),
+        ] {
             assert_eq!(reader(bytes).varint(), Ok(value));
         }
-        assert_eq!(reader(&[0xff, 0xff, 0xff, 0xff, 0x10]).varint(), Err(Malformed { why: "a varint exceeds 32 bits", at: 5 }));
+        assert_eq!(
+            reader(&[0xff, 0xff, 0xff, 0xff, 0x10]).varint(),
+            Err(Malformed { why: "a varint exceeds 32 bits", at: 5 })
+        );
         assert!(reader(&[0x80]).varint().is_err());
     }
 

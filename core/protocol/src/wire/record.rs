@@ -1,6 +1,7 @@
 //! The records inside a batch: encode them, and decode them without trusting a byte.
 //!
-//! Never checks a batch's checksum or places it in a log: that is `batch.rs`. Source: Kafka's `DefaultRecord`.
+//! Never checks a batch's checksum or places it in a log: that is `batch.rs`. Source: Kafka's
+//! `DefaultRecord`.
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 
@@ -64,7 +65,8 @@ pub struct Identity {
 
 impl Identity {
     /// Not idempotent.
-    pub const NONE: Self = Self { id: ProducerId::NONE, epoch: ProducerEpoch(-1), sequence: Sequence(-1) };
+    pub const NONE: Self =
+        Self { id: ProducerId::NONE, epoch: ProducerEpoch(-1), sequence: Sequence(-1) };
 }
 
 /// Collects records into one batch.
@@ -83,7 +85,14 @@ impl BatchBuilder {
     #[must_use]
     pub fn new(codec: Compression, level: Option<i32>) -> Self {
         let none = Timestamp::NONE;
-        Self { codec, level, plain: BytesMut::new(), records: 0, base_timestamp: none, max_timestamp: none }
+        Self {
+            codec,
+            level,
+            plain: BytesMut::new(),
+            records: 0,
+            base_timestamp: none,
+            max_timestamp: none,
+        }
     }
 
     /// Adds a record behind the others.
@@ -110,7 +119,8 @@ impl BatchBuilder {
         HEADER_BYTES + self.plain.len()
     }
 
-    /// Bytes of the batch before compression if `payload` were added: exact but for a few bytes of varints.
+    /// Bytes of the batch before compression if `payload` were added: exact but for a few bytes of
+    /// varints.
     #[must_use]
     pub fn bytes_with(&self, payload: &Payload) -> usize {
         self.bytes() + record_bytes(payload)
@@ -166,17 +176,32 @@ impl BatchBuilder {
 /// The same records under another identity, as after an epoch bump (KIP-360). Copies the batch.
 #[must_use]
 pub fn reidentify(batch: &Batch, identity: Identity) -> Batch {
-    let header =
-        BatchHeader { producer_id: identity.id, producer_epoch: identity.epoch, base_sequence: identity.sequence, ..*batch.header() };
+    let header = BatchHeader {
+        producer_id: identity.id,
+        producer_epoch: identity.epoch,
+        base_sequence: identity.sequence,
+        ..*batch.header()
+    };
     batch::build(header, &batch.records())
 }
 
 /// The same batch as part of its producer's transaction. Copies the batch.
 pub fn into_transaction(batch: &Batch) -> Batch {
-    batch::build(BatchHeader { attributes: batch.header().attributes | batch::TRANSACTIONAL, ..*batch.header() }, &batch.records())
+    batch::build(
+        BatchHeader {
+            attributes: batch.header().attributes | batch::TRANSACTIONAL,
+            ..*batch.header()
+        },
+        &batch.records(),
+    )
 }
 
-pub(super) fn put_record(out: &mut BytesMut, timestamp_delta: i64, offset_delta: i32, payload: &Payload) {
+pub(super) fn put_record(
+    out: &mut BytesMut,
+    timestamp_delta: i64,
+    offset_delta: i32,
+    payload: &Payload,
+) {
     let mut body = BytesMut::with_capacity(record_bytes(payload));
     body.put_i8(0);
     put_varint(&mut body, timestamp_delta);
@@ -195,7 +220,8 @@ pub(super) fn put_record(out: &mut BytesMut, timestamp_delta: i64, offset_delta:
 /// An upper bound of a record's size: every varint that may be long is counted as long.
 fn record_bytes(payload: &Payload) -> usize {
     let nullable = |bytes: Option<&Bytes>| 5 + bytes.map_or(0, Bytes::len);
-    let headers: usize = payload.headers.iter().map(|h| 5 + h.name.len() + nullable(h.value.as_ref())).sum();
+    let headers: usize =
+        payload.headers.iter().map(|h| 5 + h.name.len() + nullable(h.value.as_ref())).sum();
     5 + 1 + 10 + 5 + nullable(payload.key.as_ref()) + nullable(payload.value.as_ref()) + 5 + headers
 }
 
@@ -228,8 +254,9 @@ pub struct Records {
 }
 
 impl Records {
-    /// Decompresses a batch's records, to at most `limit` bytes; what is not compressed takes no more than it does already. The count in the
-    /// header is believed only as far as the bytes reach.
+    /// Decompresses a batch's records, to at most `limit` bytes; what is not compressed takes no
+    /// more than it does already. The count in the header is believed only as far as the bytes
+    /// reach.
     ///
     /// # Errors
     /// `Codec` or `Compression`.
@@ -237,7 +264,8 @@ impl Records {
         let header = *batch.header();
         let codec = header.compression().ok_or(BadRecords::Codec)?;
         let limit = if codec == Compression::None { usize::MAX } else { limit };
-        let rest = compress::decompress(codec, &batch.records(), limit).map_err(BadRecords::Compression)?;
+        let rest = compress::decompress(codec, &batch.records(), limit)
+            .map_err(BadRecords::Compression)?;
         Ok(Self { header, rest, left: header.records })
     }
 
@@ -279,7 +307,8 @@ impl Iterator for Records {
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.left <= 0 {
-            // As Kafka: a batch whose bytes hold more than it counts is not read past its count, but not accepted either.
+            // As Kafka: a batch whose bytes hold more than it counts is not read past its count,
+            // but not accepted either.
             let surplus = !std::mem::take(&mut self.rest).is_empty() && self.left == 0;
             return surplus.then_some(Err(BadRecords::Malformed));
         }
@@ -315,7 +344,10 @@ fn nullable(buffer: &Bytes, body: &mut &[u8]) -> Result<Option<Bytes>, BadRecord
 }
 
 fn take<'a>(from: &mut &'a [u8], length: i64) -> Result<&'a [u8], BadRecords> {
-    usize::try_from(length).ok().and_then(|length| from.split_off(..length)).ok_or(BadRecords::Malformed)
+    usize::try_from(length)
+        .ok()
+        .and_then(|length| from.split_off(..length))
+        .ok_or(BadRecords::Malformed)
 }
 
 fn varint(from: &mut &[u8]) -> Result<i64, BadRecords> {
@@ -350,23 +382,40 @@ mod tests {
     #[test]
     fn records_come_back_with_places_and_times() {
         let payloads = [
-            Payload { key: some("k"), value: some("v"), headers: vec![header("a", some("1")), header("a", None)] },
+            Payload {
+                key: some("k"),
+                value: some("v"),
+                headers: vec![header("a", some("1")), header("a", None)],
+            },
             Payload { key: None, value: None, headers: vec![] },
             Payload { key: some(""), value: some(""), headers: vec![header("", some(""))] },
         ];
         let times = [1000, 990, -1].map(Timestamp);
-        for codec in [Compression::None, Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd] {
+        for codec in [
+            Compression::None,
+            Compression::Gzip,
+            Compression::Snappy,
+            Compression::Lz4,
+            Compression::Zstd,
+        ] {
             let mut builder = BatchBuilder::new(codec, None);
             for (time, payload) in times.iter().zip(&payloads) {
                 let bound = builder.bytes_with(payload);
                 builder.push(*time, payload);
                 assert!(builder.bytes() <= bound);
             }
-            let batch = builder.finish(Identity { id: ProducerId(9), epoch: ProducerEpoch(1), sequence: Sequence(4) });
+            let batch = builder.finish(Identity {
+                id: ProducerId(9),
+                epoch: ProducerEpoch(1),
+                sequence: Sequence(4),
+            });
             assert_eq!(batch.header().max_timestamp, Timestamp(1000));
             assert_eq!(batch.header().last_sequence(), Sequence(6));
-            let whole: Bytes = batch.pieces().flat_map(|piece| piece.to_vec()).collect::<Vec<u8>>().into();
-            let stamped = Batch::produced(&whole).expect("a batch as producers send them").stamp(Offset(70), LeaderEpoch(2));
+            let whole: Bytes =
+                batch.pieces().flat_map(|piece| piece.to_vec()).collect::<Vec<u8>>().into();
+            let stamped = Batch::produced(&whole)
+                .expect("a batch as producers send them")
+                .stamp(Offset(70), LeaderEpoch(2));
             let records = read(&stamped).expect("its own records");
             assert_eq!(records.iter().map(|r| r.offset.0).collect::<Vec<_>>(), [70, 71, 72]);
             assert_eq!(records.iter().map(|r| r.timestamp).collect::<Vec<_>>(), times);
@@ -382,14 +431,25 @@ mod tests {
         builder.push(Timestamp(1), &Payload { key: some("k"), ..Payload::default() });
         let batch = builder.finish(Identity::NONE);
         assert!(!batch.header().is_idempotent());
-        let renamed = reidentify(&batch, Identity { id: ProducerId(3), epoch: ProducerEpoch(2), sequence: Sequence(0) });
+        let renamed = reidentify(
+            &batch,
+            Identity { id: ProducerId(3), epoch: ProducerEpoch(2), sequence: Sequence(0) },
+        );
         assert_eq!(renamed.header().producer_epoch, ProducerEpoch(2));
         assert_eq!(read(&renamed), read(&batch));
     }
 
     #[test]
     fn varints_are_kafkas() {
-        for (value, bytes) in [(0, &[0][..]), (-1, &[1]), (1, &[2]), (63, &[126]), (-64, &[127]), (64, &[128, 1]), (300, &[216, 4])] {
+        for (value, bytes) in [
+            (0, &[0][..]),
+            (-1, &[1]),
+            (1, &[2]),
+            (63, &[126]),
+            (-64, &[127]),
+            (64, &[128, 1]),
+            (300, &[216, 4]),
+        ] {
             let mut out = BytesMut::new();
             put_varint(&mut out, value);
             assert_eq!(out, bytes);
@@ -406,7 +466,11 @@ mod tests {
     fn batch_of(bytes: Vec<u8>, records: i32) -> Batch {
         let mut builder = BatchBuilder::new(Compression::None, None);
         builder.push(Timestamp(1), &Payload::default());
-        let header = BatchHeader { records, last_offset_delta: records - 1, ..*builder.finish(Identity::NONE).header() };
+        let header = BatchHeader {
+            records,
+            last_offset_delta: records - 1,
+            ..*builder.finish(Identity::NONE).header()
+        };
         batch::build(header, &bytes)
     }
 
@@ -414,14 +478,30 @@ mod tests {
     fn counts_that_the_bytes_do_not_hold_are_refused() {
         let one = vec![14, 0, 0, 0, 1, 1, 0, 0];
         assert_eq!(read(&batch_of(one[..7].to_vec(), 1)), Err(BadRecords::Malformed), "cut short");
-        assert_eq!(read(&batch_of(one.clone(), 2)), Err(BadRecords::Malformed), "fewer records than counted");
+        assert_eq!(
+            read(&batch_of(one.clone(), 2)),
+            Err(BadRecords::Malformed),
+            "fewer records than counted"
+        );
         let good = vec![12, 0, 0, 0, 1, 1, 0];
         assert_eq!(read(&batch_of(good.clone(), 1)).map(|r| r.len()), Ok(1));
-        assert_eq!(read(&batch_of([good.clone(), good.clone()].concat(), 1)), Err(BadRecords::Malformed), "more records than counted");
-        assert_eq!(read(&batch_of(one, 1)), Err(BadRecords::Malformed), "a byte too many in a record");
+        assert_eq!(
+            read(&batch_of([good.clone(), good.clone()].concat(), 1)),
+            Err(BadRecords::Malformed),
+            "more records than counted"
+        );
+        assert_eq!(
+            read(&batch_of(one, 1)),
+            Err(BadRecords::Malformed),
+            "a byte too many in a record"
+        );
         let mut boast = vec![22, 0, 0, 0, 1, 1];
         boast.extend([0xfe, 0xff, 0xff, 0xff, 0x0f, 0]);
-        assert_eq!(read(&batch_of(boast, 1)), Err(BadRecords::Malformed), "two thousand million headers");
+        assert_eq!(
+            read(&batch_of(boast, 1)),
+            Err(BadRecords::Malformed),
+            "two thousand million headers"
+        );
         assert_eq!(read(&batch_of(vec![], i32::MAX)), Err(BadRecords::Malformed));
     }
 

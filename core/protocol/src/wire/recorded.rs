@@ -1,5 +1,6 @@
-//! The tables that `kafka-protocol` does not have, or not in their newest versions, against bytes as Kafka 4.3.1's own classes write them:
-//! random values, which those classes read and wrote again unchanged.
+//! The tables that `kafka-protocol` does not have, or not in their newest versions, against bytes
+//! as Kafka 4.3.1's own classes write them: random values, which those classes read and wrote again
+//! unchanged.
 
 use super::api;
 use super::arbitrary::{Arbitrary, Gen};
@@ -16,12 +17,14 @@ fn reads_back<T: Wire + Arbitrary>(name: &str, shape: Shape) {
     let bytes = recorded(name, shape.version);
     assert_eq!(bytes.len(), 2, "{name} {}", shape.version);
     for bytes in bytes {
-        let value: T = decode_body(bytes.clone(), shape).unwrap_or_else(|e| panic!("{name} {}: {e}", shape.version));
+        let value: T = decode_body(bytes.clone(), shape)
+            .unwrap_or_else(|e| panic!("{name} {}: {e}", shape.version));
         assert_eq!(encode_body(&value, shape), bytes, "{name} {}", shape.version);
     }
     for seed in 0..20 {
         let bytes = encode_body(&T::arbitrary(&mut Gen::new(seed)), shape);
-        let value: T = decode_body(bytes.clone(), shape).unwrap_or_else(|e| panic!("{name} {} seed {seed}: {e}", shape.version));
+        let value: T = decode_body(bytes.clone(), shape)
+            .unwrap_or_else(|e| panic!("{name} {} seed {seed}: {e}", shape.version));
         assert_eq!(encode_body(&value, shape), bytes, "{name} {} seed {seed}", shape.version);
     }
 }
@@ -29,11 +32,17 @@ fn reads_back<T: Wire + Arbitrary>(name: &str, shape: Shape) {
 /// The lines of `name` and `version`; each is name, version, bytes in hexadecimal.
 fn recorded(name: &str, version: i16) -> Vec<Bytes> {
     let lines = RECORDED.lines().map(|line| line.split(' ').collect::<Vec<_>>());
-    lines.filter(|line| line[0] == name && line[1] == version.to_string()).map(|line| unhex(line[2])).collect()
+    lines
+        .filter(|line| line[0] == name && line[1] == version.to_string())
+        .map(|line| unhex(line[2]))
+        .collect()
 }
 
 fn unhex(text: &str) -> Bytes {
-    (0..text.len()).step_by(2).map(|i| u8::from_str_radix(&text[i..i + 2], 16).expect("two digits of hexadecimal")).collect()
+    (0..text.len())
+        .step_by(2)
+        .map(|i| u8::from_str_radix(&text[i..i + 2], 16).expect("two digits of hexadecimal"))
+        .collect()
 }
 
 macro_rules! tables {

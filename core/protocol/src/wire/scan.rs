@@ -1,7 +1,8 @@
 //! Reads the records of a batch as a stream, field by field, under a CPU budget.
 //!
-//! Memory use does not depend on the number or size of records, keys, values or headers: nothing is kept but a small buffer and the codec's own
-//! state. This is how the broker reads records that clients wrote; `record::Records` builds whole records, for consumers.
+//! Memory use does not depend on the number or size of records, keys, values or headers: nothing is
+//! kept but a small buffer and the codec's own state. This is how the broker reads records that
+//! clients wrote; `record::Records` builds whole records, for consumers.
 
 mod buffered;
 
@@ -28,7 +29,8 @@ const STORED_BYTES_MAX: usize = 1 << 30;
 /// Where a batch comes from.
 #[derive(Clone, Copy, Debug)]
 pub enum Origin {
-    /// A produce request: it must be readable by Kafka's Java client, and decompress to at most `limit` bytes.
+    /// A produce request: it must be readable by Kafka's Java client, and decompress to at most
+    /// `limit` bytes.
     Producer { limit: usize },
     /// A log: encodings that earlier versions accepted stay readable.
     Log,
@@ -125,14 +127,16 @@ pub fn scan<T>(
     if codec == Compression::None {
         return read(&mut Scanner::new(header, codec, origin, &records, work));
     }
-    if let (Origin::Producer { .. }, Some(why)) = (origin, compress::unsupported_by_kafka(codec, &records))
+    if let (Origin::Producer { .. }, Some(why)) =
+        (origin, compress::unsupported_by_kafka(codec, &records))
         && !mutant!(UnreadableBatchStored)
     {
         return Err(ScanError::Unsupported(why));
     }
     work.start_decoder(codec, records.len())?;
     work.spend(compress::block_cost(codec, &records))?;
-    // The limit also selects the largest zstd window, which must not depend on how much the rest of a request has used.
+    // The limit also selects the largest zstd window, which must not depend on how much the rest of
+    // a request has used.
     compress::unpacked(codec, &records, origin.limit().max(PLAIN_BYTES_MAX), |decoder| {
         let mut scanner = Scanner::new(header, codec, origin, &[], work);
         scanner.decoder = Some(decoder);
@@ -150,19 +154,46 @@ impl Origin {
 }
 
 impl<'a> Scanner<'a> {
-    fn new(header: &'a BatchHeader, codec: Compression, origin: Origin, records: &'a [u8], work: &'a mut Work) -> Self {
-        let varint_bytes = if matches!(origin, Origin::Log) || mutant!(UnreadableBatchStored) { VARLONG_BYTES } else { VARINT_BYTES };
+    fn new(
+        header: &'a BatchHeader,
+        codec: Compression,
+        origin: Origin,
+        records: &'a [u8],
+        work: &'a mut Work,
+    ) -> Self {
+        let varint_bytes = if matches!(origin, Origin::Log) || mutant!(UnreadableBatchStored) {
+            VARLONG_BYTES
+        } else {
+            VARINT_BYTES
+        };
         let (buffer, limit) = (Cow::Borrowed(records), origin.limit());
-        Self { header, codec, buffer, decoder: None, passed: 0, at: 0, record_end: 0, next_index: 0, limit, varint_bytes, work }
+        Self {
+            header,
+            codec,
+            buffer,
+            decoder: None,
+            passed: 0,
+            at: 0,
+            record_end: 0,
+            next_index: 0,
+            limit,
+            varint_bytes,
+            work,
+        }
     }
 
-    /// The next record; what is unread of the previous one is skipped unchecked. `None` after the last, if no bytes follow it.
+    /// The next record; what is unread of the previous one is skipped unchecked. `None` after the
+    /// last, if no bytes follow it.
     #[inline]
     pub fn next_record(&mut self) -> Result<Option<Head>, ScanError> {
         self.bytes(self.rest()?, |_| Ok(()))?;
         let index = self.next_index;
         if index >= self.header.records {
-            return if self.at < self.buffer.len() || self.refill()? { Err(MALFORMED) } else { Ok(None) };
+            return if self.at < self.buffer.len() || self.refill()? {
+                Err(MALFORMED)
+            } else {
+                Ok(None)
+            };
         }
         self.next_index += 1;
         self.work.spend(work::RECORD)?;
@@ -170,7 +201,8 @@ impl<'a> Scanner<'a> {
         self.record_end = self.position().checked_add(length).ok_or(MALFORMED)?;
         // The record's attributes are unused.
         self.byte()?;
-        let create_time = Timestamp(self.header.base_timestamp.0.wrapping_add(self.varint(VARLONG_BYTES)?));
+        let create_time =
+            Timestamp(self.header.base_timestamp.0.wrapping_add(self.varint(VARLONG_BYTES)?));
         let offset_delta = i32::try_from(self.varint(self.varint_bytes)?).map_err(|_| MALFORMED)?;
         if !(0..=self.header.last_offset_delta).contains(&offset_delta) {
             return Err(MALFORMED);
@@ -186,9 +218,13 @@ impl<'a> Scanner<'a> {
 
     /// As `next_checked_record`. `key` receives the key in pieces.
     #[inline]
-    pub fn next_keyed_record(&mut self, mut key: impl FnMut(&[u8])) -> Result<Option<(Head, Body)>, ScanError> {
+    pub fn next_keyed_record(
+        &mut self,
+        mut key: impl FnMut(&[u8]),
+    ) -> Result<Option<(Head, Body)>, ScanError> {
         if self.next_index < self.header.records
-            && let Some(record) = buffered::parse(&self.buffer[self.at..], self.header, self.next_index)
+            && let Some(record) =
+                buffered::parse(&self.buffer[self.at..], self.header, self.next_index)
         {
             self.work.spend(work::RECORD + record.headers * work::HEADER)?;
             key(record.key);
@@ -201,7 +237,10 @@ impl<'a> Scanner<'a> {
     }
 
     #[inline(never)]
-    fn next_streamed_record(&mut self, key: impl FnMut(&[u8])) -> Result<Option<(Head, Body)>, ScanError> {
+    fn next_streamed_record(
+        &mut self,
+        key: impl FnMut(&[u8]),
+    ) -> Result<Option<(Head, Body)>, ScanError> {
         let Some(head) = self.next_record()? else { return Ok(None) };
         Ok(Some((head, self.body(key)?)))
     }
@@ -280,7 +319,11 @@ impl<'a> Scanner<'a> {
     }
 
     #[inline]
-    fn bytes(&mut self, mut count: usize, mut sink: impl FnMut(&[u8]) -> Result<(), ScanError>) -> Result<(), ScanError> {
+    fn bytes(
+        &mut self,
+        mut count: usize,
+        mut sink: impl FnMut(&[u8]) -> Result<(), ScanError>,
+    ) -> Result<(), ScanError> {
         while count > 0 {
             if self.at == self.buffer.len() && !self.refill()? {
                 return Err(MALFORMED);
@@ -318,12 +361,13 @@ impl<'a> Scanner<'a> {
 pub struct Output {
     pub codec: Compression,
     pub level: Option<i32>,
-    /// Rewriting stops early once the output is known to exceed this. The caller checks the final size.
+    /// Rewriting stops early once the output is known to exceed this. The caller checks the final
+    /// size.
     pub bytes_max: usize,
 }
 
-/// Encodes the records of an already validated batch again. `select` returns the new timestamp delta and offset delta of each record to keep;
-/// keys, values and headers are copied as bytes.
+/// Encodes the records of an already validated batch again. `select` returns the new timestamp
+/// delta and offset delta of each record to keep; keys, values and headers are copied as bytes.
 pub fn rewrite(
     batch: &Batch,
     output: Output,
@@ -346,7 +390,11 @@ pub fn rewrite(
             scanner.work.compress(output.codec, output.level, prefix.len() + rest)?;
             let mut write = |piece: &[u8]| {
                 encoder.write(piece);
-                if encoder.written() > output.bytes_max { Err(ScanError::OutputTooLarge) } else { Ok(()) }
+                if encoder.written() > output.bytes_max {
+                    Err(ScanError::OutputTooLarge)
+                } else {
+                    Ok(())
+                }
             };
             write(&prefix)?;
             scanner.bytes(rest, write)?;
@@ -356,10 +404,12 @@ pub fn rewrite(
     Ok(encoder.finish())
 }
 
-/// The offset and timestamp of the first record in a stored batch that is at or after both `from` and `time`.
+/// The offset and timestamp of the first record in a stored batch that is at or after both `from`
+/// and `time`.
 ///
 /// # Errors
-/// `OverBudget` if `work` runs out. The inner error if the records before that one cannot be decoded.
+/// `OverBudget` if `work` runs out. The inner error if the records before that one cannot be
+/// decoded.
 pub fn find_time(
     batch: &Batch,
     time: Timestamp,
@@ -375,7 +425,8 @@ pub fn find_time(
         }
         Ok(None)
     }))?;
-    Ok(found.map_err(|error| if let ScanError::Bad(bad) = error { bad } else { BadRecords::Malformed }))
+    Ok(found
+        .map_err(|error| if let ScanError::Bad(bad) = error { bad } else { BadRecords::Malformed }))
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
-//! Whether a batch's records are what its header claims: they can be read, there are as many, and none is later.
+//! Whether a batch's records are what its header claims: they can be read, there are as many, and
+//! none is later.
 //!
-//! Runs for every produced batch, as Kafka's `LogValidator` does. So records that a consumer could not read never enter a log, and no header says
-//! that its records are older than they are.
+//! Runs for every produced batch, as Kafka's `LogValidator` does. So records that a consumer could
+//! not read never enter a log, and no header says that its records are older than they are.
 
 use super::batch::{BadBatch, Batch, Compression};
 use super::record::Records;
@@ -10,16 +11,19 @@ use super::work::Work;
 use crate::mutant;
 use crate::time::Timestamp;
 
-/// Bytes that a batch's records may have when decompressed: a small batch must cost neither much memory nor much time.
+/// Bytes that a batch's records may have when decompressed: a small batch must cost neither much
+/// memory nor much time.
 pub const PLAIN_BYTES_MAX: usize = 128 << 20;
 
-/// Passes on a batch whose records have the structure that its header claims, with the largest of their times in its header.
+/// Passes on a batch whose records have the structure that its header claims, with the largest of
+/// their times in its header.
 ///
 /// # Errors
 /// `Records` if they have not, `Codec` for a codec that nobody assigned.
 pub fn checked(batch: Batch) -> Result<Batch, BadBatch> {
     batch.header().compression().ok_or(BadBatch::Codec)?;
-    let summary = summarize(&batch, PLAIN_BYTES_MAX, &mut Work::unlimited()).map_err(|_| BadBatch::Records)?;
+    let summary = summarize(&batch, PLAIN_BYTES_MAX, &mut Work::unlimited())
+        .map_err(|_| BadBatch::Records)?;
     Ok(summary.correct(batch))
 }
 
@@ -43,17 +47,21 @@ impl Summary {
 
 /// Checks all records of a produced batch, which may decompress to `limit` bytes.
 pub fn summarize(batch: &Batch, limit: usize, work: &mut Work) -> Result<Summary, ScanError> {
-    let _records: Option<Vec<_>> = mutant!(HeadersInMemory).then(|| Records::of(batch, limit).into_iter().flatten().collect());
+    let _records: Option<Vec<_>> =
+        mutant!(HeadersInMemory).then(|| Records::of(batch, limit).into_iter().flatten().collect());
     let is_compressed = batch.header().compression() != Some(Compression::None);
     scan(batch, Origin::Producer { limit }, work, |scanner| {
-        let mut summary = Summary { has_null_key: false, earliest: Timestamp::NONE, latest: Timestamp(i64::MIN) };
+        let mut summary =
+            Summary { has_null_key: false, earliest: Timestamp::NONE, latest: Timestamp(i64::MIN) };
         while let Some((head, body)) = scanner.next_checked_record()? {
             // Kafka requires consecutive offsets only in compressed batches.
             if is_compressed && head.offset_delta != head.index {
                 return Err(MALFORMED);
             }
             let time = head.create_time;
-            if time != Timestamp::NONE && (summary.earliest == Timestamp::NONE || time < summary.earliest) {
+            if time != Timestamp::NONE
+                && (summary.earliest == Timestamp::NONE || time < summary.earliest)
+            {
                 summary.earliest = time;
             }
             summary.latest = summary.latest.max(time);
@@ -73,13 +81,24 @@ mod tests {
     use bytes::Bytes;
     use proptest::prelude::*;
 
-    const CODECS: [Compression; 5] = [Compression::None, Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd];
+    const CODECS: [Compression; 5] = [
+        Compression::None,
+        Compression::Gzip,
+        Compression::Snappy,
+        Compression::Lz4,
+        Compression::Zstd,
+    ];
 
     fn built(codec: Compression, records: usize, size: usize) -> Batch {
         let mut builder = BatchBuilder::new(codec, None);
         for n in 0..records {
-            let value: Vec<u8> = (0..size).map(|at| ((at * n * 2_654_435_761) >> 7) as u8).collect();
-            let headers = vec![Header { name: Bytes::from_static(b"h"), value: (n % 2 == 0).then(Bytes::new) }; n % 3];
+            let value: Vec<u8> =
+                (0..size).map(|at| ((at * n * 2_654_435_761) >> 7) as u8).collect();
+            let headers =
+                vec![
+                    Header { name: Bytes::from_static(b"h"), value: (n % 2 == 0).then(Bytes::new) };
+                    n % 3
+                ];
             builder.push(Timestamp(1), &Payload { key: None, value: Some(value.into()), headers });
         }
         builder.finish(Identity::NONE)
@@ -94,7 +113,11 @@ mod tests {
         for codec in CODECS {
             for (records, size) in [(1, 0), (3, 10), (50, 4000), (2, 500_000)] {
                 let batch = built(codec, records, size);
-                assert_eq!(checked(batch).map(drop), Ok(()), "{codec:?}, {records} of {size} bytes");
+                assert_eq!(
+                    checked(batch).map(drop),
+                    Ok(()),
+                    "{codec:?}, {records} of {size} bytes"
+                );
             }
         }
     }
@@ -117,7 +140,11 @@ mod tests {
             let batch = built(codec, 40, 400);
             let bytes = batch.records();
             for at in 0..bytes.len() {
-                assert_eq!(checked(with_records(&batch, &bytes[..at])).map(drop), Err(BadBatch::Records), "{codec:?} cut at {at}");
+                assert_eq!(
+                    checked(with_records(&batch, &bytes[..at])).map(drop),
+                    Err(BadBatch::Records),
+                    "{codec:?} cut at {at}"
+                );
             }
         }
     }
@@ -138,8 +165,13 @@ mod tests {
         for codec in CODECS {
             let batch = built(codec, 3, 10);
             for records in [1, 2, 4, i32::MAX] {
-                let header = BatchHeader { records, last_offset_delta: records - 1, ..*batch.header() };
-                assert_eq!(checked(batch::build(header, &batch.records())).map(drop), Err(BadBatch::Records), "{codec:?}: {records}");
+                let header =
+                    BatchHeader { records, last_offset_delta: records - 1, ..*batch.header() };
+                assert_eq!(
+                    checked(batch::build(header, &batch.records())).map(drop),
+                    Err(BadBatch::Records),
+                    "{codec:?}: {records}"
+                );
             }
         }
     }
@@ -149,26 +181,56 @@ mod tests {
         for codec in CODECS {
             let mut builder = BatchBuilder::new(codec, None);
             for time in [700, 900, 800] {
-                builder.push(Timestamp(time), &Payload { key: None, value: Some(Bytes::from_static(b"v")), headers: Vec::new() });
+                builder.push(
+                    Timestamp(time),
+                    &Payload {
+                        key: None,
+                        value: Some(Bytes::from_static(b"v")),
+                        headers: Vec::new(),
+                    },
+                );
             }
             let honest = builder.finish(Identity::NONE);
-            for (attributes, max_timestamp) in [(0, Timestamp(700)), (0, Timestamp(5000)), (0, Timestamp::NONE)] {
-                let header = BatchHeader { attributes: honest.header().attributes | attributes, max_timestamp, ..*honest.header() };
+            for (attributes, max_timestamp) in
+                [(0, Timestamp(700)), (0, Timestamp(5000)), (0, Timestamp::NONE)]
+            {
+                let header = BatchHeader {
+                    attributes: honest.header().attributes | attributes,
+                    max_timestamp,
+                    ..*honest.header()
+                };
                 let lying = batch::build(header, &honest.records());
                 let mended = checked(lying).expect("its records can be read");
                 assert_eq!(mended.header(), honest.header(), "{codec:?}");
             }
-            let appended = checked(honest.append_time(Timestamp(4))).expect("its records can be read");
-            assert_eq!((appended.header().max_timestamp, appended.header().is_log_append_time()), (Timestamp(4), false), "{codec:?}");
+            let appended =
+                checked(honest.append_time(Timestamp(4))).expect("its records can be read");
+            assert_eq!(
+                (appended.header().max_timestamp, appended.header().is_log_append_time()),
+                (Timestamp(4), false),
+                "{codec:?}"
+            );
         }
     }
 
     #[test]
     fn offsets_within_a_compressed_batch_are_dense() {
-        let plain = |deltas: [u8; 2]| deltas.iter().flat_map(|delta| [14, 0, 0, delta << 1, 1, 2, b'v', 0]).collect::<Vec<u8>>();
+        let plain = |deltas: [u8; 2]| {
+            deltas
+                .iter()
+                .flat_map(|delta| [14, 0, 0, delta << 1, 1, 2, b'v', 0])
+                .collect::<Vec<u8>>()
+        };
         for codec in CODECS {
-            let header = BatchHeader { attributes: codec.bits(), records: 2, last_offset_delta: 1, ..*built(codec, 1, 0).header() };
-            let batch = |deltas| batch::build(header, &compress::compress(codec, None, &plain(deltas).into()));
+            let header = BatchHeader {
+                attributes: codec.bits(),
+                records: 2,
+                last_offset_delta: 1,
+                ..*built(codec, 1, 0).header()
+            };
+            let batch = |deltas| {
+                batch::build(header, &compress::compress(codec, None, &plain(deltas).into()))
+            };
             assert_eq!(checked(batch([0, 1])).map(drop), Ok(()), "{codec:?}");
             let packed = codec != Compression::None;
             assert_eq!(checked(batch([1, 1])).is_err(), packed, "{codec:?}");

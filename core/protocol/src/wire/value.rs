@@ -1,11 +1,15 @@
-//! How each Rust type of a `message!` table looks on the wire, in every form. Tables add themselves by the macro.
+//! How each Rust type of a `message!` table looks on the wire, in every form. Tables add themselves
+//! by the macro.
 
 use bytes::Bytes;
 
 use super::frame::{Chunk, Records, Writer};
 use super::primitive::{Malformed, Reader, STRING_MAX, Shape};
 use crate::error::ErrorCode;
-use crate::id::{BrokerId, CorrelationId, LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, Uuid};
+use crate::id::{
+    BrokerId, CorrelationId, LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId,
+    Sequence, Uuid,
+};
 use crate::time::Timestamp;
 
 /// A value that Kafka's protocol can carry.
@@ -20,8 +24,8 @@ pub trait Wire: Sized {
     fn write(&self, w: &mut Writer);
 }
 
-/// A value that can be null. A table is null as one byte, −1 instead of 1 (KIP-893), or 0 where it is a
-/// tagged field; what has a length is null as length −1.
+/// A value that can be null. A table is null as one byte, −1 instead of 1 (KIP-893), or 0 where it
+/// is a tagged field; what has a length is null as length −1.
 pub trait Nullable: Wire + Default {
     /// The fewest bytes that null or a value takes.
     fn least_nullable(_: Shape) -> usize {
@@ -62,11 +66,15 @@ impl<T: Nullable> Wire for Option<T> {
 }
 
 /// Reads a field that only some versions allow to be null.
-pub(crate) fn read_maybe_null<T: Nullable>(r: &mut Reader, allowed: bool) -> Result<Option<T>, Malformed> {
+pub(crate) fn read_maybe_null<T: Nullable>(
+    r: &mut Reader,
+    allowed: bool,
+) -> Result<Option<T>, Malformed> {
     if allowed { T::read_nullable(r) } else { T::read(r).map(Some) }
 }
 
-/// Writes a field that only some versions allow to be null; in the others null becomes the empty value.
+/// Writes a field that only some versions allow to be null; in the others null becomes the empty
+/// value.
 pub(crate) fn write_maybe_null<T: Nullable>(value: &Option<T>, w: &mut Writer, allowed: bool) {
     match value {
         None if !allowed => T::default().write(w),

@@ -1,8 +1,9 @@
 //! A deterministic CPU budget for reading and compressing records.
 //!
-//! The cost of a compressed batch is unknown until it has been decompressed. So a caller starts with the budget that its thread can afford and, if
-//! that runs out, repeats the operation on a thread that can afford more. One unit is the cost of decompressing one byte of LZ4: roughly a quarter
-//! of a nanosecond.
+//! The cost of a compressed batch is unknown until it has been decompressed. So a caller starts
+//! with the budget that its thread can afford and, if that runs out, repeats the operation on a
+//! thread that can afford more. One unit is the cost of decompressing one byte of LZ4: roughly a
+//! quarter of a nanosecond.
 
 use super::batch::Compression;
 
@@ -61,8 +62,13 @@ impl Work {
         if self.is_exceeded() { Err(OverBudget) } else { Ok(()) }
     }
 
-    /// Pays in advance for a decoder that reads `input` bytes: empty blocks take time although they yield nothing.
-    pub(super) fn start_decoder(&mut self, codec: Compression, input: usize) -> Result<(), OverBudget> {
+    /// Pays in advance for a decoder that reads `input` bytes: empty blocks take time although they
+    /// yield nothing.
+    pub(super) fn start_decoder(
+        &mut self,
+        codec: Compression,
+        input: usize,
+    ) -> Result<(), OverBudget> {
         let per_byte = match codec {
             Compression::None | Compression::Snappy | Compression::Lz4 => 1,
             Compression::Zstd => 4,
@@ -72,7 +78,11 @@ impl Work {
     }
 
     /// Pays for `bytes` that a decoder has yielded.
-    pub(super) fn decompress(&mut self, codec: Compression, bytes: usize) -> Result<(), OverBudget> {
+    pub(super) fn decompress(
+        &mut self,
+        codec: Compression,
+        bytes: usize,
+    ) -> Result<(), OverBudget> {
         let per_byte = match codec {
             Compression::None | Compression::Snappy | Compression::Lz4 => 1,
             Compression::Zstd => 2,
@@ -83,7 +93,12 @@ impl Work {
     }
 
     /// Pays in advance for compressing `bytes`.
-    pub(super) fn compress(&mut self, codec: Compression, level: Option<i32>, bytes: usize) -> Result<(), OverBudget> {
+    pub(super) fn compress(
+        &mut self,
+        codec: Compression,
+        level: Option<i32>,
+        bytes: usize,
+    ) -> Result<(), OverBudget> {
         let per_byte = match (codec, level) {
             (Compression::None, _) => 2,
             (Compression::Snappy | Compression::Lz4, _) => 8,

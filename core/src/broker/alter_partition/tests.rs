@@ -9,7 +9,9 @@ use klamm_protocol::Request;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{BrokerId, CallId, LeaderEpoch};
 use klamm_protocol::testing::panics;
-use klamm_protocol::wire::api::alter_partition::{AlterPartitionResponse, PartitionResult, TopicResult};
+use klamm_protocol::wire::api::alter_partition::{
+    AlterPartitionResponse, PartitionResult, TopicResult,
+};
 
 /// Delivers the proposals, and returns the request that is then sent, with the ISR in it.
 fn sent(f: &mut Fixture, manager: &mut AlterPartitionManager) -> Option<(CallId, Vec<BrokerId>)> {
@@ -18,14 +20,24 @@ fn sent(f: &mut Fixture, manager: &mut AlterPartitionManager) -> Option<(CallId,
             manager.on_proposed(&mut f.cx, &f.replicas, id, is_repeat);
         }
     }
-    let (call, Request::AlterPartition(request)) = f.calls().pop()? else { panic!("another request was sent") };
+    let (call, Request::AlterPartition(request)) = f.calls().pop()? else {
+        panic!("another request was sent")
+    };
     assert_eq!((request.broker_id, request.broker_epoch), (ME, BROKER_EPOCH));
-    Some((call, request.topics[0].partitions[0].new_isr_with_epochs.iter().map(|member| member.broker_id).collect()))
+    Some((
+        call,
+        request.topics[0].partitions[0]
+            .new_isr_with_epochs
+            .iter()
+            .map(|member| member.broker_id)
+            .collect(),
+    ))
 }
 
 /// A leader that has proposed to add `PEER` to the ISR, with this outcome.
 fn proposed(outcome: CallOutcome) -> (Fixture, AlterPartitionManager) {
-    let (mut f, mut manager) = (Fixture::hosting(&[ME, PEER], &[ME]), AlterPartitionManager::default());
+    let (mut f, mut manager) =
+        (Fixture::hosting(&[ME, PEER], &[ME]), AlterPartitionManager::default());
     f.peer_fetches(0);
     let (call, isr) = sent(&mut f, &mut manager).unwrap();
     assert_eq!(isr, [ME, PEER]);
@@ -34,12 +46,25 @@ fn proposed(outcome: CallOutcome) -> (Fixture, AlterPartitionManager) {
 }
 
 fn response(error_code: ErrorCode) -> CallOutcome {
-    let result =
-        PartitionResult { error_code, leader_epoch: LeaderEpoch(0), isr: vec![ME, PEER], partition_epoch: 1, ..Default::default() };
-    Ok(AlterPartitionResponse { topics: vec![TopicResult { topic_id: TOPIC, partitions: vec![result] }], ..Default::default() }.into())
+    let result = PartitionResult {
+        error_code,
+        leader_epoch: LeaderEpoch(0),
+        isr: vec![ME, PEER],
+        partition_epoch: 1,
+        ..Default::default()
+    };
+    Ok(AlterPartitionResponse {
+        topics: vec![TopicResult { topic_id: TOPIC, partitions: vec![result] }],
+        ..Default::default()
+    }
+    .into())
 }
 
-fn sent_after_ms(f: &mut Fixture, manager: &mut AlterPartitionManager, ms: u64) -> Option<Vec<BrokerId>> {
+fn sent_after_ms(
+    f: &mut Fixture,
+    manager: &mut AlterPartitionManager,
+    ms: u64,
+) -> Option<Vec<BrokerId>> {
     f.advance_ms(ms);
     manager.on_timer(&mut f.cx, &f.image, &mut f.replicas);
     sent(f, manager).map(|(_, isr)| isr)
@@ -52,7 +77,10 @@ fn isr(f: &Fixture) -> &Isr {
 #[test]
 fn an_accepted_proposal_becomes_the_isr() {
     let (f, _) = proposed(response(ErrorCode::NONE));
-    assert_eq!((isr(&f).confirmed(), isr(&f).proposed(), f.replicas.isr_expands()), (&[ME, PEER].into(), None, 1));
+    assert_eq!(
+        (isr(&f).confirmed(), isr(&f).proposed(), f.replicas.isr_expands()),
+        (&[ME, PEER].into(), None, 1)
+    );
 }
 
 #[test]
@@ -73,8 +101,11 @@ fn an_outdated_proposal_waits_for_the_metadata() {
 
 #[test]
 fn the_periodic_check_proposes_to_remove_a_lagging_follower() {
-    let (mut f, mut manager) = (Fixture::hosting(&[ME, PEER], &[ME, PEER]), AlterPartitionManager::default());
-    panics("a periodic task is not scheduled: check for lagging followers", || manager.check_timers());
+    let (mut f, mut manager) =
+        (Fixture::hosting(&[ME, PEER], &[ME, PEER]), AlterPartitionManager::default());
+    panics("a periodic task is not scheduled: check for lagging followers", || {
+        manager.check_timers()
+    });
     manager.start(&f.cx);
     f.replicas.append(&mut f.cx, T0, &batch(0, 0)).unwrap();
     assert_eq!(sent_after_ms(&mut f, &mut manager, 15_000), None);
@@ -85,10 +116,16 @@ fn the_periodic_check_proposes_to_remove_a_lagging_follower() {
 #[test]
 fn a_withdrawal_ends_if_the_controller_keeps_the_partition_epoch_as_kafka_does() {
     let (mut f, mut manager) = proposed(Err(Unreachable::TimedOut));
-    let unchanged = PartitionResult { leader_epoch: LeaderEpoch(0), isr: vec![ME], ..Default::default() };
     let unchanged =
-        AlterPartitionResponse { topics: vec![TopicResult { topic_id: TOPIC, partitions: vec![unchanged] }], ..Default::default() };
-    for (expected, outcome) in [(vec![ME, PEER], response(ErrorCode::INELIGIBLE_REPLICA)), (vec![ME], Ok(unchanged.into()))] {
+        PartitionResult { leader_epoch: LeaderEpoch(0), isr: vec![ME], ..Default::default() };
+    let unchanged = AlterPartitionResponse {
+        topics: vec![TopicResult { topic_id: TOPIC, partitions: vec![unchanged] }],
+        ..Default::default()
+    };
+    for (expected, outcome) in [
+        (vec![ME, PEER], response(ErrorCode::INELIGIBLE_REPLICA)),
+        (vec![ME], Ok(unchanged.into())),
+    ] {
         f.advance_ms(50);
         manager.on_timer(&mut f.cx, &f.image, &mut f.replicas);
         let (call, members) = sent(&mut f, &mut manager).unwrap();

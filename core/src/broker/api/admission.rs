@@ -1,7 +1,8 @@
-//! The one check that every request passes before its handler: those of clients and other nodes, those in an envelope, and this node's own.
+//! The one check that every request passes before its handler: those of clients and other nodes,
+//! those in an envelope, and this node's own.
 //!
-//! In order: the listener, authentication, security configs, forwarding, authorization, quotas, and the size of metadata changes. What it takes
-//! out of a request, it adds to the response.
+//! In order: the listener, authentication, security configs, forwarding, authorization, quotas, and
+//! the size of metadata changes. What it takes out of a request, it adds to the response.
 
 use super::Origin;
 use super::authentication::Sender;
@@ -81,11 +82,14 @@ impl Admission {
         if matches!(sender, Sender::Suspended) && !api.is_sasl() {
             return Ruling::NoSession;
         }
-        // A request that was to be forwarded comes here again if this node becomes the active controller.
+        // A request that was to be forwarded comes here again if this node becomes the active
+        // controller.
         let earlier = self.amendments.remove(&origin.token);
-        let (mut rejected, mut redaction) = (earlier.map_or_else(|| Rejected::new(version), |earlier| earlier.rejected), None);
+        let (mut rejected, mut redaction) =
+            (earlier.map_or_else(|| Rejected::new(version), |earlier| earlier.rejected), None);
         if let (Sender::Client(identity), None) = (sender, &request.forwarded_for)
-            && let Some(configs) = self.security_configs.screen(cx, metadata, identity, request, &mut rejected)
+            && let Some(configs) =
+                self.security_configs.screen(cx, metadata, identity, request, &mut rejected)
         {
             return Ruling::Validate(configs);
         }
@@ -95,32 +99,54 @@ impl Admission {
         let mut verdict: Verdict = Ok(());
         if let Some(identity) = sender.restricted(cx).filter(|_| !must_forward) {
             let name = api.name();
-            redaction = Redaction::of(&request.body).map(|redaction| (redaction, identity.clone(), name));
-            verdict = authorize(&mut Access::new(cx, metadata, identity, name), origin, request, &mut rejected);
+            redaction =
+                Redaction::of(&request.body).map(|redaction| (redaction, identity.clone(), name));
+            verdict = authorize(
+                &mut Access::new(cx, metadata, identity, name),
+                origin,
+                request,
+                &mut rejected,
+            );
         }
         if let Sender::Client(identity) = sender {
-            self.throttling.on_request(cx, metadata, (origin, identity), request, &mut rejected, verdict.is_ok());
+            self.throttling.on_request(
+                cx,
+                metadata,
+                (origin, identity),
+                request,
+                &mut rejected,
+                verdict.is_ok(),
+            );
         }
         if redaction.is_some() || !rejected.is_empty() {
-            self.amendments.insert(origin.token, Amendment { redaction: redaction.filter(|_| verdict.is_ok()), rejected });
+            self.amendments.insert(
+                origin.token,
+                Amendment { redaction: redaction.filter(|_| verdict.is_ok()), rejected },
+            );
         }
         let rejection = match verdict {
-            Err(code) => match error_response(&request.body, version, code, Some(standard_message(code))) {
-                None => return Ruling::Disconnect("the request is not authorized"),
-                denial => denial,
-            },
-            Ok(()) if api.is_share_group() && !metadata.image().has_share_groups() => error_response(
-                &request.body,
-                version,
-                ErrorCode::UNSUPPORTED_VERSION,
-                Some("Share groups need the feature share.version=1."),
-            ),
-            Ok(()) if api.is_streams_group() && !metadata.image().has_streams_groups() => error_response(
-                &request.body,
-                version,
-                ErrorCode::UNSUPPORTED_VERSION,
-                Some("Streams groups need the feature streams.version=1."),
-            ),
+            Err(code) => {
+                match error_response(&request.body, version, code, Some(standard_message(code))) {
+                    None => return Ruling::Disconnect("the request is not authorized"),
+                    denial => denial,
+                }
+            }
+            Ok(()) if api.is_share_group() && !metadata.image().has_share_groups() => {
+                error_response(
+                    &request.body,
+                    version,
+                    ErrorCode::UNSUPPORTED_VERSION,
+                    Some("Share groups need the feature share.version=1."),
+                )
+            }
+            Ok(()) if api.is_streams_group() && !metadata.image().has_streams_groups() => {
+                error_response(
+                    &request.body,
+                    version,
+                    ErrorCode::UNSUPPORTED_VERSION,
+                    Some("Streams groups need the feature streams.version=1."),
+                )
+            }
             Ok(()) if must_forward => return Ruling::Forward,
             Ok(()) if is_local => None,
             Ok(()) if !metadata.is_active() => not_controller_response(api),
@@ -137,8 +163,10 @@ impl Admission {
         sender: &Sender,
         api: ApiKey,
     ) -> Option<&'static str> {
-        // Followers fetch producer snapshots on a broker listener, although `ApiVersions` does not list the API there.
-        let is_served = api == ApiKey::FetchSnapshot || is_served_on_listener(api, origin.is_controller_listener(cx));
+        // Followers fetch producer snapshots on a broker listener, although `ApiVersions` does not
+        // list the API there.
+        let is_served = api == ApiKey::FetchSnapshot
+            || is_served_on_listener(api, origin.is_controller_listener(cx));
         if origin.token.conn != LOCAL && !is_served {
             return Some("the API is not served on this listener");
         }
@@ -147,23 +175,29 @@ impl Admission {
             Sender::ThisNode | Sender::Suspended => None,
             Sender::Unauthenticated | Sender::Client(_) if api == ApiKey::ApiVersions => None,
             Sender::Unauthenticated => Some("the client has not authenticated"),
-            Sender::Client(identity) if cx.authorizer().restricts(identity) && !metadata.is_caught_up(cx) => {
+            Sender::Client(identity)
+                if cx.authorizer().restricts(identity) && !metadata.is_caught_up(cx) =>
+            {
                 probe!("a request arrives before the ACLs are loaded");
                 if self.warnings.allows(cx.now()) {
                     let principal = identity.principal().escape_debug();
                     cx.warn(format!(
-                        "disconnecting {principal}: the ACLs are not loaded yet. If it is a controller, add it to super.users"
+                        "disconnecting {principal}: the ACLs are not loaded yet. If it is a \
+                         controller, add it to super.users"
                     ));
                 }
                 Some("the ACLs are not loaded yet")
             }
             // Other nodes may have an authorizer that this one lacks, or fewer super users.
-            Sender::Client(_) if shows_metadata(api) && !metadata.is_caught_up(cx) => Some("the ACLs are not loaded yet"),
+            Sender::Client(_) if shows_metadata(api) && !metadata.is_caught_up(cx) => {
+                Some("the ACLs are not loaded yet")
+            }
             Sender::Client(_) => None,
         }
     }
 
-    /// Amends the response to a request, if it has one. Returns until when its connection is throttled.
+    /// Amends the response to a request, if it has one. Returns until when its connection is
+    /// throttled.
     pub(crate) fn on_completed(
         &mut self,
         cx: &mut Context,
@@ -171,7 +205,9 @@ impl Admission {
         token: Token,
         mut response: Option<&mut Response>,
     ) -> Option<Instant> {
-        if let (Some(Amendment { redaction, rejected }), Some(response)) = (self.amendments.remove(&token), response.as_deref_mut()) {
+        if let (Some(Amendment { redaction, rejected }), Some(response)) =
+            (self.amendments.remove(&token), response.as_deref_mut())
+        {
             if let Some((redaction, identity, api)) = redaction {
                 redaction.apply(&mut Access::new(cx, metadata, &identity, api), response);
             }
@@ -186,13 +222,23 @@ impl Admission {
         self.security_configs.on_closed(conn);
     }
 
-    /// The response to a request that asks the controller for too many changes, or for more configs than fit.
-    fn check_size(&mut self, cx: &mut Context, image: &Image, version: i16, request: &Request) -> Option<Response> {
+    /// The response to a request that asks the controller for too many changes, or for more configs
+    /// than fit.
+    fn check_size(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        version: i16,
+        request: &Request,
+    ) -> Option<Response> {
         let Changes { count, bytes } = Changes::of(request);
         let why = if count > CHANGES_MAX {
             format!("it has {count} changes, and the limit is {CHANGES_MAX}")
         } else if bytes > 0 && total_config_bytes(image) + bytes > CONFIG_BYTES_MAX {
-            format!("dynamic configs would exceed {CONFIG_BYTES_MAX} bytes; delete configs that are no longer needed")
+            format!(
+                "dynamic configs would exceed {CONFIG_BYTES_MAX} bytes; delete configs that are \
+                 no longer needed"
+            )
         } else {
             return None;
         };
@@ -208,28 +254,45 @@ impl Admission {
     }
 }
 
-/// On a controller listener, this node's own file decides who may act as a node. Otherwise one wrong file could keep the quorum from forming, and
-/// its node from registering the corrected settings.
-pub(crate) fn recognize_node(cx: &Context, metadata: &MetadataManager, origin: Origin, sender: Sender, api: ApiKey) -> Sender {
+/// On a controller listener, this node's own file decides who may act as a node. Otherwise one
+/// wrong file could keep the quorum from forming, and its node from registering the corrected
+/// settings.
+pub(crate) fn recognize_node(
+    cx: &Context,
+    metadata: &MetadataManager,
+    origin: Origin,
+    sender: Sender,
+    api: ApiKey,
+) -> Sender {
     let Sender::Client(identity) = &sender else { return sender };
     if !origin.is_controller_listener(cx) {
         return sender;
     }
-    // A controller listener serves only the metadata log to a `Fetch`. Brokers create the internal topics.
+    // A controller listener serves only the metadata log to a `Fetch`. Brokers create the internal
+    // topics.
     let is_sent_by_nodes = matches!(api, ApiKey::Fetch | ApiKey::DescribeCluster)
         || !is_served_on_listener(api, false)
         || (api == ApiKey::CreateTopics && metadata.is_active());
     let acls = metadata.is_caught_up(cx).then(|| metadata.image().security().acls());
-    if is_sent_by_nodes && cx.authorizer().is_node_by_own_file(acls, identity) { Sender::ThisNode } else { sender }
+    if is_sent_by_nodes && cx.authorizer().is_node_by_own_file(acls, identity) {
+        Sender::ThisNode
+    } else {
+        sender
+    }
 }
 
 /// Whether a controller responds from its own copy of the metadata, even before that is current.
 fn shows_metadata(api: ApiKey) -> bool {
-    matches!(api, ApiKey::DescribeConfigs | ApiKey::DescribeAcls | ApiKey::DescribeUserScramCredentials)
+    matches!(
+        api,
+        ApiKey::DescribeConfigs | ApiKey::DescribeAcls | ApiKey::DescribeUserScramCredentials
+    )
 }
 
 fn total_config_bytes(image: &Image) -> usize {
-    let configs = image.configured().flat_map(|resource| image.properties(resource).iter().map(move |config| (resource, config)));
+    let configs = image.configured().flat_map(|resource| {
+        image.properties(resource).iter().map(move |config| (resource, config))
+    });
     configs.map(|(resource, (name, value))| config_bytes(&resource.name, name, value)).sum()
 }
 
@@ -249,14 +312,21 @@ impl Changes {
             changes.bytes += value.as_ref().map_or(0, |value| config_bytes(resource, name, value));
         };
         if let Request::CreateTopics(body) = request {
-            body.topics.iter().for_each(|topic| topic.configs.iter().for_each(|c| add(&topic.name, &c.name, &c.value)));
+            body.topics.iter().for_each(|topic| {
+                topic.configs.iter().for_each(|c| add(&topic.name, &c.name, &c.value))
+            });
         } else if let Request::AlterConfigs(body) = request {
-            body.resources.iter().for_each(|r| r.configs.iter().for_each(|c| add(&r.resource_name, &c.name, &c.value)));
+            body.resources.iter().for_each(|r| {
+                r.configs.iter().for_each(|c| add(&r.resource_name, &c.name, &c.value))
+            });
             changes.count = changes.count.max(body.resources.len());
         } else if let Request::IncrementalAlterConfigs(body) = request {
             // Kafka's tools send a deletion with an empty value.
-            let value = |c: &'_ AlterableConfig| c.value.clone().filter(|_| c.config_operation != DELETE);
-            body.resources.iter().for_each(|r| r.configs.iter().for_each(|c| add(&r.resource_name, &c.name, &value(c))));
+            let value =
+                |c: &'_ AlterableConfig| c.value.clone().filter(|_| c.config_operation != DELETE);
+            body.resources.iter().for_each(|r| {
+                r.configs.iter().for_each(|c| add(&r.resource_name, &c.name, &value(c)))
+            });
             changes.count = changes.count.max(body.resources.len());
         } else if let Request::AlterPartitionReassignments(body) = request {
             changes.count = body.topics.iter().map(|topic| topic.partitions.len()).sum();

@@ -1,4 +1,5 @@
-//! Who is on each connection: the principal of its certificate or of its SASL exchange, and when that expires.
+//! Who is on each connection: the principal of its certificate or of its SASL exchange, and when
+//! that expires.
 //!
 //! ```text
 //!   AwaitingHandshake ──► Exchanging ◄──► Verifying      the driver verifies an OAuth token
@@ -37,7 +38,8 @@ const SASL_PROTOCOLS: [i16; 2] = [2, 3];
 const UNEXPECTED: &str = "Unexpected Kafka request during SASL authentication.";
 const REVOKED: &str = "its user was deleted, or has a new password";
 
-/// The SASL settings of a node. They hold secrets, so they are not part of its [`Config`](crate::broker::Config).
+/// The SASL settings of a node. They hold secrets, so they are not part of its
+/// [`Config`](crate::broker::Config).
 #[derive(Clone, Debug)]
 pub struct SaslConfig {
     listeners: BTreeMap<ListenerId, sasl::Listener>,
@@ -47,9 +49,14 @@ pub struct SaslConfig {
 }
 
 impl SaslConfig {
-    /// `failure_delay` is `connection.failed.authentication.delay.ms`. `random` fills nonces: in production it must ask the operating system.
+    /// `failure_delay` is `connection.failed.authentication.delay.ms`. `random` fills nonces: in
+    /// production it must ask the operating system.
     #[must_use]
-    pub fn new(listeners: BTreeMap<ListenerId, sasl::Listener>, failure_delay: Duration, random: fn(&mut [u8])) -> Self {
+    pub fn new(
+        listeners: BTreeMap<ListenerId, sasl::Listener>,
+        failure_delay: Duration,
+        random: fn(&mut [u8]),
+    ) -> Self {
         Self { listeners, failure_delay, random, node_users: Vec::new() }
     }
 
@@ -63,7 +70,9 @@ impl SaslConfig {
 /// Without mechanisms, a SASL listener accepts nobody.
 impl Default for SaslConfig {
     fn default() -> Self {
-        Self::new(BTreeMap::new(), Duration::ZERO, |_| unreachable!("no exchange starts without a mechanism"))
+        Self::new(BTreeMap::new(), Duration::ZERO, |_| {
+            unreachable!("no exchange starts without a mechanism")
+        })
     }
 }
 
@@ -82,7 +91,9 @@ impl Sender {
     /// The identity, if ACLs apply to it.
     pub(crate) fn restricted(&self, cx: &Context) -> Option<&Identity> {
         match self {
-            Self::Client(identity) => Some(identity).filter(|identity| cx.authorizer().restricts(identity)),
+            Self::Client(identity) => {
+                Some(identity).filter(|identity| cx.authorizer().restricts(identity))
+            }
             Self::ThisNode | Self::Unauthenticated | Self::Suspended => None,
         }
     }
@@ -115,11 +126,22 @@ struct Session {
 }
 
 impl Session {
-    fn audit_failure(&self, cx: &mut Context, (mechanism, user, reason): (&str, Option<String>, &str)) {
+    fn audit_failure(
+        &self,
+        cx: &mut Context,
+        (mechanism, user, reason): (&str, Option<String>, &str),
+    ) {
         probe!("a login fails");
-        let (ip, listener) = (self.identity.ip(), cx.config().listener_name(self.listener).to_owned());
+        let (ip, listener) =
+            (self.identity.ip(), cx.config().listener_name(self.listener).to_owned());
         cx.security_counts_mut().failed_logins += 1;
-        cx.audit(|| SecurityEvent::LoginFailed { ip, listener, mechanism: mechanism.to_owned(), user, reason: reason.to_owned() });
+        cx.audit(|| SecurityEvent::LoginFailed {
+            ip,
+            listener,
+            mechanism: mechanism.to_owned(),
+            user,
+            reason: reason.to_owned(),
+        });
     }
 }
 
@@ -127,7 +149,8 @@ impl Session {
 pub(crate) struct Authentication {
     config: SaslConfig,
     sessions: SortedMap<ConnId, Session>,
-    /// The credentials with which sessions have logged in. Each is in the metadata, until `on_metadata_changed` removes it here.
+    /// The credentials with which sessions have logged in. Each is in the metadata, until
+    /// `on_metadata_changed` removes it here.
     credentials: SortedMap<(String, Scram), Credential>,
     failures: Delayed<Response>,
 }
@@ -137,55 +160,100 @@ impl Authentication {
         self.config = config;
     }
 
-    pub(super) fn on_opened(&mut self, cx: &Context, conn: ConnId, listener: ListenerId, ip: IpAddr) {
-        let endpoint = cx.config().endpoints.iter().chain(&cx.config().controllers).nth(listener.0.into());
-        let has_sasl = endpoint.is_some_and(|it| SASL_PROTOCOLS.contains(&it.security)) || self.config.listeners.contains_key(&listener);
+    pub(super) fn on_opened(
+        &mut self,
+        cx: &Context,
+        conn: ConnId,
+        listener: ListenerId,
+        ip: IpAddr,
+    ) {
+        let endpoint =
+            cx.config().endpoints.iter().chain(&cx.config().controllers).nth(listener.0.into());
+        let has_sasl = endpoint.is_some_and(|it| SASL_PROTOCOLS.contains(&it.security))
+            || self.config.listeners.contains_key(&listener);
         let state = if has_sasl { State::AwaitingHandshake } else { State::WithoutSasl };
-        self.sessions.insert(conn, Session { listener, identity: Identity::anonymous(ip), state, is_from_node: false });
+        self.sessions.insert(
+            conn,
+            Session { listener, identity: Identity::anonymous(ip), state, is_from_node: false },
+        );
     }
 
     /// As in Kafka, a certificate names the principal only on a listener without SASL.
     pub(crate) fn set_certificate_name(&mut self, conn: ConnId, name: &str) {
-        if let Some(session) = self.sessions.get_mut(&conn).filter(|session| matches!(session.state, State::WithoutSasl)) {
+        if let Some(session) = self
+            .sessions
+            .get_mut(&conn)
+            .filter(|session| matches!(session.state, State::WithoutSasl))
+        {
             session.identity = Identity::user(name, session.identity.ip());
         }
     }
 
     pub(crate) fn sender(&self, cx: &Context, conn: ConnId) -> Sender {
-        let Some(session) = self.sessions.get(&conn) else { return if conn == LOCAL { Sender::ThisNode } else { Sender::Suspended } };
+        let Some(session) = self.sessions.get(&conn) else {
+            return if conn == LOCAL { Sender::ThisNode } else { Sender::Suspended };
+        };
         match session.state {
-            State::Authenticated { expires: Some(at), .. } if at <= cx.now() && !mutant!(SessionNeverExpires) => Sender::Suspended,
-            State::WithoutSasl | State::Authenticated { .. } => Sender::Client(session.identity.clone()),
+            State::Authenticated { expires: Some(at), .. }
+                if at <= cx.now() && !mutant!(SessionNeverExpires) =>
+            {
+                Sender::Suspended
+            }
+            State::WithoutSasl | State::Authenticated { .. } => {
+                Sender::Client(session.identity.clone())
+            }
             State::AwaitingHandshake => Sender::Unauthenticated,
-            State::Exchanging(..) | State::Verifying { .. } | State::Rejected | State::Revoked => Sender::Suspended,
+            State::Exchanging(..) | State::Verifying { .. } | State::Rejected | State::Revoked => {
+                Sender::Suspended
+            }
         }
     }
 
-    /// Recognizes the connections of other nodes, and keeps a fetch from waiting beyond the expiry of its token.
+    /// Recognizes the connections of other nodes, and keeps a fetch from waiting beyond the expiry
+    /// of its token.
     pub(crate) fn on_request(&mut self, cx: &Context, conn: ConnId, request: &mut Request) {
         let Some(session) = self.sessions.get_mut(&conn) else { return };
-        if let State::Authenticated { mechanism: Mechanism::OAuthBearer, expires: Some(expires) } = session.state {
+        if let State::Authenticated { mechanism: Mechanism::OAuthBearer, expires: Some(expires) } =
+            session.state
+        {
             limit_wait(request, expires.since(cx.now()));
-        } else if matches!(session.state, State::Authenticated { mechanism: Mechanism::Scram(_), .. }) && !session.is_from_node {
-            session.is_from_node = is_between_nodes(request) && self.config.node_users.iter().any(|user| user == session.identity.name());
+        } else if matches!(
+            session.state,
+            State::Authenticated { mechanism: Mechanism::Scram(_), .. }
+        ) && !session.is_from_node
+        {
+            session.is_from_node = is_between_nodes(request)
+                && self.config.node_users.iter().any(|user| user == session.identity.name());
         }
     }
 
     /// Ends the sessions whose SCRAM credential was deleted or replaced.
-    pub(crate) fn on_metadata_changed(&mut self, cx: &mut Context, security: &Security, connections: &Connections) {
-        let is_outdated = |(user, scram): &(String, Scram), known: &mut Credential| security.credential(user, *scram) != Some(&*known);
-        let outdated: SortedSet<(String, Scram)> = self.credentials.extract_if(.., is_outdated).map(|(key, _)| key).collect();
+    pub(crate) fn on_metadata_changed(
+        &mut self,
+        cx: &mut Context,
+        security: &Security,
+        connections: &Connections,
+    ) {
+        let is_outdated = |(user, scram): &(String, Scram), known: &mut Credential| {
+            security.credential(user, *scram) != Some(&*known)
+        };
+        let outdated: SortedSet<(String, Scram)> =
+            self.credentials.extract_if(.., is_outdated).map(|(key, _)| key).collect();
         if outdated.is_empty() || mutant!(DeletedUserStays) {
             return;
         }
         let mut kept = None;
         for (conn, session) in self.sessions.iter_mut() {
-            let State::Authenticated { mechanism: Mechanism::Scram(scram), .. } = session.state else { continue };
+            let State::Authenticated { mechanism: Mechanism::Scram(scram), .. } = session.state
+            else {
+                continue;
+            };
             let login = (session.identity.name().to_owned(), scram);
             if !outdated.contains(&login) {
                 continue;
             }
-            // A node cannot log in with a new password until it restarts, and replication would stop meanwhile.
+            // A node cannot log in with a new password until it restarts, and replication would
+            // stop meanwhile.
             if session.is_from_node {
                 kept = Some(login.0);
                 continue;
@@ -199,8 +267,8 @@ impl Authentication {
         }
         if let Some(user) = kept {
             cx.warn(format!(
-                "the SCRAM credential of user {user:?}, which nodes log in with, has changed. Their open connections continue; \
-                 restart each node with a valid login"
+                "the SCRAM credential of user {user:?}, which nodes log in with, has changed. \
+                 Their open connections continue; restart each node with a valid login"
             ));
         }
     }
@@ -214,44 +282,77 @@ impl Authentication {
 
     pub(crate) fn handle_handshake(&mut self, cx: &mut Context, origin: Origin, name: &str) {
         let Some(session) = self.sessions.get_mut(&origin.token.conn) else { return };
-        let enabled: Vec<Mechanism> =
-            self.config.listeners.get(&session.listener).into_iter().flat_map(sasl::Listener::mechanisms).collect();
+        let enabled: Vec<Mechanism> = self
+            .config
+            .listeners
+            .get(&session.listener)
+            .into_iter()
+            .flat_map(sasl::Listener::mechanisms)
+            .collect();
         let response = |error_code, mechanisms: &[Mechanism]| {
-            let mechanisms = mechanisms.iter().map(|mechanism| mechanism.name().to_owned()).collect();
+            let mechanisms =
+                mechanisms.iter().map(|mechanism| mechanism.name().to_owned()).collect();
             Response::from(SaslHandshakeResponse { error_code, mechanisms })
         };
         let previous = match session.state {
             State::AwaitingHandshake => None,
-            State::Authenticated { mechanism, expires: Some(_) } if origin.version > 0 => Some(mechanism),
+            State::Authenticated { mechanism, expires: Some(_) } if origin.version > 0 => {
+                Some(mechanism)
+            }
             State::WithoutSasl | State::Authenticated { .. } => {
                 return cx.reply(origin.token, response(ErrorCode::ILLEGAL_SASL_STATE, &[]));
             }
             State::Exchanging(..) | State::Verifying { .. } | State::Rejected => {
-                return self.reject(cx, origin, (name, None, "second handshake"), response(ErrorCode::ILLEGAL_SASL_STATE, &[]));
+                return self.reject(
+                    cx,
+                    origin,
+                    (name, None, "second handshake"),
+                    response(ErrorCode::ILLEGAL_SASL_STATE, &[]),
+                );
             }
             State::Revoked => return cx.close(origin.token.conn, REVOKED),
         };
-        let is_allowed = |mechanism: &Mechanism| enabled.contains(mechanism) && previous.is_none_or(|previous| previous == *mechanism);
+        let is_allowed = |mechanism: &Mechanism| {
+            enabled.contains(mechanism) && previous.is_none_or(|previous| previous == *mechanism)
+        };
         let Some(mechanism) = Mechanism::named(name).filter(is_allowed) else {
             let response = response(ErrorCode::UNSUPPORTED_SASL_MECHANISM, &enabled);
-            return self.reject(cx, origin, (name, None, "the mechanism is not enabled, or not that of the session"), response);
+            return self.reject(
+                cx,
+                origin,
+                (name, None, "the mechanism is not enabled, or not that of the session"),
+                response,
+            );
         };
-        session.state = State::Exchanging(Attempt { mechanism, is_reauthentication: previous.is_some() }, Exchange::First(mechanism));
+        session.state = State::Exchanging(
+            Attempt { mechanism, is_reauthentication: previous.is_some() },
+            Exchange::First(mechanism),
+        );
         cx.reply(origin.token, response(ErrorCode::NONE, &enabled));
     }
 
-    pub(crate) fn handle_message(&mut self, cx: &mut Context, metadata: &MetadataManager, origin: Origin, message: &[u8]) {
+    pub(crate) fn handle_message(
+        &mut self,
+        cx: &mut Context,
+        metadata: &MetadataManager,
+        origin: Origin,
+        message: &[u8],
+    ) {
         let Some(session) = self.sessions.get(&origin.token.conn) else { return };
         match &session.state {
-            // A client gives up after an authentication error, but reconnects after a disconnection.
-            State::Exchanging(Attempt { mechanism: Mechanism::Scram(_), .. }, _) if !metadata.is_caught_up(cx) => {
+            // A client gives up after an authentication error, but reconnects after a
+            // disconnection.
+            State::Exchanging(Attempt { mechanism: Mechanism::Scram(_), .. }, _)
+                if !metadata.is_caught_up(cx) =>
+            {
                 cx.close(origin.token.conn, "the SCRAM credentials are not loaded yet");
             }
             State::Exchanging(attempt, exchange) => {
                 let listener = &self.config.listeners[&session.listener];
                 let security = metadata.image().security();
                 let step = exchange.clone().step(message, listener, security, self.config.random);
-                if let (Step::Accepted { user, .. }, Mechanism::Scram(scram)) = (&step, attempt.mechanism)
+                if let (Step::Accepted { user, .. }, Mechanism::Scram(scram)) =
+                    (&step, attempt.mechanism)
                     && let Some(credential) = security.credential(user, scram)
                 {
                     self.credentials.insert((user.clone(), scram), credential.clone());
@@ -260,30 +361,49 @@ impl Authentication {
             }
             State::WithoutSasl | State::Authenticated { .. } => {
                 let why = "SaslAuthenticate request received after successful authentication";
-                cx.reply(origin.token, error_response(ErrorCode::ILLEGAL_SASL_STATE, why.to_owned()));
+                cx.reply(
+                    origin.token,
+                    error_response(ErrorCode::ILLEGAL_SASL_STATE, why.to_owned()),
+                );
             }
-            State::AwaitingHandshake | State::Verifying { .. } | State::Rejected | State::Revoked => {
-                cx.close(origin.token.conn, "there was no SASL handshake")
-            }
+            State::AwaitingHandshake
+            | State::Verifying { .. }
+            | State::Rejected
+            | State::Revoked => cx.close(origin.token.conn, "there was no SASL handshake"),
         }
     }
 
-    /// Refuses a request of a `Sender::Suspended`. In the middle of an exchange it gets an error first, from which KafkaJS learns that its token
-    /// was rejected.
+    /// Refuses a request of a `Sender::Suspended`. In the middle of an exchange it gets an error
+    /// first, from which KafkaJS learns that its token was rejected.
     pub(crate) fn refuse(&mut self, cx: &mut Context, origin: Origin, body: &Request) {
         probe!("a request arrives outside of a SASL session");
         let state = self.sessions.get(&origin.token.conn).map(|session| &session.state);
         if let Some(State::Exchanging(attempt, _)) = state
-            && let Some(response) = errors::error_response(body, origin.version, ErrorCode::ILLEGAL_SASL_STATE, Some(UNEXPECTED))
+            && let Some(response) = errors::error_response(
+                body,
+                origin.version,
+                ErrorCode::ILLEGAL_SASL_STATE,
+                Some(UNEXPECTED),
+            )
         {
             return self.reject(cx, origin, (attempt.mechanism.name(), None, UNEXPECTED), response);
         }
-        cx.close(origin.token.conn, "the SASL session has expired, or its exchange is not complete");
+        cx.close(
+            origin.token.conn,
+            "the SASL session has expired, or its exchange is not complete",
+        );
     }
 
     /// Takes the outcome of `SecurityEvent::VerifyToken`.
-    pub(crate) fn on_verified(&mut self, cx: &mut Context, conn: ConnId, outcome: Result<Verified, String>) {
-        if let Some(State::Verifying { attempt, origin, authorization_id }) = self.sessions.get(&conn).map(|session| &session.state) {
+    pub(crate) fn on_verified(
+        &mut self,
+        cx: &mut Context,
+        conn: ConnId,
+        outcome: Result<Verified, String>,
+    ) {
+        if let Some(State::Verifying { attempt, origin, authorization_id }) =
+            self.sessions.get(&conn).map(|session| &session.state)
+        {
             self.take(cx, *origin, *attempt, Step::after_verification(outcome, authorization_id));
         }
     }
@@ -292,7 +412,11 @@ impl Authentication {
         let (conn, mechanism) = (origin.token.conn, attempt.mechanism);
         let session = self.sessions.get_mut(&conn).expect("the caller has found it");
         let respond = |cx: &mut Context, message: String, session_lifetime_ms| {
-            let response = SaslAuthenticateResponse { auth_bytes: message.into(), session_lifetime_ms, ..Default::default() };
+            let response = SaslAuthenticateResponse {
+                auth_bytes: message.into(),
+                session_lifetime_ms,
+                ..Default::default()
+            };
             cx.reply(origin.token, response);
         };
         match step {
@@ -306,28 +430,53 @@ impl Authentication {
             }
             Step::Verify { token, authorization_id } => {
                 session.state = State::Verifying { attempt, origin, authorization_id };
-                cx.emit_security(SecurityEvent::VerifyToken { conn, listener: session.listener, token });
+                cx.emit_security(SecurityEvent::VerifyToken {
+                    conn,
+                    listener: session.listener,
+                    token,
+                });
             }
-            Step::Accepted { user, .. } if attempt.is_reauthentication && user != session.identity.name() => {
-                let message =
-                    format!("Cannot change principals during re-authentication from User.{}: User.{user}", session.identity.name());
+            Step::Accepted { user, .. }
+                if attempt.is_reauthentication && user != session.identity.name() =>
+            {
+                let message = format!(
+                    "Cannot change principals during re-authentication from User.{}: User.{user}",
+                    session.identity.name()
+                );
                 self.take(
                     cx,
                     origin,
                     attempt,
-                    Step::Rejected { user: Some(user), message, reason: "not the user of the session".to_owned() },
+                    Step::Rejected {
+                        user: Some(user),
+                        message,
+                        reason: "not the user of the session".to_owned(),
+                    },
                 );
             }
             Step::Accepted { user, message, expires } => {
                 if attempt.is_reauthentication {
                     probe!("a connection re-authenticates");
                 }
-                let lifetime = lifetime(cx, self.config.listeners[&session.listener].session_max(mechanism), expires);
+                let lifetime = lifetime(
+                    cx,
+                    self.config.listeners[&session.listener].session_max(mechanism),
+                    expires,
+                );
                 session.identity = Identity::user(&user, session.identity.ip());
-                session.state = State::Authenticated { mechanism, expires: lifetime.map(|lifetime| cx.now().after(lifetime)) };
+                session.state = State::Authenticated {
+                    mechanism,
+                    expires: lifetime.map(|lifetime| cx.now().after(lifetime)),
+                };
                 cx.security_counts_mut().logins += 1;
                 cx.emit_security(SecurityEvent::Authenticated { conn });
-                respond(cx, message, lifetime.map_or(0, |lifetime| i64::try_from(lifetime.as_millis()).unwrap_or(i64::MAX)));
+                respond(
+                    cx,
+                    message,
+                    lifetime.map_or(0, |lifetime| {
+                        i64::try_from(lifetime.as_millis()).unwrap_or(i64::MAX)
+                    }),
+                );
             }
             Step::Rejected { user, message, reason } => {
                 let message = if attempt.is_reauthentication {
@@ -342,9 +491,18 @@ impl Authentication {
     }
 
     /// The delay slows down the guessing of passwords (KIP-306).
-    fn reject(&mut self, cx: &mut Context, origin: Origin, failure: (&str, Option<String>, &str), response: Response) {
+    fn reject(
+        &mut self,
+        cx: &mut Context,
+        origin: Origin,
+        failure: (&str, Option<String>, &str),
+        response: Response,
+    ) {
         let session = self.sessions.get_mut(&origin.token.conn).expect("the caller has found it");
-        if !matches!(std::mem::replace(&mut session.state, State::Rejected), State::Exchanging(_, Exchange::TokenRejected { .. })) {
+        if !matches!(
+            std::mem::replace(&mut session.state, State::Rejected),
+            State::Exchanging(_, Exchange::TokenRejected { .. })
+        ) {
             session.audit_failure(cx, failure);
         }
         self.failures.insert(origin.token, cx.now().after(self.config.failure_delay), response);
@@ -404,11 +562,17 @@ fn is_between_nodes(request: &Request) -> bool {
 }
 
 /// A session ends with its token, if not earlier. Zero would tell the client that it never ends.
-fn lifetime(cx: &Context, session_max: Option<Duration>, token_expires: Option<Timestamp>) -> Option<Duration> {
-    let of_token = token_expires.map(|expires| ms(expires.0.saturating_sub(cx.time().for_tokens().0).max(1)));
+fn lifetime(
+    cx: &Context,
+    session_max: Option<Duration>,
+    token_expires: Option<Timestamp>,
+) -> Option<Duration> {
+    let of_token =
+        token_expires.map(|expires| ms(expires.0.saturating_sub(cx.time().for_tokens().0).max(1)));
     session_max.into_iter().chain(of_token).min()
 }
 
 fn error_response(error_code: ErrorCode, message: String) -> Response {
-    SaslAuthenticateResponse { error_code, error_message: Some(message), ..Default::default() }.into()
+    SaslAuthenticateResponse { error_code, error_message: Some(message), ..Default::default() }
+        .into()
 }

@@ -1,6 +1,8 @@
-//! Creates topics on first use: those in `Metadata` requests (`auto.create.topics.enable`), and the coordinators' topics.
+//! Creates topics on first use: those in `Metadata` requests (`auto.create.topics.enable`), and the
+//! coordinators' topics.
 //!
-//! Clients are not notified when a topic has been created. They keep retrying, which also repeats a failed attempt.
+//! Clients are not notified when a topic has been created. They keep retrying, which also repeats a
+//! failed attempt.
 
 use crate::broker::context::{CallOutcome, Calls, Context};
 use crate::broker::io::Lane;
@@ -15,7 +17,9 @@ use klamm_protocol::id::CallId;
 use klamm_protocol::time::Instant;
 use klamm_protocol::topic::name;
 use klamm_protocol::topic::name::{OFFSETS_TOPIC, SHARE_STATE_TOPIC, TRANSACTIONS_TOPIC};
-use klamm_protocol::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreatableTopicResult, CreateTopicsRequest};
+use klamm_protocol::wire::api::create_topics::{
+    CreatableTopic, CreatableTopicConfig, CreatableTopicResult, CreateTopicsRequest,
+};
 use std::time::Duration;
 
 const OFFSETS_FACTOR: &str = "offsets.topic.replication.factor";
@@ -38,8 +42,16 @@ pub(crate) struct AutoTopicCreation {
 
 impl AutoTopicCreation {
     /// Creates those of the topics that neither exist nor are being created.
-    pub(crate) fn create(&mut self, cx: &mut Context, metadata: &mut MetadataManager, replicas: &mut ReplicaManager, names: &[String]) {
-        let missing = names.iter().filter(|name| metadata.planned().topic(name).is_none() && name::validate(name).is_ok());
+    pub(crate) fn create(
+        &mut self,
+        cx: &mut Context,
+        metadata: &mut MetadataManager,
+        replicas: &mut ReplicaManager,
+        names: &[String],
+    ) {
+        let missing = names.iter().filter(|name| {
+            metadata.planned().topic(name).is_none() && name::validate(name).is_ok()
+        });
         let topics: Vec<CreatableTopic> = missing
             .take(TOPICS_MAX)
             .map(|name| match name.as_str() {
@@ -55,7 +67,8 @@ impl AutoTopicCreation {
         let request = CreateTopicsRequest { topics, timeout_ms: 30_000, ..Default::default() };
         if metadata.is_active() {
             let brokers = metadata.cluster_size(cx);
-            let Plan { records, response } = cx.planner(metadata.planned()).create_topics_with(&request, brokers);
+            let Plan { records, response } =
+                cx.planner(metadata.planned()).create_topics_with(&request, brokers);
             self.log_failures(cx, &response.topics);
             metadata.propose(cx, replicas, records);
         } else if self.calls.is_empty() {
@@ -82,12 +95,18 @@ impl AutoTopicCreation {
     /// Clients only learn that a topic does not exist, so the reason goes to the log.
     fn log_failures(&mut self, cx: &mut Context, results: &[CreatableTopicResult]) {
         // Another broker was quicker, or the controller has changed.
-        let transient = [ErrorCode::NONE, ErrorCode::TOPIC_ALREADY_EXISTS, ErrorCode::NOT_CONTROLLER, ErrorCode::REQUEST_TIMED_OUT];
+        let transient = [
+            ErrorCode::NONE,
+            ErrorCode::TOPIC_ALREADY_EXISTS,
+            ErrorCode::NOT_CONTROLLER,
+            ErrorCode::REQUEST_TIMED_OUT,
+        ];
         for CreatableTopicResult { name, error_code: code, error_message, .. } in results {
             if transient.contains(code) || !self.should_log(cx.now(), name, *code) {
                 continue;
             }
-            let why = error_message.as_deref().unwrap_or("no reason was given").trim_end_matches('.');
+            let why =
+                error_message.as_deref().unwrap_or("no reason was given").trim_end_matches('.');
             let key = match name.as_str() {
                 OFFSETS_TOPIC => OFFSETS_FACTOR,
                 TRANSACTIONS_TOPIC => TRANSACTIONS_FACTOR,
@@ -99,7 +118,9 @@ impl AutoTopicCreation {
             } else {
                 String::new()
             };
-            cx.warn(format!("auto topic creation failed for {name} with error {code}: {why}{hint}"));
+            cx.warn(format!(
+                "auto topic creation failed for {name} with error {code}: {why}{hint}"
+            ));
         }
     }
 
@@ -118,14 +139,25 @@ impl AutoTopicCreation {
 /// Uses the defaults that are set on this broker, and otherwise the controller's (KAFKA-19655).
 fn client_topic(cx: &Context, name: &str) -> CreatableTopic {
     let config = cx.config();
-    let num_partitions = if config.fixed.contains_key("num.partitions") { config.num_partitions } else { -1 };
-    let replication_factor = if config.fixed.contains_key("default.replication.factor") { config.replication_factor } else { -1 };
-    CreatableTopic { name: name.to_owned(), num_partitions, replication_factor, ..Default::default() }
+    let num_partitions =
+        if config.fixed.contains_key("num.partitions") { config.num_partitions } else { -1 };
+    let replication_factor = if config.fixed.contains_key("default.replication.factor") {
+        config.replication_factor
+    } else {
+        -1
+    };
+    CreatableTopic {
+        name: name.to_owned(),
+        num_partitions,
+        replication_factor,
+        ..Default::default()
+    }
 }
 
 fn offsets_topic(cx: &Context, metadata: &MetadataManager) -> CreatableTopic {
     let config = cx.config();
-    let factor = replication_factor(cx, metadata, OFFSETS_FACTOR, config.offsets_replication_factor);
+    let factor =
+        replication_factor(cx, metadata, OFFSETS_FACTOR, config.offsets_replication_factor);
     coordinator_topic(
         OFFSETS_TOPIC,
         config.offsets_partitions,
@@ -137,20 +169,43 @@ fn offsets_topic(cx: &Context, metadata: &MetadataManager) -> CreatableTopic {
 
 fn transactions_topic(cx: &Context, metadata: &MetadataManager) -> CreatableTopic {
     let number = |key| number(&cx.config().fixed, key);
-    let factor = replication_factor(cx, metadata, TRANSACTIONS_FACTOR, i16::try_from(number(TRANSACTIONS_FACTOR)).unwrap_or(i16::MAX));
+    let factor = replication_factor(
+        cx,
+        metadata,
+        TRANSACTIONS_FACTOR,
+        i16::try_from(number(TRANSACTIONS_FACTOR)).unwrap_or(i16::MAX),
+    );
     let min_isr = number("transaction.state.log.min.isr").min(factor.into()).to_string();
-    let partitions = i32::try_from(number("transaction.state.log.num.partitions")).unwrap_or(i32::MAX);
-    let configs =
-        [COMPACT, ("compression.type", "uncompressed"), ("min.insync.replicas", &min_isr), ("unclean.leader.election.enable", "false")];
-    coordinator_topic(TRANSACTIONS_TOPIC, partitions, factor, number("transaction.state.log.segment.bytes"), &configs)
+    let partitions =
+        i32::try_from(number("transaction.state.log.num.partitions")).unwrap_or(i32::MAX);
+    let configs = [
+        COMPACT,
+        ("compression.type", "uncompressed"),
+        ("min.insync.replicas", &min_isr),
+        ("unclean.leader.election.enable", "false"),
+    ];
+    coordinator_topic(
+        TRANSACTIONS_TOPIC,
+        partitions,
+        factor,
+        number("transaction.state.log.segment.bytes"),
+        &configs,
+    )
 }
 
 /// Only its coordinator deletes records.
 fn share_state_topic(cx: &Context, metadata: &MetadataManager) -> CreatableTopic {
     let number = |key| number(&cx.config().fixed, &format!("share.coordinator.state.topic.{key}"));
-    let factor = replication_factor(cx, metadata, SHARE_STATE_FACTOR, i16::try_from(number("replication.factor")).unwrap_or(i16::MAX));
-    let (min_isr, partitions) =
-        (number("min.isr").min(factor.into()).to_string(), i32::try_from(number("num.partitions")).unwrap_or(i32::MAX));
+    let factor = replication_factor(
+        cx,
+        metadata,
+        SHARE_STATE_FACTOR,
+        i16::try_from(number("replication.factor")).unwrap_or(i16::MAX),
+    );
+    let (min_isr, partitions) = (
+        number("min.isr").min(factor.into()).to_string(),
+        i32::try_from(number("num.partitions")).unwrap_or(i32::MAX),
+    );
     let configs = [
         ("cleanup.policy", "delete"),
         ("compression.type", "producer"),
@@ -169,10 +224,14 @@ fn coordinator_topic(
     more: &[(&str, &str)],
 ) -> CreatableTopic {
     // Below the minimum of `segment.bytes`, Kafka's key for tests is needed.
-    let segment_key = if segment_bytes < 1 << 20 { "internal.segment.bytes" } else { "segment.bytes" };
+    let segment_key =
+        if segment_bytes < 1 << 20 { "internal.segment.bytes" } else { "segment.bytes" };
     let segment_bytes = segment_bytes.to_string();
     let configs = [more, &[(segment_key, &segment_bytes)]].concat();
-    let config = |(name, value): (&str, &str)| CreatableTopicConfig { name: name.to_owned(), value: Some(value.to_owned()) };
+    let config = |(name, value): (&str, &str)| CreatableTopicConfig {
+        name: name.to_owned(),
+        value: Some(value.to_owned()),
+    };
     CreatableTopic {
         name: name.to_owned(),
         num_partitions,
@@ -182,8 +241,9 @@ fn coordinator_topic(
     }
 }
 
-/// With Kafka's default of three, groups and transactions would never work on one or two nodes. So an unset factor is limited to the number of brokers, but only once
-/// every voter has registered as a broker. Otherwise a cluster that is still starting would keep one replica for good.
+/// With Kafka's default of three, groups and transactions would never work on one or two nodes. So
+/// an unset factor is limited to the number of brokers, but only once every voter has registered as
+/// a broker. Otherwise a cluster that is still starting would keep one replica for good.
 fn replication_factor(cx: &Context, metadata: &MetadataManager, key: &str, configured: i16) -> i16 {
     let (config, brokers) = (cx.config(), metadata.planned().brokers());
     if config.fixed.contains_key(key) || !metadata.are_voters_registered() {

@@ -1,6 +1,8 @@
-//! The open connections. The requests of each are handled in the order of their arrival, and answered in that order.
+//! The open connections. The requests of each are handled in the order of their arrival, and
+//! answered in that order.
 //!
-//! Only produce requests overlap: several may wait for their acks at once. Any other request is handled when all before it have been answered.
+//! Only produce requests overlap: several may wait for their acks at once. Any other request is
+//! handled when all before it have been answered.
 
 use super::produce::record_check::Submitted;
 use super::produce::{remove_duplicate_partitions, require_transactional_id};
@@ -42,12 +44,25 @@ pub(crate) struct QueuedRequest {
 }
 
 impl QueuedRequest {
-    pub(crate) fn new(cx: &Context, header: RequestHeader, mut body: Request, mut batches: Vec<Submitted>) -> Self {
+    pub(crate) fn new(
+        cx: &Context,
+        header: RequestHeader,
+        mut body: Request,
+        mut batches: Vec<Submitted>,
+    ) -> Self {
         if let Request::Produce(body) = &mut body {
             require_transactional_id(body, &mut batches);
             remove_duplicate_partitions(body, &mut batches);
         }
-        Self { header, body, batches, arrived: cx.now(), log_deadline: None, validation: None, forwarded_for: None }
+        Self {
+            header,
+            body,
+            batches,
+            arrived: cx.now(),
+            log_deadline: None,
+            validation: None,
+            forwarded_for: None,
+        }
     }
 }
 
@@ -92,7 +107,8 @@ impl Connection {
         (self.slots.is_empty() || can_overlap()).then_some(request)
     }
 
-    /// Reading resumes only when the requests that were read ahead have been handled, so that a throttled client holds little memory.
+    /// Reading resumes only when the requests that were read ahead have been handled, so that a
+    /// throttled client holds little memory.
     fn unmute_if_idle(&mut self, cx: &mut Context, conn: ConnId) {
         if self.is_muted && self.throttled_until.is_none() && self.queue.is_empty() {
             self.is_muted = false;
@@ -105,7 +121,9 @@ impl Connection {
         match cx.phase() {
             Phase::Running => true,
             // A controller need not be a broker, and then stays in this phase.
-            Phase::Joining => cx.config().is_controller(self.listener) || is_served_while_joining(&request.body),
+            Phase::Joining => {
+                cx.config().is_controller(self.listener) || is_served_while_joining(&request.body)
+            }
             // New requests would keep a stopping node from ever finishing.
             Phase::Loading | Phase::Stopping => false,
         }
@@ -153,7 +171,9 @@ impl Connections {
     }
 
     pub(super) fn remove(&mut self, conn: ConnId) {
-        if let Some(until) = self.open.remove(&conn).and_then(|connection| connection.throttled_until) {
+        if let Some(until) =
+            self.open.remove(&conn).and_then(|connection| connection.throttled_until)
+        {
             self.timers.cancel(until, Timer::EndThrottle(conn));
         }
     }
@@ -172,7 +192,9 @@ impl Connections {
 
     /// Whether a request of this API awaits its response.
     pub(super) fn is_handling(&self, conn: ConnId, api: ApiKey) -> bool {
-        self.open.get(&conn).is_some_and(|connection| connection.slots.iter().any(|slot| slot.api == api))
+        self.open
+            .get(&conn)
+            .is_some_and(|connection| connection.slots.iter().any(|slot| slot.api == api))
     }
 
     /// The listener of each open connection.
@@ -180,7 +202,8 @@ impl Connections {
         self.open.values().map(|connection| connection.listener)
     }
 
-    /// Returns `false` if the connection is closed: a request can cross the broker's own `Effect::Close`.
+    /// Returns `false` if the connection is closed: a request can cross the broker's own
+    /// `Effect::Close`.
     pub(crate) fn enqueue(&mut self, conn: ConnId, request: QueuedRequest) -> bool {
         let Some(connection) = self.open.get_mut(&conn) else { return false };
         connection.queue.push_back(request);
@@ -188,15 +211,17 @@ impl Connections {
         true
     }
 
-    /// Gives access to a request that `next_request` was told to hold, and offers it again afterwards.
+    /// Gives access to a request that `next_request` was told to hold, and offers it again
+    /// afterwards.
     pub(super) fn resume(&mut self, conn: ConnId) -> Option<&mut QueuedRequest> {
         let request = self.open.get_mut(&conn)?.queue.front_mut()?;
         self.ready.insert(conn);
         Some(request)
     }
 
-    /// Takes a request whose turn has come. One that `admits` rejects stays at the head of its connection until `resume`.
-    /// Controller listeners serve no writes, so `admits` is not asked there.
+    /// Takes a request whose turn has come. One that `admits` rejects stays at the head of its
+    /// connection until `resume`. Controller listeners serve no writes, so `admits` is not asked
+    /// there.
     pub(super) fn next_request(
         &mut self,
         cx: &mut Context,
@@ -205,13 +230,22 @@ impl Connections {
         while let Some(conn) = self.ready.pop_first() {
             let Some(connection) = self.open.get_mut(&conn) else { continue };
             if !connection.due().is_some_and(|request| connection.is_served(cx, request))
-                || !(cx.config().is_controller(connection.listener) || admits(cx, conn, connection.queue.front_mut()?))
+                || !(cx.config().is_controller(connection.listener)
+                    || admits(cx, conn, connection.queue.front_mut()?))
             {
                 continue;
             }
-            let (request, seq) = (connection.queue.pop_front()?, connection.answered + connection.slots.len() as u64);
+            let (request, seq) = (
+                connection.queue.pop_front()?,
+                connection.answered + connection.slots.len() as u64,
+            );
             let RequestHeader { correlation, version, api, .. } = request.header;
-            connection.slots.push_back(Slot { correlation, version, api, outcome: Outcome::Pending });
+            connection.slots.push_back(Slot {
+                correlation,
+                version,
+                api,
+                outcome: Outcome::Pending,
+            });
             if !connection.queue.is_empty() {
                 self.ready.insert(conn);
             }
@@ -220,11 +254,16 @@ impl Connections {
         None
     }
 
-    /// Completes a request, with or without a response, and sends all responses that are now in order.
+    /// Completes a request, with or without a response, and sends all responses that are now in
+    /// order.
     pub(crate) fn complete(&mut self, cx: &mut Context, token: Token, response: Option<Response>) {
         let Some(connection) = self.open.get_mut(&token.conn) else { return };
-        let at = usize::try_from(token.seq - connection.answered).expect("slots are counted in usize");
-        let slot = connection.slots.get_mut(at).expect("a request is completed once, after it was handled");
+        let at =
+            usize::try_from(token.seq - connection.answered).expect("slots are counted in usize");
+        let slot = connection
+            .slots
+            .get_mut(at)
+            .expect("a request is completed once, after it was handled");
         assert!(matches!(slot.outcome, Outcome::Pending), "{token:?} is completed twice");
         slot.outcome = response.map_or(Outcome::Silent, |body| Outcome::Response(Box::new(body)));
         while let Some(Slot { correlation, version, outcome, .. }) =
@@ -232,8 +271,12 @@ impl Connections {
         {
             connection.answered += 1;
             cx.emit(match outcome {
-                Outcome::Response(body) => Effect::Reply { conn: token.conn, correlation, version, body: *body },
-                Outcome::Silent | Outcome::Pending => Effect::Done { conn: token.conn, correlation },
+                Outcome::Response(body) => {
+                    Effect::Reply { conn: token.conn, correlation, version, body: *body }
+                }
+                Outcome::Silent | Outcome::Pending => {
+                    Effect::Done { conn: token.conn, correlation }
+                }
             });
         }
         if !connection.queue.is_empty() {
@@ -244,7 +287,10 @@ impl Connections {
 
     /// Stops reading and handling a connection's requests for a while. Responses are still sent.
     pub(crate) fn throttle(&mut self, cx: &mut Context, conn: ConnId, until: Instant) {
-        let Some(connection) = self.open.get_mut(&conn).filter(|it| it.throttled_until < Some(until) && !mutant!(ThrottleNotEnforced))
+        let Some(connection) = self
+            .open
+            .get_mut(&conn)
+            .filter(|it| it.throttled_until < Some(until) && !mutant!(ThrottleNotEnforced))
         else {
             return;
         };
@@ -272,9 +318,12 @@ impl Connections {
 
     pub(super) fn on_timer(&mut self, cx: &mut Context, image: &Image) {
         match self.timers.pop_expired(cx) {
-            Some(Timer::DisconnectClients) if cx.phase() == Phase::Joining => self.disconnect_clients(cx, image),
+            Some(Timer::DisconnectClients) if cx.phase() == Phase::Joining => {
+                self.disconnect_clients(cx, image)
+            }
             Some(Timer::EndThrottle(conn)) => {
-                let connection = self.open.get_mut(&conn).expect("closing a connection cancels its timer");
+                let connection =
+                    self.open.get_mut(&conn).expect("closing a connection cancels its timer");
                 connection.throttled_until = None;
                 connection.unmute_if_idle(cx, conn);
                 self.ready.insert(conn);
@@ -283,7 +332,8 @@ impl Connections {
         }
     }
 
-    /// Clients of a broker that is still joining would wait out their whole request timeout. They are disconnected if another broker could serve them.
+    /// Clients of a broker that is still joining would wait out their whole request timeout. They
+    /// are disconnected if another broker could serve them.
     fn disconnect_clients(&mut self, cx: &mut Context, image: &Image) {
         self.timers.set(cx, JOINING_WAIT_MAX, Timer::DisconnectClients);
         if !image.brokers().iter().any(|(id, broker)| *id != cx.me() && !broker.is_fenced) {
@@ -298,14 +348,22 @@ impl Connections {
     /// A stalled directory delays a shutdown, and clients must not wait for its end.
     pub(crate) fn on_health_checked(&self, cx: &mut Context) {
         if cx.phase() == Phase::Stopping && cx.disks().stalled_dir().is_some() {
-            self.unserved(cx).into_iter().for_each(|conn| cx.close(conn, "this broker is shutting down"));
+            self.unserved(cx)
+                .into_iter()
+                .for_each(|conn| cx.close(conn, "this broker is shutting down"));
         }
     }
 
     /// The connections whose next request is not served in the current phase.
     fn unserved(&self, cx: &Context) -> Vec<ConnId> {
-        let is_unserved = |connection: &Connection| connection.due().is_some_and(|request| !connection.is_served(cx, request));
-        self.open.iter().filter(|(_, connection)| is_unserved(connection)).map(|(conn, _)| *conn).collect()
+        let is_unserved = |connection: &Connection| {
+            connection.due().is_some_and(|request| !connection.is_served(cx, request))
+        };
+        self.open
+            .iter()
+            .filter(|(_, connection)| is_unserved(connection))
+            .map(|(conn, _)| *conn)
+            .collect()
     }
 
     /// The open connections.
@@ -317,7 +375,8 @@ impl Connections {
 /// The requests that nodes need from each other to form a cluster.
 fn is_served_while_joining(body: &Request) -> bool {
     if let Request::Fetch(fetch) = body {
-        return !fetch.topics.is_empty() && fetch.topics.iter().all(|topic| topic.topic_id == METADATA.topic);
+        return !fetch.topics.is_empty()
+            && fetch.topics.iter().all(|topic| topic.topic_id == METADATA.topic);
     }
     is_internal_controller_api(body.api())
         || matches!(

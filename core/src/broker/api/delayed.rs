@@ -9,8 +9,9 @@ use klamm_protocol::time::Instant;
 use std::ops::{RangeBounds, RangeInclusive};
 use std::time::Duration;
 
-/// Until when a request that is handled now may wait for this broker's own disk, however short its timeout is. Kafka does that I/O before the
-/// timeout starts, so clients use a timeout of 0 and expect success.
+/// Until when a request that is handled now may wait for this broker's own disk, however short its
+/// timeout is. Kafka does that I/O before the timeout starts, so clients use a timeout of 0 and
+/// expect success.
 pub(super) fn local_deadline(cx: &Context) -> Instant {
     cx.now().after(Duration::from_secs(if mutant!(LocalDiskTimesOut) { 0 } else { 10 }))
 }
@@ -29,7 +30,10 @@ impl<T> Default for Delayed<T> {
 
 impl<T> Delayed<T> {
     pub(super) fn insert(&mut self, token: Token, deadline: Instant, request: T) {
-        assert!(self.requests.insert(token, (deadline, request)).is_none(), "a request is delayed twice");
+        assert!(
+            self.requests.insert(token, (deadline, request)).is_none(),
+            "a request is delayed twice"
+        );
         self.deadlines.insert((deadline, token));
     }
 
@@ -60,7 +64,11 @@ impl<T> Delayed<T> {
         self.extract(tokens_of(conn), |_| true)
     }
 
-    fn extract(&mut self, tokens: impl RangeBounds<Token>, mut is_done: impl FnMut(&mut T) -> bool) -> Vec<(Token, T)> {
+    fn extract(
+        &mut self,
+        tokens: impl RangeBounds<Token>,
+        mut is_done: impl FnMut(&mut T) -> bool,
+    ) -> Vec<(Token, T)> {
         let removed = self.requests.extract_if(tokens, |_, (_, request)| is_done(request));
         removed
             .map(|(token, (deadline, request))| {

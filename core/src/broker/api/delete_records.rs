@@ -1,5 +1,6 @@
-//! `DeleteRecords` (KIP-107): advances the log start offset, and responds when every live replica has checkpointed it. The smallest checkpointed start
-//! is the response's low watermark (Kafka's `DelayedDeleteRecords`). Followers learn the new start, and report their own, in fetches.
+//! `DeleteRecords` (KIP-107): advances the log start offset, and responds when every live replica
+//! has checkpointed it. The smallest checkpointed start is the response's low watermark (Kafka's
+//! `DelayedDeleteRecords`). Followers learn the new start, and report their own, in fetches.
 
 use super::delayed::{Delayed, local_deadline};
 use crate::broker::config::ms;
@@ -15,7 +16,8 @@ use klamm_protocol::request::Token;
 use klamm_protocol::time::Instant;
 use klamm_protocol::topic::name;
 use klamm_protocol::wire::api::delete_records::{
-    DeleteRecordsPartitionResult, DeleteRecordsRequest, DeleteRecordsResponse, DeleteRecordsTopicResult,
+    DeleteRecordsPartitionResult, DeleteRecordsRequest, DeleteRecordsResponse,
+    DeleteRecordsTopicResult,
 };
 
 #[derive(Clone, Copy, Debug)]
@@ -50,10 +52,13 @@ impl PendingDelete {
         self.waits.is_empty()
     }
 
-    /// Whether the last partition is tiered and still waits. Each recorded start wakes the request, so checking all partitions each time would be quadratic.
+    /// Whether the last partition is tiered and still waits. Each recorded start wakes the request,
+    /// so checking all partitions each time would be quadratic.
     fn awaits_last_start(&self, image: &Image, replicas: &ReplicaManager) -> bool {
         let last = self.waits.last().filter(|wait| replicas.tiered_topic(wait.id).is_some());
-        last.is_some_and(|wait| low_watermark(image, replicas, wait.id).is_ok_and(|low| low < wait.to))
+        last.is_some_and(|wait| {
+            low_watermark(image, replicas, wait.id).is_ok_and(|low| low < wait.to)
+        })
     }
 }
 
@@ -72,12 +77,24 @@ impl DeleteRecordsHandler {
         token: Token,
         body: &DeleteRecordsRequest,
     ) {
-        let mut pending = PendingDelete { local_deadline: local_deadline(cx), ..Default::default() };
+        let mut pending =
+            PendingDelete { local_deadline: local_deadline(cx), ..Default::default() };
         for topic in &body.topics {
             let mut partitions = Vec::new();
             for request in &topic.partitions {
-                let advanced = advance_start(cx, image, replicas, &topic.name, request.partition_index, request.offset);
-                pending.waits.extend(advanced.map(|(id, to)| Wait { id, to, at: (pending.response.topics.len(), partitions.len()) }));
+                let advanced = advance_start(
+                    cx,
+                    image,
+                    replicas,
+                    &topic.name,
+                    request.partition_index,
+                    request.offset,
+                );
+                pending.waits.extend(advanced.map(|(id, to)| Wait {
+                    id,
+                    to,
+                    at: (pending.response.topics.len(), partitions.len()),
+                }));
                 let error_code = advanced.err().unwrap_or(ErrorCode::REQUEST_TIMED_OUT);
                 partitions.push(DeleteRecordsPartitionResult {
                     partition_index: request.partition_index,
@@ -85,7 +102,10 @@ impl DeleteRecordsHandler {
                     error_code,
                 });
             }
-            pending.response.topics.push(DeleteRecordsTopicResult { name: topic.name.clone(), partitions });
+            pending
+                .response
+                .topics
+                .push(DeleteRecordsTopicResult { name: topic.name.clone(), partitions });
         }
         if pending.update(image, replicas) {
             return cx.reply(token, pending.response);
@@ -94,7 +114,8 @@ impl DeleteRecordsHandler {
         self.delayed.insert(token, cx.now().after(ms(body.timeout_ms.into())), pending);
     }
 
-    /// A low watermark may have moved: after a checkpoint, a fetch, a change of leadership, or the fencing of a follower.
+    /// A low watermark may have moved: after a checkpoint, a fetch, a change of leadership, or the
+    /// fencing of a follower.
     pub(crate) fn wake(&mut self) {
         self.is_woken = !self.delayed.is_empty();
     }
@@ -103,7 +124,9 @@ impl DeleteRecordsHandler {
     pub(crate) fn resume(&mut self, cx: &mut Context, image: &Image, replicas: &ReplicaManager) {
         if std::mem::take(&mut self.is_woken) {
             self.delayed
-                .remove_if(|pending| !pending.awaits_last_start(image, replicas) && pending.update(image, replicas))
+                .remove_if(|pending| {
+                    !pending.awaits_last_start(image, replicas) && pending.update(image, replicas)
+                })
                 .into_iter()
                 .for_each(|(token, pending)| cx.reply(token, pending.response));
         }
@@ -116,8 +139,12 @@ impl DeleteRecordsHandler {
     pub(super) fn on_timer(&mut self, cx: &mut Context, image: &Image, replicas: &ReplicaManager) {
         while let Some((token, mut pending)) = self.delayed.pop_expired(cx) {
             let is_local = |wait: &Wait| {
-                let is_deleted = |leader: &&Leader| replicas.log_start(wait.id, &leader.log) >= Some(wait.to);
-                replicas.leader(wait.id).filter(is_deleted).is_some_and(|leader| lowest_start(image, leader, wait.to) == wait.to)
+                let is_deleted =
+                    |leader: &&Leader| replicas.log_start(wait.id, &leader.log) >= Some(wait.to);
+                replicas
+                    .leader(wait.id)
+                    .filter(is_deleted)
+                    .is_some_and(|leader| lowest_start(image, leader, wait.to) == wait.to)
             };
             pending.update(image, replicas);
             pending.waits.retain(is_local);
@@ -139,7 +166,8 @@ impl DeleteRecordsHandler {
     }
 }
 
-/// Raises a log's start offset to `to`, where -1 means the high watermark. Returns the partition and that offset.
+/// Raises a log's start offset to `to`, where -1 means the high watermark. Returns the partition
+/// and that offset.
 fn advance_start(
     cx: &mut Context,
     image: &Image,
@@ -148,7 +176,10 @@ fn advance_start(
     index: PartitionIndex,
     to: Offset,
 ) -> Result<(PartitionId, Offset), ErrorCode> {
-    let id = PartitionId { topic: image.topic(topic).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?.id, index };
+    let id = PartitionId {
+        topic: image.topic(topic).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?.id,
+        index,
+    };
     if name::is_internal(topic) {
         return Err(ErrorCode::INVALID_TOPIC_EXCEPTION);
     }
@@ -164,14 +195,22 @@ fn advance_start(
     Ok((id, to))
 }
 
-/// The smallest checkpointed log start offset of all live replicas, or the one that the metadata has for a tiered partition.
-fn low_watermark(image: &Image, replicas: &ReplicaManager, id: PartitionId) -> Result<Offset, ErrorCode> {
+/// The smallest checkpointed log start offset of all live replicas, or the one that the metadata
+/// has for a tiered partition.
+fn low_watermark(
+    image: &Image,
+    replicas: &ReplicaManager,
+    id: PartitionId,
+) -> Result<Offset, ErrorCode> {
     let (partition, leader) = replicas.hosted_leader(image, Some(id))?;
-    let local = lowest_start(image, leader, replicas.storage().durable_start(partition.dir, &leader.log));
+    let local =
+        lowest_start(image, leader, replicas.storage().durable_start(partition.dir, &leader.log));
     Ok(local.min(replicas.log_start(id, &leader.log).unwrap_or(replicas.recorded_start(id))))
 }
 
 /// The smallest of `own` and the log start offsets of the live followers.
 fn lowest_start(image: &Image, leader: &Leader, own: Offset) -> Offset {
-    leader.isr().map_or(own, |isr| isr.low(own, |id| image.brokers().get(&id).is_some_and(|broker| !broker.is_fenced)))
+    leader.isr().map_or(own, |isr| {
+        isr.low(own, |id| image.brokers().get(&id).is_some_and(|broker| !broker.is_fenced))
+    })
 }

@@ -6,21 +6,26 @@ use super::log_level::LogLevel;
 use klamm_config::known::{self, Class};
 use klamm_config::layers::Layers;
 use klamm_config::topic::{self, TopicKey};
-use klamm_config::{BrokerConfig, Key, Kind, Source, Synonym, broker, client_metrics, dynamic, group, remote, security};
+use klamm_config::{
+    BrokerConfig, Key, Kind, Source, Synonym, broker, client_metrics, dynamic, group, remote,
+    security,
+};
 use klamm_metadata::controller::image::{Resource, ResourceKind};
 use klamm_metadata::controller::{Image, Refusal};
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::topic::name;
 use klamm_protocol::wire::api::describe_configs::{
-    DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult, DescribeConfigsResponse, DescribeConfigsResult,
-    DescribeConfigsSynonym,
+    DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult,
+    DescribeConfigsResponse, DescribeConfigsResult, DescribeConfigsSynonym,
 };
 
-/// Groups and subscriptions described by one request. Unlike topics, they need not exist to have a description.
+/// Groups and subscriptions described by one request. Unlike topics, they need not exist to have a
+/// description.
 const GROUPS_MAX: usize = 2_000;
 
-/// The `config_source` of a subscription's own configs. The released `Source` cannot have another variant.
+/// The `config_source` of a subscription's own configs. The released `Source` cannot have another
+/// variant.
 const SUBSCRIPTION_SOURCE: i8 = 7;
 
 type Described = Vec<DescribeConfigsResourceResult>;
@@ -31,14 +36,26 @@ pub(crate) fn describe(
     log_level: &LogLevel,
     body: &DescribeConfigsRequest,
 ) -> DescribeConfigsResponse {
-    let (configs, mut seen, mut groups) = (Configs { config, image, log_level }, SortedSet::new(), 0);
-    let unknown = body.resources.iter().map(|it| it.resource_type).find(|kind| ResourceKind::of(*kind).is_none());
+    let (configs, mut seen, mut groups) =
+        (Configs { config, image, log_level }, SortedSet::new(), 0);
+    let unknown = body
+        .resources
+        .iter()
+        .map(|it| it.resource_type)
+        .find(|kind| ResourceKind::of(*kind).is_none());
     let describe = |requested: &DescribeConfigsResource| {
-        let is_first = seen.insert((requested.resource_type, requested.resource_name.as_str().to_owned()));
-        groups += usize::from(matches!(ResourceKind::of(requested.resource_type), Some(ResourceKind::Group | ResourceKind::ClientMetrics)));
+        let is_first =
+            seen.insert((requested.resource_type, requested.resource_name.as_str().to_owned()));
+        groups += usize::from(matches!(
+            ResourceKind::of(requested.resource_type),
+            Some(ResourceKind::Group | ResourceKind::ClientMetrics)
+        ));
         configs.describe_resource(requested, body, is_first, groups, unknown)
     };
-    DescribeConfigsResponse { results: body.resources.iter().map(describe).collect(), ..Default::default() }
+    DescribeConfigsResponse {
+        results: body.resources.iter().map(describe).collect(),
+        ..Default::default()
+    }
 }
 
 /// The static and dynamic configs.
@@ -51,7 +68,10 @@ struct Configs<'a> {
 impl Configs<'_> {
     /// A broker is described with its own configs, so that the operator can see which node differs.
     fn layers(&self) -> Layers<'_> {
-        Layers { broker: self.image.properties(&Resource::broker(self.config.id)), ..self.image.layers(self.config) }
+        Layers {
+            broker: self.image.properties(&Resource::broker(self.config.id)),
+            ..self.image.layers(self.config)
+        }
     }
 
     fn describe_resource(
@@ -71,17 +91,27 @@ impl Configs<'_> {
         let described = match ResourceKind::of(kind) {
             _ if !is_first => Err(invalid("Each resource must appear at most once.")),
             Some(ResourceKind::Topic) => self.describe_topic_settings(&requested.resource_name),
-            Some(ResourceKind::Broker) if requested.resource_name.is_empty() => Ok(self.describe_all_brokers()),
+            Some(ResourceKind::Broker) if requested.resource_name.is_empty() => {
+                Ok(self.describe_all_brokers())
+            }
             Some(ResourceKind::Broker) => self.describe_broker(&requested.resource_name),
-            Some(ResourceKind::BrokerLogger) => self.log_level.describe(self.config.id, &requested.resource_name),
+            Some(ResourceKind::BrokerLogger) => {
+                self.log_level.describe(self.config.id, &requested.resource_name)
+            }
             Some(ResourceKind::ClientMetrics) if requested.resource_name.is_empty() => {
                 Err(invalid("A client metrics subscription needs a name."))
             }
-            Some(ResourceKind::Group) if requested.resource_name.is_empty() => Err(invalid("Group name must not be empty.")),
-            Some(ResourceKind::Group | ResourceKind::ClientMetrics) if groups > GROUPS_MAX => {
-                Err(invalid(format!("At most {GROUPS_MAX} groups and subscriptions can be described at once.")))
+            Some(ResourceKind::Group) if requested.resource_name.is_empty() => {
+                Err(invalid("Group name must not be empty."))
             }
-            Some(ResourceKind::ClientMetrics) => Ok(self.describe_subscription(&requested.resource_name)),
+            Some(ResourceKind::Group | ResourceKind::ClientMetrics) if groups > GROUPS_MAX => {
+                Err(invalid(format!(
+                    "At most {GROUPS_MAX} groups and subscriptions can be described at once."
+                )))
+            }
+            Some(ResourceKind::ClientMetrics) => {
+                Ok(self.describe_subscription(&requested.resource_name))
+            }
             Some(ResourceKind::Group) => Ok(self.describe_group_settings(&requested.resource_name)),
             None => Err(invalid(format!("Unexpected resource type {kind} in the request."))),
         };
@@ -91,14 +121,24 @@ impl Configs<'_> {
             ..Default::default()
         };
         match described {
-            Ok(configs) => result.configs = configs.into_iter().filter(|c| is_requested(&c.name)).map(|c| trim(c, body)).collect(),
-            Err(refusal) => (result.error_code, result.error_message) = (refusal.code, Some(refusal.message.unwrap_or_default())),
+            Ok(configs) => {
+                result.configs = configs
+                    .into_iter()
+                    .filter(|c| is_requested(&c.name))
+                    .map(|c| trim(c, body))
+                    .collect()
+            }
+            Err(refusal) => {
+                (result.error_code, result.error_message) =
+                    (refusal.code, Some(refusal.message.unwrap_or_default()))
+            }
         }
         result
     }
 
     fn describe_topic_settings(&self, topic: &str) -> Result<Described, Refusal> {
-        name::validate(topic).map_err(|why| Refusal::new(ErrorCode::INVALID_TOPIC_EXCEPTION, why))?;
+        name::validate(topic)
+            .map_err(|why| Refusal::new(ErrorCode::INVALID_TOPIC_EXCEPTION, why))?;
         if self.image.topic(topic).is_none() {
             return Err(Refusal::plain(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION));
         }
@@ -109,27 +149,45 @@ impl Configs<'_> {
             describe_key(&topic_key.key, value.map(|v| v.to_string()), false, synonyms)
         };
         let shown = |k: &&TopicKey| !k.is_internal || own.contains_key(k.key.name);
-        let hidden = own.iter().filter(|(name, _)| remote::is_hidden(name)).map(|(name, value)| DescribeConfigsResourceResult {
-            name: name.clone(),
-            value: Some(value.clone()),
-            read_only: true,
-            config_source: Source::Topic.wire(),
-            ..Default::default()
+        let hidden = own.iter().filter(|(name, _)| remote::is_hidden(name)).map(|(name, value)| {
+            DescribeConfigsResourceResult {
+                name: name.clone(),
+                value: Some(value.clone()),
+                read_only: true,
+                config_source: Source::Topic.wire(),
+                ..Default::default()
+            }
         });
         Ok(topic::keys().iter().filter(shown).map(describe).chain(hidden).collect())
     }
 
     fn describe_group_settings(&self, name: &str) -> Described {
-        let own = self.image.properties(&Resource { kind: ResourceKind::Group, name: name.to_owned() });
+        let own =
+            self.image.properties(&Resource { kind: ResourceKind::Group, name: name.to_owned() });
         let entry = |key: &Key| {
             let broker_key = format!("group.{}", key.name);
             let mut synonyms = self.layers().synonyms(&broker_key, &synonym_keys(&broker_key));
             if synonyms.is_empty() {
-                let name = if key.name == "streams.assignment.interval.ms" { broker_key } else { key.name.to_owned() };
-                synonyms.push(Synonym { name, value: key.default.map(str::to_owned), source: Source::Default });
+                let name = if key.name == "streams.assignment.interval.ms" {
+                    broker_key
+                } else {
+                    key.name.to_owned()
+                };
+                synonyms.push(Synonym {
+                    name,
+                    value: key.default.map(str::to_owned),
+                    source: Source::Default,
+                });
             }
             let set = own.get(key.name).cloned();
-            synonyms.splice(0..0, set.map(|value| Synonym { name: key.name.to_owned(), value: Some(value), source: Source::Group }));
+            synonyms.splice(
+                0..0,
+                set.map(|value| Synonym {
+                    name: key.name.to_owned(),
+                    value: Some(value),
+                    source: Source::Group,
+                }),
+            );
             let value = synonyms.first().and_then(|first| first.value.clone());
             describe_key(key, value, false, synonyms)
         };
@@ -137,12 +195,25 @@ impl Configs<'_> {
     }
 
     fn describe_subscription(&self, name: &str) -> Described {
-        let own = self.image.properties(&Resource { kind: ResourceKind::ClientMetrics, name: name.to_owned() });
+        let own = self
+            .image
+            .properties(&Resource { kind: ResourceKind::ClientMetrics, name: name.to_owned() });
         let entry = |key: &Key| {
-            let Some(text) = own.get(key.name) else { return describe_key(key, key.default.map(str::to_owned), false, Vec::new()) };
-            let value = Some(key.parse(text).map_or_else(|_| text.clone(), |value| value.to_string()));
-            let synonyms = vec![DescribeConfigsSynonym { name: key.name.to_owned(), value: value.clone(), source: SUBSCRIPTION_SOURCE }];
-            DescribeConfigsResourceResult { config_source: SUBSCRIPTION_SOURCE, synonyms, ..describe_key(key, value, false, Vec::new()) }
+            let Some(text) = own.get(key.name) else {
+                return describe_key(key, key.default.map(str::to_owned), false, Vec::new());
+            };
+            let value =
+                Some(key.parse(text).map_or_else(|_| text.clone(), |value| value.to_string()));
+            let synonyms = vec![DescribeConfigsSynonym {
+                name: key.name.to_owned(),
+                value: value.clone(),
+                source: SUBSCRIPTION_SOURCE,
+            }];
+            DescribeConfigsResourceResult {
+                config_source: SUBSCRIPTION_SOURCE,
+                synonyms,
+                ..describe_key(key, value, false, Vec::new())
+            }
         };
         client_metrics::KEYS.iter().map(entry).collect()
     }
@@ -151,8 +222,15 @@ impl Configs<'_> {
     fn describe_all_brokers(&self) -> Described {
         let set = self.image.properties(&Resource::all_brokers());
         let entry = |(name, value): (&String, &String)| {
-            let Some(key) = broker::key(name) else { return describe_unused(name, value, Source::Cluster) };
-            let synonyms = self.layers().synonyms(name, &synonym_keys(name)).into_iter().filter(|s| s.source == Source::Cluster).collect();
+            let Some(key) = broker::key(name) else {
+                return describe_unused(name, value, Source::Cluster);
+            };
+            let synonyms = self
+                .layers()
+                .synonyms(name, &synonym_keys(name))
+                .into_iter()
+                .filter(|s| s.source == Source::Cluster)
+                .collect();
             describe_key(key, Some(value.clone()), false, synonyms)
         };
         set.iter().map(entry).collect()
@@ -161,23 +239,40 @@ impl Configs<'_> {
     fn describe_broker(&self, requested: &str) -> Result<Described, Refusal> {
         let me = self.config.id;
         match requested.parse::<i32>() {
-            Err(_) => return Err(invalid(format!("Broker id must be an integer, but it is: {requested}"))),
+            Err(_) => {
+                return Err(invalid(format!(
+                    "Broker id must be an integer, but it is: {requested}"
+                )));
+            }
             Ok(id) if id != me.0 || requested != me.to_string() => {
-                return Err(invalid(format!("Unexpected broker id, expected {me} or empty string, but received {requested}")));
+                return Err(invalid(format!(
+                    "Unexpected broker id, expected {me} or empty string, but received {requested}"
+                )));
             }
             Ok(_) => {}
         }
         let used = broker::keys().iter().map(|key| self.describe_broker_key(key));
-        // Keys that are set but unused by klamm are listed too, because the operator configured them.
+        // Keys that are set but unused by klamm are listed too, because the operator configured
+        // them.
         let mut unused = SortedMap::new();
-        let is_internal =
-            |name: &str| [broker::HIDDEN_PROPERTIES, broker::SEPARATE_METADATA_DIR, klamm_config::limits::DETECTED_MEMORY].contains(&name);
+        let is_internal = |name: &str| {
+            [
+                broker::HIDDEN_PROPERTIES,
+                broker::SEPARATE_METADATA_DIR,
+                klamm_config::limits::DETECTED_MEMORY,
+            ]
+            .contains(&name)
+        };
         for (source, properties) in self.layers().each() {
-            for (name, value) in properties.iter().filter(|(name, _)| broker::key(name).is_none() && !is_internal(name)) {
+            for (name, value) in properties
+                .iter()
+                .filter(|(name, _)| broker::key(name).is_none() && !is_internal(name))
+            {
                 unused.entry(name).or_insert((value, source));
             }
         }
-        let unused = unused.into_iter().map(|(name, (value, source))| describe_unused(name, value, source));
+        let unused =
+            unused.into_iter().map(|(name, (value, source))| describe_unused(name, value, source));
         let bucket = self.config.fixed.get(remote::URL).map(|url| DescribeConfigsResourceResult {
             name: remote::URL_CHECKSUM.to_owned(),
             value: Some(remote::checksum(url).to_string()),
@@ -185,39 +280,62 @@ impl Configs<'_> {
             config_source: Source::Static.wire(),
             ..Default::default()
         });
-        Ok(used.chain(unused).map(|config| self.hide_static_secrets(config)).chain(bucket).collect())
+        Ok(used
+            .chain(unused)
+            .map(|config| self.hide_static_secrets(config))
+            .chain(bucket)
+            .collect())
     }
 
-    /// Removes the static values that the node marked as hidden, such as those from config providers.
-    fn hide_static_secrets(&self, mut config: DescribeConfigsResourceResult) -> DescribeConfigsResourceResult {
+    /// Removes the static values that the node marked as hidden, such as those from config
+    /// providers.
+    fn hide_static_secrets(
+        &self,
+        mut config: DescribeConfigsResourceResult,
+    ) -> DescribeConfigsResourceResult {
         let Some(hidden) = self.config.fixed.get(broker::HIDDEN_PROPERTIES) else { return config };
-        let is_hidden = |name: &str, source: i8| source == Source::Static.wire() && hidden.split(',').any(|hidden| hidden == name);
+        let is_hidden = |name: &str, source: i8| {
+            source == Source::Static.wire() && hidden.split(',').any(|hidden| hidden == name)
+        };
         if is_hidden(&config.name, config.config_source) {
             (config.value, config.is_sensitive) = (None, true);
         }
-        config.synonyms.iter_mut().filter(|synonym| is_hidden(&synonym.name, synonym.source)).for_each(|synonym| synonym.value = None);
+        config
+            .synonyms
+            .iter_mut()
+            .filter(|synonym| is_hidden(&synonym.name, synonym.source))
+            .for_each(|synonym| synonym.value = None);
         config
     }
 
     fn describe_broker_key(&self, key: &Key) -> DescribeConfigsResourceResult {
         let (value, _) = self.layers().of(key);
-        let value = if matches!(key.name, "node.id" | "broker.id") { Some(self.config.id.to_string()) } else { value };
+        let value = if matches!(key.name, "node.id" | "broker.id") {
+            Some(self.config.id.to_string())
+        } else {
+            value
+        };
         let synonyms = self.layers().synonyms(key.name, &synonym_keys(key.name));
         describe_key(key, value, !dynamic::is_dynamic(key.name), synonyms)
     }
 }
 
-/// A property that klamm does not use. As in Kafka, the value of an unknown one may be a secret and is hidden.
+/// A property that klamm does not use. As in Kafka, the value of an unknown one may be a secret and
+/// is hidden.
 fn describe_unused(name: &str, value: &str, source: Source) -> DescribeConfigsResourceResult {
-    // The TLS and SASL settings of a listener are used, but are not in the table under their full names.
-    if let Some(key) = broker::key(known::without_listener(name)).filter(|_| known::is_tls_or_sasl(name)) {
+    // The TLS and SASL settings of a listener are used, but are not in the table under their full
+    // names.
+    if let Some(key) =
+        broker::key(known::without_listener(name)).filter(|_| known::is_tls_or_sasl(name))
+    {
         let own = Synonym { name: name.to_owned(), value: Some(value.to_owned()), source };
         return DescribeConfigsResourceResult {
             name: name.to_owned(),
             ..describe_key(key, own.value.clone(), !dynamic::is_dynamic(name), vec![own])
         };
     }
-    let is_sensitive = known::class(name) != Some(Class::Ignored) && !security::is_unused_tuning(name);
+    let is_sensitive =
+        known::class(name) != Some(Class::Ignored) && !security::is_unused_tuning(name);
     DescribeConfigsResourceResult {
         name: name.to_owned(),
         value: (!is_sensitive).then(|| value.to_owned()),
@@ -232,8 +350,10 @@ fn describe_unused(name: &str, value: &str, source: Source) -> DescribeConfigsRe
 
 /// The broker properties that express `name` in other units, in order of precedence.
 fn synonym_keys(name: &str) -> Vec<&'static Key> {
-    // `log.flush.scheduler.interval.ms` is a fallback for `log.flush.interval.ms`, but not the reverse.
-    let of_topic = topic::keys().iter().find(|k| k.server.iter().any(|(server, _)| *server == name));
+    // `log.flush.scheduler.interval.ms` is a fallback for `log.flush.interval.ms`, but not the
+    // reverse.
+    let of_topic =
+        topic::keys().iter().find(|k| k.server.iter().any(|(server, _)| *server == name));
     match of_topic {
         Some(topic_key) if name != "log.flush.scheduler.interval.ms" => {
             topic_key.server.iter().filter_map(|(n, _)| broker::key(n)).collect()
@@ -242,10 +362,18 @@ fn synonym_keys(name: &str) -> Vec<&'static Key> {
     }
 }
 
-fn describe_key(key: &Key, value: Option<String>, read_only: bool, synonyms: Vec<Synonym>) -> DescribeConfigsResourceResult {
+fn describe_key(
+    key: &Key,
+    value: Option<String>,
+    read_only: bool,
+    synonyms: Vec<Synonym>,
+) -> DescribeConfigsResourceResult {
     let source = synonyms.first().map_or(Source::Default, |s| s.source);
-    let synonym =
-        |s: Synonym| DescribeConfigsSynonym { name: s.name, value: s.value.filter(|_| !key.is_sensitive()), source: s.source.wire() };
+    let synonym = |s: Synonym| DescribeConfigsSynonym {
+        name: s.name,
+        value: s.value.filter(|_| !key.is_sensitive()),
+        source: s.source.wire(),
+    };
     DescribeConfigsResourceResult {
         name: key.name.to_owned(),
         value: value.filter(|_| !key.is_sensitive()),
@@ -259,7 +387,10 @@ fn describe_key(key: &Key, value: Option<String>, read_only: bool, synonyms: Vec
 }
 
 /// Removes the synonyms and documentation unless they were requested.
-fn trim(mut config: DescribeConfigsResourceResult, body: &DescribeConfigsRequest) -> DescribeConfigsResourceResult {
+fn trim(
+    mut config: DescribeConfigsResourceResult,
+    body: &DescribeConfigsRequest,
+) -> DescribeConfigsResourceResult {
     if !body.include_synonyms {
         config.synonyms.clear();
     }

@@ -10,8 +10,8 @@ use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{BrokerId, PartitionIndex, Uuid};
 use klamm_protocol::topic::name;
 use klamm_protocol::wire::api::describe_topic_partitions::{
-    Cursor, DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse, DescribeTopicPartitionsResponsePartition,
-    DescribeTopicPartitionsResponseTopic,
+    Cursor, DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse,
+    DescribeTopicPartitionsResponsePartition, DescribeTopicPartitionsResponseTopic,
 };
 
 /// `restricted` is the sender, if ACLs apply to it.
@@ -21,8 +21,11 @@ pub(crate) fn describe(
     body: &DescribeTopicPartitionsRequest,
 ) -> DescribeTopicPartitionsResponse {
     let (authorizer, acls) = (cluster.cx.authorizer(), cluster.image.security().acls());
-    let is_visible =
-        |name: &str| restricted.is_none_or(|identity| authorizer.allows(acls, identity, Operation::DESCRIBE, ResourceType::TOPIC, name));
+    let is_visible = |name: &str| {
+        restricted.is_none_or(|identity| {
+            authorizer.allows(acls, identity, Operation::DESCRIBE, ResourceType::TOPIC, name)
+        })
+    };
     if has_valid_cursor(body) { page(cluster, is_visible, body) } else { invalid_request(body) }
 }
 
@@ -38,31 +41,49 @@ fn page(
     } else {
         body.topics.iter().map(|t| t.name.as_str()).filter(|name| *name >= from).collect()
     };
-    let (names, hidden): (Vec<&str>, Vec<&str>) = names.into_iter().partition(|name| is_visible(name));
-    let mut left = cluster.cx.config().describe_partitions_max.min(body.response_partition_limit).max(1);
+    let (names, hidden): (Vec<&str>, Vec<&str>) =
+        names.into_iter().partition(|name| is_visible(name));
+    let mut left =
+        cluster.cx.config().describe_partitions_max.min(body.response_partition_limit).max(1);
     let mut response = DescribeTopicPartitionsResponse::default();
     for name in names {
         if left == 0 {
-            response.next_cursor = Some(Cursor { topic_name: name.to_owned(), partition_index: PartitionIndex(0) });
+            response.next_cursor =
+                Some(Cursor { topic_name: name.to_owned(), partition_index: PartitionIndex(0) });
             break;
         }
         let Some(topic) = cluster.image.topic(name) else {
             response.topics.push(unknown_topic(name));
             continue;
         };
-        let first = body.cursor.as_ref().filter(|c| c.topic_name == name).map_or(PartitionIndex(0), |c| c.partition_index);
+        let first = body
+            .cursor
+            .as_ref()
+            .filter(|c| c.topic_name == name)
+            .map_or(PartitionIndex(0), |c| c.partition_index);
         let limit = usize::try_from(left).expect("positive");
-        let shown: Vec<_> = topic.partitions.range(first..).take(limit).map(|(i, p)| page_partition(cluster, topic.id, *i, p)).collect();
+        let shown: Vec<_> = topic
+            .partitions
+            .range(first..)
+            .take(limit)
+            .map(|(i, p)| page_partition(cluster, topic.id, *i, p))
+            .collect();
         let count = i32::try_from(shown.len()).expect("at most the limit");
         response.topics.push(described(topic, shown));
         let next = PartitionIndex(first.0.saturating_add(count));
         if topic.partitions.contains_key(&next) {
-            response.next_cursor = Some(Cursor { topic_name: name.to_owned(), partition_index: next });
+            response.next_cursor =
+                Some(Cursor { topic_name: name.to_owned(), partition_index: next });
             break;
         }
         left -= count;
     }
-    response.topics.extend(hidden.into_iter().filter(|_| !all).map(|name| failed(name, ErrorCode::TOPIC_AUTHORIZATION_FAILED)));
+    response.topics.extend(
+        hidden
+            .into_iter()
+            .filter(|_| !all)
+            .map(|name| failed(name, ErrorCode::TOPIC_AUTHORIZATION_FAILED)),
+    );
     response
 }
 
@@ -89,17 +110,23 @@ fn page_partition(
 /// A cursor must name a requested topic and a non-negative partition.
 fn has_valid_cursor(body: &DescribeTopicPartitionsRequest) -> bool {
     let Some(cursor) = &body.cursor else { return true };
-    let is_named = body.topics.is_empty() || body.topics.iter().any(|t| t.name == cursor.topic_name);
+    let is_named =
+        body.topics.is_empty() || body.topics.iter().any(|t| t.name == cursor.topic_name);
     is_named && cursor.partition_index.0 >= 0
 }
 
 fn invalid_request(body: &DescribeTopicPartitionsRequest) -> DescribeTopicPartitionsResponse {
-    let topics = body.topics.iter().map(|topic| failed(&topic.name, ErrorCode::INVALID_REQUEST)).collect();
+    let topics =
+        body.topics.iter().map(|topic| failed(&topic.name, ErrorCode::INVALID_REQUEST)).collect();
     DescribeTopicPartitionsResponse { topics, ..Default::default() }
 }
 
 fn failed(name: &str, error_code: ErrorCode) -> DescribeTopicPartitionsResponseTopic {
-    DescribeTopicPartitionsResponseTopic { error_code, name: Some(name.to_owned()), ..Default::default() }
+    DescribeTopicPartitionsResponseTopic {
+        error_code,
+        name: Some(name.to_owned()),
+        ..Default::default()
+    }
 }
 
 fn unknown_topic(name: &str) -> DescribeTopicPartitionsResponseTopic {
@@ -112,7 +139,10 @@ fn unknown_topic(name: &str) -> DescribeTopicPartitionsResponseTopic {
     }
 }
 
-fn described(topic: &Topic, partitions: Vec<DescribeTopicPartitionsResponsePartition>) -> DescribeTopicPartitionsResponseTopic {
+fn described(
+    topic: &Topic,
+    partitions: Vec<DescribeTopicPartitionsResponsePartition>,
+) -> DescribeTopicPartitionsResponseTopic {
     DescribeTopicPartitionsResponseTopic {
         error_code: ErrorCode::NONE,
         name: Some(topic.name.to_string()),

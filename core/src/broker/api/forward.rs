@@ -1,4 +1,5 @@
-//! Forwards admin requests to the active controller in an `Envelope` (KIP-590), retrying while there is none, and unwraps those that arrive.
+//! Forwards admin requests to the active controller in an `Envelope` (KIP-590), retrying while
+//! there is none, and unwraps those that arrive.
 
 use super::authentication::Sender;
 use super::connections::QueuedRequest;
@@ -13,12 +14,16 @@ use klamm_protocol::id::{CallId, ConnId, CorrelationId};
 use klamm_protocol::request::Token;
 use klamm_protocol::time::Instant;
 use klamm_protocol::wire::api::envelope::{EnvelopeRequest, EnvelopeResponse};
-use klamm_protocol::{ApiKey, RequestHeader, Response, decode_request, decode_response, encode_request, encode_response};
+use klamm_protocol::{
+    ApiKey, RequestHeader, Response, decode_request, decode_response, encode_request,
+    encode_response,
+};
 use klamm_protocol::{mutant, probe};
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// How long a controller is looked for, whatever timeout the request has. Kafka's brokers look for 60 s, by when most clients have disconnected.
+/// How long a controller is looked for, whatever timeout the request has. Kafka's brokers look for
+/// 60 s, by when most clients have disconnected.
 const TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY: Duration = Duration::from_millis(50);
 
@@ -52,13 +57,32 @@ pub(crate) struct Forwarder {
 }
 
 impl Forwarder {
-    pub(crate) fn forward(&mut self, cx: &mut Context, token: Token, sender: Sender, request: QueuedRequest) {
+    pub(crate) fn forward(
+        &mut self,
+        cx: &mut Context,
+        token: Token,
+        sender: Sender,
+        request: QueuedRequest,
+    ) {
         let Sender::Client(identity) = sender else {
             // This node's own request to the controller, which it no longer is.
-            let response = error_response(&request.body, request.header.version, ErrorCode::NOT_CONTROLLER, None);
+            let response = error_response(
+                &request.body,
+                request.header.version,
+                ErrorCode::NOT_CONTROLLER,
+                None,
+            );
             return cx.reply(token, response.expect("every forwarded API has an error response"));
         };
-        self.outgoing.insert(token, Forwarded { version: request.header.version, request, identity, deadline: cx.now().after(TIMEOUT) });
+        self.outgoing.insert(
+            token,
+            Forwarded {
+                version: request.header.version,
+                request,
+                identity,
+                deadline: cx.now().after(TIMEOUT),
+            },
+        );
         self.send(cx, token);
     }
 
@@ -71,15 +95,26 @@ impl Forwarder {
     }
 
     fn retry(&mut self, cx: &mut Context, token: Token, is_active_controller: bool) {
-        let Some(forwarded) = self.outgoing.get(&token).filter(|_| !self.calls.is_in_flight(&token)) else { return };
+        let Some(forwarded) =
+            self.outgoing.get(&token).filter(|_| !self.calls.is_in_flight(&token))
+        else {
+            return;
+        };
         if !is_active_controller && cx.now() < forwarded.deadline {
             return self.send(cx, token);
         }
         if is_active_controller {
-            return self.taken_back.extend(self.outgoing.remove(&token).map(|forwarded| (token, forwarded.request)));
+            return self
+                .taken_back
+                .extend(self.outgoing.remove(&token).map(|forwarded| (token, forwarded.request)));
         }
         probe!("no controller was found for a forwarded request");
-        self.fail(cx, token, ErrorCode::REQUEST_TIMED_OUT, "no active controller was found in time");
+        self.fail(
+            cx,
+            token,
+            ErrorCode::REQUEST_TIMED_OUT,
+            "no active controller was found in time",
+        );
     }
 
     fn fail(&mut self, cx: &mut Context, token: Token, code: ErrorCode, why: &'static str) {
@@ -92,19 +127,33 @@ impl Forwarder {
 
     /// An older controller gets the request in the previous version, if that loses nothing.
     fn on_unsupported_version(&mut self, cx: &mut Context, token: Token) {
-        let Some(Forwarded { request, version, .. }) = self.outgoing.get_mut(&token) else { return };
+        let Some(Forwarded { request, version, .. }) = self.outgoing.get_mut(&token) else {
+            return;
+        };
         *version -= 1;
-        let is_lossless = |version| decode_request(encode(request, version)).is_ok_and(|(_, body)| body == request.body);
+        let is_lossless = |version| {
+            decode_request(encode(request, version)).is_ok_and(|(_, body)| body == request.body)
+        };
         if request.header.api.versions().contains(version) && is_lossless(*version) {
             self.send(cx, token);
         } else {
-            self.fail(cx, token, ErrorCode::UNSUPPORTED_VERSION, "the active controller does not support this request");
+            self.fail(
+                cx,
+                token,
+                ErrorCode::UNSUPPORTED_VERSION,
+                "the active controller does not support this request",
+            );
         }
     }
 
     /// Handles `ControllerEvent::Activated`.
     pub(crate) fn on_activated(&mut self, cx: &mut Context) {
-        self.outgoing.keys().copied().collect::<Vec<_>>().into_iter().for_each(|token| self.retry(cx, token, true));
+        self.outgoing
+            .keys()
+            .copied()
+            .collect::<Vec<_>>()
+            .into_iter()
+            .for_each(|token| self.retry(cx, token, true));
     }
 
     pub(crate) fn poll_taken_back(&mut self) -> Option<(Token, QueuedRequest)> {
@@ -116,21 +165,35 @@ impl Forwarder {
     }
 
     pub(crate) fn on_response(&mut self, cx: &mut Context, call: CallId, outcome: CallOutcome) {
-        let Some((token, forwarded)) = self.calls.take(call).and_then(|token| Some((token, self.outgoing.get(&token)?))) else { return };
+        let Some((token, forwarded)) =
+            self.calls.take(call).and_then(|token| Some((token, self.outgoing.get(&token)?)))
+        else {
+            return;
+        };
         let data = match outcome {
-            Ok(Response::Envelope(envelope)) if envelope.error_code == ErrorCode::NONE => envelope.response_data,
-            Ok(Response::Envelope(envelope)) if envelope.error_code == ErrorCode::UNSUPPORTED_VERSION => {
+            Ok(Response::Envelope(envelope)) if envelope.error_code == ErrorCode::NONE => {
+                envelope.response_data
+            }
+            Ok(Response::Envelope(envelope))
+                if envelope.error_code == ErrorCode::UNSUPPORTED_VERSION =>
+            {
                 return self.on_unsupported_version(cx, token);
             }
             Ok(_) | Err(_) => None,
         };
         let header = &forwarded.request.header;
-        if let Some((_, mut body)) = data.and_then(|data| decode_response(header.api, forwarded.version, data).ok()) {
+        if let Some((_, mut body)) =
+            data.and_then(|data| decode_response(header.api, forwarded.version, data).ok())
+        {
             // From version 2 on there is only one error for all features.
             if let Response::UpdateFeatures(body) = &mut body
-                && let Some(failed) = body.results.iter().find(|result| header.version >= 2 && !result.error_code.is_none())
+                && let Some(failed) = body
+                    .results
+                    .iter()
+                    .find(|result| header.version >= 2 && !result.error_code.is_none())
             {
-                (body.error_code, body.error_message) = (failed.error_code, failed.error_message.clone());
+                (body.error_code, body.error_message) =
+                    (failed.error_code, failed.error_message.clone());
             }
             self.outgoing.remove(&token);
             cx.reply(token, body);
@@ -149,7 +212,8 @@ impl Forwarder {
         }
     }
 
-    /// Returns the request in an envelope, to be handled under the envelope's token. Otherwise responds with an error.
+    /// Returns the request in an envelope, to be handled under the envelope's token. Otherwise
+    /// responds with an error.
     pub(crate) fn unwrap(
         &mut self,
         cx: &mut Context,
@@ -165,7 +229,10 @@ impl Forwarder {
             cx.reply(token, envelope_error(ErrorCode::PRINCIPAL_DESERIALIZATION_FAILURE));
             return None;
         };
-        let Some((header, body)) = decode_request(envelope.request_data).ok().filter(|(header, _)| is_forwarded(header.api)) else {
+        let Some((header, body)) = decode_request(envelope.request_data)
+            .ok()
+            .filter(|(header, _)| is_forwarded(header.api))
+        else {
             cx.reply(token, envelope_error(ErrorCode::INVALID_REQUEST));
             return None;
         };
@@ -177,8 +244,12 @@ impl Forwarder {
     /// Puts a response into an envelope if its request came in one.
     pub(crate) fn wrap(&mut self, token: Token, body: &mut Response) {
         let Some((correlation, version)) = self.incoming.remove(&token) else { return };
-        let frame = encode_response(correlation, version, body).bytes().expect("the controller's responses are in memory");
-        *body = EnvelopeResponse { response_data: Some(frame.slice(4..)), error_code: ErrorCode::NONE }.into();
+        let frame = encode_response(correlation, version, body)
+            .bytes()
+            .expect("the controller's responses are in memory");
+        *body =
+            EnvelopeResponse { response_data: Some(frame.slice(4..)), error_code: ErrorCode::NONE }
+                .into();
     }
 
     /// Handles `ControllerEvent::Abandoned`.
@@ -188,7 +259,10 @@ impl Forwarder {
         }
         match not_controller_response(api) {
             Some(body) => cx.reply(token, body),
-            None => cx.close(token.conn, "this node stopped being the active controller during a request"),
+            None => cx.close(
+                token.conn,
+                "this node stopped being the active controller during a request",
+            ),
         }
     }
 

@@ -1,10 +1,13 @@
-//! `ListOffsets` (KIP-79, KIP-734, KIP-1005, KIP-1023) and `OffsetForLeaderEpoch` (KIP-101, KIP-320).
+//! `ListOffsets` (KIP-79, KIP-734, KIP-1005, KIP-1023) and `OffsetForLeaderEpoch` (KIP-101,
+//! KIP-320).
 
 use super::Origin;
 use super::delayed::tokens_of;
 use super::max_timestamp::MaxTimestamp;
 use crate::broker::context::{Context, Operations, StoreOutcome};
-use crate::broker::replica::{CLEANED_TIMESTAMP, ReplicaManager, check_leader_epoch, search_deadline};
+use crate::broker::replica::{
+    CLEANED_TIMESTAMP, ReplicaManager, check_leader_epoch, search_deadline,
+};
 use klamm_log::partition::leader::Leader;
 use klamm_log::store::StoreFault;
 use klamm_log::store::op::Stored;
@@ -19,7 +22,8 @@ use klamm_protocol::wire::api::list_offsets::{
     ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopicResponse,
 };
 use klamm_protocol::wire::api::offset_for_leader_epoch::{
-    EpochEndOffset, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse, OffsetForLeaderTopicResult,
+    EpochEndOffset, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse,
+    OffsetForLeaderTopicResult,
 };
 use klamm_protocol::{mutant, probe};
 
@@ -59,7 +63,11 @@ impl Search {
         if *fault != StoreFault::Gone || mutant!(SearchBlamesDisk) {
             ErrorCode::KAFKA_STORAGE_ERROR
         } else if replicas.leader(self.id).is_some_and(|leader| leader.epoch == self.epoch) {
-            if cx.now() >= self.deadline { ErrorCode::REQUEST_TIMED_OUT } else { ErrorCode::KAFKA_STORAGE_ERROR }
+            if cx.now() >= self.deadline {
+                ErrorCode::REQUEST_TIMED_OUT
+            } else {
+                ErrorCode::KAFKA_STORAGE_ERROR
+            }
         } else {
             ErrorCode::NOT_LEADER_OR_FOLLOWER
         }
@@ -67,7 +75,8 @@ impl Search {
 
     fn start(&self, cx: &mut Context, replicas: &mut ReplicaManager, time: Timestamp) -> Ticket {
         let best = self.max.and_then(|max| max.best()).map_or(Offset::ZERO, |best| best.offset);
-        // The largest timestamp may be in an open transaction. Then `read_committed` gets no offset.
+        // The largest timestamp may be in an open transaction. Then `read_committed` gets no
+        // offset.
         let until = if self.max.is_some() { self.high } else { self.until };
         replicas.find_time(cx, self.id, time, best..until, self.deadline)
     }
@@ -85,9 +94,15 @@ struct PendingList {
 impl PendingList {
     fn into_response(self) -> ListOffsetsResponse {
         let mut partitions = self.partitions.into_iter();
-        let topic =
-            |(name, count)| ListOffsetsTopicResponse { name, partitions: partitions.by_ref().take(count).collect(), ..Default::default() };
-        ListOffsetsResponse { topics: self.topics.into_iter().map(topic).collect(), ..Default::default() }
+        let topic = |(name, count)| ListOffsetsTopicResponse {
+            name,
+            partitions: partitions.by_ref().take(count).collect(),
+            ..Default::default()
+        };
+        ListOffsetsResponse {
+            topics: self.topics.into_iter().map(topic).collect(),
+            ..Default::default()
+        }
     }
 }
 
@@ -106,7 +121,8 @@ impl ListOffsetsHandler {
         origin: Origin,
         body: &ListOffsetsRequest,
     ) {
-        let (mut pending, mut answered, duplicates) = (PendingList::default(), SortedSet::new(), duplicate_partitions(body));
+        let (mut pending, mut answered, duplicates) =
+            (PendingList::default(), SortedSet::new(), duplicate_partitions(body));
         for topic in &body.topics {
             let before = pending.partitions.len();
             for request in &topic.partitions {
@@ -118,29 +134,54 @@ impl ListOffsetsHandler {
                 } else {
                     continue;
                 };
-                let end = |leader: &Leader| if body.isolation_level == 1 { leader.stable() } else { leader.high() };
+                let end = |leader: &Leader| {
+                    if body.isolation_level == 1 { leader.stable() } else { leader.high() }
+                };
                 let list = |id, leader| {
-                    if body.replica_id.0 >= 0 && replicas.awaits_sync_for(image, id, (body.replica_id, -1)) {
+                    if body.replica_id.0 >= 0
+                        && replicas.awaits_sync_for(image, id, (body.replica_id, -1))
+                    {
                         Err(ErrorCode::NOT_LEADER_OR_FOLLOWER)
                     } else if body.replica_id.0 >= 0 {
                         list_for_replica(leader, request.timestamp)
                     } else {
-                        list_for_client(replicas, id, leader, end(leader), origin.version, request.timestamp)
+                        list_for_client(
+                            replicas,
+                            id,
+                            leader,
+                            end(leader),
+                            origin.version,
+                            request.timestamp,
+                        )
                     }
                 };
-                let mut response = ListOffsetsPartitionResponse { partition_index: request.partition_index, ..Default::default() };
-                let wants_cleaned = body.replica_id.0 >= 0 && request.timestamp == CLEANED_TIMESTAMP && !duplicates.contains(&key);
-                if let Some(log) = wants_cleaned.then(|| replicas.log(replicas.resolve(image, key.0, key.1)?)).flatten() {
-                    pending.partitions.push(ListOffsetsPartitionResponse { offset: log.cleaned(), ..response });
+                let mut response = ListOffsetsPartitionResponse {
+                    partition_index: request.partition_index,
+                    ..Default::default()
+                };
+                let wants_cleaned = body.replica_id.0 >= 0
+                    && request.timestamp == CLEANED_TIMESTAMP
+                    && !duplicates.contains(&key);
+                if let Some(log) = wants_cleaned
+                    .then(|| replicas.log(replicas.resolve(image, key.0, key.1)?))
+                    .flatten()
+                {
+                    pending
+                        .partitions
+                        .push(ListOffsetsPartitionResponse { offset: log.cleaned(), ..response });
                     continue;
                 }
                 match leader.and_then(|(id, leader)| Ok((id, leader, list(id, leader)?))) {
                     Ok((.., Listed::Offset(epoch, offset))) => {
-                        (response.leader_epoch, response.timestamp, response.offset) = (epoch, Timestamp::NONE, offset)
+                        (response.leader_epoch, response.timestamp, response.offset) =
+                            (epoch, Timestamp::NONE, offset)
                     }
                     Ok((id, leader, Listed::Search(time, otherwise))) => {
-                        let may_bisect = request.timestamp.0 == MAX_TIMESTAMP && otherwise.is_none() && !mutant!(MaxTimestampDeleted);
-                        let (at, max) = (pending.partitions.len(), may_bisect.then(|| MaxTimestamp::new(time)));
+                        let may_bisect = request.timestamp.0 == MAX_TIMESTAMP
+                            && otherwise.is_none()
+                            && !mutant!(MaxTimestampDeleted);
+                        let (at, max) =
+                            (pending.partitions.len(), may_bisect.then(|| MaxTimestamp::new(time)));
                         let search = Search {
                             token: origin.token,
                             at,
@@ -180,7 +221,9 @@ impl ListOffsetsHandler {
         ticket: Ticket,
         outcome: StoreOutcome,
     ) {
-        let Some(mut search @ Search { token, at, id, .. }) = self.searches.take(ticket) else { return };
+        let Some(mut search @ Search { token, at, id, .. }) = self.searches.take(ticket) else {
+            return;
+        };
         if let Err(fault) = &outcome {
             replicas.on_read_fault(cx, image, id, fault);
         }
@@ -190,16 +233,24 @@ impl ListOffsetsHandler {
         if let Err(fault) = &outcome {
             response.error_code = search.error_code(cx, replicas, fault);
         } else if let Some(max) = &mut search.max {
-            match (max.advance(found), replicas.leader(id).filter(|leader| leader.epoch == search.epoch)) {
+            match (
+                max.advance(found),
+                replicas.leader(id).filter(|leader| leader.epoch == search.epoch),
+            ) {
                 (None, _) => found = max.best().filter(|best| best.offset < search.until),
-                (Some(time), Some(_)) => return self.searches.insert(search.start(cx, replicas, time), search),
-                (Some(_), None) => (found, response.error_code) = (None, ErrorCode::NOT_LEADER_OR_FOLLOWER),
+                (Some(time), Some(_)) => {
+                    return self.searches.insert(search.start(cx, replicas, time), search);
+                }
+                (Some(_), None) => {
+                    (found, response.error_code) = (None, ErrorCode::NOT_LEADER_OR_FOLLOWER)
+                }
             }
         }
-        (response.error_code, response.leader_epoch, response.timestamp, response.offset) = match found {
-            Some(found) => (ErrorCode::NONE, found.epoch, found.time, found.offset),
-            None => (response.error_code, LeaderEpoch(-1), Timestamp::NONE, Offset::UNKNOWN),
-        };
+        (response.error_code, response.leader_epoch, response.timestamp, response.offset) =
+            match found {
+                Some(found) => (ErrorCode::NONE, found.epoch, found.time, found.offset),
+                None => (response.error_code, LeaderEpoch(-1), Timestamp::NONE, Offset::UNKNOWN),
+            };
         pending.searches_in_flight -= 1;
         if pending.searches_in_flight == 0 {
             cx.reply(token, self.pending.remove(&token).expect("found above").into_response());
@@ -222,7 +273,8 @@ fn leader<'a>(
     (topic, index): (&str, PartitionIndex),
     epoch: LeaderEpoch,
 ) -> Result<(PartitionId, &'a Leader), ErrorCode> {
-    let (partition, leader) = replicas.hosted_leader(image, replicas.resolve(image, topic, index))?;
+    let (partition, leader) =
+        replicas.hosted_leader(image, replicas.resolve(image, topic, index))?;
     check_leader_epoch(epoch, leader.epoch)?;
     Ok((partition.id, leader))
 }
@@ -250,11 +302,17 @@ fn list_for_client(
     version: i16,
     time: Timestamp,
 ) -> Result<Listed, ErrorCode> {
-    // KIP-207: a new leader's high watermark may be below one that was reported before, and a record above it may be committed.
-    let not_yet = if version >= 5 { ErrorCode::OFFSET_NOT_AVAILABLE } else { ErrorCode::LEADER_NOT_AVAILABLE };
+    // KIP-207: a new leader's high watermark may be below one that was reported before, and a
+    // record above it may be committed.
+    let not_yet = if version >= 5 {
+        ErrorCode::OFFSET_NOT_AVAILABLE
+    } else {
+        ErrorCode::LEADER_NOT_AVAILABLE
+    };
     let if_not_found = if leader.knows_its_end() { ErrorCode::NONE } else { not_yet };
     let (log, is_tiered) = (&leader.log, replicas.tiered_topic(id).is_some());
-    let (start, manifest) = (replicas.log_start(id, log).ok_or(not_yet), replicas.manifest(id).ok_or(not_yet));
+    let (start, manifest) =
+        (replicas.log_start(id, log).ok_or(not_yet), replicas.manifest(id).ok_or(not_yet));
     match time.0 {
         LATEST if !leader.knows_its_end() => {
             probe!("a new leader does not know its high watermark yet");
@@ -268,19 +326,25 @@ fn list_for_client(
         }
         EARLIEST => Ok(local_offset(leader, log.start())),
         EARLIEST_LOCAL if version >= 8 => Ok(local_offset(leader, log.start())),
-        LATEST_TIERED if version >= 9 && is_tiered => {
-            Ok(manifest?.segments().back().map_or(NO_OFFSET, |last| Listed::Offset(last.last_epoch, last.end.plus(-1))))
+        LATEST_TIERED if version >= 9 && is_tiered => Ok(manifest?
+            .segments()
+            .back()
+            .map_or(NO_OFFSET, |last| Listed::Offset(last.last_epoch, last.end.plus(-1)))),
+        EARLIEST_PENDING_UPLOAD if version >= 11 && is_tiered => {
+            Ok(local_offset(leader, manifest?.end().max(log.start())))
         }
-        EARLIEST_PENDING_UPLOAD if version >= 11 && is_tiered => Ok(local_offset(leader, manifest?.end().max(log.start()))),
         LATEST_TIERED if version >= 9 => Ok(NO_OFFSET),
         EARLIEST_PENDING_UPLOAD if version >= 11 => Ok(NO_OFFSET),
         MAX_TIMESTAMP if version >= 7 && start? < log.start() => {
             let remote = manifest?.segments_from(start?).map(|segment| segment.max_timestamp);
-            let newest = remote.chain(log.segments().youngest(log.start()).map(|(time, _)| time)).max();
+            let newest =
+                remote.chain(log.segments().youngest(log.start()).map(|(time, _)| time)).max();
             Ok(newest.map_or(NO_OFFSET, |time| Listed::Search(time, if_not_found)))
         }
         MAX_TIMESTAMP if version >= 7 => match leader.log.segments().youngest(leader.log.start()) {
-            Some((time, offset)) if leader.log.start().max(offset) < end => Ok(Listed::Search(time, if_not_found)),
+            Some((time, offset)) if leader.log.start().max(offset) < end => {
+                Ok(Listed::Search(time, if_not_found))
+            }
             // The log is empty, or the record with the largest timestamp is not committed.
             Some(_) | None if leader.knows_its_end() => Ok(NO_OFFSET),
             Some(_) | None => Err(if_not_found),
@@ -293,7 +357,9 @@ fn list_for_client(
 /// The partitions that a request has more than once. Each gets one error.
 fn duplicate_partitions(body: &ListOffsetsRequest) -> SortedSet<(&str, PartitionIndex)> {
     let mut seen = SortedSet::new();
-    let all = body.topics.iter().flat_map(|topic| topic.partitions.iter().map(|p| (topic.name.as_str(), p.partition_index)));
+    let all = body.topics.iter().flat_map(|topic| {
+        topic.partitions.iter().map(|p| (topic.name.as_str(), p.partition_index))
+    });
     all.filter(|key| !seen.insert(*key)).collect()
 }
 
@@ -304,14 +370,28 @@ pub(crate) fn offset_for_leader_epoch(
 ) -> OffsetForLeaderEpochResponse {
     let mut response = OffsetForLeaderEpochResponse::default();
     for topic in &body.topics {
-        let mut result = OffsetForLeaderTopicResult { topic: topic.topic.clone(), ..Default::default() };
+        let mut result =
+            OffsetForLeaderTopicResult { topic: topic.topic.clone(), ..Default::default() };
         for request in &topic.partitions {
-            let (epoch, mut end) = (request.leader_epoch, EpochEndOffset { partition: request.partition, ..Default::default() });
-            match leader(image, replicas, (&topic.topic, request.partition), request.current_leader_epoch) {
+            let (epoch, mut end) = (
+                request.leader_epoch,
+                EpochEndOffset { partition: request.partition, ..Default::default() },
+            );
+            match leader(
+                image,
+                replicas,
+                (&topic.topic, request.partition),
+                request.current_leader_epoch,
+            ) {
                 // For readers the current epoch ends at the high watermark.
-                Ok((_, leader)) if epoch == leader.epoch => (end.leader_epoch, end.end_offset) = (epoch, leader.high()),
-                Ok((_, leader)) if epoch.0 != -1 && epoch < leader.epoch && !mutant!(EpochEndWrong) => {
-                    (end.leader_epoch, end.end_offset) = leader.log.epochs().end_of(epoch, leader.log.end())
+                Ok((_, leader)) if epoch == leader.epoch => {
+                    (end.leader_epoch, end.end_offset) = (epoch, leader.high())
+                }
+                Ok((_, leader))
+                    if epoch.0 != -1 && epoch < leader.epoch && !mutant!(EpochEndWrong) =>
+                {
+                    (end.leader_epoch, end.end_offset) =
+                        leader.log.epochs().end_of(epoch, leader.log.end())
                 }
                 Ok(_) => {}
                 Err(code) => end.error_code = code,

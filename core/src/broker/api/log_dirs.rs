@@ -10,11 +10,12 @@ use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{DirId, Offset, PartitionIndex};
 use klamm_protocol::wire::api::alter_replica_log_dirs::{
-    AlterReplicaLogDirPartitionResult, AlterReplicaLogDirTopicResult, AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse,
+    AlterReplicaLogDirPartitionResult, AlterReplicaLogDirTopicResult, AlterReplicaLogDirsRequest,
+    AlterReplicaLogDirsResponse,
 };
 use klamm_protocol::wire::api::describe_log_dirs::{
-    DescribeLogDirsPartition, DescribeLogDirsRequest, DescribeLogDirsResponse, DescribeLogDirsResult, DescribeLogDirsTopic, KlammAlert,
-    KlammTiers,
+    DescribeLogDirsPartition, DescribeLogDirsRequest, DescribeLogDirsResponse,
+    DescribeLogDirsResult, DescribeLogDirsTopic, KlammAlert, KlammTiers,
 };
 
 pub(crate) fn describe(
@@ -24,15 +25,24 @@ pub(crate) fn describe(
     health: &DirHealthMonitor,
     body: &DescribeLogDirsRequest,
 ) -> DescribeLogDirsResponse {
-    let requested: Option<SortedSet<(&str, PartitionIndex)>> = body
-        .topics
-        .as_ref()
-        .map(|topics| topics.iter().flat_map(|topic| topic.partitions.iter().map(|index| (topic.topic.as_str(), *index))).collect());
-    let is_requested =
-        |p: &Partition| p.id != METADATA && requested.as_ref().is_none_or(|requested| requested.contains(&(&*p.topic, p.id.index)));
+    let requested: Option<SortedSet<(&str, PartitionIndex)>> = body.topics.as_ref().map(|topics| {
+        topics
+            .iter()
+            .flat_map(|topic| topic.partitions.iter().map(|index| (topic.topic.as_str(), *index)))
+            .collect()
+    });
+    let is_requested = |p: &Partition| {
+        p.id != METADATA
+            && requested
+                .as_ref()
+                .is_none_or(|requested| requested.contains(&(&*p.topic, p.id.index)))
+    };
     let wants_health = body.topics.iter().flatten().any(|topic| topic.topic == HEALTH_TOPIC);
     let result = |(dir, _)| {
-        let mut result = DescribeLogDirsResult { is_cordoned: image.is_cordoned(cx.me()), ..describe_dir(cx, replicas, dir, is_requested) };
+        let mut result = DescribeLogDirsResult {
+            is_cordoned: image.is_cordoned(cx.me()),
+            ..describe_dir(cx, replicas, dir, is_requested)
+        };
         let partitions = vec![DescribeLogDirsPartition {
             partition_index: PartitionIndex(health.report_of(dir).condition as i32),
             ..Default::default()
@@ -45,9 +55,17 @@ pub(crate) fn describe(
         result
     };
     let results = cx.config().data_dirs().map(result).collect();
-    let alerts = cx.alerts().map(|(alert, message)| KlammAlert { is_error: alert.is_error(), message: message.to_owned() });
+    let alerts = cx.alerts().map(|(alert, message)| KlammAlert {
+        is_error: alert.is_error(),
+        message: message.to_owned(),
+    });
     let klamm_alerts = if wants_health { alerts.collect() } else { Vec::new() };
-    let klamm_tiers = replicas.table().values().filter(|p| is_requested(p)).filter_map(|p| describe_tiers(replicas, p)).collect();
+    let klamm_tiers = replicas
+        .table()
+        .values()
+        .filter(|p| is_requested(p))
+        .filter_map(|p| describe_tiers(replicas, p))
+        .collect();
     DescribeLogDirsResponse { results, klamm_alerts, klamm_tiers, ..Default::default() }
 }
 
@@ -63,23 +81,33 @@ fn describe_tiers(replicas: &ReplicaManager, partition: &Partition) -> Option<Kl
     })
 }
 
-fn describe_dir(cx: &Context, replicas: &ReplicaManager, dir: DirId, is_requested: impl Fn(&Partition) -> bool) -> DescribeLogDirsResult {
+fn describe_dir(
+    cx: &Context,
+    replicas: &ReplicaManager,
+    dir: DirId,
+    is_requested: impl Fn(&Partition) -> bool,
+) -> DescribeLogDirsResult {
     let (storage, log_dir) = (replicas.storage(), cx.dir(dir).path.clone());
     if !storage.is_online(dir) {
-        return DescribeLogDirsResult { error_code: ErrorCode::KAFKA_STORAGE_ERROR, log_dir, ..Default::default() };
+        return DescribeLogDirsResult {
+            error_code: ErrorCode::KAFKA_STORAGE_ERROR,
+            log_dir,
+            ..Default::default()
+        };
     }
     // As in Kafka, a size that no `long` can hold is reported as the largest one (KIP-827).
     let long = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
     // A current log lags behind the high watermark, a future log behind the current one.
-    let current = replicas
-        .table()
-        .values()
-        .filter(|p| p.dir == dir)
-        .map(|p| (p, p.open_log(), p.open_log().map_or(0, |log| (p.high().0 - log.end().0).max(0)), false));
-    let future =
-        replicas.future_logs(dir).map(|(p, log)| (p, Some(log), p.open_log().map_or(0, |current| current.end().0 - log.end().0), true));
+    let current = replicas.table().values().filter(|p| p.dir == dir).map(|p| {
+        (p, p.open_log(), p.open_log().map_or(0, |log| (p.high().0 - log.end().0).max(0)), false)
+    });
+    let future = replicas.future_logs(dir).map(|(p, log)| {
+        (p, Some(log), p.open_log().map_or(0, |current| current.end().0 - log.end().0), true)
+    });
     let mut topics: SortedMap<&str, Vec<DescribeLogDirsPartition>> = SortedMap::new();
-    for (partition, log, offset_lag, is_future_key) in current.chain(future).filter(|(partition, ..)| is_requested(partition)) {
+    for (partition, log, offset_lag, is_future_key) in
+        current.chain(future).filter(|(partition, ..)| is_requested(partition))
+    {
         let partition_size = log.map_or(0, |log| long(log.segments().bytes()));
         topics.entry(&partition.topic).or_default().push(DescribeLogDirsPartition {
             partition_index: partition.id.index,
@@ -88,8 +116,12 @@ fn describe_dir(cx: &Context, replicas: &ReplicaManager, dir: DirId, is_requeste
             is_future_key,
         });
     }
-    let topics = topics.into_iter().map(|(name, partitions)| DescribeLogDirsTopic { name: name.to_owned(), partitions }).collect();
-    let (total_bytes, usable_bytes) = (storage.total_bytes(dir).map_or(-1, long), storage.free_bytes(dir).map_or(-1, long));
+    let topics = topics
+        .into_iter()
+        .map(|(name, partitions)| DescribeLogDirsTopic { name: name.to_owned(), partitions })
+        .collect();
+    let (total_bytes, usable_bytes) =
+        (storage.total_bytes(dir).map_or(-1, long), storage.free_bytes(dir).map_or(-1, long));
     DescribeLogDirsResult { log_dir, topics, total_bytes, usable_bytes, ..Default::default() }
 }
 
@@ -101,15 +133,30 @@ pub(crate) fn alter(
 ) -> AlterReplicaLogDirsResponse {
     let mut results: SortedMap<String, Vec<AlterReplicaLogDirPartitionResult>> = SortedMap::new();
     for dir in body.dirs {
-        let to = cx.config().data_dirs().find(|(_, known)| known.path == dir.path).map(|(id, _)| id).ok_or(ErrorCode::LOG_DIR_NOT_FOUND);
+        let to = cx
+            .config()
+            .data_dirs()
+            .find(|(_, known)| known.path == dir.path)
+            .map(|(id, _)| id)
+            .ok_or(ErrorCode::LOG_DIR_NOT_FOUND);
         for topic in dir.topics {
             for partition_index in topic.partitions {
-                let error_code =
-                    to.and_then(|to| replicas.move_replica(cx, image, &topic.name, partition_index, to)).err().unwrap_or(ErrorCode::NONE);
-                results.entry(topic.name.clone()).or_default().push(AlterReplicaLogDirPartitionResult { partition_index, error_code });
+                let error_code = to
+                    .and_then(|to| {
+                        replicas.move_replica(cx, image, &topic.name, partition_index, to)
+                    })
+                    .err()
+                    .unwrap_or(ErrorCode::NONE);
+                results
+                    .entry(topic.name.clone())
+                    .or_default()
+                    .push(AlterReplicaLogDirPartitionResult { partition_index, error_code });
             }
         }
     }
-    let results = results.into_iter().map(|(topic_name, partitions)| AlterReplicaLogDirTopicResult { topic_name, partitions }).collect();
+    let results = results
+        .into_iter()
+        .map(|(topic_name, partitions)| AlterReplicaLogDirTopicResult { topic_name, partitions })
+        .collect();
     AlterReplicaLogDirsResponse { results, ..Default::default() }
 }

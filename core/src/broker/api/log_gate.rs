@@ -1,9 +1,11 @@
-//! Holds a client's request at the head of its connection for local I/O that Kafka would have finished by then:
+//! Holds a client's request at the head of its connection for local I/O that Kafka would have
+//! finished by then:
 //!
 //! - the opening of a log that the metadata already assigns to this broker;
 //! - the commit of the connection's earlier writes, where no other replica is in sync.
 //!
-//! The fetches and markers of other brokers never wait here. They cover many partitions, and are retried.
+//! The fetches and markers of other brokers never wait here. They cover many partitions, and are
+//! retried.
 
 use super::connections::{Connections, QueuedRequest};
 use crate::broker::config::ms;
@@ -36,12 +38,17 @@ impl Wait {
     fn is_pending(self, cx: &Context, image: &Image, replicas: &ReplicaManager) -> bool {
         match self {
             Self::Leader(id) => {
-                replicas.get(id).map_or_else(|| replicas.is_being_created(image, id), |partition| matches!(partition.role, Role::Opening))
-                    && image.partition(id).is_some_and(|state| state.leader == Some(cx.me()))
+                replicas.get(id).map_or_else(
+                    || replicas.is_being_created(image, id),
+                    |partition| matches!(partition.role, Role::Opening),
+                ) && image.partition(id).is_some_and(|state| state.leader == Some(cx.me()))
             }
             Self::AnyReplica(id) => replicas.is_being_created(image, id),
             Self::HighWatermark(id, offset) => replicas.leader(id).is_some_and(|it| {
-                it.high() < offset && it.isr().is_some_and(|isr| !isr.is_under_min() && isr.counting().all(|id| *id == cx.me()))
+                it.high() < offset
+                    && it.isr().is_some_and(|isr| {
+                        !isr.is_under_min() && isr.counting().all(|id| *id == cx.me())
+                    })
             }),
         }
     }
@@ -56,8 +63,9 @@ pub(crate) struct LogGate {
 }
 
 impl LogGate {
-    /// Whether the request at the head of `conn` can be handled now. If not, the gate resumes the connection later. `restricted` is its sender, if
-    /// ACLs apply to it: a wait must not reveal that a topic exists.
+    /// Whether the request at the head of `conn` can be handled now. If not, the gate resumes the
+    /// connection later. `restricted` is its sender, if ACLs apply to it: a wait must not reveal
+    /// that a topic exists.
     pub(super) fn admits(
         &mut self,
         cx: &Context,
@@ -73,28 +81,40 @@ impl LogGate {
             self.has_written.extend((body.acks != -1).then_some(conn));
             false
         } else {
-            matches!(request.body, Request::Fetch(_) | Request::ListOffsets(_) | Request::DeleteRecords(_))
-                && self.has_written.remove(&conn)
+            matches!(
+                request.body,
+                Request::Fetch(_) | Request::ListOffsets(_) | Request::DeleteRecords(_)
+            ) && self.has_written.remove(&conn)
         };
         if !follows_writes && replicas.are_all_online() {
             return true;
         }
         let may_describe = |id: PartitionId| {
             restricted.zip(image.topic_by_id(id.topic)).is_none_or(|(identity, topic)| {
-                cx.authorizer().allows(image.security().acls(), identity, Operation::DESCRIBE, ResourceType::TOPIC, &topic.name)
+                cx.authorizer().allows(
+                    image.security().acls(),
+                    identity,
+                    Operation::DESCRIBE,
+                    ResourceType::TOPIC,
+                    &topic.name,
+                )
             })
         };
         let mut waits = Vec::new();
         visit_logs(image, request, |id, wait| {
             let written = follows_writes.then(|| replicas.leader(id)).flatten();
             let wait = written.map_or(wait, |leader| Wait::HighWatermark(id, leader.log.end()));
-            waits.extend((wait.is_pending(cx, image, replicas) && may_describe(id)).then_some(wait));
+            waits
+                .extend((wait.is_pending(cx, image, replicas) && may_describe(id)).then_some(wait));
         });
         if waits.is_empty() || mutant!(LogNotAwaited) {
             return true;
         }
         let deadline = *request.log_deadline.get_or_insert_with(|| {
-            request.arrived.after(timeout_ms(&mut request.body).map_or(WAIT, |timeout| ms((*timeout).into()).max(WAIT)))
+            request.arrived.after(
+                timeout_ms(&mut request.body)
+                    .map_or(WAIT, |timeout| ms((*timeout).into()).max(WAIT)),
+            )
         });
         if cx.now() < deadline {
             probe!("a request waits for a log to open or to be synced");
@@ -103,8 +123,15 @@ impl LogGate {
         cx.now() >= deadline
     }
 
-    /// Resumes the connections whose wait is over. The time that a request has waited counts against its timeout.
-    pub(crate) fn release(&mut self, cx: &Context, image: &Image, replicas: &ReplicaManager, connections: &mut Connections) {
+    /// Resumes the connections whose wait is over. The time that a request has waited counts
+    /// against its timeout.
+    pub(crate) fn release(
+        &mut self,
+        cx: &Context,
+        image: &Image,
+        replicas: &ReplicaManager,
+        connections: &mut Connections,
+    ) {
         let released = self.waiting.extract_if(.., |_, (waits, deadline)| {
             while waits.pop_if(|wait| !wait.is_pending(cx, image, replicas)).is_some() {}
             waits.is_empty() || *deadline <= cx.now()
@@ -114,13 +141,18 @@ impl LogGate {
                 && let Some(timeout) = timeout_ms(body)
             {
                 let waited = cx.now().since(std::mem::replace(arrived, cx.now()));
-                *timeout = i32::try_from(ms((*timeout).into()).saturating_sub(waited).as_millis()).unwrap_or(*timeout);
+                *timeout = i32::try_from(ms((*timeout).into()).saturating_sub(waited).as_millis())
+                    .unwrap_or(*timeout);
             }
         }
     }
 
     pub(super) fn deadline(&self) -> Deadline {
-        self.waiting.values().map(|(_, at)| *at).min().map(|at| (at, "timeout of a request that waits for its log"))
+        self.waiting
+            .values()
+            .map(|(_, at)| *at)
+            .min()
+            .map(|at| (at, "timeout of a request that waits for its log"))
     }
 
     pub(super) fn on_closed(&mut self, conn: ConnId) {
@@ -134,7 +166,10 @@ impl LogGate {
     }
 }
 
-#[expect(clippy::wildcard_enum_match_arm, reason = "the other requests that need a log have no timeout")]
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "the other requests that need a log have no timeout"
+)]
 fn timeout_ms(request: &mut Request) -> Option<&mut i32> {
     match request {
         Request::Produce(body) => Some(&mut body.timeout_ms),
@@ -147,32 +182,79 @@ fn timeout_ms(request: &mut Request) -> Option<&mut i32> {
 /// Calls `visit` for each partition whose log a client's request needs.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the other requests need no log")]
 fn visit_logs(image: &Image, request: &QueuedRequest, mut visit: impl FnMut(PartitionId, Wait)) {
-    let mut topic = |wait: fn(PartitionId) -> Wait, name: &str, id: Uuid, indexes: &mut dyn Iterator<Item = PartitionIndex>| {
+    let mut topic = |wait: fn(PartitionId) -> Wait,
+                     name: &str,
+                     id: Uuid,
+                     indexes: &mut dyn Iterator<Item = PartitionIndex>| {
         let topic = image.topic(name).map_or(id, |topic| topic.id);
         indexes.map(|index| PartitionId { topic, index }).for_each(|id| visit(id, wait(id)));
     };
     match &request.body {
         Request::Produce(body) => {
-            body.topic_data.iter().for_each(|t| topic(Wait::Leader, &t.name, t.topic_id, &mut t.partition_data.iter().map(|p| p.index)));
+            body.topic_data.iter().for_each(|t| {
+                topic(
+                    Wait::Leader,
+                    &t.name,
+                    t.topic_id,
+                    &mut t.partition_data.iter().map(|p| p.index),
+                )
+            });
         }
         Request::Fetch(body) if body.replica_id.0 < 0 && body.replica_state.replica_id.0 < 0 => {
-            body.topics.iter().for_each(|t| topic(Wait::Leader, &t.topic, t.topic_id, &mut t.partitions.iter().map(|p| p.partition)));
+            body.topics.iter().for_each(|t| {
+                topic(
+                    Wait::Leader,
+                    &t.topic,
+                    t.topic_id,
+                    &mut t.partitions.iter().map(|p| p.partition),
+                )
+            });
         }
         Request::ListOffsets(body) => {
-            body.topics.iter().for_each(|t| topic(Wait::Leader, &t.name, Uuid::ZERO, &mut t.partitions.iter().map(|p| p.partition_index)));
+            body.topics.iter().for_each(|t| {
+                topic(
+                    Wait::Leader,
+                    &t.name,
+                    Uuid::ZERO,
+                    &mut t.partitions.iter().map(|p| p.partition_index),
+                )
+            });
         }
         Request::OffsetForLeaderEpoch(body) => {
-            body.topics.iter().for_each(|t| topic(Wait::Leader, &t.topic, Uuid::ZERO, &mut t.partitions.iter().map(|p| p.partition)));
+            body.topics.iter().for_each(|t| {
+                topic(
+                    Wait::Leader,
+                    &t.topic,
+                    Uuid::ZERO,
+                    &mut t.partitions.iter().map(|p| p.partition),
+                )
+            });
         }
         Request::DeleteRecords(body) => {
-            body.topics.iter().for_each(|t| topic(Wait::Leader, &t.name, Uuid::ZERO, &mut t.partitions.iter().map(|p| p.partition_index)));
+            body.topics.iter().for_each(|t| {
+                topic(
+                    Wait::Leader,
+                    &t.name,
+                    Uuid::ZERO,
+                    &mut t.partitions.iter().map(|p| p.partition_index),
+                )
+            });
         }
         Request::AlterReplicaLogDirs(body) => {
             let topics = body.dirs.iter().flat_map(|dir| &dir.topics);
-            topics.for_each(|t| topic(Wait::AnyReplica, &t.name, Uuid::ZERO, &mut t.partitions.iter().copied()));
+            topics.for_each(|t| {
+                topic(Wait::AnyReplica, &t.name, Uuid::ZERO, &mut t.partitions.iter().copied())
+            });
         }
         Request::DescribeProducers(body) => {
-            body.topics.iter().for_each(|t| topic(Wait::AnyReplica, &t.name, Uuid::ZERO, &mut t.partition_indexes.iter().copied()));
+            body.topics.iter().for_each(|t| {
+                topic(
+                    Wait::AnyReplica,
+                    &t.name,
+                    Uuid::ZERO,
+                    &mut t.partition_indexes.iter().copied(),
+                )
+            });
         }
         _ => {}
     }

@@ -1,4 +1,5 @@
-//! The log level as a config of type `BROKER_LOGGER` (KIP-412). klamm has one logger, `root`. A change is local to the node, and lasts until it restarts.
+//! The log level as a config of type `BROKER_LOGGER` (KIP-412). klamm has one logger, `root`. A
+//! change is local to the node, and lasts until it restarts.
 
 use klamm_metadata::controller::Refusal;
 use klamm_metadata::controller::image::ResourceKind;
@@ -6,7 +7,8 @@ use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::BrokerId;
 use klamm_protocol::wire::api::describe_configs::DescribeConfigsResourceResult;
 use klamm_protocol::wire::api::incremental_alter_configs::{
-    AlterConfigsResource, AlterConfigsResourceResponse, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
+    AlterConfigsResource, AlterConfigsResourceResponse, IncrementalAlterConfigsRequest,
+    IncrementalAlterConfigsResponse,
 };
 
 const LOGGER: &str = "root";
@@ -26,7 +28,11 @@ pub(crate) struct LogLevel {
 
 /// Whether the request is only about loggers, and so is not for the controller.
 pub(crate) fn is_requested(body: &IncrementalAlterConfigsRequest) -> bool {
-    !body.resources.is_empty() && body.resources.iter().all(|resource| resource.resource_type == ResourceKind::BrokerLogger.wire())
+    !body.resources.is_empty()
+        && body
+            .resources
+            .iter()
+            .all(|resource| resource.resource_type == ResourceKind::BrokerLogger.wire())
 }
 
 impl LogLevel {
@@ -38,38 +44,77 @@ impl LogLevel {
         self.requested.take()
     }
 
-    pub(super) fn describe(&self, me: BrokerId, node: &str) -> Result<Vec<DescribeConfigsResourceResult>, Refusal> {
+    pub(super) fn describe(
+        &self,
+        me: BrokerId,
+        node: &str,
+    ) -> Result<Vec<DescribeConfigsResourceResult>, Refusal> {
         check_node(me, node)?;
         let value = Some(self.current.as_deref().unwrap_or("INFO").to_owned());
-        Ok(vec![DescribeConfigsResourceResult { name: LOGGER.to_owned(), value, config_source: SOURCE, ..Default::default() }])
+        Ok(vec![DescribeConfigsResourceResult {
+            name: LOGGER.to_owned(),
+            value,
+            config_source: SOURCE,
+            ..Default::default()
+        }])
     }
 
-    pub(crate) fn alter(&mut self, me: BrokerId, body: &IncrementalAlterConfigsRequest) -> IncrementalAlterConfigsResponse {
+    pub(crate) fn alter(
+        &mut self,
+        me: BrokerId,
+        body: &IncrementalAlterConfigsRequest,
+    ) -> IncrementalAlterConfigsResponse {
         let respond = |resource: &AlterConfigsResource| {
             let outcome = requested_level(me, resource);
             if let (&Ok(Some(level)), false) = (&outcome, body.validate_only) {
                 (self.current, self.requested) = (Some(level.to_owned()), Some(level));
             }
-            let (error_code, error_message) = outcome.map_or_else(|refusal| (refusal.code, refusal.message), |_| (ErrorCode::NONE, None));
-            let (resource_type, resource_name) = (resource.resource_type, resource.resource_name.clone());
+            let (error_code, error_message) = outcome.map_or_else(
+                |refusal| (refusal.code, refusal.message),
+                |_| (ErrorCode::NONE, None),
+            );
+            let (resource_type, resource_name) =
+                (resource.resource_type, resource.resource_name.clone());
             AlterConfigsResourceResponse { error_code, error_message, resource_type, resource_name }
         };
-        IncrementalAlterConfigsResponse { responses: body.resources.iter().map(respond).collect(), ..Default::default() }
+        IncrementalAlterConfigsResponse {
+            responses: body.resources.iter().map(respond).collect(),
+            ..Default::default()
+        }
     }
 }
 
-fn requested_level(me: BrokerId, resource: &AlterConfigsResource) -> Result<Option<&'static str>, Refusal> {
+fn requested_level(
+    me: BrokerId,
+    resource: &AlterConfigsResource,
+) -> Result<Option<&'static str>, Refusal> {
     check_node(me, &resource.resource_name)?;
     let mut level = None;
     for config in &resource.configs {
         if config.name != LOGGER {
-            return Err(Refusal::new(ErrorCode::INVALID_CONFIG, format!("The only logger is {LOGGER}.")));
+            return Err(Refusal::new(
+                ErrorCode::INVALID_CONFIG,
+                format!("The only logger is {LOGGER}."),
+            ));
         }
         if config.config_operation != SET {
-            return Err(Refusal::new(ErrorCode::INVALID_REQUEST, format!("The level of the {LOGGER} logger can only be set.")));
+            return Err(Refusal::new(
+                ErrorCode::INVALID_REQUEST,
+                format!("The level of the {LOGGER} logger can only be set."),
+            ));
         }
-        let unknown = || Refusal::new(ErrorCode::INVALID_CONFIG, format!("The log level must be one of {}.", LEVELS.join(", ")));
-        level = Some(LEVELS.into_iter().find(|level| config.value.as_deref() == Some(level)).ok_or_else(unknown)?);
+        let unknown = || {
+            Refusal::new(
+                ErrorCode::INVALID_CONFIG,
+                format!("The log level must be one of {}.", LEVELS.join(", ")),
+            )
+        };
+        level = Some(
+            LEVELS
+                .into_iter()
+                .find(|level| config.value.as_deref() == Some(level))
+                .ok_or_else(unknown)?,
+        );
     }
     Ok(level)
 }
@@ -78,5 +123,8 @@ fn check_node(me: BrokerId, node: &str) -> Result<(), Refusal> {
     if node == me.to_string() {
         return Ok(());
     }
-    Err(Refusal::new(ErrorCode::INVALID_REQUEST, format!("Unexpected broker id, expected {me} but received {node}")))
+    Err(Refusal::new(
+        ErrorCode::INVALID_REQUEST,
+        format!("Unexpected broker id, expected {me} but received {node}"),
+    ))
 }

@@ -1,7 +1,7 @@
 //! Finds the first record with the largest timestamp (KIP-734) through searches by time.
 //!
-//! The first search, for the largest timestamp of the segments, normally finds it. If that record is below the log start offset, the timestamps
-//! under it are bisected.
+//! The first search, for the largest timestamp of the segments, normally finds it. If that record
+//! is below the log start offset, the timestamps under it are bisected.
 
 use klamm_log::store::FoundTime;
 use klamm_protocol::time::Timestamp;
@@ -27,7 +27,10 @@ impl MaxTimestamp {
             Some(_) => self.best = found,
             None => self.limit = self.searched.checked_sub(1)?,
         }
-        let least = self.best.map_or(Some(0), |best| best.time.0.checked_add(1)).filter(|least| *least <= self.limit)?;
+        let least = self
+            .best
+            .map_or(Some(0), |best| best.time.0.checked_add(1))
+            .filter(|least| *least <= self.limit)?;
         // Any record narrows the range more than a bisection from 0 would.
         self.searched = if self.best.is_some() { least.midpoint(self.limit) } else { least };
         Some(Timestamp(self.searched))

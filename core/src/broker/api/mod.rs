@@ -1,7 +1,9 @@
-//! The Kafka API: client connections, admission of requests, and a handler for each API that is not served by a lower component itself.
+//! The Kafka API: client connections, admission of requests, and a handler for each API that is not
+//! served by a lower component itself.
 //!
-//! A request passes `connections` (ordering), `admission` (the one place where it can be rejected or forwarded), and then its handler. A handler that
-//! cannot respond at once keeps the request in its own `Delayed` set.
+//! A request passes `connections` (ordering), `admission` (the one place where it can be rejected
+//! or forwarded), and then its handler. A handler that cannot respond at once keeps the request in
+//! its own `Delayed` set.
 
 pub(crate) mod admission;
 pub(crate) mod authentication;
@@ -64,7 +66,8 @@ impl Origin {
     }
 }
 
-/// The handlers that have state. Each keeps it private; the router gives each one the components that it needs.
+/// The handlers that have state. Each keeps it private; the router gives each one the components
+/// that it needs.
 #[derive(Clone, Debug)]
 pub(crate) struct Api {
     pub(crate) connections: connections::Connections,
@@ -115,13 +118,20 @@ impl Api {
         }
     }
 
-    pub(crate) fn on_opened(&mut self, cx: &Context, conn: ConnId, listener: ListenerId, peer: SocketAddr) {
+    pub(crate) fn on_opened(
+        &mut self,
+        cx: &Context,
+        conn: ConnId,
+        listener: ListenerId,
+        peer: SocketAddr,
+    ) {
         self.connections.add(conn, listener, peer);
         self.authentication.on_opened(cx, conn, listener, peer.ip());
     }
 
-    /// Takes the next request whose turn has come on its connection. Requests wait here for their quotas and logs, and writes for the check of their
-    /// records and for the transaction coordinator. None of that is started for a sender whom admission will reject.
+    /// Takes the next request whose turn has come on its connection. Requests wait here for their
+    /// quotas and logs, and writes for the check of their records and for the transaction
+    /// coordinator. None of that is started for a sender whom admission will reject.
     pub(crate) fn next_request(
         &mut self,
         cx: &mut Context,
@@ -133,7 +143,9 @@ impl Api {
         let next = self.connections.next_request(cx, |cx, conn, request| {
             let sender = self.authentication.sender(cx, conn);
             let Sender::Client(identity) = &sender else { return true };
-            if let Some(until) = self.admission.throttling.inherited_throttle(cx, image, (conn, identity), request) {
+            if let Some(until) =
+                self.admission.throttling.inherited_throttle(cx, image, (conn, identity), request)
+            {
                 throttled.push((conn, until));
                 return false;
             }
@@ -143,19 +155,40 @@ impl Api {
             if !matches!(request.header.api, ApiKey::Produce | ApiKey::TxnOffsetCommit) {
                 return true;
             }
-            let mut access = sender.restricted(cx).map(|identity| Access::new(cx, metadata, identity, "Produce"));
+            let mut access = sender
+                .restricted(cx)
+                .map(|identity| Access::new(cx, metadata, identity, "Produce"));
             if let Request::TxnOffsetCommit(body) = &request.body {
-                let (writer, partition) =
-                    (transactions::offsets::writer(request.header.version, body), groups.loaded_partition(image, &body.group_id));
+                let (writer, partition) = (
+                    transactions::offsets::writer(request.header.version, body),
+                    groups.loaded_partition(image, &body.group_id),
+                );
                 return !may_commit_offsets(access.as_ref(), image, body)
-                    || self.verifier.admits(cx, image, replicas, conn, writer, partition.into_iter());
+                    || self.verifier.admits(
+                        cx,
+                        image,
+                        replicas,
+                        conn,
+                        writer,
+                        partition.into_iter(),
+                    );
             }
             if let Some(access) = &mut access {
                 produce::authorize(access, request);
             }
             self.produce.gate.admits(cx, image, replicas, conn, request)
-                && produce::transactional_writes(image, replicas, request)
-                    .is_none_or(|(writer, partitions)| self.verifier.admits(cx, image, replicas, conn, writer, partitions.into_iter()))
+                && produce::transactional_writes(image, replicas, request).is_none_or(
+                    |(writer, partitions)| {
+                        self.verifier.admits(
+                            cx,
+                            image,
+                            replicas,
+                            conn,
+                            writer,
+                            partitions.into_iter(),
+                        )
+                    },
+                )
         });
         throttled.into_iter().for_each(|(conn, until)| self.connections.throttle(cx, conn, until));
         next
@@ -194,7 +227,12 @@ impl Api {
     }
 
     /// Fires the expired timers of all handlers.
-    pub(crate) fn on_timer(&mut self, cx: &mut Context, metadata: &MetadataManager, replicas: &ReplicaManager) {
+    pub(crate) fn on_timer(
+        &mut self,
+        cx: &mut Context,
+        metadata: &MetadataManager,
+        replicas: &ReplicaManager,
+    ) {
         self.produce.on_timer(cx, replicas);
         self.log_gate.release(cx, metadata.image(), replicas, &mut self.connections);
         self.fetch.on_timer(cx);

@@ -1,4 +1,5 @@
-//! Producer ids, for `InitProducerId` and for the transaction coordinator. They come from a block that the controller has recorded for this broker, so none is issued twice.
+//! Producer ids, for `InitProducerId` and for the transaction coordinator. They come from a block
+//! that the controller has recorded for this broker, so none is issued twice.
 //!
 //! As in Kafka (KIP-730), the rest of a block is lost when the broker stops.
 
@@ -40,18 +41,24 @@ pub(crate) struct ProducerIdManager {
 impl ProducerIdManager {
     /// `InitProducerId` without a transactional id.
     pub(crate) fn handle(&mut self, cx: &mut Context, token: Token, body: &InitProducerIdRequest) {
-        let has_id_or_epoch_only = (body.producer_id == ProducerId::NONE) != (body.producer_epoch == ProducerEpoch(-1));
+        let has_id_or_epoch_only =
+            (body.producer_id == ProducerId::NONE) != (body.producer_epoch == ProducerEpoch(-1));
         if has_id_or_epoch_only {
             return cx.reply(
                 token,
-                InitProducerIdResponse { error_code: ErrorCode::INVALID_REQUEST, producer_epoch: ProducerEpoch(-1), ..Default::default() },
+                InitProducerIdResponse {
+                    error_code: ErrorCode::INVALID_REQUEST,
+                    producer_epoch: ProducerEpoch(-1),
+                    ..Default::default()
+                },
             );
         }
         self.waiting.push_back(token);
         self.issue(cx);
     }
 
-    /// An id for the transaction coordinator. If there is none, a block is requested for the next time.
+    /// An id for the transaction coordinator. If there is none, a block is requested for the next
+    /// time.
     pub(crate) fn take(&mut self, cx: &mut Context) -> Option<ProducerId> {
         let id = self.ids.next().map(ProducerId);
         self.prefetch(cx);
@@ -65,16 +72,29 @@ impl ProducerIdManager {
         }
     }
 
-    /// Serves the waiting requests from the current block, and asks for another block if it runs out.
+    /// Serves the waiting requests from the current block, and asks for another block if it runs
+    /// out.
     fn issue(&mut self, cx: &mut Context) {
-        while let Some((token, id)) = self.waiting.front().and_then(|token| Some((*token, self.ids.next()?))) {
+        while let Some((token, id)) =
+            self.waiting.front().and_then(|token| Some((*token, self.ids.next()?)))
+        {
             self.waiting.pop_front();
-            cx.reply(token, InitProducerIdResponse { producer_id: ProducerId(id), producer_epoch: ProducerEpoch(0), ..Default::default() });
+            cx.reply(
+                token,
+                InitProducerIdResponse {
+                    producer_id: ProducerId(id),
+                    producer_epoch: ProducerEpoch(0),
+                    ..Default::default()
+                },
+            );
         }
         if (self.waiting.is_empty() && !self.is_wanted) || !self.calls.is_empty() {
             return;
         }
-        let request = AllocateProducerIdsRequest { broker_id: cx.me(), broker_epoch: cx.status().broker_epoch().unwrap_or(-1) };
+        let request = AllocateProducerIdsRequest {
+            broker_id: cx.me(),
+            broker_epoch: cx.status().broker_epoch().unwrap_or(-1),
+        };
         if !self.calls.send_to_controller(cx, Lane::Control, request, ()) {
             self.timers.set(cx, RETRY, Retry);
         }
@@ -87,10 +107,13 @@ impl ProducerIdManager {
     pub(crate) fn on_response(&mut self, cx: &mut Context, call: CallId, outcome: CallOutcome) {
         self.calls.take(call);
         match outcome {
-            Ok(Response::AllocateProducerIds(block)) if block.error_code == ErrorCode::NONE && block.producer_id_len > 0 => {
+            Ok(Response::AllocateProducerIds(block))
+                if block.error_code == ErrorCode::NONE && block.producer_id_len > 0 =>
+            {
                 let start = block.producer_id_start.0;
                 assert!(self.ids.end <= start, "a block of producer ids overlaps the previous one");
-                (self.ids, self.is_wanted) = (start..start + i64::from(block.producer_id_len), false);
+                (self.ids, self.is_wanted) =
+                    (start..start + i64::from(block.producer_id_len), false);
                 self.issue(cx);
             }
             Ok(_) | Err(_) => drop(self.timers.set(cx, RETRY, Retry)),

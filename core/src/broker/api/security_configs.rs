@@ -1,5 +1,6 @@
-//! Has the driver validate a change of this node's security configs before the request reaches the controller. As in Kafka, only the node that the
-//! configs are for accepts the change, because only it can read the stores.
+//! Has the driver validate a change of this node's security configs before the request reaches the
+//! controller. As in Kafka, only the node that the configs are for accepts the change, because only
+//! it can read the stores.
 
 use super::authorization::Access;
 use super::connections::QueuedRequest;
@@ -32,8 +33,9 @@ impl SecurityConfigs {
         self.is_enabled = true;
     }
 
-    /// Moves the resources with an invalid change of security configs to `rejected`. If the driver has yet to validate one, returns the configs that
-    /// it would result in, and leaves the request as it is.
+    /// Moves the resources with an invalid change of security configs to `rejected`. If the driver
+    /// has yet to validate one, returns the configs that it would result in, and leaves the request
+    /// as it is.
     pub(super) fn screen(
         &self,
         cx: &mut Context,
@@ -52,7 +54,11 @@ impl SecurityConfigs {
                 return Err(Refusal::new(code, standard_message(code)));
             }
             if *resource != Resource::broker(cx.me()) {
-                return Err(invalid(format!("Unexpected broker id, expected {}, but received {:.16}", cx.me(), resource.name)));
+                return Err(invalid(format!(
+                    "Unexpected broker id, expected {}, but received {:.16}",
+                    cx.me(),
+                    resource.name
+                )));
             }
             if std::mem::replace(&mut is_seen, true) {
                 return Err(invalid("Each resource must appear at most once.".to_owned()));
@@ -60,38 +66,49 @@ impl SecurityConfigs {
             let after = after()?;
             dynamic::validate_change(before(resource), &after, true).map_err(invalid)?;
             if !self.is_enabled {
-                return Err(invalid("This node cannot update security configs dynamically.".to_owned()));
+                return Err(invalid(
+                    "This node cannot update security configs dynamically.".to_owned(),
+                ));
             }
             unvalidated = Some(after);
             request.validation.clone().unwrap_or(Ok(())).map_err(invalid)
         };
-        let refusals: Vec<Option<Refusal>> = if let Request::IncrementalAlterConfigs(body) = &request.body {
-            let refusals = body.resources.iter().map(|it| {
-                let resource = one_broker(it.resource_type, &it.resource_name)?;
-                it.configs.iter().find(|config| security::affects_access(&config.name))?;
-                check(&resource, &|| altered(&resource, before(&resource), &it.configs)).err()
-            });
-            refusals.collect()
-        } else if let Request::AlterConfigs(body) = &request.body {
-            let refusals = body.resources.iter().map(|it| {
-                let resource = one_broker(it.resource_type, &it.resource_name)?;
-                it.configs.iter().map(|config| &config.name).chain(before(&resource).keys()).find(|name| security::affects_access(name))?;
-                check(&resource, &|| replaced(&it.configs)).err()
-            });
-            refusals.collect()
-        } else {
-            return None;
-        };
+        let refusals: Vec<Option<Refusal>> =
+            if let Request::IncrementalAlterConfigs(body) = &request.body {
+                let refusals = body.resources.iter().map(|it| {
+                    let resource = one_broker(it.resource_type, &it.resource_name)?;
+                    it.configs.iter().find(|config| security::affects_access(&config.name))?;
+                    check(&resource, &|| altered(&resource, before(&resource), &it.configs)).err()
+                });
+                refusals.collect()
+            } else if let Request::AlterConfigs(body) = &request.body {
+                let refusals = body.resources.iter().map(|it| {
+                    let resource = one_broker(it.resource_type, &it.resource_name)?;
+                    it.configs
+                        .iter()
+                        .map(|config| &config.name)
+                        .chain(before(&resource).keys())
+                        .find(|name| security::affects_access(name))?;
+                    check(&resource, &|| replaced(&it.configs)).err()
+                });
+                refusals.collect()
+            } else {
+                return None;
+            };
         if unvalidated.is_some() && request.validation.is_none() {
             return unvalidated;
         }
         macro_rules! reject {
             ($body:ident, $Request:ident) => {
-                for (resource, refusal) in std::mem::take(&mut $body.resources).into_iter().zip(refusals) {
+                for (resource, refusal) in
+                    std::mem::take(&mut $body.resources).into_iter().zip(refusals)
+                {
                     match refusal {
-                        Some(it) => {
-                            rejected.add($Request { resources: vec![resource], validate_only: false }, it.code, it.message.as_deref())
-                        }
+                        Some(it) => rejected.add(
+                            $Request { resources: vec![resource], validate_only: false },
+                            it.code,
+                            it.message.as_deref(),
+                        ),
                         None => $body.resources.push(resource),
                     }
                 }
@@ -106,17 +123,32 @@ impl SecurityConfigs {
     }
 
     /// Keeps a request until the driver has validated the `configs` that `screen` returned for it.
-    pub(crate) fn validate(&mut self, cx: &mut Context, token: Token, request: QueuedRequest, configs: &Properties) {
-        let configs = security::select(configs).into_iter().map(|(name, value)| (name, Secret::new(value))).collect();
+    pub(crate) fn validate(
+        &mut self,
+        cx: &mut Context,
+        token: Token,
+        request: QueuedRequest,
+        configs: &Properties,
+    ) {
+        let configs = security::select(configs)
+            .into_iter()
+            .map(|(name, value)| (name, Secret::new(value)))
+            .collect();
         self.waiting.insert(token.conn, (token, request));
         cx.emit_security(SecurityEvent::ValidateConfigs { conn: token.conn, configs });
     }
 
     /// Returns the request, which is to pass admission again.
-    pub(crate) fn on_validated(&mut self, conn: ConnId, outcome: Result<(), String>) -> Option<(Token, QueuedRequest)> {
+    pub(crate) fn on_validated(
+        &mut self,
+        conn: ConnId,
+        outcome: Result<(), String>,
+    ) -> Option<(Token, QueuedRequest)> {
         // A message may quote values, and must fit into a string of the protocol.
         let validation = Some(outcome.map_err(|why| format!("{why:.2000}")));
-        self.waiting.remove(&conn).map(|(token, request)| (token, QueuedRequest { validation, ..request }))
+        self.waiting
+            .remove(&conn)
+            .map(|(token, request)| (token, QueuedRequest { validation, ..request }))
     }
 
     pub(super) fn on_closed(&mut self, conn: ConnId) {
@@ -131,5 +163,6 @@ impl SecurityConfigs {
 
 /// The controller refuses security configs for any other resource.
 fn one_broker(kind: i8, name: &str) -> Option<Resource> {
-    (kind == ResourceKind::Broker.wire() && !name.is_empty()).then(|| Resource { kind: ResourceKind::Broker, name: name.to_owned() })
+    (kind == ResourceKind::Broker.wire() && !name.is_empty())
+        .then(|| Resource { kind: ResourceKind::Broker, name: name.to_owned() })
 }

@@ -1,6 +1,8 @@
-//! Creates the internal topics of streams groups. The request goes to the controller in the member's name, so its ACLs and quotas apply.
+//! Creates the internal topics of streams groups. The request goes to the controller in the
+//! member's name, so its ACLs and quotas apply.
 //!
-//! Each heartbeat of a group with missing topics repeats the attempt, and reports why the previous one failed.
+//! Each heartbeat of a group with missing topics repeats the attempt, and reports why the previous
+//! one failed.
 
 use super::authentication::Sender;
 use crate::broker::context::{CallOutcome, Calls, Context};
@@ -11,7 +13,9 @@ use klamm_metadata::security::{Authorizer, Identity};
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{CallId, CorrelationId};
-use klamm_protocol::wire::api::create_topics::{CreatableTopic, CreatableTopicResult, CreateTopicsRequest};
+use klamm_protocol::wire::api::create_topics::{
+    CreatableTopic, CreatableTopicResult, CreateTopicsRequest,
+};
 use klamm_protocol::{ApiKey, RequestHeader, Response, decode_response, encode_request};
 
 /// Every supported controller has this version of `CreateTopics`.
@@ -28,15 +32,33 @@ pub(crate) struct StreamsTopicCreation {
 }
 
 impl StreamsTopicCreation {
-    pub(crate) fn create(&mut self, cx: &mut Context, sender: &Sender, header: RequestHeader, group: String, topics: Vec<CreatableTopic>) {
+    pub(crate) fn create(
+        &mut self,
+        cx: &mut Context,
+        sender: &Sender,
+        header: RequestHeader,
+        group: String,
+        topics: Vec<CreatableTopic>,
+    ) {
         let Sender::Client(identity) = sender else { return };
         if topics.is_empty() || self.calls.is_in_flight(&group) || self.calls.len() >= GROUPS_MAX {
             return;
         }
-        let header = RequestHeader { api: ApiKey::CreateTopics, version: VERSION, correlation: CorrelationId(0), ..header };
-        let request = CreateTopicsRequest { topics, timeout_ms: 30_000, ..Default::default() }.into();
+        let header = RequestHeader {
+            api: ApiKey::CreateTopics,
+            version: VERSION,
+            correlation: CorrelationId(0),
+            ..header
+        };
+        let request =
+            CreateTopicsRequest { topics, timeout_ms: 30_000, ..Default::default() }.into();
         let frame = encode_request(&header, &request).bytes().expect("the request is in memory");
-        self.calls.send_to_controller(cx, Lane::Forward, identity.envelope(frame.slice(4..)), group);
+        self.calls.send_to_controller(
+            cx,
+            Lane::Forward,
+            identity.envelope(frame.slice(4..)),
+            group,
+        );
     }
 
     /// Why the group's last attempt failed.
@@ -49,13 +71,34 @@ impl StreamsTopicCreation {
     }
 
     pub(crate) fn on_response(&mut self, cx: &mut Context, call: CallId, outcome: CallOutcome) {
-        let (Some(group), Ok(Response::Envelope(envelope))) = (self.calls.take(call), outcome) else { return };
-        let response = envelope.response_data.and_then(|data| decode_response(ApiKey::CreateTopics, VERSION, data).ok());
+        let (Some(group), Ok(Response::Envelope(envelope))) = (self.calls.take(call), outcome)
+        else {
+            return;
+        };
+        let response = envelope
+            .response_data
+            .and_then(|data| decode_response(ApiKey::CreateTopics, VERSION, data).ok());
         let Some((_, Response::CreateTopics(response))) = response else { return };
-        let transient = [ErrorCode::NONE, ErrorCode::TOPIC_ALREADY_EXISTS, ErrorCode::NOT_CONTROLLER, ErrorCode::REQUEST_TIMED_OUT];
-        let describe =
-            |it: &CreatableTopicResult| format!("{} ({})", it.name, it.error_message.as_deref().unwrap_or(it.error_code.message()));
-        let failed: Vec<_> = response.topics.iter().filter(|it| !transient.contains(&it.error_code)).take(3).map(describe).collect();
+        let transient = [
+            ErrorCode::NONE,
+            ErrorCode::TOPIC_ALREADY_EXISTS,
+            ErrorCode::NOT_CONTROLLER,
+            ErrorCode::REQUEST_TIMED_OUT,
+        ];
+        let describe = |it: &CreatableTopicResult| {
+            format!(
+                "{} ({})",
+                it.name,
+                it.error_message.as_deref().unwrap_or(it.error_code.message())
+            )
+        };
+        let failed: Vec<_> = response
+            .topics
+            .iter()
+            .filter(|it| !transient.contains(&it.error_code))
+            .take(3)
+            .map(describe)
+            .collect();
         let (before, mut failure) = (self.failures.remove(&group), failed.join(", "));
         if failure.is_empty() {
             return;
@@ -65,16 +108,27 @@ impl StreamsTopicCreation {
             self.failures.pop_first();
         } else if before.is_none() {
             let name = &group[..group.floor_char_boundary(256)];
-            cx.warn(format!("cannot create the internal topics of streams group {name:?}: {}", failure.escape_debug()));
+            cx.warn(format!(
+                "cannot create the internal topics of streams group {name:?}: {}",
+                failure.escape_debug()
+            ));
         }
         self.failures.insert(group, failure);
     }
 }
 
-/// As in Kafka, no topic is created unless the member may create all. `restricted` is the member, if ACLs apply to it.
-pub(crate) fn denial(authorizer: &Authorizer, image: &Image, restricted: Option<&Identity>, topics: &[CreatableTopic]) -> Option<String> {
+/// As in Kafka, no topic is created unless the member may create all. `restricted` is the member,
+/// if ACLs apply to it.
+pub(crate) fn denial(
+    authorizer: &Authorizer,
+    image: &Image,
+    restricted: Option<&Identity>,
+    topics: &[CreatableTopic],
+) -> Option<String> {
     let identity = restricted?;
-    let allows = |resource, name: &str| authorizer.allows(image.security().acls(), identity, Operation::CREATE, resource, name);
+    let allows = |resource, name: &str| {
+        authorizer.allows(image.security().acls(), identity, Operation::CREATE, resource, name)
+    };
     let names = topics.iter().map(|topic| topic.name.as_str());
     let denied: Vec<_> = names.filter(|name| !allows(ResourceType::TOPIC, name)).take(10).collect();
     (!denied.is_empty() && !allows(ResourceType::CLUSTER, CLUSTER_NAME))

@@ -1,10 +1,15 @@
-//! `Metadata`: the brokers, and the leaders and replicas of topics. Source: Kafka's `KafkaApis.handleTopicMetadataRequest`.
+//! `Metadata`: the brokers, and the leaders and replicas of topics. Source: Kafka's
+//! `KafkaApis.handleTopicMetadataRequest`.
 //!
-//! A client loses a dead leader at the same moment as its followers do, and asks for the new one at once. If the response names the old leader or none,
-//! librdkafka asks again only a second later, although the election takes milliseconds. So the response waits briefly while a leader seems to be down.
+//! A client loses a dead leader at the same moment as its followers do, and asks for the new one at
+//! once. If the response names the old leader or none, librdkafka asks again only a second later,
+//! although the election takes milliseconds. So the response waits briefly while a leader seems to
+//! be down.
 
 use super::Origin;
-use super::cluster::{CLUSTER_OPERATIONS, ClusterView, Node, TOPIC_OPERATIONS, unknown_topic_error};
+use super::cluster::{
+    CLUSTER_OPERATIONS, ClusterView, Node, TOPIC_OPERATIONS, unknown_topic_error,
+};
 use super::delayed::Delayed;
 use crate::broker::context::{Context, Deadline};
 use crate::broker::fetcher::ReplicaFetchers;
@@ -17,13 +22,15 @@ use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{BrokerId, ConnId, PartitionIndex, Uuid};
 use klamm_protocol::topic::name;
 use klamm_protocol::wire::api::metadata::{
-    MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
+    MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseBroker,
+    MetadataResponsePartition, MetadataResponseTopic,
 };
 use klamm_protocol::{mutant, probe};
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Longer than the election of a controller and a leader, but short, since all later responses on the connection wait too.
+/// Longer than the election of a controller and a leader, but short, since all later responses on
+/// the connection wait too.
 const WAIT_MAX: Duration = Duration::from_millis(500);
 
 enum Selection {
@@ -58,7 +65,11 @@ impl MetadataHandler {
         (origin, restricted): (Origin, Option<&Identity>),
         body: MetadataRequest,
     ) {
-        let suspected = if fetchers.suspects_any(cx) { suspected_leaders(cx, image, fetchers, origin.version, &body) } else { Vec::new() };
+        let suspected = if fetchers.suspects_any(cx) {
+            suspected_leaders(cx, image, fetchers, origin.version, &body)
+        } else {
+            Vec::new()
+        };
         let request = DelayedMetadata { origin, restricted: restricted.cloned(), body, suspected };
         if request.suspected.is_empty() {
             return self.ready.push_back(request);
@@ -73,10 +84,15 @@ impl MetadataHandler {
             return;
         }
         let still_leads = |(id, leader): &(PartitionId, BrokerId)| {
-            fetchers.is_suspected(cx, *leader) && image.partition(*id).is_some_and(|state| state.leader == Some(*leader))
+            fetchers.is_suspected(cx, *leader)
+                && image.partition(*id).is_some_and(|state| state.leader == Some(*leader))
         };
-        self.ready
-            .extend(self.delayed.remove_if(|request| !request.suspected.iter().any(still_leads)).into_iter().map(|(_, request)| request));
+        self.ready.extend(
+            self.delayed
+                .remove_if(|request| !request.suspected.iter().any(still_leads))
+                .into_iter()
+                .map(|(_, request)| request),
+        );
     }
 
     /// The next request to pass to `describe`.
@@ -118,7 +134,9 @@ fn suspected_leaders(
         Err(_) => Vec::new(),
     };
     let leaders = topics.into_iter().flat_map(|topic| {
-        topic.partitions.iter().filter_map(|(index, state)| Some((PartitionId { topic: topic.id, index: *index }, state.leader?)))
+        topic.partitions.iter().filter_map(|(index, state)| {
+            Some((PartitionId { topic: topic.id, index: *index }, state.leader?))
+        })
     });
     leaders.filter(|(_, leader)| fetchers.is_suspected(cx, *leader)).collect()
 }
@@ -135,9 +153,15 @@ pub(crate) fn describe(
     let mut topics: Vec<MetadataResponseTopic> = match select(version, body) {
         Ok(Selection::All) => image.topics().map(known).collect(),
         Ok(Selection::Ids(ids)) => {
-            let unknown =
-                |topic_id| MetadataResponseTopic { error_code: ErrorCode::UNKNOWN_TOPIC_ID, name: None, topic_id, ..Default::default() };
-            ids.into_iter().map(|id| image.topic_by_id(id).map_or_else(|| unknown(id), known)).collect()
+            let unknown = |topic_id| MetadataResponseTopic {
+                error_code: ErrorCode::UNKNOWN_TOPIC_ID,
+                name: None,
+                topic_id,
+                ..Default::default()
+            };
+            ids.into_iter()
+                .map(|id| image.topic_by_id(id).map_or_else(|| unknown(id), known))
+                .collect()
         }
         Ok(Selection::Names(names)) => {
             let unknown = |name: &str| MetadataResponseTopic {
@@ -146,7 +170,10 @@ pub(crate) fn describe(
                 is_internal: name::is_internal(name),
                 ..Default::default()
             };
-            let topics = names.iter().map(|name| image.topic(name).map_or_else(|| unknown(name), known)).collect();
+            let topics = names
+                .iter()
+                .map(|name| image.topic(name).map_or_else(|| unknown(name), known))
+                .collect();
             if body.allow_auto_topic_creation && config.auto_create_topics {
                 to_create = names;
             }
@@ -160,11 +187,20 @@ pub(crate) fn describe(
                 topic_id: t.topic_id,
                 ..Default::default()
             };
-            return (MetadataResponse { topics: body.topics.iter().flatten().map(failed).collect(), ..Default::default() }, to_create);
+            return (
+                MetadataResponse {
+                    topics: body.topics.iter().flatten().map(failed).collect(),
+                    ..Default::default()
+                },
+                to_create,
+            );
         }
     };
     if body.include_topic_authorized_operations {
-        topics.iter_mut().filter(|t| t.name.is_some()).for_each(|t| t.topic_authorized_operations = TOPIC_OPERATIONS);
+        topics
+            .iter_mut()
+            .filter(|t| t.name.is_some())
+            .for_each(|t| t.topic_authorized_operations = TOPIC_OPERATIONS);
     }
     let broker = |node: Node<'_>| MetadataResponseBroker {
         node_id: node.id,
@@ -173,7 +209,13 @@ pub(crate) fn describe(
         rack: node.registration.rack.clone(),
     };
     let brokers = cluster.nodes().filter(|node| !node.registration.is_fenced).map(broker).collect();
-    let mut response = MetadataResponse { brokers, cluster_id: Some(config.cluster.clone()), controller_id, topics, ..Default::default() };
+    let mut response = MetadataResponse {
+        brokers,
+        cluster_id: Some(config.cluster.clone()),
+        controller_id,
+        topics,
+        ..Default::default()
+    };
     if body.include_cluster_authorized_operations {
         response.cluster_authorized_operations = CLUSTER_OPERATIONS;
     }
@@ -190,7 +232,11 @@ fn describe_topic(cluster: &ClusterView<'_>, version: i16, topic: &Topic) -> Met
             Err(code) => code,
         };
         let isr = cluster.isr(id, state);
-        let (replicas, isr) = if mutant!(ReplicasAndIsrSwapped) { (&isr, &state.replicas) } else { (&state.replicas, &isr) };
+        let (replicas, isr) = if mutant!(ReplicasAndIsrSwapped) {
+            (&isr, &state.replicas)
+        } else {
+            (&state.replicas, &isr)
+        };
         MetadataResponsePartition {
             error_code,
             partition_index: *index,
@@ -213,12 +259,16 @@ fn describe_topic(cluster: &ClusterView<'_>, version: i16, topic: &Topic) -> Met
 
 /// The topics that a request asks for, or the error that all of them get.
 fn select(version: i16, body: &MetadataRequest) -> Result<Selection, ErrorCode> {
-    let Some(topics) = body.topics.as_ref().filter(|topics| !topics.is_empty() || version > 0) else { return Ok(Selection::All) };
+    let Some(topics) = body.topics.as_ref().filter(|topics| !topics.is_empty() || version > 0)
+    else {
+        return Ok(Selection::All);
+    };
     // Versions 10 and 11 have the id field, but it must be empty (KAFKA-10774).
     if version < 12 && topics.iter().any(|t| t.name.is_none() || t.topic_id != Uuid::ZERO) {
         return Err(ErrorCode::INVALID_REQUEST);
     }
-    let ids: SortedSet<Uuid> = topics.iter().map(|t| t.topic_id).filter(|id| *id != Uuid::ZERO).collect();
+    let ids: SortedSet<Uuid> =
+        topics.iter().map(|t| t.topic_id).filter(|id| *id != Uuid::ZERO).collect();
     if !ids.is_empty() {
         return Ok(Selection::Ids(ids));
     }
@@ -226,5 +276,12 @@ fn select(version: i16, body: &MetadataRequest) -> Result<Selection, ErrorCode> 
         return Err(ErrorCode::UNKNOWN_SERVER_ERROR);
     }
     let mut seen = SortedSet::new();
-    Ok(Selection::Names(topics.iter().filter_map(|t| t.name.as_ref()).filter(|name| seen.insert(*name)).cloned().collect()))
+    Ok(Selection::Names(
+        topics
+            .iter()
+            .filter_map(|t| t.name.as_ref())
+            .filter(|name| seen.insert(*name))
+            .cloned()
+            .collect(),
+    ))
 }

@@ -1,4 +1,5 @@
-//! `ApiVersions`: the APIs and versions that the listener serves, and the cluster's features (KIP-584).
+//! `ApiVersions`: the APIs and versions that the listener serves, and the cluster's features
+//! (KIP-584).
 
 use super::Origin;
 use crate::broker::context::Context;
@@ -11,28 +12,58 @@ use klamm_protocol::wire::api::api_versions::{
     ApiVersion, ApiVersionsRequest, ApiVersionsResponse, FinalizedFeatureKey, SupportedFeatureKey,
 };
 
-pub(crate) fn describe(cx: &Context, metadata: &MetadataManager, origin: Origin, body: &ApiVersionsRequest) -> ApiVersionsResponse {
-    if origin.version >= 3 && !(is_valid_software_name(&body.client_software_name) && is_valid_software_name(&body.client_software_version))
+pub(crate) fn describe(
+    cx: &Context,
+    metadata: &MetadataManager,
+    origin: Origin,
+    body: &ApiVersionsRequest,
+) -> ApiVersionsResponse {
+    if origin.version >= 3
+        && !(is_valid_software_name(&body.client_software_name)
+            && is_valid_software_name(&body.client_software_version))
     {
-        return ApiVersionsResponse { error_code: ErrorCode::INVALID_REQUEST, ..Default::default() };
+        return ApiVersionsResponse {
+            error_code: ErrorCode::INVALID_REQUEST,
+            ..Default::default()
+        };
     }
-    let kraft = (KRAFT_FEATURE, KRAFT_VERSIONS.min_supported_version, KRAFT_VERSIONS.max_supported_version);
-    let feature =
-        |(name, min_version, max_version): (&str, i16, i16)| SupportedFeatureKey { name: name.to_owned(), min_version, max_version };
+    let kraft =
+        (KRAFT_FEATURE, KRAFT_VERSIONS.min_supported_version, KRAFT_VERSIONS.max_supported_version);
+    let feature = |(name, min_version, max_version): (&str, i16, i16)| SupportedFeatureKey {
+        name: name.to_owned(),
+        min_version,
+        max_version,
+    };
     // Before version 4, clients reject a minimum of 0 (KIP-1022).
-    let supported = SUPPORTED.iter().copied().chain([kraft]).filter(|(_, min, _)| origin.version >= 4 || *min > 0);
-    let finalized =
-        |(name, level): (&str, i16)| FinalizedFeatureKey { name: name.to_owned(), max_version_level: level, min_version_level: level };
+    let supported = SUPPORTED
+        .iter()
+        .copied()
+        .chain([kraft])
+        .filter(|(_, min, _)| origin.version >= 4 || *min > 0);
+    let finalized = |(name, level): (&str, i16)| FinalizedFeatureKey {
+        name: name.to_owned(),
+        max_version_level: level,
+        min_version_level: level,
+    };
     let levels = metadata.image().features().iter().map(|(name, level)| (name.as_str(), *level));
     let is_dynamic = metadata.quorum().is_some_and(|quorum| !quorum.voters().is_static());
     let kraft = is_dynamic.then_some((KRAFT_FEATURE, KRAFT_VERSIONS.max_supported_version));
     let is_controller = origin.is_controller_listener(cx);
-    // Clients that find these APIs poll them and log that, so only a cluster that uses client metrics advertises them. A broker that does not know
-    // yet does so too, because a client that misses them once stops for good.
-    let may_have_subscriptions = metadata.image().subscriptions().next().is_some() || !metadata.is_caught_up(cx);
-    let is_used = |key: &ApiKey| may_have_subscriptions || !matches!(key, ApiKey::GetTelemetrySubscriptions | ApiKey::PushTelemetry);
-    let api_keys =
-        ApiKey::ALL.iter().copied().filter(|key| is_served_on_listener(*key, is_controller) && is_used(key)).map(range).collect();
+    // Clients that find these APIs poll them and log that, so only a cluster that uses client
+    // metrics advertises them. A broker that does not know yet does so too, because a client that
+    // misses them once stops for good.
+    let may_have_subscriptions =
+        metadata.image().subscriptions().next().is_some() || !metadata.is_caught_up(cx);
+    let is_used = |key: &ApiKey| {
+        may_have_subscriptions
+            || !matches!(key, ApiKey::GetTelemetrySubscriptions | ApiKey::PushTelemetry)
+    };
+    let api_keys = ApiKey::ALL
+        .iter()
+        .copied()
+        .filter(|key| is_served_on_listener(*key, is_controller) && is_used(key))
+        .map(range)
+        .collect();
     ApiVersionsResponse {
         api_keys,
         supported_features: supported.map(feature).collect(),
@@ -42,9 +73,11 @@ pub(crate) fn describe(cx: &Context, metadata: &MetadataManager, origin: Origin,
     }
 }
 
-/// Whether an API is served on a controller listener (`controllers`), or on a listener for clients and brokers.
+/// Whether an API is served on a controller listener (`controllers`), or on a listener for clients
+/// and brokers.
 ///
-/// Source: the `listeners` field of Kafka's message definitions. Kafka also closes a connection that sends a request to the wrong listener.
+/// Source: the `listeners` field of Kafka's message definitions. Kafka also closes a connection
+/// that sends a request to the wrong listener.
 pub(super) fn is_served_on_listener(key: ApiKey, controllers: bool) -> bool {
     use ApiKey as K;
     let is_controller_only = matches!(
@@ -95,12 +128,14 @@ pub(super) fn is_served_on_listener(key: ApiKey, controllers: bool) -> bool {
 
 fn range(key: ApiKey) -> ApiVersion {
     let (min, max) = (*key.versions().start(), *key.versions().end());
-    // Older librdkafka versions disable compression unless Produce v0 is listed, although it is no longer supported (KAFKA-18659).
+    // Older librdkafka versions disable compression unless Produce v0 is listed, although it is no
+    // longer supported (KAFKA-18659).
     let min = if key == ApiKey::Produce { 0 } else { min };
     ApiVersion { api_key: key.number(), min_version: min, max_version: max }
 }
 
-/// Kafka's pattern for a client's software name and version: letters, digits, dots and dashes, starting and ending with a letter or digit.
+/// Kafka's pattern for a client's software name and version: letters, digits, dots and dashes,
+/// starting and ending with a letter or digit.
 fn is_valid_software_name(text: &str) -> bool {
     let inner = text.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'-'));
     let is_end = |end: Option<u8>| end.is_some_and(|b| b.is_ascii_alphanumeric());
@@ -125,13 +160,18 @@ mod tests {
     fn each_api_is_served_only_on_its_listeners() {
         use ApiKey as K;
         let served = |key| (is_served_on_listener(key, false), is_served_on_listener(key, true));
-        for key in [K::Vote, K::Envelope, K::BrokerHeartbeat, K::AlterPartition, K::UpdateRaftVoter] {
+        for key in [K::Vote, K::Envelope, K::BrokerHeartbeat, K::AlterPartition, K::UpdateRaftVoter]
+        {
             assert_eq!(served(key), (false, true), "{key:?}");
         }
-        for key in [K::Produce, K::Metadata, K::JoinGroup, K::DescribeLogDirs, K::AlterReplicaLogDirs] {
+        for key in
+            [K::Produce, K::Metadata, K::JoinGroup, K::DescribeLogDirs, K::AlterReplicaLogDirs]
+        {
             assert_eq!(served(key), (true, false), "{key:?}");
         }
-        for key in [K::ApiVersions, K::Fetch, K::DescribeQuorum, K::CreateTopics, K::DescribeCluster] {
+        for key in
+            [K::ApiVersions, K::Fetch, K::DescribeQuorum, K::CreateTopics, K::DescribeCluster]
+        {
             assert_eq!(served(key), (true, true), "{key:?}");
         }
     }

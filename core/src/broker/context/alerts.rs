@@ -1,4 +1,5 @@
-//! Conditions in which this node holds back a destructive action, or an operator has to act. `klamm cluster health` and the metrics show them.
+//! Conditions in which this node holds back a destructive action, or an operator has to act.
+//! `klamm cluster health` and the metrics show them.
 
 use super::Context;
 use klamm_protocol::collections::SortedMap;
@@ -22,8 +23,14 @@ pub enum Alert {
 
 impl Alert {
     /// Every kind.
-    pub const ALL: &[Self] =
-        &[Self::LogConflict, Self::ClockSkew, Self::ClockJump, Self::SettingsDiffer, Self::Bucket, Self::TieredPartition];
+    pub const ALL: &[Self] = &[
+        Self::LogConflict,
+        Self::ClockSkew,
+        Self::ClockJump,
+        Self::SettingsDiffer,
+        Self::Bucket,
+        Self::TieredPartition,
+    ];
 
     /// Its label in the metrics.
     #[must_use]
@@ -38,7 +45,8 @@ impl Alert {
         }
     }
 
-    /// Whether it fails `klamm cluster health`. The others are warnings, because they also occur during a planned change.
+    /// Whether it fails `klamm cluster health`. The others are warnings, because they also occur
+    /// during a planned change.
     #[must_use]
     pub fn is_error(self) -> bool {
         match self {
@@ -52,7 +60,8 @@ impl Alert {
 pub(super) struct Alerts(SortedMap<Alert, String>);
 
 impl Context {
-    /// Raises or updates an alert, or ends it with `None`. Only its beginning and its end are logged.
+    /// Raises or updates an alert, or ends it with `None`. Only its beginning and its end are
+    /// logged.
     pub(crate) fn set_alert(&mut self, alert: Alert, message: Option<String>) {
         let Some(message) = message else {
             if self.alerts.0.remove(&alert).is_some() {

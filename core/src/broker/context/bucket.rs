@@ -35,7 +35,9 @@ impl Context {
     pub(crate) fn report_bucket_error(&mut self, what: &str) {
         self.bucket.errors += 1;
         if self.bucket.warnings.allows(self.now.at) {
-            self.warn(format!("tiered storage: {what}; retrying, and keeping local data meanwhile"));
+            self.warn(format!(
+                "tiered storage: {what}; retrying, and keeping local data meanwhile"
+            ));
         }
     }
 

@@ -1,4 +1,5 @@
-//! Requests to other nodes, and their timeouts. A request to this node itself skips the network but is handled like any other.
+//! Requests to other nodes, and their timeouts. A request to this node itself skips the network but
+//! is handled like any other.
 
 use super::Context;
 use super::timers::{Deadline, TimerKind, Timers};
@@ -18,7 +19,8 @@ use std::time::Duration;
 pub(crate) const LOCAL: ConnId = ConnId(u64::MAX);
 /// Timeout of a broker's own requests to the active controller.
 pub(crate) const CONTROL_TIMEOUT: Duration = Duration::from_secs(5);
-/// Timeout of forwarded requests (Kafka's `controller.socket.timeout.ms`). An earlier retry could be rejected as a duplicate of the first attempt.
+/// Timeout of forwarded requests (Kafka's `controller.socket.timeout.ms`). An earlier retry could
+/// be rejected as a duplicate of the first attempt.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a response from the previous controller is still awaited once a new one is known.
 const PREVIOUS_CONTROLLER_TIMEOUT: Duration = Duration::from_millis(200);
@@ -54,10 +56,17 @@ pub(super) struct Network {
 }
 
 impl Context {
-    fn call(&mut self, to: Peer, body: Request, timeout: Duration, controller: Option<BrokerId>) -> CallId {
+    fn call(
+        &mut self,
+        to: Peer,
+        body: Request,
+        timeout: Duration,
+        controller: Option<BrokerId>,
+    ) -> CallId {
         // The driver lowers it for a peer that does not support it.
         let version = *body.api().versions().end();
-        let (call, deadline, is_remote) = (CallId(self.network.next_call), self.now().after(timeout), to.id != self.me());
+        let (call, deadline, is_remote) =
+            (CallId(self.network.next_call), self.now().after(timeout), to.id != self.me());
         self.network.next_call += 1;
         self.network.timeouts.set_at(deadline, call);
         self.network.in_flight.insert(call, InFlight { deadline, timeout, is_remote, controller });
@@ -69,17 +78,28 @@ impl Context {
         call
     }
 
-    /// Records that a call has completed. Returns `false` if it had already timed out or been cancelled.
+    /// Records that a call has completed. Returns `false` if it had already timed out or been
+    /// cancelled.
     pub(crate) fn complete_call(&mut self, call: CallId) -> bool {
         self.remove_call(call).is_some()
     }
 
-    /// Otherwise a response that needs longer than the timeout, on a slow link or from a slow disk, would be requested again forever.
+    /// Otherwise a response that needs longer than the timeout, on a slow link or from a slow disk,
+    /// would be requested again forever.
     pub(crate) fn restart_call_timeout(&mut self, call: CallId) {
         let now = self.now();
-        let Some(open) = self.network.in_flight.get_mut(&call).filter(|open| now.after(open.timeout) > open.deadline) else { return };
+        let Some(open) = self
+            .network
+            .in_flight
+            .get_mut(&call)
+            .filter(|open| now.after(open.timeout) > open.deadline)
+        else {
+            return;
+        };
         probe!("a call's timeout restarts because a long response is arriving");
-        self.network.timeouts.cancel(std::mem::replace(&mut open.deadline, now.after(open.timeout)), call);
+        self.network
+            .timeouts
+            .cancel(std::mem::replace(&mut open.deadline, now.after(open.timeout)), call);
         self.network.timeouts.set_at(open.deadline, call);
     }
 
@@ -120,11 +140,15 @@ impl Context {
         self.network.controller = controller;
     }
 
-    /// Shortens the timeouts of calls to controllers other than `leader`. A broker that waited them out would lose its session with the new one.
+    /// Shortens the timeouts of calls to controllers other than `leader`. A broker that waited them
+    /// out would lose its session with the new one.
     pub(crate) fn expire_calls_to_previous_controllers(&mut self, leader: BrokerId) {
         let soon = self.now().after(PREVIOUS_CONTROLLER_TIMEOUT);
         for (call, open) in &mut self.network.in_flight {
-            if open.controller.is_some_and(|target| target != leader) && open.deadline > soon && !mutant!(FormerControllerAwaited) {
+            if open.controller.is_some_and(|target| target != leader)
+                && open.deadline > soon
+                && !mutant!(FormerControllerAwaited)
+            {
                 probe!("a call still waits for a former controller");
                 self.network.timeouts.cancel(std::mem::replace(&mut open.deadline, soon), *call);
                 self.network.timeouts.set_at(soon, *call);
@@ -157,12 +181,25 @@ impl<T> Default for Calls<T> {
 }
 
 impl<T: PartialEq> Calls<T> {
-    pub(crate) fn send(&mut self, cx: &mut Context, to: Peer, body: impl Into<Request>, timeout: Duration, purpose: T) {
+    pub(crate) fn send(
+        &mut self,
+        cx: &mut Context,
+        to: Peer,
+        body: impl Into<Request>,
+        timeout: Duration,
+        purpose: T,
+    ) {
         self.0.insert(cx.call(to, body.into(), timeout, None), purpose);
     }
 
     /// Returns `false`, and sends nothing, if no active controller is known.
-    pub(crate) fn send_to_controller(&mut self, cx: &mut Context, lane: Lane, body: impl Into<Request>, purpose: T) -> bool {
+    pub(crate) fn send_to_controller(
+        &mut self,
+        cx: &mut Context,
+        lane: Lane,
+        body: impl Into<Request>,
+        purpose: T,
+    ) -> bool {
         let Some((id, address)) = cx.controller().cloned() else { return false };
         let timeout = if lane == Lane::Forward { FORWARD_TIMEOUT } else { CONTROL_TIMEOUT };
         self.0.insert(cx.call(Peer { id, address, lane }, body.into(), timeout, Some(id)), purpose);
@@ -202,6 +239,9 @@ impl<T: PartialEq> Calls<T> {
 /// The inter-broker address of a registered broker.
 pub(crate) fn broker_peer(cx: &Context, image: &Image, id: BrokerId, lane: Lane) -> Option<Peer> {
     let endpoints = &image.brokers().get(&id)?.endpoints;
-    let (_, host, port, _) = endpoints.iter().find(|(name, ..)| *name == cx.config().inter_broker).or(endpoints.first())?;
+    let (_, host, port, _) = endpoints
+        .iter()
+        .find(|(name, ..)| *name == cx.config().inter_broker)
+        .or(endpoints.first())?;
     Some(Peer { id, address: Address { host: host.clone(), port: *port }, lane })
 }

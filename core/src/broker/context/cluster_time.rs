@@ -1,7 +1,8 @@
-//! The cluster's time, as far as this node can tell it from its own clock and those of the others (docs/adr/0028).
+//! The cluster's time, as far as this node can tell it from its own clock and those of the others
+//! (docs/adr/0028).
 //!
-//! It is a range. Things are stamped with its upper end and expire by its lower end, so doubt only delays expiry.
-//! A clock is kept as its offset from this node's monotonic clock, in milliseconds.
+//! It is a range. Things are stamped with its upper end and expire by its lower end, so doubt only
+//! delays expiry. A clock is kept as its offset from this node's monotonic clock, in milliseconds.
 
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::BrokerId;
@@ -17,7 +18,8 @@ const READING_LIFE: Duration = Duration::from_secs(10);
 /// How long the cluster's time overrules this node's clock after another node has confirmed it.
 const SUPPORT_LIFE: Duration = Duration::from_secs(60);
 const READINGS_MAX: usize = 4096;
-/// The year 9999. No later time is accepted from another node, so that no arithmetic here overflows.
+/// The year 9999. No later time is accepted from another node, so that no arithmetic here
+/// overflows.
 const TIME_MAX: i64 = 253_402_300_800_000;
 
 #[derive(Clone, Copy, Debug)]
@@ -29,7 +31,8 @@ struct Reading {
 /// A step of the only node's clock, which counts once it has lasted long enough.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Jump {
-    /// How far the clock has been ahead of the steady time throughout. Negative if it has been behind.
+    /// How far the clock has been ahead of the steady time throughout. Negative if it has been
+    /// behind.
     pub(crate) lead_ms: i64,
     /// For how long the node has run since.
     pub(crate) age_ms: i64,
@@ -43,7 +46,8 @@ pub(crate) struct ClusterTime {
     steady: i64,
     /// The time of the metadata that was read before the first input.
     restored: Option<Timestamp>,
-    /// When another node last confirmed `steady`. Until the first time, the node may have been down for any length of time.
+    /// When another node last confirmed `steady`. Until the first time, the node may have been down
+    /// for any length of time.
     confirmed_at: Option<Instant>,
     readings: SortedMap<BrokerId, Reading>,
     is_alone: bool,
@@ -86,17 +90,20 @@ impl ClusterTime {
         self.time_of(if mutant!(ExpiryByOwnClock) { self.own() } else { self.range().0 })
     }
 
-    /// The time by which a token is valid: this node's clock, unless other nodes overrule it. Either end of the range would refuse valid tokens.
+    /// The time by which a token is valid: this node's clock, unless other nodes overrule it.
+    /// Either end of the range would refuse valid tokens.
     pub(crate) fn for_tokens(&self) -> Timestamp {
         let (earliest, latest) = self.range();
         self.time_of(self.own().clamp(earliest, latest))
     }
 
-    /// The time by which records expire. Once a jump is older than the retention, so are all records from before it, and the later ones have been
-    /// dated by the clock that jumped.
+    /// The time by which records expire. Once a jump is older than the retention, so are all
+    /// records from before it, and the later ones have been dated by the clock that jumped.
     pub(crate) fn for_retention(&self, retention_ms: Option<i64>) -> Timestamp {
         match (self.jump, retention_ms) {
-            (Some(jump), Some(keep)) if jump.age_ms >= keep => self.earliest().max(self.time_of(self.steady.saturating_add(jump.lead_ms))),
+            (Some(jump), Some(keep)) if jump.age_ms >= keep => {
+                self.earliest().max(self.time_of(self.steady.saturating_add(jump.lead_ms)))
+            }
             _ => self.earliest(),
         }
     }
@@ -106,9 +113,14 @@ impl ClusterTime {
         self.latest().0.saturating_sub(self.earliest().0).max(0)
     }
 
-    /// The time for a batch of the metadata log. A restart continues from it, so it never follows a clock that is in doubt.
+    /// The time for a batch of the metadata log. A restart continues from it, so it never follows a
+    /// clock that is in doubt.
     pub(crate) fn trusted(&self) -> Timestamp {
-        self.time_of(if agree(self.own(), self.steady) || mutant!(RestartTrustsJump) { self.own() } else { self.steady })
+        self.time_of(if agree(self.own(), self.steady) || mutant!(RestartTrustsJump) {
+            self.own()
+        } else {
+            self.steady
+        })
     }
 
     /// The time to pass on to other nodes, if several clocks have agreed on it.
@@ -122,10 +134,14 @@ impl ClusterTime {
         if self.is_alone && is_near {
             return (own, own);
         }
-        if !is_near && !self.is_alone && self.confirmed_at.is_some_and(|at| self.at().since(at) < SUPPORT_LIFE) {
+        if !is_near
+            && !self.is_alone
+            && self.confirmed_at.is_some_and(|at| self.at().since(at) < SUPPORT_LIFE)
+        {
             return (steady, steady);
         }
-        let mut range = (own.min(steady), if steady.saturating_sub(own) > JITTER_MS { steady } else { own });
+        let mut range =
+            (own.min(steady), if steady.saturating_sub(own) > JITTER_MS { steady } else { own });
         if self.confirmed_at.is_none() && !self.is_alone {
             for reading in self.readings.values() {
                 range = (range.0.min(reading.offset), range.1.max(reading.offset));
@@ -134,14 +150,18 @@ impl ClusterTime {
         range
     }
 
-    /// Takes the timestamp of a metadata batch or snapshot. `is_new` says that another node has just written it, which makes it a reading of that
-    /// node's clock if it sends no other: it runs Apache Kafka or an older release.
+    /// Takes the timestamp of a metadata batch or snapshot. `is_new` says that another node has
+    /// just written it, which makes it a reading of that node's clock if it sends no other: it runs
+    /// Apache Kafka or an older release.
     pub(crate) fn on_metadata(&mut self, time: Timestamp, is_new: bool) {
         let Some(offset) = self.offset_of(time) else { return };
         let is_new = is_new && self.fresh_readings().next().is_none();
         if self.now.is_none() {
             self.restored = Some(time);
-        } else if is_new && agree(offset, self.own()) && !(self.confirmed_at.is_some() && agree(offset, self.steady)) {
+        } else if is_new
+            && agree(offset, self.own())
+            && !(self.confirmed_at.is_some() && agree(offset, self.steady))
+        {
             self.confirm(self.own());
         } else if self.confirmed_at.is_none() {
             self.steady = offset;
@@ -166,28 +186,37 @@ impl ClusterTime {
         }
     }
 
-    /// Confirms the median of the clocks, if at least two show it. Only a majority of the cluster's `nodes` can move the time.
+    /// Confirms the median of the clocks, if at least two show it. Only a majority of the cluster's
+    /// `nodes` can move the time.
     pub(crate) fn compare_clocks(&mut self, nodes: usize) {
-        let mut clocks: Vec<i64> = self.fresh_readings().map(|(_, offset)| offset).chain([self.own()]).collect();
+        let mut clocks: Vec<i64> =
+            self.fresh_readings().map(|(_, offset)| offset).chain([self.own()]).collect();
         clocks.sort_unstable();
         let median = clocks[(clocks.len() - 1) / 2];
         let agreeing = clocks.iter().filter(|clock| agree(**clock, median)).count();
         if agreeing >= 2 && (2 * agreeing > nodes || agree(median, self.steady)) {
             self.confirm(median);
-        } else if self.confirmed_at.is_some() && self.fresh_readings().any(|(_, offset)| agree(offset, self.steady)) {
+        } else if self.confirmed_at.is_some()
+            && self.fresh_readings().any(|(_, offset)| agree(offset, self.steady))
+        {
             self.confirmed_at = Some(self.at());
         }
     }
 
     fn confirm(&mut self, offset: i64) {
-        (self.steady, self.confirmed_at, self.is_alone, self.jump) = (offset, Some(self.at()), false, None);
+        (self.steady, self.confirmed_at, self.is_alone, self.jump) =
+            (offset, Some(self.at()), false, None);
     }
 
-    /// Follows this node's clock if it is the only one, and its jump has lasted for `probation_ms`. With 0, it is also followed if all other nodes
-    /// that report their clocks have jumped with it.
+    /// Follows this node's clock if it is the only one, and its jump has lasted for `probation_ms`.
+    /// With 0, it is also followed if all other nodes that report their clocks have jumped with it.
     pub(crate) fn review(&mut self, nodes: usize, probation_ms: i64) {
         self.is_alone = nodes <= 1 && self.fresh_readings().next().is_none();
-        if probation_ms == 0 && self.fresh_readings().all(|(_, offset)| agree(offset, self.own()) && !agree(offset, self.steady)) {
+        if probation_ms == 0
+            && self
+                .fresh_readings()
+                .all(|(_, offset)| agree(offset, self.own()) && !agree(offset, self.steady))
+        {
             (self.steady, self.jump) = (self.own(), None);
             return;
         }
@@ -195,7 +224,9 @@ impl ClusterTime {
             self.jump = None;
             return;
         }
-        if let Some(jump) = self.jump.take_if(|jump| jump.age_ms >= probation_ms || mutant!(LoneJumpBelieved)) {
+        if let Some(jump) =
+            self.jump.take_if(|jump| jump.age_ms >= probation_ms || mutant!(LoneJumpBelieved))
+        {
             (self.steady, self.confirmed_at) = (self.steady.saturating_add(jump.lead_ms), None);
         }
         let lead_ms = self.own().saturating_sub(self.steady);
@@ -223,10 +254,13 @@ impl ClusterTime {
         Some(self.own().saturating_sub(self.steady)).filter(|skew| !agree(*skew, 0))
     }
 
-    /// The other nodes whose clocks disagree with the confirmed time, or without one with this node's clock, and by how much they are ahead.
+    /// The other nodes whose clocks disagree with the confirmed time, or without one with this
+    /// node's clock, and by how much they are ahead.
     pub(crate) fn skews(&self) -> impl Iterator<Item = (BrokerId, i64)> {
         let reference = if self.confirmed_at.is_some() { self.steady } else { self.own() };
-        self.fresh_readings().map(move |(node, offset)| (node, offset.saturating_sub(reference))).filter(|(_, skew)| !agree(*skew, 0))
+        self.fresh_readings()
+            .map(move |(node, offset)| (node, offset.saturating_sub(reference)))
+            .filter(|(_, skew)| !agree(*skew, 0))
     }
 
     /// Whether `node` reports its clock.
@@ -235,7 +269,8 @@ impl ClusterTime {
     }
 
     fn fresh_readings(&self) -> impl Iterator<Item = (BrokerId, i64)> {
-        let fresh = self.readings.iter().filter(|(_, reading)| self.at().since(reading.at) < READING_LIFE);
+        let fresh =
+            self.readings.iter().filter(|(_, reading)| self.at().since(reading.at) < READING_LIFE);
         fresh.map(|(node, reading)| (*node, reading.offset))
     }
 
@@ -253,8 +288,12 @@ impl ClusterTime {
 
     /// `None` also if the report may have waited in a socket while this process was paused.
     fn offset_of_report(&self, time: Timestamp) -> Option<i64> {
-        let pause_ms = self.pause.filter(|(end, _)| self.at().since(*end) < READING_LIFE).map_or(0, |(_, ms)| 2 * ms);
-        self.offset_of(time).filter(|offset| !(JITTER_MS..pause_ms).contains(&self.steady.saturating_sub(*offset)))
+        let pause_ms = self
+            .pause
+            .filter(|(end, _)| self.at().since(*end) < READING_LIFE)
+            .map_or(0, |(_, ms)| 2 * ms);
+        self.offset_of(time)
+            .filter(|offset| !(JITTER_MS..pause_ms).contains(&self.steady.saturating_sub(*offset)))
     }
 
     fn time_of(&self, offset: i64) -> Timestamp {

@@ -1,6 +1,7 @@
 //! Measures how long the writes to each log directory wait.
 //!
-//! A *wait* lasts while operations of one kind are outstanding and none of them completes. So a long queue on a disk that makes progress is no wait.
+//! A *wait* lasts while operations of one kind are outstanding and none of them completes. So a
+//! long queue on a disk that makes progress is no wait.
 
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{DirId, Ticket};
@@ -11,7 +12,8 @@ use std::time::Duration;
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The seconds that are remembered.
 const WINDOW: usize = 10;
-/// Under load, a directory may wait as long as writing the last two seconds' records takes at this rate, in bytes per second.
+/// Under load, a directory may wait as long as writing the last two seconds' records takes at this
+/// rate, in bytes per second.
 const EXPECTED_RATE: f64 = (100 << 20) as f64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,8 +66,17 @@ impl Disk {
 
     /// The newest first.
     fn history(&self, now: Instant) -> [Second; WINDOW] {
-        let second = |number: u64| Some(self.seconds[(number % WINDOW as u64) as usize]).filter(|second| second.number == number);
-        std::array::from_fn(|age| now.since(Instant(0)).as_secs().checked_sub(age as u64).and_then(second).unwrap_or_default())
+        let second = |number: u64| {
+            Some(self.seconds[(number % WINDOW as u64) as usize])
+                .filter(|second| second.number == number)
+        };
+        std::array::from_fn(|age| {
+            now.since(Instant(0))
+                .as_secs()
+                .checked_sub(age as u64)
+                .and_then(second)
+                .unwrap_or_default()
+        })
     }
 
     fn queue(&mut self, write: Write) -> &mut Queue {
@@ -89,7 +100,8 @@ pub(crate) struct Verdict {
     pub(crate) is_waiting: bool,
     /// No records were appended in the last two seconds, so `wait` says little about its disk.
     pub(crate) is_idle: bool,
-    /// The longest wait of the last two seconds, or the third longest of the window. It rises on all equally slow disks before any is judged slow.
+    /// The longest wait of the last two seconds, or the third longest of the window. It rises on
+    /// all equally slow disks before any is judged slow.
     pub(crate) wait: Duration,
 }
 
@@ -123,8 +135,10 @@ impl Disks {
         }
         if write != Write::Background {
             let queue = disk.queue(write);
-            *queue =
-                Queue { outstanding: queue.outstanding + 1, waiting_since: if queue.outstanding == 0 { now } else { queue.waiting_since } };
+            *queue = Queue {
+                outstanding: queue.outstanding + 1,
+                waiting_since: if queue.outstanding == 0 { now } else { queue.waiting_since },
+            };
             self.schedule_check(now);
         }
     }
@@ -135,11 +149,15 @@ impl Disks {
         let disk = &mut self.disks[usize::from(dir.0)];
         let queue = disk.queue(write);
         let wait = queue.wait(now).saturating_sub(pause);
-        *queue = Queue { outstanding: queue.outstanding - usize::from(write != Write::Background), waiting_since: now };
+        *queue = Queue {
+            outstanding: queue.outstanding - usize::from(write != Write::Background),
+            waiting_since: now,
+        };
         disk.record(now, wait);
     }
 
-    /// For how long the process has not run, judging by an overdue check. That is not the fault of a disk.
+    /// For how long the process has not run, judging by an overdue check. That is not the fault of
+    /// a disk.
     fn pause(&self, now: Instant) -> Duration {
         self.next_check.map_or(Duration::ZERO, |at| now.since(at))
     }
@@ -153,18 +171,26 @@ impl Disks {
     }
 
     /// Updates the verdicts. Schedules the next check if a write is outstanding.
-    pub(crate) fn check(&mut self, now: Instant, stall_timeout: Duration, slow_threshold: Duration) {
+    pub(crate) fn check(
+        &mut self,
+        now: Instant,
+        stall_timeout: Duration,
+        slow_threshold: Duration,
+    ) {
         let pause = self.pause(now);
         for disk in &mut self.disks {
             for queue in [&mut disk.appends, &mut disk.flushes] {
                 queue.waiting_since = queue.waiting_since.after(pause).min(now);
             }
-            let (of_appends, current) = (disk.appends.wait(now), disk.appends.wait(now).max(disk.flushes.wait(now)));
+            let (of_appends, current) =
+                (disk.appends.wait(now), disk.appends.wait(now).max(disk.flushes.wait(now)));
             disk.record(now, current);
             let history = disk.history(now);
             let is_slow = |age: &usize| {
-                let bytes: u64 = history[*age..].iter().take(2).map(|second| second.appended_bytes).sum();
-                (slow_threshold + Duration::from_secs_f64(bytes as f64 / EXPECTED_RATE)..stall_timeout)
+                let bytes: u64 =
+                    history[*age..].iter().take(2).map(|second| second.appended_bytes).sum();
+                (slow_threshold + Duration::from_secs_f64(bytes as f64 / EXPECTED_RATE)
+                    ..stall_timeout)
                     .contains(&history[*age].longest_wait)
             };
             let mut waits = history.map(|second| second.longest_wait);
@@ -179,7 +205,8 @@ impl Disks {
                 wait: recent.max(waits[WINDOW - 3]),
             };
         }
-        let is_busy = self.disks.iter().any(|disk| disk.appends.outstanding + disk.flushes.outstanding > 0);
+        let is_busy =
+            self.disks.iter().any(|disk| disk.appends.outstanding + disk.flushes.outstanding > 0);
         self.next_check = is_busy.then(|| now.after(CHECK_INTERVAL));
     }
 
@@ -188,14 +215,26 @@ impl Disks {
     }
 
     pub(crate) fn stalled_dir(&self) -> Option<DirId> {
-        (0..).map(DirId).zip(&self.disks).find(|(_, disk)| disk.verdict.is_stalled).map(|(dir, _)| dir)
+        (0..)
+            .map(DirId)
+            .zip(&self.disks)
+            .find(|(_, disk)| disk.verdict.is_stalled)
+            .map(|(dir, _)| dir)
     }
 
     /// The outstanding appends to the directories whose appends are stalled.
     pub(crate) fn stalled_appends(&self) -> impl Iterator<Item = Ticket> {
-        let writes = self.disks.iter().any(|disk| disk.verdict.are_appends_stalled).then(|| self.writes.iter()).into_iter().flatten();
+        let writes = self
+            .disks
+            .iter()
+            .any(|disk| disk.verdict.are_appends_stalled)
+            .then(|| self.writes.iter())
+            .into_iter()
+            .flatten();
         writes
-            .filter(|(_, (dir, write))| matches!(write, Write::Append { .. }) && self.verdict(*dir).are_appends_stalled)
+            .filter(|(_, (dir, write))| {
+                matches!(write, Write::Append { .. }) && self.verdict(*dir).are_appends_stalled
+            })
             .map(|(ticket, _)| *ticket)
     }
 }
@@ -227,16 +266,26 @@ mod tests {
 
     #[test]
     fn only_a_queue_without_progress_is_stalled() {
-        assert_eq!([1_750, 2_000].map(|until| judge([(0, u64::MAX)], 1, until).is_stalled), [false, true]);
+        assert_eq!(
+            [1_750, 2_000].map(|until| judge([(0, u64::MAX)], 1, until).is_stalled),
+            [false, true]
+        );
         let busy = judge((1..100).map(|n| (0, n * 50)), 1, 4_000);
-        assert_eq!(busy, Verdict { wait: Duration::from_millis(50), is_idle: true, ..Verdict::default() });
+        assert_eq!(
+            busy,
+            Verdict { wait: Duration::from_millis(50), is_idle: true, ..Verdict::default() }
+        );
     }
 
     #[test]
     fn repeated_waits_are_slow_unless_the_load_explains_them() {
         let pauses = |count| (0..count).map(|n| (n * 1_000, n * 1_000 + 500));
         assert_eq!([4, 5].map(|count| judge(pauses(count), 1, 9_000).is_slow), [false, true]);
-        assert_eq!(judge(pauses(4), 1, 9_000).wait, Duration::from_millis(500), "peers can be compared before one is slow");
+        assert_eq!(
+            judge(pauses(4), 1, 9_000).wait,
+            Duration::from_millis(500),
+            "peers can be compared before one is slow"
+        );
         assert!(!judge(pauses(9), 50 << 20, 9_000).is_slow);
         assert_eq!(judge(pauses(5), 1, 15_000), Verdict { is_idle: true, ..Verdict::default() });
     }
@@ -244,10 +293,15 @@ mod tests {
     #[test]
     fn a_pause_of_the_process_is_no_stall() {
         let mut disks = Disks::new(1);
-        [Ticket(0), Ticket(1)].into_iter().for_each(|ticket| disks.on_submitted(at_ms(0), ticket, DIR, Write::Flush));
+        [Ticket(0), Ticket(1)]
+            .into_iter()
+            .for_each(|ticket| disks.on_submitted(at_ms(0), ticket, DIR, Write::Flush));
         disks.on_submitted(at_ms(0), Ticket(2), DIR, Write::Append { bytes: 1 });
         disks.on_completed(at_ms(60_000), Ticket(0));
         disks.check(at_ms(60_000), Duration::from_secs(2), Duration::from_millis(200));
-        assert_eq!(disks.verdict(DIR), Verdict { wait: CHECK_INTERVAL, is_waiting: true, is_idle: true, ..Verdict::default() });
+        assert_eq!(
+            disks.verdict(DIR),
+            Verdict { wait: CHECK_INTERVAL, is_waiting: true, is_idle: true, ..Verdict::default() }
+        );
     }
 }

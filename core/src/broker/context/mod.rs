@@ -1,6 +1,8 @@
-//! What every component needs: configuration, time, randomness, the status of this process, and the outbox.
+//! What every component needs: configuration, time, randomness, the status of this process, and the
+//! outbox.
 //!
-//! `Context` holds no partitions, no metadata and no component. Each component keeps its own [`Timers`], [`Operations`] and [`Calls`].
+//! `Context` holds no partitions, no metadata and no component. Each component keeps its own
+//! [`Timers`], [`Operations`] and [`Calls`].
 
 mod alerts;
 mod bucket;
@@ -94,7 +96,11 @@ impl Context {
     }
 
     /// Only the metadata component calls this, when the settings of the registered nodes change.
-    pub(crate) fn apply_cluster_settings(&mut self, overrides: Option<Properties>, authorizer: Authorizer) {
+    pub(crate) fn apply_cluster_settings(
+        &mut self,
+        overrides: Option<Properties>,
+        authorizer: Authorizer,
+    ) {
         self.config.broker.overrides = overrides;
         self.authorizer = authorizer;
     }
@@ -135,7 +141,8 @@ impl Context {
         Now { at: self.now.at, wall: self.wall() }
     }
 
-    /// This node's own clocks. Its wall clock may be wrong by years, so nothing is stamped or expires by it.
+    /// This node's own clocks. Its wall clock may be wrong by years, so nothing is stamped or
+    /// expires by it.
     pub(crate) fn own_clock(&self) -> Now {
         self.now
     }
@@ -181,7 +188,8 @@ impl Context {
         &self.disks
     }
 
-    /// In another directory of a stalled disk, the metadata log begins to wait only with the records of the demotion. It gets no timeout of its own.
+    /// In another directory of a stalled disk, the metadata log begins to wait only with the
+    /// records of the demotion. It gets no timeout of its own.
     pub(crate) fn is_metadata_stalled(&self) -> bool {
         let own = self.disks.verdict(self.config.quorum.dir);
         own.is_stalled || (own.is_waiting && self.disks.stalled_dir().is_some())

@@ -14,7 +14,8 @@ pub(crate) type StoreOutcome = Result<Stored, StoreFault>;
 pub(super) struct Tickets {
     next_ticket: u64,
     in_flight: usize,
-    /// Operations in flight that a shutdown abandons. The next process resumes an interrupted compaction.
+    /// Operations in flight that a shutdown abandons. The next process resumes an interrupted
+    /// compaction.
     background: SortedSet<Ticket>,
     /// The logs whose end has changed during the shutdown.
     changed_logs: SortedSet<LogId>,
@@ -37,7 +38,9 @@ impl Context {
             self.tickets.changed_logs.extend(changed_log(&op));
         }
         if let StoreOp::Save { dir, name, .. } = &op {
-            let is_urgent = !name.contains('/') || name.ends_with("quorum-state") || self.phase() == Phase::Stopping;
+            let is_urgent = !name.contains('/')
+                || name.ends_with("quorum-state")
+                || self.phase() == Phase::Stopping;
             self.measure(ticket, *dir, if is_urgent { Write::Flush } else { Write::Background });
         } else if let StoreOp::Create { dir, .. } = &op {
             self.measure(ticket, *dir, Write::Flush);
@@ -46,14 +49,16 @@ impl Context {
         ticket
     }
 
-    /// Counts an operation towards the health of its directory. Those that name their directory are counted without this call.
+    /// Counts an operation towards the health of its directory. Those that name their directory are
+    /// counted without this call.
     pub(crate) fn measure(&mut self, ticket: Ticket, dir: DirId, write: Write) {
         self.disks.on_submitted(self.now.at, ticket, dir, write);
     }
 
     /// Records that the store has completed an operation.
     pub(crate) fn complete_ticket(&mut self, ticket: Ticket) {
-        self.tickets.in_flight = self.tickets.in_flight.checked_sub(1).expect("the store completes each ticket once");
+        self.tickets.in_flight =
+            self.tickets.in_flight.checked_sub(1).expect("the store completes each ticket once");
         self.tickets.background.remove(&ticket);
         self.disks.on_completed(self.now.at, ticket);
     }
@@ -63,7 +68,8 @@ impl Context {
         self.tickets.in_flight == self.tickets.background.len()
     }
 
-    /// The logs whose last producer snapshot and transaction index the shutdown has outdated since the previous call.
+    /// The logs whose last producer snapshot and transaction index the shutdown has outdated since
+    /// the previous call.
     pub(crate) fn take_changed_logs(&mut self) -> SortedSet<LogId> {
         std::mem::take(&mut self.tickets.changed_logs)
     }
@@ -71,7 +77,11 @@ impl Context {
 
 fn changed_log(op: &StoreOp) -> Option<LogId> {
     use StoreOp::{Append, Reopen, Restart, Truncate};
-    if let Append { log, .. } | Truncate { log, .. } | Restart { log, .. } | Reopen { log } = op { Some(*log) } else { None }
+    if let Append { log, .. } | Truncate { log, .. } | Restart { log, .. } | Reopen { log } = op {
+        Some(*log)
+    } else {
+        None
+    }
 }
 
 /// The operations of the store or the bucket that a component waits for, each with its purpose.
@@ -102,7 +112,9 @@ impl<T> Operations<T> {
     /// Like `submit`, for a write to a log in `dir`.
     pub(crate) fn submit_write(&mut self, cx: &mut Context, dir: DirId, op: StoreOp, purpose: T) {
         let write = if let StoreOp::Append { batches, .. } = &op {
-            Some(Write::Append { bytes: batches.iter().map(|batch| u64::from(batch.header().bytes)).sum() })
+            Some(Write::Append {
+                bytes: batches.iter().map(|batch| u64::from(batch.header().bytes)).sum(),
+            })
         } else {
             matches!(op, StoreOp::Sync { .. } | StoreOp::Save { .. }).then_some(Write::Flush)
         };

@@ -1,4 +1,5 @@
-//! What the broker tells a driver about authentication and authorization, and the rate limit of the audit log.
+//! What the broker tells a driver about authentication and authorization, and the rate limit of the
+//! audit log.
 
 use super::Context;
 use klamm_metadata::security::acl::{Operation, ResourceType};
@@ -23,7 +24,8 @@ pub enum SecurityEvent {
         /// The connection.
         conn: ConnId,
     },
-    /// Verify an OAuth token, and pass the outcome as [`Input::TokenVerified`](crate::broker::Input::TokenVerified).
+    /// Verify an OAuth token, and pass the outcome as
+    /// [`Input::TokenVerified`](crate::broker::Input::TokenVerified).
     VerifyToken {
         /// The connection, which waits for the outcome.
         conn: ConnId,
@@ -68,7 +70,8 @@ pub enum SecurityEvent {
     ValidateConfigs {
         /// The connection, which waits for the outcome.
         conn: ConnId,
-        /// All of its configs that would then [affect access](klamm_config::security::affects_access).
+        /// All of its configs that would then [affect
+        /// access](klamm_config::security::affects_access).
         configs: BTreeMap<String, Secret>,
     },
 }
@@ -138,7 +141,9 @@ impl Context {
         }
         (outbox.second_ends, outbox.audited) = (now.after(Duration::from_secs(1)), 0);
         if outbox.suppressed > 0 {
-            outbox.events.push_back(SecurityEvent::Suppressed { count: std::mem::take(&mut outbox.suppressed) });
+            outbox.events.push_back(SecurityEvent::Suppressed {
+                count: std::mem::take(&mut outbox.suppressed),
+            });
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The status of this process in the cluster. The lifecycle component changes it; all others read it.
+//! The status of this process in the cluster. The lifecycle component changes it; all others read
+//! it.
 
 use klamm_protocol::id::Uuid;
 use klamm_protocol::mutant;
@@ -51,8 +52,8 @@ impl Status {
         self.broker_epoch = epoch;
     }
 
-    /// Whether this process has applied at least as much metadata as any earlier one. Until then, a replica that looks new may already have a log in
-    /// a directory that failed to open.
+    /// Whether this process has applied at least as much metadata as any earlier one. Until then, a
+    /// replica that looks new may already have a log in a directory that failed to open.
     pub(crate) fn has_caught_up(&self) -> bool {
         self.has_served || (self.phase == Phase::Stopping && mutant!(StoppedEarly))
     }

@@ -31,11 +31,17 @@ fn timers_expire_in_order_and_not_early() {
     let (mut f, mut timers) = (Fixture::loading(), Timers::default());
     timers.set(&f.cx, Duration::from_millis(20), Named("late"));
     timers.set(&f.cx, Duration::from_millis(10), Named("early"));
-    assert_eq!(earliest([None, Some((at_ms(11), "other")), timers.deadline()]), Some((at_ms(10), "early")));
+    assert_eq!(
+        earliest([None, Some((at_ms(11), "other")), timers.deadline()]),
+        Some((at_ms(10), "early"))
+    );
     f.advance_ms(9);
     assert_eq!(timers.pop_expired(&f.cx), None);
     f.advance_ms(11);
-    assert_eq!([(); 3].map(|()| timers.pop_expired(&f.cx)), [Some(Named("early")), Some(Named("late")), None]);
+    assert_eq!(
+        [(); 3].map(|()| timers.pop_expired(&f.cx)),
+        [Some(Named("early")), Some(Named("late")), None]
+    );
 }
 
 #[test]
@@ -58,7 +64,10 @@ fn a_call_that_times_out_is_hung_up_and_its_late_response_is_dropped() {
     f.advance_ms(999);
     assert_eq!(f.cx.pop_expired_call(), None);
     f.advance_ms(1);
-    assert_eq!((f.cx.pop_expired_call(), hang_ups(&mut f), calls.take(call)), (Some(call), vec![call], Some("a")));
+    assert_eq!(
+        (f.cx.pop_expired_call(), hang_ups(&mut f), calls.take(call)),
+        (Some(call), vec![call], Some("a"))
+    );
     assert!(!f.cx.complete_call(call) && f.cx.call_deadline().is_none());
 }
 
@@ -114,7 +123,10 @@ fn a_call_to_this_node_causes_no_network_effect() {
 #[test]
 fn a_call_to_the_controller_needs_one_and_times_out_soon_after_it_changes() {
     let (mut f, mut calls) = (Fixture::loading(), Calls::default());
-    assert!(!calls.send_to_controller(&mut f.cx, Lane::Control, ApiVersionsRequest::default(), ()) && calls.is_empty());
+    assert!(
+        !calls.send_to_controller(&mut f.cx, Lane::Control, ApiVersionsRequest::default(), ())
+            && calls.is_empty()
+    );
     f.cx.set_controller(Some((CONTROLLER, address(CONTROLLER))));
     assert!(calls.send_to_controller(&mut f.cx, Lane::Control, ApiVersionsRequest::default(), ()));
     f.cx.expire_calls_to_previous_controllers(CONTROLLER);

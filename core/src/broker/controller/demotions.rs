@@ -1,4 +1,5 @@
-//! Takes the brokers' reports about their log directories and unreachable leaders, and applies them to the ISRs. The decisions are in `klamm_metadata::controller::Demotions`.
+//! Takes the brokers' reports about their log directories and unreachable leaders, and applies them
+//! to the ISRs. The decisions are in `klamm_metadata::controller::Demotions`.
 
 use super::QuorumController;
 use crate::broker::context::Context;
@@ -21,16 +22,27 @@ impl QuorumController {
         token: Token,
         report: HealthReport,
     ) {
-        let (broker, worst) = (report.broker, report.dirs.iter().max_by_key(|(_, dir)| dir.condition).copied());
+        let (broker, worst) =
+            (report.broker, report.dirs.iter().max_by_key(|(_, dir)| dir.condition).copied());
         cx.reply(
             token,
-            if report.wants_leaders { health_reports::encode_leaders(metadata.image(), broker) } else { VoteResponse::default() },
+            if report.wants_leaders {
+                health_reports::encode_leaders(metadata.image(), broker)
+            } else {
+                VoteResponse::default()
+            },
         );
         // The records would be committed only after the stall, which the other disks may share.
         if self.sessions.is_none() || cx.is_metadata_stalled() {
             return;
         }
-        let unreachable: Vec<_> = metadata.planned().brokers().keys().copied().filter(|id| report.unreachable.contains(id)).collect();
+        let unreachable: Vec<_> = metadata
+            .planned()
+            .brokers()
+            .keys()
+            .copied()
+            .filter(|id| report.unreachable.contains(id))
+            .collect();
         // A broker that cannot follow the metadata log would not see the request for a handover.
         let can_hand_over = !report.wants_leaders;
         let report = HealthReport { unreachable: unreachable.clone(), ..report };
@@ -41,7 +53,8 @@ impl QuorumController {
             probe!("the replicas in an impaired log directory are demoted");
             let condition = dir.condition.name();
             cx.warn(format!(
-                "log directory {id} of broker {broker} is {condition}: removing it from {removed} ISRs, moving {leaders} leaderships"
+                "log directory {id} of broker {broker} is {condition}: removing it from {removed} \
+                 ISRs, moving {leaders} leaderships"
             ));
             metadata.propose(cx, replicas, records);
         }
@@ -50,7 +63,10 @@ impl QuorumController {
                 self.demotions.demote_unreachable(&cx.planner(metadata.planned()), id);
             if !records.is_empty() {
                 probe!("a broker that its followers cannot reach is demoted");
-                cx.warn(format!("other brokers cannot reach broker {id}: removing it from {removed} ISRs, moving {leaders} leaderships"));
+                cx.warn(format!(
+                    "other brokers cannot reach broker {id}: removing it from {removed} ISRs, \
+                     moving {leaders} leaderships"
+                ));
                 metadata.propose(cx, replicas, records);
             }
         }

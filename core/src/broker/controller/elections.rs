@@ -1,5 +1,6 @@
-//! Automatic leader elections: back to the preferred replica (`auto.leader.rebalance.enable`), and unclean ones once they are allowed
-//! (`unclean.leader.election.enable`) or the replicas have reported their log ends. Source: the periodic tasks of Kafka's `QuorumController`.
+//! Automatic leader elections: back to the preferred replica (`auto.leader.rebalance.enable`), and
+//! unclean ones once they are allowed (`unclean.leader.election.enable`) or the replicas have
+//! reported their log ends. Source: the periodic tasks of Kafka's `QuorumController`.
 
 use super::{QuorumController, Timer};
 use crate::broker::config::period;
@@ -16,7 +17,8 @@ use std::time::Duration;
 const NEXT_BATCH: Duration = Duration::from_millis(10);
 
 impl QuorumController {
-    /// The response carries nothing. Brokers repeat their reports until their metadata shows a leader.
+    /// The response carries nothing. Brokers repeat their reports until their metadata shows a
+    /// leader.
     pub(crate) fn handle_log_ends(
         &mut self,
         cx: &mut Context,
@@ -29,20 +31,27 @@ impl QuorumController {
         if self.sessions.is_none() {
             return;
         }
-        let Plan { records, response: elected } = self.log_ends.report(&cx.planner(metadata.planned()), reports);
+        let Plan { records, response: elected } =
+            self.log_ends.report(&cx.planner(metadata.planned()), reports);
         for LogEnd { partition, broker, offset, conflict, .. } in elected {
             probe!("the replica with the longest log is elected");
-            let topic = metadata.planned().topic_by_id(partition.topic).map_or("", |topic| &topic.name);
+            let topic =
+                metadata.planned().topic_by_id(partition.topic).map_or("", |topic| &topic.name);
             let why = match conflict {
                 Some(_) => "the leader lacks committed records",
-                None if metadata.planned().partition(partition).is_some_and(|state| state.elr.contains(&broker)) => {
+                None if metadata
+                    .planned()
+                    .partition(partition)
+                    .is_some_and(|state| state.elr.contains(&broker)) =>
+                {
                     probe!("the logs of two eligible replicas are compared");
                     continue;
                 }
                 None => "no replica is in the ISR or ELR",
             };
             cx.warn(format!(
-                "{topic}-{}: {why}; electing broker {broker}, which has the most complete log (end offset {offset})",
+                "{topic}-{}: {why}; electing broker {broker}, which has the most complete log \
+                 (end offset {offset})",
                 partition.index
             ));
         }
@@ -53,7 +62,11 @@ impl QuorumController {
 
     pub(super) fn start_elections(&mut self, cx: &Context) {
         if cx.config().auto_leader_rebalance {
-            self.timers.reset(cx, period(cx.config().leader_imbalance_check_ms), Timer::ElectPreferredLeaders);
+            self.timers.reset(
+                cx,
+                period(cx.config().leader_imbalance_check_ms),
+                Timer::ElectPreferredLeaders,
+            );
         }
         // The previous controller may have left a config change unapplied.
         self.timers.reset(cx, Duration::ZERO, Timer::ElectUncleanLeaders);
@@ -73,19 +86,27 @@ impl QuorumController {
             probe!("leaders move back to their preferred replicas by themselves");
             metadata.propose(cx, replicas, records);
         }
-        let delay = if has_more { NEXT_BATCH } else { period(cx.config().leader_imbalance_check_ms) };
+        let delay =
+            if has_more { NEXT_BATCH } else { period(cx.config().leader_imbalance_check_ms) };
         if !mutant!(BalancedOnce) {
             self.timers.reset(cx, delay, Timer::ElectPreferredLeaders);
         }
     }
 
-    pub(super) fn elect_unclean_leaders(&mut self, cx: &mut Context, metadata: &mut MetadataManager, replicas: &mut ReplicaManager) {
-        let Plan { records, response: has_more } = cx.planner(metadata.planned()).elect_unclean_leaders();
+    pub(super) fn elect_unclean_leaders(
+        &mut self,
+        cx: &mut Context,
+        metadata: &mut MetadataManager,
+        replicas: &mut ReplicaManager,
+    ) {
+        let Plan { records, response: has_more } =
+            cx.planner(metadata.planned()).elect_unclean_leaders();
         if !records.is_empty() {
             probe!("a leaderless partition gets an unclean leader after a config change");
             metadata.propose(cx, replicas, records);
         }
-        let delay = if has_more { NEXT_BATCH } else { period(cx.config().unclean_election_interval_ms) };
+        let delay =
+            if has_more { NEXT_BATCH } else { period(cx.config().unclean_election_interval_ms) };
         self.timers.reset(cx, delay, Timer::ElectUncleanLeaders);
     }
 }

@@ -1,5 +1,6 @@
-//! `QuorumController`: what only the active controller does. It proposes metadata records, responds once they are committed and applied, tracks broker
-//! sessions, and runs automatic leader elections.
+//! `QuorumController`: what only the active controller does. It proposes metadata records, responds
+//! once they are committed and applied, tracks broker sessions, and runs automatic leader
+//! elections.
 //!
 //! Which records a request needs is decided by the planners in `klamm_metadata::controller`.
 
@@ -26,7 +27,8 @@ use klamm_protocol::{ApiKey, Response};
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// How long a client waits for the outcome of a proposal after this node has stopped being the active controller.
+/// How long a client waits for the outcome of a proposal after this node has stopped being the
+/// active controller.
 const OUTCOME_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,12 +92,22 @@ pub(crate) struct QuorumController {
 
 impl QuorumController {
     /// Handles `MetadataEvent::ReadyToActivate`.
-    pub(crate) fn activate(&mut self, cx: &mut Context, metadata: &mut MetadataManager, replicas: &mut ReplicaManager) {
+    pub(crate) fn activate(
+        &mut self,
+        cx: &mut Context,
+        metadata: &mut MetadataManager,
+        replicas: &mut ReplicaManager,
+    ) {
         probe!("a controller becomes active");
-        cx.info(format!("this node is now the active controller (epoch {})", metadata.quorum().map_or(LeaderEpoch(-1), Quorum::epoch)));
+        cx.info(format!(
+            "this node is now the active controller (epoch {})",
+            metadata.quorum().map_or(LeaderEpoch(-1), Quorum::epoch)
+        ));
         metadata.activate(cx, replicas);
-        (self.sessions, self.demotions) = (Some(sessions::Sessions::new(cx, metadata)), Demotions::new(cx.now()));
-        let mut records: Vec<Entry> = cx.planner(metadata.planned()).activate().into_iter().map(Entry::from).collect();
+        (self.sessions, self.demotions) =
+            (Some(sessions::Sessions::new(cx, metadata)), Demotions::new(cx.now()));
+        let mut records: Vec<Entry> =
+            cx.planner(metadata.planned()).activate().into_iter().map(Entry::from).collect();
         // Only a new cluster has any.
         if !records.is_empty() {
             match metadata.bootstrap_records() {
@@ -107,21 +119,26 @@ impl QuorumController {
         metadata.propose(cx, replicas, records);
         self.expire_sessions(cx, metadata, replicas);
         self.start_elections(cx);
-        // A broker that died before this election has no connection here whose closing could be noticed.
+        // A broker that died before this election has no connection here whose closing could be
+        // noticed.
         for (id, _) in metadata.image().brokers().iter().filter(|(_, broker)| !broker.is_fenced) {
             self.probe_broker(cx, metadata.image(), *id);
         }
         self.events.push_back(ControllerEvent::Activated);
     }
 
-    /// Handles `MetadataEvent::Following`. The outcome of uncommitted proposals is now unknown. Nodes are redirected at once, since the next controller
-    /// knows the outcome. A client's retry could fail because its own topic already exists, so its request waits for the outcome.
+    /// Handles `MetadataEvent::Following`. The outcome of uncommitted proposals is now unknown.
+    /// Nodes are redirected at once, since the next controller knows the outcome. A client's retry
+    /// could fail because its own topic already exists, so its request waits for the outcome.
     pub(crate) fn deactivate(&mut self, cx: &mut Context, metadata: &mut MetadataManager) {
         if self.sessions.take().is_none() {
             return;
         }
         probe!("a controller is no longer active");
-        cx.info(format!("this node is no longer the active controller: {}", resignation_reason(cx, metadata.quorum())));
+        cx.info(format!(
+            "this node is no longer the active controller: {}",
+            resignation_reason(cx, metadata.quorum())
+        ));
         metadata.deactivate();
         self.log_ends = LogEnds::default();
         [Timer::ExpireSessions, Timer::ElectPreferredLeaders, Timer::ElectUncleanLeaders]
@@ -134,7 +151,8 @@ impl QuorumController {
         }
     }
 
-    /// Plans the records of a request, proposes them, and responds when they are committed and applied.
+    /// Plans the records of a request, proposes them, and responds when they are committed and
+    /// applied.
     pub(crate) fn handle<R: Into<Response>>(
         &mut self,
         cx: &mut Context,
@@ -172,8 +190,15 @@ impl QuorumController {
         self.awaiting_commit.insert(id, HeldResponse { token, body: Box::new(response) });
     }
 
-    /// Handles `MetadataEvent::Committed`. `creating` are the partitions whose local logs are not there yet.
-    pub(crate) fn on_committed(&mut self, cx: &mut Context, changes: &[Change], proposals: &[CommitId], creating: &SortedSet<PartitionId>) {
+    /// Handles `MetadataEvent::Committed`. `creating` are the partitions whose local logs are not
+    /// there yet.
+    pub(crate) fn on_committed(
+        &mut self,
+        cx: &mut Context,
+        changes: &[Change],
+        proposals: &[CommitId],
+        creating: &SortedSet<PartitionId>,
+    ) {
         let may_allow_unclean = |change: &Change| matches!(change, Change::Configured { resource } if matches!(resource.kind, ResourceKind::Topic | ResourceKind::Broker));
         if self.sessions.is_some() && changes.iter().any(may_allow_unclean) {
             self.timers.reset(cx, Duration::ZERO, Timer::ElectUncleanLeaders);
@@ -192,7 +217,9 @@ impl QuorumController {
 
     /// Handles `ReplicaEvent::CreationFinished`.
     pub(crate) fn on_log_created(&mut self, cx: &mut Context, id: PartitionId) {
-        for (_, held) in self.awaiting_logs.extract_if(.., |(logs, _)| logs.remove(&id) && logs.is_empty()) {
+        for (_, held) in
+            self.awaiting_logs.extract_if(.., |(logs, _)| logs.remove(&id) && logs.is_empty())
+        {
             cx.reply(held.token, *held.body);
         }
     }
@@ -203,8 +230,12 @@ impl QuorumController {
     }
 
     fn abandon(&mut self, is_affected: impl Fn(CommitId, ApiKey) -> bool) {
-        let abandoned = self.awaiting_commit.extract_if(.., |id, held| is_affected(*id, held.body.api()));
-        self.events.extend(abandoned.map(|(_, held)| ControllerEvent::Abandoned { token: held.token, api: held.body.api() }));
+        let abandoned =
+            self.awaiting_commit.extract_if(.., |id, held| is_affected(*id, held.body.api()));
+        self.events.extend(abandoned.map(|(_, held)| ControllerEvent::Abandoned {
+            token: held.token,
+            api: held.body.api(),
+        }));
     }
 
     pub(crate) fn poll_event(&mut self) -> Option<ControllerEvent> {
@@ -215,13 +246,20 @@ impl QuorumController {
         self.timers.deadline()
     }
 
-    pub(crate) fn on_timer(&mut self, cx: &mut Context, metadata: &mut MetadataManager, replicas: &mut ReplicaManager) {
+    pub(crate) fn on_timer(
+        &mut self,
+        cx: &mut Context,
+        metadata: &mut MetadataManager,
+        replicas: &mut ReplicaManager,
+    ) {
         match self.timers.pop_expired(cx) {
             Some(Timer::ExpireSessions) => self.expire_sessions(cx, metadata, replicas),
             Some(Timer::ProbeBroker(broker)) => self.probe_again(cx, metadata.image(), broker),
             // This node may be cut off from the others, which do know the outcome.
             Some(Timer::AbandonProposals { last }) => self.abandon(|id, _| id <= last),
-            Some(Timer::ElectPreferredLeaders) => self.change_leaders(cx, metadata, replicas, PlannedChange::Balance),
+            Some(Timer::ElectPreferredLeaders) => {
+                self.change_leaders(cx, metadata, replicas, PlannedChange::Balance)
+            }
             Some(Timer::RetryPlannedChanges) => self.retry_planned_changes(cx, metadata, replicas),
             Some(Timer::ElectUncleanLeaders) => self.elect_unclean_leaders(cx, metadata, replicas),
             None => {}
@@ -230,12 +268,14 @@ impl QuorumController {
 
     /// The connection of each request that it holds.
     pub(crate) fn connections(&self) -> impl Iterator<Item = ConnId> {
-        let held = self.awaiting_commit.values().chain(self.awaiting_logs.iter().map(|(_, held)| held));
+        let held =
+            self.awaiting_commit.values().chain(self.awaiting_logs.iter().map(|(_, held)| held));
         held.map(|held| held.token).chain(self.handovers.tokens()).map(|token| token.conn)
     }
 }
 
-/// Whether nodes send this to the active controller on their own behalf. They look for another one after `NOT_CONTROLLER`.
+/// Whether nodes send this to the active controller on their own behalf. They look for another one
+/// after `NOT_CONTROLLER`.
 pub(crate) fn is_internal_controller_api(api: ApiKey) -> bool {
     matches!(
         api,
@@ -253,7 +293,9 @@ fn resignation_reason(cx: &Context, quorum: Option<&Quorum>) -> String {
         _ if cx.phase() == Phase::Stopping => "it is shutting down".to_owned(),
         _ if cx.is_metadata_stalled() => "the directory of its metadata log is stalled".to_owned(),
         Some((State::Resigned, _, false)) => "it was removed from the voters".to_owned(),
-        Some((State::Resigned, ..)) => "too few of the other voters are fetching from it".to_owned(),
+        Some((State::Resigned, ..)) => {
+            "too few of the other voters are fetching from it".to_owned()
+        }
         Some((_, epoch, _)) => format!("epoch {epoch} has begun"),
         None => "it is not part of the quorum".to_owned(),
     }

@@ -1,5 +1,7 @@
 use super::{ControllerEvent, QuorumController};
-use crate::broker::fixture::{BROKER_EPOCH, Fixture, ME, PEER, T0, partition, registration, token, topic};
+use crate::broker::fixture::{
+    BROKER_EPOCH, Fixture, ME, PEER, T0, partition, registration, token, topic,
+};
 use crate::broker::io::Unreachable;
 use crate::broker::metadata::{MetadataEvent, MetadataManager};
 use klamm_metadata::controller::{Plan, Record};
@@ -18,7 +20,8 @@ struct Test {
 impl Test {
     fn active() -> Self {
         let mut f = Fixture::loading();
-        let mut test = Self { metadata: f.lead_metadata(), f, controller: QuorumController::default() };
+        let mut test =
+            Self { metadata: f.lead_metadata(), f, controller: QuorumController::default() };
         test.activate();
         test.commit();
         test
@@ -42,13 +45,30 @@ impl Test {
     }
 
     fn request(&mut self, seq: u64, records: Vec<Record>, response: impl Into<Response>) {
-        self.controller.handle(&mut self.f.cx, &mut self.metadata, &mut self.f.replicas, token(seq), |_| Plan { records, response });
+        self.controller.handle(
+            &mut self.f.cx,
+            &mut self.metadata,
+            &mut self.f.replicas,
+            token(seq),
+            |_| Plan { records, response },
+        );
     }
 
     fn heartbeat(&mut self) {
         let current_metadata_offset = self.metadata.end();
-        let body = BrokerHeartbeatRequest { broker_id: PEER, broker_epoch: BROKER_EPOCH, current_metadata_offset, ..Default::default() };
-        self.controller.handle_heartbeat(&mut self.f.cx, &mut self.metadata, &mut self.f.replicas, token(0), &body);
+        let body = BrokerHeartbeatRequest {
+            broker_id: PEER,
+            broker_epoch: BROKER_EPOCH,
+            current_metadata_offset,
+            ..Default::default()
+        };
+        self.controller.handle_heartbeat(
+            &mut self.f.cx,
+            &mut self.metadata,
+            &mut self.f.replicas,
+            token(0),
+            &body,
+        );
         self.commit();
     }
 
@@ -77,7 +97,13 @@ impl Test {
 
     fn fail_probe(&mut self, why: Unreachable) {
         let (call, _) = self.f.calls().pop().expect("the broker is probed");
-        self.controller.on_response(&mut self.f.cx, &mut self.metadata, &mut self.f.replicas, call, &Err(why));
+        self.controller.on_response(
+            &mut self.f.cx,
+            &mut self.metadata,
+            &mut self.f.replicas,
+            call,
+            &Err(why),
+        );
     }
 }
 
@@ -107,7 +133,10 @@ fn a_deposed_controller_redirects_nodes_at_once_and_lets_clients_wait_for_the_ou
     t.request(0, vec![topic("t")], CreateTopicsResponse::default());
     t.request(1, Vec::new(), AlterPartitionResponse::default());
     t.deactivate();
-    assert_eq!(t.controller.poll_event(), Some(ControllerEvent::Abandoned { token: token(1), api: ApiKey::AlterPartition }));
+    assert_eq!(
+        t.controller.poll_event(),
+        Some(ControllerEvent::Abandoned { token: token(1), api: ApiKey::AlterPartition })
+    );
     assert_eq!(t.controller.poll_event(), None);
     t.commit();
     assert_eq!(t.responses(), [0]);

@@ -1,4 +1,5 @@
-//! The group coordinator (`klamm_coordinator::groups`) on the runtime, with `__consumer_offsets` as its topic.
+//! The group coordinator (`klamm_coordinator::groups`) on the runtime, with `__consumer_offsets` as
+//! its topic.
 
 use super::{CoordinatorRuntime, StateMachine};
 use crate::broker::config::ms;
@@ -6,7 +7,9 @@ use crate::broker::context::{Context, Deadline};
 use crate::broker::replica::ReplicaManager;
 use klamm_config::Properties;
 use klamm_coordinator::groups::decision::Decision;
-use klamm_coordinator::groups::{Caller, Client, Coordinator, GroupConfig, Mark, ShareTask, Topics};
+use klamm_coordinator::groups::{
+    Caller, Client, Coordinator, GroupConfig, Mark, ShareTask, Topics,
+};
 use klamm_metadata::controller::{Change, Image};
 use klamm_metadata::security::acl::{Operation, ResourceType};
 use klamm_metadata::security::{Authorizer, Identity};
@@ -16,7 +19,9 @@ use klamm_protocol::id::{BrokerId, Offset, PartitionIndex, Uuid};
 use klamm_protocol::request::Token;
 use klamm_protocol::time::Now;
 use klamm_protocol::topic::name::OFFSETS_TOPIC;
-use klamm_protocol::wire::api::consumer_group_describe::{ConsumerGroupDescribeResponse, DescribedGroup};
+use klamm_protocol::wire::api::consumer_group_describe::{
+    ConsumerGroupDescribeResponse, DescribedGroup,
+};
 use klamm_protocol::wire::api::consumer_group_heartbeat::ConsumerGroupHeartbeatResponse;
 use klamm_protocol::wire::batch::Batch;
 use klamm_protocol::{Request, RequestHeader};
@@ -28,14 +33,17 @@ pub(crate) type GroupRuntime = CoordinatorRuntime<Coordinator>;
 
 impl GroupRuntime {
     pub(crate) fn for_groups(cx: &Context, seed: u64) -> Self {
-        Self::new(Coordinator::new(GroupConfig::of(cx.config()), seed).with_limits(&cx.config().fixed))
+        Self::new(
+            Coordinator::new(GroupConfig::of(cx.config()), seed).with_limits(&cx.config().fixed),
+        )
     }
 
     pub(crate) fn set_offsets_retention(&mut self, minutes: i64) {
         self.coordinator.set_offsets_retention(ms(minutes * 60_000));
     }
 
-    /// Handles a request of any group API. `peer` is the client's address, and `restricted` its identity if ACLs apply to it.
+    /// Handles a request of any group API. `peer` is the client's address, and `restricted` its
+    /// identity if ACLs apply to it.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the router sends only group requests here")]
     pub(crate) fn handle(
         &mut self,
@@ -46,7 +54,8 @@ impl GroupRuntime {
         header: RequestHeader,
         body: Request,
     ) {
-        let (caller, groups, now) = (caller(token, peer, &header), &mut self.coordinator, cx.clock());
+        let (caller, groups, now) =
+            (caller(token, peer, &header), &mut self.coordinator, cx.clock());
         let topics = &DescribableTopics { image, authorizer: cx.authorizer(), restricted };
         match body {
             Request::JoinGroup(body) => groups.join(now, caller, body, topics),
@@ -59,23 +68,46 @@ impl GroupRuntime {
             Request::OffsetCommit(body) => groups.commit(now, &caller, &body, image),
             Request::OffsetFetch(body) => groups.fetch(now, &caller, body, image),
             Request::OffsetDelete(body) => groups.delete_offsets(now, &caller, &body, image),
-            Request::ConsumerGroupHeartbeat(body) if image.has_consumer_groups() => groups.consumer_heartbeat(now, caller, body, topics),
-            Request::ConsumerGroupDescribe(body) if image.has_consumer_groups() => groups.describe_consumers(now, &caller, body, image),
-            Request::ConsumerGroupHeartbeat(_) => {
-                cx.reply(token, ConsumerGroupHeartbeatResponse { error_code: ErrorCode::UNSUPPORTED_VERSION, ..Default::default() })
+            Request::ConsumerGroupHeartbeat(body) if image.has_consumer_groups() => {
+                groups.consumer_heartbeat(now, caller, body, topics)
             }
+            Request::ConsumerGroupDescribe(body) if image.has_consumer_groups() => {
+                groups.describe_consumers(now, &caller, body, image)
+            }
+            Request::ConsumerGroupHeartbeat(_) => cx.reply(
+                token,
+                ConsumerGroupHeartbeatResponse {
+                    error_code: ErrorCode::UNSUPPORTED_VERSION,
+                    ..Default::default()
+                },
+            ),
             Request::ConsumerGroupDescribe(body) => {
-                let unsupported = |group_id| DescribedGroup { group_id, error_code: ErrorCode::UNSUPPORTED_VERSION, ..Default::default() };
+                let unsupported = |group_id| DescribedGroup {
+                    group_id,
+                    error_code: ErrorCode::UNSUPPORTED_VERSION,
+                    ..Default::default()
+                };
                 cx.reply(
                     token,
-                    ConsumerGroupDescribeResponse { groups: body.group_ids.into_iter().map(unsupported).collect(), ..Default::default() },
+                    ConsumerGroupDescribeResponse {
+                        groups: body.group_ids.into_iter().map(unsupported).collect(),
+                        ..Default::default()
+                    },
                 );
             }
             Request::ShareGroupHeartbeat(body) => groups.share_heartbeat(now, caller, body, image),
-            Request::ShareGroupDescribe(body) => groups.describe_share_groups(now, &caller, body, image),
-            Request::StreamsGroupDescribe(body) => groups.describe_streams_groups(now, &caller, body),
-            Request::AlterShareGroupOffsets(body) => groups.alter_share_offsets(now, token, &body, image),
-            Request::DeleteShareGroupOffsets(body) => groups.delete_share_offsets(now, token, body, image),
+            Request::ShareGroupDescribe(body) => {
+                groups.describe_share_groups(now, &caller, body, image)
+            }
+            Request::StreamsGroupDescribe(body) => {
+                groups.describe_streams_groups(now, &caller, body)
+            }
+            Request::AlterShareGroupOffsets(body) => {
+                groups.alter_share_offsets(now, token, &body, image)
+            }
+            Request::DeleteShareGroupOffsets(body) => {
+                groups.delete_share_offsets(now, token, body, image)
+            }
             other => unreachable!("{} is not a group API", other.api().name()),
         }
         self.carry_out(cx, image, replicas);
@@ -86,35 +118,49 @@ impl GroupRuntime {
     }
 
     pub(crate) fn on_metadata_changed(&mut self, changes: &[Change]) {
-        if changes
-            .iter()
-            .any(|change| matches!(change, Change::TopicCreated { .. } | Change::TopicDeleted { .. } | Change::PartitionCreated { .. }))
-        {
+        if changes.iter().any(|change| {
+            matches!(
+                change,
+                Change::TopicCreated { .. }
+                    | Change::TopicDeleted { .. }
+                    | Change::PartitionCreated { .. }
+            )
+        }) {
             self.coordinator.topics_changed();
         }
     }
 
     /// The partition of `__consumer_offsets` that holds a group, if this broker has loaded it.
     pub(crate) fn loaded_partition(&self, image: &Image, group: &str) -> Option<PartitionId> {
-        let index = Some(self.coordinator.partition_of(group)).filter(|index| self.is_loaded(*index))?;
+        let index =
+            Some(self.coordinator.partition_of(group)).filter(|index| self.is_loaded(*index))?;
         Some(PartitionId { topic: image.topic(OFFSETS_TOPIC)?.id, index })
     }
 
-    /// The broker that coordinates a group. This broker names itself only once it has begun to load the group's partition.
-    pub(crate) fn coordinator_of(&mut self, cx: &Context, image: &Image, replicas: &ReplicaManager, group: &str) -> Option<BrokerId> {
+    /// The broker that coordinates a group. This broker names itself only once it has begun to load
+    /// the group's partition.
+    pub(crate) fn coordinator_of(
+        &mut self,
+        cx: &Context,
+        image: &Image,
+        replicas: &ReplicaManager,
+        group: &str,
+    ) -> Option<BrokerId> {
         let topic = image.topic(OFFSETS_TOPIC)?;
         self.coordinator.set_partitions(topic.partition_count());
         let id = PartitionId { topic: topic.id, index: self.coordinator.partition_of(group) };
-        replicas
-            .current_leader(id, image.partition(id)?)
-            .leader
-            .filter(|leader| *leader != cx.me() || (replicas.leader(id).is_some() && self.coordinator.has(id.index)))
+        replicas.current_leader(id, image.partition(id)?).leader.filter(|leader| {
+            *leader != cx.me() || (replicas.leader(id).is_some() && self.coordinator.has(id.index))
+        })
     }
 }
 
 /// The sender of a group request, whose address is `peer`.
 pub(crate) fn caller(token: Token, peer: Option<IpAddr>, header: &RequestHeader) -> Caller {
-    let client = Client { id: header.client_id.clone().unwrap_or_default(), host: peer.map_or_else(String::new, |ip| format!("/{ip}")) };
+    let client = Client {
+        id: header.client_id.clone().unwrap_or_default(),
+        host: peer.map_or_else(String::new, |ip| format!("/{ip}")),
+    };
     Caller { token, version: header.version, client }
 }
 
@@ -129,7 +175,14 @@ impl StateMachine for Coordinator {
         self.poll_decision()
     }
 
-    fn load(&mut self, now: Now, shard: PartitionIndex, partitions: i32, log: Range<Offset>, high: Offset) {
+    fn load(
+        &mut self,
+        now: Now,
+        shard: PartitionIndex,
+        partitions: i32,
+        log: Range<Offset>,
+        high: Offset,
+    ) {
         self.set_partitions(partitions);
         self.elected(now, shard, log.start, log.end, high);
     }
@@ -171,7 +224,8 @@ impl StateMachine for Coordinator {
     }
 }
 
-/// The topics for a request that may compute an assignment. As in Kafka, regular expressions match only those that its sender may describe.
+/// The topics for a request that may compute an assignment. As in Kafka, regular expressions match
+/// only those that its sender may describe.
 struct DescribableTopics<'a> {
     image: &'a Image,
     authorizer: &'a Authorizer,
@@ -194,7 +248,9 @@ impl Topics for DescribableTopics<'_> {
     fn names(&self) -> Box<dyn Iterator<Item = &str> + '_> {
         let (names, acls) = (self.image.names(), self.image.security().acls());
         let Some(identity) = self.restricted else { return names };
-        Box::new(names.filter(move |name| self.authorizer.allows(acls, identity, Operation::DESCRIBE, ResourceType::TOPIC, name)))
+        Box::new(names.filter(move |name| {
+            self.authorizer.allows(acls, identity, Operation::DESCRIBE, ResourceType::TOPIC, name)
+        }))
     }
 
     fn permissions_version(&self) -> u64 {

@@ -1,8 +1,12 @@
-//! `MarkerSender`: sends the markers of decided transactions to the leaders of their partitions, until each is committed.
+//! `MarkerSender`: sends the markers of decided transactions to the leaders of their partitions,
+//! until each is committed.
 //!
-//! One request per broker is in flight, and the next one carries all markers that have queued up meanwhile.
+//! One request per broker is in flight, and the next one carries all markers that have queued up
+//! meanwhile.
 
-use crate::broker::context::{CallOutcome, Calls, Context, Deadline, TimerKind, Timers, broker_peer};
+use crate::broker::context::{
+    CallOutcome, Calls, Context, Deadline, TimerKind, Timers, broker_peer,
+};
 use crate::broker::io::Lane;
 use klamm_coordinator::transaction::Decided;
 use klamm_metadata::controller::Image;
@@ -10,13 +14,16 @@ use klamm_protocol::Response;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{BrokerId, CallId, LeaderEpoch, PartitionIndex};
-use klamm_protocol::wire::api::write_txn_markers::{WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest};
+use klamm_protocol::wire::api::write_txn_markers::{
+    WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest,
+};
 use klamm_protocol::{mutant, probe};
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a leader waits for markers to be committed before it responds. One stalled partition delays the others by this much.
+/// How long a leader waits for markers to be committed before it responds. One stalled partition
+/// delays the others by this much.
 pub(crate) const MARKER_WAIT: Duration = Duration::from_secs(1);
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_millis(50);
@@ -66,7 +73,13 @@ pub(crate) struct MarkerSender {
 
 impl MarkerSender {
     /// `epoch` is the leader epoch of the transaction's shard.
-    pub(crate) fn add(&mut self, cx: &Context, image: &Image, decided: Decided, epoch: LeaderEpoch) {
+    pub(crate) fn add(
+        &mut self,
+        cx: &Context,
+        image: &Image,
+        decided: Decided,
+        epoch: LeaderEpoch,
+    ) {
         let Decided { shard, id, producer, is_commit, is_v2, partitions } = decided;
         let marker = WritableTxnMarker {
             producer_id: producer.id,
@@ -85,7 +98,9 @@ impl MarkerSender {
         self.endings.insert(ending, Ending { shard, id, marker, remaining });
         for (topic, indexes) in partitions {
             let topic: Arc<str> = topic.into();
-            indexes.into_iter().for_each(|index| self.route(cx, image, Task { ending, topic: topic.clone(), index }));
+            indexes.into_iter().for_each(|index| {
+                self.route(cx, image, Task { ending, topic: topic.clone(), index })
+            });
         }
     }
 
@@ -101,7 +116,9 @@ impl MarkerSender {
     }
 
     fn route(&mut self, cx: &Context, image: &Image, task: Task) {
-        let Some(state) = image.topic(&task.topic).and_then(|topic| topic.partitions.get(&task.index)) else {
+        let Some(state) =
+            image.topic(&task.topic).and_then(|topic| topic.partitions.get(&task.index))
+        else {
             probe!("a topic is deleted during a transaction");
             return self.finish(&task);
         };
@@ -122,26 +139,40 @@ impl MarkerSender {
         let Some(ending) = self.endings.get_mut(&task.ending) else { return };
         ending.remaining -= 1;
         if ending.remaining == 0 {
-            self.written.extend(self.endings.remove(&task.ending).map(|ending| (ending.shard, ending.id)));
+            self.written
+                .extend(self.endings.remove(&task.ending).map(|ending| (ending.shard, ending.id)));
         }
     }
 
-    /// Sends a request to each broker that has queued markers and no request in flight. Returns whether it sent any.
+    /// Sends a request to each broker that has queued markers and no request in flight. Returns
+    /// whether it sent any.
     pub(crate) fn send_ready(&mut self, cx: &mut Context, image: &Image) -> bool {
-        let ready: Vec<_> = self.queues.extract_if(.., |broker, _| !self.busy.contains(broker)).collect();
+        let ready: Vec<_> =
+            self.queues.extract_if(.., |broker, _| !self.busy.contains(broker)).collect();
         let has_sent = !ready.is_empty();
         for (broker, mut tasks) in ready {
             tasks.retain(|task| self.endings.contains_key(&task.ending));
-            let Some(peer) = broker_peer(cx, image, broker, Lane::Forward).filter(|_| !tasks.is_empty()) else {
+            let Some(peer) =
+                broker_peer(cx, image, broker, Lane::Forward).filter(|_| !tasks.is_empty())
+            else {
                 tasks.into_iter().for_each(|task| self.retry(cx, task));
                 continue;
             };
             if tasks.len() > REQUEST_MAX {
                 self.queues.insert(broker, tasks.split_off(REQUEST_MAX));
             }
-            let markers = tasks.chunk_by(|a, b| a.ending == b.ending).map(|tasks| self.marker(tasks)).collect();
+            let markers = tasks
+                .chunk_by(|a, b| a.ending == b.ending)
+                .map(|tasks| self.marker(tasks))
+                .collect();
             self.busy.insert(broker);
-            self.calls.send(cx, peer, WriteTxnMarkersRequest { markers }, CALL_TIMEOUT, (broker, tasks));
+            self.calls.send(
+                cx,
+                peer,
+                WriteTxnMarkersRequest { markers },
+                CALL_TIMEOUT,
+                (broker, tasks),
+            );
         }
         has_sent
     }
@@ -174,9 +205,9 @@ impl MarkerSender {
         let mut codes = Vec::new();
         for marker in &markers {
             for topic in &marker.topics {
-                codes.extend(
-                    topic.partitions.iter().map(|it| ((marker.producer_id, topic.name.as_str(), it.partition_index), it.error_code)),
-                );
+                codes.extend(topic.partitions.iter().map(|it| {
+                    ((marker.producer_id, topic.name.as_str(), it.partition_index), it.error_code)
+                }));
             }
         }
         // Kafka returns them in any order.
@@ -184,7 +215,11 @@ impl MarkerSender {
         for (at, task) in tasks.into_iter().enumerate() {
             let Some(ending) = self.endings.get(&task.ending) else { continue };
             let code = by_key.get(&(ending.marker.producer_id, &*task.topic, task.index)).copied();
-            match if mutant!(MarkersByPosition) { codes.get(at).map(|(_, code)| *code) } else { code } {
+            match if mutant!(MarkersByPosition) {
+                codes.get(at).map(|(_, code)| *code)
+            } else {
+                code
+            } {
                 // A later epoch has reached the partition, so this transaction has ended there.
                 Some(ErrorCode::NONE | ErrorCode::INVALID_PRODUCER_EPOCH) => self.finish(&task),
                 _ => {

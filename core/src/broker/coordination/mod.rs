@@ -1,7 +1,10 @@
-//! `CoordinatorRuntime`: runs a coordinator on the partitions of its internal topic that this broker leads.
+//! `CoordinatorRuntime`: runs a coordinator on the partitions of its internal topic that this
+//! broker leads.
 //!
-//! The runtime loads a partition when the broker becomes its leader, appends the coordinator's records, reports how far they are committed, and unloads
-//! the partition when leadership ends. It knows nothing about the records: any [`StateMachine`] can use it. Source: Kafka's `CoordinatorRuntime`.
+//! The runtime loads a partition when the broker becomes its leader, appends the coordinator's
+//! records, reports how far they are committed, and unloads the partition when leadership ends. It
+//! knows nothing about the records: any [`StateMachine`] can use it. Source: Kafka's
+//! `CoordinatorRuntime`.
 
 mod groups;
 mod markers;
@@ -13,7 +16,9 @@ pub(crate) use groups::{GroupRuntime, caller};
 pub(crate) use markers::{MARKER_WAIT, MarkerSender};
 pub(crate) use persister::{Persister, Requester, Results};
 pub(crate) use share::{ShareRuntime, share_state_partition};
-pub(crate) use transactions::{TransactionRuntime, are_transactions_supported, is_transaction_v2, transaction_partition};
+pub(crate) use transactions::{
+    TransactionRuntime, are_transactions_supported, is_transaction_v2, transaction_partition,
+};
 
 use super::context::{Context, Deadline, Operations, StoreOutcome, TimerKind, Timers};
 use super::replica::{Leadership, ReplicaManager};
@@ -36,17 +41,27 @@ const RELOAD: Duration = Duration::from_secs(10);
 /// Bytes replayed per read.
 const READ_BYTES: u32 = 1 << 20;
 
-/// A coordinator, as its runtime sees it. Its state is split into shards, one for each partition of `TOPIC`.
+/// A coordinator, as its runtime sees it. Its state is split into shards, one for each partition of
+/// `TOPIC`.
 pub(crate) trait StateMachine {
     const TOPIC: &'static str;
 
     /// The next thing for the runtime to do.
     fn poll(&mut self) -> Option<Decision>;
-    /// Starts loading a shard from the offsets in `log`, which are committed up to `high`. The topic has `partitions` partitions.
-    fn load(&mut self, now: Now, shard: PartitionIndex, partitions: i32, log: Range<Offset>, high: Offset);
+    /// Starts loading a shard from the offsets in `log`, which are committed up to `high`. The
+    /// topic has `partitions` partitions.
+    fn load(
+        &mut self,
+        now: Now,
+        shard: PartitionIndex,
+        partitions: i32,
+        log: Range<Offset>,
+        high: Offset,
+    );
     /// Completes a `Decision::Load`.
     fn on_read(&mut self, now: Now, shard: PartitionIndex, run: u64, batches: &[Batch]);
-    /// Fails a `Decision::Load`, and drops the shard. Returns `false` if that load was obsolete anyway.
+    /// Fails a `Decision::Load`, and drops the shard. Returns `false` if that load was obsolete
+    /// anyway.
     fn on_read_failed(&mut self, shard: PartitionIndex, run: u64) -> bool;
     /// Completes a `Decision::Append`, whose batch ends at `end`.
     fn on_appended(&mut self, shard: PartitionIndex, mark: Mark, end: Offset);
@@ -59,7 +74,8 @@ pub(crate) trait StateMachine {
     fn is_loading(&self, shard: PartitionIndex) -> bool;
     fn deadline(&self) -> Deadline;
     fn tick(&mut self, now: Now, image: &Image);
-    /// The true time may be this much before `Now::wall`. Whatever expires must be kept for as much longer.
+    /// The true time may be this much before `Now::wall`. Whatever expires must be kept for as much
+    /// longer.
     fn set_uncertainty(&mut self, _ms: i64) {}
 }
 
@@ -90,27 +106,49 @@ impl<C: StateMachine> CoordinatorRuntime<C> {
     }
 
     /// Lets `action` use the coordinator, and carries out the decisions that result.
-    pub(crate) fn run(&mut self, cx: &mut Context, image: &Image, replicas: &mut ReplicaManager, action: impl FnOnce(&mut C, Now)) {
+    pub(crate) fn run(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        replicas: &mut ReplicaManager,
+        action: impl FnOnce(&mut C, Now),
+    ) {
         self.coordinator.set_uncertainty(cx.time().uncertainty_ms());
         action(&mut self.coordinator, cx.clock());
         self.carry_out(cx, image, replicas);
     }
 
     fn carry_out(&mut self, cx: &mut Context, image: &Image, replicas: &mut ReplicaManager) {
-        let partition_of = |index| image.topic(C::TOPIC).map(|topic| PartitionId { topic: topic.id, index });
+        let partition_of =
+            |index| image.topic(C::TOPIC).map(|topic| PartitionId { topic: topic.id, index });
         while let Some(decision) = self.coordinator.poll() {
             match decision {
                 Decision::Reply { token, body } => cx.reply(token, body),
                 Decision::Append { partition, mark, batch } => {
-                    match partition_of(partition).and_then(|id| replicas.append_unchecked(cx, id, &batch).ok()) {
-                        Some(appended) => self.coordinator.on_appended(partition, mark, appended.next),
+                    match partition_of(partition)
+                        .and_then(|id| replicas.append_unchecked(cx, id, &batch).ok())
+                    {
+                        Some(appended) => {
+                            self.coordinator.on_appended(partition, mark, appended.next)
+                        }
                         // It is loaded again on the next `Leadership::Gained`.
                         None => self.coordinator.unload(partition),
                     }
                 }
                 Decision::Load { partition, run, from, until } => {
-                    if let Some((id, leader)) = partition_of(partition).and_then(|id| Some((id, replicas.leader(id)?))) {
-                        self.reads.submit(cx, StoreOp::Load { log: leader.log.id(), from, until, max_bytes: READ_BYTES }, (id, run));
+                    if let Some((id, leader)) =
+                        partition_of(partition).and_then(|id| Some((id, replicas.leader(id)?)))
+                    {
+                        self.reads.submit(
+                            cx,
+                            StoreOp::Load {
+                                log: leader.log.id(),
+                                from,
+                                until,
+                                max_bytes: READ_BYTES,
+                            },
+                            (id, run),
+                        );
                     }
                 }
                 Decision::Warn(text) => cx.warn(text),
@@ -134,19 +172,31 @@ impl<C: StateMachine> CoordinatorRuntime<C> {
         match change {
             Leadership::Written if self.coordinator.has_shard(id.index) => {}
             Leadership::Gained | Leadership::Written => self.load(cx, image, replicas, id),
-            Leadership::HighWatermarkAdvanced(high) => self.coordinator.on_committed(id.index, high),
+            Leadership::HighWatermarkAdvanced(high) => {
+                self.coordinator.on_committed(id.index, high)
+            }
             Leadership::Lost => self.coordinator.unload(id.index),
         }
         self.carry_out(cx, image, replicas);
     }
 
     fn load(&mut self, cx: &Context, image: &Image, replicas: &ReplicaManager, id: PartitionId) {
-        let (Some(topic), Some(leader)) = (image.topic(C::TOPIC).filter(|topic| topic.id == id.topic), replicas.leader(id)) else { return };
+        let (Some(topic), Some(leader)) =
+            (image.topic(C::TOPIC).filter(|topic| topic.id == id.topic), replicas.leader(id))
+        else {
+            return;
+        };
         // A read would miss the appends in flight. `Leadership::Written` follows.
         if leader.log.written() < leader.log.end() {
             return probe!("a coordinator waits for its own writes before it loads");
         }
-        self.coordinator.load(cx.clock(), id.index, topic.partition_count(), leader.log.start()..leader.log.end(), leader.high());
+        self.coordinator.load(
+            cx.clock(),
+            id.index,
+            topic.partition_count(),
+            leader.log.start()..leader.log.end(),
+            leader.high(),
+        );
     }
 
     /// Whether the coordinator is replaying this partition.
@@ -177,7 +227,9 @@ impl<C: StateMachine> CoordinatorRuntime<C> {
         }
         self.coordinator.set_uncertainty(cx.time().uncertainty_ms());
         match outcome {
-            Ok(Stored::Loaded(batches)) => self.coordinator.on_read(cx.clock(), id.index, run, &batches),
+            Ok(Stored::Loaded(batches)) => {
+                self.coordinator.on_read(cx.clock(), id.index, run, &batches)
+            }
             Ok(other) => unreachable!("the store completed a load with {other:?}"),
             // The replica is offline, so the shard has been unloaded.
             Err(StoreFault::Offline { .. }) => {}
@@ -185,7 +237,11 @@ impl<C: StateMachine> CoordinatorRuntime<C> {
                 replicas.on_read_fault(cx, image, id, &fault);
                 if self.coordinator.on_read_failed(id.index, run) {
                     if let StoreFault::Damaged { at, why } = fault {
-                        cx.error(format!("cannot load {}-{}: it is corrupt at offset {at}: {why}", C::TOPIC, id.index));
+                        cx.error(format!(
+                            "cannot load {}-{}: it is corrupt at offset {at}: {why}",
+                            C::TOPIC,
+                            id.index
+                        ));
                     }
                     // The records may just have been deleted, or the disk may recover.
                     self.timers.set(cx, RELOAD, Reload(id));
@@ -200,8 +256,15 @@ impl<C: StateMachine> CoordinatorRuntime<C> {
         self.timers.deadline()
     }
 
-    pub(crate) fn on_timer(&mut self, cx: &mut Context, image: &Image, replicas: &mut ReplicaManager) {
-        if let Some(Reload(id)) = self.timers.pop_expired(cx).filter(|Reload(id)| !self.coordinator.has_shard(id.index)) {
+    pub(crate) fn on_timer(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        replicas: &mut ReplicaManager,
+    ) {
+        if let Some(Reload(id)) =
+            self.timers.pop_expired(cx).filter(|Reload(id)| !self.coordinator.has_shard(id.index))
+        {
             probe!("a coordinator loads a partition again after a failed read");
             self.load(cx, image, replicas, id);
             self.carry_out(cx, image, replicas);

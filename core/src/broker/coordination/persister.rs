@@ -1,9 +1,13 @@
-//! `Persister`: sends operations on share partitions to their coordinators, and retries them for a while.
+//! `Persister`: sends operations on share partitions to their coordinators, and retries them for a
+//! while.
 //!
-//! Another broker has one request in flight, and the next one carries all operations of one API and one group that have queued up meanwhile.
+//! Another broker has one request in flight, and the next one carries all operations of one API and
+//! one group that have queued up meanwhile.
 
 use super::share::share_state_partition;
-use crate::broker::context::{CallOutcome, Calls, Context, Deadline, TimerKind, Timers, broker_peer};
+use crate::broker::context::{
+    CallOutcome, Calls, Context, Deadline, TimerKind, Timers, broker_peer,
+};
 use crate::broker::io::Lane;
 use klamm_coordinator::groups::ShareTask;
 use klamm_coordinator::share::{ShareKey, State, StateOp, StateResult, protocol};
@@ -15,13 +19,16 @@ use klamm_protocol::id::{BrokerId, CallId};
 use klamm_protocol::probe;
 use klamm_protocol::request::Token;
 use klamm_protocol::time::{Instant, Timestamp};
-use klamm_protocol::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
+use klamm_protocol::wire::api::list_offsets::{
+    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
+};
 use klamm_protocol::{ApiKey, Request, Response};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long an operation is retried. With a last attempt, that stays below the clients' `request.timeout.ms`.
+/// How long an operation is retried. With a last attempt, that stays below the clients'
+/// `request.timeout.ms`.
 const RETRY_FOR: Duration = Duration::from_secs(10);
 const RETRY: Duration = Duration::from_millis(100);
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -96,27 +103,48 @@ pub(crate) struct Persister {
 
 impl Persister {
     /// Starts a job, in place of the requester's previous one.
-    pub(crate) fn submit(&mut self, cx: &Context, image: &Image, requester: Requester, ops: Vec<(ShareKey, StateOp)>) {
+    pub(crate) fn submit(
+        &mut self,
+        cx: &Context,
+        image: &Image,
+        requester: Requester,
+        ops: Vec<(ShareKey, StateOp)>,
+    ) {
         self.cancel(&requester);
         self.next_job += 1;
         let (number, remaining) = (self.next_job, ops.len());
-        let results = ops.iter().map(|(key, _)| (key.id, Err(ErrorCode::COORDINATOR_NOT_AVAILABLE))).collect();
+        let results = ops
+            .iter()
+            .map(|(key, _)| (key.id, Err(ErrorCode::COORDINATOR_NOT_AVAILABLE)))
+            .collect();
         self.numbers.insert(requester.clone(), number);
-        self.jobs.insert(number, Job { requester, ops, results, remaining, deadline: cx.now().after(RETRY_FOR) });
+        self.jobs.insert(
+            number,
+            Job { requester, ops, results, remaining, deadline: cx.now().after(RETRY_FOR) },
+        );
         self.completed.extend((remaining == 0).then_some(number));
         (0..remaining).for_each(|at| self.route(cx, image, (number, at)));
     }
 
     /// Starts or cancels the job of a group coordinator.
-    pub(crate) fn submit_task(&mut self, cx: &Context, image: &Image, group: Arc<str>, task: ShareTask) {
+    pub(crate) fn submit_task(
+        &mut self,
+        cx: &Context,
+        image: &Image,
+        group: Arc<str>,
+        task: ShareTask,
+    ) {
         let key = |id| ShareKey { id, group: group.clone() };
         let ops = match task {
-            ShareTask::Initialize { epoch, starts } => {
-                starts.into_iter().map(|(id, start)| (key(id), StateOp::Initialize { epoch, start })).collect()
-            }
+            ShareTask::Initialize { epoch, starts } => starts
+                .into_iter()
+                .map(|(id, start)| (key(id), StateOp::Initialize { epoch, start }))
+                .collect(),
             ShareTask::Delete(topics) => {
                 let topics = topics.into_iter().filter_map(|id| image.topic_by_id(id));
-                let ids = topics.flat_map(|topic| topic.partitions.keys().map(|&index| PartitionId { topic: topic.id, index }));
+                let ids = topics.flat_map(|topic| {
+                    topic.partitions.keys().map(|&index| PartitionId { topic: topic.id, index })
+                });
                 ids.map(|id| (key(id), StateOp::Delete)).collect()
             }
             ShareTask::Cancel => return self.cancel(&Requester::Group(group)),
@@ -130,7 +158,8 @@ impl Persister {
     }
 
     pub(crate) fn poll_completed(&mut self) -> Option<(Requester, Results)> {
-        let job = std::iter::from_fn(|| self.completed.pop_front()).find_map(|number| self.jobs.remove(&number))?;
+        let job = std::iter::from_fn(|| self.completed.pop_front())
+            .find_map(|number| self.jobs.remove(&number))?;
         self.numbers.remove(&job.requester);
         Some((job.requester, job.results))
     }
@@ -150,7 +179,11 @@ impl Persister {
             return self.finish(task, Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION));
         }
         let kind = (op.api(), key.group.clone());
-        let target = if *op == StateOp::EndOffset { Some(key.id) } else { share_state_partition(image, &key.to_string()) };
+        let target = if *op == StateOp::EndOffset {
+            Some(key.id)
+        } else {
+            share_state_partition(image, &key.to_string())
+        };
         self.needs_topic |= target.is_none();
         match target.and_then(|id| image.partition(id)?.leader) {
             Some(leader) => self.queues.entry(leader).or_default().push(kind, task),
@@ -176,12 +209,19 @@ impl Persister {
 
     /// Sends one request, and returns whether there was one to send.
     pub(crate) fn send_next(&mut self, cx: &mut Context, image: &Image) -> bool {
-        let Some((&broker, queue)) = self.queues.iter_mut().find(|(_, queue)| !queue.is_busy && !queue.order.is_empty()) else {
+        let Some((&broker, queue)) =
+            self.queues.iter_mut().find(|(_, queue)| !queue.is_busy && !queue.order.is_empty())
+        else {
             return false;
         };
         // Consumers wait for reads and writes, so those go before descriptions.
-        let is_urgent = |(api, _): &Kind| ![ApiKey::ReadShareGroupStateSummary, ApiKey::ListOffsets].contains(api);
-        let kind = queue.order.remove(queue.order.iter().position(is_urgent).unwrap_or(0)).expect("it is not empty");
+        let is_urgent = |(api, _): &Kind| {
+            ![ApiKey::ReadShareGroupStateSummary, ApiKey::ListOffsets].contains(api)
+        };
+        let kind = queue
+            .order
+            .remove(queue.order.iter().position(is_urgent).unwrap_or(0))
+            .expect("it is not empty");
         let (mut tasks, mut expired, mut size) = (Vec::new(), Vec::new(), 0);
         for task in queue.tasks.remove(&kind).unwrap_or_default() {
             let Some(job) = self.jobs.get(&task.0) else { continue };
@@ -189,21 +229,38 @@ impl Persister {
                 expired.push(task);
                 continue;
             }
-            size += 1 + if let StateOp::Write(state) = &job.ops[task.1].1 { state.batches.len() } else { 0 };
-            if tasks.is_empty() || size <= REQUEST_MAX { tasks.push(task) } else { queue.push(kind.clone(), task) }
+            size += 1 + if let StateOp::Write(state) = &job.ops[task.1].1 {
+                state.batches.len()
+            } else {
+                0
+            };
+            if tasks.is_empty() || size <= REQUEST_MAX {
+                tasks.push(task)
+            } else {
+                queue.push(kind.clone(), task)
+            }
         }
         let peer = broker_peer(cx, image, broker, Lane::Forward).filter(|_| !tasks.is_empty());
-        // Requests to this broker itself have no connection on which they would wait for each other.
+        // Requests to this broker itself have no connection on which they would wait for each
+        // other.
         queue.is_busy = peer.is_some() && broker != cx.me();
         expired.into_iter().for_each(|task| self.retry(cx, task));
         let Some(peer) = peer else {
             tasks.into_iter().for_each(|task| self.retry(cx, task));
             return true;
         };
-        let mut ops: Vec<_> = tasks.iter().filter_map(|task| self.operation(*task)).map(|(key, op)| (key.id, op)).collect();
+        let mut ops: Vec<_> = tasks
+            .iter()
+            .filter_map(|task| self.operation(*task))
+            .map(|(key, op)| (key.id, op))
+            .collect();
         ops.shared_sort_by_key(|(id, _)| *id);
         ops.dedup_by_key(|(id, _)| *id);
-        let request = if kind.0 == ApiKey::ListOffsets { list_offsets(image, &ops) } else { protocol::request(&kind.1, &ops) };
+        let request = if kind.0 == ApiKey::ListOffsets {
+            list_offsets(image, &ops)
+        } else {
+            protocol::request(&kind.1, &ops)
+        };
         self.calls.send(cx, peer, request, CALL_TIMEOUT, (broker, tasks));
         true
     }
@@ -212,20 +269,36 @@ impl Persister {
         self.calls.contains(call)
     }
 
-    pub(crate) fn on_response(&mut self, cx: &Context, image: &Image, call: CallId, outcome: CallOutcome) {
+    pub(crate) fn on_response(
+        &mut self,
+        cx: &Context,
+        image: &Image,
+        call: CallId,
+        outcome: CallOutcome,
+    ) {
         let Some((broker, mut tasks)) = self.calls.take(call) else { return };
         self.queues.entry(broker).or_default().is_busy = false;
         let results: SortedMap<PartitionId, StateResult> = match outcome {
-            Ok(response) => end_offsets(image, &response).into_iter().chain(protocol::results(response)).collect(),
+            Ok(response) => end_offsets(image, &response)
+                .into_iter()
+                .chain(protocol::results(response))
+                .collect(),
             Err(_) => {
                 // Its partitions may have other leaders by now.
-                tasks.extend(self.queues.remove(&broker).into_iter().flat_map(|queue| queue.tasks.into_values().flatten()));
+                tasks.extend(
+                    self.queues
+                        .remove(&broker)
+                        .into_iter()
+                        .flat_map(|queue| queue.tasks.into_values().flatten()),
+                );
                 SortedMap::new()
             }
         };
         for task in tasks {
             match self.operation(task).and_then(|(key, _)| results.get(&key.id)) {
-                Some(result) if !result.as_ref().is_err_and(|code| is_temporary(*code)) => self.finish(task, result.clone()),
+                Some(result) if !result.as_ref().is_err_and(|code| is_temporary(*code)) => {
+                    self.finish(task, result.clone())
+                }
                 Some(_) | None => {
                     probe!("a request for share state is sent again");
                     self.retry(cx, task);
@@ -240,7 +313,9 @@ impl Persister {
 
     pub(crate) fn on_timer(&mut self, cx: &Context, image: &Image) {
         if self.timers.pop_expired(cx).is_some() {
-            std::mem::take(&mut self.retries).into_iter().for_each(|task| self.route(cx, image, task));
+            std::mem::take(&mut self.retries)
+                .into_iter()
+                .for_each(|task| self.route(cx, image, task));
         }
     }
 }
@@ -248,26 +323,52 @@ impl Persister {
 /// This broker knows the partition, so a peer that does not is behind.
 fn is_temporary(code: ErrorCode) -> bool {
     use ErrorCode as E;
-    let of_coordinators =
-        [E::NOT_COORDINATOR, E::COORDINATOR_NOT_AVAILABLE, E::COORDINATOR_LOAD_IN_PROGRESS, E::UNKNOWN_TOPIC_OR_PARTITION];
-    of_coordinators.contains(&code) || [E::NOT_LEADER_OR_FOLLOWER, E::LEADER_NOT_AVAILABLE, E::OFFSET_NOT_AVAILABLE].contains(&code)
+    let of_coordinators = [
+        E::NOT_COORDINATOR,
+        E::COORDINATOR_NOT_AVAILABLE,
+        E::COORDINATOR_LOAD_IN_PROGRESS,
+        E::UNKNOWN_TOPIC_OR_PARTITION,
+    ];
+    of_coordinators.contains(&code)
+        || [E::NOT_LEADER_OR_FOLLOWER, E::LEADER_NOT_AVAILABLE, E::OFFSET_NOT_AVAILABLE]
+            .contains(&code)
 }
 
 fn list_offsets(image: &Image, ops: &[(PartitionId, &StateOp)]) -> Request {
-    let latest =
-        |(id, _): &(PartitionId, _)| ListOffsetsPartition { partition_index: id.index, timestamp: Timestamp(-1), ..Default::default() };
+    let latest = |(id, _): &(PartitionId, _)| ListOffsetsPartition {
+        partition_index: id.index,
+        timestamp: Timestamp(-1),
+        ..Default::default()
+    };
     let topics = ops.chunk_by(|a, b| a.0.topic == b.0.topic).filter_map(|same| {
-        Some(ListOffsetsTopic { name: image.topic_by_id(same[0].0.topic)?.name.to_string(), partitions: same.iter().map(latest).collect() })
+        Some(ListOffsetsTopic {
+            name: image.topic_by_id(same[0].0.topic)?.name.to_string(),
+            partitions: same.iter().map(latest).collect(),
+        })
     });
-    ListOffsetsRequest { replica_id: BrokerId(-1), topics: topics.collect(), ..Default::default() }.into()
+    ListOffsetsRequest { replica_id: BrokerId(-1), topics: topics.collect(), ..Default::default() }
+        .into()
 }
 
 fn end_offsets(image: &Image, response: &Response) -> Results {
     let Response::ListOffsets(response) = response else { return Vec::new() };
-    let topics = response.topics.iter().filter_map(|topic| Some((image.topic(&topic.name)?.id, &topic.partitions)));
-    let partitions =
-        topics.flat_map(|(topic, partitions)| partitions.iter().map(move |it| (PartitionId { topic, index: it.partition_index }, it)));
+    let topics = response
+        .topics
+        .iter()
+        .filter_map(|topic| Some((image.topic(&topic.name)?.id, &topic.partitions)));
+    let partitions = topics.flat_map(|(topic, partitions)| {
+        partitions.iter().map(move |it| (PartitionId { topic, index: it.partition_index }, it))
+    });
     partitions
-        .map(|(id, it)| (id, if it.error_code.is_none() { Ok(State { start: it.offset, ..State::default() }) } else { Err(it.error_code) }))
+        .map(|(id, it)| {
+            (
+                id,
+                if it.error_code.is_none() {
+                    Ok(State { start: it.offset, ..State::default() })
+                } else {
+                    Err(it.error_code)
+                },
+            )
+        })
         .collect()
 }

@@ -1,4 +1,5 @@
-//! The share coordinator (`klamm_coordinator::share`) on the runtime, with `__share_group_state` as its topic.
+//! The share coordinator (`klamm_coordinator::share`) on the runtime, with `__share_group_state` as
+//! its topic.
 
 use super::{CoordinatorRuntime, StateMachine};
 use crate::broker::context::{Context, Deadline};
@@ -20,7 +21,10 @@ pub(crate) type ShareRuntime = CoordinatorRuntime<ShareCoordinator>;
 
 /// The partition of `__share_group_state` that holds the share partition with this key.
 pub(crate) fn share_state_partition(image: &Image, key: &str) -> Option<PartitionId> {
-    image.topic(SHARE_STATE_TOPIC).map(|topic| PartitionId { topic: topic.id, index: partition_for(key, topic.partition_count()) })
+    image.topic(SHARE_STATE_TOPIC).map(|topic| PartitionId {
+        topic: topic.id,
+        index: partition_for(key, topic.partition_count()),
+    })
 }
 
 impl ShareRuntime {
@@ -28,18 +32,34 @@ impl ShareRuntime {
         Self::new(ShareCoordinator::new(&cx.config().fixed))
     }
 
-    pub(crate) fn handle(&mut self, cx: &mut Context, image: &Image, replicas: &mut ReplicaManager, token: Token, request: &Request) {
-        let ops = protocol::operations(request).expect("the router sends only requests for the share coordinator here");
+    pub(crate) fn handle(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        replicas: &mut ReplicaManager,
+        token: Token,
+        request: &Request,
+    ) {
+        let ops = protocol::operations(request)
+            .expect("the router sends only requests for the share coordinator here");
         self.run(cx, image, replicas, |coordinator, now| {
             coordinator.handle(now, token, request.api(), ops, &|id| image.partition(id).is_some())
         });
     }
 
-    /// Deletes the records of one partition that snapshots have replaced. Returns whether there was one.
-    pub(crate) fn prune_next(&mut self, cx: &mut Context, image: &Image, replicas: &mut ReplicaManager) -> bool {
+    /// Deletes the records of one partition that snapshots have replaced. Returns whether there was
+    /// one.
+    pub(crate) fn prune_next(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        replicas: &mut ReplicaManager,
+    ) -> bool {
         let Some((index, below)) = self.coordinator.poll_prunable() else { return false };
         let id = replicas.resolve(image, SHARE_STATE_TOPIC, index);
-        if let Some(id) = id.filter(|id| replicas.leader(*id).is_some_and(|leader| below <= leader.high())) {
+        if let Some(id) =
+            id.filter(|id| replicas.leader(*id).is_some_and(|leader| below <= leader.high()))
+        {
             replicas.advance_log_start(cx, id, below);
         }
         true
@@ -53,7 +73,14 @@ impl StateMachine for ShareCoordinator {
         self.poll_decision()
     }
 
-    fn load(&mut self, now: Now, shard: PartitionIndex, partitions: i32, log: Range<Offset>, high: Offset) {
+    fn load(
+        &mut self,
+        now: Now,
+        shard: PartitionIndex,
+        partitions: i32,
+        log: Range<Offset>,
+        high: Offset,
+    ) {
         Self::load(self, now, shard, partitions, log, high);
     }
 

@@ -44,13 +44,22 @@ struct Counter {
 
 impl Counter {
     fn increment(&mut self, seq: u64) {
-        let Shard::Loaded { count } = &mut self.shard else { return self.respond(token(seq), ErrorCode::NOT_COORDINATOR) };
+        let Shard::Loaded { count } = &mut self.shard else {
+            return self.respond(token(seq), ErrorCode::NOT_COORDINATOR);
+        };
         *count += 1;
-        self.decisions.push_back(Decision::Append { partition: T0.index, mark: Mark(seq), batch: batch(0, 0) });
+        self.decisions.push_back(Decision::Append {
+            partition: T0.index,
+            mark: Mark(seq),
+            batch: batch(0, 0),
+        });
     }
 
     fn respond(&mut self, token: Token, error_code: ErrorCode) {
-        self.decisions.push_back(Decision::Reply { token, body: HeartbeatResponse { error_code, ..Default::default() }.into() });
+        self.decisions.push_back(Decision::Reply {
+            token,
+            body: HeartbeatResponse { error_code, ..Default::default() }.into(),
+        });
     }
 }
 
@@ -63,8 +72,16 @@ impl StateMachine for Counter {
     }
 
     fn load(&mut self, _: Now, partition: PartitionIndex, _: i32, log: Range<Offset>, _: Offset) {
-        (self.shard, self.run) = (if log.is_empty() { Shard::Loaded { count: 0 } } else { Shard::Loading }, self.run + 1);
-        self.decisions.extend((!log.is_empty()).then_some(Decision::Load { partition, run: self.run, from: log.start, until: log.end }));
+        (self.shard, self.run) = (
+            if log.is_empty() { Shard::Loaded { count: 0 } } else { Shard::Loading },
+            self.run + 1,
+        );
+        self.decisions.extend((!log.is_empty()).then_some(Decision::Load {
+            partition,
+            run: self.run,
+            from: log.start,
+            until: log.end,
+        }));
     }
 
     fn on_read(&mut self, _: Now, _: PartitionIndex, run: u64, batches: &[Batch]) {
@@ -88,7 +105,9 @@ impl StateMachine for Counter {
 
     fn unload(&mut self, _: PartitionIndex) {
         self.shard = Shard::Unloaded;
-        std::mem::take(&mut self.uncommitted).into_iter().for_each(|(token, _)| self.respond(token, ErrorCode::NOT_COORDINATOR));
+        std::mem::take(&mut self.uncommitted)
+            .into_iter()
+            .for_each(|(token, _)| self.respond(token, ErrorCode::NOT_COORDINATOR));
     }
 
     fn has_shard(&self, _: PartitionIndex) -> bool {
@@ -112,12 +131,18 @@ struct Test {
 }
 
 impl Test {
-    /// Has replicated this many records from `PEER` and has then been elected, before the store has written them.
+    /// Has replicated this many records from `PEER` and has then been elected, before the store has
+    /// written them.
     fn elected_with(records: i64) -> Self {
         let mut f = Fixture::loading().running();
         f.apply([topic(Counter::TOPIC), partition(T0, &[ME, PEER], &[PEER, ME], 0)]);
         f.flush();
-        assert!((0..records).all(|base| f.replicas.append_as_follower(&mut f.cx, T0, &batch(base, 0), false)));
+        assert!((0..records).all(|base| f.replicas.append_as_follower(
+            &mut f.cx,
+            T0,
+            &batch(base, 0),
+            false
+        )));
         f.apply([partition(T0, &[ME, PEER], &[ME, PEER], 1)]);
         let mut test = Self { f, runtime: CoordinatorRuntime::new(Counter::default()) };
         test.deliver_events();
@@ -140,17 +165,26 @@ impl Test {
 
     fn complete_read(&mut self, is_corrupt: bool) {
         let Self { f, runtime } = self;
-        let (ticket, op) = f.op(|op| matches!(op, StoreOp::Load { .. })).expect("the partition is being read");
+        let (ticket, op) =
+            f.op(|op| matches!(op, StoreOp::Load { .. })).expect("the partition is being read");
         let outcome = if is_corrupt { Err(corrupt_at(0)) } else { f.execute(ticket, op) };
         runtime.on_stored(&mut f.cx, &f.image, &mut f.replicas, ticket, outcome);
     }
 
     fn increment(&mut self, seq: u64) {
-        self.runtime.run(&mut self.f.cx, &self.f.image, &mut self.f.replicas, |counter, _| counter.increment(seq));
+        self.runtime.run(&mut self.f.cx, &self.f.image, &mut self.f.replicas, |counter, _| {
+            counter.increment(seq)
+        });
     }
 
     fn responses(&mut self) -> Vec<(u64, ErrorCode)> {
-        let code = |(token, body): (Token, _)| if let Response::Heartbeat(body) = body { Some((token.seq, body.error_code)) } else { None };
+        let code = |(token, body): (Token, _)| {
+            if let Response::Heartbeat(body) = body {
+                Some((token.seq, body.error_code))
+            } else {
+                None
+            }
+        };
         self.f.responses().into_iter().filter_map(code).collect()
     }
 
@@ -174,7 +208,10 @@ fn a_response_waits_until_its_record_is_committed() {
     let mut t = Test::elected_with(0);
     [0, 1].into_iter().for_each(|seq| t.increment(seq));
     t.flush();
-    assert_eq!((t.f.appended(T0).len(), t.shard(), t.responses()), (2, Shard::Loaded { count: 2 }, vec![]));
+    assert_eq!(
+        (t.f.appended(T0).len(), t.shard(), t.responses()),
+        (2, Shard::Loaded { count: 2 }, vec![])
+    );
     t.f.peer_fetches(1);
     t.deliver_events();
     assert_eq!(t.responses(), [(0, ErrorCode::NONE)]);
@@ -186,7 +223,10 @@ fn losing_the_leadership_unloads_the_partition_and_fails_uncommitted_requests() 
     t.increment(0);
     t.f.apply([partition(T0, &[ME, PEER], &[PEER, ME], 2)]);
     t.deliver_events();
-    assert_eq!((t.shard(), t.responses()), (Shard::Unloaded, vec![(0, ErrorCode::NOT_COORDINATOR)]));
+    assert_eq!(
+        (t.shard(), t.responses()),
+        (Shard::Unloaded, vec![(0, ErrorCode::NOT_COORDINATOR)])
+    );
 }
 
 #[test]
@@ -212,6 +252,13 @@ fn a_failed_load_is_reported_and_retried() {
 #[test]
 fn the_topics_of_other_coordinators_are_ignored() {
     let mut t = Test::elected_with(0);
-    t.runtime.on_leadership(&mut t.f.cx, &t.f.image, &mut t.f.replicas, "__other", T0, Leadership::Lost);
+    t.runtime.on_leadership(
+        &mut t.f.cx,
+        &t.f.image,
+        &mut t.f.replicas,
+        "__other",
+        T0,
+        Leadership::Lost,
+    );
     assert_eq!(t.shard(), Shard::Loaded { count: 0 });
 }

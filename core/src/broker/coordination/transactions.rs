@@ -1,4 +1,5 @@
-//! The transaction coordinator (`klamm_coordinator::transaction`) on the runtime, with `__transaction_state` as its topic.
+//! The transaction coordinator (`klamm_coordinator::transaction`) on the runtime, with
+//! `__transaction_state` as its topic.
 
 use super::{CoordinatorRuntime, StateMachine};
 use crate::broker::context::{Context, Deadline};
@@ -17,10 +18,14 @@ use std::ops::Range;
 
 pub(crate) type TransactionRuntime = CoordinatorRuntime<TransactionCoordinator>;
 
-/// Whether every broker can serve transactions. During an upgrade from release 0.1.0 some cannot. Kafka 3.9 can, but has no such feature.
+/// Whether every broker can serve transactions. During an upgrade from release 0.1.0 some cannot.
+/// Kafka 3.9 can, but has no such feature.
 pub(crate) fn are_transactions_supported(image: &Image) -> bool {
     let mut features = image.brokers().values().map(|broker| &broker.features);
-    features.all(|features| features.contains_key(TRANSACTION_FEATURE) || (is_kafka(features) && !mutant!(TransactionsNeedFeature)))
+    features.all(|features| {
+        features.contains_key(TRANSACTION_FEATURE)
+            || (is_kafka(features) && !mutant!(TransactionsNeedFeature))
+    })
 }
 
 /// Whether the cluster is at transaction version 2.
@@ -30,7 +35,10 @@ pub(crate) fn is_transaction_v2(image: &Image) -> bool {
 
 /// The partition of `__transaction_state` that holds a transactional id.
 pub(crate) fn transaction_partition(image: &Image, id: &str) -> Option<PartitionId> {
-    image.topic(TRANSACTIONS_TOPIC).map(|topic| PartitionId { topic: topic.id, index: partition_for(id, topic.partition_count()) })
+    image.topic(TRANSACTIONS_TOPIC).map(|topic| PartitionId {
+        topic: topic.id,
+        index: partition_for(id, topic.partition_count()),
+    })
 }
 
 impl TransactionRuntime {

@@ -1,7 +1,8 @@
-//! A follower keeps the committed records that its leader lacks, and reports them to the controller (docs/adr/0027).
+//! A follower keeps the committed records that its leader lacks, and reports them to the controller
+//! (docs/adr/0027).
 //!
-//! The leader has then lost records without knowing it, as on an old copy of its disk. Only an election that an operator has allowed to lose
-//! records makes the follower give them up.
+//! The leader has then lost records without knowing it, as on an old copy of its disk. Only an
+//! election that an operator has allowed to lose records makes the follower give them up.
 
 use super::{Call, ReplicaFetchers};
 use crate::broker::context::{Alert, Context};
@@ -36,8 +37,15 @@ impl Conflicts {
     }
 }
 
-/// Whether dropping the follower's records from `from` on would lose committed ones that no operator has given up.
-pub(super) fn would_lose_committed(cx: &Context, image: &Image, id: PartitionId, follower: &Follower, from: Offset) -> bool {
+/// Whether dropping the follower's records from `from` on would lose committed ones that no
+/// operator has given up.
+pub(super) fn would_lose_committed(
+    cx: &Context,
+    image: &Image,
+    id: PartitionId,
+    follower: &Follower,
+    from: Offset,
+) -> bool {
     let Some(state) = image.partition(id) else { return false };
     if from.max(follower.log.start()) >= follower.high() {
         return false;
@@ -51,7 +59,8 @@ pub(super) fn would_lose_committed(cx: &Context, image: &Image, id: PartitionId,
 }
 
 impl ReplicaFetchers {
-    /// Leaves the follower's log as it is. The next fetch finds the conflict again, unless the controller has ended it.
+    /// Leaves the follower's log as it is. The next fetch finds the conflict again, unless the
+    /// controller has ended it.
     pub(super) fn keep_committed(
         &mut self,
         cx: &mut Context,
@@ -60,7 +69,11 @@ impl ReplicaFetchers {
         from: Offset,
         conflict: Conflict,
     ) {
-        let Some((follower, leader)) = replicas.follower(id).and_then(|follower| Some((follower, follower.leader?))) else { return };
+        let Some((follower, leader)) =
+            replicas.follower(id).and_then(|follower| Some((follower, follower.leader?)))
+        else {
+            return;
+        };
         let report = LogEnd {
             partition: id,
             broker: cx.me(),
@@ -74,7 +87,12 @@ impl ReplicaFetchers {
         if conflict == Conflict::Forked {
             self.conflicts.forks.insert(id, from);
         }
-        if self.conflicts.reports.insert(id, report).is_none_or(|before| before.conflict != report.conflict) {
+        if self
+            .conflicts
+            .reports
+            .insert(id, report)
+            .is_none_or(|before| before.conflict != report.conflict)
+        {
             probe!("a follower keeps committed records that its leader lacks");
             self.conflicts.next_report = cx.now();
             let message = describe(cx.me(), follower, leader, from, conflict);
@@ -89,12 +107,18 @@ impl ReplicaFetchers {
             return;
         }
         let (me, count) = (cx.me(), self.conflicts.reports.len());
-        let message = format!("broker {me} keeps committed records of {count} partition(s) that their leaders lack; its log names them");
+        let message = format!(
+            "broker {me} keeps committed records of {count} partition(s) that their leaders lack; \
+             its log names them"
+        );
         cx.set_alert(Alert::LogConflict, (count > 0).then_some(message));
     }
 
     pub(super) fn report_conflicts(&mut self, cx: &mut Context, image: &Image) {
-        if self.conflicts.reports.is_empty() || cx.now() < self.conflicts.next_report || self.calls.is_in_flight(&Call::ReportConflicts) {
+        if self.conflicts.reports.is_empty()
+            || cx.now() < self.conflicts.next_report
+            || self.calls.is_in_flight(&Call::ReportConflicts)
+        {
             return;
         }
         self.conflicts.next_report = cx.now().after(REPORT_INTERVAL);
@@ -106,14 +130,24 @@ impl ReplicaFetchers {
     }
 }
 
-fn describe(me: BrokerId, follower: &Follower, leader: BrokerId, from: Offset, conflict: Conflict) -> String {
+fn describe(
+    me: BrokerId,
+    follower: &Follower,
+    leader: BrokerId,
+    from: Offset,
+    conflict: Conflict,
+) -> String {
     let (name, high) = (follower.log.name(), follower.high());
     let consequence = match conflict {
         Conflict::LeaderIsBehind => "It asks to become the leader".to_owned(),
         Conflict::Forked => format!(
-            "The leader has other records there, so this replica stays out of sync. Copy what you need from its folder. \
-             `klamm cluster elect --unclean` for this partition then makes it follow broker {leader}"
+            "The leader has other records there, so this replica stays out of sync. Copy what you \
+             need from its folder. `klamm cluster elect --unclean` for this partition then makes \
+             it follow broker {leader}"
         ),
     };
-    format!("{name}: broker {me} keeps the committed offsets {from} to {high}, which leader broker {leader} has lost. {consequence}")
+    format!(
+        "{name}: broker {me} keeps the committed offsets {from} to {high}, which leader broker \
+         {leader} has lost. {consequence}"
+    )
 }

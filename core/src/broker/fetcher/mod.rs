@@ -1,7 +1,9 @@
-//! `ReplicaFetchers`: fetches the partitions that this broker follows, with one request in flight per leader.
+//! `ReplicaFetchers`: fetches the partitions that this broker follows, with one request in flight
+//! per leader.
 //!
-//! A fetch offset is the follower's durable end, so the next request leaves only when all records of the previous one are durable here. Partitions in a
-//! stalled or slow log directory are left out instead, and so are those that are catching up, once the in-sync ones are durable.
+//! A fetch offset is the follower's durable end, so the next request leaves only when all records
+//! of the previous one are durable here. Partitions in a stalled or slow log directory are left out
+//! instead, and so are those that are catching up, once the in-sync ones are durable.
 
 mod compacted;
 mod conflicts;
@@ -32,10 +34,12 @@ use std::time::Duration;
 
 /// How long a response may make no progress, beyond `replica.fetch.wait.max.ms`.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// The delay after a failure, or while a quota is exceeded. Kafka's `replica.fetch.backoff.ms` is a second, but failed requests are cheap here.
+/// The delay after a failure, or while a quota is exceeded. Kafka's `replica.fetch.backoff.ms` is a
+/// second, but failed requests are cheap here.
 const BACKOFF: Duration = Duration::from_millis(100);
 
-/// What the leader's fetch session (KIP-227) holds for a partition. A request includes the partition only when this changes.
+/// What the leader's fetch session (KIP-227) holds for a partition. A request includes the
+/// partition only when this changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Position {
     offset: Offset,
@@ -59,13 +63,15 @@ struct Fetcher {
     outdated: SortedSet<PartitionId>,
     /// Whether a log directory was full at the last request.
     was_disk_full: bool,
-    /// Partitions whose next batches do not fit a full directory. Its other partitions are still fetched, for their transaction markers.
+    /// Partitions whose next batches do not fit a full directory. Its other partitions are still
+    /// fetched, for their transaction markers.
     awaiting_space: SortedSet<PartitionId>,
     /// Partitions that the next request removes from the session.
     forgotten: SortedSet<PartitionId>,
     /// Partitions whose fetched records are not durable yet.
     flushing: SortedSet<PartitionId>,
-    /// Partitions with unsynced records that end below the leader's high watermark, so no producer waits for them.
+    /// Partitions with unsynced records that end below the leader's high watermark, so no producer
+    /// waits for them.
     catching_up: SortedSet<PartitionId>,
     /// Partitions that are not durable yet, and are left out until they are.
     detached: SortedSet<PartitionId>,
@@ -76,7 +82,8 @@ struct Fetcher {
     source_checks: SortedMap<PartitionId, source_check::SourceCheck>,
     session_id: i32,
     session_epoch: i32,
-    /// Without a session: the first partition that got records last time. The next request starts after it, so that none starves.
+    /// Without a session: the first partition that got records last time. The next request starts
+    /// after it, so that none starves.
     served_first: Option<PartitionId>,
     is_in_flight: bool,
     not_before: Option<Instant>,
@@ -94,7 +101,9 @@ impl Fetcher {
 
     /// Holds back the partition, or else the next request, until its log is durable.
     fn await_flush(&mut self, cx: &Context, replicas: &ReplicaManager, id: PartitionId) {
-        if replicas.get(id).is_some_and(|partition| cx.disks().verdict(partition.dir).is_lagging()) && !mutant!(FetcherAwaitsStall) {
+        if replicas.get(id).is_some_and(|partition| cx.disks().verdict(partition.dir).is_lagging())
+            && !mutant!(FetcherAwaitsStall)
+        {
             probe!("a follower fetches without the partitions in a stalled or slow directory");
             self.detach(id);
         } else {
@@ -137,7 +146,8 @@ impl TimerKind for Backoff {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReplicaFetchers {
     fetchers: SortedMap<BrokerId, Fetcher>,
-    /// Leaders whose fetchers may be able to send. `send_ready` runs after all events are delivered, so that one request reflects all role changes.
+    /// Leaders whose fetchers may be able to send. `send_ready` runs after all events are
+    /// delivered, so that one request reflects all role changes.
     ready: BTreeSet<BrokerId>,
     failures: SortedMap<BrokerId, reachability::Failures>,
     conflicts: conflicts::Conflicts,
@@ -146,13 +156,21 @@ pub(crate) struct ReplicaFetchers {
 }
 
 impl ReplicaFetchers {
-    pub(crate) fn add_partition(&mut self, cx: &Context, replicas: &ReplicaManager, id: PartitionId, leader: BrokerId) {
+    pub(crate) fn add_partition(
+        &mut self,
+        cx: &Context,
+        replicas: &ReplicaManager,
+        id: PartitionId,
+        leader: BrokerId,
+    ) {
         let fetcher = self.fetchers.entry(leader).or_default();
         fetcher.partitions.insert(id, None);
         fetcher.outdated.insert(id);
         fetcher.delayed.remove(&id);
         fetcher.source_checks.remove(&id);
-        if replicas.log(id).is_some_and(Log::may_lack_producers) && !mutant!(RestartForgetsProducers) {
+        if replicas.log(id).is_some_and(Log::may_lack_producers)
+            && !mutant!(RestartForgetsProducers)
+        {
             fetcher.missing_producers.insert(id);
         }
         if replicas.log(id).is_some_and(|log| log.durable() < log.end()) {
@@ -168,7 +186,11 @@ impl ReplicaFetchers {
 
     pub(crate) fn remove_partition(&mut self, cx: &mut Context, id: PartitionId, leader: BrokerId) {
         self.forget_conflict(cx, id);
-        let Some(fetcher) = self.fetchers.get_mut(&leader).filter(|fetcher| fetcher.partitions.contains_key(&id)) else { return };
+        let Some(fetcher) =
+            self.fetchers.get_mut(&leader).filter(|fetcher| fetcher.partitions.contains_key(&id))
+        else {
+            return;
+        };
         fetcher.remove_from_session(id);
         fetcher.partitions.remove(&id);
         fetcher.outdated.remove(&id);
@@ -182,7 +204,8 @@ impl ReplicaFetchers {
         fetcher.source_checks.remove(&id);
         if fetcher.partitions.is_empty() {
             self.fetchers.remove(&leader);
-            let [start, end] = [LogBound::Start, LogBound::End].map(|bound| Call::ListOffsets(leader, bound));
+            let [start, end] =
+                [LogBound::Start, LogBound::End].map(|bound| Call::ListOffsets(leader, bound));
             for call in [Call::Fetch(leader), Call::FetchSnapshot(leader), start, end] {
                 self.calls.cancel(cx, &call);
             }
@@ -193,30 +216,49 @@ impl ReplicaFetchers {
     }
 
     pub(crate) fn on_partition_changed(&mut self, replicas: &ReplicaManager, id: PartitionId) {
-        let fetcher = replicas.follower(id).and_then(|follower| self.fetchers.get_mut(&follower.leader?));
+        let fetcher =
+            replicas.follower(id).and_then(|follower| self.fetchers.get_mut(&follower.leader?));
         if let Some(fetcher) = fetcher.filter(|fetcher| fetcher.partitions.contains_key(&id)) {
             fetcher.outdated.insert(id);
         }
     }
 
-    /// Asserts that the leaders' sessions have the positions of all touched partitions that the next requests will not look at.
+    /// Asserts that the leaders' sessions have the positions of all touched partitions that the
+    /// next requests will not look at.
     pub(crate) fn check(&self, replicas: &ReplicaManager) {
-        for partition in replicas.table().touched().filter(|_| !replicas.table().has_unreported_changes()) {
+        for partition in
+            replicas.table().touched().filter(|_| !replicas.table().has_unreported_changes())
+        {
             let Some(follower) = partition.follower() else { continue };
-            let fetcher = follower.leader.and_then(|leader| self.fetchers.get(&leader)).filter(|it| !it.outdated.contains(&partition.id));
-            let Some(sent) = fetcher.and_then(|fetcher| fetcher.partitions.get(&partition.id)) else { continue };
+            let fetcher = follower
+                .leader
+                .and_then(|leader| self.fetchers.get(&leader))
+                .filter(|it| !it.outdated.contains(&partition.id));
+            let Some(sent) = fetcher.and_then(|fetcher| fetcher.partitions.get(&partition.id))
+            else {
+                continue;
+            };
             let current = (follower.log.start(), follower.log.end(), follower.epoch);
             let sent = sent.map(|sent| (sent.log_start, sent.offset, sent.leader_epoch));
-            assert_eq!(sent, Some(current), "the fetch session has an outdated position of {}", partition.folder());
+            assert_eq!(
+                sent,
+                Some(current),
+                "the fetch session has an outdated position of {}",
+                partition.folder()
+            );
         }
     }
 
     pub(crate) fn on_flushed(&mut self, id: PartitionId, leader: BrokerId) {
         let Some(fetcher) = self.fetchers.get_mut(&leader) else { return };
-        let (was_flushing, was_catching_up) = (fetcher.flushing.remove(&id), fetcher.catching_up.remove(&id));
+        let (was_flushing, was_catching_up) =
+            (fetcher.flushing.remove(&id), fetcher.catching_up.remove(&id));
         if was_flushing && !was_catching_up && fetcher.flushing.is_subset(&fetcher.catching_up) {
             for id in std::mem::take(&mut fetcher.flushing) {
-                probe!("a follower reports its in-sync partitions before one that is catching up is durable");
+                probe!(
+                    "a follower reports its in-sync partitions before one that is catching up is \
+                     durable"
+                );
                 fetcher.detach(id);
             }
         }
@@ -231,7 +273,9 @@ impl ReplicaFetchers {
             return;
         }
         for (leader, fetcher) in self.fetchers.iter_mut() {
-            std::mem::take(&mut fetcher.flushing).into_iter().for_each(|id| fetcher.await_flush(cx, replicas, id));
+            std::mem::take(&mut fetcher.flushing)
+                .into_iter()
+                .for_each(|id| fetcher.await_flush(cx, replicas, id));
             self.ready.insert(*leader);
         }
     }
@@ -285,17 +329,24 @@ impl ReplicaFetchers {
     ) {
         match self.calls.take(call) {
             Some(Call::Fetch(leader)) => {
-                let is_timely = self.fetchers.get_mut(&leader).is_some_and(|fetcher| fetcher.slow_link.on_completed(outcome.is_ok()));
+                let is_timely = self
+                    .fetchers
+                    .get_mut(&leader)
+                    .is_some_and(|fetcher| fetcher.slow_link.on_completed(outcome.is_ok()));
                 self.record_outcome(cx, image, leader, is_timely);
                 self.on_fetch_response(cx, image, replicas, leader, outcome, batches);
             }
             Some(Call::Probe(broker)) => self.record_outcome(cx, image, broker, outcome.is_ok()),
-            Some(Call::ListOffsets(leader, LogBound::Start)) => self.on_log_starts(leader, replicas.listed_offsets(&outcome)),
+            Some(Call::ListOffsets(leader, LogBound::Start)) => {
+                self.on_log_starts(leader, replicas.listed_offsets(&outcome))
+            }
             Some(Call::ListOffsets(leader, LogBound::End)) => {
                 let ends = replicas.listed_offsets(&outcome);
                 self.on_log_ends(cx, image, replicas, leader, &ends);
             }
-            Some(Call::FetchSnapshot(leader)) => self.on_producers(cx, image, replicas, leader, outcome),
+            Some(Call::FetchSnapshot(leader)) => {
+                self.on_producers(cx, image, replicas, leader, outcome)
+            }
             Some(Call::ReportConflicts) | None => {}
         }
         self.report_conflicts(cx, image);
@@ -304,10 +355,20 @@ impl ReplicaFetchers {
     /// One line per leader, for the state dump.
     pub(crate) fn summary(&self) -> impl Iterator<Item = String> {
         self.fetchers.iter().map(|(leader, fetcher)| {
-            let state = if fetcher.is_in_flight { "request in flight" } else if fetcher.not_before.is_some() { "backing off" } else { "idle" };
-            let (all, flushing, delayed) = (fetcher.partitions.len(), fetcher.flushing.len(), fetcher.delayed.len());
+            let state = if fetcher.is_in_flight {
+                "request in flight"
+            } else if fetcher.not_before.is_some() {
+                "backing off"
+            } else {
+                "idle"
+            };
+            let (all, flushing, delayed) =
+                (fetcher.partitions.len(), fetcher.flushing.len(), fetcher.delayed.len());
             let out_of_range = fetcher.out_of_range.len();
-            format!("fetcher for broker {leader}: {state}; {all} partitions, {flushing} flushing, {delayed} delayed, {out_of_range} out of range")
+            format!(
+                "fetcher for broker {leader}: {state}; {all} partitions, {flushing} flushing, \
+                 {delayed} delayed, {out_of_range} out of range"
+            )
         })
     }
 }
@@ -316,16 +377,18 @@ fn timeout(cx: &Context) -> Duration {
     ms(cx.config().replica_fetch_wait_max_ms.into()) + TIMEOUT
 }
 
-/// The space left on a nearly full disk is for metadata, offsets and deletions, so followers fetch no client records into it. They keep polling, because a
-/// deletion on the leader frees space here.
+/// The space left on a nearly full disk is for metadata, offsets and deletions, so followers fetch
+/// no client records into it. They keep polling, because a deletion on the leader frees space here.
 fn is_out_of_space(replicas: &ReplicaManager, partition: &Partition) -> bool {
     partition.owner == Owner::Clients && replicas.storage().is_full(partition.dir)
 }
 
-/// Whether a follower may append these batches. A full disk still takes markers, so that transactions can end.
+/// Whether a follower may append these batches. A full disk still takes markers, so that
+/// transactions can end.
 fn has_room_for(replicas: &ReplicaManager, partition: &Partition, batches: &[Batch]) -> bool {
     let takes_markers = replicas.storage().has_room_for_markers(partition.dir);
-    !is_out_of_space(replicas, partition) || batches.iter().all(|batch| batch.header().is_control() && takes_markers)
+    !is_out_of_space(replicas, partition)
+        || batches.iter().all(|batch| batch.header().is_control() && takes_markers)
 }
 
 #[cfg(test)]

@@ -1,8 +1,10 @@
-//! Handles `OFFSET_OUT_OF_RANGE`: the leader has deleted the records that the follower needs, or was elected without the follower's last ones. The
-//! follower asks for the leader's log start and end offsets, and continues from there (Kafka's `AbstractFetcherThread.fetchOffsetAndTruncate`).
+//! Handles `OFFSET_OUT_OF_RANGE`: the leader has deleted the records that the follower needs, or
+//! was elected without the follower's last ones. The follower asks for the leader's log start and
+//! end offsets, and continues from there (Kafka's `AbstractFetcherThread.fetchOffsetAndTruncate`).
 //!
-//! The two requests go over one connection. Within a leader epoch both offsets only grow, and the leader rejects other epochs. So "below the start" and
-//! "above the end" stay true even if the log changes between the two responses.
+//! The two requests go over one connection. Within a leader epoch both offsets only grow, and the
+//! leader rejects other epochs. So "below the start" and "above the end" stay true even if the log
+//! changes between the two responses.
 
 use super::conflicts::would_lose_committed;
 use super::{Call, Fetcher, ReplicaFetchers, timeout};
@@ -20,7 +22,8 @@ use klamm_protocol::probe;
 #[derive(Clone, Debug, Default)]
 pub(super) struct OutOfRange {
     queued: SortedSet<PartitionId>,
-    /// The partitions in the requests in flight: the leader epoch, and the leader's log start offset once it is known.
+    /// The partitions in the requests in flight: the leader epoch, and the leader's log start
+    /// offset once it is known.
     queried: SortedMap<PartitionId, (LeaderEpoch, Option<Offset>)>,
     requests_in_flight: u8,
 }
@@ -50,13 +53,24 @@ impl Fetcher {
 
 impl ReplicaFetchers {
     /// Asks for both offsets of all queued partitions, unless earlier requests are still in flight.
-    pub(super) fn query_log_bounds(&mut self, cx: &mut Context, image: &Image, replicas: &ReplicaManager, leader: BrokerId) {
-        let Some(state) = self.fetchers.get_mut(&leader).map(|fetcher| &mut fetcher.out_of_range) else { return };
+    pub(super) fn query_log_bounds(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        replicas: &ReplicaManager,
+        leader: BrokerId,
+    ) {
+        let Some(state) = self.fetchers.get_mut(&leader).map(|fetcher| &mut fetcher.out_of_range)
+        else {
+            return;
+        };
         if state.requests_in_flight > 0 || state.queued.is_empty() {
             return;
         }
-        let partitions: Vec<(PartitionId, LeaderEpoch)> =
-            std::mem::take(&mut state.queued).into_iter().filter_map(|id| Some((id, replicas.follower(id)?.epoch))).collect();
+        let partitions: Vec<(PartitionId, LeaderEpoch)> = std::mem::take(&mut state.queued)
+            .into_iter()
+            .filter_map(|id| Some((id, replicas.follower(id)?.epoch)))
+            .collect();
         let Some(peer) = broker_peer(cx, image, leader, Lane::Replica) else {
             return partitions.into_iter().for_each(|(id, _)| self.delay_partition(cx, leader, id));
         };
@@ -64,12 +78,25 @@ impl ReplicaFetchers {
         state.requests_in_flight = 2;
         for bound in [LogBound::Start, LogBound::End] {
             let request = replicas.list_offsets_request(cx, &partitions, bound);
-            self.calls.send(cx, peer.clone(), request, timeout(cx), Call::ListOffsets(leader, bound));
+            self.calls.send(
+                cx,
+                peer.clone(),
+                request,
+                timeout(cx),
+                Call::ListOffsets(leader, bound),
+            );
         }
     }
 
-    pub(super) fn on_log_starts(&mut self, leader: BrokerId, starts: SortedMap<PartitionId, Offset>) {
-        let Some(state) = self.fetchers.get_mut(&leader).map(|fetcher| &mut fetcher.out_of_range) else { return };
+    pub(super) fn on_log_starts(
+        &mut self,
+        leader: BrokerId,
+        starts: SortedMap<PartitionId, Offset>,
+    ) {
+        let Some(state) = self.fetchers.get_mut(&leader).map(|fetcher| &mut fetcher.out_of_range)
+        else {
+            return;
+        };
         state.requests_in_flight -= 1;
         for (id, start) in starts {
             if let Some((_, known)) = state.queried.get_mut(&id) {
@@ -86,14 +113,20 @@ impl ReplicaFetchers {
         leader: BrokerId,
         ends: &SortedMap<PartitionId, Offset>,
     ) {
-        let Some(state) = self.fetchers.get_mut(&leader).map(|fetcher| &mut fetcher.out_of_range) else { return };
+        let Some(state) = self.fetchers.get_mut(&leader).map(|fetcher| &mut fetcher.out_of_range)
+        else {
+            return;
+        };
         state.requests_in_flight -= 1;
         for (id, (epoch, start)) in std::mem::take(&mut state.queried) {
             let Some((start, end)) = start.zip(ends.get(&id)) else {
                 self.delay_partition(cx, leader, id);
                 continue;
             };
-            let Some(follower) = replicas.follower(id).filter(|follower| (follower.leader, follower.epoch) == (Some(leader), epoch)) else {
+            let Some(follower) = replicas
+                .follower(id)
+                .filter(|follower| (follower.leader, follower.epoch) == (Some(leader), epoch))
+            else {
                 continue;
             };
             if would_lose_committed(cx, image, id, follower, *end) {
@@ -105,7 +138,9 @@ impl ReplicaFetchers {
                     probe!("a follower restarts at its leader's log start offset");
                     replicas.restart_at(cx, id, at);
                 }
-                Astray::Cut(_) if !replicas.prepare_truncation(cx, image, id) => self.delay_partition(cx, leader, id),
+                Astray::Cut(_) if !replicas.prepare_truncation(cx, image, id) => {
+                    self.delay_partition(cx, leader, id)
+                }
                 Astray::Cut(to) => {
                     probe!("a follower's log ends above its leader's");
                     replicas.truncate(cx, id, to);

@@ -1,4 +1,5 @@
-//! Applies a leader's fetch response to the local replicas, and tracks whether the leader is reachable.
+//! Applies a leader's fetch response to the local replicas, and tracks whether the leader is
+//! reachable.
 
 use super::compacted::{self, Step};
 use super::source_check::SourceCheck;
@@ -20,10 +21,12 @@ use klamm_protocol::wire::batch::Batch;
 use klamm_protocol::{mutant, probe};
 use std::time::Duration;
 
-/// How long a leader that refuses connections is suspected to be down. The controller finds out in one round trip; if it disagrees by then, it is right.
+/// How long a leader that refuses connections is suspected to be down. The controller finds out in
+/// one round trip; if it disagrees by then, it is right.
 const SUSPECT_REFUSED: Duration = Duration::from_secs(1);
-/// How long a leader is suspected while a broken connection is reopened. Clients lose theirs at the same moment and ask for metadata at once. If it
-/// names the old leader, some ask again only seconds later.
+/// How long a leader is suspected while a broken connection is reopened. Clients lose theirs at the
+/// same moment and ask for metadata at once. If it names the old leader, some ask again only
+/// seconds later.
 const SUSPECT_DISCONNECTED: Duration = Duration::from_millis(200);
 /// Errors that the next metadata update resolves, and that are not logged.
 const TRANSIENT: [ErrorCode; 5] = [
@@ -47,9 +50,13 @@ pub(super) struct Health {
 }
 
 impl ReplicaFetchers {
-    /// Whether a leader seems to be down. Clients are not sent to it, since they would wait for it while another is elected.
+    /// Whether a leader seems to be down. Clients are not sent to it, since they would wait for it
+    /// while another is elected.
     pub(crate) fn is_suspected(&self, cx: &Context, leader: BrokerId) -> bool {
-        self.fetchers.get(&leader).and_then(|fetcher| fetcher.health.suspected_until).is_some_and(|until| cx.now() < until)
+        self.fetchers
+            .get(&leader)
+            .and_then(|fetcher| fetcher.health.suspected_until)
+            .is_some_and(|until| cx.now() < until)
     }
 
     pub(crate) fn suspects_any(&self, cx: &Context) -> bool {
@@ -93,12 +100,15 @@ impl ReplicaFetchers {
         let fetcher = self.fetchers.get_mut(&leader).expect("only events remove a fetcher");
         // A partition that got an error has left the session.
         for id in replicas.corrupt_replicas() {
-            if replicas.follower(id).is_some() && fetcher.partitions.get(&id).is_some_and(Option::is_some) {
+            if replicas.follower(id).is_some()
+                && fetcher.partitions.get(&id).is_some_and(Option::is_some)
+            {
                 replicas.on_peer_seen(cx, image, id, leader);
             }
         }
         fetcher.log_recovery(cx, leader);
-        // The positions were needed to match the response. A leader that keeps no session gets all of them again.
+        // The positions were needed to match the response. A leader that keeps no session gets all
+        // of them again.
         if fetcher.session_id == 0 {
             probe!("a follower fetches without a session");
             fetcher.reset_session();
@@ -108,7 +118,8 @@ impl ReplicaFetchers {
         self.ready.insert(leader);
     }
 
-    /// A connection that has just broken is reopened at once, because a refusal shows that the leader's process is gone.
+    /// A connection that has just broken is reopened at once, because a refusal shows that the
+    /// leader's process is gone.
     fn on_fetch_failed(&mut self, cx: &mut Context, leader: BrokerId, why: Option<Unreachable>) {
         let Some(fetcher) = self.fetchers.get_mut(&leader) else { return };
         fetcher.reset_session();
@@ -142,7 +153,10 @@ impl ReplicaFetchers {
             && !TRANSIENT.contains(&code)
             && fetcher.health.logged_errors.insert(code)
         {
-            cx.warn(format!("{}: cannot fetch from leader broker {leader}: {code}; retrying", partition.folder()));
+            cx.warn(format!(
+                "{}: cannot fetch from leader broker {leader}: {code}; retrying",
+                partition.folder()
+            ));
         }
         self.on_source_error(cx, replicas, leader, id, code);
         self.delay_partition(cx, leader, id);
@@ -157,12 +171,19 @@ impl ReplicaFetchers {
         data: &PartitionData,
         batches: &[Batch],
     ) {
-        let (Some(follower), Some(fetcher)) = (replicas.follower(id), self.fetchers.get_mut(&leader)) else { return };
+        let (Some(follower), Some(fetcher)) =
+            (replicas.follower(id), self.fetchers.get_mut(&leader))
+        else {
+            return;
+        };
         let requested = fetcher.partitions.get(&id).copied().flatten();
         if follower.leader != Some(leader)
-            || requested.is_none_or(|at| (at.offset, at.leader_epoch) != (follower.log.end(), follower.epoch))
+            || requested.is_none_or(|at| {
+                (at.offset, at.leader_epoch) != (follower.log.end(), follower.epoch)
+            })
         {
-            // The response is out of date. The session must not assume that its offsets have arrived.
+            // The response is out of date. The session must not assume that its offsets have
+            // arrived.
             return fetcher.remove_from_session(id);
         }
         let is_checking = requested.is_some_and(|at| at.checking.is_some());
@@ -193,11 +214,16 @@ impl ReplicaFetchers {
             Step::Wait => return self.delay_partition(cx, leader, id),
             Step::Restart => match self.check_source(image, leader, id, shared_start) {
                 SourceCheck::Reading { .. } => return,
-                SourceCheck::Intact => return compacted::restart(cx, replicas, id, data.log_start_offset),
+                SourceCheck::Intact => {
+                    return compacted::restart(cx, replicas, id, data.log_start_offset);
+                }
                 SourceCheck::Corrupt => {}
             },
         }
-        if let Some(first) = batches.first().filter(|first| replicas.log(id).is_some_and(|log| log.begins_within(first))) {
+        if let Some(first) = batches
+            .first()
+            .filter(|first| replicas.log(id).is_some_and(|log| log.begins_within(first)))
+        {
             return replicas.restart_with(cx, id, first, data.log_start_offset);
         }
         append_batches(cx, replicas, id, batches);
@@ -225,7 +251,10 @@ impl ReplicaFetchers {
     ) -> &'a [Batch] {
         if replicas.get(id).is_some_and(|partition| !has_room_for(replicas, partition, batches)) {
             probe!("a follower drops fetched records to keep its disk reserve");
-            self.fetchers.get_mut(&leader).into_iter().for_each(|fetcher| fetcher.awaiting_space.extend([id]));
+            self.fetchers
+                .get_mut(&leader)
+                .into_iter()
+                .for_each(|fetcher| fetcher.awaiting_space.extend([id]));
             self.delay_partition(cx, leader, id);
             return &[];
         }
@@ -235,14 +264,19 @@ impl ReplicaFetchers {
 
 impl Fetcher {
     fn update_session(&mut self, response: &FetchResponse) {
-        (self.health.has_responded, self.health.is_refusing, self.health.suspected_until) = (true, false, None);
+        (self.health.has_responded, self.health.is_refusing, self.health.suspected_until) =
+            (true, false, None);
         self.session_id = response.session_id;
         if response.session_id != 0 {
-            (self.session_epoch, self.served_first) = (self.session_epoch.checked_add(1).unwrap_or(1), None);
+            (self.session_epoch, self.served_first) =
+                (self.session_epoch.checked_add(1).unwrap_or(1), None);
             return;
         }
         let served_first = response.responses.iter().find_map(|topic| {
-            let served = topic.partitions.iter().find(|data| data.records.as_ref().is_some_and(|records| !records.is_empty()))?;
+            let served = topic
+                .partitions
+                .iter()
+                .find(|data| data.records.as_ref().is_some_and(|records| !records.is_empty()))?;
             Some(PartitionId { topic: topic.topic_id, index: served.partition_index })
         });
         (self.session_epoch, self.served_first) = (0, served_first.or(self.served_first));
@@ -253,7 +287,8 @@ impl Fetcher {
 
     fn log_recovery(&mut self, cx: &mut Context, leader: BrokerId) {
         // A response says nothing about a partition that was not in the request.
-        let is_complete = || self.delayed.is_empty() && self.partitions.values().all(Option::is_some);
+        let is_complete =
+            || self.delayed.is_empty() && self.partitions.values().all(Option::is_some);
         let have_errors_ended = !self.health.logged_errors.is_empty() && is_complete();
         if have_errors_ended {
             self.health.logged_errors.clear();
@@ -268,19 +303,30 @@ fn size_of_all(batches: &[Batch]) -> u64 {
     batches.iter().map(|batch| u64::from(batch.header().bytes)).sum()
 }
 
-/// Whether the base offsets and leader epochs of a response, which no checksum covers, can continue the log. If two batches contradict each
-/// other, either may be the corrupt one, so none is appended.
+/// Whether the base offsets and leader epochs of a response, which no checksum covers, can continue
+/// the log. If two batches contradict each other, either may be the corrupt one, so none is
+/// appended.
 fn is_in_order(follower: &Follower, batches: &[Batch]) -> bool {
-    if follower.log.epochs().followed_by(batches, follower.epoch) < batches.len() && !mutant!(FetchedEpochTaken) {
+    if follower.log.epochs().followed_by(batches, follower.epoch) < batches.len()
+        && !mutant!(FetchedEpochTaken)
+    {
         probe!("a fetched batch has an impossible leader epoch");
         return false;
     }
     batches.first().is_none_or(|first| first.header().next_offset() > follower.log.end())
-        && batches.windows(2).all(|pair| pair[0].header().next_offset() <= pair[1].header().base_offset)
+        && batches
+            .windows(2)
+            .all(|pair| pair[0].header().next_offset() <= pair[1].header().base_offset)
 }
 
-/// A leader of an older release verifies only a gap before the first batch, so later gaps are accepted only in a log that already has some.
-fn append_batches(cx: &mut Context, replicas: &mut ReplicaManager, id: PartitionId, batches: &[Batch]) {
+/// A leader of an older release verifies only a gap before the first batch, so later gaps are
+/// accepted only in a log that already has some.
+fn append_batches(
+    cx: &mut Context,
+    replicas: &mut ReplicaManager,
+    id: PartitionId,
+    batches: &[Batch],
+) {
     for (at, batch) in batches.iter().enumerate() {
         let may_leave_gap = at == 0 || replicas.log(id).is_some_and(Log::has_gaps);
         // If a batch were skipped, its place would look like a gap.

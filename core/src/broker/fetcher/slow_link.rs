@@ -1,6 +1,7 @@
 //! Fetch responses that are still arriving when their timeout has passed.
 //!
-//! The follower keeps receiving them, or it might never catch up. They count as failures all the same, so that a leader with a degraded link is replaced.
+//! The follower keeps receiving them, or it might never catch up. They count as failures all the
+//! same, so that a leader with a degraded link is replaced.
 
 use super::{Call, ReplicaFetchers};
 use crate::broker::context::Context;
@@ -14,8 +15,8 @@ pub(super) struct SlowLink {
     /// The first timeout of the last fetch.
     due: Option<Instant>,
     is_overdue: bool,
-    /// Overdue responses that were lost since the last timely one. A leader closes the connection a minute after compaction or retention has
-    /// removed a segment that the response refers to.
+    /// Overdue responses that were lost since the last timely one. A leader closes the connection a
+    /// minute after compaction or retention has removed a segment that the response refers to.
     lost: u32,
 }
 
@@ -43,7 +44,10 @@ impl SlowLink {
 impl ReplicaFetchers {
     pub(crate) fn on_receiving(&mut self, cx: &mut Context, image: &Image, call: CallId) {
         let Some(Call::Fetch(leader)) = self.calls.purpose(call).copied() else { return };
-        let Some(link) = self.fetchers.get_mut(&leader).map(|fetcher| &mut fetcher.slow_link) else { return };
+        let Some(link) = self.fetchers.get_mut(&leader).map(|fetcher| &mut fetcher.slow_link)
+        else {
+            return;
+        };
         if link.due.is_some_and(|due| due <= cx.now()) {
             probe!("a fetch response is still arriving after its timeout");
             link.is_overdue = true;

@@ -1,6 +1,8 @@
-//! Reads a leader's copy of a follower's offsets before the follower deletes its own, if no third replica has them (docs/adr/0007).
+//! Reads a leader's copy of a follower's offsets before the follower deletes its own, if no third
+//! replica has them (docs/adr/0007).
 //!
-//! The check uses ordinary fetches from below the follower's log end offset, and discards their batches.
+//! The check uses ordinary fetches from below the follower's log end offset, and discards their
+//! batches.
 
 use super::ReplicaFetchers;
 use crate::broker::context::Context;
@@ -31,8 +33,15 @@ impl SourceCheck {
 
 impl ReplicaFetchers {
     /// The state of the check, which begins at `from` if it has not begun.
-    pub(super) fn check_source(&mut self, image: &Image, leader: BrokerId, id: PartitionId, from: Offset) -> SourceCheck {
-        if image.partition(id).is_some_and(|state| state.isr.len() > 1) || mutant!(SourceUnchecked) {
+    pub(super) fn check_source(
+        &mut self,
+        image: &Image,
+        leader: BrokerId,
+        id: PartitionId,
+        from: Offset,
+    ) -> SourceCheck {
+        if image.partition(id).is_some_and(|state| state.isr.len() > 1) || mutant!(SourceUnchecked)
+        {
             return SourceCheck::Intact;
         }
         let fetcher = self.fetchers.get_mut(&leader).expect("it has a response");
@@ -48,17 +57,32 @@ impl ReplicaFetchers {
         id: PartitionId,
         batches: &[Batch],
     ) {
-        let (Some(follower), Some(fetcher)) = (replicas.follower(id), self.fetchers.get_mut(&leader)) else { return };
-        let (Some(check), Some(last)) = (fetcher.source_checks.get_mut(&id), batches.last().map(Batch::header)) else { return };
+        let (Some(follower), Some(fetcher)) =
+            (replicas.follower(id), self.fetchers.get_mut(&leader))
+        else {
+            return;
+        };
+        let (Some(check), Some(last)) =
+            (fetcher.source_checks.get_mut(&id), batches.last().map(Batch::header))
+        else {
+            return;
+        };
         let is_ordered = |pair: &[Batch]| {
             let (one, other) = (pair[0].header(), pair[1].header());
             one.next_offset() <= other.base_offset && one.leader_epoch <= other.leader_epoch
         };
         let next = last.next_offset();
-        if Some(next) <= check.fetch_offset() || last.leader_epoch > follower.epoch || !batches.windows(2).all(is_ordered) {
+        if Some(next) <= check.fetch_offset()
+            || last.leader_epoch > follower.epoch
+            || !batches.windows(2).all(is_ordered)
+        {
             return self.on_partition_error(cx, replicas, leader, id, ErrorCode::CORRUPT_MESSAGE);
         }
-        *check = if next < follower.log.end() { SourceCheck::Reading { next, failures: 0 } } else { SourceCheck::Intact };
+        *check = if next < follower.log.end() {
+            SourceCheck::Reading { next, failures: 0 }
+        } else {
+            SourceCheck::Intact
+        };
         fetcher.outdated.insert(id);
     }
 
@@ -71,8 +95,13 @@ impl ReplicaFetchers {
         id: PartitionId,
         code: ErrorCode,
     ) {
-        let (Some(log), Some(fetcher)) = (replicas.log(id), self.fetchers.get_mut(&leader)) else { return };
-        let Some(SourceCheck::Reading { next, failures }) = fetcher.source_checks.get_mut(&id) else { return };
+        let (Some(log), Some(fetcher)) = (replicas.log(id), self.fetchers.get_mut(&leader)) else {
+            return;
+        };
+        let Some(SourceCheck::Reading { next, failures }) = fetcher.source_checks.get_mut(&id)
+        else {
+            return;
+        };
         if ![ErrorCode::CORRUPT_MESSAGE, ErrorCode::KAFKA_STORAGE_ERROR].contains(&code) {
             fetcher.source_checks.remove(&id);
             return;
@@ -82,11 +111,15 @@ impl ReplicaFetchers {
             return;
         }
         probe!("a follower keeps its log because the leader's is corrupt");
-        let cause =
-            format!("{}: keeping the local log, because that of leader broker {leader} is unreadable after offset {next}", log.name());
+        let cause = format!(
+            "{}: keeping the local log, because that of leader broker {leader} is unreadable \
+             after offset {next}",
+            log.name()
+        );
         if log.producers().transactions().oldest().is_some() {
             cx.error(format!(
-                "{cause}. It stays out of sync, because it may have missed a transaction marker. Repair the leader with a copy of this log: see `klamm repair --from`"
+                "{cause}. It stays out of sync, because it may have missed a transaction marker. \
+                 Repair the leader with a copy of this log: see `klamm repair --from`"
             ));
         } else {
             cx.error(format!("{cause}. It may have missed tombstones, so check for deleted keys"));

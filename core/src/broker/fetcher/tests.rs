@@ -4,7 +4,8 @@ mod slow_link;
 use super::ReplicaFetchers;
 use crate::broker::context::CallOutcome;
 use crate::broker::fixture::{
-    Fixture, ME, PEER, T0, T1, TOPIC, batch, catches, config, found_log, partition, recovered, reopened, topic, topic_config,
+    Fixture, ME, PEER, T0, T1, TOPIC, batch, catches, config, found_log, partition, recovered,
+    reopened, topic, topic_config,
 };
 use crate::broker::io::{Fetched, Unreachable};
 use crate::broker::replica::ReplicaEvent;
@@ -19,8 +20,12 @@ use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{CallId, LeaderEpoch, Offset};
 use klamm_protocol::passes;
 use klamm_protocol::probe::Mutation;
-use klamm_protocol::wire::api::fetch::{EpochEndOffset, FetchRequest, FetchResponse, FetchableTopicResponse, PartitionData};
-use klamm_protocol::wire::api::list_offsets::{ListOffsetsPartitionResponse, ListOffsetsResponse, ListOffsetsTopicResponse};
+use klamm_protocol::wire::api::fetch::{
+    EpochEndOffset, FetchRequest, FetchResponse, FetchableTopicResponse, PartitionData,
+};
+use klamm_protocol::wire::api::list_offsets::{
+    ListOffsetsPartitionResponse, ListOffsetsResponse, ListOffsetsTopicResponse,
+};
 use klamm_protocol::wire::batch::Batch;
 
 /// A broker that follows `PEER`, outside the ISR.
@@ -33,7 +38,12 @@ struct Follower {
 
 impl Follower {
     fn on(f: Fixture) -> Self {
-        Self { f, fetchers: ReplicaFetchers::default(), fetch_in_flight: None, list_offsets_in_flight: Vec::new() }
+        Self {
+            f,
+            fetchers: ReplicaFetchers::default(),
+            fetch_in_flight: None,
+            list_offsets_in_flight: Vec::new(),
+        }
     }
 
     /// Has empty logs, and follows in epoch 1.
@@ -73,12 +83,27 @@ impl Follower {
     #[track_caller]
     fn next_fetch(&mut self) -> (i32, Vec<i32>) {
         let request = self.sent().expect("a fetch is sent");
-        (request.max_wait_ms, request.topics.iter().flat_map(|topic| &topic.partitions).map(|p| p.partition.0).collect())
+        (
+            request.max_wait_ms,
+            request
+                .topics
+                .iter()
+                .flat_map(|topic| &topic.partitions)
+                .map(|p| p.partition.0)
+                .collect(),
+        )
     }
 
     fn complete(&mut self, call: CallId, outcome: CallOutcome, batches: Fetched) {
         assert!(self.f.cx.complete_call(call) && self.fetchers.awaits_call(call));
-        self.fetchers.on_response(&mut self.f.cx, &self.f.image, &mut self.f.replicas, call, outcome, batches);
+        self.fetchers.on_response(
+            &mut self.f.cx,
+            &self.f.image,
+            &mut self.f.replicas,
+            call,
+            outcome,
+            batches,
+        );
     }
 
     fn complete_fetch(&mut self, outcome: CallOutcome, batches: Fetched) {
@@ -89,13 +114,23 @@ impl Follower {
 
     /// The leader has nothing new.
     fn respond_empty(&mut self, session_id: i32) {
-        self.complete_fetch(Ok(FetchResponse { session_id, ..Default::default() }.into()), Vec::new());
+        self.complete_fetch(
+            Ok(FetchResponse { session_id, ..Default::default() }.into()),
+            Vec::new(),
+        );
     }
 
     /// The leader responds for `t-0`, without a session.
     fn respond(&mut self, data: PartitionData, batches: Vec<Batch>) {
-        let responses = vec![FetchableTopicResponse { topic_id: TOPIC, partitions: vec![data], ..Default::default() }];
-        self.complete_fetch(Ok(FetchResponse { session_id: 0, responses, ..Default::default() }.into()), vec![Ok(batches)]);
+        let responses = vec![FetchableTopicResponse {
+            topic_id: TOPIC,
+            partitions: vec![data],
+            ..Default::default()
+        }];
+        self.complete_fetch(
+            Ok(FetchResponse { session_id: 0, responses, ..Default::default() }.into()),
+            vec![Ok(batches)],
+        );
     }
 
     /// As `respond`, and again if the follower first has to save a file.
@@ -109,10 +144,17 @@ impl Follower {
     }
 
     fn report_log_bounds(&mut self, start: i64, end: i64) {
-        for (call, offset) in std::mem::take(&mut self.list_offsets_in_flight).into_iter().zip([start, end]) {
-            let partitions = vec![ListOffsetsPartitionResponse { offset: Offset(offset), ..Default::default() }];
+        for (call, offset) in
+            std::mem::take(&mut self.list_offsets_in_flight).into_iter().zip([start, end])
+        {
+            let partitions =
+                vec![ListOffsetsPartitionResponse { offset: Offset(offset), ..Default::default() }];
             let topics = vec![ListOffsetsTopicResponse { name: "t".to_owned(), partitions }];
-            self.complete(call, Ok(ListOffsetsResponse { topics, ..Default::default() }.into()), Vec::new());
+            self.complete(
+                call,
+                Ok(ListOffsetsResponse { topics, ..Default::default() }.into()),
+                Vec::new(),
+            );
         }
     }
 
@@ -131,28 +173,53 @@ impl Follower {
 }
 
 fn data() -> PartitionData {
-    PartitionData { diverging_epoch: EpochEndOffset { epoch: LeaderEpoch(-1), end_offset: Offset(-1) }, ..Default::default() }
+    PartitionData {
+        diverging_epoch: EpochEndOffset { epoch: LeaderEpoch(-1), end_offset: Offset(-1) },
+        ..Default::default()
+    }
 }
 
-/// A follower of `t-0` whose first fetch returned batches with these base offsets and leader epochs.
+/// A follower of `t-0` whose first fetch returned batches with these base offsets and leader
+/// epochs.
 fn fetched(batches: impl IntoIterator<Item = (i64, i32)>) -> Follower {
     let mut follower = Follower::of(&[T0]);
     follower.deliver(data(), batches.into_iter().map(|(base, epoch)| batch(base, epoch)).collect());
     follower
 }
 
-/// The store operation for a log with offsets 20 to `end` in epoch 5, whose leader starts at 3, has committed up to `high`, and reports this end of
-/// an epoch.
-fn diverged(end: i64, (epoch, epoch_end): (i32, i64), high: i64, prepare: impl FnOnce(&mut Fixture)) -> StoreOp {
+/// The store operation for a log with offsets 20 to `end` in epoch 5, whose leader starts at 3, has
+/// committed up to `high`, and reports this end of an epoch.
+fn diverged(
+    end: i64,
+    (epoch, epoch_end): (i32, i64),
+    high: i64,
+    prepare: impl FnOnce(&mut Fixture),
+) -> StoreOp {
     let (start, mut epochs) = (Offset(20), Epochs::default());
     epochs.assign(LeaderEpoch(5), start);
-    let log = Recovered { start, end: Offset(end), segments: vec![Segment::empty(start)], epochs, ..Recovered::empty() };
-    let mut f = Fixture::new(config(&[]), recovered(vec![found_log("t-0", Ok(log))], &[])).running();
+    let log = Recovered {
+        start,
+        end: Offset(end),
+        segments: vec![Segment::empty(start)],
+        epochs,
+        ..Recovered::empty()
+    };
+    let mut f =
+        Fixture::new(config(&[]), recovered(vec![found_log("t-0", Ok(log))], &[])).running();
     f.apply([topic("t"), partition(T0, &[ME, PEER], &[PEER], 7)]);
     prepare(&mut f);
     let mut follower = Follower::on(f);
-    let diverging_epoch = EpochEndOffset { epoch: LeaderEpoch(epoch), end_offset: Offset(epoch_end) };
-    follower.deliver(PartitionData { diverging_epoch, high_watermark: Offset(high), log_start_offset: Offset(3), ..data() }, Vec::new());
+    let diverging_epoch =
+        EpochEndOffset { epoch: LeaderEpoch(epoch), end_offset: Offset(epoch_end) };
+    follower.deliver(
+        PartitionData {
+            diverging_epoch,
+            high_watermark: Offset(high),
+            log_start_offset: Offset(3),
+            ..data()
+        },
+        Vec::new(),
+    );
     follower.f.op(|op| !matches!(op, StoreOp::Save { .. })).expect("the log is changed").1
 }
 
@@ -160,9 +227,15 @@ fn diverged(end: i64, (epoch, epoch_end): (i32, i64), high: i64, prepare: impl F
 fn a_log_that_starts_above_the_point_of_divergence_is_restarted() {
     let diverged = |end, epoch_end| diverged(end, epoch_end, 30, |_| {});
     assert!(matches!(diverged(25, (3, 15)), StoreOp::Restart { at: Offset(3), .. }));
-    assert!(matches!(diverged(25, (5, 20)), StoreOp::Truncate { to: Offset(20), .. }), "deleted records must not be written again");
+    assert!(
+        matches!(diverged(25, (5, 20)), StoreOp::Truncate { to: Offset(20), .. }),
+        "deleted records must not be written again"
+    );
     assert!(matches!(diverged(25, (5, 22)), StoreOp::Truncate { to: Offset(22), .. }));
-    assert!(matches!(diverged(20, (3, 25)), StoreOp::Restart { at: Offset(3), .. }), "an empty log would diverge forever");
+    assert!(
+        matches!(diverged(20, (3, 25)), StoreOp::Restart { at: Offset(3), .. }),
+        "an empty log would diverge forever"
+    );
 }
 
 #[test]
@@ -173,16 +246,28 @@ fn a_compacted_log_is_restarted_instead_of_losing_committed_tombstones() {
             f.replicas.follow_high_watermark(T0, Offset(23));
         }
     };
-    assert!(matches!(diverged(25, (5, 22), 23, committed_to_23("compact")), StoreOp::Restart { at: Offset(3), .. }));
+    assert!(matches!(
+        diverged(25, (5, 22), 23, committed_to_23("compact")),
+        StoreOp::Restart { at: Offset(3), .. }
+    ));
     // Otherwise all followers would drop their logs after a cluster-wide power failure.
-    assert!(matches!(diverged(25, (5, 22), 22, committed_to_23("compact")), StoreOp::Truncate { to: Offset(22), .. }));
+    assert!(matches!(
+        diverged(25, (5, 22), 22, committed_to_23("compact")),
+        StoreOp::Truncate { to: Offset(22), .. }
+    ));
     let with_gaps = |f: &mut Fixture| {
         committed_to_23("compact")(f);
         f.replicas.update_log(&mut f.cx, T0, |log, _| log.expect_gaps());
     };
     assert!(matches!(diverged(25, (5, 22), 22, with_gaps), StoreOp::Restart { at: Offset(3), .. }));
-    assert!(matches!(diverged(25, (5, 23), 30, committed_to_23("compact")), StoreOp::Truncate { to: Offset(23), .. }));
-    assert!(matches!(diverged(25, (5, 22), 30, committed_to_23("delete")), StoreOp::Truncate { to: Offset(22), .. }));
+    assert!(matches!(
+        diverged(25, (5, 23), 30, committed_to_23("compact")),
+        StoreOp::Truncate { to: Offset(23), .. }
+    ));
+    assert!(matches!(
+        diverged(25, (5, 22), 30, committed_to_23("delete")),
+        StoreOp::Truncate { to: Offset(22), .. }
+    ));
 }
 
 #[test]
@@ -208,15 +293,29 @@ fn a_new_follower_fetches_only_once_its_log_is_durable() {
 fn a_restarting_follower_shortens_the_long_poll_of_other_partitions() {
     let mut follower = Follower::of(&[T0, T1]);
     assert_eq!(follower.next_fetch(), (500, vec![0, 1]));
-    follower.respond(PartitionData { error_code: ErrorCode::OFFSET_OUT_OF_RANGE, ..data() }, Vec::new());
-    assert_eq!(follower.next_fetch(), (10, vec![1]), "the leader is asked for its log start offset");
+    follower.respond(
+        PartitionData { error_code: ErrorCode::OFFSET_OUT_OF_RANGE, ..data() },
+        Vec::new(),
+    );
+    assert_eq!(
+        follower.next_fetch(),
+        (10, vec![1]),
+        "the leader is asked for its log start offset"
+    );
 
     follower.report_log_bounds(40, 50);
     follower.respond_empty(0);
     assert_eq!(follower.next_fetch(), (10, vec![1]), "the store is emptying the log");
 
-    let empty = Recovered { start: Offset(40), end: Offset(40), segments: vec![Segment::empty(Offset(40))], ..Recovered::empty() };
-    follower.f.complete(|op| matches!(op, StoreOp::Restart { at: Offset(40), .. }), reopened(empty));
+    let empty = Recovered {
+        start: Offset(40),
+        end: Offset(40),
+        segments: vec![Segment::empty(Offset(40))],
+        ..Recovered::empty()
+    };
+    follower
+        .f
+        .complete(|op| matches!(op, StoreOp::Restart { at: Offset(40), .. }), reopened(empty));
     follower.f.flush();
     follower.respond_empty(0);
     assert_eq!(follower.next_fetch(), (500, vec![0, 1]));
@@ -224,8 +323,14 @@ fn a_restarting_follower_shortens_the_long_poll_of_other_partitions() {
 
 #[test]
 fn a_leader_that_has_not_registered_the_feature_is_not_asked_for_producers() {
-    let empty = Recovered { start: Offset(40), end: Offset(40), segments: vec![Segment::empty(Offset(40))], ..Recovered::empty() };
-    let mut f = Fixture::new(config(&[]), recovered(vec![found_log("t-0", Ok(empty))], &[])).running();
+    let empty = Recovered {
+        start: Offset(40),
+        end: Offset(40),
+        segments: vec![Segment::empty(Offset(40))],
+        ..Recovered::empty()
+    };
+    let mut f =
+        Fixture::new(config(&[]), recovered(vec![found_log("t-0", Ok(empty))], &[])).running();
     f.apply([topic("t"), partition(T0, &[ME, PEER], &[PEER], 1)]);
     let mut follower = Follower::on(f);
     assert_eq!(follower.next_fetch().1, [0]);
@@ -236,7 +341,9 @@ fn a_leader_that_has_not_registered_the_feature_is_not_asked_for_producers() {
 fn a_truncation_shortens_the_long_poll_only_until_it_fails() {
     let mut follower = Follower::of(&[T0, T1]);
     follower.sent();
-    [T1, T0].into_iter().for_each(|id| follower.f.replicas.truncate(&mut follower.f.cx, id, Offset(0)));
+    [T1, T0]
+        .into_iter()
+        .for_each(|id| follower.f.replicas.truncate(&mut follower.f.cx, id, Offset(0)));
     let is_truncation = |op: &StoreOp| matches!(op, StoreOp::Truncate { .. });
     follower.f.complete(is_truncation, reopened(Recovered::empty()));
     assert_eq!(follower.next_fetch(), (10, vec![1]));
@@ -249,7 +356,10 @@ fn a_truncation_shortens_the_long_poll_only_until_it_fails() {
 fn a_leader_that_grants_no_session_is_still_followed() {
     let follower = fetched([(0, 1)]);
     assert_eq!(follower.log_end(), 1);
-    assert_eq!(follower.fetchers.fetchers[&PEER].partitions[&T0], None, "the next request is a full one");
+    assert_eq!(
+        follower.fetchers.fetchers[&PEER].partitions[&T0], None,
+        "the next request is a full one"
+    );
 }
 
 #[test]
@@ -298,8 +408,12 @@ fn a_lost_fetch_session_is_replaced_after_a_backoff() {
     let mut follower = Follower::of(&[T0, T1]);
     follower.respond_empty(7);
     let incremental = follower.sent().unwrap();
-    assert_eq!((incremental.session_id, incremental.session_epoch, incremental.topics), (7, 1, Vec::new()));
-    let rejection = FetchResponse { error_code: ErrorCode::FETCH_SESSION_ID_NOT_FOUND, ..Default::default() };
+    assert_eq!(
+        (incremental.session_id, incremental.session_epoch, incremental.topics),
+        (7, 1, Vec::new())
+    );
+    let rejection =
+        FetchResponse { error_code: ErrorCode::FETCH_SESSION_ID_NOT_FOUND, ..Default::default() };
     follower.complete_fetch(Ok(rejection.into()), Vec::new());
     assert_eq!(follower.sent(), None);
     follower.end_backoff();
@@ -312,7 +426,11 @@ fn a_leader_that_refuses_connections_is_suspected_for_one_second() {
     let mut follower = Follower::of(&[T0]);
     for attempt in 0..12 {
         follower.complete_fetch(Err(Unreachable::Refused), Vec::new());
-        assert_eq!(follower.fetchers.is_suspected(&follower.f.cx, PEER), attempt < 10, "attempt {attempt}");
+        assert_eq!(
+            follower.fetchers.is_suspected(&follower.f.cx, PEER),
+            attempt < 10,
+            "attempt {attempt}"
+        );
         follower.end_backoff();
     }
     assert_eq!(follower.count_notes("cannot fetch from leader broker 2"), 1);
@@ -343,7 +461,10 @@ fn a_partition_is_not_forgotten_and_added_in_one_fetch() {
         t.f.flush();
         t.respond_empty(7);
         let first = t.sent().unwrap();
-        assert_eq!((&first.forgotten_topics_data[0].partitions[..], first.topics), (&[T0.index][..], Vec::new()));
+        assert_eq!(
+            (&first.forgotten_topics_data[0].partitions[..], first.topics),
+            (&[T0.index][..], Vec::new())
+        );
         t.respond_empty(7);
         assert_eq!(t.next_fetch().1, [0]);
     }
@@ -357,8 +478,13 @@ fn a_partition_that_is_catching_up_does_not_hold_back_the_next_fetch() {
     for (high, waits) in [(1, true), (50, false)] {
         let mut follower = Follower::of(&[T0, T1]);
         let respond = |follower: &mut Follower| {
-            let lagging = PartitionData { partition_index: T1.index, high_watermark: Offset(high), ..data() };
-            let responses = vec![FetchableTopicResponse { topic_id: TOPIC, partitions: vec![data(), lagging], ..Default::default() }];
+            let lagging =
+                PartitionData { partition_index: T1.index, high_watermark: Offset(high), ..data() };
+            let responses = vec![FetchableTopicResponse {
+                topic_id: TOPIC,
+                partitions: vec![data(), lagging],
+                ..Default::default()
+            }];
             let response = FetchResponse { session_id: 0, responses, ..Default::default() };
             follower.complete_fetch(Ok(response.into()), vec![Ok(vec![batch(0, 1)]); 2]);
         };
@@ -369,8 +495,14 @@ fn a_partition_that_is_catching_up_does_not_hold_back_the_next_fetch() {
         respond(&mut follower);
         assert!(follower.sent().is_none());
         let in_sync = follower.f.replicas.log(T0).unwrap().id();
-        follower.f.complete(|op| matches!(op, StoreOp::Append { log, .. } if *log == in_sync), Ok(Stored::Appended { end: Offset(1) }));
-        follower.f.complete(|op| *op == StoreOp::Sync { log: in_sync }, Ok(Stored::Synced { end: Offset(1) }));
+        follower.f.complete(
+            |op| matches!(op, StoreOp::Append { log, .. } if *log == in_sync),
+            Ok(Stored::Appended { end: Offset(1) }),
+        );
+        follower.f.complete(
+            |op| *op == StoreOp::Sync { log: in_sync },
+            Ok(Stored::Synced { end: Offset(1) }),
+        );
         if waits {
             assert!(follower.sent().is_none());
         } else {

@@ -23,25 +23,41 @@ impl ReplicaFetchers {
         id: PartitionId,
         data: &PartitionData,
     ) {
-        // KAFKA-14704: the divergent tail must not count as committed before it is truncated, because clients read from followers. In Kafka other
-        // threads run between the two steps. To let time pass here, the mutant truncates only on the next response.
+        // KAFKA-14704: the divergent tail must not count as committed before it is truncated,
+        // because clients read from followers. In Kafka other threads run between the two steps. To
+        // let time pass here, the mutant truncates only on the next response.
         if mutant!(HwBeforeTrunc) && replicas.follow_high_watermark(id, data.high_watermark) {
             return self.delay_partition(cx, leader, id);
         }
-        let Some((partition, follower)) = replicas.get(id).and_then(|partition| Some((partition, partition.follower()?))) else { return };
+        let Some((partition, follower)) =
+            replicas.get(id).and_then(|partition| Some((partition, partition.follower()?)))
+        else {
+            return;
+        };
         let (start, end) = (follower.log.start(), follower.log.end());
-        let to = follower.log.epochs().end_of(data.diverging_epoch.epoch, end).1.min(data.diverging_epoch.end_offset);
+        let to = follower
+            .log
+            .epochs()
+            .end_of(data.diverging_epoch.epoch, end)
+            .1
+            .min(data.diverging_epoch.end_offset);
         if would_lose_committed(cx, image, id, follower, to.max(data.log_start_offset))
-            && let Some(conflict) = conflict_at(follower, data, to).or(self.conflicts.known_fork(id, to))
+            && let Some(conflict) =
+                conflict_at(follower, data, to).or(self.conflicts.known_fork(id, to))
         {
             return self.keep_committed(cx, replicas, id, to, conflict);
         }
-        let is_electable = image.partition(id).is_some_and(|state| state.isr.contains(&cx.me()) || state.elr.contains(&cx.me()));
-        // In a compacted log, truncation could remove records that replaced older ones here, or tombstones that the leader has already dropped
-        // (docs/adr/0007). `compacted.rs` catches the second case if the high watermarks do not show it. Otherwise the log is kept, since a leader that
-        // has lost its tail would hold the only copy.
-        let is_compacted_here = follower.log.has_gaps() && to < follower.high().max(follower.log.cleaned());
-        let is_compacted_there = partition.config.cleanup.compact && to < follower.high().min(data.high_watermark);
+        let is_electable = image
+            .partition(id)
+            .is_some_and(|state| state.isr.contains(&cx.me()) || state.elr.contains(&cx.me()));
+        // In a compacted log, truncation could remove records that replaced older ones here, or
+        // tombstones that the leader has already dropped (docs/adr/0007). `compacted.rs` catches
+        // the second case if the high watermarks do not show it. Otherwise the log is kept, since a
+        // leader that has lost its tail would hold the only copy.
+        let is_compacted_here =
+            follower.log.has_gaps() && to < follower.high().max(follower.log.cleaned());
+        let is_compacted_there =
+            partition.config.cleanup.compact && to < follower.high().min(data.high_watermark);
         if (is_compacted_here || is_compacted_there) && !is_electable {
             return replicas.restart_at(cx, id, data.log_start_offset);
         }
@@ -56,20 +72,33 @@ impl ReplicaFetchers {
             replicas.update_log(cx, id, Log::clear_epochs);
             return self.delay_partition(cx, leader, id);
         }
-        // The records deleted here were committed, and the leader was elected without them. The two logs have nothing in common.
+        // The records deleted here were committed, and the leader was elected without them. The two
+        // logs have nothing in common.
         probe!("a log starts above everything that an unclean leader has");
-        if mutant!(DivergedForEver) { self.delay_partition(cx, leader, id) } else { replicas.restart_at(cx, id, data.log_start_offset) }
+        if mutant!(DivergedForEver) {
+            self.delay_partition(cx, leader, id)
+        } else {
+            replicas.restart_at(cx, id, data.log_start_offset)
+        }
     }
 }
 
-/// `None` if the logs may only seem to diverge at `to`: a compacted log counts a gap as part of the next epoch.
+/// `None` if the logs may only seem to diverge at `to`: a compacted log counts a gap as part of the
+/// next epoch.
 fn conflict_at(follower: &Follower, data: &PartitionData, to: Offset) -> Option<Conflict> {
-    // The start of the leader's own epoch is exact. That of an epoch since an unverified election is taken as exact, because records may be lost there.
+    // The start of the leader's own epoch is exact. That of an epoch since an unverified election
+    // is taken as exact, because records may be lost there.
     let begins_below = |start: Offset| (Offset::ZERO..follower.high()).contains(&start);
     let has_gaps = data.klamm_has_gaps || follower.log.has_gaps();
-    let is_certain = !has_gaps || begins_below(data.klamm_epoch_start) || begins_below(data.klamm_unverified_start);
+    let is_certain = !has_gaps
+        || begins_below(data.klamm_epoch_start)
+        || begins_below(data.klamm_unverified_start);
     if data.klamm_epoch_start == Offset::UNKNOWN || !is_certain {
         return None;
     }
-    Some(if data.klamm_epoch_start.max(data.high_watermark) <= to { Conflict::LeaderIsBehind } else { Conflict::Forked })
+    Some(if data.klamm_epoch_start.max(data.high_watermark) <= to {
+        Conflict::LeaderIsBehind
+    } else {
+        Conflict::Forked
+    })
 }

@@ -1,4 +1,5 @@
-//! The broker epoch on disk. A restarted broker presents it to claim that it has lost no acknowledged record, and so stays in the ELR (KIP-966).
+//! The broker epoch on disk. A restarted broker presents it to claim that it has lost no
+//! acknowledged record, and so stays in the ELR (KIP-966).
 
 use super::Lifecycle;
 use crate::broker::config::{RecoveredNode, SmallFiles};
@@ -19,7 +20,8 @@ use klamm_protocol::{mutant, probe};
 pub(super) struct EpochFile {
     /// The epoch to present when registering.
     previous: Option<i64>,
-    /// A directory has no mark of a clean shutdown, or a log has not been in sync since the last crash.
+    /// A directory has no mark of a clean shutdown, or a log has not been in sync since the last
+    /// crash.
     has_crashed: bool,
     /// The file was there at startup, and may name an epoch.
     was_found: bool,
@@ -35,7 +37,9 @@ impl EpochFile {
         Self {
             previous: previous_epoch(cx, recovered, files),
             has_crashed: !was_stopped_cleanly(cx, recovered) || lists_lost_tails(files),
-            was_found: files.get(EPOCH_FILE).is_some_and(|bytes| !bytes.starts_with(NO_EPOCH.as_bytes())),
+            was_found: files
+                .get(EPOCH_FILE)
+                .is_some_and(|bytes| !bytes.starts_with(NO_EPOCH.as_bytes())),
             write: None,
             is_new: false,
             is_saved: false,
@@ -50,12 +54,16 @@ impl EpochFile {
         self.has_crashed
     }
 
-    /// Whether an earlier process has served under a later epoch than that of the file, so that the disk is an old copy.
+    /// Whether an earlier process has served under a later epoch than that of the file, so that the
+    /// disk is an old copy.
     pub(super) fn is_older_than(&self, own: &Registration) -> bool {
-        own.last_served.zip(self.previous).is_some_and(|(served, previous)| previous < served && served < own.epoch)
+        own.last_served
+            .zip(self.previous)
+            .is_some_and(|(served, previous)| previous < served && served < own.epoch)
     }
 
-    /// The broker does not ask to be unfenced before the epoch is on disk. The next process could not prove to have kept what it is then assigned.
+    /// The broker does not ask to be unfenced before the epoch is on disk. The next process could
+    /// not prove to have kept what it is then assigned.
     pub(super) fn blocks_heartbeats(&self) -> bool {
         self.is_new
     }
@@ -67,7 +75,11 @@ impl EpochFile {
 
     fn save(&mut self, cx: &mut Context, epoch: i64) {
         let bytes = encode_epoch(epoch, cx.config().durability);
-        self.write = Some(cx.store(StoreOp::Save { dir: cx.quorum_config().dir, name: EPOCH_FILE.to_owned(), bytes }));
+        self.write = Some(cx.store(StoreOp::Save {
+            dir: cx.quorum_config().dir,
+            name: EPOCH_FILE.to_owned(),
+            bytes,
+        }));
     }
 
     /// This process has lost nothing, so it presents its own epoch when it registers again.
@@ -75,8 +87,8 @@ impl EpochFile {
         self.previous = cx.status().broker_epoch().or(self.previous);
     }
 
-    /// Removes the file if data may have been lost since it was written. Otherwise a clean shutdown before the next registration would make it valid
-    /// again. A removal works even on a full disk.
+    /// Removes the file if data may have been lost since it was written. Otherwise a clean shutdown
+    /// before the next registration would make it valid again. A removal works even on a full disk.
     pub(super) fn withdraw_if_unclean(&self, cx: &mut Context) {
         if self.previous.is_none() && self.was_found && !mutant!(LossForgotten) {
             cx.store(StoreOp::Remove { dir: cx.quorum_config().dir, name: EPOCH_FILE.to_owned() });
@@ -94,8 +106,14 @@ impl Lifecycle {
         self.epoch_file.write == Some(ticket)
     }
 
-    /// Heartbeats start even if the disk is full. A restart would then count as unclean, but without this broker no client could free space.
-    pub(crate) fn on_stored(&mut self, cx: &mut Context, replicas: &mut ReplicaManager, outcome: &StoreOutcome) {
+    /// Heartbeats start even if the disk is full. A restart would then count as unclean, but
+    /// without this broker no client could free space.
+    pub(crate) fn on_stored(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut ReplicaManager,
+        outcome: &StoreOutcome,
+    ) {
         (self.epoch_file.write, self.epoch_file.is_saved) = (None, outcome.is_ok());
         if *outcome == Err(StoreFault::Full) {
             replicas.on_disk_full(cx, cx.quorum_config().dir);
@@ -106,7 +124,11 @@ impl Lifecycle {
     }
 
     pub(crate) fn on_disk_space_recovered(&mut self, cx: &mut Context) {
-        if let Some(epoch) = cx.status().broker_epoch().filter(|_| !self.epoch_file.is_saved && !self.epoch_file.is_new) {
+        if let Some(epoch) = cx
+            .status()
+            .broker_epoch()
+            .filter(|_| !self.epoch_file.is_saved && !self.epoch_file.is_new)
+        {
             probe!("a broker saves its epoch when its disk has room again");
             self.epoch_file.save(cx, epoch);
         }
@@ -115,16 +137,21 @@ impl Lifecycle {
 
 /// The epoch in the file, if the previous process lost nothing.
 ///
-/// Under fsync no crash loses acknowledged records, a missing directory has them when it returns, and a corrupt log is reported by itself. In
-/// page-cache mode all directories must have been shut down cleanly, with all logs intact.
+/// Under fsync no crash loses acknowledged records, a missing directory has them when it returns,
+/// and a corrupt log is reported by itself. In page-cache mode all directories must have been shut
+/// down cleanly, with all logs intact.
 fn previous_epoch(cx: &Context, recovered: &RecoveredNode, files: &SmallFiles) -> Option<i64> {
-    let epoch = String::from_utf8_lossy(files.get(EPOCH_FILE)?).trim().split_once(' ')?.0.parse().ok()?;
+    let epoch =
+        String::from_utf8_lossy(files.get(EPOCH_FILE)?).trim().split_once(' ')?.0.parse().ok()?;
     let was_synced = ran_with_fsync(files);
-    let mut faults = recovered.dirs.iter().flat_map(|dir| &dir.logs).filter_map(|log| log.state.as_ref().err());
+    let mut faults =
+        recovered.dirs.iter().flat_map(|dir| &dir.logs).filter_map(|log| log.state.as_ref().err());
     let is_intact = faults.all(|fault| was_synced && matches!(fault, StoreFault::Damaged { .. }));
     ((was_synced || was_stopped_cleanly(cx, recovered)) && is_intact).then_some(epoch)
 }
 
 fn was_stopped_cleanly(cx: &Context, recovered: &RecoveredNode) -> bool {
-    cx.config().data_dirs().all(|(id, _)| recovered.dirs.iter().any(|dir| dir.dir == id && dir.clean.is_some()))
+    cx.config()
+        .data_dirs()
+        .all(|(id, _)| recovered.dirs.iter().any(|dir| dir.dir == id && dir.clean.is_some()))
 }

@@ -1,4 +1,5 @@
-//! The handovers that the controller has requested of this broker. Its heartbeats confirm them (docs/adr/0031).
+//! The handovers that the controller has requested of this broker. Its heartbeats confirm them
+//! (docs/adr/0031).
 
 use crate::broker::context::Context;
 use crate::broker::replica::{HANDOVER_DURATION, ReplicaManager};
@@ -27,13 +28,23 @@ pub(super) struct RequestedHandovers(SortedMap<PartitionId, Request>);
 
 impl RequestedHandovers {
     /// Notes the requests for leaderships of this broker. Returns whether there were any.
-    pub(super) fn on_metadata_changed(&mut self, cx: &Context, image: &Image, changes: &[Change]) -> bool {
+    pub(super) fn on_metadata_changed(
+        &mut self,
+        cx: &Context,
+        image: &Image,
+        changes: &[Change],
+    ) -> bool {
         let mut has_added = false;
         for change in changes {
             let Change::HandoversRequested { leaderships } = change else { continue };
             for leadership in leaderships {
-                let id = PartitionId { topic: leadership.topic_id, index: leadership.partition_index };
-                let request = Request { epoch: leadership.leader_epoch, until: cx.now().after(HANDOVER_DURATION), is_sent: false };
+                let id =
+                    PartitionId { topic: leadership.topic_id, index: leadership.partition_index };
+                let request = Request {
+                    epoch: leadership.leader_epoch,
+                    until: cx.now().after(HANDOVER_DURATION),
+                    is_sent: false,
+                };
                 if request.is_current(cx, image, id) {
                     self.0.insert(id, request);
                     has_added = true;
@@ -44,14 +55,24 @@ impl RequestedHandovers {
     }
 
     /// Begins the handovers, and returns the confirmations for the next heartbeat.
-    pub(super) fn confirmations(&mut self, cx: &Context, image: &Image, replicas: &mut ReplicaManager) -> Vec<KlammHandover> {
+    pub(super) fn confirmations(
+        &mut self,
+        cx: &Context,
+        image: &Image,
+        replicas: &mut ReplicaManager,
+    ) -> Vec<KlammHandover> {
         self.0.retain(|id, request| request.is_current(cx, image, *id));
         let mut confirmations = Vec::new();
         for (id, request) in &mut self.0 {
             replicas.hand_over(cx, image, *id, request.until);
-            request.is_sent = confirmations.len() < CONFIRMATIONS_MAX && is_replaceable(replicas, *id);
+            request.is_sent =
+                confirmations.len() < CONFIRMATIONS_MAX && is_replaceable(replicas, *id);
             if request.is_sent {
-                confirmations.push(KlammHandover { topic_id: id.topic, partition_index: id.index, leader_epoch: request.epoch });
+                confirmations.push(KlammHandover {
+                    topic_id: id.topic,
+                    partition_index: id.index,
+                    leader_epoch: request.epoch,
+                });
             }
         }
         confirmations
@@ -71,11 +92,15 @@ impl RequestedHandovers {
 
 impl Request {
     fn is_current(&self, cx: &Context, image: &Image, id: PartitionId) -> bool {
-        cx.now() < self.until && image.partition(id).is_some_and(|state| state.leader == Some(cx.me()) && state.leader_epoch == self.epoch)
+        cx.now() < self.until
+            && image.partition(id).is_some_and(|state| {
+                state.leader == Some(cx.me()) && state.leader_epoch == self.epoch
+            })
     }
 }
 
-/// A replica whose log is opening is about to lead. One that is offline acknowledges nothing, and its followers cannot catch up.
+/// A replica whose log is opening is about to lead. One that is offline acknowledges nothing, and
+/// its followers cannot catch up.
 fn is_replaceable(replicas: &ReplicaManager, id: PartitionId) -> bool {
     match replicas.get(id).map(|partition| &partition.role) {
         Some(Role::Leader(leader)) => leader.is_replaceable(),

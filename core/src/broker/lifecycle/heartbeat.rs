@@ -1,4 +1,5 @@
-//! The broker's heartbeats to the active controller (KIP-631). While it has no registration, the same timer sends that instead.
+//! The broker's heartbeats to the active controller (KIP-631). While it has no registration, the
+//! same timer sends that instead.
 
 use super::registration::Failure;
 use super::{Call, Lifecycle, Timer, own_registration};
@@ -15,7 +16,8 @@ use klamm_protocol::mutant;
 use klamm_protocol::wire::api::broker_heartbeat::BrokerHeartbeatRequest;
 use std::time::Duration;
 
-/// The retry delay doubles between these bounds while there is no controller or the broker is fenced.
+/// The retry delay doubles between these bounds while there is no controller or the broker is
+/// fenced.
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
 
@@ -45,13 +47,21 @@ impl Lifecycle {
         self.timers.reset(cx, self.heartbeats.backoff, Timer::Heartbeat);
     }
 
-    pub(super) fn send_heartbeat(&mut self, cx: &mut Context, metadata: &MetadataManager, replicas: &mut ReplicaManager) {
+    pub(super) fn send_heartbeat(
+        &mut self,
+        cx: &mut Context,
+        metadata: &MetadataManager,
+        replicas: &mut ReplicaManager,
+    ) {
         self.hand_over_leaderships(cx, metadata.image(), replicas);
         self.heartbeats.is_due = self.calls.is_in_flight(&Call::RegisterBroker)
             || self.calls.is_in_flight(&Call::Heartbeat)
             || self.epoch_file.blocks_heartbeats();
         // A heartbeat of a broker that is stopping would unfence it.
-        if self.heartbeats.is_due || matches!(cx.phase(), Phase::Loading | Phase::Stopping) || !cx.quorum_config().roles.broker {
+        if self.heartbeats.is_due
+            || matches!(cx.phase(), Phase::Loading | Phase::Stopping)
+            || !cx.quorum_config().roles.broker
+        {
             return;
         }
         let offline_log_dirs = replicas.offline_dirs_to_report(cx, metadata.image());
@@ -86,9 +96,17 @@ impl Lifecycle {
         replicas: &mut ReplicaManager,
         outcome: CallOutcome,
     ) {
-        let Ok(Response::BrokerHeartbeat(response)) = outcome else { return self.heartbeat_soon(cx) };
-        if matches!(response.error_code, ErrorCode::STALE_BROKER_EPOCH | ErrorCode::BROKER_ID_NOT_REGISTERED) {
-            cx.warn(format!("the controller no longer has this broker's registration ({}); registering again", response.error_code));
+        let Ok(Response::BrokerHeartbeat(response)) = outcome else {
+            return self.heartbeat_soon(cx);
+        };
+        if matches!(
+            response.error_code,
+            ErrorCode::STALE_BROKER_EPOCH | ErrorCode::BROKER_ID_NOT_REGISTERED
+        ) {
+            cx.warn(format!(
+                "the controller no longer has this broker's registration ({}); registering again",
+                response.error_code
+            ));
             self.epoch_file.on_registration_lost(cx);
             cx.status_mut().set_broker_epoch(None);
         }
@@ -106,21 +124,36 @@ impl Lifecycle {
             return self.heartbeat_soon(cx);
         }
         self.heartbeats.backoff = Duration::ZERO;
-        let delay =
-            if std::mem::take(&mut self.heartbeats.is_due) { Duration::ZERO } else { period(cx.config().heartbeat_interval_ms.into()) };
-        self.timers.reset(cx, if mutant!(HeartbeatsLate) { 5 * delay } else { delay }, Timer::Heartbeat);
+        let delay = if std::mem::take(&mut self.heartbeats.is_due) {
+            Duration::ZERO
+        } else {
+            period(cx.config().heartbeat_interval_ms.into())
+        };
+        self.timers.reset(
+            cx,
+            if mutant!(HeartbeatsLate) { 5 * delay } else { delay },
+            Timer::Heartbeat,
+        );
         self.serve_if_unfenced(cx, metadata, replicas);
     }
 
     /// Logs when the current registration is fenced or unfenced, except during a shutdown.
     pub(super) fn log_fencing(&mut self, cx: &mut Context, image: &Image) {
         let Some(registration) = own_registration(cx, image) else { return };
-        let is_stopping = registration.is_stopping || self.is_in_controlled_shutdown() || cx.phase() == Phase::Stopping;
-        if is_stopping || std::mem::replace(&mut self.heartbeats.is_fenced, registration.is_fenced) == registration.is_fenced {
+        let is_stopping = registration.is_stopping
+            || self.is_in_controlled_shutdown()
+            || cx.phase() == Phase::Stopping;
+        if is_stopping
+            || std::mem::replace(&mut self.heartbeats.is_fenced, registration.is_fenced)
+                == registration.is_fenced
+        {
             return;
         }
         if registration.is_fenced {
-            cx.warn("the controller has fenced this broker: it leads no partitions and is hidden from clients until its heartbeats arrive again");
+            cx.warn(
+                "the controller has fenced this broker: it leads no partitions and is hidden from \
+                 clients until its heartbeats arrive again",
+            );
         } else {
             cx.info("this broker is unfenced: it can lead partitions and serve clients");
         }

@@ -1,4 +1,5 @@
-//! While a local partition has no leader, the broker reports where its log ends, so that the controller can elect the longest one.
+//! While a local partition has no leader, the broker reports where its log ends, so that the
+//! controller can elect the longest one.
 
 use super::{Call, Lifecycle, Timer};
 use crate::broker::config::period;
@@ -22,26 +23,45 @@ impl Lifecycle {
     }
 
     /// Reports are repeated, because the controller keeps them in memory only.
-    pub(super) fn report_log_ends(&mut self, cx: &mut Context, image: &Image, replicas: &ReplicaManager) {
+    pub(super) fn report_log_ends(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        replicas: &ReplicaManager,
+    ) {
         self.is_report_due = false;
-        let replicated = image.leaderless().iter().filter(|id| image.partition(**id).is_some_and(|state| state.replicas.len() > 1));
+        let replicated = image
+            .leaderless()
+            .iter()
+            .filter(|id| image.partition(**id).is_some_and(|state| state.replicas.len() > 1));
         let local: Vec<&Partition> = replicated.filter_map(|id| replicas.get(*id)).collect();
         if local.is_empty() {
             return;
         }
-        self.timers.reset(cx, period(cx.config().heartbeat_interval_ms.into()), Timer::ReportLogEnds);
+        self.timers.reset(
+            cx,
+            period(cx.config().heartbeat_interval_ms.into()),
+            Timer::ReportLogEnds,
+        );
         if cx.phase() != Phase::Running || self.calls.is_in_flight(&Call::ReportLogEnds) {
             return;
         }
         let report = |partition: &&Partition| {
             let (last_epoch, offset) = match &partition.role {
                 Role::Follower(follower) => (follower.log.epochs().latest(), follower.log.end()),
-                Role::Offline { loss: Loss::Log | Loss::Given | Loss::Directory, .. } => (None, Offset::UNKNOWN),
+                Role::Offline { loss: Loss::Log | Loss::Given | Loss::Directory, .. } => {
+                    (None, Offset::UNKNOWN)
+                }
                 Role::Opening | Role::Leader(_) | Role::Offline { .. } => return None,
             };
-            let dropped = replicas.storage().first_dropped(partition.log).filter(|_| replicas.is_repaired(partition.id));
+            let dropped = replicas
+                .storage()
+                .first_dropped(partition.log)
+                .filter(|_| replicas.is_repaired(partition.id));
             // The high watermark comes from a checkpoint, which may be old or lost.
-            let repaired = dropped.map(|first| LogDefect::Repaired { min_end: partition.high().max(Offset(first.0.saturating_add(1))) });
+            let repaired = dropped.map(|first| LogDefect::Repaired {
+                min_end: partition.high().max(Offset(first.0.saturating_add(1))),
+            });
             Some(LogEnd {
                 partition: partition.id,
                 broker: cx.me(),

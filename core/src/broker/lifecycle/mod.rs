@@ -1,5 +1,5 @@
-//! `Lifecycle`: takes this node through its phases. It registers with the active controller, sends heartbeats, starts serving once it is unfenced
-//! (KIP-631), and shuts down.
+//! `Lifecycle`: takes this node through its phases. It registers with the active controller, sends
+//! heartbeats, starts serving once it is unfenced (KIP-631), and shuts down.
 //!
 //! ```text
 //!   Loading ──► Joining ──► Running ──► handover ──► controlled shutdown ──► Stopping ──► halt
@@ -58,7 +58,9 @@ impl TimerKind for Timer {
             Self::Heartbeat => "broker heartbeat",
             Self::ShutdownTimeout => "controlled shutdown timeout",
             Self::RegisterController => "controller registration",
-            Self::StartRegistrationTimeout | Self::RegistrationTimeout => "initial registration timeout",
+            Self::StartRegistrationTimeout | Self::RegistrationTimeout => {
+                "initial registration timeout"
+            }
             Self::ReportLogEnds => "report of log ends",
         }
     }
@@ -100,15 +102,24 @@ impl Lifecycle {
         self.epoch_file.withdraw_if_unclean(cx);
         replicas.storage().save_dir_ids(cx);
         self.timers.set(cx, Duration::ZERO, Timer::RegisterController);
-        // With an empty metadata log this runs before the first input, when the time is not known yet. Log recovery must not count as waiting.
+        // With an empty metadata log this runs before the first input, when the time is not known
+        // yet. Log recovery must not count as waiting.
         if cx.quorum_config().roles.broker {
             self.timers.set(cx, Duration::ZERO, Timer::StartRegistrationTimeout);
         }
         self.heartbeat_now(cx);
     }
 
-    pub(crate) fn on_metadata_changed(&mut self, cx: &mut Context, metadata: &MetadataManager, replicas: &mut ReplicaManager) {
-        if cx.phase() == Phase::Joining && own_registration(cx, metadata.image()).is_some_and(|own| self.epoch_file.is_older_than(own)) {
+    pub(crate) fn on_metadata_changed(
+        &mut self,
+        cx: &mut Context,
+        metadata: &MetadataManager,
+        replicas: &mut ReplicaManager,
+    ) {
+        if cx.phase() == Phase::Joining
+            && own_registration(cx, metadata.image())
+                .is_some_and(|own| self.epoch_file.is_older_than(own))
+        {
             replicas.note_lost_tails();
         }
         self.serve_if_unfenced(cx, metadata, replicas);
@@ -116,37 +127,60 @@ impl Lifecycle {
         self.hand_over_leaderships(cx, metadata.image(), replicas);
         self.hurry_if_last(cx, metadata.image());
         self.report_log_ends_soon(cx, metadata.image());
-        // A controlled shutdown completes when all other brokers have reported its last leader change. They need not wait for their next heartbeat.
-        if metadata.image().brokers().values().any(|broker| broker.is_stopping && !broker.is_fenced) {
+        // A controlled shutdown completes when all other brokers have reported its last leader
+        // change. They need not wait for their next heartbeat.
+        if metadata.image().brokers().values().any(|broker| broker.is_stopping && !broker.is_fenced)
+        {
             probe!("a broker sends a heartbeat at once while another one shuts down");
             self.heartbeat_now(cx);
         }
     }
 
-    pub(crate) fn note_handover_requests(&mut self, cx: &Context, image: &Image, changes: &[Change]) {
+    pub(crate) fn note_handover_requests(
+        &mut self,
+        cx: &Context,
+        image: &Image,
+        changes: &[Change],
+    ) {
         if self.handovers.on_metadata_changed(cx, image, changes) {
             self.heartbeat_now(cx);
         }
     }
 
-    /// Stops a node without an authorizer once it knows that the cluster has ACLs. Returns whether it did.
+    /// Stops a node without an authorizer once it knows that the cluster has ACLs. Returns whether
+    /// it did.
     pub(crate) fn stop_without_authorizer(
         &mut self,
         cx: &mut Context,
         metadata: &mut MetadataManager,
         replicas: &mut ReplicaManager,
     ) -> bool {
-        let is_current = || metadata.is_caught_up(cx) || own_registration(cx, metadata.image()).is_some();
-        let must_stop = lacks_authorizer(cx, metadata.image()) && cx.phase() != Phase::Stopping && is_current();
+        let is_current =
+            || metadata.is_caught_up(cx) || own_registration(cx, metadata.image()).is_some();
+        let must_stop =
+            lacks_authorizer(cx, metadata.image()) && cx.phase() != Phase::Stopping && is_current();
         if must_stop {
             probe!("a node without an authorizer finds ACLs");
-            self.stop(cx, metadata, replicas, Halt::Misconfigured { why: MISSING_AUTHORIZER.to_owned() });
+            self.stop(
+                cx,
+                metadata,
+                replicas,
+                Halt::Misconfigured { why: MISSING_AUTHORIZER.to_owned() },
+            );
         }
         must_stop
     }
 
-    fn serve_if_unfenced(&mut self, cx: &mut Context, metadata: &MetadataManager, replicas: &mut ReplicaManager) {
-        if cx.phase() != Phase::Joining || own_registration(cx, metadata.image()).is_none_or(|registration| registration.is_fenced) {
+    fn serve_if_unfenced(
+        &mut self,
+        cx: &mut Context,
+        metadata: &MetadataManager,
+        replicas: &mut ReplicaManager,
+    ) {
+        if cx.phase() != Phase::Joining
+            || own_registration(cx, metadata.image())
+                .is_none_or(|registration| registration.is_fenced)
+        {
             return;
         }
         if lacks_authorizer(cx, metadata.image()) {
@@ -154,7 +188,8 @@ impl Lifecycle {
         }
         cx.status_mut().set_phase(Phase::Running);
         replicas.start(cx, metadata.image(), metadata.has_snapshot());
-        // The registration may have listed an offline directory as online: see `ReplicaManager::offline_dirs_to_report`.
+        // The registration may have listed an offline directory as online: see
+        // `ReplicaManager::offline_dirs_to_report`.
         if replicas.storage().offline_dirs().next().is_some() {
             self.heartbeat_now(cx);
         }
@@ -170,15 +205,26 @@ impl Lifecycle {
         self.timers.deadline()
     }
 
-    pub(crate) fn on_timer(&mut self, cx: &mut Context, metadata: &mut MetadataManager, replicas: &mut ReplicaManager) {
+    pub(crate) fn on_timer(
+        &mut self,
+        cx: &mut Context,
+        metadata: &mut MetadataManager,
+        replicas: &mut ReplicaManager,
+    ) {
         match self.timers.pop_expired(cx) {
             Some(Timer::Heartbeat) => self.send_heartbeat(cx, metadata, replicas),
             Some(Timer::ShutdownTimeout) => self.on_shutdown_timeout(cx, metadata, replicas),
             Some(Timer::RegisterController) => self.register_controller(cx, metadata),
             Some(Timer::StartRegistrationTimeout) => {
-                self.timers.set(cx, ms(cx.config().registration_timeout_ms.into()), Timer::RegistrationTimeout);
+                self.timers.set(
+                    cx,
+                    ms(cx.config().registration_timeout_ms.into()),
+                    Timer::RegistrationTimeout,
+                );
             }
-            Some(Timer::RegistrationTimeout) => self.on_registration_timeout(cx, metadata, replicas),
+            Some(Timer::RegistrationTimeout) => {
+                self.on_registration_timeout(cx, metadata, replicas)
+            }
             Some(Timer::ReportLogEnds) => self.report_log_ends(cx, metadata.image(), replicas),
             None => {}
         }
@@ -211,7 +257,10 @@ fn lacks_authorizer(cx: &Context, image: &Image) -> bool {
 
 /// This broker's current registration, once it is in the committed metadata.
 pub(crate) fn own_registration<'a>(cx: &Context, image: &'a Image) -> Option<&'a Registration> {
-    image.brokers().get(&cx.me()).filter(|registration| Some(registration.epoch) == cx.status().broker_epoch())
+    image
+        .brokers()
+        .get(&cx.me())
+        .filter(|registration| Some(registration.epoch) == cx.status().broker_epoch())
 }
 
 #[cfg(test)]

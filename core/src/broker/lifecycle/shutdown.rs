@@ -1,5 +1,6 @@
-//! Shutdown. A broker first waits until its followers have all acknowledged records (docs/adr/0031). It then has the controller move its leaderships
-//! away (KIP-841), finishes its writes, and halts.
+//! Shutdown. A broker first waits until its followers have all acknowledged records
+//! (docs/adr/0031). It then has the controller move its leaderships away (KIP-841), finishes its
+//! writes, and halts.
 
 use super::{Lifecycle, Timer};
 use crate::broker::context::{Context, Phase};
@@ -13,11 +14,13 @@ use klamm_protocol::time::Instant;
 use klamm_protocol::{mutant, probe};
 use std::time::Duration;
 
-/// How long a controlled shutdown waits for followers. With the default `broker.session.timeout.ms`, one that hangs is fenced by then.
+/// How long a controlled shutdown waits for followers. With the default
+/// `broker.session.timeout.ms`, one that hangs is fenced by then.
 const HANDOVER_MAX: Duration = Duration::from_secs(10);
 /// How long it then waits for the controller.
 const CONTROLLED_SHUTDOWN_MAX: Duration = Duration::from_secs(10);
-/// The same for the last active broker. No other broker can take its leaderships, and the quorum may already have stopped.
+/// The same for the last active broker. No other broker can take its leaderships, and the quorum
+/// may already have stopped.
 const LAST_BROKER_MAX: Duration = Duration::from_millis(500);
 /// How long a shutdown waits for a stalled log directory.
 const STALLED_DIR_MAX: Duration = Duration::from_secs(10);
@@ -55,11 +58,19 @@ impl Lifecycle {
 
     /// Whether the broker asks the controller for permission to shut down.
     pub(super) fn has_handed_over(&self) -> bool {
-        matches!(self.shutdown, Shutdown::Controlled { awaits: Awaited::Controller | Awaited::ControllerBriefly, .. })
+        matches!(
+            self.shutdown,
+            Shutdown::Controlled { awaits: Awaited::Controller | Awaited::ControllerBriefly, .. }
+        )
     }
 
     /// Handles `Input::Stop`.
-    pub(crate) fn request_shutdown(&mut self, cx: &mut Context, metadata: &mut MetadataManager, replicas: &mut ReplicaManager) {
+    pub(crate) fn request_shutdown(
+        &mut self,
+        cx: &mut Context,
+        metadata: &mut MetadataManager,
+        replicas: &mut ReplicaManager,
+    ) {
         if !matches!(self.shutdown, Shutdown::NotRequested) {
             return;
         }
@@ -67,21 +78,33 @@ impl Lifecycle {
         if !can_hand_over || cx.phase() != Phase::Running || cx.status().broker_epoch().is_none() {
             return self.stop(cx, metadata, replicas, Halt::Stopped);
         }
-        self.shutdown = Shutdown::Controlled { awaits: Awaited::Followers, until: cx.now().after(HANDOVER_MAX + CONTROLLED_SHUTDOWN_MAX) };
+        self.shutdown = Shutdown::Controlled {
+            awaits: Awaited::Followers,
+            until: cx.now().after(HANDOVER_MAX + CONTROLLED_SHUTDOWN_MAX),
+        };
         self.timers.set(cx, HANDOVER_MAX, Timer::ShutdownTimeout);
         self.hand_over_leaderships(cx, metadata.image(), replicas);
         self.hurry_if_last(cx, metadata.image());
         self.heartbeat_now(cx);
     }
 
-    /// During a controlled shutdown, begins the handover of every leader, and goes on once all can be replaced.
-    pub(super) fn hand_over_leaderships(&mut self, cx: &Context, image: &Image, replicas: &mut ReplicaManager) {
+    /// During a controlled shutdown, begins the handover of every leader, and goes on once all can
+    /// be replaced.
+    pub(super) fn hand_over_leaderships(
+        &mut self,
+        cx: &Context,
+        image: &Image,
+        replicas: &mut ReplicaManager,
+    ) {
         let Shutdown::Controlled { awaits, until } = self.shutdown else { return };
         let led: Vec<PartitionId> = leaders(replicas).map(|(id, _)| id).collect();
         for id in led.into_iter().filter(|_| !mutant!(ShutdownWithoutHandover)) {
             replicas.hand_over(cx, image, id, until);
         }
-        if awaits == Awaited::Followers && (mutant!(ShutdownWithoutHandover) || leaders(replicas).all(|(_, it)| it.is_replaceable())) {
+        if awaits == Awaited::Followers
+            && (mutant!(ShutdownWithoutHandover)
+                || leaders(replicas).all(|(_, it)| it.is_replaceable()))
+        {
             self.await_controller(cx, Awaited::Controller, CONTROLLED_SHUTDOWN_MAX);
         }
     }
@@ -94,29 +117,38 @@ impl Lifecycle {
     }
 
     pub(super) fn hurry_if_last(&mut self, cx: &Context, image: &Image) {
-        if matches!(self.shutdown, Shutdown::Controlled { awaits: Awaited::Followers | Awaited::Controller, .. })
-            && image.brokers().iter().all(|(id, broker)| *id == cx.me() || !broker.is_active())
+        if matches!(
+            self.shutdown,
+            Shutdown::Controlled { awaits: Awaited::Followers | Awaited::Controller, .. }
+        ) && image.brokers().iter().all(|(id, broker)| *id == cx.me() || !broker.is_active())
         {
             self.await_controller(cx, Awaited::ControllerBriefly, LAST_BROKER_MAX);
         }
     }
 
-    pub(super) fn on_shutdown_timeout(&mut self, cx: &mut Context, metadata: &mut MetadataManager, replicas: &mut ReplicaManager) {
+    pub(super) fn on_shutdown_timeout(
+        &mut self,
+        cx: &mut Context,
+        metadata: &mut MetadataManager,
+        replicas: &mut ReplicaManager,
+    ) {
         let Shutdown::Controlled { awaits, .. } = self.shutdown else { return };
         match awaits {
             Awaited::Followers => {
-                let behind = leaders(replicas).filter(|(_, leader)| !leader.is_replaceable()).count();
+                let behind =
+                    leaders(replicas).filter(|(_, leader)| !leader.is_replaceable()).count();
                 cx.warn(format!(
-                    "followers of {behind} partitions have not caught up within {} s; continuing the controlled shutdown. Records that were \
-                     acknowledged with acks=1 are lost if such a follower is elected",
+                    "followers of {behind} partitions have not caught up within {} s; continuing \
+                     the controlled shutdown. Records that were acknowledged with acks=1 are lost \
+                     if such a follower is elected",
                     HANDOVER_MAX.as_secs()
                 ));
                 self.await_controller(cx, Awaited::Controller, CONTROLLED_SHUTDOWN_MAX);
                 return self.heartbeat_now(cx);
             }
             Awaited::Controller => cx.warn(format!(
-                "controlled shutdown timed out after {} s; shutting down anyway. The {} partitions that this broker leads are unavailable until it \
-                 is fenced or restarted",
+                "controlled shutdown timed out after {} s; shutting down anyway. The {} \
+                 partitions that this broker leads are unavailable until it is fenced or restarted",
                 CONTROLLED_SHUTDOWN_MAX.as_secs(),
                 leaders(replicas).count()
             )),
@@ -126,7 +158,13 @@ impl Lifecycle {
     }
 
     /// Enters `Phase::Stopping`.
-    pub(super) fn stop(&mut self, cx: &mut Context, metadata: &mut MetadataManager, replicas: &mut ReplicaManager, why: Halt) {
+    pub(super) fn stop(
+        &mut self,
+        cx: &mut Context,
+        metadata: &mut MetadataManager,
+        replicas: &mut ReplicaManager,
+        why: Halt,
+    ) {
         if cx.phase() == Phase::Stopping {
             return;
         }
@@ -144,7 +182,8 @@ impl Lifecycle {
 
     /// Ends a shutdown once no write is in flight, or a stalled directory has had its time.
     ///
-    /// After a clean shutdown Kafka trusts the transaction indexes. They are therefore saved last, and again for a log that has changed since.
+    /// After a clean shutdown Kafka trusts the transaction indexes. They are therefore saved last,
+    /// and again for a log that has changed since.
     pub(crate) fn halt_if_drained(&mut self, cx: &mut Context, replicas: &mut ReplicaManager) {
         let Shutdown::Draining { why, since, has_saved } = &mut self.shutdown else { return };
         if cx.is_store_idle() || mutant!(SavedBeforeDrain) {
@@ -157,10 +196,13 @@ impl Lifecycle {
         }
         if cx.is_store_idle() {
             cx.halt(why.clone());
-        } else if let Some(dir) = cx.disks().stalled_dir().filter(|_| cx.now().since(*since) >= STALLED_DIR_MAX) {
+        } else if let Some(dir) =
+            cx.disks().stalled_dir().filter(|_| cx.now().since(*since) >= STALLED_DIR_MAX)
+        {
             cx.halt(Halt::DirsOffline {
                 why: format!(
-                    "cannot shut down cleanly, so the next start runs log recovery: log directory {} is stalled",
+                    "cannot shut down cleanly, so the next start runs log recovery: log directory \
+                     {} is stalled",
                     cx.dir(dir).path
                 ),
             });
@@ -173,5 +215,7 @@ impl Lifecycle {
 
 /// The local leaders, without that of the metadata log.
 fn leaders(replicas: &ReplicaManager) -> impl Iterator<Item = (PartitionId, &Leader)> {
-    replicas.table().values().filter_map(|partition| Some((partition.id, partition.leader().filter(|leader| leader.isr().is_some())?)))
+    replicas.table().values().filter_map(|partition| {
+        Some((partition.id, partition.leader().filter(|leader| leader.isr().is_some())?))
+    })
 }

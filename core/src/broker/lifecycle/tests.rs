@@ -2,8 +2,8 @@ use super::{Lifecycle, LifecycleEvent};
 use crate::broker::RecoveredNode;
 use crate::broker::context::{Context, Phase};
 use crate::broker::fixture::{
-    BROKER_EPOCH, CONTROLLER, Fixture, ME, PEER, T0, address, batch, catches, config, config_with_dirs, corrupt_at, dir_id, found_log,
-    recovered, registration,
+    BROKER_EPOCH, CONTROLLER, Fixture, ME, PEER, T0, address, batch, catches, config,
+    config_with_dirs, corrupt_at, dir_id, found_log, recovered, registration,
 };
 use crate::broker::io::{Halt, Unreachable};
 use crate::broker::metadata::MetadataManager;
@@ -42,11 +42,15 @@ impl Test {
     fn registered() -> Self {
         let mut t = Self::joining();
         let (call, _) = t.sent().unwrap();
-        t.respond(call, BrokerRegistrationResponse { broker_epoch: BROKER_EPOCH, ..Default::default() });
+        t.respond(
+            call,
+            BrokerRegistrationResponse { broker_epoch: BROKER_EPOCH, ..Default::default() },
+        );
         t.lifecycle.heartbeat_now(&t.f.cx);
         t.wait_ms(0);
         assert!(t.sent().is_none(), "no heartbeat is sent before the epoch is on disk");
-        let (ticket, op) = t.f.op(|op| matches!(op, StoreOp::Save { name, .. } if name == EPOCH_FILE)).unwrap();
+        let (ticket, op) =
+            t.f.op(|op| matches!(op, StoreOp::Save { name, .. } if name == EPOCH_FILE)).unwrap();
         let outcome = t.f.execute(ticket, op);
         t.lifecycle.on_stored(&mut t.f.cx, &mut t.f.replicas, &outcome);
         t.wait_ms(0);
@@ -57,7 +61,11 @@ impl Test {
     fn unfence(&mut self) {
         let incarnation = self.f.cx.status().incarnation();
         self.metadata.activate(&mut self.f.cx, &mut self.f.replicas);
-        self.metadata.propose(&mut self.f.cx, &mut self.f.replicas, [ME, PEER].map(|id| registration(id, incarnation)).into());
+        self.metadata.propose(
+            &mut self.f.cx,
+            &mut self.f.replicas,
+            [ME, PEER].map(|id| registration(id, incarnation)).into(),
+        );
         self.f.run_metadata(&mut self.metadata);
         self.lifecycle.on_metadata_changed(&mut self.f.cx, &self.metadata, &mut self.f.replicas);
     }
@@ -70,7 +78,9 @@ impl Test {
         t.unfence();
         t.lifecycle.request_shutdown(&mut t.f.cx, &mut t.metadata, &mut t.f.replicas);
         t.wait_ms(0);
-        let Some((call, Request::BrokerHeartbeat(heartbeat))) = t.sent() else { panic!("no heartbeat is sent") };
+        let Some((call, Request::BrokerHeartbeat(heartbeat))) = t.sent() else {
+            panic!("no heartbeat is sent")
+        };
         assert!(heartbeat.want_shut_down);
         (t, call)
     }
@@ -88,11 +98,18 @@ impl Test {
     }
 
     fn respond(&mut self, call: CallId, body: impl Into<Response>) {
-        self.lifecycle.on_response(&mut self.f.cx, &mut self.metadata, &mut self.f.replicas, call, Ok(body.into()));
+        self.lifecycle.on_response(
+            &mut self.f.cx,
+            &mut self.metadata,
+            &mut self.f.replicas,
+            call,
+            Ok(body.into()),
+        );
     }
 
     fn registration_ends_with(&mut self, error_code: ErrorCode) {
-        let response = BrokerRegistrationResponse { error_code, broker_epoch: 9, ..Default::default() };
+        let response =
+            BrokerRegistrationResponse { error_code, broker_epoch: 9, ..Default::default() };
         self.lifecycle.on_registration_response(&mut self.f.cx, Ok(response.into()));
     }
 
@@ -122,9 +139,19 @@ fn each_registration_failure_is_logged_once_until_the_broker_registers() {
         t.lifecycle.on_registration_response(&mut t.f.cx, Err(Unreachable::Refused));
     }
     let [duplicate, cluster, refused] = t.f.notes().try_into().unwrap();
-    assert!(duplicate.contains("DUPLICATE_BROKER_REGISTRATION") && duplicate.contains("If two have node.id=1, stop one"), "{duplicate}");
-    assert!(cluster.contains("INCONSISTENT_CLUSTER_ID") && cluster.contains("cluster c"), "{cluster}");
-    assert!(refused.contains("the active controller") && refused.ends_with("connection refused"), "{refused}");
+    assert!(
+        duplicate.contains("DUPLICATE_BROKER_REGISTRATION")
+            && duplicate.contains("If two have node.id=1, stop one"),
+        "{duplicate}"
+    );
+    assert!(
+        cluster.contains("INCONSISTENT_CLUSTER_ID") && cluster.contains("cluster c"),
+        "{cluster}"
+    );
+    assert!(
+        refused.contains("the active controller") && refused.ends_with("connection refused"),
+        "{refused}"
+    );
     t.registration_ends_with(ErrorCode::NONE);
     assert_eq!(t.f.notes(), ["registered with the controller (broker epoch 9)"]);
     t.registration_ends_with(ErrorCode::DUPLICATE_BROKER_REGISTRATION);
@@ -139,7 +166,10 @@ fn a_broker_that_cannot_register_in_time_halts_with_the_last_failure() {
     assert_eq!(t.halts(), []);
     t.wait_ms(1000);
     let [Halt::Unregistered { why }] = &t.halts()[..] else { panic!("the broker did not halt") };
-    assert!(why.contains("initial.broker.registration.timeout.ms=60000: INCONSISTENT_CLUSTER_ID"), "{why}");
+    assert!(
+        why.contains("initial.broker.registration.timeout.ms=60000: INCONSISTENT_CLUSTER_ID"),
+        "{why}"
+    );
 }
 
 #[test]
@@ -166,9 +196,14 @@ fn a_broker_serves_once_the_metadata_shows_it_unfenced() {
 fn a_broker_with_a_stale_epoch_registers_again_and_presents_that_epoch() {
     let mut t = Test::registered();
     let (call, _) = t.sent().unwrap();
-    t.respond(call, BrokerHeartbeatResponse { error_code: ErrorCode::STALE_BROKER_EPOCH, ..Default::default() });
+    t.respond(
+        call,
+        BrokerHeartbeatResponse { error_code: ErrorCode::STALE_BROKER_EPOCH, ..Default::default() },
+    );
     t.wait_ms(20);
-    assert!(matches!(t.sent(), Some((_, Request::BrokerRegistration(request))) if request.previous_broker_epoch == BROKER_EPOCH));
+    assert!(
+        matches!(t.sent(), Some((_, Request::BrokerRegistration(request))) if request.previous_broker_epoch == BROKER_EPOCH)
+    );
 }
 
 #[test]
@@ -190,10 +225,17 @@ fn a_log_that_grows_during_the_shutdown_gets_its_snapshot_last() {
         let mut saved = Vec::new();
         let mut step = |t: &mut Test| {
             t.lifecycle.halt_if_drained(&mut t.f.cx, &mut t.f.replicas);
-            let is_snapshot = |name: &&String| name.starts_with("t-0/") && name.ends_with(".snapshot");
-            while let Some((ticket, op)) = t.f.op(|op| matches!(op, StoreOp::Save { name, .. } if is_snapshot(&name))) {
+            let is_snapshot =
+                |name: &&String| name.starts_with("t-0/") && name.ends_with(".snapshot");
+            while let Some((ticket, op)) =
+                t.f.op(|op| matches!(op, StoreOp::Save { name, .. } if is_snapshot(&name)))
+            {
                 t.f.cx.complete_ticket(ticket);
-                saved.extend(if let StoreOp::Save { name, .. } = op { name[4..24].parse::<i64>().ok() } else { None });
+                saved.extend(if let StoreOp::Save { name, .. } = op {
+                    name[4..24].parse::<i64>().ok()
+                } else {
+                    None
+                });
             }
             t.f.flush();
         };
@@ -222,21 +264,37 @@ fn a_controlled_shutdown_times_out() {
     assert_eq!(t.halts(), [Halt::Stopped]);
 }
 
-/// The epoch that a broker with two directories presents. `clean` says for each recovered directory whether it was shut down cleanly.
+/// The epoch that a broker with two directories presents. `clean` says for each recovered directory
+/// whether it was shut down cleanly.
 fn previous_epoch(durability: Durability, clean: &[bool], has_corrupt_log: bool) -> Option<i64> {
     let dirs = (0..).zip(clean).map(|(dir, is_clean)| {
-        let logs = (dir == 0 && has_corrupt_log).then(|| found_log("t-0", Err(corrupt_at(0)))).into_iter().collect();
-        FoundDir { dir: DirId(dir), id: dir_id(dir), clean: is_clean.then(Bytes::new), logs, saved: BTreeMap::new() }
+        let logs = (dir == 0 && has_corrupt_log)
+            .then(|| found_log("t-0", Err(corrupt_at(0))))
+            .into_iter()
+            .collect();
+        FoundDir {
+            dir: DirId(dir),
+            id: dir_id(dir),
+            clean: is_clean.then(Bytes::new),
+            logs,
+            saved: BTreeMap::new(),
+        }
     });
     let files = [(EPOCH_FILE.to_owned(), Bytes::from(format!("5 {durability:?}\n")))].into();
     let cx = Context::new(config_with_dirs(2, &[]), 7);
-    Lifecycle::new(&cx, &RecoveredNode { dirs: dirs.collect(), offline: Vec::new() }, &files).epoch_file.previous()
+    Lifecycle::new(&cx, &RecoveredNode { dirs: dirs.collect(), offline: Vec::new() }, &files)
+        .epoch_file
+        .previous()
 }
 
 #[test]
 fn under_fsync_the_previous_epoch_survives_a_crash_and_a_corrupt_log() {
     for clean in [&[true, true][..], &[false, false], &[true], &[false]] {
-        assert_eq!([false, true].map(|is_corrupt| previous_epoch(Durability::Fsync, clean, is_corrupt)), [Some(5); 2], "{clean:?}");
+        assert_eq!(
+            [false, true].map(|is_corrupt| previous_epoch(Durability::Fsync, clean, is_corrupt)),
+            [Some(5); 2],
+            "{clean:?}"
+        );
     }
 }
 
@@ -253,10 +311,15 @@ fn a_broker_stopped_while_loading_still_removes_an_epoch_that_a_crash_invalidate
     for (file, is_removed) in [("5 PageCache\n", true), ("unclean Fsync\n", false)] {
         let found = || recovered(Vec::new(), &[(EPOCH_FILE, file.as_bytes())]);
         let mut f = Fixture::new(config(&[]), found());
-        let (mut lifecycle, mut metadata) = (Lifecycle::new(&f.cx, &found(), &f.files), f.open_metadata());
+        let (mut lifecycle, mut metadata) =
+            (Lifecycle::new(&f.cx, &found(), &f.files), f.open_metadata());
         f.complete(|op| matches!(op, StoreOp::Create { .. }), Ok(Stored::Done));
         lifecycle.request_shutdown(&mut f.cx, &mut metadata, &mut f.replicas);
         assert_eq!(lifecycle.previous_epoch(), None);
-        assert_eq!(f.op(|op| matches!(op, StoreOp::Remove { name, .. } if name == EPOCH_FILE)).is_some(), is_removed, "{file}");
+        assert_eq!(
+            f.op(|op| matches!(op, StoreOp::Remove { name, .. } if name == EPOCH_FILE)).is_some(),
+            is_removed,
+            "{file}"
+        );
     }
 }

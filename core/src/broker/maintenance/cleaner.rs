@@ -1,7 +1,9 @@
-//! The log cleaner. It compacts one log at a time, the one with the highest dirty ratio. Each replica compacts its own log.
+//! The log cleaner. It compacts one log at a time, the one with the highest dirty ratio. Each
+//! replica compacts its own log.
 //!
-//! Only committed, sealed and old enough records are compacted (`log::clean`). After each run the cleaner pauses until its I/O fits
-//! `log.cleaner.io.max.bytes.per.second`. Source: Kafka's `LogCleaner` and `LogCleanerManager`.
+//! Only committed, sealed and old enough records are compacted (`log::clean`). After each run the
+//! cleaner pauses until its I/O fits `log.cleaner.io.max.bytes.per.second`. Source: Kafka's
+//! `LogCleaner` and `LogCleanerManager`.
 
 use super::peer_progress::PeerProgress;
 use crate::broker::context::{CallOutcome, Context, Phase, StoreOutcome};
@@ -41,7 +43,8 @@ enum State {
 pub(super) struct Cleaner {
     state: State,
     peers: PeerProgress,
-    /// Logs whose last run failed or made no progress. They are skipped until the next periodic check.
+    /// Logs whose last run failed or made no progress. They are skipped until the next periodic
+    /// check.
     failed: SortedSet<PartitionId>,
     /// Logs that are due but lack the disk space for their copy. Each is logged once.
     short_of_space: SortedSet<PartitionId>,
@@ -63,11 +66,18 @@ impl Cleaner {
         replicas: &mut ReplicaManager,
         is_replaying: impl Fn(&Partition) -> bool,
     ) {
-        if self.state != State::Idle || cx.phase() != Phase::Running || !cx.property::<bool>(image, "log.cleaner.enable") {
+        if self.state != State::Idle
+            || cx.phase() != Phase::Running
+            || !cx.property::<bool>(image, "log.cleaner.enable")
+        {
             return;
         }
-        let candidates = replicas.table().values().filter(|p| is_candidate(replicas, p, &is_replaying) && !self.failed.contains(&p.id));
-        let due: Vec<(&Partition, &Log, Dirt)> = candidates.filter_map(|p| Some((p, p.open_log()?, dirt_if_due(cx, p)?))).collect();
+        let candidates = replicas
+            .table()
+            .values()
+            .filter(|p| is_candidate(replicas, p, &is_replaying) && !self.failed.contains(&p.id));
+        let due: Vec<(&Partition, &Log, Dirt)> =
+            candidates.filter_map(|p| Some((p, p.open_log()?, dirt_if_due(cx, p)?))).collect();
         let logged = std::mem::take(&mut self.short_of_space);
         let feasible = due.into_iter().filter(|(p, log, dirt)| {
             let has_space = has_space(
@@ -82,7 +92,10 @@ impl Cleaner {
             }
             has_space
         });
-        let Some((id, dirt)) = feasible.max_by_key(|(.., dirt)| dirt.ppm()).map(|(partition, _, dirt)| (partition.id, dirt)) else {
+        let Some((id, dirt)) = feasible
+            .max_by_key(|(.., dirt)| dirt.ppm())
+            .map(|(partition, _, dirt)| (partition.id, dirt))
+        else {
             return;
         };
         if self.peers.ask(cx, image, replicas, id) {
@@ -104,28 +117,51 @@ impl Cleaner {
         (call, outcome): (CallId, CallOutcome),
         is_replaying: impl Fn(&Partition) -> bool,
     ) {
-        let State::Asking(id) = self.state else { unreachable!("the cleaner has calls in flight only while it asks") };
+        let State::Asking(id) = self.state else {
+            unreachable!("the cleaner has calls in flight only while it asks")
+        };
         if !self.peers.on_response(cx, replicas, id, call, &outcome) {
             return;
         }
         self.state = State::Idle;
-        let partition = replicas.get(id).filter(|p| cx.phase() == Phase::Running && is_candidate(replicas, p, &is_replaying));
+        let partition = replicas
+            .get(id)
+            .filter(|p| cx.phase() == Phase::Running && is_candidate(replicas, p, &is_replaying));
         match partition.and_then(|partition| dirt_if_due(cx, partition)) {
             Some(dirt) => self.clean(cx, image, replicas, id, dirt),
             None => self.clean_dirtiest(cx, image, replicas, is_replaying),
         }
     }
 
-    fn clean(&mut self, cx: &mut Context, image: &Image, replicas: &mut ReplicaManager, id: PartitionId, dirt: Dirt) {
+    fn clean(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        replicas: &mut ReplicaManager,
+        id: PartitionId,
+        dirt: Dirt,
+    ) {
         let Some((partition, log)) = replicas.get(id).zip(replicas.log(id)) else { return };
         let (life, peers_cleaned) = (partition.life, self.peers.cleaned(cx, image, id));
         let keeps_tombstones = replicas.must_keep_tombstones(cx, image, id, dirt.until);
         let key_bytes = cx.property(image, "log.cleaner.dedupe.buffer.size");
-        let mut terms = Box::new(log.terms(&partition.config, cx.time().earliest(), key_bytes, keeps_tombstones));
+        let mut terms = Box::new(log.terms(
+            &partition.config,
+            cx.time().earliest(),
+            key_bytes,
+            keeps_tombstones,
+        ));
         // A new delete horizon counts from the latest time that it can be.
-        terms.delete_retention_ms = terms.delete_retention_ms.saturating_add(cx.time().uncertainty_ms());
+        terms.delete_retention_ms =
+            terms.delete_retention_ms.saturating_add(cx.time().uncertainty_ms());
         probe!("a log is cleaned");
-        let ticket = cx.store(StoreOp::Clean { log: log.id(), dirty: dirt.from, until: dirt.until, terms, peers_cleaned });
+        let ticket = cx.store(StoreOp::Clean {
+            log: log.id(),
+            dirty: dirt.from,
+            until: dirt.until,
+            terms,
+            peers_cleaned,
+        });
         self.state = State::Running { ticket, id, life, dirty: dirt.from };
         replicas.begin_compaction(cx, id, dirt.until, keeps_tombstones);
     }
@@ -142,7 +178,11 @@ impl Cleaner {
         replicas: &mut ReplicaManager,
         outcome: StoreOutcome,
     ) -> Option<Duration> {
-        let State::Running { id, life, dirty, .. } = std::mem::replace(&mut self.state, State::Paused) else { return None };
+        let State::Running { id, life, dirty, .. } =
+            std::mem::replace(&mut self.state, State::Paused)
+        else {
+            return None;
+        };
         replicas.end_compaction(cx, image);
         if cx.phase() != Phase::Running {
             return None;
@@ -159,31 +199,56 @@ impl Cleaner {
             cleaned.fault.iter().for_each(|fault| replicas.on_read_fault(cx, image, id, fault));
         }
         let rate: f64 = cx.property(image, "log.cleaner.io.max.bytes.per.second");
-        Some(Duration::try_from_secs_f64(cleaned.bytes as f64 / rate.max(1.0)).unwrap_or(PAUSE_MAX).min(PAUSE_MAX))
+        Some(
+            Duration::try_from_secs_f64(cleaned.bytes as f64 / rate.max(1.0))
+                .unwrap_or(PAUSE_MAX)
+                .min(PAUSE_MAX),
+        )
     }
 }
 
 /// A coordinator whose replay took longer than tombstones are retained would miss some.
-fn is_candidate(replicas: &ReplicaManager, partition: &Partition, is_replaying: impl Fn(&Partition) -> bool) -> bool {
-    partition.config.cleanup.compact && !partition.holds_damage() && !is_replaying(partition) && replicas.may_compact(partition.id)
+fn is_candidate(
+    replicas: &ReplicaManager,
+    partition: &Partition,
+    is_replaying: impl Fn(&Partition) -> bool,
+) -> bool {
+    partition.config.cleanup.compact
+        && !partition.holds_damage()
+        && !is_replaying(partition)
+        && replicas.may_compact(partition.id)
 }
 
 fn dirt_if_due(cx: &Context, partition: &Partition) -> Option<Dirt> {
     let log = partition.open_log()?;
-    let stable = if mutant!(CleanPastLso) { partition.high() } else { log.compactable(partition.high()) };
+    let stable =
+        if mutant!(CleanPastLso) { partition.high() } else { log.compactable(partition.high()) };
     let limit = if mutant!(CleanPastHigh) { log.end() } else { stable };
-    log.dirt(limit, &partition.config, cx.time().earliest()).filter(|dirt| dirt.is_due(&partition.config))
+    log.dirt(limit, &partition.config, cx.time().earliest())
+        .filter(|dirt| dirt.is_due(&partition.config))
 }
 
-/// The compacted copy takes `needed` bytes until it is swapped in, and must not reach into the reserve.
-fn has_space(cx: &mut Context, storage: &LogManager, partition: &Partition, needed: u64, is_logged: bool) -> bool {
+/// The compacted copy takes `needed` bytes until it is swapped in, and must not reach into the
+/// reserve.
+fn has_space(
+    cx: &mut Context,
+    storage: &LogManager,
+    partition: &Partition,
+    needed: u64,
+    is_logged: bool,
+) -> bool {
     let reserve = cx.reserve_bytes();
-    let Some(free) = storage.free_bytes(partition.dir).filter(|free| *free < reserve.saturating_add(needed)) else { return true };
+    let Some(free) =
+        storage.free_bytes(partition.dir).filter(|free| *free < reserve.saturating_add(needed))
+    else {
+        return true;
+    };
     if !is_logged {
         let (folder, path) = (partition.folder(), &cx.dir(partition.dir).path);
         cx.warn(format!(
-            "{folder}: compaction is paused: it needs {needed} bytes above the reserve of {reserve}, and log directory {path} has {free} bytes free. \
-             Free disk space to resume it"
+            "{folder}: compaction is paused: it needs {needed} bytes above the reserve of \
+             {reserve}, and log directory {path} has {free} bytes free. Free disk space to resume \
+             it"
         ));
     }
     false

@@ -1,4 +1,5 @@
-//! `LogMaintenance`: the background tasks on local logs, which are retention, producer expiry, compaction and scrubbing.
+//! `LogMaintenance`: the background tasks on local logs, which are retention, producer expiry,
+//! compaction and scrubbing.
 
 mod cleaner;
 mod peer_progress;
@@ -45,12 +46,19 @@ pub(crate) struct LogMaintenance {
 
 impl LogMaintenance {
     pub(crate) fn new(files: &SmallFiles) -> Self {
-        Self { scrubber: scrubber::Scrubber::resume(files.get(scrubber::POSITION_FILE).map(|file| &file[..])), ..Self::default() }
+        Self {
+            scrubber: scrubber::Scrubber::resume(
+                files.get(scrubber::POSITION_FILE).map(|file| &file[..]),
+            ),
+            ..Self::default()
+        }
     }
 
     /// Starts all tasks, when the broker begins to serve.
     pub(crate) fn start(&mut self, cx: &Context, image: &Image) {
-        [Timer::Retention, Timer::Clean, Timer::ExpireProducers].into_iter().for_each(|timer| self.schedule(cx, image, timer));
+        [Timer::Retention, Timer::Clean, Timer::ExpireProducers]
+            .into_iter()
+            .for_each(|timer| self.schedule(cx, image, timer));
         self.start_scrubber(cx);
     }
 
@@ -63,7 +71,9 @@ impl LogMaintenance {
         let interval = match timer {
             Timer::Retention => period(cx.config().retention_check_ms),
             Timer::Clean => period(cx.property(image, "log.cleaner.backoff.ms")),
-            Timer::ExpireProducers => period(cx.property(image, "producer.id.expiration.check.interval.ms")),
+            Timer::ExpireProducers => {
+                period(cx.property(image, "producer.id.expiration.check.interval.ms"))
+            }
             Timer::Scrub if cx.config().scrub_bytes_per_second > 0 => scrubber::INTERVAL,
             Timer::Scrub | Timer::ResumeCleaner => return,
         };
@@ -74,7 +84,8 @@ impl LogMaintenance {
         self.timers.deadline()
     }
 
-    /// `is_replaying` says whether a coordinator is loading a partition, which must not be compacted meanwhile.
+    /// `is_replaying` says whether a coordinator is loading a partition, which must not be
+    /// compacted meanwhile.
     pub(crate) fn on_timer(
         &mut self,
         cx: &mut Context,
@@ -138,7 +149,9 @@ impl LogMaintenance {
     }
 
     pub(crate) fn check_timers(&self) {
-        [Timer::Retention, Timer::Clean, Timer::ExpireProducers].into_iter().for_each(|timer| self.timers.check_periodic(timer));
+        [Timer::Retention, Timer::Clean, Timer::ExpireProducers]
+            .into_iter()
+            .for_each(|timer| self.timers.check_periodic(timer));
     }
 }
 

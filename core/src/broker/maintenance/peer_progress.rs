@@ -1,7 +1,7 @@
 //! Asks the other replicas of a partition how far they have compacted it (docs/adr/0007).
 //!
-//! A consumer can read a record from one replica and continue on another. So `delete.retention.ms` begins for a tombstone only when the records that
-//! it deletes are gone from all of them.
+//! A consumer can read a record from one replica and continue on another. So `delete.retention.ms`
+//! begins for a tombstone only when the records that it deletes are gone from all of them.
 
 use crate::broker::context::{CONTROL_TIMEOUT, CallOutcome, Calls, Context, broker_peer};
 use crate::broker::io::Lane;
@@ -12,7 +12,8 @@ use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{BrokerId, CallId, Offset};
 use klamm_protocol::mutant;
 
-/// A broker is logged when it has left this many requests in a row unanswered. A restart explains fewer.
+/// A broker is logged when it has left this many requests in a row unanswered. A restart explains
+/// fewer.
 const FAILURES_LOGGED: u32 = 5;
 
 /// One round of requests, for the log that is compacted next.
@@ -24,8 +25,15 @@ pub(super) struct PeerProgress {
 }
 
 impl PeerProgress {
-    /// Returns whether there are responses to wait for. A replica that is out of sync may be down, and keeps all tombstones anyway.
-    pub(super) fn ask(&mut self, cx: &mut Context, image: &Image, replicas: &ReplicaManager, id: PartitionId) -> bool {
+    /// Returns whether there are responses to wait for. A replica that is out of sync may be down,
+    /// and keeps all tombstones anyway.
+    pub(super) fn ask(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        replicas: &ReplicaManager,
+        id: PartitionId,
+    ) -> bool {
         self.cleaned.clear();
         if image.partition(id).is_some_and(|state| state.isr.len() == state.replicas.len()) {
             for broker in peers(cx.me(), image, id) {
@@ -59,8 +67,9 @@ impl PeerProgress {
             *failures = failures.saturating_add(1);
             if *failures == FAILURES_LOGGED {
                 cx.warn(format!(
-                    "broker {broker} does not report how far it has compacted its logs; new tombstones of its partitions are kept until it does. \
-                     Check that it is reachable and runs this release"
+                    "broker {broker} does not report how far it has compacted its logs; new \
+                     tombstones of its partitions are kept until it does. Check that it is \
+                     reachable and runs this release"
                 ));
             }
         }
@@ -69,12 +78,17 @@ impl PeerProgress {
 
     /// The offset up to which all of the current replicas are known to be compacted.
     pub(super) fn cleaned(&self, cx: &Context, image: &Image, id: PartitionId) -> Offset {
-        peers(cx.me(), image, id).map(|broker| self.cleaned.get(&broker).copied().unwrap_or_default()).min().unwrap_or(Offset(i64::MAX))
+        peers(cx.me(), image, id)
+            .map(|broker| self.cleaned.get(&broker).copied().unwrap_or_default())
+            .min()
+            .unwrap_or(Offset(i64::MAX))
     }
 }
 
 /// Apache Kafka cannot be asked.
 fn peers(me: BrokerId, image: &Image, id: PartitionId) -> impl Iterator<Item = BrokerId> {
     let replicas = image.partition(id).into_iter().flat_map(|state| state.replicas.iter().copied());
-    replicas.filter(move |broker| *broker != me && !image.is_kafka_broker(*broker) && !mutant!(HorizonIgnoresReplicas))
+    replicas.filter(move |broker| {
+        *broker != me && !image.is_kafka_broker(*broker) && !mutant!(HorizonIgnoresReplicas)
+    })
 }

@@ -1,8 +1,9 @@
-//! Slowly reads all logs to find corruption. Cold segments are read so rarely that otherwise the other replicas could be corrupt too by the time it is
-//! noticed.
+//! Slowly reads all logs to find corruption. Cold segments are read so rarely that otherwise the
+//! other replicas could be corrupt too by the time it is noticed.
 //!
-//! It reads at most `log.scrub.max.bytes.per.second`, one log after the other, and verifies each batch's checksum, base offset and leader epoch. A
-//! log's turn ends at the offset where the log ended when the turn began. What is appended meanwhile waits for the next pass.
+//! It reads at most `log.scrub.max.bytes.per.second`, one log after the other, and verifies each
+//! batch's checksum, base offset and leader epoch. A log's turn ends at the offset where the log
+//! ended when the turn began. What is appended meanwhile waits for the next pass.
 
 use crate::broker::config::ms;
 use crate::broker::context::{Context, Phase, StoreOutcome};
@@ -21,12 +22,15 @@ use std::time::Duration;
 
 /// The interval for which a budget of bytes is granted.
 pub(super) const INTERVAL: Duration = Duration::from_secs(1);
-/// The minimum time between the starts of two passes, so that a little data is not read over and over.
+/// The minimum time between the starts of two passes, so that a little data is not read over and
+/// over.
 const PASS_MIN: Duration = Duration::from_secs(10);
 const READ_BYTES_MAX: u64 = 1 << 20;
-/// For so many intervals in a row, a log that cannot be read keeps its turn. It may be in the middle of a truncation or a move.
+/// For so many intervals in a row, a log that cannot be read keeps its turn. It may be in the
+/// middle of a truncation or a move.
 const RETRIES_MAX: u32 = 10;
-/// In the directory of the metadata log, during a pass that takes more than one interval. A wrong position only shortens or repeats part of one pass.
+/// In the directory of the metadata log, during a pass that takes more than one interval. A wrong
+/// position only shortens or repeats part of one pass.
 pub(super) const POSITION_FILE: &str = "scrub-position";
 const SAVE_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -55,22 +59,43 @@ struct Position {
 
 impl Position {
     /// The start of the first log from `from` on that is not known to be empty or offline.
-    fn first(replicas: &ReplicaManager, from: Bound<PartitionId>, pass_began: Timestamp) -> Option<Self> {
-        let may_have_records =
-            |partition: &Partition| partition.open_log().map_or(is_opening(partition), |log| log.start() < log.durable());
-        let id = replicas.table().values_from(from).find(|partition| may_have_records(partition))?.id;
+    fn first(
+        replicas: &ReplicaManager,
+        from: Bound<PartitionId>,
+        pass_began: Timestamp,
+    ) -> Option<Self> {
+        let may_have_records = |partition: &Partition| {
+            partition.open_log().map_or(is_opening(partition), |log| log.start() < log.durable())
+        };
+        let id =
+            replicas.table().values_from(from).find(|partition| may_have_records(partition))?.id;
         Some(Self { id, next: Offset::ZERO, end: None, pass_began })
     }
 
     fn encode(self) -> String {
-        format!("{} {} {} {} {}\n", self.id.topic, self.id.index, self.next.0, self.end.map_or(-1, |end| end.0), self.pass_began.0)
+        format!(
+            "{} {} {} {} {}\n",
+            self.id.topic,
+            self.id.index,
+            self.next.0,
+            self.end.map_or(-1, |end| end.0),
+            self.pass_began.0
+        )
     }
 
     fn decode(file: &[u8]) -> Option<Self> {
         let mut words = str::from_utf8(file).ok()?.split_whitespace();
-        let id = PartitionId { topic: Uuid::parse(words.next()?)?, index: PartitionIndex(words.next()?.parse().ok()?) };
+        let id = PartitionId {
+            topic: Uuid::parse(words.next()?)?,
+            index: PartitionIndex(words.next()?.parse().ok()?),
+        };
         let mut number = || words.next()?.parse().ok();
-        Some(Self { id, next: Offset(number()?), end: Some(Offset(number()?)).filter(|end| end.0 >= 0), pass_began: Timestamp(number()?) })
+        Some(Self {
+            id,
+            next: Offset(number()?),
+            end: Some(Offset(number()?)).filter(|end| end.0 >= 0),
+            pass_began: Timestamp(number()?),
+        })
     }
 
     /// Assumes that all records of a log have the same size.
@@ -79,8 +104,10 @@ impl Position {
         if id != self.id {
             return bytes;
         }
-        let [next, end] = [self.next, self.end.unwrap_or(log.end())].map(|offset| offset.max(log.start()).min(log.end()));
-        let share = i128::from(bytes) * i128::from(end.0 - next.0) / i128::from(log.end().since(log.start()).max(1));
+        let [next, end] = [self.next, self.end.unwrap_or(log.end())]
+            .map(|offset| offset.max(log.start()).min(log.end()));
+        let share = i128::from(bytes) * i128::from(end.0 - next.0)
+            / i128::from(log.end().since(log.start()).max(1));
         u64::try_from(share).unwrap_or(0)
     }
 }
@@ -109,7 +136,11 @@ pub(super) struct Scrubber {
 impl Scrubber {
     /// Continues the pass of the previous process, if that has left a [`POSITION_FILE`].
     pub(super) fn resume(file: Option<&[u8]>) -> Self {
-        Self { position: file.and_then(Position::decode), has_file: file.is_some(), ..Self::default() }
+        Self {
+            position: file.and_then(Position::decode),
+            has_file: file.is_some(),
+            ..Self::default()
+        }
     }
 
     pub(super) fn begin_interval(&mut self, cx: &mut Context, replicas: &ReplicaManager) {
@@ -122,7 +153,8 @@ impl Scrubber {
             return;
         }
         if self.position.is_none() && self.next_pass <= cx.now() {
-            (self.position, self.next_pass) = (Position::first(replicas, Bound::Unbounded, cx.wall()), cx.now().after(PASS_MIN));
+            (self.position, self.next_pass) =
+                (Position::first(replicas, Bound::Unbounded, cx.wall()), cx.now().after(PASS_MIN));
         }
         self.read_next(cx, replicas);
     }
@@ -131,7 +163,9 @@ impl Scrubber {
     fn save_position(&mut self, cx: &mut Context) {
         let (dir, name) = (cx.quorum_config().dir, POSITION_FILE.to_owned());
         let op = match self.position {
-            Some(position) if self.next_save <= cx.now() => StoreOp::Save { dir, name, bytes: position.encode().into() },
+            Some(position) if self.next_save <= cx.now() => {
+                StoreOp::Save { dir, name, bytes: position.encode().into() }
+            }
             None if self.has_file => StoreOp::Remove { dir, name },
             Some(_) | None => return,
         };
@@ -144,12 +178,19 @@ impl Scrubber {
         while let Some(position) = &mut self.position {
             let id = position.id;
             if let Some(log) = replicas.log(id) {
-                let (from, end) = (position.next.max(log.start()), *position.end.get_or_insert(log.durable()));
+                let (from, end) =
+                    (position.next.max(log.start()), *position.end.get_or_insert(log.durable()));
                 position.next = from;
                 if from < end.min(log.durable()) {
                     if self.budget > 0 && cx.phase() != Phase::Stopping {
-                        let max_bytes = u32::try_from(self.budget.min(READ_BYTES_MAX)).expect("at most READ_BYTES_MAX");
-                        let ticket = cx.store(StoreOp::Load { log: log.id(), from, until: log.durable(), max_bytes });
+                        let max_bytes = u32::try_from(self.budget.min(READ_BYTES_MAX))
+                            .expect("at most READ_BYTES_MAX");
+                        let ticket = cx.store(StoreOp::Load {
+                            log: log.id(),
+                            from,
+                            until: log.durable(),
+                            max_bytes,
+                        });
                         self.read = Some((ticket, replicas.table()[&id].life));
                     }
                     return;
@@ -168,7 +209,9 @@ impl Scrubber {
     }
 
     fn end_turn(&mut self, replicas: &ReplicaManager) {
-        self.position = self.position.and_then(|position| Position::first(replicas, Bound::Excluded(position.id), position.pass_began));
+        self.position = self.position.and_then(|position| {
+            Position::first(replicas, Bound::Excluded(position.id), position.pass_began)
+        });
         self.passes += u64::from(self.position.is_none());
     }
 
@@ -176,19 +219,33 @@ impl Scrubber {
         self.read.is_some_and(|(ticket, _)| ticket == completed)
     }
 
-    pub(super) fn on_read(&mut self, cx: &mut Context, image: &Image, replicas: &mut ReplicaManager, outcome: StoreOutcome) {
-        let (Some((_, life)), Some(position @ Position { id, next: from, .. })) = (self.read.take(), self.position) else { return };
+    pub(super) fn on_read(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        replicas: &mut ReplicaManager,
+        outcome: StoreOutcome,
+    ) {
+        let (Some((_, life)), Some(position @ Position { id, next: from, .. })) =
+            (self.read.take(), self.position)
+        else {
+            return;
+        };
         let (is_current, mut next) = (replicas.is_current(id, life), None);
         match outcome {
             Ok(Stored::Loaded(batches)) if is_current => {
                 let bytes = batches.iter().map(|batch| u64::from(batch.header().bytes)).sum();
-                (self.budget, self.bytes, self.retries) = (self.budget.saturating_sub(bytes), self.bytes + bytes, 0);
+                (self.budget, self.bytes, self.retries) =
+                    (self.budget.saturating_sub(bytes), self.bytes + bytes, 0);
                 if let Some(fault) = replicas.find_corrupt_header(id, from, &batches) {
                     probe!("a scrub finds a batch with a wrong offset or epoch");
                     replicas.on_read_fault(cx, image, id, &fault);
                 }
                 // A corrupt base offset must not lead back to the same batch.
-                next = batches.last().map(|batch| batch.header().next_offset()).filter(|next| *next > from && !mutant!(ScrubEndsEarly));
+                next = batches
+                    .last()
+                    .map(|batch| batch.header().next_offset())
+                    .filter(|next| *next > from && !mutant!(ScrubEndsEarly));
             }
             Err(fault @ StoreFault::Damaged { .. }) if is_current => {
                 probe!("a scrub finds corruption");
@@ -208,11 +265,15 @@ impl Scrubber {
     }
 
     pub(super) fn gauges(&self, cx: &Context, replicas: &ReplicaManager) -> ScrubGauges {
-        let mut gauges = ScrubGauges { bytes: self.bytes, passes: self.passes, ..ScrubGauges::default() };
+        let mut gauges =
+            ScrubGauges { bytes: self.bytes, passes: self.passes, ..ScrubGauges::default() };
         if let Some(position) = self.position {
             let ahead = replicas.table().values_from(Bound::Included(position.id));
-            gauges.remaining_bytes =
-                ahead.filter_map(|partition| Some(position.remaining_bytes(partition.id, partition.open_log()?))).sum();
+            gauges.remaining_bytes = ahead
+                .filter_map(|partition| {
+                    Some(position.remaining_bytes(partition.id, partition.open_log()?))
+                })
+                .sum();
             gauges.pass_age = ms(cx.wall().0.saturating_sub(position.pass_began.0));
         }
         gauges

@@ -9,20 +9,27 @@ use klamm_protocol::topic::name::OFFSETS_TOPIC;
 const OFFSETS_FACTOR: &str = "offsets.topic.replication.factor";
 
 impl MetadataManager {
-    /// Whether every voter has registered as a broker. Until then, the cluster may still be starting.
+    /// Whether every voter has registered as a broker. Until then, the cluster may still be
+    /// starting.
     pub(crate) fn are_voters_registered(&self) -> bool {
-        self.quorum().is_some_and(|quorum| quorum.voters().iter().all(|voter| self.planned().brokers().contains_key(&voter.id)))
+        self.quorum().is_some_and(|quorum| {
+            quorum.voters().iter().all(|voter| self.planned().brokers().contains_key(&voter.id))
+        })
     }
 
-    /// The registered brokers, running or not, and those that are still expected. Otherwise a topic that is created early would keep one replica for good.
+    /// The registered brokers, running or not, and those that are still expected. Otherwise a topic
+    /// that is created early would keep one replica for good.
     pub(crate) fn cluster_size(&self, cx: &Context) -> usize {
         let registered = self.planned().brokers().len();
         if self.are_voters_registered() {
             return registered;
         }
-        // With dedicated controllers, only the replication factor of the offsets shows that a cluster is meant to be smaller.
-        let offsets = self.planned().topic(OFFSETS_TOPIC).and_then(|topic| topic.partitions.values().next());
-        let configured = usize::try_from(number(&cx.config().fixed, OFFSETS_FACTOR)).unwrap_or(DEFAULT_REPLICAS);
+        // With dedicated controllers, only the replication factor of the offsets shows that a
+        // cluster is meant to be smaller.
+        let offsets =
+            self.planned().topic(OFFSETS_TOPIC).and_then(|topic| topic.partitions.values().next());
+        let configured =
+            usize::try_from(number(&cx.config().fixed, OFFSETS_FACTOR)).unwrap_or(DEFAULT_REPLICAS);
         registered.max(offsets.map_or(configured, |partition| partition.replicas.len()))
     }
 }

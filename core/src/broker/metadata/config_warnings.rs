@@ -30,7 +30,9 @@ impl ConfigWarnings {
     }
 
     fn check_resource(&mut self, cx: &mut Context, image: &Image, resource: &Resource) {
-        for (name, value) in image.properties(resource).iter().filter(|(name, _)| !remote::is_hidden(name)) {
+        for (name, value) in
+            image.properties(resource).iter().filter(|(name, _)| !remote::is_hidden(name))
+        {
             let reason = match known::class(name) {
                 _ if resource.kind != ResourceKind::Broker => ineffective::reason(name, value),
                 _ if is_cordon(name, value) && !resource.name.is_empty() => None,
@@ -38,13 +40,20 @@ impl ConfigWarnings {
                 Some(Class::Ignored | Class::Refused) => Some("klamm does not use this key"),
                 None => Some("unknown configuration key"),
             };
-            let Some(reason) = reason.filter(|_| self.logged.len() < WARNINGS_MAX && self.logged.insert(name.clone())) else { continue };
+            let Some(reason) = reason
+                .filter(|_| self.logged.len() < WARNINGS_MAX && self.logged.insert(name.clone()))
+            else {
+                continue;
+            };
             let owner = match (resource.kind == ResourceKind::Broker, resource.name.as_str()) {
                 (true, "") => "all brokers".to_owned(),
                 (true, id) => format!("broker {id}"),
                 (false, topic) => format!("topic {topic}"),
             };
-            cx.warn(format!("`{}` is set for {owner} but has no effect: {reason}", name.escape_debug()));
+            cx.warn(format!(
+                "`{}` is set for {owner} but has no effect: {reason}",
+                name.escape_debug()
+            ));
         }
     }
 }

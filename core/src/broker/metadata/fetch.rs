@@ -14,7 +14,9 @@ use klamm_protocol::Response;
 use klamm_protocol::address::Address;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{BrokerId, CallId, LeaderEpoch, Offset};
-use klamm_protocol::wire::api::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic, PartitionData, ReplicaState};
+use klamm_protocol::wire::api::fetch::{
+    FetchPartition, FetchRequest, FetchResponse, FetchTopic, PartitionData, ReplicaState,
+};
 use klamm_protocol::wire::batch::Batch;
 use klamm_protocol::{mutant, probe};
 use std::time::Duration;
@@ -28,22 +30,37 @@ pub(super) struct FetchState {
     last_request: Option<(LeaderEpoch, BrokerId)>,
     /// The offset at which a corrupt response was last logged.
     logged_corruption: Option<Offset>,
-    /// The response to the last request was slow to arrive, so the leader's high watermark in it may be old.
+    /// The response to the last request was slow to arrive, so the leader's high watermark in it
+    /// may be old.
     is_slow: bool,
 }
 
 impl MetadataManager {
-    /// Sends the next `Fetch` or `FetchSnapshot`, if none is in flight and everything fetched before is durable.
+    /// Sends the next `Fetch` or `FetchSnapshot`, if none is in flight and everything fetched
+    /// before is durable.
     pub(crate) fn fetch_if_idle(&mut self, cx: &mut Context, replicas: &ReplicaManager) {
-        let is_in_flight = self.calls.is_in_flight(&Call::Fetch) || self.calls.is_in_flight(&Call::FetchSnapshot);
-        if is_in_flight || cx.phase() == Phase::Stopping || self.quorum().is_none_or(Quorum::is_leader) {
+        let is_in_flight =
+            self.calls.is_in_flight(&Call::Fetch) || self.calls.is_in_flight(&Call::FetchSnapshot);
+        if is_in_flight
+            || cx.phase() == Phase::Stopping
+            || self.quorum().is_none_or(Quorum::is_leader)
+        {
             return;
         }
-        let Some(follower) = replicas.follower(METADATA).filter(|follower| follower.log.durable() >= follower.log.end()) else { return };
+        let Some(follower) = replicas
+            .follower(METADATA)
+            .filter(|follower| follower.log.durable() >= follower.log.end())
+        else {
+            return;
+        };
         if self.receiver.as_ref().is_some_and(SnapshotReceiver::is_complete) {
             return;
         }
-        let Some((epoch, to)) = self.quorum.as_mut().and_then(|quorum| Some((quorum.epoch(), quorum.fetch_target(cx.now())?))) else {
+        let Some((epoch, to)) = self
+            .quorum
+            .as_mut()
+            .and_then(|quorum| Some((quorum.epoch(), quorum.fetch_target(cx.now())?)))
+        else {
             return;
         };
         self.receiver.take_if(|receiver| receiver.epoch() != epoch);
@@ -83,14 +100,24 @@ impl MetadataManager {
             min_bytes: 1,
             max_bytes: config.fetch_max_bytes,
             session_epoch: -1,
-            topics: vec![FetchTopic { topic_id: METADATA.topic, partitions: vec![partition], ..Default::default() }],
+            topics: vec![FetchTopic {
+                topic_id: METADATA.topic,
+                partitions: vec![partition],
+                ..Default::default()
+            }],
             klamm_clock: self.clock_report(cx),
             ..Default::default()
         }
     }
 
-    /// An observer that gave up on the leader now would cancel the response, and request it again. A voter asks for pre-votes, and keeps receiving.
-    pub(crate) fn on_receiving(&mut self, cx: &mut Context, replicas: &ReplicaManager, call: CallId) {
+    /// An observer that gave up on the leader now would cancel the response, and request it again.
+    /// A voter asks for pre-votes, and keeps receiving.
+    pub(crate) fn on_receiving(
+        &mut self,
+        cx: &mut Context,
+        replicas: &ReplicaManager,
+        call: CallId,
+    ) {
         if matches!(self.calls.purpose(call), Some(Call::Fetch | Call::FetchSnapshot)) {
             self.fetch.is_slow = true;
             if self.quorum().is_some_and(|quorum| !quorum.is_voter()) {
@@ -99,34 +126,57 @@ impl MetadataManager {
         }
     }
 
-    pub(super) fn on_fetch_response(&mut self, cx: &mut Context, replicas: &mut ReplicaManager, outcome: CallOutcome, batches: Fetched) {
+    pub(super) fn on_fetch_response(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut ReplicaManager,
+        outcome: CallOutcome,
+        batches: Fetched,
+    ) {
         let response = match outcome {
             Ok(Response::Fetch(response)) if response.error_code == ErrorCode::NONE => response,
             Ok(_) => return self.on_fetch_failed(cx, replicas),
             Err(why) => return self.on_leader_unreachable(cx, replicas, why),
         };
-        let Some(data) = response.responses.first().and_then(|topic| topic.partitions.first()) else {
+        let Some(data) = response.responses.first().and_then(|topic| topic.partitions.first())
+        else {
             return self.on_fetch_failed(cx, replicas);
         };
         if data.error_code != ErrorCode::NONE {
             self.on_fetch_failed(cx, replicas);
         }
-        self.on_leader_hint(cx, replicas, data.current_leader.leader_epoch, data.current_leader.leader_id, leader_address(&response, data));
+        self.on_leader_hint(
+            cx,
+            replicas,
+            data.current_leader.leader_epoch,
+            data.current_leader.leader_id,
+            leader_address(&response, data),
+        );
         if data.error_code != ErrorCode::NONE {
             return;
         }
-        let Some(epoch) = self.accept_response(cx, replicas) else { return self.on_fetch_failed(cx, replicas) };
+        let Some(epoch) = self.accept_response(cx, replicas) else {
+            return self.on_fetch_failed(cx, replicas);
+        };
         if let Some((_, leader)) = self.fetch.last_request {
             self.on_leader_clock(cx, leader, &response.klamm_clock);
         }
         let Some(log) = replicas.follower(METADATA).map(|follower| &follower.log) else { return };
         if data.snapshot_id.epoch.0 >= 0 {
             if !self.halt_if_committed(cx, replicas, data.snapshot_id.end_offset) {
-                self.begin_snapshot(cx, replicas, epoch, SnapshotId { end: data.snapshot_id.end_offset, epoch: data.snapshot_id.epoch });
+                self.begin_snapshot(
+                    cx,
+                    replicas,
+                    epoch,
+                    SnapshotId { end: data.snapshot_id.end_offset, epoch: data.snapshot_id.epoch },
+                );
             }
         } else if let Some(to) = self.divergence(log, data) {
             if to < log.start() && self.image().was_repaired() {
-                return cx.halt_on_metadata(format!("the metadata log was repaired both here and on another controller. {CHOOSE_COPY}"));
+                return cx.halt_on_metadata(format!(
+                    "the metadata log was repaired both here and on another controller. \
+                     {CHOOSE_COPY}"
+                ));
             }
             let to_keep = to.clamp(log.start(), log.end());
             if !self.halt_if_committed(cx, replicas, to) {
@@ -137,10 +187,17 @@ impl MetadataManager {
         }
     }
 
-    /// A response counts only if its sender is still the leader of the request's epoch. If so, records that the leader is alive and returns the epoch.
-    pub(super) fn accept_response(&mut self, cx: &mut Context, replicas: &ReplicaManager) -> Option<LeaderEpoch> {
+    /// A response counts only if its sender is still the leader of the request's epoch. If so,
+    /// records that the leader is alive and returns the epoch.
+    pub(super) fn accept_response(
+        &mut self,
+        cx: &mut Context,
+        replicas: &ReplicaManager,
+    ) -> Option<LeaderEpoch> {
         let (epoch, sender) = self.fetch.last_request?;
-        self.quorum().filter(|quorum| quorum.epoch() == epoch && quorum.leader().is_some_and(|(id, _)| id == sender))?;
+        self.quorum().filter(|quorum| {
+            quorum.epoch() == epoch && quorum.leader().is_some_and(|(id, _)| id == sender)
+        })?;
         self.with_quorum(cx, replicas, |quorum, now, _| quorum.fetch_answered(now.at, epoch));
         self.leader_watch.on_response(cx, sender, epoch);
         Some(epoch)
@@ -157,7 +214,9 @@ impl MetadataManager {
     ) {
         let (leader, address) = if leader.0 >= 0 { (Some(leader), address) } else { (None, None) };
         if epoch.0 >= 0 {
-            self.with_quorum(cx, replicas, |quorum, now, _| quorum.heard(now.at, epoch, leader, address));
+            self.with_quorum(cx, replicas, |quorum, now, _| {
+                quorum.heard(now.at, epoch, leader, address)
+            });
         }
     }
 
@@ -165,7 +224,12 @@ impl MetadataManager {
         self.with_quorum(cx, replicas, |quorum, now, _| quorum.fetch_failed(now.at));
     }
 
-    pub(super) fn on_leader_unreachable(&mut self, cx: &mut Context, replicas: &ReplicaManager, why: Unreachable) {
+    pub(super) fn on_leader_unreachable(
+        &mut self,
+        cx: &mut Context,
+        replicas: &ReplicaManager,
+        why: Unreachable,
+    ) {
         self.on_fetch_failed(cx, replicas);
         // A refused connection shows that the process is gone.
         if let Some((_, target)) = self.fetch.last_request.filter(|_| why == Unreachable::Refused) {
@@ -181,9 +245,18 @@ impl MetadataManager {
         leader_high: Offset,
         batches: Fetched,
     ) {
-        let has_valid_epochs =
-            |batches: &Vec<Batch>| replicas.follower(METADATA).is_none_or(|f| f.log.epochs().followed_by(batches, epoch) == batches.len());
-        let Some(batches) = batches.into_iter().next().unwrap_or_else(|| Ok(Vec::new())).ok().filter(has_valid_epochs) else {
+        let has_valid_epochs = |batches: &Vec<Batch>| {
+            replicas
+                .follower(METADATA)
+                .is_none_or(|f| f.log.epochs().followed_by(batches, epoch) == batches.len())
+        };
+        let Some(batches) = batches
+            .into_iter()
+            .next()
+            .unwrap_or_else(|| Ok(Vec::new()))
+            .ok()
+            .filter(has_valid_epochs)
+        else {
             probe!("a fetched batch of the metadata log is corrupt");
             self.log_corrupt_response(cx, replicas);
             return self.on_fetch_failed(cx, replicas);
@@ -197,13 +270,23 @@ impl MetadataManager {
         }
         self.with_quorum(cx, replicas, |quorum, now, tail| quorum.appended(now.at, tail));
         replicas.follow_high_watermark(METADATA, leader_high);
-        let Some((high, end)) = replicas.follower(METADATA).map(|follower| (follower.high(), follower.log.end())) else { return };
+        let Some((high, end)) =
+            replicas.follower(METADATA).map(|follower| (follower.high(), follower.log.end()))
+        else {
+            return;
+        };
         self.with_quorum(cx, replicas, |quorum, now, _| quorum.committed(now.at, high));
         self.apply_committed(cx, replicas, if mutant!(ActBeforeCommit) { end } else { high });
-        // A new leader's high watermark may be behind until it has committed a record of its own epoch.
+        // A new leader's high watermark may be behind until it has committed a record of its own
+        // epoch.
         let has_applied_epoch = |log: &Log| {
             let is_at_end = self.applied() == log.end() && self.last_epoch(log) == Some(epoch);
-            is_at_end || log.epochs().entries().last().is_some_and(|(last, start)| *last == epoch && *start < self.applied())
+            is_at_end
+                || log
+                    .epochs()
+                    .entries()
+                    .last()
+                    .is_some_and(|(last, start)| *last == epoch && *start < self.applied())
         };
         if self.applied() >= leader_high && replicas.log(METADATA).is_some_and(has_applied_epoch) {
             self.has_caught_up = true;
@@ -215,22 +298,31 @@ impl MetadataManager {
     }
 
     fn log_corrupt_response(&mut self, cx: &mut Context, replicas: &ReplicaManager) {
-        let (Some(end), Some((_, leader))) = (replicas.log(METADATA).map(Log::end), self.fetch.last_request) else { return };
+        let (Some(end), Some((_, leader))) =
+            (replicas.log(METADATA).map(Log::end), self.fetch.last_request)
+        else {
+            return;
+        };
         if self.fetch.logged_corruption.replace(end) != Some(end) {
             cx.error(format!(
-                "cannot fetch the metadata log from offset {end}: node {leader} sends corrupt records; retrying. \
-                 If this persists, stop node {leader} so that another controller takes over"
+                "cannot fetch the metadata log from offset {end}: node {leader} sends corrupt \
+                 records; retrying. If this persists, stop node {leader} so that another \
+                 controller takes over"
             ));
         }
     }
 }
 
-/// Followers know that the leader is alive only from its responses, so an idle one must respond well within their fetch timeout.
+/// Followers know that the leader is alive only from its responses, so an idle one must respond
+/// well within their fetch timeout.
 fn max_wait(cx: &Context) -> Duration {
     (cx.quorum_config().fetch_timeout / 4).clamp(Duration::from_millis(1), FETCH_WAIT_MAX)
 }
 
 fn leader_address(response: &FetchResponse, data: &PartitionData) -> Option<Address> {
-    let node = response.node_endpoints.iter().find(|node| node.node_id == data.current_leader.leader_id)?;
+    let node = response
+        .node_endpoints
+        .iter()
+        .find(|node| node.node_id == data.current_leader.leader_id)?;
     Some(Address { host: node.host.clone(), port: u16::try_from(node.port).ok()? })
 }

@@ -1,7 +1,7 @@
 //! Keeps this node from giving up committed metadata for a leader that lacks it (docs/adr/0027).
 //!
-//! Such a leader was elected by voters that had lost records, and may have reused an epoch. So two logs match only if the batch that began their
-//! common epoch has the same checksum.
+//! Such a leader was elected by voters that had lost records, and may have reused an epoch. So two
+//! logs match only if the batch that began their common epoch has the same checksum.
 
 use super::MetadataManager;
 use super::recovery::CHOOSE_COPY;
@@ -22,7 +22,8 @@ const EPOCHS_MAX: usize = 64;
 
 #[derive(Clone, Debug)]
 pub(super) struct History {
-    /// The high watermark that the previous process checkpointed. It only prevents truncation: nothing is applied on its account.
+    /// The high watermark that the previous process checkpointed. It only prevents truncation:
+    /// nothing is applied on its account.
     checkpointed: Offset,
     /// The checksum of the first batch of each epoch that this process has read.
     checksums: SortedMap<LeaderEpoch, u32>,
@@ -30,8 +31,11 @@ pub(super) struct History {
 
 impl History {
     pub(super) fn new(files: &SmallFiles) -> Self {
-        let highs = files.get(HIGHS_FILE).and_then(|bytes| checkpoint::decode(&String::from_utf8_lossy(bytes)));
-        let checkpointed = highs.and_then(|highs| highs.get(METADATA_FOLDER).copied()).unwrap_or(Offset::ZERO);
+        let highs = files
+            .get(HIGHS_FILE)
+            .and_then(|bytes| checkpoint::decode(&String::from_utf8_lossy(bytes)));
+        let checkpointed =
+            highs.and_then(|highs| highs.get(METADATA_FOLDER).copied()).unwrap_or(Offset::ZERO);
         Self { checkpointed, checksums: SortedMap::new() }
     }
 
@@ -54,21 +58,30 @@ impl MetadataManager {
         self.history.checksums.get(&epoch).copied()
     }
 
-    /// The offset from which the local log may differ from the leader's, if the response shows that it does.
+    /// The offset from which the local log may differ from the leader's, if the response shows that
+    /// it does.
     pub(super) fn divergence(&self, log: &Log, data: &PartitionData) -> Option<Offset> {
         if let Some((epoch, start)) = log.epochs().entries().last()
-            && let Some((own, leaders)) = self.epoch_checksum(*epoch).zip(u32::try_from(data.klamm_epoch_checksum).ok())
+            && let Some((own, leaders)) =
+                self.epoch_checksum(*epoch).zip(u32::try_from(data.klamm_epoch_checksum).ok())
             && own != leaders
             && *start < log.end()
         {
             return Some(*start);
         }
         let diverging = &data.diverging_epoch;
-        (diverging.epoch.0 >= 0).then(|| log.epochs().end_of(diverging.epoch, log.end()).1.min(diverging.end_offset))
+        (diverging.epoch.0 >= 0)
+            .then(|| log.epochs().end_of(diverging.epoch, log.end()).1.min(diverging.end_offset))
     }
 
-    /// Halts, and returns `true`, if the node has committed records at or above `offset`, which its leader lacks.
-    pub(super) fn halt_if_committed(&self, cx: &mut Context, replicas: &ReplicaManager, offset: Offset) -> bool {
+    /// Halts, and returns `true`, if the node has committed records at or above `offset`, which its
+    /// leader lacks.
+    pub(super) fn halt_if_committed(
+        &self,
+        cx: &mut Context,
+        replicas: &ReplicaManager,
+        offset: Offset,
+    ) -> bool {
         let high = replicas.get(METADATA).map_or(Offset::ZERO, |partition| partition.high());
         let committed = self.history.checkpointed.max(high).max(self.applied());
         if offset >= committed {
@@ -77,9 +90,10 @@ impl MetadataManager {
         probe!("a node keeps committed metadata that its leader lacks");
         let leader = cx.controller().map_or_else(String::new, |(id, _)| format!(", node {id},"));
         cx.halt_on_metadata(format!(
-            "the active controller{leader} lacks the committed metadata from offset {offset} to {committed}, which this node has. \
-             A controller, not necessarily that one, was started on an empty disk or an old copy of its disk: stop it, and put the right one back. \
-             Otherwise choose one of the two logs. {CHOOSE_COPY}"
+            "the active controller{leader} lacks the committed metadata from offset {offset} to \
+             {committed}, which this node has. A controller, not necessarily that one, was \
+             started on an empty disk or an old copy of its disk: stop it, and put the right one \
+             back. Otherwise choose one of the two logs. {CHOOSE_COPY}"
         ));
         true
     }

@@ -1,4 +1,5 @@
-//! Finds the internal topics that were created with fewer replicas than the cluster could give them now.
+//! Finds the internal topics that were created with fewer replicas than the cluster could give them
+//! now.
 
 use crate::broker::context::Context;
 use klamm_config::broker::number;
@@ -11,20 +12,25 @@ const TOPICS: [(&str, &str); 3] = [
     (SHARE_STATE_TOPIC, "share.coordinator.state.topic.replication.factor"),
 ];
 
-/// Each topic, the number of replicas that its partitions should have, and how many of them have fewer.
+/// Each topic, the number of replicas that its partitions should have, and how many of them have
+/// fewer.
 pub(crate) fn lacking_replicas(cx: &Context, image: &Image) -> [(&'static str, usize, usize); 3] {
     TOPICS.map(|(name, key)| {
-        let wanted = usize::try_from(number(&cx.config().fixed, key)).unwrap_or(0).min(image.brokers().len());
+        let wanted = usize::try_from(number(&cx.config().fixed, key))
+            .unwrap_or(0)
+            .min(image.brokers().len());
         let partitions = image.topic(name).into_iter().flat_map(|topic| topic.partitions.values());
         (name, wanted, partitions.filter(|partition| partition.replicas.len() < wanted).count())
     })
 }
 
 pub(super) fn warn(cx: &mut Context, image: &Image) {
-    for (name, wanted, partitions) in lacking_replicas(cx, image).into_iter().filter(|(.., partitions)| *partitions > 0) {
+    for (name, wanted, partitions) in
+        lacking_replicas(cx, image).into_iter().filter(|(.., partitions)| *partitions > 0)
+    {
         cx.warn(format!(
-            "{partitions} partition(s) of {name} have fewer than {wanted} replicas, although the cluster has enough brokers now. \
-             Run `klamm cluster rebalance` to add them"
+            "{partitions} partition(s) of {name} have fewer than {wanted} replicas, although the \
+             cluster has enough brokers now. Run `klamm cluster rebalance` to add them"
         ));
     }
 }

@@ -1,4 +1,5 @@
-//! Logs which node is the active controller, and when there has been none for a while. Each change is logged once.
+//! Logs which node is the active controller, and when there has been none for a while. Each change
+//! is logged once.
 
 use super::MetadataManager;
 use crate::broker::context::{Context, Phase};
@@ -30,7 +31,8 @@ impl LeaderWatch {
         *self = Self { leader: Some((leader, epoch)), last_contact: cx.now(), is_missing: false };
     }
 
-    /// Warns if the silence is too long, and returns when to check again. `restarts`: the silence counts from now.
+    /// Warns if the silence is too long, and returns when to check again. `restarts`: the silence
+    /// counts from now.
     pub(super) fn check(&mut self, cx: &mut Context, restarts: bool) -> Instant {
         if restarts {
             self.last_contact = cx.now();
@@ -41,8 +43,9 @@ impl LeaderWatch {
         if cx.phase() != Phase::Stopping && !std::mem::replace(&mut self.is_missing, true) {
             let seconds = SILENCE.as_secs();
             cx.warn(format!(
-                "no active controller for {seconds} s: metadata cannot change until a majority of the voters is running and reachable. \
-                 Voters with empty logs, as in a new cluster, count only if all voters are running"
+                "no active controller for {seconds} s: metadata cannot change until a majority of \
+                 the voters is running and reachable. Voters with empty logs, as in a new \
+                 cluster, count only if all voters are running"
             ));
         }
         cx.now().after(SILENCE)

@@ -39,8 +39,16 @@ pub(super) struct Startup {
 impl Startup {
     pub(super) fn new(files: &SmallFiles) -> Self {
         let names = [BOOTSTRAP_FILE.to_owned(), format!("{METADATA_FOLDER}/{FIRST_CHECKPOINT}")];
-        let bootstrap_files = names.into_iter().filter_map(|name| files.get(&name).cloned().map(|file| (name, file))).collect();
-        Self { election_file: files.get(ELECTION_FILE).cloned(), bootstrap_files, snapshot_voters: None, log_voters: Vec::new() }
+        let bootstrap_files = names
+            .into_iter()
+            .filter_map(|name| files.get(&name).cloned().map(|file| (name, file)))
+            .collect();
+        Self {
+            election_file: files.get(ELECTION_FILE).cloned(),
+            bootstrap_files,
+            snapshot_voters: None,
+            log_voters: Vec::new(),
+        }
     }
 
     pub(super) fn has_election_file(&self) -> bool {
@@ -59,7 +67,9 @@ impl Startup {
 impl MetadataManager {
     /// The SCRAM credentials that a new cluster starts with.
     pub(crate) fn bootstrap_records(&self) -> Result<Vec<SecurityRecord>, String> {
-        let read = |(name, file): &(String, Bytes)| bootstrap_records(file).map_err(|why| format!("cannot read {name}: {why}"));
+        let read = |(name, file): &(String, Bytes)| {
+            bootstrap_records(file).map_err(|why| format!("cannot read {name}: {why}"))
+        };
         Ok(self.startup.bootstrap_files.iter().map(read).collect::<Result<Vec<_>, _>>()?.concat())
     }
 
@@ -72,12 +82,16 @@ impl MetadataManager {
                 return self.recover(
                     cx,
                     replicas,
-                    format!("the metadata log starts at offset {start}, and no valid snapshot covers the records before it"),
+                    format!(
+                        "the metadata log starts at offset {start}, and no valid snapshot covers \
+                         the records before it"
+                    ),
                 );
             }
             None => start,
             Some(id) if (id.epoch, id.end) > tail => {
-                // The node crashed after saving a leader's snapshot, or before the log was durable up to its own.
+                // The node crashed after saving a leader's snapshot, or before the log was durable
+                // up to its own.
                 probe!("a node starts with a snapshot that its log does not reach");
                 return replicas.restart_at(cx, METADATA, id.end);
             }
@@ -85,7 +99,11 @@ impl MetadataManager {
                 return self.recover(
                     cx,
                     replicas,
-                    format!("the metadata log starts at offset {start}, but the newest valid snapshot ends at {}", id.end),
+                    format!(
+                        "the metadata log starts at offset {start}, but the newest valid snapshot \
+                         ends at {}",
+                        id.end
+                    ),
                 );
             }
             Some(id) => {
@@ -111,19 +129,39 @@ impl MetadataManager {
         if from >= log.end() {
             return self.join_quorum(cx, replicas);
         }
-        self.operations.submit(cx, StoreOp::Load { log: log.id(), from, until: log.end(), max_bytes: READ_BYTES }, Operation::Load);
+        self.operations.submit(
+            cx,
+            StoreOp::Load { log: log.id(), from, until: log.end(), max_bytes: READ_BYTES },
+            Operation::Load,
+        );
     }
 
-    pub(super) fn on_loaded(&mut self, cx: &mut Context, replicas: &mut ReplicaManager, outcome: StoreOutcome) {
+    pub(super) fn on_loaded(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut ReplicaManager,
+        outcome: StoreOutcome,
+    ) {
         let batches = match outcome.and_then(|loaded| replicas.verify_loaded(METADATA, loaded)) {
             Ok(Stored::Loaded(batches)) if !batches.is_empty() => batches,
-            Ok(_) => return cx.halt_on_metadata("cannot read the metadata log: it has no records below its end offset"),
-            Err(StoreFault::Damaged { at, why }) => {
-                return self.recover(cx, replicas, format!("the metadata log is corrupt at offset {at}: {why}"));
+            Ok(_) => {
+                return cx.halt_on_metadata(
+                    "cannot read the metadata log: it has no records below its end offset",
+                );
             }
-            Err(fault) => return cx.halt_on_metadata(format!("cannot read the metadata log: {fault}")),
+            Err(StoreFault::Damaged { at, why }) => {
+                return self.recover(
+                    cx,
+                    replicas,
+                    format!("the metadata log is corrupt at offset {at}: {why}"),
+                );
+            }
+            Err(fault) => {
+                return cx.halt_on_metadata(format!("cannot read the metadata log: {fault}"));
+            }
         };
-        if let Err(why) = batches.iter().try_for_each(|batch| self.read_batch(cx, replicas, batch)) {
+        if let Err(why) = batches.iter().try_for_each(|batch| self.read_batch(cx, replicas, batch))
+        {
             return cx.halt_on_metadata(why);
         }
         self.replay_from(cx, replicas, batches.last().expect("not empty").header().next_offset());
@@ -131,13 +169,31 @@ impl MetadataManager {
 
     /// How much of the replayed log is committed, the leader will say.
     fn join_quorum(&mut self, cx: &mut Context, replicas: &ReplicaManager) {
-        let election = match self.startup.election_file.as_ref().map(|bytes| Election::decode(&String::from_utf8_lossy(bytes))).transpose()
+        let election = match self
+            .startup
+            .election_file
+            .as_ref()
+            .map(|bytes| Election::decode(&String::from_utf8_lossy(bytes)))
+            .transpose()
         {
             Ok(election) => election.unwrap_or_default(),
-            Err(bad) => return cx.halt_on_metadata(format!("cannot read {ELECTION_FILE}: {}", bad.why)),
+            Err(bad) => {
+                return cx.halt_on_metadata(format!("cannot read {ELECTION_FILE}: {}", bad.why));
+            }
         };
-        let voters = self.startup.snapshot_voters.take().unwrap_or_else(|| voters_of(cx, &cx.quorum_config().initial.voters));
-        let mut quorum = Quorum::new(quorum_config(cx), election, voters, self.tail(replicas), cx.now(), cx.rng().clone());
+        let voters = self
+            .startup
+            .snapshot_voters
+            .take()
+            .unwrap_or_else(|| voters_of(cx, &cx.quorum_config().initial.voters));
+        let mut quorum = Quorum::new(
+            quorum_config(cx),
+            election,
+            voters,
+            self.tail(replicas),
+            cx.now(),
+            cx.rng().clone(),
+        );
         if let Some((epoch, end)) = self.recovery.floor() {
             quorum.set_floor(epoch, end);
         }
@@ -151,7 +207,8 @@ impl MetadataManager {
         }
         cx.set_controller(quorum.leader());
         self.quorum = Some(quorum);
-        // With an empty log this runs before the first input, when the time is not known yet. Log recovery must not count as waiting.
+        // With an empty log this runs before the first input, when the time is not known yet. Log
+        // recovery must not count as waiting.
         self.timers.set(cx, Duration::ZERO, Timer::StartLeaderWatch);
         self.events.push_back(MetadataEvent::Loaded);
     }
@@ -163,12 +220,19 @@ pub(super) fn voters_of(cx: &Context, records: &[VotersRecordVoter]) -> Voters {
 
 /// The only voter of a single-node cluster has no listener for other nodes.
 fn address(endpoint: Option<(&String, u16)>) -> Address {
-    endpoint.map_or(Address { host: String::new(), port: 0 }, |(host, port)| Address { host: host.clone(), port })
+    endpoint.map_or(Address { host: String::new(), port: 0 }, |(host, port)| Address {
+        host: host.clone(),
+        port,
+    })
 }
 
 fn quorum_config(cx: &Context) -> klamm_metadata::quorum::Config {
     let (config, quorum, listener) = (cx.config(), cx.quorum_config(), cx.controller_listener());
-    let endpoint = config.controllers.iter().find(|endpoint| endpoint.name == listener).or(config.controllers.first());
+    let endpoint = config
+        .controllers
+        .iter()
+        .find(|endpoint| endpoint.name == listener)
+        .or(config.controllers.first());
     klamm_metadata::quorum::Config {
         me: config.id,
         directory: quorum.directory,
@@ -184,7 +248,8 @@ fn quorum_config(cx: &Context) -> klamm_metadata::quorum::Config {
     }
 }
 
-/// The config of the metadata log. Whatever the topic defaults are, only records covered by a snapshot are deleted, and no batch is rewritten.
+/// The config of the metadata log. Whatever the topic defaults are, only records covered by a
+/// snapshot are deleted, and no batch is rewritten.
 pub(super) fn log_config(cx: &Context) -> TopicConfig {
     let log = &cx.quorum_config().log;
     TopicConfig {

@@ -1,7 +1,10 @@
-//! `MetadataManager`: this node's copy of the metadata log, its snapshots, and the image built from them.
+//! `MetadataManager`: this node's copy of the metadata log, its snapshots, and the image built from
+//! them.
 //!
-//! `klamm_metadata::quorum` decides who leads the log and what is committed, and `klamm_metadata::controller` what the records mean. This component connects the two
-//! with the log on disk. It applies committed changes to the `ReplicaManager`, and reports them upwards as [`MetadataEvent`]s.
+//! `klamm_metadata::quorum` decides who leads the log and what is committed, and
+//! `klamm_metadata::controller` what the records mean. This component connects the two with the log
+//! on disk. It applies committed changes to the `ReplicaManager`, and reports them upwards as
+//! [`MetadataEvent`]s.
 
 mod clocks;
 mod cluster_size;
@@ -21,7 +24,9 @@ mod snapshots;
 pub(crate) use fetch::FETCH_WAIT_MAX;
 
 use super::config::{SmallFiles, period};
-use super::context::{CallOutcome, Calls, Context, Deadline, Operations, Phase, StoreOutcome, TimerKind, Timers};
+use super::context::{
+    CallOutcome, Calls, Context, Deadline, Operations, Phase, StoreOutcome, TimerKind, Timers,
+};
 use super::io::Fetched;
 use super::replica::{Appended, METADATA, MetadataLogEvent, ReplicaManager};
 use klamm_log::log::snapshot::SnapshotId;
@@ -42,7 +47,8 @@ use std::collections::VecDeque;
 pub(crate) enum MetadataEvent {
     /// The log has been replayed, and the node takes part in the quorum.
     Loaded,
-    /// Records were committed, and the image and the local replicas reflect them. `creating` are the partitions whose logs are not there yet.
+    /// Records were committed, and the image and the local replicas reflect them. `creating` are
+    /// the partitions whose logs are not there yet.
     Committed { changes: Vec<Change>, proposals: Vec<CommitId>, creating: SortedSet<PartitionId> },
     /// These proposals were truncated, or their outcome is hidden by a snapshot.
     ProposalsLost(Vec<CommitId>),
@@ -111,11 +117,13 @@ impl TimerKind for Timer {
 
 #[derive(Clone, Debug)]
 pub(crate) struct MetadataManager {
-    /// The committed image, the uncommitted records, and on the active controller the image that includes them.
+    /// The committed image, the uncommitted records, and on the active controller the image that
+    /// includes them.
     images: Controller,
     /// `None` until the log has been replayed.
     quorum: Option<Quorum>,
-    /// Whether the image has had everything that was committed at some time after this process started.
+    /// Whether the image has had everything that was committed at some time after this process
+    /// started.
     has_caught_up: bool,
     startup: load::Startup,
     clocks: clocks::Clocks,
@@ -188,13 +196,15 @@ impl MetadataManager {
         self.images.is_active()
     }
 
-    /// Whether the image is at least as new as when this process started. Until then it may have revoked ACLs and credentials.
+    /// Whether the image is at least as new as when this process started. Until then it may have
+    /// revoked ACLs and credentials.
     pub(crate) fn is_caught_up(&self, cx: &Context) -> bool {
         // A running broker has applied its own registration.
         self.has_caught_up || cx.phase() == Phase::Running || mutant!(ServeBeforeAcls)
     }
 
-    /// Allows `propose`, after `MetadataEvent::ReadyToActivate`. Aborts a transaction that a Kafka controller has left open.
+    /// Allows `propose`, after `MetadataEvent::ReadyToActivate`. Aborts a transaction that a Kafka
+    /// controller has left open.
     pub(crate) fn activate(&mut self, cx: &mut Context, replicas: &mut ReplicaManager) {
         self.images.activate();
         self.has_caught_up = true;
@@ -209,13 +219,24 @@ impl MetadataManager {
         self.images.deactivate();
     }
 
-    /// Appends records as the active controller. The id comes back in `MetadataEvent::Committed`, even without records: then once all earlier ones are
-    /// committed.
-    pub(crate) fn propose(&mut self, cx: &mut Context, replicas: &mut ReplicaManager, records: Vec<impl Into<Entry>>) -> CommitId {
-        let (id, batch) = self.images.propose_entries(records.into_iter().map(Into::into).collect(), cx.time().trusted());
+    /// Appends records as the active controller. The id comes back in `MetadataEvent::Committed`,
+    /// even without records: then once all earlier ones are committed.
+    pub(crate) fn propose(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut ReplicaManager,
+        records: Vec<impl Into<Entry>>,
+    ) -> CommitId {
+        let (id, batch) = self
+            .images
+            .propose_entries(records.into_iter().map(Into::into).collect(), cx.time().trusted());
         if let Some(batch) = batch {
             let Some(appended) = self.append(cx, replicas, &batch) else { return id };
-            assert_eq!(appended.next, self.end(), "the metadata log and the controller disagree about the end offset");
+            assert_eq!(
+                appended.next,
+                self.end(),
+                "the metadata log and the controller disagree about the end offset"
+            );
         }
         if let Some(leader) = replicas.leader(METADATA) {
             let high = if mutant!(ActBeforeCommit) { leader.log.end() } else { leader.high() };
@@ -225,10 +246,17 @@ impl MetadataManager {
     }
 
     /// Halts the node if the log rejects the batch.
-    fn append(&mut self, cx: &mut Context, replicas: &mut ReplicaManager, batch: &Batch) -> Option<Appended> {
+    fn append(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut ReplicaManager,
+        batch: &Batch,
+    ) -> Option<Appended> {
         let appended = replicas
             .append(cx, METADATA, batch)
-            .map_err(|code| cx.halt_on_metadata(format!("cannot append to the metadata log: {code}")))
+            .map_err(|code| {
+                cx.halt_on_metadata(format!("cannot append to the metadata log: {code}"))
+            })
             .ok()?;
         self.with_quorum(cx, replicas, |quorum, now, tail| quorum.appended(now.at, tail));
         Some(appended)
@@ -245,7 +273,12 @@ impl MetadataManager {
             Err(why) => return cx.halt_on_metadata(why),
         };
         if bytes > 0 || !changes.is_empty() {
-            self.settings.refresh(cx, self.images.image(), self.quorum.as_ref().map(Quorum::voters), &mut changes);
+            self.settings.refresh(
+                cx,
+                self.images.image(),
+                self.quorum.as_ref().map(Quorum::voters),
+                &mut changes,
+            );
         }
         self.config_warnings.check(cx, self.images.image(), &changes);
         if self.is_active() && self.image().brokers().len() > brokers {
@@ -258,13 +291,22 @@ impl MetadataManager {
         self.snapshot_if_due(cx, replicas, bytes);
     }
 
-    pub(crate) fn on_log_event(&mut self, cx: &mut Context, replicas: &mut ReplicaManager, event: MetadataLogEvent) {
+    pub(crate) fn on_log_event(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut ReplicaManager,
+        event: MetadataLogEvent,
+    ) {
         match event {
             MetadataLogEvent::Opened if cx.phase() == Phase::Loading => self.load(cx, replicas),
             MetadataLogEvent::Opened => self.on_log_reopened(cx, replicas),
-            MetadataLogEvent::Flushed => self.with_quorum(cx, replicas, |quorum, now, tail| quorum.durable(now.at, tail)),
+            MetadataLogEvent::Flushed => {
+                self.with_quorum(cx, replicas, |quorum, now, tail| quorum.durable(now.at, tail))
+            }
             MetadataLogEvent::Unreadable { why } => self.recover(cx, replicas, why),
-            MetadataLogEvent::CorruptBatch { at, why } => self.replace_corrupt_segments(cx, replicas, at, &why),
+            MetadataLogEvent::CorruptBatch { at, why } => {
+                self.replace_corrupt_segments(cx, replicas, at, &why)
+            }
         }
     }
 
@@ -290,7 +332,9 @@ impl MetadataManager {
                 self.enforce_retention(cx, replicas);
             }
             Some(timer @ (Timer::StartLeaderWatch | Timer::LeaderWatch)) => {
-                let restarts = timer == Timer::StartLeaderWatch || self.quorum().is_some_and(Quorum::is_leader) || cx.is_metadata_stalled();
+                let restarts = timer == Timer::StartLeaderWatch
+                    || self.quorum().is_some_and(Quorum::is_leader)
+                    || cx.is_metadata_stalled();
                 let next_check = self.leader_watch.check(cx, restarts);
                 self.timers.set_at(next_check, Timer::LeaderWatch);
             }
@@ -311,7 +355,9 @@ impl MetadataManager {
         batches: Fetched,
     ) {
         match self.calls.take(call) {
-            Some(Call::Quorum(call)) => self.with_quorum(cx, replicas, |quorum, now, tail| quorum.on_response(now.at, call, outcome, tail)),
+            Some(Call::Quorum(call)) => self.with_quorum(cx, replicas, |quorum, now, tail| {
+                quorum.on_response(now.at, call, outcome, tail)
+            }),
             Some(Call::Fetch) => self.on_fetch_response(cx, replicas, outcome, batches),
             Some(Call::FetchSnapshot) => self.on_snapshot_response(cx, replicas, outcome),
             None => {}
@@ -322,18 +368,36 @@ impl MetadataManager {
         self.operations.contains(ticket)
     }
 
-    pub(crate) fn on_stored(&mut self, cx: &mut Context, replicas: &mut ReplicaManager, ticket: Ticket, outcome: StoreOutcome) {
+    pub(crate) fn on_stored(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut ReplicaManager,
+        ticket: Ticket,
+        outcome: StoreOutcome,
+    ) {
         match self.operations.take(ticket) {
             Some(Operation::Load) => self.on_loaded(cx, replicas, outcome),
-            Some(Operation::SaveElection { number }) => self.on_election_saved(cx, number, &outcome),
-            Some(Operation::SaveSnapshot { id, file }) => self.on_snapshot_saved(cx, replicas, id, outcome.ok().map(|_| file)),
-            Some(Operation::SaveFetchedSnapshot { .. }) if outcome.is_err() => self.abandon_snapshot(cx, replicas),
+            Some(Operation::SaveElection { number }) => {
+                self.on_election_saved(cx, number, &outcome)
+            }
+            Some(Operation::SaveSnapshot { id, file }) => {
+                self.on_snapshot_saved(cx, replicas, id, outcome.ok().map(|_| file))
+            }
+            Some(Operation::SaveFetchedSnapshot { .. }) if outcome.is_err() => {
+                self.abandon_snapshot(cx, replicas)
+            }
             Some(Operation::SaveFetchedSnapshot { id, epoch, file, contents }) => {
                 self.install_snapshot(cx, replicas, id, epoch, file, contents)
             }
-            Some(Operation::ReadSnapshot { token, id, from }) => self.on_snapshot_read(cx, token, id, from, outcome),
-            Some(Operation::VerifySnapshot { id }) => self.on_snapshot_read_back(cx, replicas, id, outcome),
-            Some(Operation::SaveRecoveryFloor { at }) => self.on_recovery_floor_saved(cx, replicas, at, &outcome),
+            Some(Operation::ReadSnapshot { token, id, from }) => {
+                self.on_snapshot_read(cx, token, id, from, outcome)
+            }
+            Some(Operation::VerifySnapshot { id }) => {
+                self.on_snapshot_read_back(cx, replicas, id, outcome)
+            }
+            Some(Operation::SaveRecoveryFloor { at }) => {
+                self.on_recovery_floor_saved(cx, replicas, at, &outcome)
+            }
             None => {}
         }
     }
@@ -353,7 +417,11 @@ impl MetadataManager {
     /// Asserts the invariants that hold after every input.
     pub(crate) fn check(&self, cx: &Context, replicas: &ReplicaManager) {
         self.images.check();
-        debug_assert_eq!(cx.controller().cloned(), self.quorum().and_then(Quorum::leader), "calls would go to the wrong controller");
+        debug_assert_eq!(
+            cx.controller().cloned(),
+            self.quorum().and_then(Quorum::leader),
+            "calls would go to the wrong controller"
+        );
         // A node can be stopped before it has replayed its log.
         if let Some(log) = replicas.log(METADATA).filter(|_| self.quorum.is_some()) {
             self.snapshots.check(log, self.applied());

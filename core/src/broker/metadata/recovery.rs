@@ -16,8 +16,10 @@ use klamm_metadata::controller::Image;
 use klamm_protocol::id::{LeaderEpoch, Offset};
 use klamm_protocol::probe;
 
-pub(super) const CHOOSE_COPY: &str = "To keep this node's changes, stop all nodes, delete the *.log and *.checkpoint files in __cluster_metadata-0 \
-    on the controller and on every node that has followed it, and run `klamm repair` on the controller with `--from` this node's log directory. To discard them, delete those files on this node instead";
+pub(super) const CHOOSE_COPY: &str = "To keep this node's changes, stop all nodes, delete the *.log and *.checkpoint files in \
+     __cluster_metadata-0 on the controller and on every node that has followed it, and run \
+     `klamm repair` on the controller with `--from` this node's log directory. To discard them, \
+     delete those files on this node instead";
 
 #[derive(Clone, Debug)]
 pub(super) struct Recovery {
@@ -32,7 +34,8 @@ pub(super) struct Recovery {
 impl Recovery {
     /// Resumes a recovery that a restart interrupted.
     pub(super) fn new(files: &SmallFiles) -> Self {
-        let [floor, synced] = [RECOVERY_FLOOR_FILE, SYNCED_METADATA].map(|name| files.get(name).and_then(|bytes| decode_tail(bytes)));
+        let [floor, synced] = [RECOVERY_FLOOR_FILE, SYNCED_METADATA]
+            .map(|name| files.get(name).and_then(|bytes| decode_tail(bytes)));
         Self { floor, synced, corrupt_below: None }
     }
 
@@ -56,26 +59,49 @@ impl MetadataManager {
         if cx.phase() == Phase::Stopping {
             return;
         }
-        let opened = replicas.log(METADATA).map(|log| (self.last_epoch(log).unwrap_or_default(), log.end()));
+        let opened =
+            replicas.log(METADATA).map(|log| (self.last_epoch(log).unwrap_or_default(), log.end()));
         // A voter must know how long its log was, and whom it voted for.
-        let knows_promises = self.recovery.synced.or(opened).is_some() && self.startup.has_election_file();
-        if !knows_other_controllers(cx) || (cx.quorum_config().roles.controller && !knows_promises) {
+        let knows_promises =
+            self.recovery.synced.or(opened).is_some() && self.startup.has_election_file();
+        if !knows_other_controllers(cx) || (cx.quorum_config().roles.controller && !knows_promises)
+        {
             return cx.halt_on_metadata(why);
         }
         probe!("a corrupt metadata log is re-replicated");
         let snapshot = self.snapshots.newest_including_corrupt().map(|id| (id.epoch, id.end));
-        let floor = [opened, self.recovery.synced, snapshot, self.recovery.floor].into_iter().flatten().max().unwrap_or_default();
+        let floor = [opened, self.recovery.synced, snapshot, self.recovery.floor]
+            .into_iter()
+            .flatten()
+            .max()
+            .unwrap_or_default();
         self.recovery.floor = Some(floor);
         let at = self.snapshots.pending_restore().map_or(self.applied(), |id| id.end);
-        cx.error(format!("{why}; keeping its segments as *.corrupt and re-replicating offsets {at} to {} from the quorum", floor.1));
-        let save = StoreOp::Save { dir: cx.quorum_config().dir, name: RECOVERY_FLOOR_FILE.to_owned(), bytes: encode_tail(floor) };
+        cx.error(format!(
+            "{why}; keeping its segments as *.corrupt and re-replicating offsets {at} to {} from \
+             the quorum",
+            floor.1
+        ));
+        let save = StoreOp::Save {
+            dir: cx.quorum_config().dir,
+            name: RECOVERY_FLOOR_FILE.to_owned(),
+            bytes: encode_tail(floor),
+        };
         self.operations.submit(cx, save, Operation::SaveRecoveryFloor { at });
     }
 
     /// The floor is durable, so the log can be dropped.
-    pub(super) fn on_recovery_floor_saved(&mut self, cx: &mut Context, replicas: &mut ReplicaManager, at: Offset, outcome: &StoreOutcome) {
+    pub(super) fn on_recovery_floor_saved(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut ReplicaManager,
+        at: Offset,
+        outcome: &StoreOutcome,
+    ) {
         if let Err(fault) = outcome {
-            return cx.halt_on_metadata(format!("the recovery floor of the metadata log cannot be saved: {fault}"));
+            return cx.halt_on_metadata(format!(
+                "the recovery floor of the metadata log cannot be saved: {fault}"
+            ));
         }
         // The node is halting because the directory has failed meanwhile.
         if !replicas.storage().is_online(cx.quorum_config().dir) {
@@ -86,9 +112,13 @@ impl MetadataManager {
         replicas.replace_log(cx, METADATA, at);
     }
 
-    /// Whether the log is still shorter than the one that was dropped. Nothing is applied until then: an old image could delete replicas that a later
-    /// one assigns to this broker again.
-    pub(super) fn is_below_recovery_floor(&mut self, cx: &mut Context, replicas: &ReplicaManager) -> bool {
+    /// Whether the log is still shorter than the one that was dropped. Nothing is applied until
+    /// then: an old image could delete replicas that a later one assigns to this broker again.
+    pub(super) fn is_below_recovery_floor(
+        &mut self,
+        cx: &mut Context,
+        replicas: &ReplicaManager,
+    ) -> bool {
         let Some(floor) = self.recovery.floor else { return false };
         let tail = self.tail(replicas);
         if (tail.epoch, tail.end) < floor {
@@ -97,39 +127,70 @@ impl MetadataManager {
         if tail.durable == tail.end {
             self.recovery.floor = None;
             cx.info(format!("re-replicated the metadata log up to offset {}", tail.end));
-            cx.store(StoreOp::Remove { dir: cx.quorum_config().dir, name: RECOVERY_FLOOR_FILE.to_owned() });
+            cx.store(StoreOp::Remove {
+                dir: cx.quorum_config().dir,
+                name: RECOVERY_FLOOR_FILE.to_owned(),
+            });
         }
         false
     }
 
-    /// Explains why the leader's `image` must not replace this node's, if a repair has skipped records that this node has. It would delete
-    /// the replicas that they created.
+    /// Explains why the leader's `image` must not replace this node's, if a repair has skipped
+    /// records that this node has. It would delete the replicas that they created.
     pub(super) fn would_lose_records(&self, image: &Image) -> Option<String> {
         let is_new = |range: &_| self.image().skipped_offsets().all(|known| known != *range);
-        let skipped = image.skipped_offsets().find(|range| self.end() > range.start && is_new(range))?;
+        let skipped =
+            image.skipped_offsets().find(|range| self.end() > range.start && is_new(range))?;
         Some(format!(
-            "the controller's metadata log was repaired and lacks the changes from offset {}, but this node's log reaches offset {}. {CHOOSE_COPY}",
+            "the controller's metadata log was repaired and lacks the changes from offset {}, but \
+             this node's log reaches offset {}. {CHOOSE_COPY}",
             skipped.start,
             self.end()
         ))
     }
 
     /// A read found a corrupt batch in the log of a running node, whose image in memory is intact.
-    pub(super) fn replace_corrupt_segments(&mut self, cx: &mut Context, replicas: &mut ReplicaManager, at: Offset, why: &str) {
-        let Some(log) = replicas.log(METADATA).filter(|log| log.start() < log.end() && !self.recovery.wants_snapshot()) else { return };
+    pub(super) fn replace_corrupt_segments(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut ReplicaManager,
+        at: Offset,
+        why: &str,
+    ) {
+        let Some(log) = replicas
+            .log(METADATA)
+            .filter(|log| log.start() < log.end() && !self.recovery.wants_snapshot())
+        else {
+            return;
+        };
         self.recovery.corrupt_below = Some(log.end());
         probe!("a snapshot replaces a corrupt part of the metadata log");
-        cx.error(format!("the metadata log is corrupt at offset {at}: {why}; replacing it with a snapshot"));
+        cx.error(format!(
+            "the metadata log is corrupt at offset {at}: {why}; replacing it with a snapshot"
+        ));
         if log.segments().active().base < log.end() {
             replicas.update_log(cx, METADATA, Log::roll_segment);
         }
-        self.delete_corrupt_segments(cx, replicas, self.snapshots.newest().map_or(Offset::ZERO, |id| id.end));
+        self.delete_corrupt_segments(
+            cx,
+            replicas,
+            self.snapshots.newest().map_or(Offset::ZERO, |id| id.end),
+        );
     }
 
-    /// A snapshot up to `end` is on disk. If the log is corrupt, deletes it up to there, and takes another snapshot until that covers the corruption.
-    pub(super) fn delete_corrupt_segments(&mut self, cx: &mut Context, replicas: &mut ReplicaManager, end: Offset) {
+    /// A snapshot up to `end` is on disk. If the log is corrupt, deletes it up to there, and takes
+    /// another snapshot until that covers the corruption.
+    pub(super) fn delete_corrupt_segments(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut ReplicaManager,
+        end: Offset,
+    ) {
         let Some(corrupt_below) = self.recovery.corrupt_below else { return };
-        if replicas.get(METADATA).is_some_and(|partition| partition.open_log().is_some() && end <= partition.high()) {
+        if replicas
+            .get(METADATA)
+            .is_some_and(|partition| partition.open_log().is_some() && end <= partition.high())
+        {
             self.delete_log_below(cx, replicas, end);
             self.recovery.corrupt_below = Some(corrupt_below).filter(|below| end < *below);
         }
@@ -139,8 +200,11 @@ impl MetadataManager {
 
 fn knows_other_controllers(cx: &Context) -> bool {
     let quorum = cx.quorum_config();
-    let is_mine = |host: &str, port| cx.config().controllers.iter().any(|own| own.host == host && own.port == port);
+    let is_mine = |host: &str, port| {
+        cx.config().controllers.iter().any(|own| own.host == host && own.port == port)
+    };
     let has_fixed_voters = quorum.initial.version == 0 && !quorum.initial.voters.is_empty();
     quorum.initial.voters.iter().any(|voter| voter.voter_id != cx.me())
-        || (!has_fixed_voters && quorum.bootstrap.iter().any(|server| !is_mine(&server.host, server.port)))
+        || (!has_fixed_voters
+            && quorum.bootstrap.iter().any(|server| !is_mine(&server.host, server.port)))
 }

@@ -1,6 +1,8 @@
-//! Fetches the leader's snapshot when this node needs records that the leader has deleted (KIP-630).
+//! Fetches the leader's snapshot when this node needs records that the leader has deleted
+//! (KIP-630).
 //!
-//! The snapshot is collected in memory and saved whole. Only then does it replace the log, so a crash before that changes nothing.
+//! The snapshot is collected in memory and saved whole. Only then does it replace the log, so a
+//! crash before that changes nothing.
 
 use super::snapshots::SnapshotFile;
 use super::{MetadataManager, Operation};
@@ -57,20 +59,27 @@ impl SnapshotReceiver {
             cluster_id: Some(cx.config().cluster.clone()),
             replica_id: cx.me(),
             max_bytes: cx.quorum_config().fetch_snapshot_max_bytes,
-            topics: vec![TopicSnapshot { name: METADATA_TOPIC.to_owned(), partitions: vec![partition] }],
+            topics: vec![TopicSnapshot {
+                name: METADATA_TOPIC.to_owned(),
+                partitions: vec![partition],
+            }],
         }
     }
 
     /// Returns the whole snapshot after its last chunk.
     fn add(&mut self, chunk: &PartitionSnapshotResult) -> Result<Option<Bytes>, &'static str> {
         let bytes = chunk.unaligned_records.bytes().ok_or("it refers to a file")?;
-        if (SnapshotId { end: chunk.snapshot_id.end_offset, epoch: chunk.snapshot_id.epoch }) != self.id {
+        if (SnapshotId { end: chunk.snapshot_id.end_offset, epoch: chunk.snapshot_id.epoch })
+            != self.id
+        {
             return Err("it belongs to another snapshot");
         }
         if usize::try_from(chunk.position) != Ok(self.bytes.len()) {
             return Err("its position is wrong");
         }
-        if !(1..=SNAPSHOT_BYTES_MAX).contains(&chunk.size) || self.size.is_some_and(|size| size != chunk.size) {
+        if !(1..=SNAPSHOT_BYTES_MAX).contains(&chunk.size)
+            || self.size.is_some_and(|size| size != chunk.size)
+        {
             return Err("its size is wrong");
         }
         let size = usize::try_from(chunk.size).expect("checked above");
@@ -86,21 +95,41 @@ impl SnapshotReceiver {
 
 impl MetadataManager {
     /// The leader of `epoch` has answered a fetch with a snapshot id.
-    pub(super) fn begin_snapshot(&mut self, cx: &mut Context, replicas: &ReplicaManager, epoch: LeaderEpoch, id: SnapshotId) {
+    pub(super) fn begin_snapshot(
+        &mut self,
+        cx: &mut Context,
+        replicas: &ReplicaManager,
+        epoch: LeaderEpoch,
+        id: SnapshotId,
+    ) {
         if id.end <= self.applied() {
             cx.warn(format!(
-                "ignoring the leader's metadata snapshot: it ends at offset {}, and {} is already applied",
+                "ignoring the leader's metadata snapshot: it ends at offset {}, and {} is already \
+                 applied",
                 id.end,
                 self.applied()
             ));
             return self.abandon_snapshot(cx, replicas);
         }
-        self.receiver = Some(SnapshotReceiver { id, epoch, size: None, bytes: BytesMut::new(), is_complete: false });
+        self.receiver = Some(SnapshotReceiver {
+            id,
+            epoch,
+            size: None,
+            bytes: BytesMut::new(),
+            is_complete: false,
+        });
     }
 
-    pub(super) fn on_snapshot_response(&mut self, cx: &mut Context, replicas: &ReplicaManager, outcome: CallOutcome) {
+    pub(super) fn on_snapshot_response(
+        &mut self,
+        cx: &mut Context,
+        replicas: &ReplicaManager,
+        outcome: CallOutcome,
+    ) {
         let response = match outcome {
-            Ok(Response::FetchSnapshot(response)) if response.error_code == ErrorCode::NONE => response,
+            Ok(Response::FetchSnapshot(response)) if response.error_code == ErrorCode::NONE => {
+                response
+            }
             Ok(_) => return self.abandon_snapshot(cx, replicas),
             Err(why) => return self.on_leader_unreachable(cx, replicas, why),
         };
@@ -111,7 +140,8 @@ impl MetadataManager {
             probe!("a chunk of a snapshot is refused");
             self.abandon_snapshot(cx, replicas);
             let hint = &chunk.current_leader;
-            let endpoint = response.node_endpoints.iter().find(|node| node.node_id == hint.leader_id);
+            let endpoint =
+                response.node_endpoints.iter().find(|node| node.node_id == hint.leader_id);
             return self.on_leader_hint(
                 cx,
                 replicas,
@@ -129,7 +159,10 @@ impl MetadataManager {
             Ok(None) => {}
             Ok(Some(bytes)) => self.save_fetched_snapshot(cx, replicas, id, epoch, bytes),
             Err(why) => {
-                cx.warn(format!("received an invalid chunk of the metadata snapshot {}: {why}", id.file()));
+                cx.warn(format!(
+                    "received an invalid chunk of the metadata snapshot {}: {why}",
+                    id.file()
+                ));
                 self.abandon_snapshot(cx, replicas);
             }
         }
@@ -141,7 +174,14 @@ impl MetadataManager {
         self.on_fetch_failed(cx, replicas);
     }
 
-    fn save_fetched_snapshot(&mut self, cx: &mut Context, replicas: &ReplicaManager, id: SnapshotId, epoch: LeaderEpoch, bytes: Bytes) {
+    fn save_fetched_snapshot(
+        &mut self,
+        cx: &mut Context,
+        replicas: &ReplicaManager,
+        id: SnapshotId,
+        epoch: LeaderEpoch,
+        bytes: Bytes,
+    ) {
         match snapshot::decode(&bytes) {
             Ok(contents) => {
                 if let Some(why) = self.would_lose_records(&contents.image) {
@@ -153,7 +193,11 @@ impl MetadataManager {
                     file: SnapshotFile::new(cx, &bytes, contents.time),
                     contents: Box::new(contents),
                 };
-                self.operations.submit(cx, StoreOp::Save { dir: cx.quorum_config().dir, name: id.file(), bytes }, operation);
+                self.operations.submit(
+                    cx,
+                    StoreOp::Save { dir: cx.quorum_config().dir, name: id.file(), bytes },
+                    operation,
+                );
             }
             Err(why) => {
                 probe!("a fetched snapshot is corrupt");
@@ -163,8 +207,9 @@ impl MetadataManager {
         }
     }
 
-    /// The snapshot is on disk, and replaces the log unless this node leads or stands for election with that log. If the epoch has changed meanwhile,
-    /// a log that extends beyond the snapshot is kept too, because its tail may have counted towards a majority.
+    /// The snapshot is on disk, and replaces the log unless this node leads or stands for election
+    /// with that log. If the epoch has changed meanwhile, a log that extends beyond the snapshot is
+    /// kept too, because its tail may have counted towards a majority.
     pub(super) fn install_snapshot(
         &mut self,
         cx: &mut Context,
@@ -176,15 +221,23 @@ impl MetadataManager {
     ) {
         self.snapshots.insert(id, file);
         self.receiver.take_if(|receiver| receiver.is_complete && receiver.id == id);
-        let may_replace_log = self.quorum().zip(replicas.follower(METADATA)).is_some_and(|(quorum, follower)| match quorum.role() {
-            State::Follower | State::Prospective | State::Unattached => quorum.epoch() == epoch || follower.log.end() <= id.end,
-            State::Candidate | State::Leader | State::Resigned => false,
-        });
+        let may_replace_log =
+            self.quorum().zip(replicas.follower(METADATA)).is_some_and(|(quorum, follower)| {
+                match quorum.role() {
+                    State::Follower | State::Prospective | State::Unattached => {
+                        quorum.epoch() == epoch || follower.log.end() <= id.end
+                    }
+                    State::Candidate | State::Leader | State::Resigned => false,
+                }
+            });
         if !may_replace_log || id.end <= self.applied() || cx.phase() == Phase::Stopping {
             // Its contents are committed all the same, so a restart may use it.
             return probe!("a snapshot came too late to be of use");
         }
-        cx.info(format!("replacing the metadata log with the active controller's snapshot at offset {}", id.end));
+        cx.info(format!(
+            "replacing the metadata log with the active controller's snapshot at offset {}",
+            id.end
+        ));
         self.snapshots.schedule_restore(id, contents);
         if mutant!(SnapshotKeepsLog) {
             return self.continue_from_snapshot(cx, replicas, id.end);
@@ -193,10 +246,17 @@ impl MetadataManager {
     }
 
     /// The log is now empty and starts at the end of the snapshot.
-    pub(super) fn continue_from_snapshot(&mut self, cx: &mut Context, replicas: &mut ReplicaManager, end: Offset) {
+    pub(super) fn continue_from_snapshot(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut ReplicaManager,
+        end: Offset,
+    ) {
         probe!("a replica restarts from its leader's snapshot");
         let voters = self.restore_snapshot(cx, replicas);
-        self.with_quorum(cx, replicas, |quorum, now, tail| quorum.restored(now.at, end, voters, tail));
+        self.with_quorum(cx, replicas, |quorum, now, tail| {
+            quorum.restored(now.at, end, voters, tail)
+        });
         self.apply_committed(cx, replicas, end);
     }
 }

@@ -13,33 +13,50 @@ use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{BrokerId, LeaderEpoch, Offset};
 use klamm_protocol::request::Token;
 use klamm_protocol::wire::api::fetch_snapshot::{
-    self as api, FetchSnapshotRequest, FetchSnapshotResponse, NodeEndpoint, PartitionSnapshot, PartitionSnapshotResult, TopicSnapshot,
-    TopicSnapshotResult,
+    self as api, FetchSnapshotRequest, FetchSnapshotResponse, NodeEndpoint, PartitionSnapshot,
+    PartitionSnapshotResult, TopicSnapshot, TopicSnapshotResult,
 };
 
 /// The largest chunk, whatever the request asks for.
 const CHUNK_BYTES_MAX: i32 = 8 << 20;
 
 impl MetadataManager {
-    /// Whether a replica whose log ends at `offset` in `epoch` can fetch on, has diverged, or needs a snapshot.
+    /// Whether a replica whose log ends at `offset` in `epoch` can fetch on, has diverged, or needs
+    /// a snapshot.
     pub(crate) fn compare_log(&self, log: &Log, offset: Offset, epoch: LeaderEpoch) -> Standing {
         standing((log.start(), log.end()), log.epochs(), &mut self.snapshots.ids(), (offset, epoch))
     }
 
-    pub(crate) fn handle_fetch_snapshot(&mut self, cx: &mut Context, replicas: &ReplicaManager, token: Token, body: &FetchSnapshotRequest) {
+    pub(crate) fn handle_fetch_snapshot(
+        &mut self,
+        cx: &mut Context,
+        replicas: &ReplicaManager,
+        token: Token,
+        body: &FetchSnapshotRequest,
+    ) {
         let reject = |error_code| FetchSnapshotResponse { error_code, ..Default::default() };
         if body.cluster_id.as_ref().is_some_and(|cluster| *cluster != cx.config().cluster) {
             return cx.reply(token, reject(ErrorCode::INCONSISTENT_CLUSTER_ID));
         }
-        let [TopicSnapshot { name, partitions }] = &body.topics[..] else { return cx.reply(token, reject(ErrorCode::INVALID_REQUEST)) };
-        let [request] = &partitions[..] else { return cx.reply(token, reject(ErrorCode::INVALID_REQUEST)) };
-        let failed = |error_code| PartitionSnapshotResult { index: request.partition, error_code, ..Default::default() };
+        let [TopicSnapshot { name, partitions }] = &body.topics[..] else {
+            return cx.reply(token, reject(ErrorCode::INVALID_REQUEST));
+        };
+        let [request] = &partitions[..] else {
+            return cx.reply(token, reject(ErrorCode::INVALID_REQUEST));
+        };
+        let failed = |error_code| PartitionSnapshotResult {
+            index: request.partition,
+            error_code,
+            ..Default::default()
+        };
         let id = match self.requested_snapshot(name, request) {
             Ok(id) => id,
             Err(code) => return self.reply_with_chunk(cx, token, failed(code)),
         };
         if body.replica_id.0 >= 0 {
-            self.with_quorum(cx, replicas, |quorum, now, _| quorum.listens(now.at, (body.replica_id, request.replica_directory_id)));
+            self.with_quorum(cx, replicas, |quorum, now, _| {
+                quorum.listens(now.at, (body.replica_id, request.replica_directory_id))
+            });
         }
         let Ok(from) = u64::try_from(request.position) else {
             return self.reply_with_chunk(cx, token, failed(ErrorCode::POSITION_OUT_OF_RANGE));
@@ -57,7 +74,11 @@ impl MetadataManager {
         }
     }
 
-    fn requested_snapshot(&self, topic: &str, request: &PartitionSnapshot) -> Result<SnapshotId, ErrorCode> {
+    fn requested_snapshot(
+        &self,
+        topic: &str,
+        request: &PartitionSnapshot,
+    ) -> Result<SnapshotId, ErrorCode> {
         if topic != METADATA_TOPIC || request.partition != METADATA.index {
             return Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
         }
@@ -66,13 +87,22 @@ impl MetadataManager {
         if !quorum.is_leader() {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
-        let id = SnapshotId { end: request.snapshot_id.end_offset, epoch: request.snapshot_id.epoch };
+        let id =
+            SnapshotId { end: request.snapshot_id.end_offset, epoch: request.snapshot_id.epoch };
         if self.snapshots.contains(id) { Ok(id) } else { Err(ErrorCode::SNAPSHOT_NOT_FOUND) }
     }
 
-    pub(super) fn on_snapshot_read(&self, cx: &mut Context, token: Token, id: SnapshotId, from: u64, outcome: StoreOutcome) {
+    pub(super) fn on_snapshot_read(
+        &self,
+        cx: &mut Context,
+        token: Token,
+        id: SnapshotId,
+        from: u64,
+        outcome: StoreOutcome,
+    ) {
         let snapshot_id = api::SnapshotId { end_offset: id.end, epoch: id.epoch };
-        let mut chunk = PartitionSnapshotResult { index: METADATA.index, snapshot_id, ..Default::default() };
+        let mut chunk =
+            PartitionSnapshotResult { index: METADATA.index, snapshot_id, ..Default::default() };
         match outcome {
             Ok(Stored::Read { size, bytes }) if from < size => {
                 chunk.size = i64::try_from(size).expect("a file size");
@@ -94,8 +124,12 @@ impl MetadataManager {
             leader_id: leader.as_ref().map_or(BrokerId(-1), |(id, _)| *id),
             leader_epoch: quorum.map_or(LeaderEpoch(-1), Quorum::epoch),
         };
-        let node_endpoints = leader.into_iter().map(|(node_id, at)| NodeEndpoint { node_id, host: at.host, port: at.port }).collect();
-        let topics = vec![TopicSnapshotResult { name: METADATA_TOPIC.to_owned(), partitions: vec![chunk] }];
+        let node_endpoints = leader
+            .into_iter()
+            .map(|(node_id, at)| NodeEndpoint { node_id, host: at.host, port: at.port })
+            .collect();
+        let topics =
+            vec![TopicSnapshotResult { name: METADATA_TOPIC.to_owned(), partitions: vec![chunk] }];
         cx.reply(token, FetchSnapshotResponse { topics, node_endpoints, ..Default::default() });
     }
 }

@@ -1,4 +1,5 @@
-//! A snapshot of the broker's metrics. It is computed on demand, at a small cost per replica and no cost between scrapes.
+//! A snapshot of the broker's metrics. It is computed on demand, at a small cost per replica and no
+//! cost between scrapes.
 //!
 //! Metric names and help texts are defined where the metrics are exported.
 
@@ -132,20 +133,37 @@ impl View<'_> {
     pub fn gauges(&self) -> Gauges {
         let Broker { cx, metadata, replicas, api, .. } = self.broker();
         let image = metadata.image();
-        let mut partitions: Vec<ReplicaGauges> =
-            self.partitions().filter(|p| p.id != METADATA).map(|p| ReplicaGauges::of(cx, image, p)).collect();
+        let mut partitions: Vec<ReplicaGauges> = self
+            .partitions()
+            .filter(|p| p.id != METADATA)
+            .map(|p| ReplicaGauges::of(cx, image, p))
+            .collect();
         partitions.shared_sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
         let listeners = cx.config().endpoints.iter().chain(&cx.config().controllers);
-        let mut connections: BTreeMap<String, usize> = listeners.map(|listener| (listener.name.clone(), 0)).collect();
-        api.connections.listeners().for_each(|id| *connections.entry(cx.config().listener_name(id).to_owned()).or_default() += 1);
+        let mut connections: BTreeMap<String, usize> =
+            listeners.map(|listener| (listener.name.clone(), 0)).collect();
+        api.connections.listeners().for_each(|id| {
+            *connections.entry(cx.config().listener_name(id).to_owned()).or_default() += 1
+        });
         Gauges {
             node: self.id(),
             unready: self.unready(),
             cluster: metadata.is_active().then(|| ClusterGauges::of(image)),
-            quorum: metadata.quorum().map(|quorum| QuorumGauges::of(quorum, replicas.log(METADATA))).unwrap_or_default(),
+            quorum: metadata
+                .quorum()
+                .map(|quorum| QuorumGauges::of(quorum, replicas.log(METADATA)))
+                .unwrap_or_default(),
             replicas: partitions,
-            traffic: replicas.traffic().iter().filter_map(|(id, traffic)| Some((image.topic_by_id(*id)?.name.clone(), *traffic))).collect(),
-            dirs: replicas.storage().dirs().map(|dir| DirGauges::of(cx, replicas.storage(), dir)).collect(),
+            traffic: replicas
+                .traffic()
+                .iter()
+                .filter_map(|(id, traffic)| Some((image.topic_by_id(*id)?.name.clone(), *traffic)))
+                .collect(),
+            dirs: replicas
+                .storage()
+                .dirs()
+                .map(|dir| DirGauges::of(cx, replicas.storage(), dir))
+                .collect(),
             connections,
             isr_shrinks: replicas.isr_shrinks(),
             isr_expands: replicas.isr_expands(),
@@ -154,10 +172,12 @@ impl View<'_> {
 }
 
 impl View<'_> {
-    /// For the offsets and the transaction topic: how many partitions have fewer replicas than configured, although there are enough brokers.
+    /// For the offsets and the transaction topic: how many partitions have fewer replicas than
+    /// configured, although there are enough brokers.
     #[must_use]
     pub fn internal_partitions_lacking_replicas(&self) -> [(&'static str, usize); 2] {
-        let [offsets, transactions, _] = internal_topics::lacking_replicas(&self.broker().cx, self.image());
+        let [offsets, transactions, _] =
+            internal_topics::lacking_replicas(&self.broker().cx, self.image());
         [offsets, transactions].map(|(topic, _, partitions)| (topic, partitions))
     }
 }
@@ -191,8 +211,10 @@ impl QuorumGauges {
 impl ReplicaGauges {
     fn of(cx: &Context, image: &Image, partition: &Partition) -> Self {
         let log = partition.open_log();
-        let dirty_bytes =
-            |log: &Log| log.dirt(partition.high(), &partition.config, cx.time().earliest()).map_or(0, |dirt| dirt.dirty_bytes);
+        let dirty_bytes = |log: &Log| {
+            log.dirt(partition.high(), &partition.config, cx.time().earliest())
+                .map_or(0, |dirt| dirt.dirty_bytes)
+        };
         Self {
             topic: partition.topic.clone(),
             partition: partition.id.index,

@@ -17,14 +17,22 @@ pub struct UsageCounter(SortedMap<Limit, usize>);
 impl UsageCounter {
     /// Adds the producer ids and aborted transactions of one replica.
     pub fn add_replica(&mut self, producers: usize, aborted: usize) {
-        self.add([(Limit::BrokerProducers, producers), (Limit::PartitionProducers, producers), (Limit::AbortedTransactions, aborted)]);
+        self.add([
+            (Limit::BrokerProducers, producers),
+            (Limit::PartitionProducers, producers),
+            (Limit::AbortedTransactions, aborted),
+        ]);
     }
 
-    /// Adds the groups or transactional ids in one partition of an internal topic. The batches of other topics are not read.
+    /// Adds the groups or transactional ids in one partition of an internal topic. The batches of
+    /// other topics are not read.
     pub fn add_coordinator_log(&mut self, topic: &str, batches: impl Iterator<Item = Batch>) {
         match topic {
             OFFSETS_TOPIC => self.add(Coordinator::used_by_log(batches)),
-            TRANSACTIONS_TOPIC => self.add([(Limit::TransactionCoordinatorBytes, TransactionCoordinator::bytes_of_log(batches))]),
+            TRANSACTIONS_TOPIC => self.add([(
+                Limit::TransactionCoordinatorBytes,
+                TransactionCoordinator::bytes_of_log(batches),
+            )]),
             _ => {}
         }
     }
@@ -37,7 +45,11 @@ impl UsageCounter {
     fn add(&mut self, amounts: impl IntoIterator<Item = (Limit, usize)>) {
         for (limit, amount) in amounts {
             let used = self.0.entry(limit).or_default();
-            *used = if matches!(limit, Limit::GroupBytes | Limit::PartitionProducers) { amount.max(*used) } else { amount + *used };
+            *used = if matches!(limit, Limit::GroupBytes | Limit::PartitionProducers) {
+                amount.max(*used)
+            } else {
+                amount + *used
+            };
         }
     }
 
@@ -59,13 +71,16 @@ impl View<'_> {
     #[must_use]
     pub fn limit_usage(&self) -> Vec<Usage> {
         let (broker, mut counter) = (self.broker(), UsageCounter::default());
-        for producers in self.partitions().filter_map(Partition::open_log).map(|log| log.producers()) {
+        for producers in
+            self.partitions().filter_map(Partition::open_log).map(|log| log.producers())
+        {
             counter.add_replica(producers.len(), producers.transactions().aborted().iter().len());
         }
         // A node without groups reports zeros.
         counter.add_coordinator_log(OFFSETS_TOPIC, std::iter::empty());
         counter.add(broker.groups.coordinator().used());
-        counter.add([(Limit::TransactionCoordinatorBytes, broker.transactions.coordinator().bytes())]);
+        counter
+            .add([(Limit::TransactionCoordinatorBytes, broker.transactions.coordinator().bytes())]);
         if broker.metadata.is_active() {
             counter.add_partitions(self.image());
         }

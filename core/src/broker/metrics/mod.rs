@@ -1,4 +1,5 @@
-//! What a broker reports about itself: gauges, readiness, and a state dump. All are computed on demand, and no decision depends on them.
+//! What a broker reports about itself: gauges, readiness, and a state dump. All are computed on
+//! demand, and no decision depends on them.
 
 mod gauges;
 mod limits;

@@ -11,12 +11,26 @@ pub(crate) fn summary(view: View<'_>) -> String {
     let Broker { cx, metadata, fetchers, .. } = view.broker();
     let quorum = metadata.quorum().map_or_else(
         || "not started".to_owned(),
-        |quorum| format!("{:?} in epoch {}, leader {}", quorum.role(), quorum.epoch(), or_none(quorum.leader().map(|(id, _)| id))),
+        |quorum| {
+            format!(
+                "{:?} in epoch {}, leader {}",
+                quorum.role(),
+                quorum.epoch(),
+                or_none(quorum.leader().map(|(id, _)| id))
+            )
+        },
     );
     let active = if metadata.is_active() { "; active controller" } else { "" };
     let (applied, end, epoch) = (metadata.applied(), metadata.end(), or_none(view.broker_epoch()));
-    let head = format!("{:?}; quorum: {quorum}; metadata applied up to {applied} of {end}; broker epoch {epoch}{active}\n", cx.phase());
-    let lines = view.partitions().map(|partition| replica(view.image(), partition)).chain(fetchers.summary());
+    let head = format!(
+        "{:?}; quorum: {quorum}; metadata applied up to {applied} of {end}; broker epoch \
+         {epoch}{active}\n",
+        cx.phase()
+    );
+    let lines = view
+        .partitions()
+        .map(|partition| replica(view.image(), partition))
+        .chain(fetchers.summary());
     lines.fold(head, |text, line| text + "  " + &line + "\n")
 }
 
@@ -24,15 +38,29 @@ fn replica(image: &Image, partition: &Partition) -> String {
     let role = match &partition.role {
         Role::Opening => "opening".to_owned(),
         Role::Leader(leader) => {
-            let isr = leader.isr().map(|isr| format!(", ISR {}, proposed {}", list(isr.confirmed()), or_none(isr.proposed().map(list))));
+            let isr = leader.isr().map(|isr| {
+                format!(
+                    ", ISR {}, proposed {}",
+                    list(isr.confirmed()),
+                    or_none(isr.proposed().map(list))
+                )
+            });
             format!("leader in epoch {}{}", leader.epoch, isr.unwrap_or_default())
         }
-        Role::Follower(follower) => format!("follower of {} in epoch {}", or_none(follower.leader), follower.epoch),
+        Role::Follower(follower) => {
+            format!("follower of {} in epoch {}", or_none(follower.leader), follower.epoch)
+        }
         Role::Offline { why, .. } => format!("offline: {why}"),
     };
-    let offsets = partition
-        .open_log()
-        .map(|log| format!("; start {}, high watermark {}, durable {}, end {}", log.start(), partition.high(), log.durable(), log.end()));
+    let offsets = partition.open_log().map(|log| {
+        format!(
+            "; start {}, high watermark {}, durable {}, end {}",
+            log.start(),
+            partition.high(),
+            log.durable(),
+            log.end()
+        )
+    });
     let state = image.partition(partition.id).map(|p| {
         format!(
             "; metadata: leader {} in epoch {}, ISR {}, ELR {}, directories {}",
@@ -43,7 +71,12 @@ fn replica(image: &Image, partition: &Partition) -> String {
             list(&p.directories)
         )
     });
-    format!("{} {role}{}{}", partition.folder(), offsets.unwrap_or_default(), state.unwrap_or_default())
+    format!(
+        "{} {role}{}{}",
+        partition.folder(),
+        offsets.unwrap_or_default(),
+        state.unwrap_or_default()
+    )
 }
 
 fn or_none(value: Option<impl Display>) -> String {

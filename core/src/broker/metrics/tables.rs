@@ -1,4 +1,5 @@
-//! What the broker's tables hold for connections, so that a simulation can check that nothing outlives its connection.
+//! What the broker's tables hold for connections, so that a simulation can check that nothing
+//! outlives its connection.
 
 use crate::broker::Broker;
 use crate::broker::context::LOCAL;
@@ -15,9 +16,12 @@ impl<'a> View<'a> {
     #[must_use]
     pub fn connection_tables(&self) -> Vec<(&'static str, Vec<ConnId>)> {
         let Broker { api, controller, .. } = self.broker();
-        let of_leaders =
-            self.partitions().filter_map(|p| p.leader()).flat_map(|leader| leader.fetches.iter().chain(&leader.replica_fetches));
-        let of_followers = self.partitions().filter_map(|p| p.follower()).flat_map(|follower| &follower.fetches);
+        let of_leaders = self
+            .partitions()
+            .filter_map(|p| p.leader())
+            .flat_map(|leader| leader.fetches.iter().chain(&leader.replica_fetches));
+        let of_followers =
+            self.partitions().filter_map(|p| p.follower()).flat_map(|follower| &follower.fetches);
         let mut tables: Vec<(&'static str, Vec<ConnId>)> = vec![
             ("sessions", api.authentication.connections().collect()),
             ("admission", api.admission.connections().collect()),
@@ -26,7 +30,10 @@ impl<'a> View<'a> {
             ("produce requests", api.produce.connections().collect()),
             ("fetch requests", api.fetch.connections().collect()),
             ("fetch watchers", of_leaders.chain(of_followers).map(|token| token.conn).collect()),
-            ("share sessions", api.share.connections().chain(api.share_offsets.connections()).collect()),
+            (
+                "share sessions",
+                api.share.connections().chain(api.share_offsets.connections()).collect(),
+            ),
             ("offset lookups", api.list_offsets.connections().collect()),
             ("record deletions", api.delete_records.connections().collect()),
             ("metadata requests", api.topic_metadata.connections().collect()),

@@ -30,16 +30,26 @@ impl View<'_> {
     #[must_use]
     pub fn tiering_gauges(&self) -> TieringGauges {
         let (tiering, replicas) = (&self.broker().tiering, &self.broker().replicas);
-        let (uploaded_bytes, downloaded_bytes) = (tiering.uploaded_bytes(), replicas.downloaded_bytes());
-        let mut all = TieringGauges { uploaded_bytes, downloaded_bytes, errors: self.broker().cx.bucket_errors(), ..Default::default() };
+        let (uploaded_bytes, downloaded_bytes) =
+            (tiering.uploaded_bytes(), replicas.downloaded_bytes());
+        let mut all = TieringGauges {
+            uploaded_bytes,
+            downloaded_bytes,
+            errors: self.broker().cx.bucket_errors(),
+            ..Default::default()
+        };
         for (id, is_failing) in tiering.partitions(&self.broker().cx) {
             let manifest = replicas.manifest(id);
             all.partitions += 1;
             all.failing_partitions += usize::from(is_failing);
             all.segments += manifest.map_or(0, |manifest| manifest.segments().len());
             all.remote_bytes += manifest.map_or(0, |manifest| manifest.bytes());
-            let log = replicas.log(id).filter(|_| replicas.tiered_topic(id).is_some_and(|topic| !topic.is_copy_disabled));
-            all.backlog_bytes += log.map_or(0, |log| bytes_from(log, manifest.map_or(Offset::ZERO, |manifest| manifest.end())));
+            let log = replicas
+                .log(id)
+                .filter(|_| replicas.tiered_topic(id).is_some_and(|topic| !topic.is_copy_disabled));
+            all.backlog_bytes += log.map_or(0, |log| {
+                bytes_from(log, manifest.map_or(Offset::ZERO, |manifest| manifest.end()))
+            });
         }
         all
     }
@@ -50,7 +60,12 @@ fn bytes_from(log: &Log, from: Offset) -> u64 {
     let segments = log.segments().all();
     let ends = segments.iter().skip(1).map(|next| next.base).chain([log.end()]);
     let share = |bytes: u64, base: Offset, end: Offset| {
-        u128::from(bytes) * u128::from(end.since(from.clamp(base, end)).unsigned_abs()) / u128::from(end.since(base).unsigned_abs().max(1))
+        u128::from(bytes) * u128::from(end.since(from.clamp(base, end)).unsigned_abs())
+            / u128::from(end.since(base).unsigned_abs().max(1))
     };
-    segments.iter().zip(ends).map(|(segment, end)| share(segment.bytes, segment.base, end) as u64).sum()
+    segments
+        .iter()
+        .zip(ends)
+        .map(|(segment, end)| share(segment.bytes, segment.base, end) as u64)
+        .sum()
 }

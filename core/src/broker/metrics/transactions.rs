@@ -17,7 +17,8 @@ pub struct TransactionGauges {
     pub oldest_open: Duration,
     /// The aborted transactions in its logs.
     pub aborted: usize,
-    /// The partitions that it leads whose last stable offset is below their high watermark, with the difference.
+    /// The partitions that it leads whose last stable offset is below their high watermark, with
+    /// the difference.
     pub stable_lags: Vec<(Arc<str>, PartitionIndex, i64)>,
 }
 
@@ -25,16 +26,26 @@ impl View<'_> {
     /// Computes the metrics of transactions.
     #[must_use]
     pub fn transaction_gauges(&self) -> TransactionGauges {
-        let (coordinator, wall) = (self.broker().transactions.coordinator(), self.broker().cx.wall());
-        let started: Vec<Timestamp> = coordinator.open_transactions().map(|txn| txn.started).collect();
-        let age = |started: &Timestamp| Duration::from_millis(u64::try_from(wall.0.saturating_sub(started.0)).unwrap_or(0));
-        let lags =
-            self.partitions().filter_map(|p| p.leader().map(|leader| (p.topic.clone(), p.id.index, leader.high().since(leader.stable()))));
+        let (coordinator, wall) =
+            (self.broker().transactions.coordinator(), self.broker().cx.wall());
+        let started: Vec<Timestamp> =
+            coordinator.open_transactions().map(|txn| txn.started).collect();
+        let age = |started: &Timestamp| {
+            Duration::from_millis(u64::try_from(wall.0.saturating_sub(started.0)).unwrap_or(0))
+        };
+        let lags = self.partitions().filter_map(|p| {
+            p.leader()
+                .map(|leader| (p.topic.clone(), p.id.index, leader.high().since(leader.stable())))
+        });
         TransactionGauges {
             ids: coordinator.id_count(),
             open: started.len(),
             oldest_open: started.iter().map(age).max().unwrap_or_default(),
-            aborted: self.partitions().filter_map(|p| p.open_log()).map(|log| log.producers().transactions().aborted().iter().len()).sum(),
+            aborted: self
+                .partitions()
+                .filter_map(|p| p.open_log())
+                .map(|log| log.producers().transactions().aborted().iter().len())
+                .sum(),
             stable_lags: lags.filter(|(.., lag)| *lag > 0).collect(),
         }
     }

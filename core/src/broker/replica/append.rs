@@ -1,4 +1,5 @@
-//! Changes to an online log: appends by leaders and followers, the watermarks that move when the store completes them, and the log start offset.
+//! Changes to an online log: appends by leaders and followers, the watermarks that move when the
+//! store completes them, and the log start offset.
 
 use super::events::{Leadership, MetadataLogEvent, ReplicaEvent};
 use super::{METADATA, Operation, ReplicaManager};
@@ -32,7 +33,12 @@ pub(crate) struct Appended {
 
 impl ReplicaManager {
     /// Appends a validated batch to a partition that this broker leads.
-    pub(crate) fn append(&mut self, cx: &mut Context, id: PartitionId, batch: &Batch) -> Result<Appended, ErrorCode> {
+    pub(crate) fn append(
+        &mut self,
+        cx: &mut Context,
+        id: PartitionId,
+        batch: &Batch,
+    ) -> Result<Appended, ErrorCode> {
         let leader = self.leader(id).ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
         let verdict = leader.log.producers().judge(batch.header());
         if verdict == Err(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER) {
@@ -44,16 +50,35 @@ impl ReplicaManager {
         self.append_unchecked(cx, id, batch)
     }
 
-    /// Appends a batch that the broker itself has made, and that has no sequence numbers to check: a coordinator's records, or a marker.
-    pub(crate) fn append_unchecked(&mut self, cx: &mut Context, id: PartitionId, batch: &Batch) -> Result<Appended, ErrorCode> {
-        let Partition { config, role, .. } = self.table.get_mut(id).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
+    /// Appends a batch that the broker itself has made, and that has no sequence numbers to check:
+    /// a coordinator's records, or a marker.
+    pub(crate) fn append_unchecked(
+        &mut self,
+        cx: &mut Context,
+        id: PartitionId,
+        batch: &Batch,
+    ) -> Result<Appended, ErrorCode> {
+        let Partition { config, role, .. } =
+            self.table.get_mut(id).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
         let Role::Leader(leader) = role else { return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER) };
-        let append_time = if config.timestamp_type == TimestampType::Append { cx.wall() } else { Timestamp::NONE };
-        let with_time = (config.timestamp_type == TimestampType::Append).then(|| batch.append_time(append_time));
+        let append_time = if config.timestamp_type == TimestampType::Append {
+            cx.wall()
+        } else {
+            Timestamp::NONE
+        };
+        let with_time = (config.timestamp_type == TimestampType::Append)
+            .then(|| batch.append_time(append_time));
         let mut ops = Ops::default();
         let producers = leader.log.producers().len();
-        let stamped = leader.log.append_as_leader(with_time.as_ref().unwrap_or(batch), leader.epoch, config, cx.wall(), &mut ops);
-        let (header, is_new_producer) = (*stamped.header(), leader.log.producers().len() > producers);
+        let stamped = leader.log.append_as_leader(
+            with_time.as_ref().unwrap_or(batch),
+            leader.epoch,
+            config,
+            cx.wall(),
+            &mut ops,
+        );
+        let (header, is_new_producer) =
+            (*stamped.header(), leader.log.producers().len() > producers);
         self.tails.push(leader.log.id(), stamped);
         let traffic = self.counters.topic(id.topic);
         traffic.bytes_in += u64::from(header.bytes);
@@ -65,16 +90,26 @@ impl ReplicaManager {
         Ok(Appended { base: header.base_offset, next: header.next_offset(), append_time })
     }
 
-    /// Arranges for `ReplicaEvent::ProduceCompleted` once the append that ends at `next` is written or, for acks=all, committed. Returns `false`, and
-    /// arranges nothing, if it already is.
-    pub(crate) fn await_acks(&mut self, id: PartitionId, next: Offset, is_acks_all: bool, wait: ProduceWait) -> bool {
+    /// Arranges for `ReplicaEvent::ProduceCompleted` once the append that ends at `next` is written
+    /// or, for acks=all, committed. Returns `false`, and arranges nothing, if it already is.
+    pub(crate) fn await_acks(
+        &mut self,
+        id: PartitionId,
+        next: Offset,
+        is_acks_all: bool,
+        wait: ProduceWait,
+    ) -> bool {
         let leader = self.table.leader_mut(id).expect("the leader has just appended");
         if !is_acks_all {
             leader.acks_one_end = leader.acks_one_end.max(next);
         }
         let (reached, waits) = if is_acks_all && !mutant!(AckBeforeHw) {
             (leader.acknowledged(), &mut leader.until_high)
-        } else if leader.commits_alone(next) && !leader.has_candidates() && !mutant!(AckBeforeReadable) && !mutant!(AckBeforeHw) {
+        } else if leader.commits_alone(next)
+            && !leader.has_candidates()
+            && !mutant!(AckBeforeReadable)
+            && !mutant!(AckBeforeHw)
+        {
             // As in Kafka, the records are then readable as soon as they are acknowledged.
             (leader.log.durable(), &mut leader.until_durable)
         } else {
@@ -86,10 +121,19 @@ impl ReplicaManager {
         next > reached
     }
 
-    /// Appends a batch fetched from the leader, if it continues the log. `may_leave_gap`: compaction may have removed the offsets before it. Returns
-    /// whether it was appended.
-    pub(crate) fn append_as_follower(&mut self, cx: &mut Context, id: PartitionId, batch: &Batch, may_leave_gap: bool) -> bool {
-        let Some(Partition { config, role: Role::Follower(follower), .. }) = self.table.get_mut(id) else { return false };
+    /// Appends a batch fetched from the leader, if it continues the log. `may_leave_gap`:
+    /// compaction may have removed the offsets before it. Returns whether it was appended.
+    pub(crate) fn append_as_follower(
+        &mut self,
+        cx: &mut Context,
+        id: PartitionId,
+        batch: &Batch,
+        may_leave_gap: bool,
+    ) -> bool {
+        let Some(Partition { config, role: Role::Follower(follower), .. }) = self.table.get_mut(id)
+        else {
+            return false;
+        };
         let (base, end) = (batch.header().base_offset, follower.log.end());
         if base < end || (base > end && !may_leave_gap) {
             return false;
@@ -110,19 +154,26 @@ impl ReplicaManager {
     }
 
     /// Changes an online log, and submits the store operations that this needs.
-    pub(crate) fn update_log<R>(&mut self, cx: &mut Context, id: PartitionId, update: impl FnOnce(&mut Log, &mut Ops) -> R) -> Option<R> {
+    pub(crate) fn update_log<R>(
+        &mut self,
+        cx: &mut Context,
+        id: PartitionId,
+        update: impl FnOnce(&mut Log, &mut Ops) -> R,
+    ) -> Option<R> {
         let mut ops = Ops::default();
         let result = update(self.table.log_mut(id)?, &mut ops);
         self.submit(cx, id, ops);
         Some(result)
     }
 
-    /// Submits a log's operations to the store. Under fsync a sync follows every append, whatever its acks.
+    /// Submits a log's operations to the store. Under fsync a sync follows every append, whatever
+    /// its acks.
     fn submit(&mut self, cx: &mut Context, id: PartitionId, mut ops: Ops) {
         let Some(partition) = self.table.get_mut(id) else { return };
         let (dir, log, life) = (partition.dir, partition.log, partition.life);
         self.storage.count_appends(cx, dir, &ops.writes);
-        let (high, has_appends) = (partition.high(), matches!(ops.writes.last(), Some(StoreOp::Append { .. })));
+        let (high, has_appends) =
+            (partition.high(), matches!(ops.writes.last(), Some(StoreOp::Append { .. })));
         if let Some(log) = partition.open_log_mut().filter(|_| has_appends && id != METADATA) {
             for name in log.snapshot_if_due(self.recovery_interval_bytes, high, &mut ops) {
                 cx.store(StoreOp::Remove { dir, name });
@@ -131,9 +182,15 @@ impl ReplicaManager {
         for op in ops.writes {
             self.operations.submit_write(cx, dir, op, Operation::Write { id, life });
         }
-        for (base, bytes) in partition.open_log_mut().map(Log::take_sealed_indexes).unwrap_or_default() {
+        for (base, bytes) in
+            partition.open_log_mut().map(Log::take_sealed_indexes).unwrap_or_default()
+        {
             let name = index_path(&partition.folder(), base);
-            self.operations.submit(cx, StoreOp::Save { dir, name, bytes }, Operation::SaveIndex { id, life, base });
+            self.operations.submit(
+                cx,
+                StoreOp::Save { dir, name, bytes },
+                Operation::SaveIndex { id, life, base },
+            );
         }
         if let Some(log) = partition.open_log_mut() {
             self.epoch_saves.admit(cx, (id, dir), log, &mut ops.saves);
@@ -146,18 +203,28 @@ impl ReplicaManager {
             self.operations.submit(cx, StoreOp::Save { dir, name, bytes }, operation);
         }
         if partition.open_log_mut().is_some_and(Log::wants_sync) {
-            self.operations.submit_write(cx, dir, StoreOp::Sync { log }, Operation::Sync { id, life });
+            self.operations.submit_write(
+                cx,
+                dir,
+                StoreOp::Sync { log },
+                Operation::Sync { id, life },
+            );
         }
     }
 
-    /// Whether nothing waits for this append to be written: no fetch, no producer and no coordinator.
+    /// Whether nothing waits for this append to be written: no fetch, no producer and no
+    /// coordinator.
     pub(crate) fn awaits_only_sync(&self, append: Ticket) -> bool {
         let Some(&Operation::Write { id, .. }) = self.operations.get(append) else { return false };
         let Some(partition) = self.get(id).filter(|_| id != METADATA) else { return false };
         match &partition.role {
             Role::Leader(leader) => {
-                let is_only_replica = leader.isr().is_some_and(|isr| isr.is_whole() && isr.confirmed().len() == 1);
-                leader.log.syncs_appends() && is_only_replica && leader.until_written.is_empty() && partition.owner != Owner::Groups
+                let is_only_replica =
+                    leader.isr().is_some_and(|isr| isr.is_whole() && isr.confirmed().len() == 1);
+                leader.log.syncs_appends()
+                    && is_only_replica
+                    && leader.until_written.is_empty()
+                    && partition.owner != Owner::Groups
             }
             Role::Follower(follower) => follower.log.syncs_appends() && follower.fetches.is_empty(),
             Role::Opening | Role::Offline { .. } => false,
@@ -165,22 +232,40 @@ impl ReplicaManager {
     }
 
     /// The store has written the log up to `end`.
-    pub(super) fn on_written(&mut self, cx: &mut Context, image: &Image, id: PartitionId, end: Offset) {
+    pub(super) fn on_written(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        id: PartitionId,
+        end: Offset,
+    ) {
         let Some(partition) = self.table.get_mut(id) else { return };
         let Some(log) = partition.open_log_mut() else { return };
         log.wrote(end);
         if mutant!(FlushAckNone) {
             log.synced_to(end);
         }
-        let is_coordinator_log_written = log.written() == log.end() && partition.owner == Owner::Groups && partition.leader().is_some();
+        let is_coordinator_log_written = log.written() == log.end()
+            && partition.owner == Owner::Groups
+            && partition.leader().is_some();
         match &mut partition.role {
             Role::Leader(leader) => {
-                self.events.extend(leader.until_written.release(leader.acknowledged_by_one()).into_iter().map(acknowledged));
+                self.events.extend(
+                    leader
+                        .until_written
+                        .release(leader.acknowledged_by_one())
+                        .into_iter()
+                        .map(acknowledged),
+                );
                 if !mutant!(FollowersSleep) {
-                    self.events.extend(leader.replica_fetches.iter().copied().map(ReplicaEvent::FetchWoken));
+                    self.events.extend(
+                        leader.replica_fetches.iter().copied().map(ReplicaEvent::FetchWoken),
+                    );
                 }
             }
-            Role::Follower(follower) => self.events.extend(follower.fetches.iter().copied().map(ReplicaEvent::FetchWoken)),
+            Role::Follower(follower) => {
+                self.events.extend(follower.fetches.iter().copied().map(ReplicaEvent::FetchWoken))
+            }
             Role::Opening | Role::Offline { .. } => {}
         }
         self.on_durable_end_moved(cx, image, id);
@@ -189,8 +274,15 @@ impl ReplicaManager {
         }
     }
 
-    /// The store has synced the log up to `end`. Appends that arrived during the sync share the next one.
-    pub(super) fn on_synced(&mut self, cx: &mut Context, image: &Image, id: PartitionId, end: Offset) {
+    /// The store has synced the log up to `end`. Appends that arrived during the sync share the
+    /// next one.
+    pub(super) fn on_synced(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        id: PartitionId,
+        end: Offset,
+    ) {
         let Some(log) = self.table.log_mut(id) else { return };
         log.synced_to(end);
         self.on_durable_end_moved(cx, image, id);
@@ -204,7 +296,9 @@ impl ReplicaManager {
         }
         match self.follower(id) {
             Some(follower) if follower.log.durable() >= follower.log.end() => {
-                self.events.extend(follower.leader.map(|leader| ReplicaEvent::FollowerFlushed { id, leader }));
+                self.events.extend(
+                    follower.leader.map(|leader| ReplicaEvent::FollowerFlushed { id, leader }),
+                );
                 self.follow_leader_start(cx, id);
             }
             Some(_) => {}
@@ -213,21 +307,32 @@ impl ReplicaManager {
         self.advance_move(cx, image, id);
     }
 
-    /// Moves a leader's high watermark as far as the ISR allows, and releases the requests that waited for it.
+    /// Moves a leader's high watermark as far as the ISR allows, and releases the requests that
+    /// waited for it.
     pub(super) fn advance_high_watermark(&mut self, cx: &Context, id: PartitionId) {
         let Some(leader) = self.table.leader_mut(id) else { return };
         let advanced = leader.advance();
         if !leader.until_durable.is_empty() {
-            self.events.extend(leader.until_durable.release(leader.log.durable()).into_iter().map(acknowledged));
+            self.events.extend(
+                leader.until_durable.release(leader.log.durable()).into_iter().map(acknowledged),
+            );
         }
         if !leader.until_written.is_empty() {
-            self.events.extend(leader.until_written.release(leader.acknowledged_by_one()).into_iter().map(acknowledged));
+            self.events.extend(
+                leader
+                    .until_written
+                    .release(leader.acknowledged_by_one())
+                    .into_iter()
+                    .map(acknowledged),
+            );
         }
-        self.events.extend(leader.until_high.release(leader.acknowledged()).into_iter().map(acknowledged));
+        self.events
+            .extend(leader.until_high.release(leader.acknowledged()).into_iter().map(acknowledged));
         let Some(advanced) = advanced else { return };
         // KAFKA-9731: followers that serve clients learn the new high watermark at once.
         let followers = leader.replica_fetches.iter().filter(|_| cx.config().is_rack_aware);
-        self.events.extend(leader.fetches.iter().chain(followers).copied().map(ReplicaEvent::FetchWoken));
+        self.events
+            .extend(leader.fetches.iter().chain(followers).copied().map(ReplicaEvent::FetchWoken));
         self.committed_last = Some(id);
         self.notify_coordinator(id, Leadership::HighWatermarkAdvanced(advanced.high));
     }
@@ -237,12 +342,20 @@ impl ReplicaManager {
         self.committed_last
     }
 
-    /// Sets the high watermark of the metadata log, which this node leads. Returns whether it advanced.
+    /// Sets the high watermark of the metadata log, which this node leads. Returns whether it
+    /// advanced.
     pub(crate) fn commit_metadata_log(&mut self, high: Offset) -> bool {
         let Some(leader) = self.table.leader_mut(METADATA) else { return false };
         let has_advanced = leader.advance_to(high).is_some();
         if has_advanced {
-            self.events.extend(leader.fetches.iter().chain(&leader.replica_fetches).copied().map(ReplicaEvent::FetchWoken));
+            self.events.extend(
+                leader
+                    .fetches
+                    .iter()
+                    .chain(&leader.replica_fetches)
+                    .copied()
+                    .map(ReplicaEvent::FetchWoken),
+            );
         }
         has_advanced
     }
@@ -267,14 +380,20 @@ impl ReplicaManager {
     }
 
     fn follow_leader_start(&mut self, cx: &mut Context, id: PartitionId) {
-        if let Some(follower) = self.follower(id).filter(|follower| follower.start() > follower.log.start()) {
+        if let Some(follower) =
+            self.follower(id).filter(|follower| follower.start() > follower.log.start())
+        {
             self.advance_log_start(cx, id, follower.start());
         }
     }
 
     /// Raises a log's start offset to `to`, and has it checkpointed.
     pub(crate) fn advance_log_start(&mut self, cx: &mut Context, id: PartitionId, to: Offset) {
-        let Some((dir, high)) = self.get(id).filter(|p| p.open_log().is_some()).map(|p| (p.dir, p.high())) else { return };
+        let Some((dir, high)) =
+            self.get(id).filter(|p| p.open_log().is_some()).map(|p| (p.dir, p.high()))
+        else {
+            return;
+        };
         assert!(to <= high, "the log start offset {to} would pass the high watermark {high}");
         self.update_log(cx, id, |log, ops| log.raise_start(to, ops));
         self.delete_old_segments(cx, id);
@@ -298,7 +417,13 @@ impl ReplicaManager {
     }
 
     /// After a failure the next retention check takes another snapshot.
-    pub(super) fn on_producers_saved(&mut self, cx: &mut Context, id: PartitionId, at: Offset, outcome: &StoreOutcome) {
+    pub(super) fn on_producers_saved(
+        &mut self,
+        cx: &mut Context,
+        id: PartitionId,
+        at: Offset,
+        outcome: &StoreOutcome,
+    ) {
         let Some(log) = self.table.log_mut(id) else { return };
         if matches!(outcome, Ok(Stored::Superseded)) {
             return log.forget_snapshot(at);

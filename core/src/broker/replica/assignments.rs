@@ -1,16 +1,21 @@
-//! Reports the directory of each replica to the controller (`AssignReplicasToDirs`, KIP-858), so that it elects no replica whose log is unreadable.
+//! Reports the directory of each replica to the controller (`AssignReplicasToDirs`, KIP-858), so
+//! that it elects no replica whose log is unreadable.
 //!
-//! A corrupt replica is reported as `LOST`. It then leaves the ISR and ELR, and is re-replicated (`corruption.rs`). It keeps its role until the
-//! controller accepts that, and it is reported only if all of these hold:
+//! A corrupt replica is reported as `LOST`. It then leaves the ISR and ELR, and is re-replicated
+//! (`corruption.rs`). It keeps its role until the controller accepts that, and it is reported only
+//! if all of these hold:
 //!
-//! - Another replica has all committed records and can lead. One that is down does not count, since it may come back without them (KIP-966).
-//! - Such a replica has been seen since the corruption was found. A broker that has died stays unfenced until its session ends.
-//! - `min.insync.replicas` can be met without it. Otherwise it only hands over leadership, and is reported once another replica is back in sync.
+//! - Another replica has all committed records and can lead. One that is down does not count, since
+//!   it may come back without them (KIP-966).
+//! - Such a replica has been seen since the corruption was found. A broker that has died stays
+//!   unfenced until its session ends.
+//! - `min.insync.replicas` can be met without it. Otherwise it only hands over leadership, and is
+//!   reported once another replica is back in sync.
 //!
 //! It is also reported as `KEPT`, so that it stays in the last known ELR until its log is emptied.
 //!
-//! With unclean elections enabled, any replica is preferred to one whose log cannot be opened. Kafka's controller knows neither `UNOPENED`
-//! nor `KEPT`, so it gets neither.
+//! With unclean elections enabled, any replica is preferred to one whose log cannot be opened.
+//! Kafka's controller knows neither `UNOPENED` nor `KEPT`, so it gets neither.
 
 use super::lost_snapshots::lacks_snapshots;
 use super::roles::min_isr;
@@ -25,12 +30,15 @@ use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{BrokerId, Offset, Uuid};
 use klamm_protocol::time::Instant;
-use klamm_protocol::wire::api::assign_replicas_to_dirs::{AssignReplicasToDirsRequest, DirectoryData, PartitionData, TopicData};
+use klamm_protocol::wire::api::assign_replicas_to_dirs::{
+    AssignReplicasToDirsRequest, DirectoryData, PartitionData, TopicData,
+};
 use klamm_protocol::{mutant, probe};
 use std::time::Duration;
 
 const RETRY: Duration = Duration::from_millis(500);
-/// The delay before a corrupt leader offers its leadership again. The other replica may be corrupt too; then they alternate, at doubling intervals.
+/// The delay before a corrupt leader offers its leadership again. The other replica may be corrupt
+/// too; then they alternate, at doubling intervals.
 const OFFER_BACKOFF: Duration = Duration::from_secs(10);
 const OFFER_DOUBLINGS_MAX: u32 = 5;
 /// How long a fetch counts as evidence that another replica is alive.
@@ -46,7 +54,8 @@ pub(super) struct Assignments {
     in_flight: SortedMap<PartitionId, Uuid>,
     /// Corrupt leaders that `min.insync.replicas` needs, and that have offered their leadership.
     offers: SortedMap<PartitionId, Offer>,
-    /// The corrupt replicas, each with the last time since the discovery that a replica which could take over was seen.
+    /// The corrupt replicas, each with the last time since the discovery that a replica which could
+    /// take over was seen.
     corrupt: SortedMap<PartitionId, Option<Instant>>,
 }
 
@@ -62,7 +71,11 @@ impl Assignments {
     }
 
     fn has_seen_peer(&self, cx: &Context, id: PartitionId) -> bool {
-        self.corrupt.get(&id).copied().flatten().is_some_and(|seen| cx.now() < seen.after(SEEN_RECENTLY))
+        self.corrupt
+            .get(&id)
+            .copied()
+            .flatten()
+            .is_some_and(|seen| cx.now() < seen.after(SEEN_RECENTLY))
     }
 }
 
@@ -75,12 +88,20 @@ impl ReplicaManager {
     }
 
     /// The directory id to report to the controller, if any.
-    pub(super) fn dir_to_report(&self, cx: &Context, image: &Image, id: PartitionId) -> Option<Uuid> {
-        let (partition, state, me) = (self.get(id).filter(|_| id != METADATA)?, image.partition(id)?, cx.me());
+    pub(super) fn dir_to_report(
+        &self,
+        cx: &Context,
+        image: &Image,
+        id: PartitionId,
+    ) -> Option<Uuid> {
+        let (partition, state, me) =
+            (self.get(id).filter(|_| id != METADATA)?, image.partition(id)?, cx.me());
         let (assigned, actual) = (state.directory(me)?, cx.dir(partition.dir).id);
-        let is_dispensable = state.is_held_by_others(me) || (partition.config.unclean_election && state.leader == Some(me));
+        let is_dispensable = state.is_held_by_others(me)
+            || (partition.config.unclean_election && state.leader == Some(me));
         match &partition.role {
-            // Even if it is assigned to `LOST` already: what counts is a response after the corruption was found.
+            // Even if it is assigned to `LOST` already: what counts is a response after the
+            // corruption was found.
             Role::Leader(_) | Role::Follower(_)
                 if partition.holds_damage()
                     // Without a leader, a log that is written off goes back in use at once.
@@ -94,23 +115,34 @@ impl ReplicaManager {
             Role::Follower(_) if self.is_repair_superseded(cx, image, id) => Some(directory::LOST),
             Role::Opening | Role::Offline { loss: Loss::Room | Loss::Given, .. } => None,
             Role::Offline { loss: Loss::Log, .. } => {
-                let has_nothing_to_keep = self.has_no_log(cx, partition) && state.has_only_former_members(me);
+                let has_nothing_to_keep =
+                    self.has_no_log(cx, partition) && state.has_only_former_members(me);
                 (is_dispensable || has_nothing_to_keep).then_some(directory::LOST)
             }
-            // The replica has no usable log, but no failed directory tells the controller so, and it could be elected. It is never reported to be in
-            // a missing directory on a guess: if it is not there, the empty log created later would count as complete.
+            // The replica has no usable log, but no failed directory tells the controller so, and
+            // it could be elected. It is never reported to be in a missing directory on a guess: if
+            // it is not there, the empty log created later would count as complete.
             Role::Offline { loss: Loss::Directory, .. }
-                if self.storage.is_missing(partition.dir) || self.storage.is_online(partition.dir) =>
+                if self.storage.is_missing(partition.dir)
+                    || self.storage.is_online(partition.dir) =>
             {
-                let is_electable = image.brokers().get(&me).is_some_and(|registration| registration.has_directory(assigned));
-                // If it is known to have moved there it may be the last copy, and stays eligible. Without ELR the last ISR member stays even with a new
-                // log, and only the stale log entry keeps that from leading.
-                let moved_to = self.unavailable_move_target(cx, image, partition).filter(|_| image.has_elr());
-                let lost = (is_dispensable && !self.storage.offline_dir_ids(cx).contains(&assigned)).then_some(directory::LOST);
+                let is_electable = image
+                    .brokers()
+                    .get(&me)
+                    .is_some_and(|registration| registration.has_directory(assigned));
+                // If it is known to have moved there it may be the last copy, and stays eligible.
+                // Without ELR the last ISR member stays even with a new log, and only the stale log
+                // entry keeps that from leading.
+                let moved_to =
+                    self.unavailable_move_target(cx, image, partition).filter(|_| image.has_elr());
+                let lost = (is_dispensable
+                    && !self.storage.offline_dir_ids(cx).contains(&assigned))
+                .then_some(directory::LOST);
                 moved_to.or(lost).filter(|_| is_electable)
             }
             Role::Leader(_) | Role::Follower(_)
-                if (self.has_moved_from_removed_dir(cx, partition, assigned) || is_old_log(partition, assigned))
+                if (self.has_moved_from_removed_dir(cx, partition, assigned)
+                    || is_old_log(partition, assigned))
                     && !cx.is_controller_kafka(image) =>
             {
                 Some(directory::KEPT)
@@ -123,19 +155,22 @@ impl ReplicaManager {
 
     /// The offline directories that a heartbeat or registration may report.
     ///
-    /// One that a replica has moved out of is held back until the controller knows of the move. Otherwise it would consider the replica lost, and its
-    /// log in the other directory a new one.
+    /// One that a replica has moved out of is held back until the controller knows of the move.
+    /// Otherwise it would consider the replica lost, and its log in the other directory a new one.
     pub(crate) fn offline_dirs_to_report(&self, cx: &Context, image: &Image) -> Vec<Uuid> {
         let is_unreported = |id: PartitionId, dir: Uuid| {
-            let is_switching = self.moves.replaced_log(id).is_some() && cx.dir(self.table[&id].dir).id == dir;
+            let is_switching =
+                self.moves.replaced_log(id).is_some() && cx.dir(self.table[&id].dir).id == dir;
             assigned_dir(cx, image, id) == Some(dir)
-                && (is_switching || self.dir_to_report(cx, image, id).is_some_and(|to| to != directory::LOST))
+                && (is_switching
+                    || self.dir_to_report(cx, image, id).is_some_and(|to| to != directory::LOST))
         };
         let mut dirs = self.storage.offline_dir_ids(cx);
         dirs.retain(|dir| {
             // A process that has not caught up does not know yet what the controller knows.
             let may_be_unreported = !cx.status().has_caught_up() && self.has_moved_out_of(*dir);
-            let is_held_back = may_be_unreported || self.table.keys().any(|id| is_unreported(*id, *dir));
+            let is_held_back =
+                may_be_unreported || self.table.keys().any(|id| is_unreported(*id, *dir));
             if is_held_back {
                 probe!("a directory fails from which a replica has just moved away");
             }
@@ -145,14 +180,21 @@ impl ReplicaManager {
     }
 
     /// Whether acks=all would fail without this replica, while another one is catching up.
-    pub(super) fn is_needed_for_min_isr(&self, cx: &Context, image: &Image, id: PartitionId) -> bool {
+    pub(super) fn is_needed_for_min_isr(
+        &self,
+        cx: &Context,
+        image: &Image,
+        id: PartitionId,
+    ) -> bool {
         let Some((state, partition)) = image.partition(id).zip(self.get(id)) else { return false };
         state.needs(cx.me(), min_isr(&partition.config)) && !mutant!(GivenUpInNeed)
     }
 
     /// The replicas in whose logs a corrupt batch was found.
     pub(crate) fn corrupt_replicas(&mut self) -> Vec<PartitionId> {
-        self.assignments.corrupt.retain(|id, _| self.table.get(id).is_some_and(|partition| partition.damage.is_some()));
+        self.assignments
+            .corrupt
+            .retain(|id, _| self.table.get(id).is_some_and(|partition| partition.damage.is_some()));
         self.assignments.corrupt.keys().copied().collect()
     }
 
@@ -162,11 +204,18 @@ impl ReplicaManager {
     }
 
     pub(super) fn is_corrupt(&self, id: PartitionId) -> bool {
-        self.assignments.corrupt.contains_key(&id) && self.get(id).is_some_and(|partition| partition.damage.is_some())
+        self.assignments.corrupt.contains_key(&id)
+            && self.get(id).is_some_and(|partition| partition.damage.is_some())
     }
 
     /// Records that `peer` has fetched or served a partition whose local log is corrupt.
-    pub(crate) fn on_peer_seen(&mut self, cx: &mut Context, image: &Image, id: PartitionId, peer: BrokerId) {
+    pub(crate) fn on_peer_seen(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        id: PartitionId,
+        peer: BrokerId,
+    ) {
         if image.partition(id).is_some_and(|state| state.can_lead(peer, image.brokers())) {
             self.assignments.corrupt.insert(id, Some(cx.now()));
             self.check_assignment(cx, image, id);
@@ -174,11 +223,18 @@ impl ReplicaManager {
     }
 
     fn may_offer_leadership(&self, id: PartitionId) -> bool {
-        self.leader(id).is_some() && !self.assignments.offers.get(&id).is_some_and(|offer| offer.is_backing_off)
+        self.leader(id).is_some()
+            && !self.assignments.offers.get(&id).is_some_and(|offer| offer.is_backing_off)
     }
 
-    pub(super) fn offer_leadership_again(&mut self, cx: &mut Context, image: &Image, id: PartitionId) {
-        let is_still_needed = self.get(id).is_some_and(Partition::holds_damage) && self.is_needed_for_min_isr(cx, image, id);
+    pub(super) fn offer_leadership_again(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        id: PartitionId,
+    ) {
+        let is_still_needed = self.get(id).is_some_and(Partition::holds_damage)
+            && self.is_needed_for_min_isr(cx, image, id);
         match self.assignments.offers.get_mut(&id) {
             Some(offer) if is_still_needed => offer.is_backing_off = false,
             Some(_) | None => _ = self.assignments.offers.remove(&id),
@@ -188,7 +244,11 @@ impl ReplicaManager {
 
     /// Sends the queued reports, one request at a time.
     pub(crate) fn send_assignments(&mut self, cx: &mut Context, image: &Image) {
-        let Some(broker_epoch) = cx.status().broker_epoch().filter(|_| cx.phase() == Phase::Running) else { return };
+        let Some(broker_epoch) =
+            cx.status().broker_epoch().filter(|_| cx.phase() == Phase::Running)
+        else {
+            return;
+        };
         if !self.assignments.in_flight.is_empty() {
             return;
         }
@@ -201,30 +261,50 @@ impl ReplicaManager {
         if reports.is_empty() {
             return;
         }
-        let request = AssignReplicasToDirsRequest { broker_id: cx.me(), broker_epoch, directories: self.group_by_dir(cx, image, &reports) };
+        let request = AssignReplicasToDirsRequest {
+            broker_id: cx.me(),
+            broker_epoch,
+            directories: self.group_by_dir(cx, image, &reports),
+        };
         if !self.calls.send_to_controller(cx, Lane::Control, request, Call::AssignReplicasToDirs) {
             self.assignments.queued.extend(reports.into_keys());
             self.timers.set(cx, RETRY, Timer::RetryAssignments);
             return;
         }
-        self.assignments.offers.retain(|id, _| self.table.get(id).is_some_and(Partition::holds_damage));
+        self.assignments
+            .offers
+            .retain(|id, _| self.table.get(id).is_some_and(Partition::holds_damage));
         for (&id, dir) in &reports {
-            if *dir == directory::LOST && self.is_needed_for_min_isr(cx, image, id) && self.may_offer_leadership(id) {
+            if *dir == directory::LOST
+                && self.is_needed_for_min_isr(cx, image, id)
+                && self.may_offer_leadership(id)
+            {
                 let offer = self.assignments.offers.entry(id).or_default();
-                self.timers.set(cx, OFFER_BACKOFF * 2_u32.pow(offer.attempts.min(OFFER_DOUBLINGS_MAX)), Timer::OfferLeadership(id));
+                self.timers.set(
+                    cx,
+                    OFFER_BACKOFF * 2_u32.pow(offer.attempts.min(OFFER_DOUBLINGS_MAX)),
+                    Timer::OfferLeadership(id),
+                );
                 *offer = Offer { attempts: offer.attempts + 1, is_backing_off: true };
             }
         }
         self.assignments.in_flight = reports;
     }
 
-    fn group_by_dir(&self, cx: &Context, image: &Image, reports: &SortedMap<PartitionId, Uuid>) -> Vec<DirectoryData> {
+    fn group_by_dir(
+        &self,
+        cx: &Context,
+        image: &Image,
+        reports: &SortedMap<PartitionId, Uuid>,
+    ) -> Vec<DirectoryData> {
         let mut dirs: SortedMap<Uuid, SortedMap<Uuid, Vec<PartitionData>>> = SortedMap::new();
         for (id, dir) in reports {
             let partition = &self.table[id];
-            let yields_to_any_replica =
-                partition.config.unclean_election && matches!(partition.role, Role::Offline { .. }) && !lacks_snapshots(partition);
-            let has_log = !self.has_no_log(cx, partition) && !matches!(partition.role, Role::Offline { loss: Loss::Directory, .. });
+            let yields_to_any_replica = partition.config.unclean_election
+                && matches!(partition.role, Role::Offline { .. })
+                && !lacks_snapshots(partition);
+            let has_log = !self.has_no_log(cx, partition)
+                && !matches!(partition.role, Role::Offline { loss: Loss::Directory, .. });
             // `KEPT` is sent together with another directory.
             let (dir, second) = match *dir {
                 directory::KEPT => (directory::KEPT, Some(cx.dir(partition.dir).id)),
@@ -234,35 +314,65 @@ impl ReplicaManager {
                 actual => (actual, None),
             };
             for dir in [dir].into_iter().chain(second) {
-                dirs.entry(dir).or_default().entry(id.topic).or_default().push(PartitionData { partition_index: id.index });
+                dirs.entry(dir)
+                    .or_default()
+                    .entry(id.topic)
+                    .or_default()
+                    .push(PartitionData { partition_index: id.index });
             }
         }
         let topic = |(topic_id, partitions)| TopicData { topic_id, partitions };
-        dirs.into_iter().map(|(id, topics)| DirectoryData { id, topics: topics.into_iter().map(topic).collect() }).collect()
+        dirs.into_iter()
+            .map(|(id, topics)| DirectoryData {
+                id,
+                topics: topics.into_iter().map(topic).collect(),
+            })
+            .collect()
     }
 
-    pub(super) fn on_assignments_response(&mut self, cx: &mut Context, image: &Image, outcome: CallOutcome) {
+    pub(super) fn on_assignments_response(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        outcome: CallOutcome,
+    ) {
         let accepted: SortedSet<PartitionId> = match outcome {
-            Ok(Response::AssignReplicasToDirs(response)) if response.error_code == ErrorCode::NONE => {
+            Ok(Response::AssignReplicasToDirs(response))
+                if response.error_code == ErrorCode::NONE =>
+            {
                 let topics = response.directories.into_iter().flat_map(|dir| dir.topics);
-                let partitions = topics.flat_map(|topic| topic.partitions.into_iter().map(move |p| (topic.topic_id, p)));
-                let results: Vec<_> =
-                    partitions.map(|(topic, p)| (PartitionId { topic, index: p.partition_index }, p.error_code)).collect();
-                let failed: SortedSet<PartitionId> = results.iter().filter(|(_, code)| !code.is_none()).map(|(id, _)| *id).collect();
+                let partitions = topics.flat_map(|topic| {
+                    topic.partitions.into_iter().map(move |p| (topic.topic_id, p))
+                });
+                let results: Vec<_> = partitions
+                    .map(|(topic, p)| {
+                        (PartitionId { topic, index: p.partition_index }, p.error_code)
+                    })
+                    .collect();
+                let failed: SortedSet<PartitionId> =
+                    results.iter().filter(|(_, code)| !code.is_none()).map(|(id, _)| *id).collect();
                 results.into_iter().map(|(id, _)| id).filter(|id| !failed.contains(id)).collect()
             }
             Ok(_) | Err(_) => SortedSet::new(),
         };
         let (accepted, rejected): (Vec<_>, Vec<_>) =
-            std::mem::take(&mut self.assignments.in_flight).into_iter().partition(|(id, _)| accepted.contains(id));
-        accepted.into_iter().filter(|(_, dir)| *dir == directory::LOST).for_each(|(id, _)| self.on_written_off(cx, image, id));
+            std::mem::take(&mut self.assignments.in_flight)
+                .into_iter()
+                .partition(|(id, _)| accepted.contains(id));
+        accepted
+            .into_iter()
+            .filter(|(_, dir)| *dir == directory::LOST)
+            .for_each(|(id, _)| self.on_written_off(cx, image, id));
         if rejected.is_empty() {
             probe!("a broker has reported the directory of a replica");
             return self.send_assignments(cx, image);
         }
         rejected.iter().for_each(|(id, _)| self.open_without_snapshots_if_last(cx, image, *id));
-        let rejected: Vec<PartitionId> =
-            rejected.into_iter().map(|(id, _)| id).filter(|id| self.dir_to_report(cx, image, *id).is_some()).collect();
+        let rejected: Vec<PartitionId> = rejected
+            .into_iter()
+            .map(|(id, _)| id)
+            .filter(|id| self.dir_to_report(cx, image, *id).is_some())
+            .collect();
         self.assignments.queued.extend(rejected);
         self.timers.set(cx, RETRY, Timer::RetryAssignments);
     }

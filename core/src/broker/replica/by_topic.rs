@@ -1,5 +1,5 @@
-//! Replicas in the order of their partition ids. A fetch without a session looks up each of its partitions several times, so a lookup searches only
-//! among topics, and then indexes an array.
+//! Replicas in the order of their partition ids. A fetch without a session looks up each of its
+//! partitions several times, so a lookup searches only among topics, and then indexes an array.
 
 use klamm_log::partition::Partition;
 use klamm_protocol::collections::SortedMap;
@@ -7,7 +7,8 @@ use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{PartitionIndex, Uuid};
 use std::ops::{Bound, Index, RangeBounds as _};
 
-/// A topic has an array for each range of this many partitions, so that a high index takes little memory.
+/// A topic has an array for each range of this many partitions, so that a high index takes little
+/// memory.
 const PAGE_LEN: i32 = 1024;
 
 /// A topic, and the number of the range.
@@ -53,13 +54,21 @@ impl ByTopic {
         self.0.values_mut().flatten().filter_map(Option::as_deref_mut)
     }
 
-    pub(crate) fn values_from(&self, start: Bound<PartitionId>) -> impl Iterator<Item = &Partition> {
+    pub(crate) fn values_from(
+        &self,
+        start: Bound<PartitionId>,
+    ) -> impl Iterator<Item = &Partition> {
         let (first, skipped) = match start {
             Bound::Included(id) | Bound::Excluded(id) => locate(&id),
             Bound::Unbounded => ((Uuid::ZERO, i32::MIN), 0),
         };
-        let slots = self.0.range(first..).flat_map(move |(id, page)| page.iter().skip(if *id == first { skipped } else { 0 }));
-        slots.filter_map(Option::as_deref).filter(move |partition| (start, Bound::Unbounded).contains(&partition.id))
+        let slots = self
+            .0
+            .range(first..)
+            .flat_map(move |(id, page)| page.iter().skip(if *id == first { skipped } else { 0 }));
+        slots
+            .filter_map(Option::as_deref)
+            .filter(move |partition| (start, Bound::Unbounded).contains(&partition.id))
     }
 
     pub(super) fn of_topic(&self, topic: Uuid) -> impl Iterator<Item = &Partition> {

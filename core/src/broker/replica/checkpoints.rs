@@ -1,7 +1,8 @@
 //! Collects the replicas' offsets for the checkpoint files.
 //!
-//! High watermarks are written every `replica.high.watermark.checkpoint.interval.ms`, and at once after a truncation below one. That of the metadata log
-//! is read only by `metadata/history.rs`. Log start offsets are written when one moves, or shortly after if it is tiered.
+//! High watermarks are written every `replica.high.watermark.checkpoint.interval.ms`, and at once
+//! after a truncation below one. That of the metadata log is read only by `metadata/history.rs`.
+//! Log start offsets are written when one moves, or shortly after if it is tiered.
 
 use super::events::ReplicaEvent;
 use super::log_state::LogState;
@@ -18,7 +19,8 @@ use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{DirId, Offset};
 use std::time::Duration;
 
-/// How long the start of a tiered log waits for its checkpoint, for each replica of the broker. It is many times the cost of an entry.
+/// How long the start of a tiered log waits for its checkpoint, for each replica of the broker. It
+/// is many times the cost of an entry.
 const START_DELAY_PER_REPLICA: Duration = Duration::from_micros(20);
 
 impl ReplicaManager {
@@ -27,7 +29,10 @@ impl ReplicaManager {
         self.timers.set(cx, period(cx.config().high_watermark_checkpoint_ms), Timer::Checkpoint);
         self.write_checkpoints(cx, CheckpointFile::HighWatermarks);
         self.write_checkpoints(cx, CheckpointFile::LogStarts);
-        let unsaved = self.table.values().filter(|partition| partition.open_log().is_some_and(Log::has_unsaved_epochs));
+        let unsaved = self
+            .table
+            .values()
+            .filter(|partition| partition.open_log().is_some_and(Log::has_unsaved_epochs));
         for id in unsaved.map(|partition| partition.id).collect::<Vec<_>>() {
             self.update_log(cx, id, Log::retry_saving_epochs);
         }
@@ -39,21 +44,34 @@ impl ReplicaManager {
         self.unblock_after_checkpoints(cx, image);
     }
 
-    /// Writes the transaction indexes that a full disk has refused. Without them, Kafka would serve the aborted records of their segments.
-    fn save_missing_indexes(&mut self, cx: &mut Context, is_due: impl Fn(&Self, PartitionId) -> bool) {
-        let lacking = self.table.values().filter(|p| p.open_log().is_some_and(Log::lacks_indexes) && is_due(self, p.id));
+    /// Writes the transaction indexes that a full disk has refused. Without them, Kafka would serve
+    /// the aborted records of their segments.
+    fn save_missing_indexes(
+        &mut self,
+        cx: &mut Context,
+        is_due: impl Fn(&Self, PartitionId) -> bool,
+    ) {
+        let lacking = self
+            .table
+            .values()
+            .filter(|p| p.open_log().is_some_and(Log::lacks_indexes) && is_due(self, p.id));
         for id in lacking.map(|partition| partition.id).collect::<Vec<_>>() {
             self.update_log(cx, id, |log, _| log.seal_indexes());
         }
     }
 
-    /// Has the new start of a log written. Each tiered log moves its start in an input of its own, and a write lists all logs. So their writes
-    /// are combined, and take a bounded share of the time however many logs there are.
+    /// Has the new start of a log written. Each tiered log moves its start in an input of its own,
+    /// and a write lists all logs. So their writes are combined, and take a bounded share of the
+    /// time however many logs there are.
     pub(super) fn checkpoint_log_start(&mut self, cx: &Context, id: PartitionId, dir: DirId) {
         if self.tiered_topic(id).is_none() {
             self.storage.mark_checkpoint_outdated(dir, CheckpointFile::LogStarts);
         } else if !self.timers.is_set(Timer::LogStarts(dir)) {
-            self.timers.set(cx, START_DELAY_PER_REPLICA.saturating_mul(self.table.values().count() as u32), Timer::LogStarts(dir));
+            self.timers.set(
+                cx,
+                START_DELAY_PER_REPLICA.saturating_mul(self.table.values().count() as u32),
+                Timer::LogStarts(dir),
+            );
         }
     }
 
@@ -65,7 +83,8 @@ impl ReplicaManager {
         }
     }
 
-    /// Writes producer snapshots and checkpoints, so that the next startup need not replay the logs.
+    /// Writes producer snapshots and checkpoints, so that the next startup need not replay the
+    /// logs.
     pub(crate) fn save_for_shutdown(&mut self, cx: &mut Context) {
         self.save_missing_indexes(cx, |_, _| true);
         self.storage.save_unclaimed(cx);
@@ -77,9 +96,14 @@ impl ReplicaManager {
         self.storage.retry_risks();
     }
 
-    /// Writes the producer snapshot of each wanted log, and the transaction index of its active segment.
+    /// Writes the producer snapshot of each wanted log, and the transaction index of its active
+    /// segment.
     pub(crate) fn save_logs(&self, cx: &mut Context, is_wanted: impl Fn(&Log) -> bool) {
-        for (dir, log) in self.table.values().filter_map(|p| Some((p.dir, self.current_log(p).filter(|log| is_wanted(log))?))) {
+        for (dir, log) in self
+            .table
+            .values()
+            .filter_map(|p| Some((p.dir, self.current_log(p).filter(|log| is_wanted(log))?)))
+        {
             for (name, bytes) in log.shutdown_files() {
                 cx.store(StoreOp::Save { dir, name, bytes });
             }
@@ -95,11 +119,15 @@ impl ReplicaManager {
         let offsets = match file {
             CheckpointFile::HighWatermarks => {
                 // Until a leader has said what is committed, the metadata log keeps its old entry.
-                let is_known = |p: &&Partition| p.id != METADATA || p.open_log().is_some_and(|log| p.high() > log.start());
+                let is_known = |p: &&Partition| {
+                    p.id != METADATA || p.open_log().is_some_and(|log| p.high() > log.start())
+                };
                 here.filter(is_known).map(|p| (p.folder(), p.high())).collect()
             }
             CheckpointFile::LogStarts => {
-                let future = self.moves.complete_logs(dir).filter_map(|(_, log)| Some((log.name().to_owned(), start_to_checkpoint(log)?)));
+                let future = self.moves.complete_logs(dir).filter_map(|(_, log)| {
+                    Some((log.name().to_owned(), start_to_checkpoint(log)?))
+                });
                 here.filter_map(|partition| self.start_entry(partition)).chain(future).collect()
             }
         };
@@ -110,13 +138,26 @@ impl ReplicaManager {
     fn start_entry(&self, partition: &Partition) -> Option<(String, Offset)> {
         let start = match partition.open_log() {
             Some(log) => start_to_checkpoint(log),
-            None if matches!(self.states.get(partition.id), LogState::Replacing { awaits_checkpoint: Some(_), .. }) => None,
+            None if matches!(
+                self.states.get(partition.id),
+                LogState::Replacing { awaits_checkpoint: Some(_), .. }
+            ) =>
+            {
+                None
+            }
             None => self.storage.checkpointed_start(partition.dir, &partition.folder()),
         };
         start.map(|start| (partition.folder(), start))
     }
 
-    pub(super) fn on_checkpoint_written(&mut self, cx: &mut Context, image: &Image, dir: DirId, file: CheckpointFile, is_saved: bool) {
+    pub(super) fn on_checkpoint_written(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        dir: DirId,
+        file: CheckpointFile,
+        is_saved: bool,
+    ) {
         if file == CheckpointFile::LogStarts {
             self.commit_checkpointed_moves(cx, image, dir, is_saved);
             self.resume_replacements(cx);

@@ -1,7 +1,8 @@
 //! What the `ReplicaManager` reports to the layers above.
 //!
-//! Events are delivered in order, after the call that raised them has returned and before the next request, timer or input. A replica may have changed
-//! again by then, so a handler reads its current state.
+//! Events are delivered in order, after the call that raised them has returned and before the next
+//! request, timer or input. A replica may have changed again by then, so a handler reads its
+//! current state.
 
 use klamm_log::partition::leader::ProduceWait;
 use klamm_log::store::{FoundTime, StoreFault};
@@ -41,7 +42,8 @@ pub(crate) enum ReplicaEvent {
         id: PartitionId,
         leader: BrokerId,
     },
-    /// A leader has proposed a new ISR. `is_repeat`: the same proposal was sent before, and its outcome is unknown.
+    /// A leader has proposed a new ISR. `is_repeat`: the same proposal was sent before, and its
+    /// outcome is unknown.
     IsrProposed {
         id: PartitionId,
         is_repeat: bool,
@@ -75,7 +77,8 @@ pub(crate) enum Leadership {
     Lost,
 }
 
-/// The metadata log is stored like any replica, but the quorum decides its role and what is committed.
+/// The metadata log is stored like any replica, but the quorum decides its role and what is
+/// committed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum MetadataLogEvent {
     /// It is online, at startup or after a truncation.

@@ -12,8 +12,9 @@
 //!            ──► Offline(Directory)   until the operator repairs the directory and restarts the node
 //! ```
 //!
-//! Only an `Online` replica is leader or follower. Leaving that state ends the role, fails the requests that wait for it, and increments
-//! `Partition::life`, so that store operations still in flight are ignored.
+//! Only an `Online` replica is leader or follower. Leaving that state ends the role, fails the
+//! requests that wait for it, and increments `Partition::life`, so that store operations still in
+//! flight are ignored.
 
 use super::events::{MetadataLogEvent, ReplicaEvent};
 use super::provision::ReplicaSpec;
@@ -33,8 +34,9 @@ use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset};
 use klamm_protocol::probe;
 
-const CORRUPTION_ADVICE: &str =
-    "Its files are kept until another replica can replace them. If there is none, stop the partition's leader and run `klamm repair` there";
+const CORRUPTION_ADVICE: &str = "Its files are kept until another replica can replace them. If \
+                                 there is none, stop the partition's leader and run `klamm \
+                                 repair` there";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LogState {
@@ -45,12 +47,14 @@ pub(super) enum LogState {
     Truncating {
         leader: Option<BrokerId>,
     },
-    /// `awaits_checkpoint` is the new start offset, as long as the log start checkpoint may still hold a higher one.
+    /// `awaits_checkpoint` is the new start offset, as long as the log start checkpoint may still
+    /// hold a higher one.
     Replacing {
         leader: Option<BrokerId>,
         awaits_checkpoint: Option<Offset>,
     },
-    /// The future log has caught up, and the switch to it is being made durable. While it is copied the replica is `Online`.
+    /// The future log has caught up, and the switch to it is being made durable. While it is copied
+    /// the replica is `Online`.
     Moving,
     Offline(Loss),
 }
@@ -58,12 +62,20 @@ pub(super) enum LogState {
 impl LogState {
     fn can_become(self, next: Self) -> bool {
         match next {
-            Self::Opening => matches!(self, Self::Online | Self::Offline(Loss::Room | Loss::Log | Loss::Given)),
+            Self::Opening => {
+                matches!(self, Self::Online | Self::Offline(Loss::Room | Loss::Log | Loss::Given))
+            }
             Self::Truncating { .. } => matches!(self, Self::Online | Self::Offline(Loss::Room)),
             Self::Online => self != Self::Online,
             // From `Opening`: a metadata log that is corrupt at startup.
             Self::Replacing { .. } => {
-                matches!(self, Self::Online | Self::Opening | Self::Replacing { .. } | Self::Offline(Loss::Room | Loss::Given))
+                matches!(
+                    self,
+                    Self::Online
+                        | Self::Opening
+                        | Self::Replacing { .. }
+                        | Self::Offline(Loss::Room | Loss::Given)
+                )
             }
             Self::Moving => self == Self::Online,
             Self::Offline(_) => true,
@@ -85,9 +97,17 @@ impl LogStates {
     }
 
     fn transition(&mut self, partition: &Partition, next: LogState) {
-        let before = if next == LogState::Online { self.0.remove(&partition.id) } else { self.0.insert(partition.id, next) };
+        let before = if next == LogState::Online {
+            self.0.remove(&partition.id)
+        } else {
+            self.0.insert(partition.id, next)
+        };
         let before = before.unwrap_or(LogState::Online);
-        assert!(before.can_become(next), "the log of {} cannot go from {before:?} to {next:?}", partition.folder());
+        assert!(
+            before.can_become(next),
+            "the log of {} cannot go from {before:?} to {next:?}",
+            partition.folder()
+        );
     }
 
     /// Asserts that the replica's role matches its state.
@@ -98,7 +118,11 @@ impl LogStates {
             Role::Offline { loss, .. } => state == LogState::Offline(*loss),
             Role::Opening => !matches!(state, LogState::Online | LogState::Offline(_)),
         };
-        assert!(is_consistent, "the role of {} does not match the state of its log, {state:?}", partition.folder());
+        assert!(
+            is_consistent,
+            "the role of {} does not match the state of its log, {state:?}",
+            partition.folder()
+        );
     }
 }
 
@@ -107,7 +131,11 @@ impl ReplicaManager {
     pub(super) fn add_replica(&mut self, spec: &ReplicaSpec, dir: DirId, log: LogId) {
         let ReplicaSpec { id, topic, config } = spec.clone();
         let owner = Owner::of(&topic);
-        let high = if id == METADATA { Offset::ZERO } else { self.storage.claim_high_watermark(dir, &spec.folder()) };
+        let high = if id == METADATA {
+            Offset::ZERO
+        } else {
+            self.storage.claim_high_watermark(dir, &spec.folder())
+        };
         let role = Role::Opening;
         self.table.insert(Partition {
             id,
@@ -142,26 +170,50 @@ impl ReplicaManager {
     pub(super) fn go_online(&mut self, id: PartitionId, log: Log) {
         let Some(partition) = self.table.get_mut(id) else { return };
         self.states.transition(partition, LogState::Online);
-        partition.role = Role::Follower(Box::new(Follower::new(LeaderEpoch(-1), None, log, partition.high)));
+        partition.role =
+            Role::Follower(Box::new(Follower::new(LeaderEpoch(-1), None, log, partition.high)));
     }
 
-    /// Enters a state in which the store works on the log. Requests that wait for the replica fail with `code`. Returns the log if it was online.
-    pub(super) fn suspend(&mut self, cx: &Context, id: PartitionId, next: LogState, code: ErrorCode) -> Option<Log> {
+    /// Enters a state in which the store works on the log. Requests that wait for the replica fail
+    /// with `code`. Returns the log if it was online.
+    pub(super) fn suspend(
+        &mut self,
+        cx: &Context,
+        id: PartitionId,
+        next: LogState,
+        code: ErrorCode,
+    ) -> Option<Log> {
         self.remember_leadership(cx, id);
         self.close_log(id, next, Role::Opening, code)
     }
 
     /// Enters `Offline`.
     pub(super) fn take_offline(&mut self, id: PartitionId, why: String, loss: Loss) {
-        self.close_log(id, LogState::Offline(loss), Role::Offline { why, loss }, ErrorCode::KAFKA_STORAGE_ERROR);
+        self.close_log(
+            id,
+            LogState::Offline(loss),
+            Role::Offline { why, loss },
+            ErrorCode::KAFKA_STORAGE_ERROR,
+        );
     }
 
     /// Enters `Offline(Given)`. Returns the log if it was online.
     pub(super) fn write_off(&mut self, id: PartitionId, why: String) -> Option<Log> {
-        self.close_log(id, LogState::Offline(Loss::Given), Role::Offline { why, loss: Loss::Given }, ErrorCode::KAFKA_STORAGE_ERROR)
+        self.close_log(
+            id,
+            LogState::Offline(Loss::Given),
+            Role::Offline { why, loss: Loss::Given },
+            ErrorCode::KAFKA_STORAGE_ERROR,
+        )
     }
 
-    fn close_log(&mut self, id: PartitionId, next: LogState, role: Role, code: ErrorCode) -> Option<Log> {
+    fn close_log(
+        &mut self,
+        id: PartitionId,
+        next: LogState,
+        role: Role,
+        code: ErrorCode,
+    ) -> Option<Log> {
         let partition = self.table.get_mut(id)?;
         self.states.transition(partition, next);
         partition.life += 1;
@@ -173,11 +225,20 @@ impl ReplicaManager {
     /// Truncates a follower's log so that it ends at or below `to`.
     pub(crate) fn truncate(&mut self, cx: &mut Context, id: PartitionId, to: Offset) {
         probe!("a follower truncates its log");
-        let Some(partition) = self.get(id).filter(|partition| partition.open_log().is_some()) else { return };
+        let Some(partition) = self.get(id).filter(|partition| partition.open_log().is_some())
+        else {
+            return;
+        };
         log_truncation(cx, partition, to);
-        if let Some(log) = self.suspend(cx, id, LogState::Truncating { leader: fetches_from(partition) }, ErrorCode::NOT_LEADER_OR_FOLLOWER)
-        {
-            log.segments().write_times().for_each(|(base, time)| self.storage.add_write_time(log.id(), base, time));
+        if let Some(log) = self.suspend(
+            cx,
+            id,
+            LogState::Truncating { leader: fetches_from(partition) },
+            ErrorCode::NOT_LEADER_OR_FOLLOWER,
+        ) {
+            log.segments()
+                .write_times()
+                .for_each(|(base, time)| self.storage.add_write_time(log.id(), base, time));
         }
         if let Some(partition) = self.table.get_mut(id).filter(|partition| to < partition.high) {
             probe!("a follower truncates below its high watermark");
@@ -187,9 +248,13 @@ impl ReplicaManager {
         self.submit_shape(cx, id, Shape::Truncate { to });
     }
 
-    /// Drops a follower's whole log, which restarts at `at`. Everything below that was committed, and has been deleted by the leader.
+    /// Drops a follower's whole log, which restarts at `at`. Everything below that was committed,
+    /// and has been deleted by the leader.
     pub(crate) fn restart_at(&mut self, cx: &mut Context, id: PartitionId, at: Offset) {
-        let Some(partition) = self.get(id).filter(|partition| partition.open_log().is_some()) else { return };
+        let Some(partition) = self.get(id).filter(|partition| partition.open_log().is_some())
+        else {
+            return;
+        };
         log_restart(cx, partition, at);
         self.replace_log(cx, id, at);
     }
@@ -197,9 +262,13 @@ impl ReplicaManager {
     /// Enters `Replacing`: the log, online or not, is replaced by an empty one at `at`.
     pub(crate) fn replace_log(&mut self, cx: &mut Context, id: PartitionId, at: Offset) {
         let Some(partition) = self.get(id) else { return };
-        // After a crash, a log that ends below its checkpointed start would count as deleted. So the checkpoint has to go first.
+        // After a crash, a log that ends below its checkpointed start would count as deleted. So
+        // the checkpoint has to go first.
         let (dir, must_wait) = (partition.dir, self.may_start_above(partition, at));
-        let next = LogState::Replacing { leader: fetches_from(partition), awaits_checkpoint: must_wait.then_some(at) };
+        let next = LogState::Replacing {
+            leader: fetches_from(partition),
+            awaits_checkpoint: must_wait.then_some(at),
+        };
         self.suspend(cx, id, next, ErrorCode::NOT_LEADER_OR_FOLLOWER);
         self.track_replaced_segments(cx, id);
         self.table.get_mut(id).expect("found above").high = at;
@@ -212,21 +281,29 @@ impl ReplicaManager {
     }
 
     fn may_start_above(&self, partition: &Partition, at: Offset) -> bool {
-        partition.id != METADATA && self.storage.may_start_above(partition.dir, &partition.folder(), at)
+        partition.id != METADATA
+            && self.storage.may_start_above(partition.dir, &partition.folder(), at)
     }
 
-    /// Continues the replacements whose old start offset has left the checkpoint. A failed write is repeated by the periodic checkpoint.
+    /// Continues the replacements whose old start offset has left the checkpoint. A failed write is
+    /// repeated by the periodic checkpoint.
     pub(super) fn resume_replacements(&mut self, cx: &mut Context) {
         for (id, state) in self.states.0.clone() {
-            let (LogState::Replacing { leader, awaits_checkpoint: Some(at) }, partition) = (state, &self.table[&id]) else { continue };
+            let (LogState::Replacing { leader, awaits_checkpoint: Some(at) }, partition) =
+                (state, &self.table[&id])
+            else {
+                continue;
+            };
             if !self.may_start_above(partition, at) {
-                self.states.transition(partition, LogState::Replacing { leader, awaits_checkpoint: None });
+                self.states
+                    .transition(partition, LogState::Replacing { leader, awaits_checkpoint: None });
                 self.submit_shape(cx, id, Shape::Restart { at });
             }
         }
     }
 
-    /// Whether a follower of `leader` is being truncated or replaced, and should be back soon. On a full disk it may take until space is freed.
+    /// Whether a follower of `leader` is being truncated or replaced, and should be back soon. On a
+    /// full disk it may take until space is freed.
     pub(crate) fn expects_follower_back(&self, leader: BrokerId) -> bool {
         self.states.0.iter().any(|(id, state)| {
             matches!(state, LogState::Truncating { leader: from } | LogState::Replacing { leader: from, .. } if *from == Some(leader))
@@ -244,7 +321,9 @@ impl ReplicaManager {
         });
         let (log, dir) = (partition.log, partition.dir);
         let op = match shape {
-            Shape::Create => StoreOp::Create { log, dir, name: partition.folder(), topic: id.topic },
+            Shape::Create => {
+                StoreOp::Create { log, dir, name: partition.folder(), topic: id.topic }
+            }
             Shape::Reopen => StoreOp::Reopen { log },
             Shape::Truncate { to } => StoreOp::Truncate { log, to },
             Shape::Restart { at } => StoreOp::Restart { log, at },
@@ -252,27 +331,43 @@ impl ReplicaManager {
         self.operations.submit(cx, op, Operation::Shape { id, shape });
     }
 
-    pub(super) fn on_shaped(&mut self, cx: &mut Context, image: &Image, id: PartitionId, shape: Shape, outcome: StoreOutcome) {
+    pub(super) fn on_shaped(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        id: PartitionId,
+        shape: Shape,
+        outcome: StoreOutcome,
+    ) {
         if matches!(shape, Shape::Restart { .. }) && outcome.is_ok() {
             self.remove_repair_marker(cx, id);
         }
         match (shape, outcome) {
             (Shape::Create, Ok(_)) => self.on_opened(cx, image, id, Recovered::empty()),
             // A full disk refused the truncation, and the log had to be reopened first.
-            (Shape::Truncate { to }, Ok(Stored::Reopened(found))) if found.end > to => self.submit_shape(cx, id, shape),
-            (Shape::Restart { at }, Ok(Stored::Reopened(found))) if found.producers.is_empty() && self.restarts.has_producers(id, at) => {
+            (Shape::Truncate { to }, Ok(Stored::Reopened(found))) if found.end > to => {
+                self.submit_shape(cx, id, shape)
+            }
+            (Shape::Restart { at }, Ok(Stored::Reopened(found)))
+                if found.producers.is_empty() && self.restarts.has_producers(id, at) =>
+            {
                 self.save_restart_producers(cx, id);
             }
             (_, Ok(Stored::Reopened(found))) => {
                 self.on_opened(cx, image, id, *found);
-                if let (Shape::Restart { .. }, Some(dir)) = (shape, self.get(id).map(|partition| partition.dir)) {
-                    // The new log may lie below the checkpointed offsets of the old one, and a restart would treat its records as deleted.
+                if let (Shape::Restart { .. }, Some(dir)) =
+                    (shape, self.get(id).map(|partition| partition.dir))
+                {
+                    // The new log may lie below the checkpointed offsets of the old one, and a
+                    // restart would treat its records as deleted.
                     self.write_checkpoint(cx, dir, CheckpointFile::LogStarts);
                     self.write_checkpoint(cx, dir, CheckpointFile::HighWatermarks);
                 }
             }
             (_, Ok(other)) => unreachable!("the store completed {shape:?} with {other:?}"),
-            (_, Err(fault)) if id == METADATA => cx.halt_on_metadata(format!("cannot create or truncate the metadata log: {fault}")),
+            (_, Err(fault)) if id == METADATA => {
+                cx.halt_on_metadata(format!("cannot create or truncate the metadata log: {fault}"))
+            }
             (_, Err(fault)) => self.on_open_failed(cx, image, id, shape, &fault),
         }
         if shape == Shape::Create {
@@ -280,12 +375,26 @@ impl ReplicaManager {
         }
     }
 
-    pub(super) fn on_opened(&mut self, cx: &mut Context, image: &Image, id: PartitionId, found: Recovered) {
+    pub(super) fn on_opened(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        id: PartitionId,
+        found: Recovered,
+    ) {
         let Some(partition) = self.table.get_mut(id) else { return };
-        let mut log = Log::new(partition.log, partition.folder(), partition.owner.durability(cx.config().durability), found);
+        let mut log = Log::new(
+            partition.log,
+            partition.folder(),
+            partition.owner.durability(cx.config().durability),
+            found,
+        );
         // Files are dated by this node's own clock.
         let clock_lag_ms = cx.wall().0.saturating_sub(cx.own_clock().wall.0).max(0);
-        log.note_write_times(&self.storage.take_write_times(partition.log).unwrap_or_default(), clock_lag_ms);
+        log.note_write_times(
+            &self.storage.take_write_times(partition.log).unwrap_or_default(),
+            clock_lag_ms,
+        );
         let was_refused = partition.refused.take().is_some();
         self.go_online(id, log);
         if id == METADATA {
@@ -294,7 +403,10 @@ impl ReplicaManager {
         let committed = self.finish_restart(cx, id);
         if was_refused {
             probe!("a log operation that a full disk refused is completed");
-            cx.info(format!("{} is online again: its log directory has free space", self.table[&id].folder()));
+            cx.info(format!(
+                "{} is online again: its log directory has free space",
+                self.table[&id].folder()
+            ));
         }
         self.restart_move(cx, image, id);
         self.update_role(cx, image, id);
@@ -306,13 +418,26 @@ impl ReplicaManager {
         self.check_assignment(cx, image, id);
     }
 
-    pub(super) fn on_open_failed(&mut self, cx: &mut Context, image: &Image, id: PartitionId, shape: Shape, fault: &StoreFault) {
+    pub(super) fn on_open_failed(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        id: PartitionId,
+        shape: Shape,
+        fault: &StoreFault,
+    ) {
         let Some(partition) = self.get(id) else { return };
         let (why, loss) = match fault {
             StoreFault::Full | StoreFault::Closed => return self.wait_for_space(cx, id, shape),
-            StoreFault::Offline { why, .. } => (format!("its log directory is offline: {why}"), Loss::Directory),
-            StoreFault::Damaged { .. } if fault.is_loss_of_snapshots() => return self.on_snapshots_lost(cx, image, id),
-            StoreFault::Damaged { at, why } => (format!("it is corrupt at offset {at}: {why}"), Loss::Log),
+            StoreFault::Offline { why, .. } => {
+                (format!("its log directory is offline: {why}"), Loss::Directory)
+            }
+            StoreFault::Damaged { .. } if fault.is_loss_of_snapshots() => {
+                return self.on_snapshots_lost(cx, image, id);
+            }
+            StoreFault::Damaged { at, why } => {
+                (format!("it is corrupt at offset {at}: {why}"), Loss::Log)
+            }
             StoreFault::Gone => ("its log is missing".to_owned(), Loss::Directory),
         };
         let text = format!("{} is offline: {why}", partition.folder());
@@ -321,14 +446,17 @@ impl ReplicaManager {
             if loss != Loss::Log {
                 return cx.halt_on_metadata(text);
             }
-            return self.events.push_back(ReplicaEvent::MetadataLog(MetadataLogEvent::Unreadable { why: text }));
+            return self
+                .events
+                .push_back(ReplicaEvent::MetadataLog(MetadataLogEvent::Unreadable { why: text }));
         }
         self.take_offline(id, why, loss);
         cx.error(if loss == Loss::Log { format!("{text}. {CORRUPTION_ADVICE}") } else { text });
         self.check_assignment(cx, image, id);
     }
 
-    /// A full disk refused `shape`. To other brokers this looks like a slow disk, and no record is lost.
+    /// A full disk refused `shape`. To other brokers this looks like a slow disk, and no record is
+    /// lost.
     fn wait_for_space(&mut self, cx: &mut Context, id: PartitionId, shape: Shape) {
         if id == METADATA {
             return cx.halt_on_metadata("cannot open the metadata log: the disk is full");
@@ -338,7 +466,10 @@ impl ReplicaManager {
         let Some(partition) = self.table.get_mut(id) else { return };
         if partition.refused.replace(shape).is_none() {
             let (name, path) = (partition.folder(), &cx.dir(partition.dir).path);
-            cx.error(format!("{name} is offline: no space left in log directory {path}. It comes back online when space is freed"));
+            cx.error(format!(
+                "{name} is offline: no space left in log directory {path}. It comes back online \
+                 when space is freed"
+            ));
         }
     }
 
@@ -347,8 +478,14 @@ impl ReplicaManager {
         if cx.phase() != Phase::Running {
             return;
         }
-        let waiting = self.states.0.iter().filter(|(_, state)| **state == LogState::Offline(Loss::Room)).map(|(id, _)| &self.table[id]);
-        let refused: Vec<(PartitionId, Shape)> = waiting.filter(|p| p.dir == dir).filter_map(|p| Some((p.id, p.refused?))).collect();
+        let waiting = self
+            .states
+            .0
+            .iter()
+            .filter(|(_, state)| **state == LogState::Offline(Loss::Room))
+            .map(|(id, _)| &self.table[id]);
+        let refused: Vec<(PartitionId, Shape)> =
+            waiting.filter(|p| p.dir == dir).filter_map(|p| Some((p.id, p.refused?))).collect();
         for (id, shape) in refused {
             match shape {
                 Shape::Create | Shape::Reopen => {
@@ -361,8 +498,17 @@ impl ReplicaManager {
                 }
                 Shape::Truncate { .. } => {
                     // The store has closed a log that it could not truncate.
-                    self.suspend(cx, id, LogState::Truncating { leader: None }, ErrorCode::KAFKA_STORAGE_ERROR);
-                    self.operations.submit(cx, StoreOp::Reopen { log: self.table[&id].log }, Operation::Shape { id, shape });
+                    self.suspend(
+                        cx,
+                        id,
+                        LogState::Truncating { leader: None },
+                        ErrorCode::KAFKA_STORAGE_ERROR,
+                    );
+                    self.operations.submit(
+                        cx,
+                        StoreOp::Reopen { log: self.table[&id].log },
+                        Operation::Shape { id, shape },
+                    );
                 }
                 Shape::Restart { at } => self.replace_log(cx, id, at),
             }
@@ -370,7 +516,13 @@ impl ReplicaManager {
     }
 
     /// An append or sync failed. The appends behind it are lost too; none of them was acknowledged.
-    pub(super) fn on_write_failed(&mut self, cx: &mut Context, image: &Image, id: PartitionId, fault: &StoreFault) {
+    pub(super) fn on_write_failed(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        id: PartitionId,
+        fault: &StoreFault,
+    ) {
         let Some(partition) = self.get(id) else { return };
         match fault {
             StoreFault::Full => {
@@ -385,7 +537,8 @@ impl ReplicaManager {
                 self.take_offline(id, why, Loss::Log);
                 self.check_assignment(cx, image, id);
             }
-            // `on_directory_failed` has handled `Offline`. `Gone` and `Closed` follow a deletion or an earlier fault.
+            // `on_directory_failed` has handled `Offline`. `Gone` and `Closed` follow a deletion or
+            // an earlier fault.
             StoreFault::Offline { .. } | StoreFault::Closed | StoreFault::Gone => {}
         }
         if id == METADATA {
@@ -393,17 +546,34 @@ impl ReplicaManager {
         }
     }
 
-    /// Takes all replicas in a failed directory offline. The broker halts if it held the metadata log, or was the last one for partitions.
-    pub(crate) fn on_directory_failed(&mut self, cx: &mut Context, image: &Image, dir: DirId, why: &str) {
+    /// Takes all replicas in a failed directory offline. The broker halts if it held the metadata
+    /// log, or was the last one for partitions.
+    pub(crate) fn on_directory_failed(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        dir: DirId,
+        why: &str,
+    ) {
         if !self.storage.mark_offline(cx, dir, why) {
             return;
         }
-        let affected: Vec<PartitionId> = self.table.values().filter(|p| p.dir == dir && !self.has_no_log(cx, p)).map(|p| p.id).collect();
-        affected.iter().for_each(|id| self.take_offline(*id, format!("its log directory is offline: {why}"), Loss::Directory));
-        if dir == cx.quorum_config().dir || cx.config().data_dirs().all(|(dir, _)| !self.storage.is_online(dir)) {
+        let affected: Vec<PartitionId> = self
+            .table
+            .values()
+            .filter(|p| p.dir == dir && !self.has_no_log(cx, p))
+            .map(|p| p.id)
+            .collect();
+        affected.iter().for_each(|id| {
+            self.take_offline(*id, format!("its log directory is offline: {why}"), Loss::Directory)
+        });
+        if dir == cx.quorum_config().dir
+            || cx.config().data_dirs().all(|(dir, _)| !self.storage.is_online(dir))
+        {
             return cx.halt(Halt::DirsOffline { why: why.to_owned() });
         }
-        // A replica that moved here and then ran out of space has not been reported yet, and the failure of its former directory would wait for that.
+        // A replica that moved here and then ran out of space has not been reported yet, and the
+        // failure of its former directory would wait for that.
         affected.into_iter().for_each(|id| self.check_assignment(cx, image, id));
     }
 }
@@ -414,7 +584,9 @@ pub(super) fn fetches_from(partition: &Partition) -> Option<BrokerId> {
 }
 
 fn log_truncation(cx: &mut Context, partition: &Partition, to: Offset) {
-    let Some(follower) = partition.follower().filter(|follower| to < follower.log.end()) else { return };
+    let Some(follower) = partition.follower().filter(|follower| to < follower.log.end()) else {
+        return;
+    };
     let leader = follower.leader.map_or_else(String::new, |leader| format!(", node {leader}"));
     let text = format!(
         "{}: truncating the log from offset {} to {to}: it diverges from the leader{leader}",
@@ -429,9 +601,16 @@ fn log_truncation(cx: &mut Context, partition: &Partition, to: Offset) {
 }
 
 fn log_restart(cx: &mut Context, partition: &Partition, at: Offset) {
-    let Some((start, end)) = partition.follower().map(|f| (f.log.start(), f.log.end())).filter(|(start, end)| start < end) else { return };
+    let Some((start, end)) = partition
+        .follower()
+        .map(|f| (f.log.start(), f.log.end()))
+        .filter(|(start, end)| start < end)
+    else {
+        return;
+    };
     let text = format!(
-        "{}: deleting offsets {start} to {end} and restarting the log at {at}: the leader's log does not continue them",
+        "{}: deleting offsets {start} to {end} and restarting the log at {at}: the leader's log \
+         does not continue them",
         partition.folder()
     );
     cx.log(if at < start { Level::Warn } else { Level::Info }, text);

@@ -1,10 +1,12 @@
 //! `ReplicaManager`: the replicas on this broker, their logs, roles and high watermarks.
 //!
-//! In reading order: `provision` turns metadata changes into replicas, `log_state` is the state machine of each replica's log, `roles` makes an online
-//! replica leader or follower, and `append` and `isr` move its watermarks. `remote` reads the bucket. The other files
-//! handle faults and log directories.
+//! In reading order: `provision` turns metadata changes into replicas, `log_state` is the state
+//! machine of each replica's log, `roles` makes an online replica leader or follower, and `append`
+//! and `isr` move its watermarks. `remote` reads the bucket. The other files handle faults and log
+//! directories.
 //!
-//! It never calls a higher layer. What the layers above need to know is queued as a [`ReplicaEvent`].
+//! It never calls a higher layer. What the layers above need to know is queued as a
+//! [`ReplicaEvent`].
 
 mod append;
 mod assignments;
@@ -51,7 +53,9 @@ pub(crate) use remote::{CachedBlock, RemoteRead, search_deadline};
 pub(crate) use table::ReplicaTable;
 pub use traffic::Traffic;
 
-use super::context::{CallOutcome, Calls, Context, Deadline, Operations, StoreOutcome, TimerKind, Timers, earliest};
+use super::context::{
+    CallOutcome, Calls, Context, Deadline, Operations, StoreOutcome, TimerKind, Timers, earliest,
+};
 use super::health_reports::CurrentLeader;
 use super::storage::{CheckpointFile, LogManager, StorageEvent};
 use klamm_log::log::Log;
@@ -70,8 +74,10 @@ use klamm_protocol::time::Instant;
 use std::collections::VecDeque;
 
 /// The metadata log, with the topic id that Kafka gives it.
-pub(crate) const METADATA: PartitionId =
-    PartitionId { topic: Uuid([0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1]), index: PartitionIndex(0) };
+pub(crate) const METADATA: PartitionId = PartitionId {
+    topic: Uuid([0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1]),
+    index: PartitionIndex(0),
+};
 
 /// The purpose of a store operation. `life` is `Partition::life` at the time it was submitted.
 #[derive(Clone, Copy, Debug)]
@@ -158,12 +164,20 @@ impl TimerKind for Timer {
     }
 }
 
-/// Compares the leader epoch in a request with the current one (KIP-320). -1 skips the check; lower values count as older than any epoch.
-pub(crate) fn check_leader_epoch(requested: LeaderEpoch, current: LeaderEpoch) -> Result<(), ErrorCode> {
+/// Compares the leader epoch in a request with the current one (KIP-320). -1 skips the check; lower
+/// values count as older than any epoch.
+pub(crate) fn check_leader_epoch(
+    requested: LeaderEpoch,
+    current: LeaderEpoch,
+) -> Result<(), ErrorCode> {
     if requested.0 == -1 || requested == current || mutant!(FetchWithoutEpoch) {
         return Ok(());
     }
-    Err(if requested < current { ErrorCode::FENCED_LEADER_EPOCH } else { ErrorCode::UNKNOWN_LEADER_EPOCH })
+    Err(if requested < current {
+        ErrorCode::FENCED_LEADER_EPOCH
+    } else {
+        ErrorCode::UNKNOWN_LEADER_EPOCH
+    })
 }
 
 #[derive(Clone, Debug)]
@@ -185,7 +199,8 @@ pub(crate) struct ReplicaManager {
     pending_moves: pending_moves::PendingMoves,
     newer_leaders: SortedMap<PartitionId, CurrentLeader>,
     sequence_gaps: sequence_gaps::SequenceGaps,
-    /// Until when a leader proposes no larger ISR, because the controller has kept a demoted replica out.
+    /// Until when a leader proposes no larger ISR, because the controller has kept a demoted
+    /// replica out.
     deferred_expansions: SortedMap<PartitionId, Instant>,
     /// The newest batches of each log.
     tails: Tails,
@@ -224,7 +239,11 @@ impl ReplicaManager {
             deferred_expansions: SortedMap::new(),
             committed_last: None,
             tails: Tails::new(tail_bytes_max),
-            recovery_interval_bytes: klamm_config::broker::number(&cx.config().fixed, "log.recovery.interval.bytes").unsigned_abs(),
+            recovery_interval_bytes: klamm_config::broker::number(
+                &cx.config().fixed,
+                "log.recovery.interval.bytes",
+            )
+            .unsigned_abs(),
             remote: remote::RemoteLogs::new(cx),
             quotas: quotas::Quotas::default(),
             producer_limits: producer_limits::ProducerLimits::new(&cx.config().fixed),
@@ -236,7 +255,8 @@ impl ReplicaManager {
         }
     }
 
-    /// The broker has caught up with the metadata: resolves what startup left open, and starts the periodic tasks.
+    /// The broker has caught up with the metadata: resolves what startup left open, and starts the
+    /// periodic tasks.
     pub(crate) fn start(&mut self, cx: &mut Context, image: &Image, has_snapshot: bool) {
         self.resolve_recovered_logs(cx, image, has_snapshot);
         self.storage.start(cx);
@@ -250,7 +270,8 @@ impl ReplicaManager {
         self.watch_pending_moves(cx);
     }
 
-    /// The part of [`Self::start`] for a node without the broker role. With each measurement, the store also closes deleted segments.
+    /// The part of [`Self::start`] for a node without the broker role. With each measurement, the
+    /// store also closes deleted segments.
     pub(crate) fn start_without_broker(&mut self, cx: &mut Context, image: &Image) {
         self.checkpoint_all(cx, image);
         if !mutant!(ControllerKeepsDeletedFiles) {
@@ -288,26 +309,47 @@ impl ReplicaManager {
     }
 
     /// Resolves the topic name of a request, whether or not the partition has a replica here.
-    pub(crate) fn resolve(&self, image: &Image, topic: &str, index: PartitionIndex) -> Option<PartitionId> {
-        let topic = self.table.topic_id(topic).or_else(|| image.topic(topic).map(|known| known.id))?;
+    pub(crate) fn resolve(
+        &self,
+        image: &Image,
+        topic: &str,
+        index: PartitionIndex,
+    ) -> Option<PartitionId> {
+        let topic =
+            self.table.topic_id(topic).or_else(|| image.topic(topic).map(|known| known.id))?;
         Some(PartitionId { topic, index })
     }
 
     /// The local replica that a request refers to (Kafka's `ReplicaManager.getPartitionOrError`).
     ///
     /// # Errors
-    /// `unknown_topic`, which depends on whether the request has names or ids; `NOT_LEADER_OR_FOLLOWER` if only other brokers have a replica.
-    pub(crate) fn hosted(&self, image: &Image, id: Option<PartitionId>, unknown_topic: ErrorCode) -> Result<&Partition, ErrorCode> {
+    /// `unknown_topic`, which depends on whether the request has names or ids;
+    /// `NOT_LEADER_OR_FOLLOWER` if only other brokers have a replica.
+    pub(crate) fn hosted(
+        &self,
+        image: &Image,
+        id: Option<PartitionId>,
+        unknown_topic: ErrorCode,
+    ) -> Result<&Partition, ErrorCode> {
         let id = id.ok_or(unknown_topic)?;
         if let Some(partition) = self.get(id) {
             return Ok(partition);
         }
-        let is_elsewhere = image.topic_by_id(id.topic).ok_or(unknown_topic)?.partitions.contains_key(&id.index);
-        Err(if is_elsewhere { ErrorCode::NOT_LEADER_OR_FOLLOWER } else { ErrorCode::UNKNOWN_TOPIC_OR_PARTITION })
+        let is_elsewhere =
+            image.topic_by_id(id.topic).ok_or(unknown_topic)?.partitions.contains_key(&id.index);
+        Err(if is_elsewhere {
+            ErrorCode::NOT_LEADER_OR_FOLLOWER
+        } else {
+            ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
+        })
     }
 
     /// As `hosted`, for a request that names its topic and needs the leader.
-    pub(crate) fn hosted_leader(&self, image: &Image, id: Option<PartitionId>) -> Result<(&Partition, &Leader), ErrorCode> {
+    pub(crate) fn hosted_leader(
+        &self,
+        image: &Image,
+        id: Option<PartitionId>,
+    ) -> Result<(&Partition, &Leader), ErrorCode> {
         let partition = self.hosted(image, id, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
         match &partition.role {
             Role::Leader(leader) => Ok((partition, leader)),
@@ -340,7 +382,9 @@ impl ReplicaManager {
     pub(crate) fn on_timer(&mut self, cx: &mut Context, image: &Image) {
         match self.timers.pop_expired(cx) {
             Some(Timer::Checkpoint) => self.checkpoint_all(cx, image),
-            Some(Timer::LogStarts(dir)) => self.write_checkpoint(cx, dir, CheckpointFile::LogStarts),
+            Some(Timer::LogStarts(dir)) => {
+                self.write_checkpoint(cx, dir, CheckpointFile::LogStarts)
+            }
             Some(Timer::RetryAssignments) => self.send_assignments(cx, image),
             Some(Timer::OfferLeadership(id)) => self.offer_leadership_again(cx, image, id),
             Some(Timer::ProbeLeader(id)) => self.replace_lost_replica(cx, image, id),
@@ -360,29 +404,53 @@ impl ReplicaManager {
         self.calls.contains(call)
     }
 
-    pub(crate) fn on_response(&mut self, cx: &mut Context, image: &Image, call: CallId, outcome: CallOutcome) {
+    pub(crate) fn on_response(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        call: CallId,
+        outcome: CallOutcome,
+    ) {
         match self.calls.take(call) {
             Some(Call::AssignReplicasToDirs) => self.on_assignments_response(cx, image, outcome),
-            Some(Call::ProbeLeader(id, epoch)) => self.on_leader_probed(cx, image, id, epoch, &outcome),
+            Some(Call::ProbeLeader(id, epoch)) => {
+                self.on_leader_probed(cx, image, id, epoch, &outcome)
+            }
             None => {}
         }
     }
 
     pub(crate) fn awaits(&self, ticket: Ticket) -> bool {
-        self.operations.contains(ticket) || self.storage.awaits(ticket) || self.awaits_local_search(ticket)
+        self.operations.contains(ticket)
+            || self.storage.awaits(ticket)
+            || self.awaits_local_search(ticket)
     }
 
-    pub(crate) fn on_stored(&mut self, cx: &mut Context, image: &Image, ticket: Ticket, outcome: StoreOutcome) {
+    pub(crate) fn on_stored(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        ticket: Ticket,
+        outcome: StoreOutcome,
+    ) {
         let Some(operation) = self.operations.take(ticket) else {
             if self.awaits_local_search(ticket) {
                 return self.on_local_search(cx, ticket, outcome);
             }
-            return self.storage.on_stored(cx, ticket, outcome).into_iter().for_each(|event| self.on_storage_event(cx, image, event));
+            return self
+                .storage
+                .on_stored(cx, ticket, outcome)
+                .into_iter()
+                .for_each(|event| self.on_storage_event(cx, image, event));
         };
         match operation {
             Operation::Shape { id, shape } => self.on_shaped(cx, image, id, shape, outcome),
-            Operation::Move { id, number, step } => self.on_move_step(cx, image, id, number, step, outcome),
-            Operation::SyncWrittenOff { id, life } => self.on_written_off_synced(cx, image, (id, life), &outcome),
+            Operation::Move { id, number, step } => {
+                self.on_move_step(cx, image, id, number, step, outcome)
+            }
+            Operation::SyncWrittenOff { id, life } => {
+                self.on_written_off_synced(cx, image, (id, life), &outcome)
+            }
             Operation::Write { id, life }
             | Operation::Sync { id, life }
             | Operation::SaveProducers { id, life, .. }
@@ -395,20 +463,30 @@ impl ReplicaManager {
                 Ok(_) => {}
                 Err(fault) => self.on_write_failed(cx, image, id, &fault),
             },
-            Operation::SaveProducers { id, at, .. } => self.on_producers_saved(cx, id, at, &outcome),
-            Operation::SaveRestartProducers { id, log, at, .. } => self.on_restart_producers_saved(cx, image, (id, log), at, &outcome),
+            Operation::SaveProducers { id, at, .. } => {
+                self.on_producers_saved(cx, id, at, &outcome)
+            }
+            Operation::SaveRestartProducers { id, log, at, .. } => {
+                self.on_restart_producers_saved(cx, image, (id, log), at, &outcome)
+            }
             Operation::SaveIndex { .. } if outcome.is_ok() => {}
-            Operation::SaveIndex { id, base, .. } => self.table.log_mut(id).into_iter().for_each(|log| log.index_refused(base)),
+            Operation::SaveIndex { id, base, .. } => {
+                self.table.log_mut(id).into_iter().for_each(|log| log.index_refused(base))
+            }
             Operation::SaveEpochs { id, dir, life } => {
                 if self.is_current(id, life) {
-                    self.table.log_mut(id).into_iter().for_each(|log| log.epochs_saved(outcome.is_ok()));
+                    self.table
+                        .log_mut(id)
+                        .into_iter()
+                        .for_each(|log| log.epochs_saved(outcome.is_ok()));
                 }
                 self.on_epoch_save_ended(cx, dir);
             }
         }
     }
 
-    /// Whether an operation submitted in that `life` still applies, because the log has not been closed since.
+    /// Whether an operation submitted in that `life` still applies, because the log has not been
+    /// closed since.
     pub(crate) fn is_current(&self, id: PartitionId, life: u32) -> bool {
         self.get(id).is_some_and(|partition| partition.life == life)
     }
@@ -421,12 +499,18 @@ impl ReplicaManager {
                 }
                 self.on_checkpoint_written(cx, image, dir, file, is_saved);
             }
-            StorageEvent::StaleLogsSaved(steps) => steps.into_iter().for_each(|step| self.on_stale_logs_saved(cx, image, step)),
+            StorageEvent::StaleLogsSaved(steps) => {
+                steps.into_iter().for_each(|step| self.on_stale_logs_saved(cx, image, step))
+            }
             StorageEvent::StaleLogsNotSaved { moves, fault } => {
-                moves.into_iter().for_each(|(id, number)| self.fail_move(cx, image, id, number, &fault));
+                moves
+                    .into_iter()
+                    .for_each(|(id, number)| self.fail_move(cx, image, id, number, &fault));
                 self.pause_moves(cx);
             }
-            StorageEvent::StaleLogDeleted { log, is_deleted } => self.retire_stale_log(cx, image, &log, is_deleted),
+            StorageEvent::StaleLogDeleted { log, is_deleted } => {
+                self.retire_stale_log(cx, image, &log, is_deleted)
+            }
             StorageEvent::FolderReleased(folder) => self.create_blocked_replica(cx, image, &folder),
             StorageEvent::SpaceMeasured { dir, free, has_recovered } => {
                 // Creating or truncating a log takes little space, and may use the reserve.
@@ -449,14 +533,33 @@ impl ReplicaManager {
             let Some(log) = partition.open_log() else { continue };
             log.check(partition.high());
             let is_stale = self.tails.oldest_end(log.id()).is_some_and(|end| end <= log.cleaned());
-            assert!(!is_stale, "{} is compacted below {}, but older batches are still cached", log.name(), log.cleaned());
-            // The metadata log has no ISR: a majority of the quorum can commit what this disk does not have yet.
-            let Some((leader, isr)) = partition.leader().and_then(|leader| Some((leader, leader.isr()?))) else { continue };
+            assert!(
+                !is_stale,
+                "{} is compacted below {}, but older batches are still cached",
+                log.name(),
+                log.cleaned()
+            );
+            // The metadata log has no ISR: a majority of the quorum can commit what this disk does
+            // not have yet.
+            let Some((leader, isr)) =
+                partition.leader().and_then(|leader| Some((leader, leader.isr()?)))
+            else {
+                continue;
+            };
             let (name, high) = (log.name(), leader.high());
-            assert!(roles::is_registered(cx, image), "{name} is led on behalf of an earlier incarnation");
-            assert!(high <= log.durable(), "the high watermark {high} of {name} is above the durable end");
+            assert!(
+                roles::is_registered(cx, image),
+                "{name} is led on behalf of an earlier incarnation"
+            );
+            assert!(
+                high <= log.durable(),
+                "the high watermark {high} of {name} is above the durable end"
+            );
             let committed = isr.committed(log.durable()).unwrap_or(high);
-            assert!(committed <= high, "the high watermark {high} of {name} lags behind its ISR, which has {committed}");
+            assert!(
+                committed <= high,
+                "the high watermark {high} of {name} lags behind its ISR, which has {committed}"
+            );
         }
     }
 

@@ -1,4 +1,5 @@
-//! Moves a replica to another log directory (`AlterReplicaLogDirs`, KIP-113) by copying its log into a future log there.
+//! Moves a replica to another log directory (`AlterReplicaLogDirs`, KIP-113) by copying its log
+//! into a future log there.
 //!
 //! ```text
 //!   replica Online:  Marking ──► Copying ──┐
@@ -6,8 +7,9 @@
 //!                                                                                      └─► RollingBack, if the target directory has failed
 //! ```
 //!
-//! The stale log file always says durably which of the two logs is current. `log::copy` says what the future log takes from the current one,
-//! which is not compacted during a move (`compaction.rs`). Source: Kafka's `ReplicaAlterLogDirsThread`.
+//! The stale log file always says durably which of the two logs is current. `log::copy` says what
+//! the future log takes from the current one, which is not compacted during a move
+//! (`compaction.rs`). Source: Kafka's `ReplicaAlterLogDirsThread`.
 
 use super::catch_up::CatchUp;
 use super::log_state::LogState;
@@ -35,7 +37,8 @@ use std::time::Duration;
 const READ_BYTES: u32 = 1 << 20;
 /// Concurrent reads of all moves together.
 const READS_MAX: usize = 4;
-/// Concurrent moves, so that their entries fit into the stale log file. Further requests get a retriable error.
+/// Concurrent moves, so that their entries fit into the stale log file. Further requests get a
+/// retriable error.
 const MOVES_MAX: usize = 10_000;
 /// Remembered directory requests for replicas that are not on this broker yet.
 const PREFERRED_DIRS_MAX: usize = 10_000;
@@ -51,9 +54,11 @@ enum Stage {
     SavingProducers,
     /// Its start offset is being checkpointed, so that deleted records cannot come back.
     SavingStart,
-    /// The current log is being marked as stale instead. From here on a restart may use the future log.
+    /// The current log is being marked as stale instead. From here on a restart may use the future
+    /// log.
     Switching,
-    /// The future log is being marked as stale again. Nothing was written to either log since the switch began.
+    /// The future log is being marked as stale again. Nothing was written to either log since the
+    /// switch began.
     RollingBack,
 }
 
@@ -65,8 +70,8 @@ pub(super) enum Step {
     Restart,
     Read,
     Write,
-    /// Saves the leader epochs, or the producer snapshot or transaction index of a segment. The store saves a log's files in order, so all are
-    /// durable before `SaveProducers` completes.
+    /// Saves the leader epochs, or the producer snapshot or transaction index of a segment. The
+    /// store saves a log's files in order, so all are durable before `SaveProducers` completes.
     SaveFile,
     Sync,
     SaveProducers,
@@ -99,7 +104,11 @@ pub(super) struct Moves {
 }
 
 impl Moves {
-    pub(super) fn take_preferred_dir(&mut self, topic: &str, index: PartitionIndex) -> Option<DirId> {
+    pub(super) fn take_preferred_dir(
+        &mut self,
+        topic: &str,
+        index: PartitionIndex,
+    ) -> Option<DirId> {
         self.preferred_dirs.remove(&(topic.to_owned(), index))
     }
 
@@ -114,10 +123,10 @@ impl Moves {
 
     /// The future logs in `dir` whose start offsets belong in its checkpoint.
     pub(super) fn complete_logs(&self, dir: DirId) -> impl Iterator<Item = (PartitionId, &Log)> {
-        let complete = self
-            .active
-            .iter()
-            .filter(move |(_, m)| m.to == dir && matches!(m.stage, Stage::SavingStart | Stage::Switching | Stage::RollingBack));
+        let complete = self.active.iter().filter(move |(_, m)| {
+            m.to == dir
+                && matches!(m.stage, Stage::SavingStart | Stage::Switching | Stage::RollingBack)
+        });
         complete.filter_map(|(id, m)| Some((*id, m.future.as_ref()?)))
     }
 
@@ -132,7 +141,8 @@ impl Moves {
 }
 
 impl ReplicaManager {
-    /// Starts a move, or cancels one if `to` is the current directory. For a replica that is not here yet, the directory is remembered.
+    /// Starts a move, or cancels one if `to` is the current directory. For a replica that is not
+    /// here yet, the directory is remembered.
     pub(crate) fn move_replica(
         &mut self,
         cx: &mut Context,
@@ -144,14 +154,24 @@ impl ReplicaManager {
         if !self.storage.is_online(to) {
             return Err(ErrorCode::KAFKA_STORAGE_ERROR);
         }
-        let partition = match self.hosted(image, self.resolve(image, topic, index), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) {
+        let partition = match self.hosted(
+            image,
+            self.resolve(image, topic, index),
+            ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
+        ) {
             Ok(partition) => partition,
             Err(code) => {
-                if self.moves.preferred_dirs.len() < PREFERRED_DIRS_MAX && name::validate(topic).is_ok() {
+                if self.moves.preferred_dirs.len() < PREFERRED_DIRS_MAX
+                    && name::validate(topic).is_ok()
+                {
                     self.moves.preferred_dirs.insert((topic.to_owned(), index), to);
                 }
                 // Kafka still uses the older error code here.
-                return Err(if code == ErrorCode::NOT_LEADER_OR_FOLLOWER { ErrorCode::REPLICA_NOT_AVAILABLE } else { code });
+                return Err(if code == ErrorCode::NOT_LEADER_OR_FOLLOWER {
+                    ErrorCode::REPLICA_NOT_AVAILABLE
+                } else {
+                    code
+                });
             }
         };
         match partition.role {
@@ -168,10 +188,12 @@ impl ReplicaManager {
         if from == to {
             return Ok(());
         }
-        // An earlier move must be cleaned up and known to the controller, which tracks one directory per replica.
+        // An earlier move must be cleaned up and known to the controller, which tracks one
+        // directory per replica.
         let stale = self.storage.stale();
-        let is_unfinished =
-            self.storage.is_folder_held(&future.folder) || stale.is_retained(&future.folder, id.topic) || stale.contains(&future);
+        let is_unfinished = self.storage.is_folder_held(&future.folder)
+            || stale.is_retained(&future.folder, id.topic)
+            || stale.contains(&future);
         if is_unfinished || self.moves.active.len() >= MOVES_MAX {
             return Err(ErrorCode::REPLICA_NOT_AVAILABLE);
         }
@@ -184,11 +206,20 @@ impl ReplicaManager {
         probe!("a replica begins to move to another directory");
         let (number, handle) = (self.moves.next_number, self.storage.new_log());
         self.moves.next_number += 1;
-        let attempt =
-            Move { number, to, handle, stage: Stage::Marking, future: None, replaced: None, is_busy: true, catch_up: CatchUp::default() };
+        let attempt = Move {
+            number,
+            to,
+            handle,
+            stage: Stage::Marking,
+            future: None,
+            replaced: None,
+            is_busy: true,
+            catch_up: CatchUp::default(),
+        };
         self.moves.active.insert(id, attempt);
         self.storage.stale_mut().insert(stale_entry(cx, partition, to));
-        self.storage.save_stale_logs(cx, Some(AfterSave::CreateFutureLog { partition: id, number }));
+        self.storage
+            .save_stale_logs(cx, Some(AfterSave::CreateFutureLog { partition: id, number }));
         self.watch_pending_moves(cx);
     }
 
@@ -219,12 +250,15 @@ impl ReplicaManager {
         self.start_move(cx, id, to);
     }
 
-    /// Releases the replicas that wait for a stalled target directory. Their moves continue when it recovers.
+    /// Releases the replicas that wait for a stalled target directory. Their moves continue when it
+    /// recovers.
     pub(crate) fn restart_stalled_moves(&mut self, cx: &mut Context, image: &Image) {
         let stalled = self.moves.active.iter().filter(|(_, m)| cx.disks().verdict(m.to).is_stalled);
         for (id, stage) in stalled.map(|(id, m)| (*id, m.stage)).collect::<Vec<_>>() {
             self.update_catch_up(cx, image, id);
-            if matches!(stage, Stage::SavingProducers | Stage::SavingStart) && cx.phase() != Phase::Stopping && self.reopen_replaced_log(id)
+            if matches!(stage, Stage::SavingProducers | Stage::SavingStart)
+                && cx.phase() != Phase::Stopping
+                && self.reopen_replaced_log(id)
             {
                 self.restart_move(cx, image, id);
                 self.update_role(cx, image, id);
@@ -233,9 +267,18 @@ impl ReplicaManager {
     }
 
     pub(super) fn create_future_log(&mut self, cx: &mut Context, id: PartitionId, number: u64) {
-        let (Some(partition), Some(attempt)) = (self.table.get(&id), self.moves.attempt(id, number)) else { return };
+        let (Some(partition), Some(attempt)) =
+            (self.table.get(&id), self.moves.attempt(id, number))
+        else {
+            return;
+        };
         attempt.stage = Stage::Copying;
-        let create = StoreOp::Create { log: attempt.handle, dir: attempt.to, name: partition.folder(), topic: id.topic };
+        let create = StoreOp::Create {
+            log: attempt.handle,
+            dir: attempt.to,
+            name: partition.folder(),
+            topic: id.topic,
+        };
         self.submit_step(cx, id, create, Step::Create);
     }
 
@@ -249,7 +292,8 @@ impl ReplicaManager {
             self.moves.reading.remove(&id);
         }
         let purpose = Operation::Move { id, number: attempt.number, step };
-        // The sync of a whole pass may take long on a healthy disk, so it is timed only while clients wait for it.
+        // The sync of a whole pass may take long on a healthy disk, so it is timed only while
+        // clients wait for it.
         if attempt.catch_up.pauses_appends || step == Step::SaveProducers {
             self.operations.submit_write(cx, attempt.to, op, purpose);
         } else {
@@ -259,20 +303,38 @@ impl ReplicaManager {
 
     fn submit_future_log_ops(&mut self, cx: &mut Context, id: PartitionId, ops: Ops) {
         let attempt = self.moves.active.get_mut(&id).expect("the replica is being moved");
-        let (number, dir, future) = (attempt.number, attempt.to, attempt.future.as_mut().expect("the future log is open"));
-        let mut indexes: Vec<_> =
-            future.take_sealed_indexes().into_iter().map(|(base, bytes)| (index_path(future.name(), base), bytes)).collect();
+        let (number, dir, future) =
+            (attempt.number, attempt.to, attempt.future.as_mut().expect("the future log is open"));
+        let mut indexes: Vec<_> = future
+            .take_sealed_indexes()
+            .into_iter()
+            .map(|(base, bytes)| (index_path(future.name(), base), bytes))
+            .collect();
         // A shutdown during the switch does not save this one.
-        indexes.extend((attempt.stage == Stage::SavingProducers).then(|| future.active_index()).flatten());
+        indexes.extend(
+            (attempt.stage == Stage::SavingProducers).then(|| future.active_index()).flatten(),
+        );
         if mutant!(MoveForgetsAborts) {
             indexes.clear();
         }
         self.storage.count_appends(cx, dir, &ops.writes);
         for op in ops.writes {
-            self.operations.submit_write(cx, dir, op, Operation::Move { id, number, step: Step::Write });
+            self.operations.submit_write(
+                cx,
+                dir,
+                op,
+                Operation::Move { id, number, step: Step::Write },
+            );
         }
-        for (name, bytes) in indexes.into_iter().chain(ops.saves.into_iter().map(|SmallFile { name, bytes, .. }| (name, bytes))) {
-            self.operations.submit(cx, StoreOp::Save { dir, name, bytes }, Operation::Move { id, number, step: Step::SaveFile });
+        for (name, bytes) in indexes
+            .into_iter()
+            .chain(ops.saves.into_iter().map(|SmallFile { name, bytes, .. }| (name, bytes)))
+        {
+            self.operations.submit(
+                cx,
+                StoreOp::Save { dir, name, bytes },
+                Operation::Move { id, number, step: Step::SaveFile },
+            );
         }
     }
 
@@ -293,12 +355,20 @@ impl ReplicaManager {
         match (step, outcome) {
             (Step::Create, Ok(_)) => return self.on_future_log_created(cx, image, id),
             (Step::Restart, Ok(Stored::Reopened(found))) => self.open_future_log(cx, id, *found),
-            (Step::Read, Ok(Stored::Loaded(batches))) => return self.copy_batches(cx, image, id, &batches),
+            (Step::Read, Ok(Stored::Loaded(batches))) => {
+                return self.copy_batches(cx, image, id, &batches);
+            }
             // The offset is below the first segment by now.
             (Step::Read, Err(StoreFault::Gone)) => return self.copy_batches(cx, image, id, &[]),
-            (Step::Read, Err(fault)) => return self.on_move_read_failed(cx, image, id, number, &fault),
-            (Step::Write, Ok(Stored::Appended { end })) => attempt.future.iter_mut().for_each(|log| log.wrote(end)),
-            (Step::Sync, Ok(Stored::Synced { end })) => attempt.future.iter_mut().for_each(|log| log.synced_to(end)),
+            (Step::Read, Err(fault)) => {
+                return self.on_move_read_failed(cx, image, id, number, &fault);
+            }
+            (Step::Write, Ok(Stored::Appended { end })) => {
+                attempt.future.iter_mut().for_each(|log| log.wrote(end))
+            }
+            (Step::Sync, Ok(Stored::Synced { end })) => {
+                attempt.future.iter_mut().for_each(|log| log.synced_to(end))
+            }
             (Step::SaveProducers, Ok(_)) => {
                 attempt.stage = Stage::SavingStart;
                 let to = attempt.to;
@@ -318,42 +388,72 @@ impl ReplicaManager {
             return self.advance_move(cx, image, id);
         }
         probe!("a log that does not begin at 0 moves to another directory");
-        self.submit_step(cx, id, StoreOp::Restart { log: self.moves.active[&id].handle, at: base }, Step::Restart);
+        self.submit_step(
+            cx,
+            id,
+            StoreOp::Restart { log: self.moves.active[&id].handle, at: base },
+            Step::Restart,
+        );
     }
 
     fn open_future_log(&mut self, cx: &mut Context, id: PartitionId, found: Recovered) {
-        let (Some(partition), Some(attempt)) = (self.table.get(&id), self.moves.active.get_mut(&id)) else { return };
+        let (Some(partition), Some(attempt)) =
+            (self.table.get(&id), self.moves.active.get_mut(&id))
+        else {
+            return;
+        };
         // If the current log is being truncated, the move restarts afterwards.
         let Some(current) = partition.open_log() else { return };
-        let (durability, mut ops) = (partition.owner.durability(cx.config().durability), Ops::default());
-        attempt.future.insert(Log::new(attempt.handle, partition.folder(), durability, found)).begin_copy(current, &mut ops);
+        let (durability, mut ops) =
+            (partition.owner.durability(cx.config().durability), Ops::default());
+        attempt
+            .future
+            .insert(Log::new(attempt.handle, partition.folder(), durability, found))
+            .begin_copy(current, &mut ops);
         self.submit_future_log_ops(cx, id, ops);
     }
 
     /// Takes the next step of copying, unless the move has to wait.
     pub(super) fn advance_move(&mut self, cx: &mut Context, image: &Image, id: PartitionId) {
         self.update_catch_up(cx, image, id);
-        let Some(attempt) = self.moves.active.get(&id).filter(|m| !m.is_busy && m.stage == Stage::Copying) else { return };
+        let Some(attempt) =
+            self.moves.active.get(&id).filter(|m| !m.is_busy && m.stage == Stage::Copying)
+        else {
+            return;
+        };
         // If the current log is being truncated, the move restarts afterwards.
         let (Some(future), Some(current)) = (&attempt.future, self.log(id)) else { return };
-        if cx.phase() == Phase::Stopping || future.written() < future.end() || (self.is_compacting(id) && !mutant!(MoveWhileCompacting)) {
+        if cx.phase() == Phase::Stopping
+            || future.written() < future.end()
+            || (self.is_compacting(id) && !mutant!(MoveWhileCompacting))
+        {
             return;
         }
-        // The switch would delete the replaced segments, or the marker of a repair, with the current log.
+        // The switch would delete the replaced segments, or the marker of a repair, with the
+        // current log.
         if self.replacements.contains(id) || self.is_repaired(id) {
             return self.pause_moves(cx);
         }
         if future.end() < attempt.catch_up.goal.min(current.written()) {
-            let is_throttled = self.moves.reading.len() >= READS_MAX || self.quotas.is_move_quota_exceeded(cx.now());
-            if (is_throttled && !attempt.catch_up.pauses_appends) || self.storage.is_full(attempt.to) {
+            let is_throttled = self.moves.reading.len() >= READS_MAX
+                || self.quotas.is_move_quota_exceeded(cx.now());
+            if (is_throttled && !attempt.catch_up.pauses_appends)
+                || self.storage.is_full(attempt.to)
+            {
                 return self.pause_moves(cx);
             }
-            let read = StoreOp::Load { log: current.id(), from: future.end(), until: current.written(), max_bytes: READ_BYTES };
+            let read = StoreOp::Load {
+                log: current.id(),
+                from: future.end(),
+                until: current.written(),
+                max_bytes: READ_BYTES,
+            };
             self.submit_step(cx, id, read, Step::Read);
         } else if future.synced() < future.end() {
             self.submit_step(cx, id, StoreOp::Sync { log: future.id() }, Step::Sync);
         } else if future.end() == current.end() && current.durable() == current.end() {
-            // A report of the current directory may still reach the controller, and the stale log entry is retained only once this broker has seen it.
+            // A report of the current directory may still reach the controller, and the stale log
+            // entry is retained only once this broker has seen it.
             if self.dir_to_report(cx, image, id).is_some() {
                 probe!("a move waits until the controller knows the current directory");
                 return self.pause_moves(cx);
@@ -364,16 +464,26 @@ impl ReplicaManager {
 
     /// Begins another pass if the future log has finished one and is behind again.
     fn update_catch_up(&mut self, cx: &Context, image: &Image, id: PartitionId) {
-        let (Some(attempt), Some(partition)) = (self.moves.active.get(&id), self.table.get(&id)) else { return };
+        let (Some(attempt), Some(partition)) = (self.moves.active.get(&id), self.table.get(&id))
+        else {
+            return;
+        };
         let (Some(future), Some(current)) = (&attempt.future, partition.open_log()) else { return };
         let mut catch_up = attempt.catch_up;
-        if !attempt.is_busy && future.synced() >= future.end() && (catch_up.goal..current.written()).contains(&future.end()) {
+        if !attempt.is_busy
+            && future.synced() >= future.end()
+            && (catch_up.goal..current.written()).contains(&future.end())
+        {
             catch_up = catch_up.next(cx.now(), current.written());
         }
-        // A full or stalled disk or an absent controller could make the pause arbitrarily long, and a coordinator cannot wait.
+        // A full or stalled disk or an absent controller could make the pause arbitrarily long, and
+        // a coordinator cannot wait.
         let is_coordinator = partition.owner == Owner::Groups && partition.leader().is_some();
-        let is_blocked = self.storage.is_full(attempt.to) || cx.disks().verdict(attempt.to).is_stalled || self.replacements.contains(id);
-        catch_up.pauses_appends &= !is_blocked && self.dir_to_report(cx, image, id).is_none() && !is_coordinator;
+        let is_blocked = self.storage.is_full(attempt.to)
+            || cx.disks().verdict(attempt.to).is_stalled
+            || self.replacements.contains(id);
+        catch_up.pauses_appends &=
+            !is_blocked && self.dir_to_report(cx, image, id).is_none() && !is_coordinator;
         self.moves.active.get_mut(&id).expect("found above").catch_up = catch_up;
     }
 
@@ -392,18 +502,40 @@ impl ReplicaManager {
     pub(super) fn resume_moves(&mut self, cx: &mut Context, image: &Image) {
         self.moves.is_paused = false;
         self.storage.retry_stale_logs(cx);
-        self.moves.active.keys().copied().collect::<Vec<_>>().into_iter().for_each(|id| self.advance_move(cx, image, id));
+        self.moves
+            .active
+            .keys()
+            .copied()
+            .collect::<Vec<_>>()
+            .into_iter()
+            .for_each(|id| self.advance_move(cx, image, id));
     }
 
-    fn copy_batches(&mut self, cx: &mut Context, image: &Image, id: PartitionId, batches: &[Batch]) {
+    fn copy_batches(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        id: PartitionId,
+        batches: &[Batch],
+    ) {
         self.moves.reading.remove(&id);
-        let Some((number, before)) = self.moves.active.get(&id).and_then(|m| Some((m.number, m.future.as_ref()?.end()))) else { return };
+        let Some((number, before)) =
+            self.moves.active.get(&id).and_then(|m| Some((m.number, m.future.as_ref()?.end())))
+        else {
+            return;
+        };
         if let Some(fault) = self.find_corrupt_header(id, before, batches) {
             return self.on_move_read_failed(cx, image, id, number, &fault);
         }
-        let (Some(partition), Some(attempt)) = (self.table.get(&id), self.moves.active.get_mut(&id)) else { return };
+        let (Some(partition), Some(attempt)) =
+            (self.table.get(&id), self.moves.active.get_mut(&id))
+        else {
+            return;
+        };
         // If the current log is being truncated, the move restarts afterwards.
-        let (Some(current), Some(future)) = (partition.open_log(), &mut attempt.future) else { return };
+        let (Some(current), Some(future)) = (partition.open_log(), &mut attempt.future) else {
+            return;
+        };
         let mut ops = Ops::default();
         for batch in batches.iter().take_while(|batch| batch.header().base_offset >= before) {
             future.copy_batch(current, batch, &partition.config, cx.wall(), &mut ops);
@@ -417,20 +549,33 @@ impl ReplicaManager {
             return self.fail_move(cx, image, id, number, &StoreFault::Gone);
         }
         self.submit_future_log_ops(cx, id, ops);
-        self.quotas.charge_move(cx.now(), batches.iter().map(|batch| u64::from(batch.header().bytes)).sum());
+        self.quotas.charge_move(
+            cx.now(),
+            batches.iter().map(|batch| u64::from(batch.header().bytes)).sum(),
+        );
         self.advance_move(cx, image, id);
     }
 
-    fn on_move_read_failed(&mut self, cx: &mut Context, image: &Image, id: PartitionId, number: u64, fault: &StoreFault) {
+    fn on_move_read_failed(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        id: PartitionId,
+        number: u64,
+        fault: &StoreFault,
+    ) {
         self.fail_move(cx, image, id, number, fault);
         self.on_read_fault(cx, image, id, fault);
     }
 
     /// Both logs are equal. The replica has no role until the switch is durable.
     fn begin_switch(&mut self, cx: &mut Context, id: PartitionId) {
-        let current = self.suspend(cx, id, LogState::Moving, ErrorCode::NOT_LEADER_OR_FOLLOWER).expect("the replica was online");
+        let current = self
+            .suspend(cx, id, LogState::Moving, ErrorCode::NOT_LEADER_OR_FOLLOWER)
+            .expect("the replica was online");
         let attempt = self.moves.active.get_mut(&id).expect("the replica is being moved");
-        let (future, mut ops) = (attempt.future.as_mut().expect("the future log has caught up"), Ops::default());
+        let (future, mut ops) =
+            (attempt.future.as_mut().expect("the future log has caught up"), Ops::default());
         future.finish_copy(&current, &mut ops);
         let (dir, (name, bytes)) = (attempt.to, future.snapshot());
         (attempt.stage, attempt.replaced) = (Stage::SavingProducers, Some(current));
@@ -438,13 +583,23 @@ impl ReplicaManager {
         self.submit_step(cx, id, StoreOp::Save { dir, name, bytes }, Step::SaveProducers);
     }
 
-    /// Continues the moves into `dir` whose start offsets are checkpointed, or fails them if the checkpoint could not be written.
-    pub(super) fn commit_checkpointed_moves(&mut self, cx: &mut Context, image: &Image, dir: DirId, is_saved: bool) {
+    /// Continues the moves into `dir` whose start offsets are checkpointed, or fails them if the
+    /// checkpoint could not be written.
+    pub(super) fn commit_checkpointed_moves(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        dir: DirId,
+        is_saved: bool,
+    ) {
         let is_due = |(id, log): &(PartitionId, &Log)| {
-            self.moves.active[id].stage == Stage::SavingStart && (!is_saved || self.storage.is_start_checkpointed(dir, log))
+            self.moves.active[id].stage == Stage::SavingStart
+                && (!is_saved || self.storage.is_start_checkpointed(dir, log))
         };
-        for id in self.moves.complete_logs(dir).filter(is_due).map(|(id, _)| id).collect::<Vec<_>>() {
-            let (partition, attempt) = (&self.table[&id], self.moves.active.get_mut(&id).expect("listed above"));
+        for id in self.moves.complete_logs(dir).filter(is_due).map(|(id, _)| id).collect::<Vec<_>>()
+        {
+            let (partition, attempt) =
+                (&self.table[&id], self.moves.active.get_mut(&id).expect("listed above"));
             let number = attempt.number;
             if !is_saved {
                 self.fail_move(cx, image, id, number, &StoreFault::Full);
@@ -452,13 +607,26 @@ impl ReplicaManager {
             }
             attempt.stage = Stage::Switching;
             self.storage.stale_mut().remove(&stale_entry(cx, partition, dir));
-            self.storage.stale_mut().insert_moved(stale_entry(cx, partition, partition.dir), cx.dir(dir).id);
-            self.storage.save_stale_logs(cx, Some(AfterSave::SwitchToFutureLog { partition: id, number }));
+            self.storage
+                .stale_mut()
+                .insert_moved(stale_entry(cx, partition, partition.dir), cx.dir(dir).id);
+            self.storage
+                .save_stale_logs(cx, Some(AfterSave::SwitchToFutureLog { partition: id, number }));
         }
     }
 
-    pub(super) fn switch_to_future_log(&mut self, cx: &mut Context, image: &Image, id: PartitionId, number: u64) {
-        let (Some(attempt), Some(partition)) = (self.moves.attempt(id, number), self.table.get_mut(id)) else { return };
+    pub(super) fn switch_to_future_log(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        id: PartitionId,
+        number: u64,
+    ) {
+        let (Some(attempt), Some(partition)) =
+            (self.moves.attempt(id, number), self.table.get_mut(id))
+        else {
+            return;
+        };
         let (from, to, old_handle) = (partition.dir, attempt.to, partition.log);
         let (old, future) = (stale_entry(cx, partition, from), stale_entry(cx, partition, to));
         if !self.storage.is_online(to) && self.storage.is_online(from) {
@@ -466,11 +634,18 @@ impl ReplicaManager {
             attempt.stage = Stage::RollingBack;
             self.storage.stale_mut().remove(&old);
             self.storage.stale_mut().insert(future);
-            return self.storage.save_stale_logs(cx, Some(AfterSave::RollBackSwitch { partition: id, number }));
+            return self
+                .storage
+                .save_stale_logs(cx, Some(AfterSave::RollBackSwitch { partition: id, number }));
         }
         probe!("a replica has moved to another directory");
         (partition.log, partition.dir) = (attempt.handle, to);
-        let mut log = self.moves.active.remove(&id).and_then(|m| m.future).expect("the future log has caught up");
+        let mut log = self
+            .moves
+            .active
+            .remove(&id)
+            .and_then(|m| m.future)
+            .expect("the future log has caught up");
         log.forget_snapshots();
         log.producers_saved(log.end(), true);
         self.go_online(id, log);
@@ -486,15 +661,32 @@ impl ReplicaManager {
         self.update_role(cx, image, id);
     }
 
-    pub(super) fn on_switch_rolled_back(&mut self, cx: &mut Context, image: &Image, id: PartitionId, number: u64) {
+    pub(super) fn on_switch_rolled_back(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        id: PartitionId,
+        number: u64,
+    ) {
         let Some(dir) = self.moves.attempt(id, number).map(|m| m.to) else { return };
         let why = self.storage.offline_reason(dir).unwrap_or_default().to_owned();
         self.abort_move(cx, image, id, &StoreFault::Offline { dir, why });
     }
 
     /// Aborts a move after a fault, unless a restart could already use its future log.
-    pub(super) fn fail_move(&mut self, cx: &mut Context, image: &Image, id: PartitionId, number: u64, fault: &StoreFault) {
-        if self.moves.attempt(id, number).is_some_and(|m| !matches!(m.stage, Stage::Switching | Stage::RollingBack)) {
+    pub(super) fn fail_move(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        id: PartitionId,
+        number: u64,
+        fault: &StoreFault,
+    ) {
+        if self
+            .moves
+            .attempt(id, number)
+            .is_some_and(|m| !matches!(m.stage, Stage::Switching | Stage::RollingBack))
+        {
             self.abort_move(cx, image, id, fault);
         }
     }
@@ -502,7 +694,8 @@ impl ReplicaManager {
     fn abort_move(&mut self, cx: &mut Context, image: &Image, id: PartitionId, fault: &StoreFault) {
         let is_back_online = self.reopen_replaced_log(id);
         cx.warn(format!(
-            "{}: the move to another log directory failed, and the replica stays where it is: {fault}",
+            "{}: the move to another log directory failed, and the replica stays where it is: \
+             {fault}",
             self.table[&id].folder()
         ));
         self.cancel_move(cx, image, id);
@@ -513,10 +706,16 @@ impl ReplicaManager {
 
     /// Puts the current log back online. Returns whether the move had suspended it.
     fn reopen_replaced_log(&mut self, id: PartitionId) -> bool {
-        let replaced = self.moves.active.get_mut(&id).and_then(|m| m.replaced.take()).filter(|_| self.states.get(id) == LogState::Moving);
+        let replaced = self
+            .moves
+            .active
+            .get_mut(&id)
+            .and_then(|m| m.replaced.take())
+            .filter(|_| self.states.get(id) == LogState::Moving);
         let Some(mut log) = replaced else { return false };
         probe!("a move fails after its future log has caught up");
-        // The outcomes of its saves were ignored meanwhile, and a deferred one may have missed its turn.
+        // The outcomes of its saves were ignored meanwhile, and a deferred one may have missed its
+        // turn.
         log.forget_snapshots();
         log.epochs_saved(false);
         self.go_online(id, log);
@@ -525,10 +724,10 @@ impl ReplicaManager {
 
     /// Whether `log` is the future log of a move that has not begun to switch.
     pub(super) fn is_future_log(&self, cx: &Context, log: &StaleLog) -> bool {
-        self.moves
-            .active
-            .iter()
-            .any(|(id, m)| m.stage != Stage::Switching && self.get(*id).is_some_and(|p| stale_entry(cx, p, m.to) == *log))
+        self.moves.active.iter().any(|(id, m)| {
+            m.stage != Stage::Switching
+                && self.get(*id).is_some_and(|p| stale_entry(cx, p, m.to) == *log)
+        })
     }
 
     /// The replicas that are being moved.
@@ -538,7 +737,11 @@ impl ReplicaManager {
 
     /// The replicas that a restart might already find in `dir`.
     pub(crate) fn switching_to(&self, dir: DirId) -> impl Iterator<Item = PartitionId> {
-        self.moves.active.iter().filter(move |(_, m)| m.stage == Stage::Switching && m.to == dir).map(|(id, _)| *id)
+        self.moves
+            .active
+            .iter()
+            .filter(move |(_, m)| m.stage == Stage::Switching && m.to == dir)
+            .map(|(id, _)| *id)
     }
 
     /// A replica's log while it is online or being switched.
@@ -548,15 +751,29 @@ impl ReplicaManager {
 
     /// The future logs in a directory, with their replicas.
     pub(crate) fn future_logs(&self, dir: DirId) -> impl Iterator<Item = (&Partition, &Log)> {
-        self.moves.active.iter().filter(move |(_, m)| m.to == dir).filter_map(|(id, m)| Some((self.get(*id)?, m.future.as_ref()?)))
+        self.moves
+            .active
+            .iter()
+            .filter(move |(_, m)| m.to == dir)
+            .filter_map(|(id, m)| Some((self.get(*id)?, m.future.as_ref()?)))
     }
 
-    /// Asserts that exactly one of a replica's two logs is stale: the future log, until the switch begins.
+    /// Asserts that exactly one of a replica's two logs is stale: the future log, until the switch
+    /// begins.
     pub(super) fn check_moves(&self, cx: &Context) {
         // This runs after every input in simulation, and the entries below are expensive to build.
-        let topics: SortedSet<_> =
-            self.storage.stale().iter().map(|log| log.topic).chain(self.moves.active.keys().map(|id| id.topic)).collect();
-        for partition in topics.into_iter().flat_map(|topic| self.table.of_topic(topic)).filter(|it| !self.has_no_log(cx, it)) {
+        let topics: SortedSet<_> = self
+            .storage
+            .stale()
+            .iter()
+            .map(|log| log.topic)
+            .chain(self.moves.active.keys().map(|id| id.topic))
+            .collect();
+        for partition in topics
+            .into_iter()
+            .flat_map(|topic| self.table.of_topic(topic))
+            .filter(|it| !self.has_no_log(cx, it))
+        {
             let attempt = self.moves.active.get(&partition.id);
             let is_stale = |dir| self.storage.stale().contains(&stale_entry(cx, partition, dir));
             let is_switching = attempt.is_some_and(|m| m.stage == Stage::Switching);

@@ -8,9 +8,12 @@ use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{LeaderEpoch, Offset};
 use klamm_protocol::time::Timestamp;
-use klamm_protocol::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
+use klamm_protocol::wire::api::list_offsets::{
+    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
+};
 
-/// In a replica's request, asks any other replica up to where it has compacted its log. Only klamm knows this timestamp.
+/// In a replica's request, asks any other replica up to where it has compacted its log. Only klamm
+/// knows this timestamp.
 pub(crate) const CLEANED_TIMESTAMP: Timestamp = Timestamp(-1000);
 
 /// Which end of the leader's log is asked for.
@@ -36,27 +39,51 @@ impl ReplicaManager {
     }
 
     /// Asks a leader or follower up to where it has compacted a partition.
-    pub(crate) fn cleaned_offset_request(&self, cx: &Context, id: PartitionId) -> ListOffsetsRequest {
+    pub(crate) fn cleaned_offset_request(
+        &self,
+        cx: &Context,
+        id: PartitionId,
+    ) -> ListOffsetsRequest {
         self.offsets_request(cx, &[(id, LeaderEpoch(-1))], CLEANED_TIMESTAMP)
     }
 
-    fn offsets_request(&self, cx: &Context, partitions: &[(PartitionId, LeaderEpoch)], timestamp: Timestamp) -> ListOffsetsRequest {
+    fn offsets_request(
+        &self,
+        cx: &Context,
+        partitions: &[(PartitionId, LeaderEpoch)],
+        timestamp: Timestamp,
+    ) -> ListOffsetsRequest {
         let mut topics: SortedMap<String, Vec<ListOffsetsPartition>> = SortedMap::new();
         for (id, epoch) in partitions {
             let Some(partition) = self.get(*id) else { continue };
-            let query = ListOffsetsPartition { partition_index: id.index, current_leader_epoch: *epoch, timestamp };
+            let query = ListOffsetsPartition {
+                partition_index: id.index,
+                current_leader_epoch: *epoch,
+                timestamp,
+            };
             topics.entry(partition.topic.to_string()).or_default().push(query);
         }
-        let topics = topics.into_iter().map(|(name, partitions)| ListOffsetsTopic { name, partitions }).collect();
+        let topics = topics
+            .into_iter()
+            .map(|(name, partitions)| ListOffsetsTopic { name, partitions })
+            .collect();
         ListOffsetsRequest { replica_id: cx.me(), topics, ..Default::default() }
     }
 
     /// The offsets in the response. Partitions with an error are left out.
     pub(crate) fn listed_offsets(&self, outcome: &CallOutcome) -> SortedMap<PartitionId, Offset> {
         let Ok(Response::ListOffsets(response)) = outcome else { return SortedMap::new() };
-        let topics = response.topics.iter().filter_map(|topic| Some((self.table.topic_id(&topic.name)?, &topic.partitions)));
-        let partitions = topics.flat_map(|(topic, partitions)| partitions.iter().map(move |partition| (topic, partition)));
-        let listed = partitions.filter(|(_, p)| p.error_code == ErrorCode::NONE && p.offset >= Offset::ZERO);
-        listed.map(|(topic, p)| (PartitionId { topic, index: p.partition_index }, p.offset)).collect()
+        let topics = response
+            .topics
+            .iter()
+            .filter_map(|topic| Some((self.table.topic_id(&topic.name)?, &topic.partitions)));
+        let partitions = topics.flat_map(|(topic, partitions)| {
+            partitions.iter().map(move |partition| (topic, partition))
+        });
+        let listed =
+            partitions.filter(|(_, p)| p.error_code == ErrorCode::NONE && p.offset >= Offset::ZERO);
+        listed
+            .map(|(topic, p)| (PartitionId { topic, index: p.partition_index }, p.offset))
+            .collect()
     }
 }

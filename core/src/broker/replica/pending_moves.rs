@@ -1,6 +1,8 @@
-//! Remembers the moves between log directories that are in progress, and requests them again after a restart. They start their copy over.
+//! Remembers the moves between log directories that are in progress, and requests them again after
+//! a restart. They start their copy over.
 //!
-//! The file is only a reminder, so nothing waits for it: which log is current is decided by the stale log file.
+//! The file is only a reminder, so nothing waits for it: which log is current is decided by the
+//! stale log file.
 
 use super::{ReplicaManager, Timer};
 use crate::broker::context::{Context, Phase};
@@ -31,11 +33,15 @@ impl ReplicaManager {
     pub(crate) fn restore_pending_moves(&mut self, file: &[u8]) {
         let entry = |line: &str| {
             let mut words = line.split(' ');
-            let id = PartitionId { topic: Uuid::parse(words.next()?)?, index: PartitionIndex(words.next()?.parse().ok()?) };
+            let id = PartitionId {
+                topic: Uuid::parse(words.next()?)?,
+                index: PartitionIndex(words.next()?.parse().ok()?),
+            };
             Some((id, Uuid::parse(words.next()?)?))
         };
         let saved: Targets = String::from_utf8_lossy(file).lines().filter_map(entry).collect();
-        self.pending_moves = PendingMoves { interrupted: saved.clone(), saved, is_timer_set: false };
+        self.pending_moves =
+            PendingMoves { interrupted: saved.clone(), saved, is_timer_set: false };
     }
 
     /// A new request for a replica replaces the interrupted one.
@@ -55,11 +61,17 @@ impl ReplicaManager {
             return;
         }
         for (id, target) in std::mem::take(&mut self.pending_moves.interrupted) {
-            let Some((topic, to)) = self.get(id).map(|partition| partition.topic.clone()).zip(self.storage.online_dir(cx, target)) else {
+            let Some((topic, to)) = self
+                .get(id)
+                .map(|partition| partition.topic.clone())
+                .zip(self.storage.online_dir(cx, target))
+            else {
                 continue;
             };
             probe!("a move to another directory is requested again after a restart");
-            if self.move_replica(cx, image, &topic, id.index, to) == Err(ErrorCode::REPLICA_NOT_AVAILABLE) {
+            if self.move_replica(cx, image, &topic, id.index, to)
+                == Err(ErrorCode::REPLICA_NOT_AVAILABLE)
+            {
                 self.pending_moves.interrupted.insert(id, target);
             }
         }
@@ -70,13 +82,21 @@ impl ReplicaManager {
 
     pub(super) fn save_pending_moves(&mut self, cx: &mut Context) {
         let active = self.moves.targets().map(|(id, dir)| (id, cx.dir(dir).id));
-        let all: Targets = self.pending_moves.interrupted.clone().into_iter().chain(active).collect();
+        let all: Targets =
+            self.pending_moves.interrupted.clone().into_iter().chain(active).collect();
         if all == self.pending_moves.saved {
             return;
         }
         let (dir, name) = (cx.quorum_config().dir, PENDING_MOVES_FILE.to_owned());
-        let text: String = all.iter().map(|(id, target)| format!("{} {} {target}\n", id.topic, id.index)).collect();
-        cx.store(if all.is_empty() { StoreOp::Remove { dir, name } } else { StoreOp::Save { dir, name, bytes: text.into() } });
+        let text: String = all
+            .iter()
+            .map(|(id, target)| format!("{} {} {target}\n", id.topic, id.index))
+            .collect();
+        cx.store(if all.is_empty() {
+            StoreOp::Remove { dir, name }
+        } else {
+            StoreOp::Save { dir, name, bytes: text.into() }
+        });
         self.pending_moves.saved = all;
     }
 }

@@ -1,7 +1,8 @@
-//! Replication quotas (KIP-73): the rate at which this broker serves or fetches throttled replicas that are out of sync, and copies logs between
-//! directories (KIP-113).
+//! Replication quotas (KIP-73): the rate at which this broker serves or fetches throttled replicas
+//! that are out of sync, and copies logs between directories (KIP-113).
 //!
-//! Topic configs say which replicas are throttled; broker configs give the rates. Source: Kafka's `ReplicationQuotaManager`.
+//! Topic configs say which replicas are throttled; broker configs give the rates. Source: Kafka's
+//! `ReplicationQuotaManager`.
 
 use super::ReplicaManager;
 use crate::broker::context::Context;
@@ -49,7 +50,10 @@ impl Quota {
     pub(super) fn charge(&mut self, now: Instant, bytes: u64) {
         if self.rate < UNLIMITED {
             let nanos = u128::from(bytes) * 1_000_000_000 / u128::from(self.rate.max(1));
-            self.paid_off = self.paid_off.max(now).after(Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX / 4)));
+            self.paid_off = self
+                .paid_off
+                .max(now)
+                .after(Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX / 4)));
         }
     }
 }
@@ -73,12 +77,15 @@ impl Quotas {
 
 /// The rates for leaders, for followers and for moves between directories.
 fn configured_rates(cx: &Context, image: &Image) -> [u64; 3] {
-    ["leader.replication.throttled.rate", "follower.replication.throttled.rate", "replica.alter.log.dirs.io.max.bytes.per.second"].map(
-        |name| {
-            let key = broker::key(name).expect("the property is in the key table");
-            image.layers(cx.config()).of(key).0.and_then(|text| text.parse().ok()).unwrap_or(UNLIMITED)
-        },
-    )
+    [
+        "leader.replication.throttled.rate",
+        "follower.replication.throttled.rate",
+        "replica.alter.log.dirs.io.max.bytes.per.second",
+    ]
+    .map(|name| {
+        let key = broker::key(name).expect("the property is in the key table");
+        image.layers(cx.config()).of(key).0.and_then(|text| text.parse().ok()).unwrap_or(UNLIMITED)
+    })
 }
 
 impl ReplicaManager {
@@ -91,15 +98,27 @@ impl ReplicaManager {
     }
 
     pub(crate) fn has_current_quotas(&self, cx: &Context, image: &Image) -> bool {
-        [self.quotas.leader.rate, self.quotas.follower.rate, self.quotas.moves.rate] == configured_rates(cx, image)
+        [self.quotas.leader.rate, self.quotas.follower.rate, self.quotas.moves.rate]
+            == configured_rates(cx, image)
     }
 
     /// Whether this leader must withhold records from `follower` for now.
-    pub(crate) fn should_leader_throttle(&self, cx: &Context, partition: &Partition, follower: BrokerId) -> bool {
+    pub(crate) fn should_leader_throttle(
+        &self,
+        cx: &Context,
+        partition: &Partition,
+        follower: BrokerId,
+    ) -> bool {
         self.quotas.leader.is_exceeded(cx.now()) && is_leader_throttled(cx, partition, follower)
     }
 
-    pub(super) fn charge_leader_quota(&mut self, cx: &Context, id: PartitionId, follower: BrokerId, bytes: u64) {
+    pub(super) fn charge_leader_quota(
+        &mut self,
+        cx: &Context,
+        id: PartitionId,
+        follower: BrokerId,
+        bytes: u64,
+    ) {
         if self.get(id).is_some_and(|partition| is_leader_throttled(cx, partition, follower)) {
             probe!("a leader counts what it serves to a throttled follower");
             self.quotas.leader.charge(cx.now(), bytes);
@@ -111,7 +130,12 @@ impl ReplicaManager {
     }
 
     /// Whether the follower quota applies to this replica.
-    pub(crate) fn is_follower_throttled(&self, cx: &Context, image: &Image, id: PartitionId) -> bool {
+    pub(crate) fn is_follower_throttled(
+        &self,
+        cx: &Context,
+        image: &Image,
+        id: PartitionId,
+    ) -> bool {
         self.get(id).is_some_and(|partition| {
             partition.config.throttled_followers != Throttled::None
                 && partition.config.throttled_followers.has(id.index, cx.me())
@@ -119,18 +143,28 @@ impl ReplicaManager {
         })
     }
 
-    pub(super) fn charge_follower_quota(&mut self, cx: &Context, image: &Image, id: PartitionId, bytes: u64) {
+    pub(super) fn charge_follower_quota(
+        &mut self,
+        cx: &Context,
+        image: &Image,
+        id: PartitionId,
+        bytes: u64,
+    ) {
         if self.is_follower_throttled(cx, image, id) {
             self.quotas.follower.charge(cx.now(), bytes);
         }
     }
 }
 
-/// Whether the leader quota applies to what `follower` fetches. A member of the ISR is never throttled.
+/// Whether the leader quota applies to what `follower` fetches. A member of the ISR is never
+/// throttled.
 fn is_leader_throttled(cx: &Context, partition: &Partition, follower: BrokerId) -> bool {
     partition.config.throttled_leaders != Throttled::None
         && partition.config.throttled_leaders.has(partition.id.index, cx.me())
-        && partition.leader().and_then(Leader::isr).is_some_and(|isr| !isr.confirmed().contains(&follower))
+        && partition
+            .leader()
+            .and_then(Leader::isr)
+            .is_some_and(|isr| !isr.confirmed().contains(&follower))
 }
 
 #[cfg(test)]
@@ -148,7 +182,10 @@ mod tests {
         quota.charge(Instant(0), 4000);
         assert!(quota.is_exceeded(Instant(0)));
         let after = |ms| Instant(0).after(Duration::from_millis(ms));
-        assert!(quota.is_exceeded(after(3900)) && !quota.is_exceeded(after(4000)), "5000 bytes take five seconds, less the burst");
+        assert!(
+            quota.is_exceeded(after(3900)) && !quota.is_exceeded(after(4000)),
+            "5000 bytes take five seconds, less the burst"
+        );
         quota.set(1_000_000);
         assert!(!quota.is_exceeded(Instant(0)), "a new rate clears the debt");
     }

@@ -1,7 +1,9 @@
-//! A log from which `klamm repair` has dropped records ends where a complete one does, so a leader would take it for in sync.
+//! A log from which `klamm repair` has dropped records ends where a complete one does, so a leader
+//! would take it for in sync.
 //!
-//! It therefore follows no leader. If it is elected, its loss is the partition's. If another replica is, that one may have the dropped records, and
-//! this one is reported as lost and replaced like a corrupt one (`corruption.rs`).
+//! It therefore follows no leader. If it is elected, its loss is the partition's. If another
+//! replica is, that one may have the dropped records, and this one is reported as lost and replaced
+//! like a corrupt one (`corruption.rs`).
 
 use super::{ReplicaManager, Timer, is_metadata_current};
 use crate::broker::context::Context;
@@ -20,13 +22,25 @@ impl ReplicaManager {
     }
 
     /// Whether this is a repaired log, and another replica has been elected.
-    pub(super) fn is_repair_superseded(&self, cx: &Context, image: &Image, id: PartitionId) -> bool {
+    pub(super) fn is_repair_superseded(
+        &self,
+        cx: &Context,
+        image: &Image,
+        id: PartitionId,
+    ) -> bool {
         self.repaired.contains(&id)
             && is_metadata_current(cx, image)
-            && image.partition(id).is_some_and(|state| state.leader.is_some_and(|leader| leader != cx.me()))
+            && image
+                .partition(id)
+                .is_some_and(|state| state.leader.is_some_and(|leader| leader != cx.me()))
     }
 
-    pub(super) fn accept_repair_if_leader(&mut self, cx: &mut Context, image: &Image, id: PartitionId) {
+    pub(super) fn accept_repair_if_leader(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        id: PartitionId,
+    ) {
         if !self.repaired.contains(&id) || self.log(id).is_none() {
             return;
         }
@@ -40,7 +54,10 @@ impl ReplicaManager {
     pub(super) fn remove_repair_marker(&mut self, cx: &mut Context, id: PartitionId) {
         if self.repaired.remove(&id) {
             let partition = &self.table[&id];
-            cx.store(StoreOp::Remove { dir: partition.dir, name: marker_path(&partition.folder()) });
+            cx.store(StoreOp::Remove {
+                dir: partition.dir,
+                name: marker_path(&partition.folder()),
+            });
         }
     }
 }

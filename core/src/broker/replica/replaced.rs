@@ -1,5 +1,6 @@
-//! Deletes a log's replaced segments (`log::replaced`) as it replicates their offsets again, and the rest once it is in the ISR. On a full
-//! disk they all go, because the log could not grow past them.
+//! Deletes a log's replaced segments (`log::replaced`) as it replicates their offsets again, and
+//! the rest once it is in the ISR. On a full disk they all go, because the log could not grow past
+//! them.
 
 use super::at_risk::is_in_sync;
 use super::{METADATA, ReplicaManager, Timer};
@@ -21,7 +22,8 @@ pub(super) struct Replacements(SortedMap<PartitionId, Progress>);
 
 #[derive(Clone, Copy, Debug)]
 struct Progress {
-    /// The high watermark of the old log. Until the new one reaches it, or the leader's, the metadata may show an ISR from before the restart.
+    /// The high watermark of the old log. Until the new one reaches it, or the leader's, the
+    /// metadata may show an ISR from before the restart.
     goal: Offset,
     deleted_below: Offset,
 }
@@ -32,7 +34,10 @@ impl Replacements {
     }
 
     pub(super) fn on_leader_high_watermark(&mut self, id: PartitionId, high: Offset) {
-        self.0.get_mut(&id).into_iter().for_each(|progress| progress.goal = progress.goal.min(high));
+        self.0
+            .get_mut(&id)
+            .into_iter()
+            .for_each(|progress| progress.goal = progress.goal.min(high));
     }
 
     pub(super) fn remove(&mut self, id: PartitionId) {
@@ -44,7 +49,11 @@ impl ReplicaManager {
     /// Call this before the log's high watermark is reset.
     pub(super) fn track_replaced_segments(&mut self, cx: &Context, id: PartitionId) {
         let Some(partition) = self.table.get(&id).filter(|_| id != METADATA) else { return };
-        let goal = self.replacements.0.get(&id).map_or(partition.high, |earlier| earlier.goal.max(partition.high));
+        let goal = self
+            .replacements
+            .0
+            .get(&id)
+            .map_or(partition.high, |earlier| earlier.goal.max(partition.high));
         self.replacements.0.insert(id, Progress { goal, deleted_below: Offset::ZERO });
         if !self.timers.is_set(Timer::DeleteReplaced) {
             self.timers.set(cx, INTERVAL, Timer::DeleteReplaced);
@@ -55,7 +64,8 @@ impl ReplicaManager {
         self.replacements.0.retain(|id, progress| {
             let partition = &self.table[id];
             let Some(log) = partition.open_log() else { return true };
-            let is_complete = is_in_sync(cx, image, *id) && (log.durable() >= progress.goal || partition.leader().is_some());
+            let is_complete = is_in_sync(cx, image, *id)
+                && (log.durable() >= progress.goal || partition.leader().is_some());
             let needs_space = !is_complete && self.storage.is_full(partition.dir);
             if needs_space {
                 probe!("replaced segments are deleted on a full disk");
@@ -66,11 +76,18 @@ impl ReplicaManager {
                 ));
             }
             // A repair can continue the log with them only if one has its last batch too.
-            let below = if is_complete || needs_space || mutant!(ReplacedDeletedEarly) { replaced::ALL } else { log.durable().plus(-1) };
+            let below = if is_complete || needs_space || mutant!(ReplacedDeletedEarly) {
+                replaced::ALL
+            } else {
+                log.durable().plus(-1)
+            };
             if below > progress.deleted_below {
                 progress.deleted_below = below;
                 probe!("replaced segments are deleted");
-                cx.store(StoreOp::Remove { dir: partition.dir, name: replaced::path(log.name(), below) });
+                cx.store(StoreOp::Remove {
+                    dir: partition.dir,
+                    name: replaced::path(log.name(), below),
+                });
             }
             below != replaced::ALL
         });

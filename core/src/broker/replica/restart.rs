@@ -1,7 +1,9 @@
-//! What a follower's restarted log must have before the follower fetches again. That fetch can add it to the ISR, and so make it leader.
+//! What a follower's restarted log must have before the follower fetches again. That fetch can add
+//! it to the ISR, and so make it leader.
 //!
-//! The producers of the deleted records are saved as the snapshot of the first segment, and the log is then recovered from its files. The replica is
-//! `Replacing` meanwhile. A crash leaves either that snapshot, or an empty log without producers, for which the fetcher asks the leader again.
+//! The producers of the deleted records are saved as the snapshot of the first segment, and the log
+//! is then recovered from its files. The replica is `Replacing` meanwhile. A crash leaves either
+//! that snapshot, or an empty log without producers, for which the fetcher asks the leader again.
 
 use super::log_state::{LogState, fetches_from};
 use super::{Operation, ReplicaManager};
@@ -51,9 +53,16 @@ impl Restarts {
 }
 
 impl ReplicaManager {
-    /// Restarts a follower's log with a batch that straddles the leader's log start offset. The batch is kept until the log is online, because the
-    /// leader would reject a fetch below its start. (Kafka: `UnexpectedAppendOffsetException`.)
-    pub(crate) fn restart_with(&mut self, cx: &mut Context, id: PartitionId, first: &Batch, leader_start: Offset) {
+    /// Restarts a follower's log with a batch that straddles the leader's log start offset. The
+    /// batch is kept until the log is online, because the leader would reject a fetch below its
+    /// start. (Kafka: `UnexpectedAppendOffsetException`.)
+    pub(crate) fn restart_with(
+        &mut self,
+        cx: &mut Context,
+        id: PartitionId,
+        first: &Batch,
+        leader_start: Offset,
+    ) {
         probe!("a follower restarts with a batch that straddles its leader's log start");
         let Some(partition) = self.table.get_mut(id) else { return };
         partition.first = Some(first.clone());
@@ -65,14 +74,27 @@ impl ReplicaManager {
         self.restart_at(cx, id, at);
     }
 
-    /// Gives a follower's empty log the producers that its leader has sent. Unless there are none, the log is suspended until they are durable.
-    pub(crate) fn adopt_producers(&mut self, cx: &mut Context, id: PartitionId, producers: &Producers) {
-        let Some(at) = self.follower(id).filter(|follower| follower.log.may_lack_producers()).map(|follower| follower.log.end()) else {
+    /// Gives a follower's empty log the producers that its leader has sent. Unless there are none,
+    /// the log is suspended until they are durable.
+    pub(crate) fn adopt_producers(
+        &mut self,
+        cx: &mut Context,
+        id: PartitionId,
+        producers: &Producers,
+    ) {
+        let Some(at) = self
+            .follower(id)
+            .filter(|follower| follower.log.may_lack_producers())
+            .map(|follower| follower.log.end())
+        else {
             return;
         };
         if self.restarts.keep_producers(id, at, producers) {
             probe!("a follower copies the producers of deleted records");
-            let next = LogState::Replacing { leader: fetches_from(&self.table[&id]), awaits_checkpoint: None };
+            let next = LogState::Replacing {
+                leader: fetches_from(&self.table[&id]),
+                awaits_checkpoint: None,
+            };
             self.suspend(cx, id, next, ErrorCode::NOT_LEADER_OR_FOLLOWER);
             self.save_restart_producers(cx, id);
         }
@@ -80,11 +102,20 @@ impl ReplicaManager {
 
     pub(super) fn save_restart_producers(&mut self, cx: &mut Context, id: PartitionId) {
         let (partition, (at, bytes)) = (&self.table[&id], self.restarts.producers[&id].clone());
-        let save = StoreOp::Save { dir: partition.dir, name: snapshot_path(&partition.folder(), at), bytes };
-        self.operations.submit(cx, save, Operation::SaveRestartProducers { id, log: partition.log, life: partition.life, at });
+        let save = StoreOp::Save {
+            dir: partition.dir,
+            name: snapshot_path(&partition.folder(), at),
+            bytes,
+        };
+        self.operations.submit(
+            cx,
+            save,
+            Operation::SaveRestartProducers { id, log: partition.log, life: partition.life, at },
+        );
     }
 
-    /// Both outcomes count as those of a restart at `at`, so that all steps are repeated if a full disk refuses one.
+    /// Both outcomes count as those of a restart at `at`, so that all steps are repeated if a full
+    /// disk refuses one.
     pub(super) fn on_restart_producers_saved(
         &mut self,
         cx: &mut Context,
@@ -94,22 +125,37 @@ impl ReplicaManager {
         outcome: &StoreOutcome,
     ) {
         // The replica may have been deleted and assigned again.
-        let Some(dir) = self.get(id).filter(|partition| partition.log == log).map(|partition| partition.dir) else { return };
+        let Some(dir) =
+            self.get(id).filter(|partition| partition.log == log).map(|partition| partition.dir)
+        else {
+            return;
+        };
         let shape = Shape::Restart { at };
-        let Err(fault) = outcome else { return self.operations.submit(cx, StoreOp::Reopen { log }, Operation::Shape { id, shape }) };
+        let Err(fault) = outcome else {
+            return self.operations.submit(
+                cx,
+                StoreOp::Reopen { log },
+                Operation::Shape { id, shape },
+            );
+        };
         if *fault == StoreFault::Full {
             self.storage.mark_full(cx, dir);
         }
         self.on_open_failed(cx, image, id, shape, fault);
     }
 
-    /// Appends the straddling batch, if there is one, to a log that has just come online. If the leader has deleted a part of it, it is committed, and
-    /// the remaining offsets are returned.
-    pub(super) fn finish_restart(&mut self, cx: &mut Context, id: PartitionId) -> Option<Range<Offset>> {
+    /// Appends the straddling batch, if there is one, to a log that has just come online. If the
+    /// leader has deleted a part of it, it is committed, and the remaining offsets are returned.
+    pub(super) fn finish_restart(
+        &mut self,
+        cx: &mut Context,
+        id: PartitionId,
+    ) -> Option<Range<Offset>> {
         let start = self.restarts.leader_starts.get(&id).copied();
         self.restarts.remove(id);
         let (first, start) = self.table.get_mut(id)?.first.take().zip(start)?;
-        let is_committed = self.append_as_follower(cx, id, &first, false) && first.header().base_offset < start;
+        let is_committed =
+            self.append_as_follower(cx, id, &first, false) && first.header().base_offset < start;
         is_committed.then(|| start..first.header().next_offset())
     }
 }

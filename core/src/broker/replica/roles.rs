@@ -22,11 +22,17 @@ impl ReplicaManager {
         self.clear_risk_if_in_sync(cx, image, id);
         self.open_without_snapshots_if_last(cx, image, id);
         self.accept_repair_if_leader(cx, image, id);
-        let (Some(state), Some(partition), me) = (image.partition(id), self.get(id), cx.me()) else { return };
-        let is_written_off = state.directory(me) == Some(directory::LOST) && !mutant!(GivenUpFollows);
-        let is_unusable = partition.holds_damage() || (partition.open_log().is_some() && self.is_repair_superseded(cx, image, id));
+        let (Some(state), Some(partition), me) = (image.partition(id), self.get(id), cx.me())
+        else {
+            return;
+        };
+        let is_written_off =
+            state.directory(me) == Some(directory::LOST) && !mutant!(GivenUpFollows);
+        let is_unusable = partition.holds_damage()
+            || (partition.open_log().is_some() && self.is_repair_superseded(cx, image, id));
         if is_written_off && is_unusable && state.leader.is_some() {
-            // The metadata can arrive before the controller's response. If the replica followed with its corrupt log, it would rejoin the ISR.
+            // The metadata can arrive before the controller's response. If the replica followed
+            // with its corrupt log, it would rejoin the ISR.
             return self.on_written_off(cx, image, id);
         }
         let current = self.current_leader(id, state);
@@ -36,25 +42,46 @@ impl ReplicaManager {
             }
             return;
         }
-        let leader = state.leader.filter(|leader| *leader != me || is_registered(cx, image) || mutant!(FormerLifeLeads));
+        let leader = state
+            .leader
+            .filter(|leader| *leader != me || is_registered(cx, image) || mutant!(FormerLifeLeads));
         let leader = leader.filter(|leader| *leader != me || !self.awaits_manifest(image, id));
-        // A follower without a directory assignment does not fetch, so nothing is committed on its account.
-        // Nor does one that is written off, so its log has records only if it is the old one.
-        let may_fetch = is_assigned_to_dir(state, me) && !is_written_off && !self.repaired.contains(&id);
+        // A follower without a directory assignment does not fetch, so nothing is committed on its
+        // account. Nor does one that is written off, so its log has records only if it is the old
+        // one.
+        let may_fetch =
+            is_assigned_to_dir(state, me) && !is_written_off && !self.repaired.contains(&id);
         let (leads, followed) = (leader == Some(me), leader.filter(|_| may_fetch));
         match &partition.role {
-            Role::Offline { loss: Loss::Given, .. } if state.leader.is_none() => self.resume_written_off_log(cx, image, id),
+            Role::Offline { loss: Loss::Given, .. } if state.leader.is_none() => {
+                self.resume_written_off_log(cx, image, id)
+            }
             Role::Offline { loss: Loss::Given, .. } => self.replace_lost_replica(cx, image, id),
-            Role::Opening | Role::Offline { loss: Loss::Log | Loss::Room | Loss::Directory, .. } => {}
-            Role::Leader(leader) if leads && leader.epoch == state.leader_epoch => self.update_isr_from_metadata(cx, image, id, state),
-            Role::Follower(follower) if !leads && (follower.epoch, follower.leader) == (state.leader_epoch, followed) => {}
-            Role::Leader(_) | Role::Follower(_) if leads => self.become_leader(cx, image, id, state),
-            Role::Leader(_) | Role::Follower(_) => self.become_follower(cx, id, state.leader_epoch, followed),
+            Role::Opening
+            | Role::Offline { loss: Loss::Log | Loss::Room | Loss::Directory, .. } => {}
+            Role::Leader(leader) if leads && leader.epoch == state.leader_epoch => {
+                self.update_isr_from_metadata(cx, image, id, state)
+            }
+            Role::Follower(follower)
+                if !leads
+                    && (follower.epoch, follower.leader) == (state.leader_epoch, followed) => {}
+            Role::Leader(_) | Role::Follower(_) if leads => {
+                self.become_leader(cx, image, id, state)
+            }
+            Role::Leader(_) | Role::Follower(_) => {
+                self.become_follower(cx, id, state.leader_epoch, followed)
+            }
         }
         self.check_assignment(cx, image, id);
     }
 
-    fn become_leader(&mut self, cx: &mut Context, image: &Image, id: PartitionId, state: &image::Partition) {
+    fn become_leader(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        id: PartitionId,
+        state: &image::Partition,
+    ) {
         let Some((partition, log)) = self.step_down(cx, id) else { return };
         let mut isr = match partition.led.take() {
             Some(Led { epoch, mut isr, until }) if epoch == state.leader_epoch => {
@@ -63,13 +90,20 @@ impl ReplicaManager {
                 isr.decided(&state.replicas, &state.isr, state.partition_epoch, cx.now());
                 isr
             }
-            Some(_) | None => Isr::new(cx.me(), &state.replicas, &state.isr, state.partition_epoch, cx.now()),
+            Some(_) | None => {
+                Isr::new(cx.me(), &state.replicas, &state.isr, state.partition_epoch, cx.now())
+            }
         };
         isr.set_min(min_isr(&partition.config));
         isr.set_placed(is_assigned_to_dir(state, cx.me()));
         isr.set_has_elr(!state.elr.is_empty() || !state.last_known_elr.is_empty());
         let (has_proposal, end) = (isr.proposed().is_some(), log.end());
-        partition.role = Role::Leader(Box::new(Leader::new(state.leader_epoch, log, partition.high, Commit::Isr(isr))));
+        partition.role = Role::Leader(Box::new(Leader::new(
+            state.leader_epoch,
+            log,
+            partition.high,
+            Commit::Isr(isr),
+        )));
         self.table.record_election(id);
         if state.leader_epoch > LeaderEpoch(0) && image.brokers().len() > 1 {
             self.expect_retries(id);
@@ -84,7 +118,10 @@ impl ReplicaManager {
             if self.is_first_restored_epoch(id, state.leader_epoch) {
                 cx.info(format!("{folder}: restored from the bucket up to offset {end}"));
             } else {
-                cx.warn(format!("{folder}: became leader by an unclean election; any committed records at or above offset {end} are lost"));
+                cx.warn(format!(
+                    "{folder}: became leader by an unclean election; any committed records at or \
+                     above offset {end} are lost"
+                ));
             }
             // KIP-704: the proposal tells the controller that recovery is complete.
             self.propose_isr(id, state.isr.iter().copied().collect());
@@ -93,15 +130,23 @@ impl ReplicaManager {
         self.sync_if_under_min_isr(cx, id);
     }
 
-    /// Leads the metadata log, whose high watermark the quorum decides. Returns `false` if the log is not online.
+    /// Leads the metadata log, whose high watermark the quorum decides. Returns `false` if the log
+    /// is not online.
     pub(crate) fn lead_metadata_log(&mut self, cx: &Context, epoch: LeaderEpoch) -> bool {
         let Some((partition, log)) = self.step_down(cx, METADATA) else { return false };
-        partition.role = Role::Leader(Box::new(Leader::new(epoch, log, partition.high, Commit::Quorum)));
+        partition.role =
+            Role::Leader(Box::new(Leader::new(epoch, log, partition.high, Commit::Quorum)));
         true
     }
 
     /// Does nothing if the log is not online.
-    pub(crate) fn become_follower(&mut self, cx: &mut Context, id: PartitionId, epoch: LeaderEpoch, leader: Option<BrokerId>) {
+    pub(crate) fn become_follower(
+        &mut self,
+        cx: &mut Context,
+        id: PartitionId,
+        epoch: LeaderEpoch,
+        leader: Option<BrokerId>,
+    ) {
         let Some((partition, log)) = self.step_down(cx, id) else { return };
         let (high, end) = (partition.high, log.end());
         partition.led = None;
@@ -122,34 +167,50 @@ impl ReplicaManager {
         Some((self.table.get_mut(id)?, log))
     }
 
-    /// Saves a leader's ISR in case it resumes in the same epoch: the controller may still accept its last proposal.
+    /// Saves a leader's ISR in case it resumes in the same epoch: the controller may still accept
+    /// its last proposal.
     pub(super) fn remember_leadership(&mut self, cx: &Context, id: PartitionId) {
         if let Some(partition) = self.table.get_mut(id) {
             partition.led = partition.role.led(cx.now()).or(partition.led.take());
         }
     }
 
-    /// Replaces a replica's role with `next`. Produce requests that wait for it fail with `code`, and delayed fetches are woken. Returns the log if the
-    /// replica was leader or follower.
+    /// Replaces a replica's role with `next`. Produce requests that wait for it fail with `code`,
+    /// and delayed fetches are woken. Returns the log if the replica was leader or follower.
     pub(super) fn end_role(&mut self, id: PartitionId, next: Role, code: ErrorCode) -> Option<Log> {
         let partition = self.table.get_mut(id)?;
         partition.high = partition.high();
         match std::mem::replace(&mut partition.role, next) {
             Role::Leader(leader) => {
-                let Leader { mut until_written, mut until_durable, mut until_high, fetches, replica_fetches, log, .. } = *leader;
-                let waits: Vec<ProduceWait> = [until_written.fail(), until_durable.fail(), until_high.fail()].concat();
+                let Leader {
+                    mut until_written,
+                    mut until_durable,
+                    mut until_high,
+                    fetches,
+                    replica_fetches,
+                    log,
+                    ..
+                } = *leader;
+                let waits: Vec<ProduceWait> =
+                    [until_written.fail(), until_durable.fail(), until_high.fail()].concat();
                 if !waits.is_empty() {
                     probe!("a leader steps down while produce requests wait");
                 }
                 let code = if mutant!(AckAfterStepdown) { ErrorCode::NONE } else { code };
                 self.notify_coordinator(id, Leadership::Lost);
-                self.events.extend(waits.into_iter().map(|wait| ReplicaEvent::ProduceCompleted { wait, code }));
+                self.events.extend(
+                    waits.into_iter().map(|wait| ReplicaEvent::ProduceCompleted { wait, code }),
+                );
                 self.events.push_back(ReplicaEvent::LowWatermarksChanged);
-                self.events.extend(fetches.into_iter().chain(replica_fetches).map(ReplicaEvent::FetchWoken));
+                self.events.extend(
+                    fetches.into_iter().chain(replica_fetches).map(ReplicaEvent::FetchWoken),
+                );
                 Some(log)
             }
             Role::Follower(follower) => {
-                self.events.extend(follower.leader.map(|leader| ReplicaEvent::StoppedFollowing { id, leader }));
+                self.events.extend(
+                    follower.leader.map(|leader| ReplicaEvent::StoppedFollowing { id, leader }),
+                );
                 self.events.extend(follower.fetches.into_iter().map(ReplicaEvent::FetchWoken));
                 Some(follower.log)
             }
@@ -158,14 +219,28 @@ impl ReplicaManager {
     }
 
     pub(super) fn notify_coordinator(&mut self, id: PartitionId, change: Leadership) {
-        if let Some(partition) = self.table.get(&id).filter(|partition| partition.owner == Owner::Groups) {
-            self.events.push_back(ReplicaEvent::Coordinator { topic: partition.topic.clone(), id, change });
+        if let Some(partition) =
+            self.table.get(&id).filter(|partition| partition.owner == Owner::Groups)
+        {
+            self.events.push_back(ReplicaEvent::Coordinator {
+                topic: partition.topic.clone(),
+                id,
+                change,
+            });
         }
     }
 
-    /// Starts or stops raising `ReplicaEvent::FetchWoken` for a delayed fetch. The watch ends with the replica's role.
-    pub(crate) fn watch_fetch(&mut self, id: PartitionId, token: Token, is_from_replica: bool, is_watching: bool) {
-        let watchers = match self.table.get_mut_unreported(id).map(|partition| &mut partition.role) {
+    /// Starts or stops raising `ReplicaEvent::FetchWoken` for a delayed fetch. The watch ends with
+    /// the replica's role.
+    pub(crate) fn watch_fetch(
+        &mut self,
+        id: PartitionId,
+        token: Token,
+        is_from_replica: bool,
+        is_watching: bool,
+    ) {
+        let watchers = match self.table.get_mut_unreported(id).map(|partition| &mut partition.role)
+        {
             Some(Role::Leader(leader)) if is_from_replica => &mut leader.replica_fetches,
             Some(Role::Leader(leader)) => &mut leader.fetches,
             Some(Role::Follower(follower)) => &mut follower.fetches,
@@ -179,14 +254,19 @@ impl ReplicaManager {
     }
 }
 
-/// Whether the metadata has the registration of this process. Earlier records elected a previous incarnation. If that one lost the tail of a log, this
-/// one would write different records with the same offsets and leader epoch. The new registration ends all earlier leaderships (KIP-966).
+/// Whether the metadata has the registration of this process. Earlier records elected a previous
+/// incarnation. If that one lost the tail of a log, this one would write different records with the
+/// same offsets and leader epoch. The new registration ends all earlier leaderships (KIP-966).
 pub(super) fn is_registered(cx: &Context, image: &Image) -> bool {
-    image.brokers().get(&cx.me()).is_some_and(|registration| registration.incarnation == cx.status().incarnation())
+    image
+        .brokers()
+        .get(&cx.me())
+        .is_some_and(|registration| registration.incarnation == cx.status().incarnation())
 }
 
-/// Whether the controller knows the directory of a replica. Until then nothing may be committed on it: its disk could be replaced without anyone
-/// noticing that the log is a new one (docs/adr/0006).
+/// Whether the controller knows the directory of a replica. Until then nothing may be committed on
+/// it: its disk could be replaced without anyone noticing that the log is a new one
+/// (docs/adr/0006).
 pub(super) fn is_assigned_to_dir(state: &image::Partition, replica: BrokerId) -> bool {
     state.directory(replica) != Some(directory::UNASSIGNED) || mutant!(UntoldCounts)
 }

@@ -1,7 +1,9 @@
-//! With `log.durability=page-cache`, a leader whose ISR is below `min.insync.replicas` syncs its committed records (docs/adr/0004).
+//! With `log.durability=page-cache`, a leader whose ISR is below `min.insync.replicas` syncs its
+//! committed records (docs/adr/0004).
 //!
-//! A replica outside the ISR may discard its log once the leader answers it, because that log is corrupt or compaction has overtaken it. One power
-//! loss could then destroy the only other copy. So it gets no such answer before the sync has completed.
+//! A replica outside the ISR may discard its log once the leader answers it, because that log is
+//! corrupt or compaction has overtaken it. One power loss could then destroy the only other copy.
+//! So it gets no such answer before the sync has completed.
 
 use super::{Operation, ReplicaManager};
 use crate::broker::context::Context;
@@ -14,7 +16,8 @@ use klamm_protocol::id::PartitionId;
 use klamm_protocol::{mutant, probe};
 
 impl ReplicaManager {
-    /// Call this when a leader's ISR or minimum may have changed. The high watermark stands still below the minimum, so one sync is enough.
+    /// Call this when a leader's ISR or minimum may have changed. The high watermark stands still
+    /// below the minimum, so one sync is enough.
     pub(super) fn sync_if_under_min_isr(&mut self, cx: &mut Context, id: PartitionId) {
         if !self.leader(id).and_then(unsynced_isr).is_some_and(Isr::is_under_min) {
             return;
@@ -23,21 +26,35 @@ impl ReplicaManager {
         let (dir, log, life) = (partition.dir, partition.log, partition.life);
         if partition.open_log_mut().is_some_and(|log| log.begin_sync()) {
             probe!("a page-cache leader below min.insync.replicas syncs its log");
-            self.operations.submit_write(cx, dir, StoreOp::Sync { log }, Operation::Sync { id, life });
+            self.operations.submit_write(
+                cx,
+                dir,
+                StoreOp::Sync { log },
+                Operation::Sync { id, life },
+            );
         }
     }
 
-    /// Whether a replica must not discard its log yet. `broker_epoch` is -1 if the request has none.
-    pub(crate) fn awaits_sync_for(&self, image: &Image, id: PartitionId, (replica, broker_epoch): (BrokerId, i64)) -> bool {
+    /// Whether a replica must not discard its log yet. `broker_epoch` is -1 if the request has
+    /// none.
+    pub(crate) fn awaits_sync_for(
+        &self,
+        image: &Image,
+        id: PartitionId,
+        (replica, broker_epoch): (BrokerId, i64),
+    ) -> bool {
         let Some(isr) = self.leader(id).and_then(unsynced_isr) else { return false };
-        // The registration that this broker has not seen yet may have taken the replica out of the ISR.
-        let has_restarted = image.brokers().get(&replica).is_some_and(|known| known.epoch < broker_epoch);
+        // The registration that this broker has not seen yet may have taken the replica out of the
+        // ISR.
+        let has_restarted =
+            image.brokers().get(&replica).is_some_and(|known| known.epoch < broker_epoch);
         has_restarted || (isr.is_under_min() && !isr.confirmed().contains(&replica))
     }
 }
 
 /// The ISR of a leader that may have committed records only in the page cache.
 fn unsynced_isr(leader: &Leader) -> Option<&Isr> {
-    let is_unsynced = !leader.log.syncs_appends() && leader.log.synced() < leader.high().max(leader.epoch_start);
+    let is_unsynced =
+        !leader.log.syncs_appends() && leader.log.synced() < leader.high().max(leader.epoch_start);
     leader.isr().filter(|_| is_unsynced && !mutant!(SoleCopyUnsynced))
 }

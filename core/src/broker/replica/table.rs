@@ -1,5 +1,6 @@
-//! The replicas on this broker, by partition. The table records which of them were borrowed mutably, so that neither fetch sessions nor the invariant
-//! checks after each input need to visit all of them.
+//! The replicas on this broker, by partition. The table records which of them were borrowed
+//! mutably, so that neither fetch sessions nor the invariant checks after each input need to visit
+//! all of them.
 
 use super::by_topic::ByTopic;
 use klamm_log::log::Log;
@@ -112,7 +113,9 @@ impl ReplicaTable {
     pub(super) fn remove(&mut self, id: PartitionId) -> Option<Partition> {
         let partition = self.all.remove(&id)?;
         self.changed.insert(id);
-        if self.of_topic(id.topic).next().is_none() && self.topic_id(&partition.topic) == Some(id.topic) {
+        if self.of_topic(id.topic).next().is_none()
+            && self.topic_id(&partition.topic) == Some(id.topic)
+        {
             self.names.remove(&partition.topic);
         }
         Some(partition)
@@ -141,7 +144,8 @@ impl ReplicaTable {
         self.elected.add(id);
     }
 
-    /// Whether the replica became leader since `forget_touched`. Always `false` after more than `TRACKED_MAX` elections.
+    /// Whether the replica became leader since `forget_touched`. Always `false` after more than
+    /// `TRACKED_MAX` elections.
     pub(crate) fn was_elected(&self, id: PartitionId) -> bool {
         self.elected.some.contains(&id)
     }

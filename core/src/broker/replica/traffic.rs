@@ -31,7 +31,8 @@ pub(super) struct Counters {
 }
 
 impl fmt::Debug for Counters {
-    /// Exhaustive exploration compares brokers by their `Debug` output, and counters must not make equal states differ.
+    /// Exhaustive exploration compares brokers by their `Debug` output, and counters must not make
+    /// equal states differ.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Counters")
     }
@@ -66,14 +67,28 @@ impl ReplicaManager {
     }
 
     /// Counts the bytes of a fetch response, which goes to `follower` or else to a client.
-    pub(crate) fn count_served(&mut self, cx: &Context, id: PartitionId, follower: Option<BrokerId>, bytes: u64) {
-        let Some(follower) = follower else { return self.counters.topic(id.topic).bytes_out += bytes };
+    pub(crate) fn count_served(
+        &mut self,
+        cx: &Context,
+        id: PartitionId,
+        follower: Option<BrokerId>,
+        bytes: u64,
+    ) {
+        let Some(follower) = follower else {
+            return self.counters.topic(id.topic).bytes_out += bytes;
+        };
         self.counters.topic(id.topic).replicated_out += bytes;
         self.charge_leader_quota(cx, id, follower, bytes);
     }
 
     /// Counts the bytes that a follower has fetched from its leader.
-    pub(crate) fn count_fetched(&mut self, cx: &Context, image: &Image, id: PartitionId, bytes: u64) {
+    pub(crate) fn count_fetched(
+        &mut self,
+        cx: &Context,
+        image: &Image,
+        id: PartitionId,
+        bytes: u64,
+    ) {
         self.charge_follower_quota(cx, image, id, bytes);
         if bytes > 0 {
             self.counters.topic(id.topic).replicated_in += bytes;

@@ -1,7 +1,9 @@
-//! Keeps the state of a corrupt log from its write-off until it is emptied, so that it can go back in use if the other replicas fail first.
+//! Keeps the state of a corrupt log from its write-off until it is emptied, so that it can go back
+//! in use if the other replicas fail first.
 //!
-//! Recovering it from its files would fail at the corrupt batch. It is synced at once, because a start takes a corrupt batch that was never synced
-//! for a torn write, and truncates the intact ones after it.
+//! Recovering it from its files would fail at the corrupt batch. It is synced at once, because a
+//! start takes a corrupt batch that was never synced for a torn write, and truncates the intact
+//! ones after it.
 
 use super::{Operation, ReplicaManager};
 use crate::broker::context::{Context, StoreOutcome};
@@ -30,10 +32,16 @@ impl WrittenOff {
 }
 
 impl ReplicaManager {
-    /// Takes the log of a replica that has just gone offline. A running compaction would change its segments unnoticed.
+    /// Takes the log of a replica that has just gone offline. A running compaction would change its
+    /// segments unnoticed.
     pub(super) fn keep_written_off_log(&mut self, cx: &mut Context, id: PartitionId, log: Log) {
         let (dir, life) = (self.table[&id].dir, self.table[&id].life);
-        self.operations.submit_write(cx, dir, StoreOp::Sync { log: log.id() }, Operation::SyncWrittenOff { id, life });
+        self.operations.submit_write(
+            cx,
+            dir,
+            StoreOp::Sync { log: log.id() },
+            Operation::SyncWrittenOff { id, life },
+        );
         if !self.is_compacting(id) && !mutant!(WrittenOffForGood) {
             self.written_off.0.insert(id, KeptLog { log, life, is_synced: false });
         }
@@ -47,7 +55,9 @@ impl ReplicaManager {
         (id, life): (PartitionId, u32),
         outcome: &StoreOutcome,
     ) {
-        let Some(kept) = self.written_off.0.get_mut(&id).filter(|kept| kept.life == life) else { return };
+        let Some(kept) = self.written_off.0.get_mut(&id).filter(|kept| kept.life == life) else {
+            return;
+        };
         let end = kept.log.end();
         if *outcome != Ok(Stored::Synced { end }) {
             return self.written_off.remove(id);
@@ -58,14 +68,23 @@ impl ReplicaManager {
         self.update_role(cx, image, id);
     }
 
-    /// Does nothing for a log that was offline before its write-off. That needs a restart or a repair.
-    pub(super) fn resume_written_off_log(&mut self, cx: &mut Context, image: &Image, id: PartitionId) {
+    /// Does nothing for a log that was offline before its write-off. That needs a restart or a
+    /// repair.
+    pub(super) fn resume_written_off_log(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        id: PartitionId,
+    ) {
         if !self.written_off.0.get(&id).is_some_and(|kept| kept.is_synced) {
             return;
         }
         let Some(KeptLog { mut log, .. }) = self.written_off.0.remove(&id) else { return };
         probe!("a log that was written off goes back in use");
-        cx.warn(format!("{}: using the corrupt log again: the partition has no leader", log.name()));
+        cx.warn(format!(
+            "{}: using the corrupt log again: the partition has no leader",
+            log.name()
+        ));
         // The outcomes of its saves were ignored too.
         log.forget_snapshots();
         log.epochs_saved(false);

@@ -1,6 +1,8 @@
-//! The file `catch-up-checkpoint`: the logs for which other replicas may not have kept tombstones and transaction markers (docs/adr/0007).
+//! The file `catch-up-checkpoint`: the logs for which other replicas may not have kept tombstones
+//! and transaction markers (docs/adr/0007).
 //!
-//! One file serves all log directories, so that an entry survives a move, and one write covers all changes of an input.
+//! One file serves all log directories, so that an entry survives a move, and one write covers all
+//! changes of an input.
 
 use super::{LogManager, Operation};
 use crate::broker::config::SmallFiles;
@@ -50,8 +52,12 @@ fn encode(risks: &BTreeMap<String, Risk>) -> String {
 
 fn decode(file: &[u8]) -> Option<BTreeMap<String, Risk>> {
     let entry = |line: &str| match line.split(' ').collect::<Vec<_>>()[..] {
-        [folder, "truncated", end] => Some((folder.to_owned(), Risk::Truncated(Offset(end.parse().ok()?)))),
-        [folder, "copied", epoch] => Some((folder.to_owned(), Risk::Copied(LeaderEpoch(epoch.parse().ok()?)))),
+        [folder, "truncated", end] => {
+            Some((folder.to_owned(), Risk::Truncated(Offset(end.parse().ok()?))))
+        }
+        [folder, "copied", epoch] => {
+            Some((folder.to_owned(), Risk::Copied(LeaderEpoch(epoch.parse().ok()?))))
+        }
         [folder, "unknown"] => Some((folder.to_owned(), Risk::Unknown)),
         _ => None,
     };
@@ -60,12 +66,16 @@ fn decode(file: &[u8]) -> Option<BTreeMap<String, Risk>> {
 
 /// Whether the file lists a log that may have lost its end, and has not been in the ISR since.
 pub(crate) fn lists_lost_tails(files: &SmallFiles) -> bool {
-    files.get(CATCH_UP_FILE).is_some_and(|file| decode(file).is_none_or(|risks| risks.values().any(|risk| *risk == Risk::Unknown)))
+    files.get(CATCH_UP_FILE).is_some_and(|file| {
+        decode(file).is_none_or(|risks| risks.values().any(|risk| *risk == Risk::Unknown))
+    })
 }
 
 impl LogManager {
     pub(super) fn restore_risks(&mut self, files: &SmallFiles) {
-        let Some(file) = files.get(CATCH_UP_FILE).filter(|_| !mutant!(CatchUpForgotten)) else { return };
+        let Some(file) = files.get(CATCH_UP_FILE).filter(|_| !mutant!(CatchUpForgotten)) else {
+            return;
+        };
         match decode(file) {
             Some(risks) => self.catch_up.risks = risks,
             None => self.put_recovered_logs_at_risk(),
@@ -74,7 +84,12 @@ impl LogManager {
 
     /// Applies to the logs that are not claimed yet.
     pub(crate) fn put_recovered_logs_at_risk(&mut self) {
-        for folder in self.unclaimed_folders().filter(|folder| *folder != METADATA_FOLDER).cloned().collect::<Vec<_>>() {
+        for folder in self
+            .unclaimed_folders()
+            .filter(|folder| *folder != METADATA_FOLDER)
+            .cloned()
+            .collect::<Vec<_>>()
+        {
             self.set_risk(&folder, Risk::Unknown);
         }
     }
@@ -119,7 +134,11 @@ impl LogManager {
     pub(crate) fn retain_risks(&mut self, folders: &BTreeSet<String>) {
         let file = &mut self.catch_up;
         file.waiting.retain(|folder| folders.contains(folder));
-        file.changed.extend(file.risks.extract_if(.., |folder, _| !folders.contains(folder)).map(|(folder, _)| folder));
+        file.changed.extend(
+            file.risks
+                .extract_if(.., |folder, _| !folders.contains(folder))
+                .map(|(folder, _)| folder),
+        );
     }
 
     /// Lets `write_risks` repeat a failed write.
@@ -134,7 +153,11 @@ impl LogManager {
             return;
         }
         file.writing = std::mem::take(&mut file.changed);
-        let op = StoreOp::Save { dir: cx.quorum_config().dir, name: CATCH_UP_FILE.to_owned(), bytes: encode(&file.risks).into() };
+        let op = StoreOp::Save {
+            dir: cx.quorum_config().dir,
+            name: CATCH_UP_FILE.to_owned(),
+            bytes: encode(&file.risks).into(),
+        };
         self.operations.submit(cx, op, Operation::SaveRisks);
     }
 

@@ -1,6 +1,8 @@
-//! The two checkpoint files of each log directory: `replication-offset-checkpoint` (high watermarks) and `log-start-offset-checkpoint`.
+//! The two checkpoint files of each log directory: `replication-offset-checkpoint` (high
+//! watermarks) and `log-start-offset-checkpoint`.
 //!
-//! Each file is replaced whole, with one write in flight at a time. After a failed write its contents are unknown until the next write succeeds.
+//! Each file is replaced whole, with one write in flight at a time. After a failed write its
+//! contents are unknown until the next write succeeds.
 
 use super::{LogManager, Operation, StorageEvent};
 use crate::broker::context::Context;
@@ -58,7 +60,8 @@ impl OffsetsFile {
         self.could_satisfy(|offsets| offsets.contains_key(folder))
     }
 
-    /// The bytes to write so that the file holds `offsets`. `None` if it already does, or if a write is in flight.
+    /// The bytes to write so that the file holds `offsets`. `None` if it already does, or if a
+    /// write is in flight.
     fn begin_write(&mut self, offsets: Offsets) -> Option<Bytes> {
         self.is_outdated = self.writing.is_some();
         if self.is_outdated || (self.durable == offsets && !self.is_unknown) {
@@ -79,8 +82,9 @@ impl OffsetsFile {
     }
 }
 
-/// A log's entry in the log start checkpoint. Only a start of 0 needs none: segments before the first known one may still be on disk after a crash,
-/// and compaction may have merged that one with them.
+/// A log's entry in the log start checkpoint. Only a start of 0 needs none: segments before the
+/// first known one may still be on disk after a crash, and compaction may have merged that one with
+/// them.
 pub(crate) fn start_to_checkpoint(log: &Log) -> Option<Offset> {
     Some(log.start()).filter(|start| *start > Offset::ZERO)
 }
@@ -97,10 +101,19 @@ pub(super) struct Checkpoints {
 impl Checkpoints {
     /// A missing or unreadable file counts as empty.
     pub(super) fn recovered(found: &FoundDir) -> Self {
-        let read =
-            |file: CheckpointFile| found.saved.get(file.name()).and_then(|bytes| checkpoint::decode(&String::from_utf8_lossy(bytes)));
-        let [highs, starts] = [CheckpointFile::HighWatermarks, CheckpointFile::LogStarts].map(|file| read(file).unwrap_or_default());
-        Self { unclaimed: highs.clone(), high_watermarks: OffsetsFile::new(highs), log_starts: OffsetsFile::new(starts) }
+        let read = |file: CheckpointFile| {
+            found
+                .saved
+                .get(file.name())
+                .and_then(|bytes| checkpoint::decode(&String::from_utf8_lossy(bytes)))
+        };
+        let [highs, starts] = [CheckpointFile::HighWatermarks, CheckpointFile::LogStarts]
+            .map(|file| read(file).unwrap_or_default());
+        Self {
+            unclaimed: highs.clone(),
+            high_watermarks: OffsetsFile::new(highs),
+            log_starts: OffsetsFile::new(starts),
+        }
     }
 
     fn file(&mut self, file: CheckpointFile) -> &mut OffsetsFile {
@@ -112,7 +125,8 @@ impl Checkpoints {
 }
 
 impl LogManager {
-    /// The high watermark that the previous process checkpointed for this folder. The log may have been truncated below it since.
+    /// The high watermark that the previous process checkpointed for this folder. The log may have
+    /// been truncated below it since.
     pub(crate) fn claim_high_watermark(&mut self, dir: DirId, folder: &str) -> Offset {
         let high = self.dir_mut(dir).checkpoints.unclaimed.remove(folder);
         if high.is_some() {
@@ -125,23 +139,48 @@ impl LogManager {
         self.dirs.iter_mut().for_each(|dir| dir.checkpoints.unclaimed.clear());
     }
 
-    /// Writes `offsets` to a checkpoint file if that changes it. The entries of unclaimed logs are preserved.
-    pub(crate) fn write_checkpoint(&mut self, cx: &mut Context, dir: DirId, file: CheckpointFile, offsets: Vec<(String, Offset)>) {
+    /// Writes `offsets` to a checkpoint file if that changes it. The entries of unclaimed logs are
+    /// preserved.
+    pub(crate) fn write_checkpoint(
+        &mut self,
+        cx: &mut Context,
+        dir: DirId,
+        file: CheckpointFile,
+        offsets: Vec<(String, Offset)>,
+    ) {
         if !self.is_online(dir) {
             return;
         }
         let checkpoints = &self.dir(dir).checkpoints;
         let preserved: Vec<(&String, &Offset)> = match file {
             CheckpointFile::HighWatermarks => checkpoints.unclaimed.iter().collect(),
-            CheckpointFile::LogStarts => checkpoints.log_starts.newest().iter().filter(|(folder, _)| self.is_unclaimed(folder)).collect(),
+            CheckpointFile::LogStarts => checkpoints
+                .log_starts
+                .newest()
+                .iter()
+                .filter(|(folder, _)| self.is_unclaimed(folder))
+                .collect(),
         };
-        let all = preserved.into_iter().map(|(folder, offset)| (folder.clone(), *offset)).chain(offsets).collect();
+        let all = preserved
+            .into_iter()
+            .map(|(folder, offset)| (folder.clone(), *offset))
+            .chain(offsets)
+            .collect();
         if let Some(bytes) = self.dir_mut(dir).checkpoints.file(file).begin_write(all) {
-            self.operations.submit(cx, StoreOp::Save { dir, name: file.name().to_owned(), bytes }, Operation::Checkpoint { dir, file });
+            self.operations.submit(
+                cx,
+                StoreOp::Save { dir, name: file.name().to_owned(), bytes },
+                Operation::Checkpoint { dir, file },
+            );
         }
     }
 
-    pub(super) fn on_checkpoint_written(&mut self, dir: DirId, file: CheckpointFile, is_saved: bool) -> StorageEvent {
+    pub(super) fn on_checkpoint_written(
+        &mut self,
+        dir: DirId,
+        file: CheckpointFile,
+        is_saved: bool,
+    ) -> StorageEvent {
         let is_outdated = self.dir_mut(dir).checkpoints.file(file).end_write(is_saved);
         StorageEvent::CheckpointWritten { dir, file, is_saved, is_outdated }
     }
@@ -162,31 +201,48 @@ impl LogManager {
 
     /// The log start offset that would survive a crash now.
     pub(crate) fn durable_start(&self, dir: DirId, log: &Log) -> Offset {
-        self.dir(dir).checkpoints.log_starts.durable.get(log.name()).map_or(Offset::ZERO, |start| log.start().min(*start))
+        self.dir(dir)
+            .checkpoints
+            .log_starts
+            .durable
+            .get(log.name())
+            .map_or(Offset::ZERO, |start| log.start().min(*start))
     }
 
     /// Whether a restart is certain to find exactly this log's start offset in the file.
     pub(crate) fn is_start_checkpointed(&self, dir: DirId, log: &Log) -> bool {
-        !self.dir(dir).checkpoints.log_starts.could_satisfy(|starts| starts.get(log.name()).copied() != start_to_checkpoint(log))
+        !self
+            .dir(dir)
+            .checkpoints
+            .log_starts
+            .could_satisfy(|starts| starts.get(log.name()).copied() != start_to_checkpoint(log))
     }
 
     /// Whether a restart could find a log start offset above `offset` for this folder.
     pub(crate) fn may_start_above(&self, dir: DirId, folder: &str, offset: Offset) -> bool {
         self.is_online(dir)
-            && self.dir(dir).checkpoints.log_starts.could_satisfy(|starts| starts.get(folder).is_some_and(|start| *start > offset))
+            && self
+                .dir(dir)
+                .checkpoints
+                .log_starts
+                .could_satisfy(|starts| starts.get(folder).is_some_and(|start| *start > offset))
     }
 
     /// Whether a restart could apply the offsets of an earlier log to a new log of this name.
     pub(crate) fn is_in_checkpoints(&self, folder: &str) -> bool {
-        let mut online = self.dirs.iter().filter(|dir| dir.offline.is_none()).map(|dir| &dir.checkpoints);
-        online.any(|files| files.high_watermarks.may_contain(folder) || files.log_starts.may_contain(folder))
+        let mut online =
+            self.dirs.iter().filter(|dir| dir.offline.is_none()).map(|dir| &dir.checkpoints);
+        online.any(|files| {
+            files.high_watermarks.may_contain(folder) || files.log_starts.may_contain(folder)
+        })
     }
 
     /// Has all files rewritten without the entries of a deleted log.
     pub(crate) fn remove_from_checkpoints(&mut self, folder: &str) {
         for dir in self.dirs() {
             self.dir_mut(dir).checkpoints.unclaimed.remove(folder);
-            self.outdated_checkpoints.extend([(dir, CheckpointFile::HighWatermarks), (dir, CheckpointFile::LogStarts)]);
+            self.outdated_checkpoints
+                .extend([(dir, CheckpointFile::HighWatermarks), (dir, CheckpointFile::LogStarts)]);
         }
     }
 }

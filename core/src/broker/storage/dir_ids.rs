@@ -1,5 +1,5 @@
-//! Remembers the id of each log directory by its path. A directory that fails to open cannot report its id, yet the controller and the stale log
-//! file identify it by nothing else.
+//! Remembers the id of each log directory by its path. A directory that fails to open cannot report
+//! its id, yet the controller and the stale log file identify it by nothing else.
 
 use super::LogManager;
 use crate::broker::config::SmallFiles;
@@ -11,13 +11,18 @@ use klamm_log::files::EPOCH_FILE;
 use klamm_log::store::op::StoreOp;
 use klamm_protocol::id::Uuid;
 
-/// The last line of the file, from the loss of a directory until the logs that were lost with it are recorded.
+/// The last line of the file, from the loss of a directory until the logs that were lost with it
+/// are recorded.
 const LOST_LINE: &str = "lost\n";
 
-/// Gives each directory without an id the one that the file has for its path, unless another directory has that id now.
+/// Gives each directory without an id the one that the file has for its path, unless another
+/// directory has that id now.
 pub(crate) fn restore_dir_ids(dirs: &mut [LogDir], file: &[u8]) {
-    for (id, path) in String::from_utf8_lossy(file).lines().filter_map(|line| line.split_once(' ')) {
-        let Some(id) = Uuid::parse(id).filter(|id| dirs.iter().all(|dir| dir.id != *id)) else { continue };
+    for (id, path) in String::from_utf8_lossy(file).lines().filter_map(|line| line.split_once(' '))
+    {
+        let Some(id) = Uuid::parse(id).filter(|id| dirs.iter().all(|dir| dir.id != *id)) else {
+            continue;
+        };
         if let Some(dir) = dirs.iter_mut().find(|dir| dir.path == path && dir.id == Uuid::ZERO) {
             dir.id = id;
         }
@@ -25,13 +30,19 @@ pub(crate) fn restore_dir_ids(dirs: &mut [LogDir], file: &[u8]) {
 }
 
 fn encode(dirs: &[LogDir]) -> Bytes {
-    dirs.iter().filter(|dir| dir.id != Uuid::ZERO).map(|dir| format!("{} {}\n", dir.id, dir.path)).collect::<String>().into()
+    dirs.iter()
+        .filter(|dir| dir.id != Uuid::ZERO)
+        .map(|dir| format!("{} {}\n", dir.id, dir.path))
+        .collect::<String>()
+        .into()
 }
 
 /// Whether an earlier process may have had a directory that is not among `dirs`.
 pub(super) fn has_lost_dir(dirs: &[LogDir], files: &SmallFiles) -> bool {
     // Without both files, the directory of the metadata log is new itself.
-    let Some(file) = files.get(DIR_IDS_FILE) else { return dirs.len() > 1 && !files.contains_key(EPOCH_FILE) };
+    let Some(file) = files.get(DIR_IDS_FILE) else {
+        return dirs.len() > 1 && !files.contains_key(EPOCH_FILE);
+    };
     let is_present = |line: &str| dirs.iter().any(|dir| line.starts_with(&dir.id.to_string()));
     let had_these_dirs = *file == format!("{:08x}", crc32c::crc32c(&encode(dirs)));
     !had_these_dirs && (file.is_empty() || !String::from_utf8_lossy(file).lines().all(is_present))
@@ -48,12 +59,17 @@ impl LogManager {
         }
     }
 
-    /// Writes the file if it was outdated at startup. A node that has only ever had one directory needs none, since it cannot start without it.
+    /// Writes the file if it was outdated at startup. A node that has only ever had one directory
+    /// needs none, since it cannot start without it.
     pub(crate) fn save_dir_ids(&self, cx: &mut Context) {
         let last_line = if self.has_lost_dir { LOST_LINE } else { "" };
         let bytes = Bytes::from([&encode(&cx.config().dirs)[..], last_line.as_bytes()].concat());
         if self.dir_ids_on_disk.as_ref().map_or(self.dirs.len() > 1, |on_disk| *on_disk != bytes) {
-            cx.store(StoreOp::Save { dir: cx.quorum_config().dir, name: DIR_IDS_FILE.to_owned(), bytes });
+            cx.store(StoreOp::Save {
+                dir: cx.quorum_config().dir,
+                name: DIR_IDS_FILE.to_owned(),
+                bytes,
+            });
         }
     }
 }
@@ -78,20 +94,38 @@ mod tests {
 
     #[test]
     fn a_directory_is_lost_if_it_is_replaced_or_removed_but_not_if_one_is_added() {
-        let is_lost = |now: &[LogDir], name: &str, file: Bytes| has_lost_dir(now, &[(name.to_owned(), file)].into());
+        let is_lost = |now: &[LogDir], name: &str, file: Bytes| {
+            has_lost_dir(now, &[(name.to_owned(), file)].into())
+        };
         let all = dirs([1, 2, 3]);
-        assert!(is_lost(&dirs([1, 9, 3]), DIR_IDS_FILE, encode(&all)) && is_lost(&all[..1], DIR_IDS_FILE, encode(&all)));
-        assert!(is_lost(&all, DIR_IDS_FILE, LOST_LINE.into()) && has_lost_dir(&all, &SmallFiles::new()));
-        assert!(is_lost(&all, DIR_IDS_FILE, Bytes::new()), "a corrupt file cannot show that none was lost");
-        assert!(!is_lost(&all, DIR_IDS_FILE, encode(&all[..2])) && !is_lost(&all, EPOCH_FILE, Bytes::new()));
+        assert!(
+            is_lost(&dirs([1, 9, 3]), DIR_IDS_FILE, encode(&all))
+                && is_lost(&all[..1], DIR_IDS_FILE, encode(&all))
+        );
+        assert!(
+            is_lost(&all, DIR_IDS_FILE, LOST_LINE.into()) && has_lost_dir(&all, &SmallFiles::new())
+        );
+        assert!(
+            is_lost(&all, DIR_IDS_FILE, Bytes::new()),
+            "a corrupt file cannot show that none was lost"
+        );
+        assert!(
+            !is_lost(&all, DIR_IDS_FILE, encode(&all[..2]))
+                && !is_lost(&all, EPOCH_FILE, Bytes::new())
+        );
     }
 
     #[test]
     fn the_checksum_of_a_corrupt_file_can_show_that_no_directory_was_lost() {
-        let is_lost = |now, checksums: String| has_lost_dir(&dirs(now), &[(DIR_IDS_FILE.to_owned(), checksums.into())].into());
+        let is_lost = |now, checksums: String| {
+            has_lost_dir(&dirs(now), &[(DIR_IDS_FILE.to_owned(), checksums.into())].into())
+        };
         let checksum = format!("{:08x}", crc32c::crc32c(&encode(&dirs([1, 2, 3]))));
         assert!(!is_lost([1, 2, 3], checksum.clone()));
-        assert!(is_lost([1, 9, 3], checksum.clone()) && is_lost([1, 2, 3], format!("{checksum} 0badf00d")));
+        assert!(
+            is_lost([1, 9, 3], checksum.clone())
+                && is_lost([1, 2, 3], format!("{checksum} 0badf00d"))
+        );
     }
 
     #[test]

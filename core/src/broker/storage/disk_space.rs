@@ -1,8 +1,9 @@
-//! Free space of the log directories. Below its reserve a directory takes no records from clients, so that there is room for the metadata log,
-//! committed offsets, transaction markers and deletions.
+//! Free space of the log directories. Below its reserve a directory takes no records from clients,
+//! so that there is room for the metadata log, committed offsets, transaction markers and
+//! deletions.
 //!
-//! Free space is measured once a second. Appends since the last measurement are subtracted from it, so that a fast producer cannot use up the reserve
-//! between two measurements.
+//! Free space is measured once a second. Appends since the last measurement are subtracted from it,
+//! so that a fast producer cannot use up the reserve between two measurements.
 
 use super::{LogManager, Operation, StorageEvent};
 use crate::broker::context::{Context, TimerKind};
@@ -11,9 +12,11 @@ use klamm_protocol::id::DirId;
 use klamm_protocol::probe;
 use std::time::Duration;
 
-/// How often free space is measured. The store counts the age of deleted segments in these intervals.
+/// How often free space is measured. The store counts the age of deleted segments in these
+/// intervals.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Markers are tried even without free space: they may fit the last block of their segment, and a failed write takes the replica offline.
+/// Markers are tried even without free space: they may fit the last block of their segment, and a
+/// failed write takes the replica offline.
 const MARKER_BYTES_MIN: u64 = 16 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -47,11 +50,12 @@ impl DiskSpace {
         self.free.map(|free| free.saturating_sub(self.appended - self.measured_at))
     }
 
-    /// Whether so much was appended that the next measurement should not wait for its timer. Each of `dirs` directories gets only a share of the
-    /// room, since they may be on one file system.
+    /// Whether so much was appended that the next measurement should not wait for its timer. Each
+    /// of `dirs` directories gets only a share of the room, since they may be on one file system.
     fn is_stale(&self, reserve: u64, dirs: u64) -> bool {
         let share = |free: u64| (free.saturating_sub(reserve) / (2 * dirs)).max(reserve / 64);
-        !self.is_full && self.free.is_some_and(|free| self.appended - self.requested_at > share(free))
+        !self.is_full
+            && self.free.is_some_and(|free| self.appended - self.requested_at > share(free))
     }
 }
 
@@ -98,14 +102,21 @@ impl LogManager {
             let space = &mut self.dir_mut(dir).space;
             let appended = space.appended;
             space.requested_at = appended;
-            self.operations.submit(cx, StoreOp::Space { dir }, Operation::MeasureSpace { dir, appended });
+            self.operations.submit(
+                cx,
+                StoreOp::Space { dir },
+                Operation::MeasureSpace { dir, appended },
+            );
         }
     }
 
     /// Subtracts the appends among `writes` from the directory's free space.
     pub(crate) fn count_appends(&mut self, cx: &mut Context, dir: DirId, writes: &[StoreOp]) {
-        let batches = writes.iter().filter_map(|op| if let StoreOp::Append { batches, .. } = op { Some(batches) } else { None });
-        let bytes: u64 = batches.clone().flatten().map(|batch| u64::from(batch.header().bytes)).sum();
+        let batches = writes.iter().filter_map(|op| {
+            if let StoreOp::Append { batches, .. } = op { Some(batches) } else { None }
+        });
+        let bytes: u64 =
+            batches.clone().flatten().map(|batch| u64::from(batch.header().bytes)).sum();
         if bytes == 0 {
             return;
         }
@@ -116,7 +127,8 @@ impl LogManager {
         let space = &mut self.dir_mut(dir).space;
         space.appended += bytes;
         if space.is_full {
-            let markers = batches.flatten().map(|batch| batch.header()).filter(|header| header.is_control());
+            let markers =
+                batches.flatten().map(|batch| batch.header()).filter(|header| header.is_control());
             space.marker_bytes += markers.map(|header| u64::from(header.bytes)).sum::<u64>();
         }
         self.update_full(cx, dir);
@@ -129,7 +141,14 @@ impl LogManager {
         self.update_full(cx, dir);
     }
 
-    pub(super) fn on_space_measured(&mut self, cx: &mut Context, dir: DirId, total: u64, free: u64, appended: u64) -> StorageEvent {
+    pub(super) fn on_space_measured(
+        &mut self,
+        cx: &mut Context,
+        dir: DirId,
+        total: u64,
+        free: u64,
+        appended: u64,
+    ) -> StorageEvent {
         let space = &mut self.dir_mut(dir).space;
         let was_full = space.is_full;
         (space.total, space.free, space.measured_at) = (Some(total), Some(free), appended);
@@ -149,10 +168,15 @@ impl LogManager {
         cx.disks_mut().schedule_check(now);
         let path = &cx.dir(dir).path;
         if is_full {
-            cx.error(format!("log directory {path} has {free} bytes free, less than its reserve of {reserve}: rejecting produce requests"));
+            cx.error(format!(
+                "log directory {path} has {free} bytes free, less than its reserve of {reserve}: \
+                 rejecting produce requests"
+            ));
         } else {
             probe!("produce resumes when the disk has room again");
-            cx.info(format!("log directory {path} has free space again: accepting produce requests"));
+            cx.info(format!(
+                "log directory {path} has free space again: accepting produce requests"
+            ));
             self.save_dir_ids(cx);
         }
     }

@@ -1,4 +1,5 @@
-//! Folder names such as `orders-0`: which are taken by a recovered log, which are being deleted, and which a new log may use.
+//! Folder names such as `orders-0`: which are taken by a recovered log, which are being deleted,
+//! and which a new log may use.
 
 use super::{LogManager, Operation};
 use crate::broker::context::Context;
@@ -19,7 +20,8 @@ pub(super) struct Folders {
     with_replaced: SortedSet<LogId>,
     /// The recovered logs from which a repair has dropped records, with the first of those.
     repaired: SortedMap<LogId, Offset>,
-    /// Names that a new log cannot use yet, with the number of deletions and file updates that hold each.
+    /// Names that a new log cannot use yet, with the number of deletions and file updates that hold
+    /// each.
     held: SortedMap<String, u32>,
     /// Logs that belong to no topic and were left in place.
     strays: SortedMap<String, Vec<(DirId, LogId)>>,
@@ -28,10 +30,17 @@ pub(super) struct Folders {
 impl Folders {
     pub(super) fn recovered(dirs: &[FoundDir]) -> Self {
         let files = |path: fn(&str) -> String| {
-            dirs.iter().flat_map(move |dir| dir.logs.iter().filter_map(move |log| Some((log.log, dir.saved.get(&path(&log.name))?))))
+            dirs.iter().flat_map(move |dir| {
+                dir.logs
+                    .iter()
+                    .filter_map(move |log| Some((log.log, dir.saved.get(&path(&log.name))?)))
+            })
         };
-        let with_replaced = files(|folder| replaced::path(folder, replaced::ALL)).map(|(log, _)| log).collect();
-        let repaired = files(repair::marker_path).map(|(log, marker)| (log, repair::first_dropped(marker))).collect();
+        let with_replaced =
+            files(|folder| replaced::path(folder, replaced::ALL)).map(|(log, _)| log).collect();
+        let repaired = files(repair::marker_path)
+            .map(|(log, marker)| (log, repair::first_dropped(marker)))
+            .collect();
         Self { with_replaced, repaired, ..Self::default() }
     }
 }
@@ -61,16 +70,24 @@ impl LogManager {
         std::mem::take(&mut self.folders.unclaimed).into_values().flatten().collect()
     }
 
-    /// Saves for each unclaimed log what a shutdown saves for a replica, and what recovery had no space for. After a clean shutdown, Kafka would not
-    /// notice that a transaction index or the producer snapshot is missing.
+    /// Saves for each unclaimed log what a shutdown saves for a replica, and what recovery had no
+    /// space for. After a clean shutdown, Kafka would not notice that a transaction index or the
+    /// producer snapshot is missing.
     pub(crate) fn save_unclaimed(&self, cx: &mut Context) {
-        for (dir, found) in self.folders.unclaimed.values().flatten().filter(|(dir, _)| self.is_online(*dir)) {
+        for (dir, found) in
+            self.folders.unclaimed.values().flatten().filter(|(dir, _)| self.is_online(*dir))
+        {
             let Ok(recovered) = &found.state else { continue };
-            let mut log = Log::new(found.log, found.name.clone(), cx.config().durability, recovered.clone());
+            let mut log =
+                Log::new(found.log, found.name.clone(), cx.config().durability, recovered.clone());
             log.seal_indexes();
-            let sealed = log.take_sealed_indexes().into_iter().map(|(base, bytes)| (index_path(&found.name, base), bytes));
+            let sealed = log
+                .take_sealed_indexes()
+                .into_iter()
+                .map(|(base, bytes)| (index_path(&found.name, base), bytes));
             let mut files: Vec<_> = sealed.collect();
-            let has_snapshot = recovered.end == Offset::ZERO || recovered.snapshot == Some(recovered.end);
+            let has_snapshot =
+                recovered.end == Offset::ZERO || recovered.snapshot == Some(recovered.end);
             if has_snapshot && files.is_empty() && !log.has_unsaved_epochs() {
                 files.extend(log.active_index());
             } else {
@@ -91,7 +108,10 @@ impl LogManager {
     }
 
     pub(crate) fn has_unclaimed(&self, folder: &str, topic: Uuid) -> bool {
-        self.folders.unclaimed.get(folder).is_some_and(|logs| logs.iter().any(|(_, found)| found.topic == topic))
+        self.folders
+            .unclaimed
+            .get(folder)
+            .is_some_and(|logs| logs.iter().any(|(_, found)| found.topic == topic))
     }
 
     pub(crate) fn add_write_time(&mut self, log: LogId, base: Offset, time: Timestamp) {
@@ -105,13 +125,22 @@ impl LogManager {
     /// Deletes a log. `StorageEvent::FolderReleased` follows when its name can be reused.
     pub(crate) fn delete_log(&mut self, cx: &mut Context, folder: String, log: LogId) {
         self.hold_folder(&folder);
-        self.operations.submit(cx, StoreOp::Delete { log, aside: false }, Operation::Delete { folder });
+        self.operations.submit(
+            cx,
+            StoreOp::Delete { log, aside: false },
+            Operation::Delete { folder },
+        );
     }
 
-    /// Renames a log's folder to a name ending in `-stray`, and releases its name like `delete_log`.
+    /// Renames a log's folder to a name ending in `-stray`, and releases its name like
+    /// `delete_log`.
     pub(crate) fn rename_stray(&mut self, cx: &mut Context, folder: String, log: LogId) {
         self.hold_folder(&folder);
-        self.operations.submit(cx, StoreOp::Delete { log, aside: true }, Operation::Delete { folder });
+        self.operations.submit(
+            cx,
+            StoreOp::Delete { log, aside: true },
+            Operation::Delete { folder },
+        );
     }
 
     /// Records that a log of no topic stays in place and blocks its folder name.
@@ -123,7 +152,9 @@ impl LogManager {
     pub(crate) fn rename_kept_strays(&mut self, cx: &mut Context, folder: &str) {
         for (dir, log) in self.folders.strays.remove(folder).unwrap_or_default() {
             let stray = format!("the log {folder} in {} belongs to no topic", cx.dir(dir).path);
-            cx.warn(format!("{stray}, and a new replica needs its name; renaming its folder to end in -stray"));
+            cx.warn(format!(
+                "{stray}, and a new replica needs its name; renaming its folder to end in -stray"
+            ));
             self.rename_stray(cx, folder.to_owned(), log);
         }
     }

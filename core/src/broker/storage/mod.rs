@@ -1,6 +1,8 @@
-//! `LogManager`: the log directories, their free space, their checkpoint files, and the folder names in them.
+//! `LogManager`: the log directories, their free space, their checkpoint files, and the folder
+//! names in them.
 //!
-//! It knows logs by folder name and handle only. Partitions, roles and cluster metadata belong to the layers above.
+//! It knows logs by folder name and handle only. Partitions, roles and cluster metadata belong to
+//! the layers above.
 
 mod catch_up;
 mod checkpoints;
@@ -33,7 +35,8 @@ pub(crate) enum StorageEvent {
     CheckpointWritten { dir: DirId, file: CheckpointFile, is_saved: bool, is_outdated: bool },
     /// The stale log file is durable, and these steps can proceed.
     StaleLogsSaved(Vec<AfterSave>),
-    /// The stale log file could not be written. These moves cannot start; all other steps wait for `retry_stale_logs`.
+    /// The stale log file could not be written. These moves cannot start; all other steps wait for
+    /// `retry_stale_logs`.
     StaleLogsNotSaved { moves: Vec<(PartitionId, u64)>, fault: StoreFault },
     /// `is_deleted` is false if the log's directory went offline first.
     StaleLogDeleted { log: StaleLog, is_deleted: bool },
@@ -78,11 +81,13 @@ pub(crate) struct LogManager {
     folders: folders::Folders,
     stale: StaleLogs,
     catch_up: catch_up::CatchUpFile,
-    /// Checkpoint files to write at the end of the current input. Each covers a whole directory, so changes are batched.
+    /// Checkpoint files to write at the end of the current input. Each covers a whole directory, so
+    /// changes are batched.
     outdated_checkpoints: SortedSet<(DirId, CheckpointFile)>,
     /// The contents of `DIR_IDS_FILE` at startup.
     dir_ids_on_disk: Option<Bytes>,
-    /// A directory was replaced or removed, and the logs that were lost with it are not recorded yet.
+    /// A directory was replaced or removed, and the logs that were lost with it are not recorded
+    /// yet.
     has_lost_dir: bool,
     next_log: u64,
     operations: Operations<Operation>,
@@ -101,12 +106,21 @@ impl LogManager {
         let mut storage = Self {
             dirs,
             folders: folders::Folders::recovered(&recovered.dirs),
-            stale: files.get(STALE_LOGS_FILE).map(|bytes| StaleLogs::decode(&String::from_utf8_lossy(bytes))).unwrap_or_default(),
+            stale: files
+                .get(STALE_LOGS_FILE)
+                .map(|bytes| StaleLogs::decode(&String::from_utf8_lossy(bytes)))
+                .unwrap_or_default(),
             catch_up: catch_up::CatchUpFile::default(),
             outdated_checkpoints: SortedSet::new(),
             dir_ids_on_disk: files.get(DIR_IDS_FILE).cloned(),
             has_lost_dir: dir_ids::has_lost_dir(&cx.config().dirs, files),
-            next_log: recovered.dirs.iter().flat_map(|dir| &dir.logs).map(|found| found.log.0 + 1).max().unwrap_or(0),
+            next_log: recovered
+                .dirs
+                .iter()
+                .flat_map(|dir| &dir.logs)
+                .map(|found| found.log.0 + 1)
+                .max()
+                .unwrap_or(0),
             operations: Operations::default(),
             timers: Timers::default(),
         };
@@ -117,16 +131,27 @@ impl LogManager {
     }
 
     fn mark_missing(&mut self, cx: &mut Context, dir: DirId, why: String) {
-        assert!(dir != cx.quorum_config().dir, "a node cannot start without the directory of its metadata log");
+        assert!(
+            dir != cx.quorum_config().dir,
+            "a node cannot start without the directory of its metadata log"
+        );
         probe!("a log directory is missing at the start");
-        cx.error(format!("log directory {} and all its partitions are offline: {why}. Repair it, then restart the node", cx.dir(dir).path));
+        cx.error(format!(
+            "log directory {} and all its partitions are offline: {why}. Repair it, then restart \
+             the node",
+            cx.dir(dir).path
+        ));
         let directory = self.dir_mut(dir);
         (directory.offline, directory.is_missing) = (Some(why), true);
     }
 
     /// Marks a directory as failed. Returns `false` if it was offline already.
     pub(crate) fn mark_offline(&mut self, cx: &mut Context, dir: DirId, why: &str) -> bool {
-        let Some(directory) = self.dirs.get_mut(usize::from(dir.0)).filter(|directory| directory.offline.is_none()) else { return false };
+        let Some(directory) =
+            self.dirs.get_mut(usize::from(dir.0)).filter(|directory| directory.offline.is_none())
+        else {
+            return false;
+        };
         probe!("a log directory goes offline");
         directory.offline = Some(why.to_owned());
         cx.error(format!("log directory {} is offline: {why}", cx.dir(dir).path));
@@ -186,15 +211,24 @@ impl LogManager {
         self.operations.contains(ticket)
     }
 
-    pub(crate) fn on_stored(&mut self, cx: &mut Context, ticket: Ticket, outcome: StoreOutcome) -> Option<StorageEvent> {
+    pub(crate) fn on_stored(
+        &mut self,
+        cx: &mut Context,
+        ticket: Ticket,
+        outcome: StoreOutcome,
+    ) -> Option<StorageEvent> {
         match self.operations.take(ticket)? {
-            Operation::Checkpoint { dir, file } => Some(self.on_checkpoint_written(dir, file, outcome.is_ok())),
+            Operation::Checkpoint { dir, file } => {
+                Some(self.on_checkpoint_written(dir, file, outcome.is_ok()))
+            }
             Operation::SaveStaleLogs => Some(self.on_stale_logs_written(cx, outcome)),
             Operation::SaveRisks => {
                 self.on_risks_written(outcome.is_ok());
                 None
             }
-            Operation::Delete { folder } => self.release_folder(&folder).then_some(StorageEvent::FolderReleased(folder)),
+            Operation::Delete { folder } => {
+                self.release_folder(&folder).then_some(StorageEvent::FolderReleased(folder))
+            }
             Operation::DeleteStale(log) => Some(self.on_stale_log_deleted(log, &outcome)),
             Operation::MeasureSpace { dir, appended } => {
                 let Ok(Stored::Space { total, free }) = outcome else { return None };

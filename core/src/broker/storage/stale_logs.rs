@@ -1,9 +1,11 @@
-//! The file that says which of two logs of one replica is stale: a future log that is still being copied, the log that a future log has replaced, or
-//! a log in an offline directory whose replica got a new one. (Kafka marks a future log by its folder name instead.)
+//! The file that says which of two logs of one replica is stale: a future log that is still being
+//! copied, the log that a future log has replaced, or a log in an offline directory whose replica
+//! got a new one. (Kafka marks a future log by its folder name instead.)
 //!
-//! The file is replaced whole. A log is stale from the moment the file durably lists it, so no record is acknowledged by a log that a restart would
-//! delete. A new log reuses the folder of a stale one only after the entry is durably gone. An entry for an offline directory stays until the directory
-//! is back. See docs/adr/0006.
+//! The file is replaced whole. A log is stale from the moment the file durably lists it, so no
+//! record is acknowledged by a log that a restart would delete. A new log reuses the folder of a
+//! stale one only after the entry is durably gone. An entry for an offline directory stays until
+//! the directory is back. See docs/adr/0006.
 
 use super::{LogManager, Operation, StorageEvent};
 use crate::broker::context::{Context, StoreOutcome};
@@ -31,7 +33,8 @@ impl StaleLog {
     }
 }
 
-/// A step that waits until the file is durable. `number` identifies one attempt to move the replica.
+/// A step that waits until the file is durable. `number` identifies one attempt to move the
+/// replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum AfterSave {
     CreateFutureLog { partition: PartitionId, number: u64 },
@@ -49,7 +52,8 @@ pub(crate) struct StaleLogs {
     moved_to: SortedMap<StaleLog, Uuid>,
     /// Entries whose logs are deleted, kept until the controller knows the replica's new directory.
     retained: SortedSet<StaleLog>,
-    /// Stale logs that startup did not delete, because the current log may be in a missing directory.
+    /// Stale logs that startup did not delete, because the current log may be in a missing
+    /// directory.
     spared: Vec<(StaleLog, LogId)>,
     /// Deletions in flight. A restarted move reuses the entry of the previous attempt.
     deleting: SortedMap<StaleLog, usize>,
@@ -65,7 +69,10 @@ impl StaleLogs {
         let entry = |line: &str| {
             let mut parts = line.split(' ');
             let (folder, topic, dir) = (parts.next()?, parts.next()?, parts.next()?);
-            Some((StaleLog { folder: folder.to_owned(), topic: uuid(topic)?, dir: uuid(dir)? }, parts.next().and_then(uuid)))
+            Some((
+                StaleLog { folder: folder.to_owned(), topic: uuid(topic)?, dir: uuid(dir)? },
+                parts.next().and_then(uuid),
+            ))
         };
         let mut logs = Self::default();
         for (log, moved_to) in text.lines().filter_map(entry) {
@@ -79,11 +86,19 @@ impl StaleLogs {
 
     fn encode(&self) -> String {
         let hex = |uuid: Uuid| u128::from_be_bytes(uuid.0);
-        self.entries.iter().fold(String::new(), |mut text, log @ StaleLog { folder, topic, dir }| {
-            let moved_to = self.moved_to.get(log).map(|to| format!(" {:032x}", hex(*to))).unwrap_or_default();
-            let _ = writeln!(text, "{folder} {:032x} {:032x}{moved_to}", hex(*topic), hex(*dir));
-            text
-        })
+        self.entries.iter().fold(
+            String::new(),
+            |mut text, log @ StaleLog { folder, topic, dir }| {
+                let moved_to = self
+                    .moved_to
+                    .get(log)
+                    .map(|to| format!(" {:032x}", hex(*to)))
+                    .unwrap_or_default();
+                let _ =
+                    writeln!(text, "{folder} {:032x} {:032x}{moved_to}", hex(*topic), hex(*dir));
+                text
+            },
+        )
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &StaleLog> {
@@ -150,18 +165,32 @@ impl LogManager {
     }
 
     /// The entries of one replica, with their directories.
-    pub(crate) fn stale_logs_of(&self, cx: &Context, folder: &str, topic: Uuid) -> impl Iterator<Item = (DirId, StaleLog)> {
-        self.dirs().map(move |dir| (dir, StaleLog::new(cx, folder, topic, dir))).filter(|(_, log)| self.stale.contains(log))
+    pub(crate) fn stale_logs_of(
+        &self,
+        cx: &Context,
+        folder: &str,
+        topic: Uuid,
+    ) -> impl Iterator<Item = (DirId, StaleLog)> {
+        self.dirs()
+            .map(move |dir| (dir, StaleLog::new(cx, folder, topic, dir)))
+            .filter(|(_, log)| self.stale.contains(log))
     }
 
     pub(crate) fn has_stale_log(&self, cx: &Context, folder: &str, topic: Uuid) -> bool {
         self.stale_logs_of(cx, folder, topic).next().is_some()
     }
 
-    /// Before a replica gets a new log, marks as stale whatever offline directories may hold of it. Returns whether that added an entry.
+    /// Before a replica gets a new log, marks as stale whatever offline directories may hold of it.
+    /// Returns whether that added an entry.
     ///
-    /// A directory whose id is unknown cannot be listed. When it returns, two logs are found and the operator has to choose.
-    pub(crate) fn mark_stale_in_offline_dirs(&mut self, cx: &Context, folder: &str, topic: Uuid) -> bool {
+    /// A directory whose id is unknown cannot be listed. When it returns, two logs are found and
+    /// the operator has to choose.
+    pub(crate) fn mark_stale_in_offline_dirs(
+        &mut self,
+        cx: &Context,
+        folder: &str,
+        topic: Uuid,
+    ) -> bool {
         if mutant!(OfflineLogCounts) {
             return false;
         }
@@ -186,12 +215,18 @@ impl LogManager {
                 }
             }
         }
-        let is_deleted = |log: &&StaleLog| opened.contains(&log.dir) && !on_disk.iter().any(|(found, _)| found == *log);
+        let is_deleted = |log: &&StaleLog| {
+            opened.contains(&log.dir) && !on_disk.iter().any(|(found, _)| found == *log)
+        };
         self.stale.retained = self.stale.iter().filter(is_deleted).cloned().collect();
-        let missing: Vec<Uuid> = cx.config().dirs.iter().map(|dir| dir.id).filter(|id| !opened.contains(id)).collect();
+        let missing: Vec<Uuid> =
+            cx.config().dirs.iter().map(|dir| dir.id).filter(|id| !opened.contains(id)).collect();
         for (log, handle) in on_disk {
-            // If the current log is in a missing directory, the stale one may be all that is left of the replica.
-            let is_not_in_missing_dir = missing.iter().all(|dir| self.stale.contains(&StaleLog { dir: *dir, ..log.clone() }));
+            // If the current log is in a missing directory, the stale one may be all that is left
+            // of the replica.
+            let is_not_in_missing_dir = missing
+                .iter()
+                .all(|dir| self.stale.contains(&StaleLog { dir: *dir, ..log.clone() }));
             if is_not_in_missing_dir || self.has_unclaimed(&log.folder, log.topic) {
                 probe!("a stale log is deleted at startup");
                 self.delete_stale_log(cx, log, handle);
@@ -203,25 +238,39 @@ impl LogManager {
 
     /// Deletes the stale logs with this folder name that startup spared, to make way for a new log.
     pub(crate) fn delete_spared_logs(&mut self, cx: &mut Context, folder: &str) {
-        let spared: Vec<(StaleLog, LogId)> = self.stale.spared.extract_if(.., |(log, _)| log.folder == folder).collect();
+        let spared: Vec<(StaleLog, LogId)> =
+            self.stale.spared.extract_if(.., |(log, _)| log.folder == folder).collect();
         spared.into_iter().for_each(|(log, handle)| self.delete_stale_log(cx, log, handle));
     }
 
-    /// `StorageEvent::StaleLogDeleted` follows. The folder name stays held until an `AfterSave::ReleaseFolder`.
+    /// `StorageEvent::StaleLogDeleted` follows. The folder name stays held until an
+    /// `AfterSave::ReleaseFolder`.
     pub(crate) fn delete_stale_log(&mut self, cx: &mut Context, log: StaleLog, handle: LogId) {
         *self.stale.deleting.entry(log.clone()).or_default() += 1;
         cx.info(format!(
-            "{}: deleting all segments of the copy in directory {}: the replica is in another log directory",
+            "{}: deleting all segments of the copy in directory {}: the replica is in another log \
+             directory",
             log.folder, log.dir
         ));
         self.hold_folder(&log.folder);
-        self.operations.submit(cx, StoreOp::Delete { log: handle, aside: false }, Operation::DeleteStale(log));
+        self.operations.submit(
+            cx,
+            StoreOp::Delete { log: handle, aside: false },
+            Operation::DeleteStale(log),
+        );
     }
 
-    pub(super) fn on_stale_log_deleted(&mut self, log: StaleLog, outcome: &StoreOutcome) -> StorageEvent {
+    pub(super) fn on_stale_log_deleted(
+        &mut self,
+        log: StaleLog,
+        outcome: &StoreOutcome,
+    ) -> StorageEvent {
         let left = self.stale.deleting.remove(&log).expect("the deletion was counted") - 1;
         self.stale.deleting.extend((left > 0).then(|| (log.clone(), left)));
-        StorageEvent::StaleLogDeleted { log, is_deleted: !matches!(outcome, Err(StoreFault::Offline { .. })) }
+        StorageEvent::StaleLogDeleted {
+            log,
+            is_deleted: !matches!(outcome, Err(StoreFault::Offline { .. })),
+        }
     }
 
     /// Writes the current entries. `then` comes back in `StorageEvent::StaleLogsSaved`.
@@ -231,7 +280,11 @@ impl LogManager {
             return;
         }
         self.stale.writing = Some(std::mem::take(&mut self.stale.waiting));
-        let save = StoreOp::Save { dir: cx.quorum_config().dir, name: STALE_LOGS_FILE.to_owned(), bytes: self.stale.encode().into() };
+        let save = StoreOp::Save {
+            dir: cx.quorum_config().dir,
+            name: STALE_LOGS_FILE.to_owned(),
+            bytes: self.stale.encode().into(),
+        };
         self.operations.submit(cx, save, Operation::SaveStaleLogs);
     }
 
@@ -242,7 +295,11 @@ impl LogManager {
         }
     }
 
-    pub(super) fn on_stale_logs_written(&mut self, cx: &mut Context, outcome: StoreOutcome) -> StorageEvent {
+    pub(super) fn on_stale_logs_written(
+        &mut self,
+        cx: &mut Context,
+        outcome: StoreOutcome,
+    ) -> StorageEvent {
         let steps = self.stale.writing.take().unwrap_or_default();
         let Err(fault) = outcome else {
             self.retry_stale_logs(cx);
@@ -267,7 +324,11 @@ mod tests {
 
     #[test]
     fn the_file_round_trips() {
-        let log = |folder: &str, topic, dir| StaleLog { folder: folder.to_owned(), topic: Uuid([topic; 16]), dir: Uuid([dir; 16]) };
+        let log = |folder: &str, topic, dir| StaleLog {
+            folder: folder.to_owned(),
+            topic: Uuid([topic; 16]),
+            dir: Uuid([dir; 16]),
+        };
         let mut logs = StaleLogs::default();
         logs.insert(log("t-0", 9, 1));
         logs.insert_moved(log("t-0", 9, 2), Uuid([3; 16]));

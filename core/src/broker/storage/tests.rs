@@ -29,7 +29,9 @@ impl Test {
     }
 
     fn ops(&mut self) -> Vec<(Ticket, StoreOp)> {
-        let op = |effect| if let Effect::Store { ticket, op } = effect { Some((ticket, op)) } else { None };
+        let op = |effect| {
+            if let Effect::Store { ticket, op } = effect { Some((ticket, op)) } else { None }
+        };
         std::iter::from_fn(|| self.cx.poll_effect()).filter_map(op).collect()
     }
 
@@ -50,9 +52,15 @@ impl Test {
 #[test]
 fn a_folder_name_is_released_after_the_last_of_its_deletions() {
     let mut t = Test::empty();
-    [1, 2].into_iter().for_each(|log| t.storage.delete_log(&mut t.cx, "t-0".to_owned(), LogId(log)));
+    [1, 2]
+        .into_iter()
+        .for_each(|log| t.storage.delete_log(&mut t.cx, "t-0".to_owned(), LogId(log)));
     assert!(t.storage.is_folder_held("t-0"));
-    let events: Vec<_> = t.ops().into_iter().map(|(ticket, _)| t.storage.on_stored(&mut t.cx, ticket, Ok(Stored::Done))).collect();
+    let events: Vec<_> = t
+        .ops()
+        .into_iter()
+        .map(|(ticket, _)| t.storage.on_stored(&mut t.cx, ticket, Ok(Stored::Done)))
+        .collect();
     assert_eq!(events, [None, Some(StorageEvent::FolderReleased("t-0".to_owned()))]);
     assert!(!t.storage.is_deleting());
 }
@@ -67,10 +75,21 @@ fn a_recovered_log_is_claimed_once_and_its_handle_is_not_reused() {
 #[test]
 fn a_shutdown_saves_the_snapshot_and_epochs_that_an_unclaimed_log_lacks() {
     let saved = |snapshot, epochs_saved| {
-        let log = Recovered { start: Offset(3), end: Offset(3), snapshot, epochs_saved, ..Recovered::empty() };
+        let log = Recovered {
+            start: Offset(3),
+            end: Offset(3),
+            snapshot,
+            epochs_saved,
+            ..Recovered::empty()
+        };
         let mut t = Test::new(1, recovered(vec![found_log("t-0", Ok(log))], &[]));
         t.storage.save_unclaimed(&mut t.cx);
-        t.ops().into_iter().filter_map(|(_, op)| if let StoreOp::Save { name, .. } = op { Some(name) } else { None }).collect::<Vec<_>>()
+        t.ops()
+            .into_iter()
+            .filter_map(
+                |(_, op)| if let StoreOp::Save { name, .. } = op { Some(name) } else { None },
+            )
+            .collect::<Vec<_>>()
     };
     let snapshot = format!("t-0/{:020}.snapshot", 3);
     assert_eq!(saved(Some(Offset(3)), true), [""; 0]);
@@ -83,9 +102,21 @@ fn a_shutdown_saves_the_snapshot_and_epochs_that_an_unclaimed_log_lacks() {
 fn a_checkpoint_preserves_the_high_watermarks_of_unclaimed_logs() {
     let mut t = Test::new(1, recovered(Vec::new(), &[(HIGHS_FILE, b"0\n2\nt 0 5\nu 0 6\n")]));
     assert_eq!(t.storage.claim_high_watermark(DIR, "t-0"), Offset(5));
-    t.storage.write_checkpoint(&mut t.cx, DIR, CheckpointFile::HighWatermarks, vec![("t-0".to_owned(), Offset(9))]);
+    t.storage.write_checkpoint(
+        &mut t.cx,
+        DIR,
+        CheckpointFile::HighWatermarks,
+        vec![("t-0".to_owned(), Offset(9))],
+    );
     let (op, _) = t.complete(Ok(Stored::Done));
-    assert_eq!(op, StoreOp::Save { dir: DIR, name: HIGHS_FILE.to_owned(), bytes: "0\n2\nt 0 9\nu 0 6\n".into() });
+    assert_eq!(
+        op,
+        StoreOp::Save {
+            dir: DIR,
+            name: HIGHS_FILE.to_owned(),
+            bytes: "0\n2\nt 0 9\nu 0 6\n".into()
+        }
+    );
 }
 
 #[test]
@@ -94,10 +125,15 @@ fn a_log_that_was_durably_marked_as_stale_is_deleted_at_the_next_startup() {
     t.storage.stale_mut().insert(StaleLog::new(&t.cx, "t-0", TOPIC, DIR));
     let step = AfterSave::ReleaseFolder("t-0".to_owned());
     t.storage.save_stale_logs(&mut t.cx, Some(step.clone()));
-    let (StoreOp::Save { bytes, .. }, event) = t.complete(Ok(Stored::Done)) else { panic!("the file is not written") };
+    let (StoreOp::Save { bytes, .. }, event) = t.complete(Ok(Stored::Done)) else {
+        panic!("the file is not written")
+    };
     assert_eq!(event, Some(StorageEvent::StaleLogsSaved(vec![step])));
 
-    let mut t = Test::new(1, recovered(vec![found_log("t-0", Ok(Recovered::empty()))], &[(STALE_LOGS_FILE, &bytes)]));
+    let mut t = Test::new(
+        1,
+        recovered(vec![found_log("t-0", Ok(Recovered::empty()))], &[(STALE_LOGS_FILE, &bytes)]),
+    );
     assert!(t.storage.claim("t-0").is_empty());
     assert_eq!(t.complete(Ok(Stored::Done)).0, StoreOp::Delete { log: LogId(1), aside: false });
 }
@@ -108,18 +144,39 @@ fn appends_since_the_last_measurement_count_against_the_reserve() {
     let (reserve, bytes) = (t.cx.reserve_bytes(), u64::from(batch(0, 0).header().bytes));
     t.measure(reserve + bytes);
     for is_full in [false, true] {
-        t.storage.count_appends(&mut t.cx, DIR, &[StoreOp::Append { log: LogId(0), at: Offset(0), batches: vec![batch(0, 0)] }]);
+        t.storage.count_appends(
+            &mut t.cx,
+            DIR,
+            &[StoreOp::Append { log: LogId(0), at: Offset(0), batches: vec![batch(0, 0)] }],
+        );
         assert_eq!(t.storage.is_full(DIR), is_full);
     }
-    assert_eq!(t.measure(reserve), Some(StorageEvent::SpaceMeasured { dir: DIR, free: reserve, has_recovered: true }));
+    assert_eq!(
+        t.measure(reserve),
+        Some(StorageEvent::SpaceMeasured { dir: DIR, free: reserve, has_recovered: true })
+    );
 }
 
 #[test]
 fn a_directory_that_failed_to_open_is_offline_and_is_not_written() {
-    let mut t = Test::new(2, RecoveredNode { offline: vec![(DirId(1), "I/O error".to_owned())], ..recovered(Vec::new(), &[]) });
-    assert_eq!((t.storage.offline_dir_ids(&t.cx), t.storage.is_missing(DirId(1))), (vec![dir_id(1)], true));
+    let mut t = Test::new(
+        2,
+        RecoveredNode {
+            offline: vec![(DirId(1), "I/O error".to_owned())],
+            ..recovered(Vec::new(), &[])
+        },
+    );
+    assert_eq!(
+        (t.storage.offline_dir_ids(&t.cx), t.storage.is_missing(DirId(1))),
+        (vec![dir_id(1)], true)
+    );
     assert!(!t.storage.mark_offline(&mut t.cx, DirId(1), "another error"));
-    t.storage.write_checkpoint(&mut t.cx, DirId(1), CheckpointFile::LogStarts, vec![("t-0".to_owned(), Offset(9))]);
+    t.storage.write_checkpoint(
+        &mut t.cx,
+        DirId(1),
+        CheckpointFile::LogStarts,
+        vec![("t-0".to_owned(), Offset(9))],
+    );
     assert_eq!(t.ops(), []);
 }
 

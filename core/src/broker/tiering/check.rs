@@ -1,4 +1,5 @@
-//! Reads back the segments whose local records are about to be deleted, and uploads them again if they are missing or corrupt.
+//! Reads back the segments whose local records are about to be deleted, and uploads them again if
+//! they are missing or corrupt.
 
 use super::writer::FailedChecks;
 use super::{Attempt, Tiering, retention};
@@ -15,7 +16,10 @@ impl Tiering {
             let Some(writer) = self.writers.get_mut(&id) else { continue };
             let Some(segment) = writer.next_check(replicas, id) else { continue };
             writer.is_checking = true;
-            self.checks.insert(cx.remote(writer.dir.inspect(segment.name)), (Attempt { id, number: writer.attempt }, segment));
+            self.checks.insert(
+                cx.remote(writer.dir.inspect(segment.name)),
+                (Attempt { id, number: writer.attempt }, segment),
+            );
         }
     }
 
@@ -34,8 +38,14 @@ impl Tiering {
             // The result may be from another bucket.
             return;
         }
-        let first_unchecked = writer.checked_to.max(segment.base).max(replicas.log(id).map_or(segment.base, |log| log.start()));
-        let failed = FailedChecks { count: writer.failed_checks.count.saturating_add(1), until: first_unchecked.plus(1) };
+        let first_unchecked = writer
+            .checked_to
+            .max(segment.base)
+            .max(replicas.log(id).map_or(segment.base, |log| log.start()));
+        let failed = FailedChecks {
+            count: writer.failed_checks.count.saturating_add(1),
+            until: first_unchecked.plus(1),
+        };
         let defect = match outcome {
             Ok(reply) => reply.into_inspection().and_then(|found| found.matching(&segment)).err(),
             Err(fault @ RemoteFault::NotFound) => Some(fault.to_string()),
@@ -43,7 +53,8 @@ impl Tiering {
                 // The next task interval repeats it.
                 writer.check_until = writer.checked_to;
                 writer.failed_checks = failed;
-                let folder = replicas.get(id).map(|partition| partition.folder()).unwrap_or_default();
+                let folder =
+                    replicas.get(id).map(|partition| partition.folder()).unwrap_or_default();
                 writer.error = format!("{folder}: cannot read back {key}: {fault}");
                 return cx.report_bucket_error(&writer.error);
             }
@@ -60,7 +71,8 @@ impl Tiering {
         if replicas.manifest(id).is_some_and(|manifest| manifest.lists(segment.name)) {
             probe!("a segment is found missing or corrupt before its local records are deleted");
             writer.failed_checks = failed;
-            writer.lost = (writer.suspect.replace(segment.name) == Some(segment.name)).then_some(segment);
+            writer.lost =
+                (writer.suspect.replace(segment.name) == Some(segment.name)).then_some(segment);
             self.fail(cx, replicas, id, &format!("cannot read back {key}: {defect}"));
         }
     }

@@ -1,4 +1,5 @@
-//! Loads, claims and updates a partition's manifest, and deletes the objects that it no longer needs.
+//! Loads, claims and updates a partition's manifest, and deletes the objects that it no longer
+//! needs.
 //!
 //! ```text
 //!   Unclaimed ──load──► compare with the log ──put, list──► Active ◄──put, list──► Committing
@@ -6,7 +7,8 @@
 //!       └────── Waiting ◄──────┘ the bucket may not be written
 //! ```
 //!
-//! What a load or a commit has found counts only if the listings before and after it have identified the bucket.
+//! What a load or a commit has found counts only if the listings before and after it have
+//! identified the bucket.
 
 use super::owner::{Listing, NOT_WRITABLE};
 use super::writer::State;
@@ -19,7 +21,8 @@ use klamm_log::partition::leader::Leader;
 use klamm_log::remote::generation::Ownership;
 use klamm_log::remote::layout::{SegmentName, sequences};
 use klamm_log::remote::{
-    LoadStep, Manifest, ManifestLoader, Rebuilder, RemoteFault, RemoteOp, RemoteOutcome, RemoteReply, RemoteSegment, Update,
+    LoadStep, Manifest, ManifestLoader, Rebuilder, RemoteFault, RemoteOp, RemoteOutcome,
+    RemoteReply, RemoteSegment, Update,
 };
 use klamm_metadata::controller::Image;
 use klamm_protocol::id::PartitionId;
@@ -56,13 +59,18 @@ enum Relation {
 
 fn relate(log: &Log, manifest: &Manifest) -> Relation {
     let is_shared = |segment: &RemoteSegment| {
-        let has_same_epoch = || log.epochs().at(segment.end.plus(-1)).is_none_or(|epoch| epoch == segment.last_epoch);
+        let has_same_epoch = || {
+            log.epochs().at(segment.end.plus(-1)).is_none_or(|epoch| epoch == segment.last_epoch)
+        };
         segment.end <= log.start() || (segment.end <= log.end() && has_same_epoch())
     };
     // An earlier leader cannot have deleted the records of a later one.
     let epoch = manifest.leader_epoch();
-    let is_start_shared = epoch.0 < 0 || manifest.start() <= log.epochs().end_of(epoch, log.end()).1.max(log.start());
-    if (manifest.end() <= log.end() && is_start_shared && manifest.segments().back().is_none_or(is_shared))
+    let is_start_shared =
+        epoch.0 < 0 || manifest.start() <= log.epochs().end_of(epoch, log.end()).1.max(log.start());
+    if (manifest.end() <= log.end()
+        && is_start_shared
+        && manifest.segments().back().is_none_or(is_shared))
         || mutant!(RemoteDivergenceIgnored)
     {
         return Relation::Continues;
@@ -71,14 +79,31 @@ fn relate(log: &Log, manifest: &Manifest) -> Relation {
         return Relation::Behind;
     }
     // The log has all offsets from here on, so the bucket gives up none that only it has.
-    Relation::Diverges(manifest.segments().iter().rfind(|it| is_shared(it)).map_or(Offset::ZERO, |it| it.end).max(log.start()))
+    Relation::Diverges(
+        manifest
+            .segments()
+            .iter()
+            .rfind(|it| is_shared(it))
+            .map_or(Offset::ZERO, |it| it.end)
+            .max(log.start()),
+    )
 }
 
-/// Another cluster may have uploaded other records at the offsets that `log` has. An empty log is new, and continues after the bucket's records.
-fn take_over(cx: &mut Context, manifest: &mut Manifest, log: &Log, lineage: u64, epoch: LeaderEpoch) {
+/// Another cluster may have uploaded other records at the offsets that `log` has. An empty log is
+/// new, and continues after the bucket's records.
+fn take_over(
+    cx: &mut Context,
+    manifest: &mut Manifest,
+    log: &Log,
+    lineage: u64,
+    epoch: LeaderEpoch,
+) {
     if log.end() > Offset::ZERO && manifest.end() > log.start() {
         let (name, start, end) = (log.name(), log.start(), manifest.end());
-        cx.warn(format!("{name}: the bucket was taken over; replacing its offsets {start} to {end} with the local records"));
+        cx.warn(format!(
+            "{name}: the bucket was taken over; replacing its offsets {start} to {end} with the \
+             local records"
+        ));
         manifest.truncate(start);
     }
     manifest.adopt(lineage, epoch);
@@ -86,16 +111,30 @@ fn take_over(cx: &mut Context, manifest: &mut Manifest, log: &Log, lineage: u64,
 
 /// Whether a restore may still be copying the partition's segments.
 fn is_restoring(replicas: &ReplicaManager, id: PartitionId) -> bool {
-    let is_restored = |origin| matches!(origin, Origin::Restored { partitions, .. } if id.index.0 < partitions);
-    replicas.tiered_topic(id).is_some_and(|topic| is_restored(topic.origin)) && replicas.log(id).is_none_or(|log| log.end() == Offset::ZERO)
+    let is_restored =
+        |origin| matches!(origin, Origin::Restored { partitions, .. } if id.index.0 < partitions);
+    replicas.tiered_topic(id).is_some_and(|topic| is_restored(topic.origin))
+        && replicas.log(id).is_none_or(|log| log.end() == Offset::ZERO)
 }
 
-/// Drops the segments that must be uploaded again: those from `lost` or from a gap on, and those that differ from the log.
-fn drop_replaced(cx: &mut Context, manifest: &mut Manifest, log: &Log, lost: Option<RemoteSegment>) {
-    let is_local = |segment: &RemoteSegment| log.start() < segment.end && relate(log, manifest) == Relation::Continues;
-    if let Some(segment) = lost.filter(|segment| manifest.lists(segment.name) && is_local(segment)) {
+/// Drops the segments that must be uploaded again: those from `lost` or from a gap on, and those
+/// that differ from the log.
+fn drop_replaced(
+    cx: &mut Context,
+    manifest: &mut Manifest,
+    log: &Log,
+    lost: Option<RemoteSegment>,
+) {
+    let is_local = |segment: &RemoteSegment| {
+        log.start() < segment.end && relate(log, manifest) == Relation::Continues
+    };
+    if let Some(segment) = lost.filter(|segment| manifest.lists(segment.name) && is_local(segment))
+    {
         let from = segment.base.max(log.start());
-        cx.warn(format!("{}: a segment in the bucket is missing or corrupt; uploading again from offset {from}", log.name()));
+        cx.warn(format!(
+            "{}: a segment in the bucket is missing or corrupt; uploading again from offset {from}",
+            log.name()
+        ));
         manifest.truncate(from);
     }
     let gap = manifest.gaps(manifest.end()).find(|gap| log.start() < gap.end);
@@ -103,7 +142,11 @@ fn drop_replaced(cx: &mut Context, manifest: &mut Manifest, log: &Log, lost: Opt
         manifest.truncate(gap.start.max(log.start()));
     }
     if let Relation::Diverges(at) = relate(log, manifest) {
-        cx.warn(format!("{}: replacing the uploaded records from offset {at} to {} with newer local ones", log.name(), manifest.end()));
+        cx.warn(format!(
+            "{}: replacing the uploaded records from offset {at} to {} with newer local ones",
+            log.name(),
+            manifest.end()
+        ));
         manifest.truncate(at);
     }
 }
@@ -114,18 +157,26 @@ impl Tiering {
         while self.commits.len() < REQUESTS_MAX
             && let Some(id) = self.commit_queue.pop()
         {
-            let Some(writer) = self.writers.get_mut(&id).filter(|writer| writer.not_before <= cx.now()) else { continue };
+            let Some(writer) =
+                self.writers.get_mut(&id).filter(|writer| writer.not_before <= cx.now())
+            else {
+                continue;
+            };
             let attempt = Attempt { id, number: writer.attempt };
             if writer.state == State::Unclaimed {
                 (writer.state, writer.loaded_from) = (State::Claiming, self.owner.ownership());
-                let (rebuilder, op) = Rebuilder::start(writer.dir, replicas.log(id).map_or(Offset::ZERO, Log::start));
+                let (rebuilder, op) =
+                    Rebuilder::start(writer.dir, replicas.log(id).map_or(Offset::ZERO, Log::start));
                 let step = if is_restoring(replicas, id) {
                     Step::AwaitRestore(ManifestLoader::start(writer.dir).0)
                 } else {
                     Step::Load(rebuilder.with_log_start(replicas.bucket_start(id)))
                 };
                 self.commits.insert(cx.remote(op), (attempt, step));
-            } else if self.owner.is_doubted() && !writer.uploads.is_empty() && writer.state == State::Active {
+            } else if self.owner.is_doubted()
+                && !writer.uploads.is_empty()
+                && writer.state == State::Active
+            {
                 // They may have gone to another bucket.
                 self.restart(cx, id);
             } else if !may_write {
@@ -133,17 +184,33 @@ impl Tiering {
             } else if writer.has_update(replicas, id) {
                 let Some(manifest) = replicas.manifest(id) else { continue };
                 writer.state = State::Committing;
-                let (start, complete) = (replicas.next_manifest_start(id), writer.uploads.iter().take_while(|it| it.1));
-                // After a clean election, earlier leaders have deleted only records from before this epoch.
-                let deleted =
-                    |leader: &Leader| leader.isr().and_then(|isr| isr.highest_start(leader.log.start())).unwrap_or(leader.epoch_start);
+                let (start, complete) =
+                    (replicas.next_manifest_start(id), writer.uploads.iter().take_while(|it| it.1));
+                // After a clean election, earlier leaders have deleted only records from before
+                // this epoch.
+                let deleted = |leader: &Leader| {
+                    leader
+                        .isr()
+                        .and_then(|isr| isr.highest_start(leader.log.start()))
+                        .unwrap_or(leader.epoch_start)
+                };
                 let deletable = replicas.leader(id).map_or(Offset(i64::MAX), deleted);
-                let update = manifest.update(start, complete.map(|(segment, _)| *segment).collect(), deletable);
+                let update = manifest.update(
+                    start,
+                    complete.map(|(segment, _)| *segment).collect(),
+                    deletable,
+                );
                 if mutant!(ObjectsDeletedEarly) {
-                    let keys = manifest.segments().iter().take_while(|it| it.end <= start).map(|it| writer.dir.segment(it.name)).collect();
+                    let keys = manifest
+                        .segments()
+                        .iter()
+                        .take_while(|it| it.end <= start)
+                        .map(|it| writer.dir.segment(it.name))
+                        .collect();
                     self.deletions.insert(cx.remote(RemoteOp::Delete { keys }), id);
                 }
-                self.commits.insert(cx.remote(update.put(writer.dir)), (attempt, Step::Put(update)));
+                self.commits
+                    .insert(cx.remote(update.put(writer.dir)), (attempt, Step::Put(update)));
             }
         }
     }
@@ -156,7 +223,8 @@ impl Tiering {
         (attempt, step): (Attempt, Step),
         outcome: RemoteOutcome,
     ) {
-        let Some((dir, state)) = self.current(attempt).map(|writer| (writer.dir, writer.state)) else {
+        let Some((dir, state)) = self.current(attempt).map(|writer| (writer.dir, writer.state))
+        else {
             // The other writers must still learn of a wrong bucket.
             if let Step::IdentifyLoaded(listing, _) | Step::IdentifyCommitted(listing, ..) = step {
                 drop(self.owner.on_listed(cx, image, &listing, outcome));
@@ -164,49 +232,70 @@ impl Tiering {
             return;
         };
         let id = attempt.id;
-        let listed =
-            |outcome: RemoteOutcome, dir: String| outcome.map(RemoteReply::into_names).map_err(|why| format!("cannot list {dir}: {why}"));
+        let listed = |outcome: RemoteOutcome, dir: String| {
+            outcome.map(RemoteReply::into_names).map_err(|why| format!("cannot list {dir}: {why}"))
+        };
         let (identify, listing) = self.owner.list(cx);
         let next = match step {
             Step::Load(loader) => loader.advance(outcome).map(|step| match step {
                 LoadStep::Next(loader, op) => Some((op, Step::Load(loader))),
-                LoadStep::Done(manifest) => Some((identify, Step::IdentifyLoaded(listing, manifest.map(Box::new)))),
+                LoadStep::Done(manifest) => {
+                    Some((identify, Step::IdentifyLoaded(listing, manifest.map(Box::new))))
+                }
             }),
-            Step::AwaitRestore(loader) => loader.advance(outcome).map_err(String::from).map(|step| match step {
-                LoadStep::Next(loader, op) => Some((op, Step::AwaitRestore(loader))),
-                LoadStep::Done(manifest) => Some((identify, Step::IdentifyLoaded(listing, manifest.map(Box::new)))),
-            }),
+            Step::AwaitRestore(loader) => {
+                loader.advance(outcome).map_err(String::from).map(|step| match step {
+                    LoadStep::Next(loader, op) => Some((op, Step::AwaitRestore(loader))),
+                    LoadStep::Done(manifest) => {
+                        Some((identify, Step::IdentifyLoaded(listing, manifest.map(Box::new))))
+                    }
+                })
+            }
             Step::IdentifyLoaded(listing, manifest) => {
                 // A segment that was missing from another bucket may be in this one.
                 let lost = self.current(attempt).and_then(|writer| writer.lost.take());
                 let identified = self.owner.on_listed(cx, image, &listing, outcome);
-                let claim = identified.and_then(|_| self.on_loaded(cx, image, replicas, id, manifest.map(|it| *it), lost));
+                let claim = identified.and_then(|_| {
+                    self.on_loaded(cx, image, replicas, id, manifest.map(|it| *it), lost)
+                });
                 claim.map(|claim| claim.map(|claim| (claim.put(dir), Step::Put(claim))))
             }
             Step::Put(update) => match outcome {
                 Err(_) if mutant!(CommitNotRetried) && state == State::Committing => Ok(None),
                 Err(why) if !mutant!(FailedCommitTrusted) => {
                     if why != RemoteFault::Exists {
-                        self.on_refused(cx, replicas, id, update.start().min(replicas.next_manifest_start(id)));
+                        self.on_refused(
+                            cx,
+                            replicas,
+                            id,
+                            update.start().min(replicas.next_manifest_start(id)),
+                        );
                     }
                     Err(format!("cannot write {}: {why}", dir.manifest(update.sequence())))
                 }
-                Ok(_) | Err(_) => Ok(Some((RemoteOp::List { dir: dir.manifests() }, Step::Verify(update)))),
-            },
-            Step::Verify(update) => {
-                listed(outcome, dir.manifests()).map(|names| Some((identify, Step::IdentifyCommitted(listing, update, names))))
-            }
-            Step::IdentifyCommitted(listing, update, names) => self.owner.on_listed(cx, image, &listing, outcome).and_then(|_| {
-                if !self.owner.may_write(cx) {
-                    return Err(NOT_WRITABLE.to_owned());
+                Ok(_) | Err(_) => {
+                    Ok(Some((RemoteOp::List { dir: dir.manifests() }, Step::Verify(update))))
                 }
-                self.on_listed(cx, image, replicas, id, update, &names)
-            }),
+            },
+            Step::Verify(update) => listed(outcome, dir.manifests())
+                .map(|names| Some((identify, Step::IdentifyCommitted(listing, update, names)))),
+            Step::IdentifyCommitted(listing, update, names) => {
+                self.owner.on_listed(cx, image, &listing, outcome).and_then(|_| {
+                    if !self.owner.may_write(cx) {
+                        return Err(NOT_WRITABLE.to_owned());
+                    }
+                    self.on_listed(cx, image, replicas, id, update, &names)
+                })
+            }
             Step::ListSegments if !self.owner.may_write(cx) => Err(NOT_WRITABLE.to_owned()),
-            Step::ListSegments => listed(outcome, dir.segments()).map(|names| self.delete_orphans(cx, replicas, id, &names)).map(|()| None),
+            Step::ListSegments => listed(outcome, dir.segments())
+                .map(|names| self.delete_orphans(cx, replicas, id, &names))
+                .map(|()| None),
         };
         match next {
-            Ok(next) => next.into_iter().for_each(|(op, step)| self.commits.insert(cx.remote(op), (attempt, step))),
+            Ok(next) => next
+                .into_iter()
+                .for_each(|(op, step)| self.commits.insert(cx.remote(op), (attempt, step))),
             Err(why) => self.fail(cx, replicas, id, &why),
         }
     }
@@ -221,7 +310,8 @@ impl Tiering {
         found: Option<Manifest>,
         lost: Option<RemoteSegment>,
     ) -> Result<Option<Update>, String> {
-        let (writer, lineage) = (self.writers.get_mut(&id).expect("the attempt is current"), self.owner.lineage());
+        let (writer, lineage) =
+            (self.writers.get_mut(&id).expect("the attempt is current"), self.owner.lineage());
         let (dir, epoch) = (writer.dir, writer.epoch);
         if writer.loaded_from != self.owner.ownership() {
             probe!("a manifest is loaded again, because it may be from another bucket");
@@ -244,13 +334,17 @@ impl Tiering {
             return Ok(None);
         }
         let ready = replicas.log(id).zip(replicas.tiered_topic(id).map(|topic| topic.origin));
-        let Some((log, origin)) = ready.filter(|_| found.is_some() || !is_restoring(replicas, id)) else {
+        let Some((log, origin)) = ready.filter(|_| found.is_some() || !is_restoring(replicas, id))
+        else {
             writer.failures = writer.failures.min(1);
             self.restart(cx, id);
             return Ok(None);
         };
-        // Only a manifest on which no local retention can have relied may give up records. Under another URL, that is unknown.
-        let is_first_bucket = cx.bucket_url().is_some_and(|url| origin == Origin::Altered { bucket: remote::checksum(url) });
+        // Only a manifest on which no local retention can have relied may give up records. Under
+        // another URL, that is unknown.
+        let is_first_bucket = cx
+            .bucket_url()
+            .is_some_and(|url| origin == Origin::Altered { bucket: remote::checksum(url) });
         let is_provisional = is_first_bucket && lineage == 0 && replicas.bucket_start(id).is_none();
         let mut manifest = match found {
             Some(manifest) => manifest,
@@ -266,16 +360,23 @@ impl Tiering {
             probe!("a deposed leader finds the manifest of its successor");
             let newer = manifest.leader_epoch();
             replicas.on_newer_manifest(id, newer);
-            return Err(format!("rejecting writes, because the bucket has leader epoch {newer} and this broker leads in epoch {epoch}"));
+            return Err(format!(
+                "rejecting writes, because the bucket has leader epoch {newer} and this broker \
+                 leads in epoch {epoch}"
+            ));
         }
         if let Some(why) = manifest.rebuilt() {
             cx.warn(format!("{}: rebuilt the manifest from its segments: {why}", log.name()));
         }
         drop_replaced(cx, &mut manifest, log, lost);
-        let (start, recorded) = (manifest.start_with(log.start()), replicas.next_manifest_start(id));
+        let (start, recorded) =
+            (manifest.start_with(log.start()), replicas.next_manifest_start(id));
         if manifest.end().max(recorded) < start {
             let (name, end) = (log.name(), manifest.end());
-            cx.warn(format!("{name}: the log now starts at {start}, because offsets {end} to {start} were deleted before it was tiered"));
+            cx.warn(format!(
+                "{name}: the log now starts at {start}, because offsets {end} to {start} were \
+                 deleted before it was tiered"
+            ));
         }
         writer.gap = manifest.gaps(log.start()).last().filter(|gap| gap.end > start);
         writer.has_compared = relate(log, &manifest) == Relation::Continues;
@@ -285,14 +386,28 @@ impl Tiering {
             probe!("a leader serves after an unclean election before it can claim the manifest");
             self.continue_manifest(cx, image, replicas, id);
         }
-        Ok(replicas.manifest(id).filter(|_| may_write).map(|manifest| manifest.claim(epoch, start.max(recorded))))
+        Ok(replicas
+            .manifest(id)
+            .filter(|_| may_write)
+            .map(|manifest| manifest.claim(epoch, start.max(recorded))))
     }
 
-    /// A full bucket takes no manifest until segments are deleted, so those below the new `start` go first.
-    fn on_refused(&mut self, cx: &mut Context, replicas: &ReplicaManager, id: PartitionId, start: Offset) {
+    /// A full bucket takes no manifest until segments are deleted, so those below the new `start`
+    /// go first.
+    fn on_refused(
+        &mut self,
+        cx: &mut Context,
+        replicas: &ReplicaManager,
+        id: PartitionId,
+        start: Offset,
+    ) {
         let writer = self.writers.get_mut(&id).expect("the attempt is current");
         writer.refused_commits += 1;
-        let deleted = replicas.manifest(id).into_iter().flat_map(Manifest::segments).take_while(|segment| segment.end <= start);
+        let deleted = replicas
+            .manifest(id)
+            .into_iter()
+            .flat_map(Manifest::segments)
+            .take_while(|segment| segment.end <= start);
         let keys: Vec<String> = deleted.map(|segment| writer.dir.segment(segment.name)).collect();
         if writer.refused_commits >= REFUSALS_BEFORE_DELETION
             && self.owner.may_write(cx)
@@ -316,14 +431,24 @@ impl Tiering {
     ) -> Result<Option<(RemoteOp, Step)>, String> {
         let writer = self.writers.get_mut(&id).expect("the attempt is current");
         if sequences(names).max() != Some(update.sequence()) && !mutant!(FailedCommitTrusted) {
-            return Err(format!("{} is not the newest manifest", writer.dir.manifest(update.sequence())));
+            return Err(format!(
+                "{} is not the newest manifest",
+                writer.dir.manifest(update.sequence())
+            ));
         }
-        let (dir, is_claim) = (writer.dir, std::mem::replace(&mut writer.state, State::Active) == State::Claiming);
+        let (dir, is_claim) =
+            (writer.dir, std::mem::replace(&mut writer.state, State::Active) == State::Claiming);
         writer.refused_commits = 0;
-        self.uploaded_bytes += writer.uploads.drain(..update.added()).map(|(segment, _)| u64::from(segment.bytes)).sum::<u64>();
+        self.uploaded_bytes += writer
+            .uploads
+            .drain(..update.added())
+            .map(|(segment, _)| u64::from(segment.bytes))
+            .sum::<u64>();
         let dropped = replicas.update_manifest(cx, id, update);
         let Some(manifest) = replicas.manifest(id) else { return Ok(None) };
-        let outdated = sequences(names).filter(|sequence| !manifest.needs(*sequence)).map(|sequence| dir.manifest(sequence));
+        let outdated = sequences(names)
+            .filter(|sequence| !manifest.needs(*sequence))
+            .map(|sequence| dir.manifest(sequence));
         let keys = outdated.chain(dropped.into_iter().map(|name| dir.segment(name))).collect();
         self.delete(cx, id, keys);
         if is_claim && !self.continue_manifest(cx, image, replicas, id) {
@@ -339,26 +464,44 @@ impl Tiering {
         if !std::mem::take(&mut writer.checks_orphans) {
             return Ok(None);
         }
-        (writer.orphans_at, writer.orphan_checks_left) =
-            (cx.now().after(self.config.orphan_interval), writer.orphan_checks_left.saturating_sub(1));
+        (writer.orphans_at, writer.orphan_checks_left) = (
+            cx.now().after(self.config.orphan_interval),
+            writer.orphan_checks_left.saturating_sub(1),
+        );
         Ok(Some((RemoteOp::List { dir: dir.segments() }, Step::ListSegments)))
     }
 
-    /// Makes the log continue the manifest. Returns `false` if it has changed so that it must be compared again.
-    fn continue_manifest(&mut self, cx: &mut Context, image: &Image, replicas: &mut ReplicaManager, id: PartitionId) -> bool {
-        let Some((log, manifest)) = replicas.log(id).zip(replicas.manifest(id)) else { return false };
+    /// Makes the log continue the manifest. Returns `false` if it has changed so that it must be
+    /// compared again.
+    fn continue_manifest(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        replicas: &mut ReplicaManager,
+        id: PartitionId,
+    ) -> bool {
+        let Some((log, manifest)) = replicas.log(id).zip(replicas.manifest(id)) else {
+            return false;
+        };
         let (relation, end, local_start) = (relate(log, manifest), manifest.end(), log.start());
         match relation {
             Relation::Continues => {}
             Relation::Diverges(_) => return false,
             Relation::Behind => {
                 probe!("a leader restarts its log at the end of the bucket's records");
-                let text =
-                    format!("{}: the bucket has records up to offset {end} that this log lacks; restarting the log there", log.name());
+                let text = format!(
+                    "{}: the bucket has records up to offset {end} that this log lacks; \
+                     restarting the log there",
+                    log.name()
+                );
                 if log.end() == Offset::ZERO {
                     cx.info(text)
                 } else {
-                    cx.warn(format!("{text}, and discarding the local offsets {} to {}", log.start(), log.end()))
+                    cx.warn(format!(
+                        "{text}, and discarding the local offsets {} to {}",
+                        log.start(),
+                        log.end()
+                    ))
                 }
                 replicas.replace_log(cx, id, end);
             }
@@ -373,11 +516,24 @@ impl Tiering {
     }
 
     /// A segment that is not listed never will be, unless this writer has yet to commit it.
-    fn delete_orphans(&mut self, cx: &mut Context, replicas: &ReplicaManager, id: PartitionId, names: &[String]) {
+    fn delete_orphans(
+        &mut self,
+        cx: &mut Context,
+        replicas: &ReplicaManager,
+        id: PartitionId,
+        names: &[String],
+    ) {
         let (writer, Some(manifest)) = (&self.writers[&id], replicas.manifest(id)) else { return };
         let next = SegmentName { term: manifest.term(), number: writer.next_number };
-        let pending = writer.uploads.front().filter(|_| !mutant!(OrphanCheckTakesUploads)).map_or(next, |(segment, _)| segment.name);
-        let orphans = names.iter().filter_map(|name| SegmentName::parse(name)).filter(|name| *name < pending && !manifest.lists(*name));
+        let pending = writer
+            .uploads
+            .front()
+            .filter(|_| !mutant!(OrphanCheckTakesUploads))
+            .map_or(next, |(segment, _)| segment.name);
+        let orphans = names
+            .iter()
+            .filter_map(|name| SegmentName::parse(name))
+            .filter(|name| *name < pending && !manifest.lists(*name));
         let keys: Vec<String> = orphans.map(|name| writer.dir.segment(name)).collect();
         if !keys.is_empty() && !mutant!(OrphansStay) {
             probe!("orphaned remote segments are deleted");

@@ -1,10 +1,13 @@
 //! `Tiering`: writes the bucket (docs/adr/0024).
 //!
-//! Each tiered partition that this broker leads has a `Writer`. `commit` claims and updates its manifest, `upload` makes its segments, `retention`
-//! decides what either tier deletes, and `check` reads segments back first. `publisher` writes what a restore needs besides, and `purge` deletes the
-//! objects of topics that are gone. Nothing is written or deleted unless `owner` has identified the bucket.
+//! Each tiered partition that this broker leads has a `Writer`. `commit` claims and updates its
+//! manifest, `upload` makes its segments, `retention` decides what either tier deletes, and `check`
+//! reads segments back first. `publisher` writes what a restore needs besides, and `purge` deletes
+//! the objects of topics that are gone. Nothing is written or deleted unless `owner` has identified
+//! the bucket.
 //!
-//! Any failure makes a writer start over from the bucket, after a backoff. It deletes nothing locally until it has succeeded.
+//! Any failure makes a writer start over from the bucket, after a backoff. It deletes nothing
+//! locally until it has succeeded.
 
 mod check;
 mod commit;
@@ -150,7 +153,12 @@ impl Tiering {
         }
     }
 
-    pub(crate) fn on_metadata_changed(&mut self, cx: &mut Context, image: &Image, changes: &[Change]) {
+    pub(crate) fn on_metadata_changed(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        changes: &[Change],
+    ) {
         let lineage = self.owner.lineage();
         if self.is_started {
             self.owner.on_metadata_changed(cx, image);
@@ -158,11 +166,18 @@ impl Tiering {
         // After a takeover, the bucket may lack anything that was written before.
         if self.owner.lineage() != lineage {
             self.publisher = Publisher::default();
-            self.writers.keys().copied().collect::<Vec<_>>().into_iter().for_each(|id| self.restart(cx, id));
+            self.writers
+                .keys()
+                .copied()
+                .collect::<Vec<_>>()
+                .into_iter()
+                .for_each(|id| self.restart(cx, id));
         }
         for change in changes {
             if let Change::PartitionChanged { topic, index } = *change {
-                self.changed.extend(Some(PartitionId { topic, index }).filter(|id| self.writers.contains_key(id)));
+                self.changed.extend(
+                    Some(PartitionId { topic, index }).filter(|id| self.writers.contains_key(id)),
+                );
             }
         }
         self.publisher.on_metadata_changed(image, changes);
@@ -195,7 +210,9 @@ impl Tiering {
         if cx.phase() == Phase::Running && may_write {
             self.start_checks(cx, replicas);
             self.start_uploads(cx, replicas);
-            if let Some(at) = self.publisher.run(cx, &self.config, metadata, replicas, groups, &self.owner) {
+            if let Some(at) =
+                self.publisher.run(cx, &self.config, metadata, replicas, groups, &self.owner)
+            {
                 self.timers.set_at(at, Timer::Resume);
             }
             let mut uploaded = |cx: &Context| {
@@ -208,7 +225,9 @@ impl Tiering {
                 };
                 self.writers.iter_mut().filter_map(row).collect()
             };
-            if let Some(at) = self.publisher.write_uploads(cx, &self.config, metadata.image(), &mut uploaded) {
+            if let Some(at) =
+                self.publisher.write_uploads(cx, &self.config, metadata.image(), &mut uploaded)
+            {
                 self.timers.set_at(at, Timer::Resume);
             }
         }
@@ -216,8 +235,16 @@ impl Tiering {
     }
 
     /// Creates, restarts or removes a partition's writer.
-    fn follow_leadership(&mut self, cx: &mut Context, image: &Image, replicas: &mut ReplicaManager, id: PartitionId) {
-        let leads = replicas.tiered_leadership(cx, image, id).map(|(topic, epoch)| (PartitionDir::new(topic.id, id.index), epoch));
+    fn follow_leadership(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        replicas: &mut ReplicaManager,
+        id: PartitionId,
+    ) {
+        let leads = replicas
+            .tiered_leadership(cx, image, id)
+            .map(|(topic, epoch)| (PartitionDir::new(topic.id, id.index), epoch));
         let before = self.writers.get(&id).map(|writer| (writer.dir, writer.epoch));
         if leads == before {
             return;
@@ -233,8 +260,18 @@ impl Tiering {
     }
 
     /// Queues a writer's next steps.
-    fn advance(&mut self, cx: &mut Context, image: &Image, replicas: &mut ReplicaManager, id: PartitionId) {
-        let Some((writer, folder)) = self.writers.get_mut(&id).zip(replicas.tiered_topic(id).map(|topic| topic.id)) else { return };
+    fn advance(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        replicas: &mut ReplicaManager,
+        id: PartitionId,
+    ) {
+        let Some((writer, folder)) =
+            self.writers.get_mut(&id).zip(replicas.tiered_topic(id).map(|topic| topic.id))
+        else {
+            return;
+        };
         replicas.follow_recorded_start(cx, image, id, writer.is_claimed());
         replicas.request_start(id, folder, writer.epoch, writer.is_claimed());
         if writer.not_before > cx.now() || replicas.log(id).is_none() {
@@ -268,18 +305,30 @@ impl Tiering {
     }
 
     fn fail(&mut self, cx: &mut Context, replicas: &ReplicaManager, id: PartitionId, why: &str) {
-        let error = format!("{}: {why}", replicas.get(id).map(|partition| partition.folder()).unwrap_or_default());
+        let error = format!(
+            "{}: {why}",
+            replicas.get(id).map(|partition| partition.folder()).unwrap_or_default()
+        );
         cx.report_bucket_error(&error);
         self.writers.get_mut(&id).expect("the attempt is current").error = error;
         self.restart(cx, id);
     }
 
     pub(crate) fn deadline(&self, cx: &Context) -> Deadline {
-        let listing = self.owner.deadline().filter(|_| cx.phase() == Phase::Running).map(|at| (at, "the owner of the bucket"));
+        let listing = self
+            .owner
+            .deadline()
+            .filter(|_| cx.phase() == Phase::Running)
+            .map(|at| (at, "the owner of the bucket"));
         earliest([self.timers.deadline(), listing])
     }
 
-    pub(crate) fn on_timer(&mut self, cx: &mut Context, image: &Image, replicas: &mut ReplicaManager) {
+    pub(crate) fn on_timer(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        replicas: &mut ReplicaManager,
+    ) {
         if cx.phase() == Phase::Running {
             self.owner.on_timer(cx);
         }
@@ -315,7 +364,9 @@ impl Tiering {
     }
 
     fn may_purge(&self, cx: &Context, image: &Image) -> bool {
-        self.owner.may_write(cx) && self.publisher.allows_purge() && self.owner.is_in_charge(cx, image)
+        self.owner.may_write(cx)
+            && self.publisher.allows_purge()
+            && self.owner.is_in_charge(cx, image)
     }
 
     fn update_alert(&self, cx: &mut Context, replicas: &ReplicaManager) {
@@ -323,14 +374,17 @@ impl Tiering {
             let start = replicas.log(*id).and_then(|log| replicas.log_start(*id, log));
             let mut gaps = writer.gap.clone().into_iter().chain(replicas.lost_offsets(*id));
             let Some(gap) = gaps.find(|gap| start.is_some_and(|start| start < gap.end)) else {
-                let is_unverified = replicas.log(*id).is_some_and(|log| log.start() < writer.failed_checks.until);
-                let failures = writer.failures.max(if is_unverified { writer.failed_checks.count } else { 0 });
+                let is_unverified =
+                    replicas.log(*id).is_some_and(|log| log.start() < writer.failed_checks.until);
+                let failures =
+                    writer.failures.max(if is_unverified { writer.failed_checks.count } else { 0 });
                 return (failures >= FAILURES_SHOWN && !self.owner.is_failing(cx))
                     .then(|| writer.error.clone())
                     .filter(|it| !it.is_empty());
             };
             Some(format!(
-                "{}: offsets {} to {} are neither local nor intact in the bucket. To accept that, and delete all records before them, run `klamm topic trim`",
+                "{}: offsets {} to {} are neither local nor intact in the bucket. To accept that, \
+                 and delete all records before them, run `klamm topic trim`",
                 replicas.get(*id)?.folder(),
                 gap.start,
                 gap.end
@@ -339,7 +393,10 @@ impl Tiering {
         let mut problems = self.writers.iter().filter_map(describe);
         let message = problems.next().map(|first| match problems.count() {
             0 => first,
-            others => format!("{first} ({others} more tiered partition(s) of broker {} have a problem)", cx.me()),
+            others => format!(
+                "{first} ({others} more tiered partition(s) of broker {} have a problem)",
+                cx.me()
+            ),
         });
         cx.set_alert(Alert::TieredPartition, message);
     }
@@ -369,7 +426,11 @@ impl Tiering {
                 self.writers.get_mut(&id).into_iter().for_each(Writer::expect_orphans);
             }
         } else {
-            let outcome = if self.owner.is_doubted() { Err(RemoteFault::Failed(NOT_WRITABLE.to_owned())) } else { outcome };
+            let outcome = if self.owner.is_doubted() {
+                Err(RemoteFault::Failed(NOT_WRITABLE.to_owned()))
+            } else {
+                outcome
+            };
             if let Some(at) = self.publisher.on_remote(cx, &self.config, ticket, outcome) {
                 self.timers.set_at(at, Timer::Resume);
             }

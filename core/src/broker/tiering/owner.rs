@@ -1,7 +1,7 @@
 //! Decides whether this broker may write the bucket (docs/adr/0033).
 //!
-//! Every broker lists the cluster's folder at each interval, and writers do so around each commit. One broker also writes the next generation, and
-//! reports that in its heartbeat.
+//! Every broker lists the cluster's folder at each interval, and writers do so around each commit.
+//! One broker also writes the next generation, and reports that in its heartbeat.
 
 use crate::broker::context::{Alert, Context, Operations};
 use klamm_config::remote::{Owner, RemoteConfig, RemoteTopicId, URL};
@@ -14,10 +14,12 @@ use klamm_protocol::time::Instant;
 use std::ops::Range;
 use std::time::Duration;
 
-/// A listing permits writes for this many intervals. A process that may be a copy of a running cluster waits as long, during which the original
-/// writes a generation that the copy does not know.
+/// A listing permits writes for this many intervals. A process that may be a copy of a running
+/// cluster waits as long, during which the original writes a generation that the copy does not
+/// know.
 const LEASE_INTERVALS: u32 = 3;
-/// A bucket that has refused this many generations in a row is full, and must be emptied without one.
+/// A bucket that has refused this many generations in a row is full, and must be emptied without
+/// one.
 const REFUSALS_MAX: u32 = 3;
 
 /// Why a sequence of writes ends early.
@@ -91,15 +93,18 @@ impl BucketOwner {
     pub(super) fn start(&mut self, cx: &Context, image: &Image) {
         self.on_metadata_changed(cx, image);
         // Without a generation, waiting would reveal no other writer.
-        (self.first_number, self.is_trusted) = (self.record.next.number, !self.record.has_written());
+        (self.first_number, self.is_trusted) =
+            (self.record.next.number, !self.record.has_written());
     }
 
     pub(super) fn on_metadata_changed(&mut self, cx: &Context, image: &Image) {
-        let (owner, record) = (image.last_remote_id().map(RemoteTopicId::owner), image.generations());
+        let (owner, record) =
+            (image.last_remote_id().map(RemoteTopicId::owner), image.generations());
         if (owner, &record) == (self.owner, &self.record) {
             return;
         }
-        // A copy knows the first token too. The second was drawn since, and the next listing shows whether a copy has written one of its own.
+        // A copy knows the first token too. The second was drawn since, and the next listing shows
+        // whether a copy has written one of its own.
         let is_proven = !self.is_trusted && record.next.number > self.first_number + 1;
         if record.is_taking_over() || is_proven {
             self.found = None;
@@ -120,23 +125,35 @@ impl BucketOwner {
     }
 
     pub(super) fn may_write(&self, cx: &Context) -> bool {
-        self.is_trusted && self.found.is_some_and(|(found, at)| found == Ownership::Own && cx.now().since(at) < self.lease())
+        self.is_trusted
+            && self.found.is_some_and(|(found, at)| {
+                found == Ownership::Own && cx.now().since(at) < self.lease()
+            })
     }
 
-    /// Whether this is the broker that writes what the cluster has only once: the active one with the lowest id, or the next while that writes no
-    /// generation. It does no harm if several believe so.
+    /// Whether this is the broker that writes what the cluster has only once: the active one with
+    /// the lowest id, or the next while that writes no generation. It does no harm if several
+    /// believe so.
     pub(super) fn is_in_charge(&self, cx: &Context, image: &Image) -> bool {
-        let Some(rank) = image.brokers().keys().filter(|id| image.is_active(**id)).position(|id| *id == cx.me()) else { return false };
-        let wrote_last = cx.written_generation().number > 0 && cx.written_generation().number + 1 == self.record.next.number;
+        let Some(rank) =
+            image.brokers().keys().filter(|id| image.is_active(**id)).position(|id| *id == cx.me())
+        else {
+            return false;
+        };
+        let wrote_last = cx.written_generation().number > 0
+            && cx.written_generation().number + 1 == self.record.next.number;
         wrote_last || cx.now().since(self.record_at) >= self.lease().saturating_mul(rank as u32)
     }
 
-    /// Whether the bucket has been identified for three intervals of this time, so that a swap would have shown.
+    /// Whether the bucket has been identified for three intervals of this time, so that a swap
+    /// would have shown.
     pub(super) fn was_own_during(&self, cx: &Context, time: Range<Instant>) -> bool {
-        self.may_write(cx) && self.own_since.is_some_and(|own| own.max(time.start).after(self.lease()) <= time.end)
+        self.may_write(cx)
+            && self.own_since.is_some_and(|own| own.max(time.start).after(self.lease()) <= time.end)
     }
 
-    /// What the last listing has shown. A process that finds the bucket its own may still have to prove that it is no copy.
+    /// What the last listing has shown. A process that finds the bucket its own may still have to
+    /// prove that it is no copy.
     pub(super) fn ownership(&self) -> Option<Ownership> {
         self.found.map(|(found, _)| found)
     }
@@ -177,17 +194,26 @@ impl BucketOwner {
     ) -> Result<Vec<String>, String> {
         let names = match outcome {
             Ok(reply) => reply.into_names(),
-            Err(fault) => return Err(self.on_problem(cx, image, format!("cannot list the bucket: {fault}"))),
+            Err(fault) => {
+                return Err(self.on_problem(cx, image, format!("cannot list the bucket: {fault}")));
+            }
         };
         // The listing shows the folder at some moment between the two records.
-        let was_own = listing.record.lineage == self.record.lineage && listing.record.ownership(&names) == Ownership::Own;
+        let was_own = listing.record.lineage == self.record.lineage
+            && listing.record.ownership(&names) == Ownership::Own;
         let found = if was_own { Ownership::Own } else { self.record.ownership(&names) };
         self.found = Some((found, cx.now()));
-        let had_seen_next = std::mem::replace(&mut self.has_seen_next, names.contains(&self.record.next.to_string()));
+        let had_seen_next = std::mem::replace(
+            &mut self.has_seen_next,
+            names.contains(&self.record.next.to_string()),
+        );
         // A copy that has started a moment earlier may have written it.
-        self.own_since.take_if(|_| self.has_seen_next && !had_seen_next && !self.has_waited && !self.is_trusted);
+        self.own_since.take_if(|_| {
+            self.has_seen_next && !had_seen_next && !self.has_waited && !self.is_trusted
+        });
         self.own_since = (found == Ownership::Own).then(|| self.own_since.unwrap_or(cx.now()));
-        self.has_waited |= self.own_since.is_some_and(|since| since.after(self.lease()) <= listing.started);
+        self.has_waited |=
+            self.own_since.is_some_and(|since| since.after(self.lease()) <= listing.started);
         self.is_trusted |= found == Ownership::Unclaimed;
         let owner = self.owner.expect("it was listed");
         match found {
@@ -195,12 +221,17 @@ impl BucketOwner {
                 self.failing_since = None;
                 cx.set_alert(Alert::Bucket, None);
             }
-            Ownership::Unclaimed => drop(self.on_problem(cx, image, format!("the folder {owner} of the bucket has no generation yet"))),
+            Ownership::Unclaimed => drop(self.on_problem(
+                cx,
+                image,
+                format!("the folder {owner} of the bucket has no generation yet"),
+            )),
             Ownership::Foreign => {
                 probe!("a broker finds a generation that its metadata does not have");
                 let why = format!(
-                    "another copy of this cluster has written the folder {owner} of the bucket, or the metadata is outdated, so the bucket is \
-                     read-only. To write it from this cluster, see `klamm cluster take-over-bucket --help`"
+                    "another copy of this cluster has written the folder {owner} of the bucket, \
+                     or the metadata is outdated, so the bucket is read-only. To write it from \
+                     this cluster, see `klamm cluster take-over-bucket --help`"
                 );
                 let why = self.on_problem(cx, image, why);
                 cx.report_bucket_error(&why);
@@ -208,8 +239,10 @@ impl BucketOwner {
             Ownership::Missing => {
                 probe!("a broker does not find the cluster's generation in the bucket");
                 let why = format!(
-                    "the folder {owner} of the bucket is missing or outdated, so the bucket is not used. Check that {URL} names the right bucket, \
-                     and check its endpoint or volume. If it is lost or restored from a backup, see `klamm cluster take-over-bucket --help`"
+                    "the folder {owner} of the bucket is missing or outdated, so the bucket is \
+                     not used. Check that {URL} names the right bucket, and check its endpoint or \
+                     volume. If it is lost or restored from a backup, see `klamm cluster \
+                     take-over-bucket --help`"
                 );
                 return Err(self.on_problem(cx, image, why));
             }
@@ -229,14 +262,26 @@ impl BucketOwner {
         self.steps.contains(ticket)
     }
 
-    pub(super) fn on_remote(&mut self, cx: &mut Context, image: &Image, ticket: Ticket, outcome: RemoteOutcome) {
+    pub(super) fn on_remote(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        ticket: Ticket,
+        outcome: RemoteOutcome,
+    ) {
         let (Some(step), Some(owner)) = (self.steps.take(ticket), self.owner) else { return };
         let next = match (step, outcome) {
-            (Step::List(listing), outcome) => {
-                self.on_listed(cx, image, &listing, outcome).map(|names| self.raise(cx, image, &listing, &names))
+            (Step::List(listing), outcome) => self
+                .on_listed(cx, image, &listing, outcome)
+                .map(|names| self.raise(cx, image, &listing, &names)),
+            (Step::Prune(_), Err(fault)) if self.record.is_taking_over() => {
+                Err(format!("cannot delete the earlier generations: {fault}"))
             }
-            (Step::Prune(_), Err(fault)) if self.record.is_taking_over() => Err(format!("cannot delete the earlier generations: {fault}")),
-            (Step::Prune(_), _) if !matches!(self.ownership(), Some(Ownership::Own | Ownership::Unclaimed)) => Ok(None),
+            (Step::Prune(_), _)
+                if !matches!(self.ownership(), Some(Ownership::Own | Ownership::Unclaimed)) =>
+            {
+                Ok(None)
+            }
             // The next round repeats a deletion.
             (Step::Prune(next), _) => Ok(Some(put(owner, next))),
             (Step::Put(next), Err(fault)) => {
@@ -249,37 +294,63 @@ impl BucketOwner {
                 let (op, listing) = self.list(cx);
                 Ok(Some((op, Step::Confirm(listing, next))))
             }
-            (Step::Confirm(listing, next), outcome) => self.on_listed(cx, image, &listing, outcome).map(|names| {
-                if self.ownership() != Some(Ownership::Foreign) && names.contains(&next.to_string()) {
-                    cx.set_written_generation(next);
-                }
-                None
-            }),
+            (Step::Confirm(listing, next), outcome) => {
+                self.on_listed(cx, image, &listing, outcome).map(|names| {
+                    if self.ownership() != Some(Ownership::Foreign)
+                        && names.contains(&next.to_string())
+                    {
+                        cx.set_written_generation(next);
+                    }
+                    None
+                })
+            }
         };
         match next {
             Ok(Some((op, step))) => self.steps.insert(cx.remote(op), step),
             Ok(None) => {}
             Err(why) => cx.report_bucket_error(&why),
         }
-        self.next_at = cx.now().after(if self.failing_since.is_some() && !self.is_failing(cx) { self.retry } else { self.interval });
+        self.next_at = cx.now().after(if self.failing_since.is_some() && !self.is_failing(cx) {
+            self.retry
+        } else {
+            self.interval
+        });
     }
 
     /// The first request that writes the next generation, if that is this broker's task.
-    fn raise(&self, cx: &Context, image: &Image, listing: &Listing, names: &[String]) -> Option<(RemoteOp, Step)> {
+    fn raise(
+        &self,
+        cx: &Context,
+        image: &Image,
+        listing: &Listing,
+        names: &[String],
+    ) -> Option<(RemoteOp, Step)> {
         let (owner, next) = (self.owner?, self.record.next);
         let is_allowed = match self.found?.0 {
             Ownership::Own => self.is_trusted || self.has_waited,
             Ownership::Unclaimed => true,
             Ownership::Foreign | Ownership::Missing => false,
         };
-        if !is_allowed || next.number == 0 || listing.record != self.record || !self.is_in_charge(cx, image) {
+        if !is_allowed
+            || next.number == 0
+            || listing.record != self.record
+            || !self.is_in_charge(cx, image)
+        {
             return None;
         }
-        let keys: Vec<String> = self.record.obsolete(names).map(|generation| generation.key(owner)).collect();
-        Some(if keys.is_empty() { put(owner, next) } else { (RemoteOp::Delete { keys }, Step::Prune(next)) })
+        let keys: Vec<String> =
+            self.record.obsolete(names).map(|generation| generation.key(owner)).collect();
+        Some(if keys.is_empty() {
+            put(owner, next)
+        } else {
+            (RemoteOp::Delete { keys }, Step::Prune(next))
+        })
     }
 }
 
 fn put(owner: Owner, generation: Generation) -> (RemoteOp, Step) {
-    (RemoteOp::Put { key: generation.key(owner), content: Vec::new(), is_exclusive: false }, Step::Put(generation))
+    (
+        RemoteOp::Put { key: generation.key(owner), content: Vec::new(), is_exclusive: false },
+        Step::Put(generation),
+    )
 }

@@ -1,4 +1,5 @@
-//! Deletes the folders of topics that are gone or no longer tiered. Such a folder stays garbage, so old metadata does no harm.
+//! Deletes the folders of topics that are gone or no longer tiered. Such a folder stays garbage, so
+//! old metadata does no harm.
 
 use super::REQUESTS_MAX;
 use crate::broker::context::{Context, Operations};
@@ -9,7 +10,8 @@ use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::id::Ticket;
 use klamm_protocol::{mutant, probe};
 
-/// Some stores keep listing an empty folder. A second deletion removes what an upload in flight has added.
+/// Some stores keep listing an empty folder. A second deletion removes what an upload in flight has
+/// added.
 const DELETIONS_MAX: u8 = 2;
 
 #[derive(Clone, Debug, Default)]
@@ -24,11 +26,13 @@ pub(super) struct Purger {
 impl Purger {
     pub(super) fn start_round(&mut self, cx: &mut Context, image: &Image) {
         if let Some(last) = image.last_remote_id().filter(|_| self.requests.len() == 0) {
-            self.requests.insert(cx.remote(RemoteOp::List { dir: layout::topics_dir(last.owner()) }), None);
+            self.requests
+                .insert(cx.remote(RemoteOp::List { dir: layout::topics_dir(last.owner()) }), None);
         }
     }
 
-    /// The next round deletes every listed folder once more, since a write that has timed out can take effect much later.
+    /// The next round deletes every listed folder once more, since a write that has timed out can
+    /// take effect much later.
     pub(super) fn distrust_deletions(&mut self) {
         self.deletions.values_mut().for_each(|count| *count = (*count).min(DELETIONS_MAX - 1));
     }
@@ -38,11 +42,20 @@ impl Purger {
     }
 
     /// The round ends unless `may_delete`.
-    pub(super) fn on_remote(&mut self, cx: &mut Context, image: &Image, ticket: Ticket, outcome: RemoteOutcome, may_delete: bool) {
+    pub(super) fn on_remote(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        ticket: Ticket,
+        outcome: RemoteOutcome,
+        may_delete: bool,
+    ) {
         match (self.requests.take(ticket).flatten(), outcome) {
             (None, Ok(reply)) => self.find_garbage(image, &reply.into_names()),
             (Some(id), Ok(_)) => *self.deletions.entry(id).or_default() += 1,
-            (_, Err(fault)) => cx.report_bucket_error(&format!("cannot remove the objects of deleted topics: {fault}")),
+            (_, Err(fault)) => cx.report_bucket_error(&format!(
+                "cannot remove the objects of deleted topics: {fault}"
+            )),
         }
         if !may_delete {
             self.queue.clear();
@@ -52,17 +65,24 @@ impl Purger {
         {
             probe!("the objects of a deleted topic are removed");
             if !self.deletions.contains_key(&id) {
-                cx.info(format!("tiered storage: deleting {id}, whose topic was deleted or is no longer tiered"));
+                cx.info(format!(
+                    "tiered storage: deleting {id}, whose topic was deleted or is no longer tiered"
+                ));
             }
             self.requests.insert(cx.remote(RemoteOp::DeleteAll { dir: id.to_string() }), Some(id));
         }
     }
 
     fn find_garbage(&mut self, image: &Image, names: &[String]) {
-        let Some(dir) = image.last_remote_id().map(|last| layout::topics_dir(last.owner())) else { return };
+        let Some(dir) = image.last_remote_id().map(|last| layout::topics_dir(last.owner())) else {
+            return;
+        };
         let live: SortedSet<RemoteTopicId> = image.tiered_topics().map(|(_, id)| id).collect();
-        let folders = names.iter().filter_map(|name| RemoteTopicId::parse(&format!("{dir}/{name}")));
-        self.queue = folders.filter(|id| image.has_issued(*id) && !live.contains(id) && !mutant!(DeletedTopicStays)).collect();
+        let folders =
+            names.iter().filter_map(|name| RemoteTopicId::parse(&format!("{dir}/{name}")));
+        self.queue = folders
+            .filter(|id| image.has_issued(*id) && !live.contains(id) && !mutant!(DeletedTopicStays))
+            .collect();
         self.deletions.retain(|id, _| self.queue.contains(id));
         self.queue.retain(|id| self.deletions.get(id).is_none_or(|count| *count < DELETIONS_MAX));
     }

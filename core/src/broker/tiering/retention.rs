@@ -1,5 +1,6 @@
-//! Retention of a tiered partition. `retention.*` covers both tiers, and moves the log start offset. `local.retention.*` deletes local segments
-//! that a committed manifest covers, once they have been read back. Followers take over their leader's local start.
+//! Retention of a tiered partition. `retention.*` covers both tiers, and moves the log start
+//! offset. `local.retention.*` deletes local segments that a committed manifest covers, once they
+//! have been read back. Followers take over their leader's local start.
 
 use super::writer::Writer;
 use crate::broker::context::{ClusterTime, Context};
@@ -26,8 +27,17 @@ pub(super) fn roll(cx: &mut Context, replicas: &mut ReplicaManager, id: Partitio
 }
 
 /// Asks for the log start offset that `retention.*` gives. It needs no bucket.
-pub(super) fn expire(cx: &mut Context, replicas: &mut ReplicaManager, id: PartitionId, writer: &Writer) {
-    let Some((partition, leader)) = replicas.get(id).filter(|it| it.config.cleanup.delete).zip(replicas.leader(id)) else { return };
+pub(super) fn expire(
+    cx: &mut Context,
+    replicas: &mut ReplicaManager,
+    id: PartitionId,
+    writer: &Writer,
+) {
+    let Some((partition, leader)) =
+        replicas.get(id).filter(|it| it.config.cleanup.delete).zip(replicas.leader(id))
+    else {
+        return;
+    };
     let failed = if mutant!(FailedUploadsCount) { writer.failed_bytes } else { 0 };
     let before = replicas.log_start(id, &leader.log).unwrap_or_default();
     let start = match replicas.manifest(id).filter(|_| writer.has_compared) {
@@ -37,23 +47,40 @@ pub(super) fn expire(cx: &mut Context, replicas: &mut ReplicaManager, id: Partit
     let name = leader.log.name().to_owned();
     if start > before && replicas.want_start(id, start) {
         probe!("retention moves the start of a tiered log");
-        cx.info(format!("{name}: deleting the records from offset {before} to {start} in both tiers: retention exceeded"));
+        cx.info(format!(
+            "{name}: deleting the records from offset {before} to {start} in both tiers: \
+             retention exceeded"
+        ));
     }
 }
 
-/// The records from `start` to the local start were appended before all local ones. That bounds their timestamps.
-fn retained_without_manifest(leader: &Leader, start: Offset, config: &TopicConfig, time: &ClusterTime) -> Offset {
+/// The records from `start` to the local start were appended before all local ones. That bounds
+/// their timestamps.
+fn retained_without_manifest(
+    leader: &Leader,
+    start: Offset,
+    config: &TopicConfig,
+    time: &ClusterTime,
+) -> Offset {
     let (log, wall) = (&leader.log, time.for_retention(config.retention_ms));
     let written = log.segments().written_below(log.start().plus(1)).unwrap_or(wall);
     let newest = Timestamp(written.0.saturating_add(config.timestamp_after_max_ms));
     let is_remote_aged = start >= log.start() || has_expired(config, newest, written, wall);
-    let by_local = TopicConfig { retention_ms: config.retention_ms.filter(|_| is_remote_aged), ..config.clone() };
-    Some(log.segments().retained_from(log.start(), leader.high(), &by_local, wall)).filter(|local| *local > log.start()).unwrap_or(start)
+    let by_local = TopicConfig {
+        retention_ms: config.retention_ms.filter(|_| is_remote_aged),
+        ..config.clone()
+    };
+    Some(log.segments().retained_from(log.start(), leader.high(), &by_local, wall))
+        .filter(|local| *local > log.start())
+        .unwrap_or(start)
 }
 
 /// The topic's config with its local limits, if this broker leads the partition.
 fn local_config(replicas: &ReplicaManager, id: PartitionId) -> Option<TopicConfig> {
-    let (topic, partition) = (replicas.tiered_topic(id)?, replicas.get(id).filter(|partition| partition.leader().is_some())?);
+    let (topic, partition) = (
+        replicas.tiered_topic(id)?,
+        replicas.get(id).filter(|partition| partition.leader().is_some())?,
+    );
     Some(TopicConfig {
         retention_ms: topic.local_retention_ms,
         retention_bytes: topic.local_retention_bytes,
@@ -62,12 +89,23 @@ fn local_config(replicas: &ReplicaManager, id: PartitionId) -> Option<TopicConfi
     })
 }
 
-pub(super) fn delete_local(cx: &mut Context, replicas: &mut ReplicaManager, id: PartitionId, writer: &mut Writer) {
+pub(super) fn delete_local(
+    cx: &mut Context,
+    replicas: &mut ReplicaManager,
+    id: PartitionId,
+    writer: &mut Writer,
+) {
     // With equal limits, only the log start offset deletes records.
     let has_local_limit = replicas.tiered_topic(id).is_some_and(|topic| !topic.keeps_all_locally);
-    let Some((leader, local)) = replicas.leader(id).filter(|_| has_local_limit).zip(local_config(replicas, id)) else { return };
+    let Some((leader, local)) =
+        replicas.leader(id).filter(|_| has_local_limit).zip(local_config(replicas, id))
+    else {
+        return;
+    };
     let uploaded = match replicas.manifest(id) {
-        Some(manifest) if writer.is_claimed() && replicas.is_start_recorded(id) => manifest.end().min(leader.high()),
+        Some(manifest) if writer.is_claimed() && replicas.is_start_recorded(id) => {
+            manifest.end().min(leader.high())
+        }
         None if mutant!(LocalDeletedUntracked) => leader.high(),
         Some(_) | None => return,
     };
@@ -75,37 +113,76 @@ pub(super) fn delete_local(cx: &mut Context, replicas: &mut ReplicaManager, id: 
     let retained_from = |limit| log.segments().retained_from(log.start(), limit, &local, wall);
     writer.check_until = retained_from(uploaded);
     let is_unchecked = mutant!(UploadNotReadBack) || replicas.manifest(id).is_none();
-    let start = if is_unchecked { writer.check_until } else { retained_from(uploaded.min(writer.checked_to)) };
+    let start = if is_unchecked {
+        writer.check_until
+    } else {
+        retained_from(uploaded.min(writer.checked_to))
+    };
     if start == writer.check_until {
         // The rest of the last segment is checked again when it is due.
         writer.checked_to = start;
     }
     if start > log.start() {
         probe!("local segments are deleted after their upload");
-        cx.info(format!("{}: deleting the local segments from offset {} to {start}, which are uploaded", log.name(), log.start()));
+        cx.info(format!(
+            "{}: deleting the local segments from offset {} to {start}, which are uploaded",
+            log.name(),
+            log.start()
+        ));
         replicas.advance_log_start(cx, id, start);
     }
 }
 
-/// The log start offset that retention asks for. A local segment that is partly uploaded counts only with that part, which errs towards keeping records.
-fn retained_from(leader: &Leader, manifest: &Manifest, config: &TopicConfig, time: &ClusterTime, extra_bytes: u64) -> Offset {
+/// The log start offset that retention asks for. A local segment that is partly uploaded counts
+/// only with that part, which errs towards keeping records.
+fn retained_from(
+    leader: &Leader,
+    manifest: &Manifest,
+    config: &TopicConfig,
+    time: &ClusterTime,
+    extra_bytes: u64,
+) -> Offset {
     let (log, wall) = (&leader.log, time.for_retention(config.retention_ms));
-    let local_only = log.segments().all().iter().filter(|segment| segment.base >= manifest.end() || mutant!(RemoteBytesCountedTwice));
-    let start = remote_start(manifest, config, time, local_only.map(|segment| segment.bytes).sum::<u64>() + extra_bytes);
-    // Records expire in order, so a remote one that is young enough keeps all local ones. The local size alone may still exceed the limit.
-    let by_local = TopicConfig { retention_ms: config.retention_ms.filter(|_| start >= manifest.end()), ..config.clone() };
+    let local_only = log
+        .segments()
+        .all()
+        .iter()
+        .filter(|segment| segment.base >= manifest.end() || mutant!(RemoteBytesCountedTwice));
+    let start = remote_start(
+        manifest,
+        config,
+        time,
+        local_only.map(|segment| segment.bytes).sum::<u64>() + extra_bytes,
+    );
+    // Records expire in order, so a remote one that is young enough keeps all local ones. The local
+    // size alone may still exceed the limit.
+    let by_local = TopicConfig {
+        retention_ms: config.retention_ms.filter(|_| start >= manifest.end()),
+        ..config.clone()
+    };
     let local_start = log.segments().retained_from(log.start(), leader.high(), &by_local, wall);
     if local_start > log.start() { start.max(local_start) } else { start }.min(leader.high())
 }
 
 /// The end of the remote segments that have expired. `local_bytes` are not uploaded.
-fn remote_start(manifest: &Manifest, config: &TopicConfig, time: &ClusterTime, local_bytes: u64) -> Offset {
+fn remote_start(
+    manifest: &Manifest,
+    config: &TopicConfig,
+    time: &ClusterTime,
+    local_bytes: u64,
+) -> Offset {
     let (bytes, wall) = (manifest.bytes() + local_bytes, time.for_retention(config.retention_ms));
     let mut excess = config.retention_bytes.map_or(0, |keep| bytes.saturating_sub(keep));
     let expired = manifest.segments().iter().take_while(|segment| {
         // A time that is far ahead came from a wrong clock, and would keep the segment for as long.
-        let written = Some(segment.name.written()).filter(|written| written.0 <= time.latest().0.saturating_add(APPEND_RETENTION_MS));
-        let is_aged = has_expired(config, segment.max_timestamp, written.unwrap_or(segment.max_timestamp), wall);
+        let written = Some(segment.name.written())
+            .filter(|written| written.0 <= time.latest().0.saturating_add(APPEND_RETENTION_MS));
+        let is_aged = has_expired(
+            config,
+            segment.max_timestamp,
+            written.unwrap_or(segment.max_timestamp),
+            wall,
+        );
         let is_excess = excess >= segment.bytes.into();
         excess = excess.saturating_sub(segment.bytes.into());
         is_aged || is_excess

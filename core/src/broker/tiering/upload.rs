@@ -1,7 +1,8 @@
 //! Reads a partition's records from its log, which verifies them, and uploads them as segments.
 //!
-//! A partition reads one segment at a time, while earlier ones are in transit. All of them share a window of at most
-//! `remote.log.upload.buffer.bytes`. It shrinks after a failure, so that uploads over a slow link finish within their time limit.
+//! A partition reads one segment at a time, while earlier ones are in transit. All of them share a
+//! window of at most `remote.log.upload.buffer.bytes`. It shrinks after a failure, so that uploads
+//! over a slow link finish within their time limit.
 
 use super::{Attempt, REQUESTS_MAX, Tiering, Timer};
 use crate::broker::context::{Context, StoreOutcome};
@@ -51,11 +52,16 @@ impl Tiering {
     }
 
     pub(super) fn has_room_for_transfer(&self) -> bool {
-        let (count, loading) =
-            (self.loads.len() + self.puts.len() + self.checks.len(), (self.loads.len() as u64 + 1) * self.segment_bytes());
+        let (count, loading) = (
+            self.loads.len() + self.puts.len() + self.checks.len(),
+            (self.loads.len() as u64 + 1) * self.segment_bytes(),
+        );
         let checking = self.checks.iter().map(|(_, (_, segment))| u64::from(segment.bytes));
         count == 0
-            || (count < REQUESTS_MAX && loading + self.puts.iter().map(|(_, put)| put.bytes).chain(checking).sum::<u64>() <= self.window)
+            || (count < REQUESTS_MAX
+                && loading
+                    + self.puts.iter().map(|(_, put)| put.bytes).chain(checking).sum::<u64>()
+                    <= self.window)
     }
 
     pub(super) fn start_uploads(&mut self, cx: &mut Context, replicas: &ReplicaManager) {
@@ -65,22 +71,36 @@ impl Tiering {
             }
             let id = self.upload_queue.pop().expect("it is not empty");
             let Some(writer) = self.writers.get_mut(&id) else { continue };
-            let Some(mut offsets) = writer.next_upload(cx, &self.config, replicas, id) else { continue };
+            let Some(mut offsets) = writer.next_upload(cx, &self.config, replicas, id) else {
+                continue;
+            };
             if mutant!(RemoteSegmentsOverlap) && writer.next_number == 0 {
                 offsets.start = replicas.log(id).map_or(offsets.start, |log| log.start());
             }
             writer.is_loading = true;
-            let (attempt, builder) =
-                (Attempt { id, number: writer.attempt }, SegmentBuilder::new(offsets.start, self.config.block_bytes()));
+            let (attempt, builder) = (
+                Attempt { id, number: writer.attempt },
+                SegmentBuilder::new(offsets.start, self.config.block_bytes()),
+            );
             self.load(cx, replicas, attempt, builder, offsets.end);
         }
     }
 
-    fn load(&mut self, cx: &mut Context, replicas: &ReplicaManager, attempt: Attempt, builder: SegmentBuilder, until: Offset) {
-        let (log, life) = (replicas.log(attempt.id).expect("it leads"), replicas.table()[&attempt.id].life);
-        let (aborted, listed_until) = log.producers().transactions().aborted().within(builder.end(), until);
+    fn load(
+        &mut self,
+        cx: &mut Context,
+        replicas: &ReplicaManager,
+        attempt: Attempt,
+        builder: SegmentBuilder,
+        until: Offset,
+    ) {
+        let (log, life) =
+            (replicas.log(attempt.id).expect("it leads"), replicas.table()[&attempt.id].life);
+        let (aborted, listed_until) =
+            log.producers().transactions().aborted().within(builder.end(), until);
         let max_bytes = u32::try_from(self.config.block_bytes()).expect("at most 1 MiB");
-        let op = StoreOp::Load { log: log.id(), from: builder.end(), until: listed_until, max_bytes };
+        let op =
+            StoreOp::Load { log: log.id(), from: builder.end(), until: listed_until, max_bytes };
         self.loads.submit(cx, op, Load { attempt, builder, until, aborted, life });
     }
 
@@ -100,12 +120,21 @@ impl Tiering {
         ticket: Ticket,
         outcome: StoreOutcome,
     ) {
-        let Some(Load { attempt, mut builder, until, aborted, life }) = self.loads.take(ticket) else { return };
+        let Some(Load { attempt, mut builder, until, aborted, life }) = self.loads.take(ticket)
+        else {
+            return;
+        };
         let id = attempt.id;
         self.changed.insert(id);
         // The log was closed, or its start has passed these records.
-        if !replicas.is_current(id, life) || replicas.log(id).is_none_or(|log| log.start() > builder.end()) {
-            return self.writers.get_mut(&id).into_iter().for_each(|writer| writer.is_loading = false);
+        if !replicas.is_current(id, life)
+            || replicas.log(id).is_none_or(|log| log.start() > builder.end())
+        {
+            return self
+                .writers
+                .get_mut(&id)
+                .into_iter()
+                .for_each(|writer| writer.is_loading = false);
         }
         let verified = outcome.and_then(|stored| {
             let batches = if let Stored::Loaded(batches) = stored { batches } else { Vec::new() };
@@ -126,38 +155,67 @@ impl Tiering {
         self.put(cx, replicas, attempt, builder);
     }
 
-    fn put(&mut self, cx: &mut Context, replicas: &mut ReplicaManager, attempt: Attempt, builder: SegmentBuilder) {
+    fn put(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut ReplicaManager,
+        attempt: Attempt,
+        builder: SegmentBuilder,
+    ) {
         if self.owner.is_doubted() {
             return self.restart(cx, attempt.id);
         }
-        let (Some(writer), Some(manifest)) = (self.writers.get_mut(&attempt.id), replicas.manifest(attempt.id)) else { return };
-        let written = replicas.log(attempt.id).and_then(|log| log.segments().written_below(builder.end())).unwrap_or(cx.wall());
+        let (Some(writer), Some(manifest)) =
+            (self.writers.get_mut(&attempt.id), replicas.manifest(attempt.id))
+        else {
+            return;
+        };
+        let written = replicas
+            .log(attempt.id)
+            .and_then(|log| log.segments().written_below(builder.end()))
+            .unwrap_or(cx.wall());
         let name = SegmentName::new(manifest.term(), writer.next_number, written.min(cx.wall()));
         if name.written().0 > cx.wall().0.saturating_add(APPEND_RETENTION_MS) {
             // A clock that was ahead has dated this term's numbers.
             return self.restart(cx, attempt.id);
         }
-        let (Some((segment, content)), Some(next_number)) = (builder.finish(name, cx.wall()), name.number.checked_add(1)) else {
+        let (Some((segment, content)), Some(next_number)) =
+            (builder.finish(name, cx.wall()), name.number.checked_add(1))
+        else {
             // Compaction had left no batch there, or the term has used up its numbers.
             return self.restart(cx, attempt.id);
         };
         (writer.next_number, writer.is_loading) = (next_number, false);
         writer.uploads.push_back((segment, false));
         let op = RemoteOp::Put { key: writer.dir.segment(name), content, is_exclusive: false };
-        self.puts.insert(cx.remote(op), Put { attempt, name, bytes: segment.bytes.into(), started: cx.now() });
+        self.puts.insert(
+            cx.remote(op),
+            Put { attempt, name, bytes: segment.bytes.into(), started: cx.now() },
+        );
         replicas.charge_upload_quota(cx, segment.bytes.into());
     }
 
-    pub(super) fn on_put(&mut self, cx: &mut Context, replicas: &ReplicaManager, put: Put, outcome: RemoteOutcome) {
+    pub(super) fn on_put(
+        &mut self,
+        cx: &mut Context,
+        replicas: &ReplicaManager,
+        put: Put,
+        outcome: RemoteOutcome,
+    ) {
         if outcome.is_err() {
             let in_transit = put.bytes + self.puts.iter().map(|(_, put)| put.bytes).sum::<u64>();
             self.window = (self.window.min(in_transit) / 2).max(self.config.block_bytes());
         } else if cx.now().since(put.started) < FAST_UPLOAD {
-            self.window = (self.window + put.bytes.max(self.config.block_bytes())).min(self.config.window_max());
+            self.window = (self.window + put.bytes.max(self.config.block_bytes()))
+                .min(self.config.window_max());
         }
         let Some(writer) = self.current(put.attempt) else { return };
         match outcome {
-            Ok(_) => writer.uploads.iter_mut().filter(|(segment, _)| segment.name == put.name).for_each(|upload| upload.1 = true),
+            Ok(_) => writer
+                .uploads
+                .iter_mut()
+                .filter(|(segment, _)| segment.name == put.name)
+                .for_each(|upload| upload.1 = true),
             Err(_) if mutant!(UploadAwaitedForever) => {}
             Err(fault) => {
                 let why = format!("cannot write {}: {fault}", writer.dir.segment(put.name));

@@ -18,7 +18,8 @@ use std::ops::Range;
 const SEGMENTS_MAX: usize = 1_000_000;
 /// The most segments of a partition that may wait for their commit.
 const UNCOMMITTED_MAX: usize = 64;
-/// How often the segments are listed after a leader change or a failure. A write that has timed out can take effect much later.
+/// How often the segments are listed after a leader change or a failure. A write that has timed out
+/// can take effect much later.
 const ORPHAN_CHECKS: u8 = 4;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,7 +32,8 @@ pub(super) enum State {
     Committing,
 }
 
-/// The read-backs that have failed in a row. Unlike other failures, they are not ended by a successful upload.
+/// The read-backs that have failed in a row. Unlike other failures, they are not ended by a
+/// successful upload.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct FailedChecks {
     pub(super) count: u32,
@@ -66,12 +68,14 @@ pub(super) struct Writer {
     uploaded_by: Option<Timestamp>,
     /// The next such time and end.
     awaited: Option<(Timestamp, Offset)>,
-    /// Local retention wants to delete the records below `check_until`. Those below `checked_to` have been read back from the bucket.
+    /// Local retention wants to delete the records below `check_until`. Those below `checked_to`
+    /// have been read back from the bucket.
     pub(super) checked_to: Offset,
     pub(super) check_until: Offset,
     pub(super) is_checking: bool,
     pub(super) failed_checks: FailedChecks,
-    /// The segment whose check has failed last. The first failure may have come from another bucket.
+    /// The segment whose check has failed last. The first failure may have come from another
+    /// bucket.
     pub(super) suspect: Option<SegmentName>,
     /// A segment that is missing or corrupt, for the next claim to drop.
     pub(super) lost: Option<RemoteSegment>,
@@ -87,7 +91,12 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    pub(super) fn new(dir: PartitionDir, epoch: LeaderEpoch, attempt: u64, orphans_at: Instant) -> Self {
+    pub(super) fn new(
+        dir: PartitionDir,
+        epoch: LeaderEpoch,
+        attempt: u64,
+        orphans_at: Instant,
+    ) -> Self {
         Self {
             dir,
             epoch,
@@ -122,11 +131,20 @@ impl Writer {
     }
 
     /// Begins another attempt. Returns when it may start.
-    pub(super) fn back_off(&mut self, cx: &Context, config: &RemoteConfig, attempt: u64) -> Instant {
+    pub(super) fn back_off(
+        &mut self,
+        cx: &Context,
+        config: &RemoteConfig,
+        attempt: u64,
+    ) -> Instant {
         let failures = self.failures.max(self.failed_checks.count);
-        self.not_before = cx.now().after(config.backoff.saturating_mul(1 << failures.min(16)).min(config.backoff_max));
-        self.failed_bytes += self.uploads.drain(..).map(|(segment, _)| u64::from(segment.bytes)).sum::<u64>();
-        (self.attempt, self.state, self.is_loading, self.failures) = (attempt, State::Unclaimed, false, self.failures.saturating_add(1));
+        self.not_before = cx
+            .now()
+            .after(config.backoff.saturating_mul(1 << failures.min(16)).min(config.backoff_max));
+        self.failed_bytes +=
+            self.uploads.drain(..).map(|(segment, _)| u64::from(segment.bytes)).sum::<u64>();
+        (self.attempt, self.state, self.is_loading, self.failures) =
+            (attempt, State::Unclaimed, false, self.failures.saturating_add(1));
         (self.checked_to, self.check_until, self.is_checking) = (Offset::ZERO, Offset::ZERO, false);
         self.expect_orphans();
         self.not_before
@@ -136,16 +154,30 @@ impl Writer {
         self.orphan_checks_left = ORPHAN_CHECKS;
     }
 
-    /// Whether an upload is due within the upload interval. Its manifest also drops what has expired.
+    /// Whether an upload is due within the upload interval. Its manifest also drops what has
+    /// expired.
     fn expects_commit(&self, replicas: &ReplicaManager, id: PartitionId) -> bool {
-        self.flush_at.is_some() && self.failures == 0 && replicas.manifest(id).is_some_and(|manifest| self.flush_to <= manifest.end())
+        self.flush_at.is_some()
+            && self.failures == 0
+            && replicas.manifest(id).is_some_and(|manifest| self.flush_to <= manifest.end())
     }
 
-    /// A time by which the log had no record that the bucket lacks. It advances only when this is called.
-    pub(super) fn uploaded_by(&mut self, cx: &Context, replicas: &ReplicaManager, id: PartitionId) -> Option<Timestamp> {
-        if let Some((leader, manifest)) = replicas.leader(id).zip(replicas.manifest(id)).filter(|_| self.is_claimed()) {
+    /// A time by which the log had no record that the bucket lacks. It advances only when this is
+    /// called.
+    pub(super) fn uploaded_by(
+        &mut self,
+        cx: &Context,
+        replicas: &ReplicaManager,
+        id: PartitionId,
+    ) -> Option<Timestamp> {
+        if let Some((leader, manifest)) =
+            replicas.leader(id).zip(replicas.manifest(id)).filter(|_| self.is_claimed())
+        {
             let now = (cx.wall(), leader.log.end());
-            let reached = [Some(now), self.awaited].into_iter().flatten().find(|(_, end)| *end <= manifest.end());
+            let reached = [Some(now), self.awaited]
+                .into_iter()
+                .flatten()
+                .find(|(_, end)| *end <= manifest.end());
             if reached.is_some() || self.awaited.is_none() {
                 (self.uploaded_by, self.awaited) = (reached.map(|(time, _)| time), Some(now));
             }
@@ -160,7 +192,11 @@ impl Writer {
     }
 
     /// The segment to read back now.
-    pub(super) fn next_check(&self, replicas: &ReplicaManager, id: PartitionId) -> Option<RemoteSegment> {
+    pub(super) fn next_check(
+        &self,
+        replicas: &ReplicaManager,
+        id: PartitionId,
+    ) -> Option<RemoteSegment> {
         let from = self.checked_to.max(replicas.log(id)?.start());
         let is_due = self.is_claimed() && !self.is_checking && from < self.check_until;
         replicas.manifest(id).filter(|_| is_due)?.segments_from(from).next().copied()
@@ -171,21 +207,47 @@ impl Writer {
     }
 
     pub(super) fn has_update(&self, replicas: &ReplicaManager, id: PartitionId) -> bool {
-        let lists_deleted = || replicas.manifest(id).is_some_and(|manifest| manifest.start() < replicas.next_manifest_start(id));
-        let must_delete = || lists_deleted() && (replicas.has_trimmed_manifest(id) || !self.expects_commit(replicas, id));
-        self.state == State::Active && (self.uploads.front().is_some_and(|it| it.1) || self.checks_orphans || must_delete())
+        let lists_deleted = || {
+            replicas
+                .manifest(id)
+                .is_some_and(|manifest| manifest.start() < replicas.next_manifest_start(id))
+        };
+        let must_delete = || {
+            lists_deleted()
+                && (replicas.has_trimmed_manifest(id) || !self.expects_commit(replicas, id))
+        };
+        self.state == State::Active
+            && (self.uploads.front().is_some_and(|it| it.1) || self.checks_orphans || must_delete())
     }
 
     /// The records that may be uploaded, and for which no upload has begun.
-    pub(super) fn backlog<'a>(&self, replicas: &'a ReplicaManager, id: PartitionId) -> Option<(&'a Leader, Range<Offset>)> {
-        let (leader, manifest) = (replicas.leader(id).filter(|leader| leader.epoch == self.epoch)?, replicas.manifest(id)?);
-        let from = self.uploads.back().map_or(Offset::ZERO, |(last, _)| last.end).max(manifest.end()).max(leader.log.start());
+    pub(super) fn backlog<'a>(
+        &self,
+        replicas: &'a ReplicaManager,
+        id: PartitionId,
+    ) -> Option<(&'a Leader, Range<Offset>)> {
+        let (leader, manifest) = (
+            replicas.leader(id).filter(|leader| leader.epoch == self.epoch)?,
+            replicas.manifest(id)?,
+        );
+        let from = self
+            .uploads
+            .back()
+            .map_or(Offset::ZERO, |(last, _)| last.end)
+            .max(manifest.end())
+            .max(leader.log.start());
         // Every transaction below this has a committed marker.
-        let until = if mutant!(UploadPastLso) { leader.high() } else { leader.log.compactable(leader.high()) };
-        (self.is_claimed() && from < until && !replicas.tiered_topic(id)?.is_copy_disabled).then_some((leader, from..until))
+        let until = if mutant!(UploadPastLso) {
+            leader.high()
+        } else {
+            leader.log.compactable(leader.high())
+        };
+        (self.is_claimed() && from < until && !replicas.tiered_topic(id)?.is_copy_disabled)
+            .then_some((leader, from..until))
     }
 
-    /// Keeps any record from waiting for longer than the upload interval. Returns when to call it again.
+    /// Keeps any record from waiting for longer than the upload interval. Returns when to call it
+    /// again.
     pub(super) fn schedule_flush(
         &mut self,
         cx: &Context,
@@ -193,17 +255,23 @@ impl Writer {
         replicas: &ReplicaManager,
         id: PartitionId,
     ) -> Option<Instant> {
-        let Some((_, backlog)) = self.backlog(replicas, id).filter(|_| !mutant!(IdleTailNotUploaded)) else {
-            self.flush_at.take_if(|at| *at <= cx.now() && matches!(self.state, State::Active) && self.uploads.is_empty());
+        let Some((_, backlog)) =
+            self.backlog(replicas, id).filter(|_| !mutant!(IdleTailNotUploaded))
+        else {
+            self.flush_at.take_if(|at| {
+                *at <= cx.now() && matches!(self.state, State::Active) && self.uploads.is_empty()
+            });
             return None;
         };
         if self.flush_at.take_if(|at| *at <= cx.now()).is_some() {
             self.flush_to = backlog.end;
         }
-        (self.flush_at.is_none() && backlog.end > self.flush_to).then(|| *self.flush_at.insert(cx.now().after(config.upload_interval)))
+        (self.flush_at.is_none() && backlog.end > self.flush_to)
+            .then(|| *self.flush_at.insert(cx.now().after(config.upload_interval)))
     }
 
-    /// The offsets to upload now: enough for a segment, the rest of a sealed local segment, or what has waited for the upload interval.
+    /// The offsets to upload now: enough for a segment, the rest of a sealed local segment, or what
+    /// has waited for the upload interval.
     pub(super) fn next_upload(
         &self,
         cx: &Context,
@@ -211,17 +279,25 @@ impl Writer {
         replicas: &ReplicaManager,
         id: PartitionId,
     ) -> Option<Range<Offset>> {
-        let (leader, backlog) = self.backlog(replicas, id).filter(|_| !self.is_loading && self.uploads.len() < UNCOMMITTED_MAX)?;
+        let (leader, backlog) = self
+            .backlog(replicas, id)
+            .filter(|_| !self.is_loading && self.uploads.len() < UNCOMMITTED_MAX)?;
         // A read from a stalled disk would keep its share of the upload buffer.
-        if cx.disks().verdict(replicas.get(id)?.dir).is_stalled || replicas.manifest(id)?.segments().len() >= SEGMENTS_MAX {
+        if cx.disks().verdict(replicas.get(id)?.dir).is_stalled
+            || replicas.manifest(id)?.segments().len() >= SEGMENTS_MAX
+        {
             return None;
         }
         let segments = leader.log.segments().all();
-        let at = segments.partition_point(|segment| segment.base <= backlog.start).checked_sub(1)?;
+        let at =
+            segments.partition_point(|segment| segment.base <= backlog.start).checked_sub(1)?;
         let (segment, next) = (segments[at], segments.get(at + 1).map(|next| next.base));
         let offsets = next.unwrap_or(leader.log.end()).since(segment.base).max(1);
-        let bytes = i128::from(segment.bytes) * i128::from(backlog.end.since(backlog.start)) / i128::from(offsets);
-        let is_due = backlog.start < self.flush_to || next.is_some_and(|next| next <= backlog.end) || bytes >= config.segment_bytes.into();
+        let bytes = i128::from(segment.bytes) * i128::from(backlog.end.since(backlog.start))
+            / i128::from(offsets);
+        let is_due = backlog.start < self.flush_to
+            || next.is_some_and(|next| next <= backlog.end)
+            || bytes >= config.segment_bytes.into();
         is_due.then_some(backlog)
     }
 }

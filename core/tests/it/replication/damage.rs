@@ -20,7 +20,8 @@ fn a_leader_whose_log_rots_gives_up_and_is_filled_anew() {
     assert_eq!(trio.produce("t", 1, -1), E::NONE);
 }
 
-/// Seed 975 on madsim: a read failed while the only other replica had lost its disk, and was still in the ISR.
+/// Seed 975 on madsim: a read failed while the only other replica had lost its disk, and was still
+/// in the ISR.
 #[test]
 fn a_damaged_log_is_not_given_up_for_replicas_that_are_silent() {
     for leads in [true, false] {
@@ -55,7 +56,11 @@ fn a_damaged_log_that_the_minimum_needs_is_given_up_when_another_one_is_back() {
     trio.pass(Duration::from_secs(40));
     trio.rot(leader, "t", 3, false);
     trio.pass(Duration::from_secs(20));
-    assert!(says(&trio, leader, "as a follower, until another replica is in sync"), "{:?}", trio.notes);
+    assert!(
+        says(&trio, leader, "as a follower, until another replica is in sync"),
+        "{:?}",
+        trio.notes
+    );
     assert_eq!(trio.leader("t"), other);
     assert_eq!(trio.produce("t", 2, -1), E::NONE);
     assert!(!says(&trio, leader, "deleting the corrupt local replica"), "{:?}", trio.notes);
@@ -78,12 +83,17 @@ fn consumers_are_not_redirected_to_a_corrupt_follower_that_the_minimum_needs() {
     assert_eq!(read(&mut trio, leader, 12, 0, &rack).preferred_read_replica, BrokerId(corrupt));
     trio.rot(corrupt, "t", 3, false);
     trio.pass(Duration::from_secs(20));
-    assert!(says(&trio, corrupt, "as a follower, until another replica is in sync"), "{:?}", trio.notes);
+    assert!(
+        says(&trio, corrupt, "as a follower, until another replica is in sync"),
+        "{:?}",
+        trio.notes
+    );
     let served = read(&mut trio, leader, 12, 0, &rack);
     assert_eq!((served.preferred_read_replica, has_records(&served)), (BrokerId(-1), true));
 }
 
-/// Neither of the two that are in sync can be read from end to end, and each can read what the other one cannot.
+/// Neither of the two that are in sync can be read from end to end, and each can read what the
+/// other one cannot.
 #[test]
 fn two_damaged_logs_that_the_minimum_needs_lead_by_turns_until_the_third_has_everything() {
     let mut trio = Trio::new(&[]);
@@ -97,8 +107,12 @@ fn two_damaged_logs_that_the_minimum_needs_lead_by_turns_until_the_third_has_eve
     trio.rot(leader, "t", 5, false);
     trio.rot(other, "t", 6, false);
     trio.pass(Duration::from_secs(3600));
-    let turns: u32 =
-        trio.state(leader, "t").split("in epoch ").nth(1).and_then(|rest| rest.split([',', ';']).next()?.parse().ok()).expect("an epoch");
+    let turns: u32 = trio
+        .state(leader, "t")
+        .split("in epoch ")
+        .nth(1)
+        .and_then(|rest| rest.split([',', ';']).next()?.parse().ok())
+        .expect("an epoch");
     assert!((10..50).contains(&turns), "they lead by turns, for longer each time: {turns}");
     assert_eq!(trio.produce("t", 2, -1), E::NONE);
     trio.start(away);
@@ -124,9 +138,25 @@ fn a_batch_whose_epoch_rots_is_found_by_the_scrub_and_goes_into_no_copy() {
     let leader = trio.leader("t");
     trio.misname(leader, "t", 4, 16);
     ask_to_move(&mut trio, leader, "/data-0");
-    assert!(says(&trio, leader, "t-0: the move to another log directory failed, and the replica stays where it is"), "{:?}", trio.notes);
+    assert!(
+        says(
+            &trio,
+            leader,
+            "t-0: the move to another log directory failed, and the replica stays where it is"
+        ),
+        "{:?}",
+        trio.notes
+    );
     trio.pass(Duration::from_secs(30));
-    assert!(says(&trio, leader, "t-0 is corrupt at offset 4: the batch there has the wrong leader epoch, 16"), "{:?}", trio.notes);
+    assert!(
+        says(
+            &trio,
+            leader,
+            "t-0 is corrupt at offset 4: the batch there has the wrong leader epoch, 16"
+        ),
+        "{:?}",
+        trio.notes
+    );
     assert_filled(&trio, leader, 8);
 }
 
@@ -156,9 +186,13 @@ fn a_log_that_is_found_damaged_at_the_start_is_filled_anew() {
 #[test]
 fn a_leader_without_a_log_makes_way_where_unclean_elections_are_allowed() {
     for is_allowed in ["true", "false"] {
-        let mut trio = beside_the_controller(2, &[("min.insync.replicas", "1"), ("unclean.leader.election.enable", is_allowed)]);
+        let mut trio = beside_the_controller(
+            2,
+            &[("min.insync.replicas", "1"), ("unclean.leader.election.enable", is_allowed)],
+        );
         let leader = trio.leader("t");
-        let other = others(controller(&trio)).into_iter().find(|node| *node != leader).expect("one of two");
+        let other =
+            others(controller(&trio)).into_iter().find(|node| *node != leader).expect("one of two");
         trio.kill(other);
         trio.pass(Duration::from_secs(20));
         trio.kill(leader);
@@ -167,8 +201,16 @@ fn a_leader_without_a_log_makes_way_where_unclean_elections_are_allowed() {
             trio.start(node);
             trio.pass(Duration::from_secs(20));
         }
-        assert_eq!(trio.state(other, "t").starts_with("leader"), is_allowed == "true", "{}", trio.state(other, "t"));
-        assert_eq!(says(&trio, leader, "t-0: deleting the corrupt local replica"), is_allowed == "true");
+        assert_eq!(
+            trio.state(other, "t").starts_with("leader"),
+            is_allowed == "true",
+            "{}",
+            trio.state(other, "t")
+        );
+        assert_eq!(
+            says(&trio, leader, "t-0: deleting the corrupt local replica"),
+            is_allowed == "true"
+        );
     }
 }
 
@@ -178,7 +220,11 @@ fn a_log_that_rots_stays_in_use_until_another_one_that_has_everything_is_back() 
     trio.create("t", 2, &[]);
     assert_eq!(trio.produce("t", 8, -1), E::NONE);
     let leader = trio.leader("t");
-    let follower = *trio.followers("t").iter().find(|node| trio.copies(**node, "t") == 1).expect("two replicas");
+    let follower = *trio
+        .followers("t")
+        .iter()
+        .find(|node| trio.copies(**node, "t") == 1)
+        .expect("two replicas");
     trio.kill(follower);
     trio.pass(Duration::from_secs(40));
     trio.rot(leader, "t", 3, false);
@@ -230,7 +276,11 @@ fn the_last_copy_stays_in_use() {
     let leader = trio.leader("t");
     trio.rot(leader, "t", 3, false);
     trio.pass(Duration::from_secs(20));
-    let told: Vec<_> = trio.notes.iter().filter(|(_, text)| text.contains("No other live replica has all of it")).collect();
+    let told: Vec<_> = trio
+        .notes
+        .iter()
+        .filter(|(_, text)| text.contains("No other live replica has all of it"))
+        .collect();
     assert_eq!(told.len(), 1, "it is said once, not at each look: {:?}", trio.notes);
     assert_eq!(trio.leader("t"), leader);
     assert_eq!(trio.produce("t", 1, -1), E::NONE);
@@ -255,8 +305,13 @@ fn whoever_holds_all_that_is_committed_is_enough_to_give_up_a_bad_copy() {
 #[test]
 fn a_log_that_was_given_up_is_filled_anew_though_its_replica_has_left_and_come_back_meanwhile() {
     let mut trio = with_records(&[], 8);
-    let node = trio.followers("t").into_iter().find(|node| *node != controller(&trio)).expect("one of two");
-    // It hears that it is given up while its metadata has it in sync, and of all that follows at once.
+    let node = trio
+        .followers("t")
+        .into_iter()
+        .find(|node| *node != controller(&trio))
+        .expect("one of two");
+    // It hears that it is given up while its metadata has it in sync, and of all that follows at
+    // once.
     trio.hold(node, |op| matches!(op, StoreOp::Append { .. } | StoreOp::Sync { .. }));
     trio.rot(node, "t", 0, false);
     trio.pass(Duration::from_secs(20));

@@ -1,4 +1,5 @@
-//! Where replicas lie (KIP-858): directories that fill up, fail, are missing or replaced, and moves between them.
+//! Where replicas lie (KIP-858): directories that fill up, fail, are missing or replaced, and moves
+//! between them.
 
 use super::*;
 use klamm_protocol::wire::api::assign_replicas_to_dirs as assign;
@@ -7,14 +8,23 @@ use klamm_protocol::wire::api::create_topics::CreatableReplicaAssignment;
 /// The topic "t" on these nodes, of which the first is to lead.
 fn create_on(trio: &mut Trio, nodes: &[i32]) {
     let broker_ids = nodes.iter().copied().map(BrokerId).collect();
-    let assignments = vec![CreatableReplicaAssignment { partition_index: PartitionIndex(0), broker_ids }];
-    let topic = CreatableTopic { name: "t".to_owned(), num_partitions: -1, replication_factor: -1, assignments, ..Default::default() };
-    let request = CreateTopicsRequest { topics: vec![topic], timeout_ms: 1000, ..Default::default() };
+    let assignments =
+        vec![CreatableReplicaAssignment { partition_index: PartitionIndex(0), broker_ids }];
+    let topic = CreatableTopic {
+        name: "t".to_owned(),
+        num_partitions: -1,
+        replication_factor: -1,
+        assignments,
+        ..Default::default()
+    };
+    let request =
+        CreateTopicsRequest { topics: vec![topic], timeout_ms: 1000, ..Default::default() };
     assert_eq!(answer!(CreateTopics, trio.ask(1, 7, request)).topics[0].error_code, E::NONE);
     trio.pass(Duration::from_secs(2));
 }
 
-/// Else its disk might be replaced, and it lead with an empty log as the last one that did: the others would be cut to that.
+/// Else its disk might be replaced, and it lead with an empty log as the last one that did: the
+/// others would be cut to that.
 #[test]
 fn a_leader_commits_nothing_before_the_controller_knows_where_its_log_lies() {
     let mut trio = Trio::new(&[]);
@@ -44,11 +54,20 @@ fn nobody_follows_before_the_controller_knows_where_its_log_lies() {
     assert_filled(&trio, follower, 8);
 }
 
-/// A replica whose disk is full is offline, and says so once; it comes back when there is room, and has all that the others have.
+/// A replica whose disk is full is offline, and says so once; it comes back when there is room, and
+/// has all that the others have.
 fn assert_comes_back(trio: &mut Trio, node: i32, ends: [i64; 4]) {
     trio.pass(Duration::from_secs(30));
-    assert!(trio.state(node, "t").starts_with("offline: the disk is full"), "{}", trio.state(node, "t"));
-    let told = trio.notes.iter().filter(|(who, text)| *who == node && text.contains("t-0 is offline")).count();
+    assert!(
+        trio.state(node, "t").starts_with("offline: the disk is full"),
+        "{}",
+        trio.state(node, "t")
+    );
+    let told = trio
+        .notes
+        .iter()
+        .filter(|(who, text)| *who == node && text.contains("t-0 is offline"))
+        .count();
     assert_eq!(told, 1, "it is said once, not at each attempt: {:?}", trio.notes);
     let asked = trio.begin_produce(node, "t", 1, -1);
     trio.pass(Duration::from_millis(20));
@@ -95,9 +114,11 @@ fn the_broker_epoch_is_written_down_once_a_full_disk_has_room() {
     assert!(trio.is_on_first_disk(node, "broker-epoch"));
 }
 
-/// The controller would have it lead where it takes its place for one that can be read, and whoever has everything would wait for it.
+/// The controller would have it lead where it takes its place for one that can be read, and whoever
+/// has everything would wait for it.
 #[test]
-fn a_replica_in_a_directory_that_is_missing_at_the_start_leads_nothing_whatever_was_told_of_its_place() {
+fn a_replica_in_a_directory_that_is_missing_at_the_start_leads_nothing_whatever_was_told_of_its_place()
+ {
     for (is_told, has_moved) in [(true, false), (false, false), (false, true)] {
         let mut trio = Trio::new(&[]);
         let controller = controller(&trio);
@@ -165,7 +186,11 @@ fn the_only_replica_leads_though_it_has_just_left_a_disk_that_is_replaced_now() 
 #[test]
 fn a_replica_without_a_log_is_filled_though_the_one_that_it_left_is_deleted_late() {
     let mut trio = beside_the_controller(2, &[]);
-    let follower = trio.followers("t").into_iter().find(|node| *node != controller(&trio)).expect("one of two");
+    let follower = trio
+        .followers("t")
+        .into_iter()
+        .find(|node| *node != controller(&trio))
+        .expect("one of two");
     move_to(&mut trio, follower, "/data-0");
     trio.lose(follower, ApiKey::AssignReplicasToDirs);
     trio.hold(follower, |op| matches!(op, StoreOp::Delete { .. }));
@@ -191,12 +216,14 @@ fn a_replica_without_a_log_is_filled_though_the_one_that_it_left_is_deleted_late
 
 /// The controller takes it to lie where it was before, and would count on an empty log there.
 #[test]
-fn a_replica_that_has_just_moved_to_a_disk_that_is_replaced_is_offline_until_it_can_be_filled_anew() {
+fn a_replica_that_has_just_moved_to_a_disk_that_is_replaced_is_offline_until_it_can_be_filled_anew()
+{
     passes!("a replica has moved to a directory that is lost before the controller knew");
     passes!("a replica whose log is gone gets a new one");
     let mut trio = beside_the_controller(2, &[]);
     let leader = trio.leader("t");
-    let follower = others(controller(&trio)).into_iter().find(|node| *node != leader).expect("one of two");
+    let follower =
+        others(controller(&trio)).into_iter().find(|node| *node != leader).expect("one of two");
     move_to(&mut trio, follower, "/data-0");
     trio.lose(follower, ApiKey::AssignReplicasToDirs);
     move_to(&mut trio, follower, "/data-1");
@@ -205,7 +232,11 @@ fn a_replica_that_has_just_moved_to_a_disk_that_is_replaced_is_offline_until_it_
     trio.replace_disk(follower);
     trio.start(follower);
     trio.pass(Duration::from_secs(20));
-    assert!(says(&trio, follower, "which was replaced before the controller learned"), "{:?}", trio.notes);
+    assert!(
+        says(&trio, follower, "which was replaced before the controller learned"),
+        "{:?}",
+        trio.notes
+    );
     assert!(trio.state(follower, "t").starts_with("offline"), "{}", trio.state(follower, "t"));
     assert_eq!(trio.copies(follower, "t"), 0);
     trio.start(leader);
@@ -218,7 +249,8 @@ fn a_replica_that_has_just_moved_to_a_disk_that_is_replaced_is_offline_until_it_
 fn a_leader_whose_log_is_lost_yields_to_a_replica_that_started_uncleanly() {
     let mut trio = beside_the_controller(2, &[]);
     let leader = trio.leader("t");
-    let follower = others(controller(&trio)).into_iter().find(|node| *node != leader).expect("one of two");
+    let follower =
+        others(controller(&trio)).into_iter().find(|node| *node != leader).expect("one of two");
     move_to(&mut trio, follower, "/data-0");
     trio.lose(follower, ApiKey::AssignReplicasToDirs);
     move_to(&mut trio, follower, "/data-1");
@@ -234,7 +266,8 @@ fn a_leader_whose_log_is_lost_yields_to_a_replica_that_started_uncleanly() {
     assert_filled(&trio, follower, 8);
 }
 
-/// `emptied` is down, with its log on its second disk, but the controller has it on the first. The second is replaced while `intact` is down too.
+/// `emptied` is down, with its log on its second disk, but the controller has it on the first. The
+/// second is replaced while `intact` is down too.
 fn assert_no_empty_log_is_elected(trio: &mut Trio, intact: i32, emptied: i32) {
     passes!("a log was lost with a directory to which it was not assigned");
     trio.kill(intact);
@@ -264,8 +297,13 @@ fn a_late_directory_assignment_does_not_make_an_empty_log_complete() {
     move_to(&mut trio, follower, "/data-0");
     let view = trio.broker(follower).view();
     let topic = view.image().topic("t").expect("it exists");
-    let id = topic.partitions[&PartitionIndex(0)].directory(BrokerId(follower)).expect("it has a replica");
-    let topics = vec![assign::TopicData { topic_id: topic.id, partitions: vec![assign::PartitionData::default()] }];
+    let id = topic.partitions[&PartitionIndex(0)]
+        .directory(BrokerId(follower))
+        .expect("it has a replica");
+    let topics = vec![assign::TopicData {
+        topic_id: topic.id,
+        partitions: vec![assign::PartitionData::default()],
+    }];
     let late = assign::AssignReplicasToDirsRequest {
         broker_id: BrokerId(follower),
         broker_epoch: view.broker_epoch().expect("it is registered"),
@@ -299,7 +337,8 @@ fn a_directory_that_the_controller_guessed_does_not_make_an_empty_log_complete()
     assert_no_empty_log_is_elected(&mut trio, leader, follower);
 }
 
-/// Seed 406865: it was given up in favour of one that had lost its log and could not yet say so, and nobody led with records ever again.
+/// Seed 406865: it was given up in favour of one that had lost its log and could not yet say so,
+/// and nobody led with records ever again.
 #[test]
 fn a_replica_that_has_just_moved_to_a_directory_that_is_missing_counts_when_that_is_back() {
     let mut trio = beside_the_controller(2, &[("min.insync.replicas", "2")]);
@@ -331,7 +370,10 @@ fn a_replica_that_has_just_moved_to_a_directory_that_is_missing_counts_when_that
 #[test]
 fn a_replica_that_returns_gets_a_new_log_where_a_copy_of_its_old_one_was_left() {
     let mut trio = with_records(&[], 8);
-    let node = others(controller(&trio)).into_iter().find(|node| *node != trio.leader("t")).expect("one of two");
+    let node = others(controller(&trio))
+        .into_iter()
+        .find(|node| *node != trio.leader("t"))
+        .expect("one of two");
     trio.hold(node, |op| matches!(op, StoreOp::Load { .. }));
     ask_to_move(&mut trio, node, "/data-0");
     assert_eq!(trio.copies(node, "t"), 2);
@@ -351,8 +393,9 @@ fn a_replica_that_returns_gets_a_new_log_where_a_copy_of_its_old_one_was_left() 
     assert_filled(&trio, node, 8);
 }
 
-/// Seed 110867 of five nodes: the controller took note of the first place when the replica had left it, and its broker had forgotten that one. The disk of
-/// the second place was lost, and an empty log in the first one counted as holding everything.
+/// Seed 110867 of five nodes: the controller took note of the first place when the replica had left
+/// it, and its broker had forgotten that one. The disk of the second place was lost, and an empty
+/// log in the first one counted as holding everything.
 #[test]
 fn a_replica_does_not_leave_a_place_before_the_controller_is_seen_to_know_it() {
     passes!("a move waits until the controller knows the current directory");
@@ -470,19 +513,31 @@ fn a_disk_that_fails_takes_only_its_own_replicas_offline() {
     trio.pass(Duration::from_secs(5));
     assert!(trio.state(leader, "t").starts_with("offline"), "{}", trio.state(leader, "t"));
     assert_ne!(trio.leader("t"), leader, "another one leads");
-    let topics = Some(vec![MetadataRequestTopic { name: Some("t".to_owned()), ..Default::default() }]);
+    let topics =
+        Some(vec![MetadataRequestTopic { name: Some("t".to_owned()), ..Default::default() }]);
     for node in [1, 2, 3] {
-        let told = answer!(Metadata, trio.ask(node, 12, MetadataRequest { topics: topics.clone(), ..Default::default() }));
-        assert_eq!(told.topics[0].partitions[0].offline_replicas, [BrokerId(leader)], "every broker knows: {node}");
+        let told = answer!(
+            Metadata,
+            trio.ask(node, 12, MetadataRequest { topics: topics.clone(), ..Default::default() })
+        );
+        assert_eq!(
+            told.topics[0].partitions[0].offline_replicas,
+            [BrokerId(leader)],
+            "every broker knows: {node}"
+        );
     }
-    assert_eq!([trio.ends(1, "u"), trio.ends(2, "u"), trio.ends(3, "u")], of_u, "what lies on the other disk is served on");
+    assert_eq!(
+        [trio.ends(1, "u"), trio.ends(2, "u"), trio.ends(3, "u")],
+        of_u,
+        "what lies on the other disk is served on"
+    );
     assert_eq!((trio.produce("t", 2, -1), trio.produce("u", 2, -1)), (E::NONE, E::NONE));
     trio.pass(Duration::from_secs(2));
     assert_eq!(trio.ends(leader, "u"), [0, 6, 6, 6]);
 }
 
-/// Seed 5: the leader forgot what it had asked the controller for as its replica moved to another directory, and no longer waited for who had been
-/// granted to join meanwhile.
+/// Seed 5: the leader forgot what it had asked the controller for as its replica moved to another
+/// directory, and no longer waited for who had been granted to join meanwhile.
 #[test]
 fn a_leader_that_moves_to_another_directory_remembers_what_it_asked_of_the_controller() {
     let mut trio = with_records(&[("replica.lag.time.max.ms", "3000")], 4);
@@ -496,5 +551,8 @@ fn a_leader_that_moves_to_another_directory_remembers_what_it_asked_of_the_contr
     assert!(trio.state(leader, "t").contains(&asked), "{}", trio.state(leader, "t"));
     others(leader).into_iter().for_each(|node| trio.thaw(node));
     trio.pass(Duration::from_secs(20));
-    assert_eq!((trio.produce("t", 1, -1), [1, 2, 3].map(|node| trio.ends(node, "t")[3])), (E::NONE, [6; 3]));
+    assert_eq!(
+        (trio.produce("t", 1, -1), [1, 2, 3].map(|node| trio.ends(node, "t")[3])),
+        (E::NONE, [6; 3])
+    );
 }

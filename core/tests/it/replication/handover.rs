@@ -6,7 +6,8 @@ use klamm_protocol::wire::api::elect_leaders::ElectLeadersRequest;
 /// Long enough for a fetch that was lost to be sent again, and shorter than a handover.
 const CATCH_UP: Duration = Duration::from_secs(3);
 
-/// A leader that has acknowledged two records which its followers lack. They fetch them when they are let go.
+/// A leader that has acknowledged two records which its followers lack. They fetch them when they
+/// are let go.
 struct Behind {
     trio: Trio,
     leader: i32,
@@ -20,7 +21,10 @@ impl Behind {
         // A follower fetches only when its last append is complete.
         for node in &followers {
             let log = trio.log(*node, "t");
-            trio.hold(*node, move |op| matches!(op, StoreOp::Sync { log: synced } if *synced == log));
+            trio.hold(
+                *node,
+                move |op| matches!(op, StoreOp::Sync { log: synced } if *synced == log),
+            );
         }
         assert_eq!(trio.produce("t", 3, 1), E::NONE);
         assert_eq!(trio.ends(followers[0], "t")[3], 5);
@@ -29,7 +33,11 @@ impl Behind {
 
     /// Makes the first follower the preferred leader.
     fn prefer_follower(&mut self) {
-        self.trio.ask(self.leader, 0, reassigned(&[self.followers[0], self.followers[1], self.leader]));
+        self.trio.ask(
+            self.leader,
+            0,
+            reassigned(&[self.followers[0], self.followers[1], self.leader]),
+        );
     }
 
     fn elect(&mut self) -> CorrelationId {
@@ -37,7 +45,8 @@ impl Behind {
         self.trio.send_by(2, self.leader, 2, request, Vec::new())
     }
 
-    /// Requires that the leader stays and holds back acks=1 until the followers have caught up, and that its successor has all records.
+    /// Requires that the leader stays and holds back acks=1 until the followers have caught up, and
+    /// that its successor has all records.
     fn assert_hands_over(&mut self) {
         let Self { trio, leader, followers } = self;
         trio.pass(Duration::from_millis(300));
@@ -47,7 +56,10 @@ impl Behind {
         assert!(trio.answer(held).is_none(), "acks=1 waits for the followers");
         followers.iter().for_each(|node| trio.let_go(*node));
         trio.pass(CATCH_UP);
-        let successor = followers.iter().find(|node| trio.state(**node, "t").starts_with("leader")).expect("a follower leads");
+        let successor = followers
+            .iter()
+            .find(|node| trio.state(**node, "t").starts_with("leader"))
+            .expect("a follower leads");
         assert!(trio.ends(*successor, "t")[1] >= 7, "{}", trio.state(*successor, "t"));
     }
 }
@@ -72,7 +84,13 @@ fn a_controlled_shutdown_does_not_wait_for_ever() {
     trio.stop(leader);
     trio.pass(Duration::from_secs(12));
     assert_ne!(trio.leader("t"), leader);
-    assert!(trio.notes.iter().any(|(_, note)| note.starts_with("followers of 1 partitions have not caught up")), "{:?}", trio.notes);
+    assert!(
+        trio.notes
+            .iter()
+            .any(|(_, note)| note.starts_with("followers of 1 partitions have not caught up")),
+        "{:?}",
+        trio.notes
+    );
 }
 
 #[test]
@@ -101,7 +119,10 @@ fn a_reassignment_that_removes_the_leader_waits_for_the_followers() {
 
 #[test]
 fn a_demotion_waits_for_the_followers() {
-    let mut behind = Behind::new(&[("log.dir.stall.timeout.ms", "60000"), ("log.dir.slow.threshold.ms", "60000")]);
+    let mut behind = Behind::new(&[
+        ("log.dir.stall.timeout.ms", "60000"),
+        ("log.dir.slow.threshold.ms", "60000"),
+    ]);
     let Behind { trio, leader, followers } = &mut behind;
     trio.set_free_bytes(*leader, 1 << 20);
     while !trio.notes.iter().any(|(_, note)| note.contains("free")) {
@@ -120,7 +141,8 @@ fn the_last_new_replica_joins_only_with_all_acknowledged_records() {
     let mut trio = Trio::new(&[NO_DEMOTION]);
     trio.create("t", 1, &[]);
     let (leader, target) = (trio.leader("t"), trio.followers("t")[0]);
-    // With two replicas the ISR is below its minimum, so the high watermark stays at 0, which the new replica has reached at once.
+    // With two replicas the ISR is below its minimum, so the high watermark stays at 0, which the
+    // new replica has reached at once.
     trio.hold(target, |op| matches!(op, StoreOp::Create { .. }));
     trio.ask(leader, 0, reassigned(&[target]));
     assert_eq!(trio.produce("t", 50, 1), E::NONE);
@@ -138,7 +160,10 @@ fn an_election_is_refused_while_the_followers_lack_records() {
     let request = behind.elect();
     let Behind { mut trio, leader, .. } = behind;
     trio.pass(Duration::from_secs(6));
-    assert_eq!((election_result(&mut trio, request), trio.leader("t")), (E::PREFERRED_LEADER_NOT_AVAILABLE, leader));
+    assert_eq!(
+        (election_result(&mut trio, request), trio.leader("t")),
+        (E::PREFERRED_LEADER_NOT_AVAILABLE, leader)
+    );
     trio.pass(Duration::from_secs(5));
     assert_eq!(trio.produce("t", 1, 1), E::NONE, "the handover has ended");
 }

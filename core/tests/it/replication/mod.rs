@@ -14,25 +14,40 @@ use crate::cluster::reassigned;
 use crate::trio::{Trio, flip};
 use klamm_log::store::op::StoreOp;
 use klamm_protocol::error::ErrorCode as E;
-use klamm_protocol::id::{BrokerId, CorrelationId, LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, Uuid};
+use klamm_protocol::id::{
+    BrokerId, CorrelationId, LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId,
+    Sequence, Uuid,
+};
 use klamm_protocol::passes;
 use klamm_protocol::wire::Records;
-use klamm_protocol::wire::api::alter_replica_log_dirs::{AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest};
+use klamm_protocol::wire::api::alter_replica_log_dirs::{
+    AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest,
+};
 use klamm_protocol::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
-use klamm_protocol::wire::api::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
+use klamm_protocol::wire::api::delete_records::{
+    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
+};
 use klamm_protocol::wire::api::delete_topics::DeleteTopicsRequest;
 use klamm_protocol::wire::api::describe_cluster::DescribeClusterRequest;
 use klamm_protocol::wire::api::describe_quorum::DescribeQuorumRequest;
-use klamm_protocol::wire::api::fetch::{EpochEndOffset, FetchPartition, FetchRequest, FetchTopic, PartitionData};
-use klamm_protocol::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
+use klamm_protocol::wire::api::fetch::{
+    EpochEndOffset, FetchPartition, FetchRequest, FetchTopic, PartitionData,
+};
+use klamm_protocol::wire::api::incremental_alter_configs::{
+    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
+};
 use klamm_protocol::wire::api::metadata::{MetadataRequest, MetadataRequestTopic};
 use klamm_protocol::wire::record::Identity;
 use klamm_protocol::{ApiKey, Response};
 use std::time::Duration;
 
 fn deletion(to: i64, timeout_ms: i32) -> DeleteRecordsRequest {
-    let partitions = vec![DeleteRecordsPartition { partition_index: PartitionIndex(0), offset: Offset(to) }];
-    DeleteRecordsRequest { topics: vec![DeleteRecordsTopic { name: "t".to_owned(), partitions }], timeout_ms }
+    let partitions =
+        vec![DeleteRecordsPartition { partition_index: PartitionIndex(0), offset: Offset(to) }];
+    DeleteRecordsRequest {
+        topics: vec![DeleteRecordsTopic { name: "t".to_owned(), partitions }],
+        timeout_ms,
+    }
 }
 
 fn with_records(fixed: &[(&str, &str)], records: usize) -> Trio {
@@ -96,7 +111,8 @@ fn a_follower_that_lacks_what_was_deleted_begins_where_its_leader_does() {
     assert_eq!(trio.ends(late, "t")[3], 13);
 }
 
-/// Seed 100 of three nodes: such a follower took nothing of what it was sent, and asked for it again and again.
+/// Seed 100 of three nodes: such a follower took nothing of what it was sent, and asked for it
+/// again and again.
 #[test]
 fn a_follower_begins_with_the_batch_in_which_its_leaders_log_begins() {
     passes!("a follower restarts with a batch that straddles its leader's log start");
@@ -136,7 +152,11 @@ fn a_follower_of_a_log_that_is_empty_at_a_later_offset_begins_there() {
 fn a_batch_that_overtakes_one_refused_below_the_minimum_isr_is_retried_too() {
     let mut trio = Trio::new(&[]);
     trio.create("t", 3, &[("min.insync.replicas", "3")]);
-    let of = |sequence| Identity { id: ProducerId(1), epoch: ProducerEpoch(0), sequence: Sequence(sequence) };
+    let of = |sequence| Identity {
+        id: ProducerId(1),
+        epoch: ProducerEpoch(0),
+        sequence: Sequence(sequence),
+    };
     assert_eq!(trio.produce_as("t", of(0)), E::NONE);
     assert_eq!(trio.produce_as("t", of(2)), E::OUT_OF_ORDER_SEQUENCE_NUMBER);
     let follower = trio.followers("t")[0];
@@ -145,14 +165,24 @@ fn a_batch_that_overtakes_one_refused_below_the_minimum_isr_is_retried_too() {
     assert_eq!(trio.produce_as("t", of(1)), E::NOT_ENOUGH_REPLICAS);
     trio.start(follower);
     trio.pass(Duration::from_secs(15));
-    assert_eq!([2, 1, 2].map(|sequence| trio.produce_as("t", of(sequence))), [E::NOT_ENOUGH_REPLICAS, E::NONE, E::NONE]);
+    assert_eq!(
+        [2, 1, 2].map(|sequence| trio.produce_as("t", of(sequence))),
+        [E::NOT_ENOUGH_REPLICAS, E::NONE, E::NONE]
+    );
 }
 
 #[test]
 fn a_follower_forgets_silent_producers_as_its_leader_does() {
-    let mut trio = Trio::new(&[("producer.id.expiration.ms", "60000"), ("producer.id.expiration.check.interval.ms", "20000")]);
+    let mut trio = Trio::new(&[
+        ("producer.id.expiration.ms", "60000"),
+        ("producer.id.expiration.check.interval.ms", "20000"),
+    ]);
     trio.create("t", 3, &[]);
-    let of = |id, sequence| Identity { id: ProducerId(id), epoch: ProducerEpoch(0), sequence: Sequence(sequence) };
+    let of = |id, sequence| Identity {
+        id: ProducerId(id),
+        epoch: ProducerEpoch(0),
+        sequence: Sequence(sequence),
+    };
     assert_eq!(trio.produce_as("t", of(1, 0)), E::NONE);
     trio.pass(Duration::from_secs(60));
     assert_eq!(trio.produce_as("t", of(2, 0)), E::NONE);
@@ -162,14 +192,23 @@ fn a_follower_forgets_silent_producers_as_its_leader_does() {
     // Sooner than the new leader looks for them again.
     trio.pass(Duration::from_millis(500));
     assert_ne!(trio.leader("t"), before);
-    assert_eq!(trio.produce_as("t", of(2, 7)), E::NOT_ENOUGH_REPLICAS, "its predecessor may still be retried");
-    assert_eq!(trio.produce_as("t", of(2, 7)), E::OUT_OF_ORDER_SEQUENCE_NUMBER, "it is remembered, and one is missing");
+    assert_eq!(
+        trio.produce_as("t", of(2, 7)),
+        E::NOT_ENOUGH_REPLICAS,
+        "its predecessor may still be retried"
+    );
+    assert_eq!(
+        trio.produce_as("t", of(2, 7)),
+        E::OUT_OF_ORDER_SEQUENCE_NUMBER,
+        "it is remembered, and one is missing"
+    );
     assert_eq!(trio.produce_as("t", of(1, 7)), E::NONE, "it goes on where it was (KIP-360)");
 }
 
 const HIGHS: &str = "replication-offset-checkpoint";
 
-/// A leader that has not heard of its third follower since it came back, with all in-sync replicas wanted: what is committed, only its file tells.
+/// A leader that has not heard of its third follower since it came back, with all in-sync replicas
+/// wanted: what is committed, only its file tells.
 fn alone_again(file: Option<&str>) -> Trio {
     let mut trio = with_records(&[("min.insync.replicas", "3")], 8);
     trio.pass(Duration::from_secs(6));
@@ -203,14 +242,21 @@ fn a_high_watermark_from_a_file_is_bounded_by_the_log_and_forgiven_if_it_is_nons
 fn a_log_does_not_get_the_high_watermark_of_an_older_one_of_its_name() {
     let mut trio = with_records(&[], 8);
     trio.pass(Duration::from_secs(6));
-    let request = DeleteTopicsRequest { topic_names: vec!["t".to_owned()], timeout_ms: 1000, ..Default::default() };
+    let request = DeleteTopicsRequest {
+        topic_names: vec!["t".to_owned()],
+        timeout_ms: 1000,
+        ..Default::default()
+    };
     let answered = answer!(DeleteTopics, trio.ask(1, 5, request));
     assert_eq!(answered.responses[0].error_code, E::NONE);
     // Sooner than the next checkpoint by its interval.
     trio.create("t", 3, &[]);
     for node in [1, 2, 3] {
         let saved = trio.saved(node, "t", HIGHS).expect("it is saved");
-        assert!(!saved.contains("\nt 0 8\n"), "a start of node {node} would take eight records of the new log for committed");
+        assert!(
+            !saved.contains("\nt 0 8\n"),
+            "a start of node {node} would take eight records of the new log for committed"
+        );
     }
 }
 
@@ -218,14 +264,25 @@ fn assert_filled(trio: &Trio, node: i32, records: i64) {
     assert_eq!(trio.ends(node, "t"), [0, records, records, records]);
     assert_eq!(trio.bases(node, "t"), (0..records).collect::<Vec<_>>());
     let state = trio.state(trio.leader("t"), "t");
-    let isr = state.split("metadata:").nth(1).and_then(|decided| decided.split('[').nth(1)).and_then(|rest| rest.split(']').next());
+    let isr = state
+        .split("metadata:")
+        .nth(1)
+        .and_then(|decided| decided.split('[').nth(1))
+        .and_then(|rest| rest.split(']').next());
     assert!(isr.is_some_and(|isr| isr.contains(&format!("{node}"))), "in sync: {state}");
 }
 
 fn ask_to_move(trio: &mut Trio, node: i32, path: &str) {
-    let topic = AlterReplicaLogDirTopic { name: "t".to_owned(), partitions: vec![PartitionIndex(0)] };
-    let request = AlterReplicaLogDirsRequest { dirs: vec![AlterReplicaLogDir { path: path.to_owned(), topics: vec![topic] }] };
-    assert_eq!(answer!(AlterReplicaLogDirs, trio.ask(node, 2, request)).results[0].partitions[0].error_code, E::NONE);
+    let topic =
+        AlterReplicaLogDirTopic { name: "t".to_owned(), partitions: vec![PartitionIndex(0)] };
+    let request = AlterReplicaLogDirsRequest {
+        dirs: vec![AlterReplicaLogDir { path: path.to_owned(), topics: vec![topic] }],
+    };
+    assert_eq!(
+        answer!(AlterReplicaLogDirs, trio.ask(node, 2, request)).results[0].partitions[0]
+            .error_code,
+        E::NONE
+    );
     trio.pass(Duration::from_millis(500));
 }
 
@@ -258,10 +315,13 @@ fn a_replica_that_moved_away_while_its_broker_was_down_is_deleted_at_the_start_a
     assert_filled(&trio, follower, 8);
 }
 
-/// Seeds 329 and 662: it was told that there is no such partition, though its records were in the log that others went on with.
+/// Seeds 329 and 662: it was told that there is no such partition, though its records were in the
+/// log that others went on with.
 #[test]
 fn who_waits_for_a_leader_whose_replica_moves_away_is_told_that_it_leads_no_more() {
-    for (is_deleted, code) in [(false, E::NOT_LEADER_OR_FOLLOWER), (true, E::UNKNOWN_TOPIC_OR_PARTITION)] {
+    for (is_deleted, code) in
+        [(false, E::NOT_LEADER_OR_FOLLOWER), (true, E::UNKNOWN_TOPIC_OR_PARTITION)]
+    {
         let mut trio = with_records(&[], 4);
         let leader = trio.leader("t");
         let controller = controller(&trio);
@@ -280,7 +340,11 @@ fn who_waits_for_a_leader_whose_replica_moves_away_is_told_that_it_leads_no_more
         let answered = answer!(Produce, trio.answer(asked).expect("the replica is gone"));
         let answer = &answered.responses[0].partition_responses[0];
         assert_eq!(answer.error_code, code);
-        assert_eq!(others(leader).contains(&answer.current_leader.leader_id.0), !is_deleted, "{answer:?}");
+        assert_eq!(
+            others(leader).contains(&answer.current_leader.leader_id.0),
+            !is_deleted,
+            "{answer:?}"
+        );
     }
 }
 
@@ -293,14 +357,28 @@ fn who_asks_a_broker_that_does_not_lead_is_told_who_does_and_where() {
     let asked = trio.begin_produce(follower, "t", 1, -1);
     let produced = answer!(Produce, trio.answer(asked).expect("it is refused at once"));
     let answer = &produced.responses[0].partition_responses[0];
-    assert_eq!((answer.error_code, answer.current_leader.leader_id), (E::NOT_LEADER_OR_FOLLOWER, BrokerId(leader)));
-    let told: Vec<_> = produced.node_endpoints.iter().map(|node| (node.node_id, node.host.clone(), node.port, node.rack.clone())).collect();
+    assert_eq!(
+        (answer.error_code, answer.current_leader.leader_id),
+        (E::NOT_LEADER_OR_FOLLOWER, BrokerId(leader))
+    );
+    let told: Vec<_> = produced
+        .node_endpoints
+        .iter()
+        .map(|node| (node.node_id, node.host.clone(), node.port, node.rack.clone()))
+        .collect();
     assert_eq!(told, std::slice::from_ref(&expected));
     // Who reads by epochs may read from a follower.
     let fetched = answer!(Fetch, trio.ask(follower, 10, reading(0, "", 0)));
     let data = &fetched.responses[0].partitions[0];
-    assert_eq!((data.error_code, data.current_leader.leader_id), (E::NOT_LEADER_OR_FOLLOWER, BrokerId(leader)));
-    let told: Vec<_> = fetched.node_endpoints.iter().map(|node| (node.node_id, node.host.clone(), node.port, node.rack.clone())).collect();
+    assert_eq!(
+        (data.error_code, data.current_leader.leader_id),
+        (E::NOT_LEADER_OR_FOLLOWER, BrokerId(leader))
+    );
+    let told: Vec<_> = fetched
+        .node_endpoints
+        .iter()
+        .map(|node| (node.node_id, node.host.clone(), node.port, node.rack.clone()))
+        .collect();
     assert_eq!(told, [expected]);
 }
 
@@ -330,18 +408,38 @@ fn beside_the_controller(replicas: usize, configs: &[(&str, &str)]) -> Trio {
     trio
 }
 
-const RACKS: (&str, &str) = ("replica.selector.class", "org.apache.kafka.common.replica.RackAwareReplicaSelector");
+const RACKS: (&str, &str) =
+    ("replica.selector.class", "org.apache.kafka.common.replica.RackAwareReplicaSelector");
 
 fn reading(offset: i64, rack: &str, max_wait_ms: i32) -> FetchRequest {
-    let partition =
-        FetchPartition { partition: PartitionIndex(0), fetch_offset: Offset(offset), partition_max_bytes: 1 << 20, ..Default::default() };
-    let topics = vec![FetchTopic { topic: "t".to_owned(), partitions: vec![partition], ..Default::default() }];
-    FetchRequest { max_wait_ms, min_bytes: 1, session_epoch: -1, rack_id: rack.to_owned(), topics, ..Default::default() }
+    let partition = FetchPartition {
+        partition: PartitionIndex(0),
+        fetch_offset: Offset(offset),
+        partition_max_bytes: 1 << 20,
+        ..Default::default()
+    };
+    let topics = vec![FetchTopic {
+        topic: "t".to_owned(),
+        partitions: vec![partition],
+        ..Default::default()
+    }];
+    FetchRequest {
+        max_wait_ms,
+        min_bytes: 1,
+        session_epoch: -1,
+        rack_id: rack.to_owned(),
+        topics,
+        ..Default::default()
+    }
 }
 
 /// What a client in `rack` is answered by a node.
 fn read(trio: &mut Trio, node: i32, version: i16, offset: i64, rack: &str) -> PartitionData {
-    answer!(Fetch, trio.ask(node, version, reading(offset, rack, 0))).responses.remove(0).partitions.remove(0)
+    answer!(Fetch, trio.ask(node, version, reading(offset, rack, 0)))
+        .responses
+        .remove(0)
+        .partitions
+        .remove(0)
 }
 
 fn has_records(data: &PartitionData) -> bool {
@@ -354,11 +452,20 @@ fn a_client_is_sent_to_the_replica_in_its_rack() {
     let (leader, follower) = (trio.leader("t"), trio.followers("t")[0]);
     let near = format!("r{follower}");
     let sent = read(&mut trio, leader, 12, 0, &near);
-    assert_eq!((sent.error_code, sent.preferred_read_replica, has_records(&sent)), (E::NONE, BrokerId(follower), false));
+    assert_eq!(
+        (sent.error_code, sent.preferred_read_replica, has_records(&sent)),
+        (E::NONE, BrokerId(follower), false)
+    );
     assert_eq!(sent.high_watermark, Offset(8));
-    for (version, rack) in [(12, "elsewhere"), (12, ""), (12, format!("r{leader}").as_str()), (10, &near)] {
+    for (version, rack) in
+        [(12, "elsewhere"), (12, ""), (12, format!("r{leader}").as_str()), (10, &near)]
+    {
         let kept = read(&mut trio, leader, version, 0, rack);
-        assert_eq!((kept.preferred_read_replica, has_records(&kept)), (BrokerId(-1), true), "{rack} in {version}");
+        assert_eq!(
+            (kept.preferred_read_replica, has_records(&kept)),
+            (BrokerId(-1), true),
+            "{rack} in {version}"
+        );
     }
 }
 
@@ -366,13 +473,22 @@ fn a_client_is_sent_to_the_replica_in_its_rack() {
 fn a_client_stays_with_the_leader_unless_racks_count_or_the_follower_lacks_what_it_wants() {
     let mut trio = with_records(&[], 8);
     let (leader, follower) = (trio.leader("t"), trio.followers("t")[0]);
-    assert!(has_records(&read(&mut trio, leader, 12, 0, &format!("r{follower}"))), "no selector, no other replica");
+    assert!(
+        has_records(&read(&mut trio, leader, 12, 0, &format!("r{follower}"))),
+        "no selector, no other replica"
+    );
     let mut trio = with_records(&[RACKS], 8);
     let (leader, follower) = (trio.leader("t"), trio.followers("t")[0]);
     trio.kill(follower);
     trio.pass(Duration::from_secs(40));
-    assert!(has_records(&read(&mut trio, leader, 12, 0, &format!("r{follower}"))), "who is not in sync is nobody's choice");
-    assert_eq!(read(&mut trio, leader, 12, 99, &format!("r{follower}")).error_code, E::OFFSET_OUT_OF_RANGE);
+    assert!(
+        has_records(&read(&mut trio, leader, 12, 0, &format!("r{follower}"))),
+        "who is not in sync is nobody's choice"
+    );
+    assert_eq!(
+        read(&mut trio, leader, 12, 99, &format!("r{follower}")).error_code,
+        E::OFFSET_OUT_OF_RANGE
+    );
 }
 
 #[test]
@@ -380,7 +496,10 @@ fn a_follower_shows_clients_what_is_committed() {
     let mut trio = with_records(&[RACKS], 8);
     let follower = trio.followers("t")[0];
     let shown = read(&mut trio, follower, 12, 3, "");
-    assert_eq!((shown.error_code, shown.high_watermark, has_records(&shown)), (E::NONE, Offset(8), true));
+    assert_eq!(
+        (shown.error_code, shown.high_watermark, has_records(&shown)),
+        (E::NONE, Offset(8), true)
+    );
     assert_eq!(read(&mut trio, follower, 12, 9, "").error_code, E::OFFSET_OUT_OF_RANGE);
     assert_eq!(
         read(&mut trio, follower, 10, 3, "").error_code,
@@ -406,24 +525,39 @@ fn a_follower_answers_clients_of_its_own_epoch_only() {
         answer!(Fetch, trio.ask(node, 12, request)).responses.remove(0).partitions.remove(0)
     };
     assert!(has_records(&named(&mut trio, followers[0], 0)));
-    assert_eq!(named(&mut trio, followers[0], 1).error_code, E::UNKNOWN_LEADER_EPOCH, "it has not heard of that one yet");
+    assert_eq!(
+        named(&mut trio, followers[0], 1).error_code,
+        E::UNKNOWN_LEADER_EPOCH,
+        "it has not heard of that one yet"
+    );
     trio.kill(former);
     trio.pass(Duration::from_secs(40));
     let follower = if trio.leader("t") == followers[0] { followers[1] } else { followers[0] };
     let fenced = named(&mut trio, follower, 0);
-    assert_eq!((fenced.error_code, has_records(&fenced)), (E::FENCED_LEADER_EPOCH, false), "the client must hear of the new leader first");
+    assert_eq!(
+        (fenced.error_code, has_records(&fenced)),
+        (E::FENCED_LEADER_EPOCH, false),
+        "the client must hear of the new leader first"
+    );
 }
 
 /// Who is the active controller, by what it told its operator last.
 fn controller(trio: &Trio) -> i32 {
-    let told = trio.notes.iter().rev().find(|(_, text)| text.contains("this node is now the active controller"));
+    let told = trio
+        .notes
+        .iter()
+        .rev()
+        .find(|(_, text)| text.contains("this node is now the active controller"));
     told.expect("there is one").0
 }
 
 #[test]
 fn a_new_controller_hears_of_each_brokers_death_by_its_connection() {
     // Between two heartbeats there is time enough for everything.
-    let mut trio = Trio::new(&[("broker.heartbeat.interval.ms", "30000"), ("broker.session.timeout.ms", "100000")]);
+    let mut trio = Trio::new(&[
+        ("broker.heartbeat.interval.ms", "30000"),
+        ("broker.session.timeout.ms", "100000"),
+    ]);
     let first = controller(&trio);
     trio.kill(first);
     trio.pass(Duration::from_secs(5));
@@ -437,7 +571,8 @@ fn a_new_controller_hears_of_each_brokers_death_by_its_connection() {
     assert!(is_fenced(&trio, third), "{:?}", trio.notes);
 }
 
-/// A process that is being torn down is still connected to: a controller that asked only once waited for the session to end.
+/// A process that is being torn down is still connected to: a controller that asked only once
+/// waited for the session to end.
 #[test]
 fn a_broker_whose_door_still_opens_as_it_dies_is_fenced_at_once() {
     let mut trio = with_records(&[], 4);
@@ -453,7 +588,8 @@ fn is_fenced(trio: &Trio, node: i32) -> bool {
     trio.notes.iter().any(|(_, text)| text.starts_with(&fenced))
 }
 
-/// Seed 11: the controller knew a second connection of the broker, from before the network was cut, and took it for a sign of life.
+/// Seed 11: the controller knew a second connection of the broker, from before the network was cut,
+/// and took it for a sign of life.
 #[test]
 fn a_connection_that_was_given_up_does_not_speak_for_a_broker() {
     let mut trio = with_records(&[], 4);
@@ -480,7 +616,11 @@ fn a_broker_that_speaks_while_its_door_is_tried_is_fenced_by_its_session_only() 
     trio.thaw(controller);
     trio.pass(Duration::from_secs(20));
     assert!(!is_fenced(&trio, dead), "{:?}", trio.notes);
-    assert!(says(&trio, controller, &format!("fenced broker {dead}: no heartbeat")), "{:?}", trio.notes);
+    assert!(
+        says(&trio, controller, &format!("fenced broker {dead}: no heartbeat")),
+        "{:?}",
+        trio.notes
+    );
 }
 
 #[test]
@@ -512,12 +652,13 @@ fn a_broker_that_is_told_not_to_hand_over_stops_at_once() {
 fn a_client_gets_no_more_at_once_than_the_broker_allows() {
     let mut trio = with_records(&[("fetch.max.bytes", "1024")], 40);
     let leader = trio.leader("t");
-    let got = read(&mut trio, leader, 12, 0, "").records.map_or(0, |records| Records::len(&records));
+    let got =
+        read(&mut trio, leader, 12, 0, "").records.map_or(0, |records| Records::len(&records));
     assert!((500..=1024).contains(&got), "{got} bytes");
 }
 
-/// A cluster whose active controller is asked to delete a topic while no other voter moves, until it is active no more; the controller, and the token
-/// of the request.
+/// A cluster whose active controller is asked to delete a topic while no other voter moves, until
+/// it is active no more; the controller, and the token of the request.
 fn deletion_in_doubt() -> (Trio, i32, CorrelationId) {
     let mut trio = with_records(&[], 4);
     let leader = controller(&trio);
@@ -534,7 +675,11 @@ fn others(node: i32) -> Vec<i32> {
 }
 
 fn removal() -> DeleteTopicsRequest {
-    DeleteTopicsRequest { topic_names: vec!["t".to_owned()], timeout_ms: 1000, ..Default::default() }
+    DeleteTopicsRequest {
+        topic_names: vec!["t".to_owned()],
+        timeout_ms: 1000,
+        ..Default::default()
+    }
 }
 
 fn deleted(response: Response) -> E {
@@ -561,7 +706,15 @@ fn who_waits_for_what_the_next_controller_does_not_have_asks_again() {
     trio.thaw(leader);
     trio.pass(Duration::from_secs(10));
     assert_eq!(trio.answer(asked), None);
-    assert!(says(&trio, leader, "closed: this node stopped being the active controller during a request"), "{:?}", trio.notes);
+    assert!(
+        says(
+            &trio,
+            leader,
+            "closed: this node stopped being the active controller during a request"
+        ),
+        "{:?}",
+        trio.notes
+    );
     assert_eq!(deleted(trio.ask(others(leader)[0], 5, removal())), E::NONE);
 }
 
@@ -589,7 +742,10 @@ fn leader_told(response: Response) -> (E, BrokerId) {
 fn who_asks_for_a_leader_that_has_just_died_is_told_the_next() {
     let (mut trio, dead, request) = led_by_the_controller();
     trio.kill(dead);
-    let asked = [1, 2, 3].into_iter().filter(|node| *node != dead).map(|node| (node, trio.send(node, 12, request.clone(), Vec::new())));
+    let asked = [1, 2, 3]
+        .into_iter()
+        .filter(|node| *node != dead)
+        .map(|node| (node, trio.send(node, 12, request.clone(), Vec::new())));
     let asked: Vec<_> = asked.collect();
     for (_, token) in &asked {
         assert_eq!(trio.answer(*token), None);
@@ -622,24 +778,48 @@ fn who_asks_for_a_change_while_there_is_no_controller_is_refused_in_time() {
     let mut trio = with_records(&[], 1);
     others(1).into_iter().for_each(|node| trio.kill(node));
     trio.pass(Duration::from_secs(5));
-    let resource = AlterConfigsResource { resource_type: 2, resource_name: "t".to_owned(), configs: Vec::new() };
+    let resource = AlterConfigsResource {
+        resource_type: 2,
+        resource_name: "t".to_owned(),
+        configs: Vec::new(),
+    };
     let deletion = trio.send(1, 5, removal(), Vec::new());
-    let change = trio.send(1, 1, IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: false }, Vec::new());
+    let change = trio.send(
+        1,
+        1,
+        IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: false },
+        Vec::new(),
+    );
     let quorum = trio.send(1, 2, DescribeQuorumRequest::default(), Vec::new());
     trio.pass(Duration::from_secs(91));
     assert_eq!(trio.answer(deletion).map(deleted), Some(E::REQUEST_TIMED_OUT));
     let changed = answer!(IncrementalAlterConfigs, trio.answer(change).expect("in time"));
-    assert_eq!((changed.responses[0].error_code, changed.responses[0].resource_name.as_str()), (E::REQUEST_TIMED_OUT, "t"));
-    assert_eq!(answer!(DescribeQuorum, trio.answer(quorum).expect("in time")).error_code, E::REQUEST_TIMED_OUT);
+    assert_eq!(
+        (changed.responses[0].error_code, changed.responses[0].resource_name.as_str()),
+        (E::REQUEST_TIMED_OUT, "t")
+    );
+    assert_eq!(
+        answer!(DescribeQuorum, trio.answer(quorum).expect("in time")).error_code,
+        E::REQUEST_TIMED_OUT
+    );
 }
 
 fn with_minimum(value: &str) -> IncrementalAlterConfigsRequest {
-    let config = AlterableConfig { name: "min.insync.replicas".to_owned(), config_operation: 0, value: Some(value.to_owned()) };
-    let resource = AlterConfigsResource { resource_type: 2, resource_name: "t".to_owned(), configs: vec![config] };
+    let config = AlterableConfig {
+        name: "min.insync.replicas".to_owned(),
+        config_operation: 0,
+        value: Some(value.to_owned()),
+    };
+    let resource = AlterConfigsResource {
+        resource_type: 2,
+        resource_name: "t".to_owned(),
+        configs: vec![config],
+    };
     IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: false }
 }
 
-/// What clears the ELR moves the epochs of partitions: a leader that is not told asks from an epoch that is out of date, and nobody ever joins again.
+/// What clears the ELR moves the epochs of partitions: a leader that is not told asks from an epoch
+/// that is out of date, and nobody ever joins again.
 #[test]
 fn a_replica_joins_again_after_the_minimum_in_sync_was_lowered() {
     let mut trio = Trio::new(&[]);
@@ -648,15 +828,24 @@ fn a_replica_joins_again_after_the_minimum_in_sync_was_lowered() {
     let (leader, follower) = (trio.leader("t"), trio.followers("t")[0]);
     trio.kill(follower);
     trio.pass(Duration::from_secs(12));
-    assert_eq!(answer!(IncrementalAlterConfigs, trio.ask(leader, 1, with_minimum("1"))).responses[0].error_code, E::NONE);
+    assert_eq!(
+        answer!(IncrementalAlterConfigs, trio.ask(leader, 1, with_minimum("1"))).responses[0]
+            .error_code,
+        E::NONE
+    );
     assert_eq!(trio.produce("t", 1, -1), E::NONE, "one is enough now");
     trio.start(follower);
     trio.pass(Duration::from_secs(5));
-    let both = format!("leader in epoch 0, ISR [{},{}], proposed none;", leader.min(follower), leader.max(follower));
+    let both = format!(
+        "leader in epoch 0, ISR [{},{}], proposed none;",
+        leader.min(follower),
+        leader.max(follower)
+    );
     assert!(trio.state(leader, "t").starts_with(&both), "{}", trio.state(leader, "t"));
 }
 
-/// A leader that was away hears at once of one ISR, a higher minimum, and another ISR, whose former member is eligible by that minimum.
+/// A leader that was away hears at once of one ISR, a higher minimum, and another ISR, whose former
+/// member is eligible by that minimum.
 #[test]
 fn a_leader_goes_by_members_and_minimum_of_the_same_moment() {
     let mut trio = Trio::new(&[]);
@@ -665,14 +854,28 @@ fn a_leader_goes_by_members_and_minimum_of_the_same_moment() {
     let (leader, follower) = (others(boss)[0], others(boss)[1]);
     trio.ask(boss, 0, reassigned(&[leader, follower]));
     trio.pass(Duration::from_secs(400));
-    assert_eq!((controller(&trio), trio.leader("t"), trio.produce("t", 4, -1)), (boss, leader, E::NONE));
+    assert_eq!(
+        (controller(&trio), trio.leader("t"), trio.produce("t", 4, -1)),
+        (boss, leader, E::NONE)
+    );
     trio.freeze(follower);
     assert_eq!(trio.produce("t", 1, 1), E::NONE, "what the other one has not got");
     trio.freeze(leader);
     trio.starve(boss, true);
     // What is proposed first comes alone.
-    let other = CreatableTopic { name: "other".to_owned(), num_partitions: 1, replication_factor: 1, ..Default::default() };
-    trio.send_by(1, boss, 7, CreateTopicsRequest { topics: vec![other], timeout_ms: 1000, ..Default::default() }, Vec::new());
+    let other = CreatableTopic {
+        name: "other".to_owned(),
+        num_partitions: 1,
+        replication_factor: 1,
+        ..Default::default()
+    };
+    trio.send_by(
+        1,
+        boss,
+        7,
+        CreateTopicsRequest { topics: vec![other], timeout_ms: 1000, ..Default::default() },
+        Vec::new(),
+    );
     trio.send_by(2, boss, 0, reassigned(&[leader, follower, boss]), Vec::new());
     trio.send_by(3, boss, 1, with_minimum("2"), Vec::new());
     trio.kill(follower);
@@ -689,7 +892,18 @@ fn a_broker_that_is_fenced_names_a_live_one_as_the_controller() {
     let mut trio = Trio::new(&[]);
     let asked = |trio: &mut Trio, node: i32| {
         let told = answer!(Metadata, trio.ask(node, 12, MetadataRequest::default())).controller_id;
-        (told, answer!(DescribeCluster, trio.ask(node, 1, DescribeClusterRequest { endpoint_type: 1, ..Default::default() })).controller_id)
+        (
+            told,
+            answer!(
+                DescribeCluster,
+                trio.ask(
+                    node,
+                    1,
+                    DescribeClusterRequest { endpoint_type: 1, ..Default::default() }
+                )
+            )
+            .controller_id,
+        )
     };
     let node = others(controller(&trio))[0];
     assert_eq!(asked(&mut trio, node), (BrokerId(node), BrokerId(node)));
@@ -701,7 +915,8 @@ fn a_broker_that_is_fenced_names_a_live_one_as_the_controller() {
     }
 }
 
-/// Seed 8907: it came into the ISR with records that were never committed, at the offsets of those that its leader had deleted.
+/// Seed 8907: it came into the ISR with records that were never committed, at the offsets of those
+/// that its leader had deleted.
 #[test]
 fn a_follower_whose_tail_cannot_be_compared_any_more_begins_anew() {
     let mut trio = with_records(&[], 4);
@@ -732,9 +947,11 @@ fn a_follower_that_is_far_behind_is_sent_several_segments_at_once() {
     trio.starve(follower, true);
     assert_eq!(trio.produce("t", 400, 1), E::NONE);
     let mut segments = |offset, max_bytes| {
-        let mut fetch = FetchRequest { replica_id: BrokerId(follower), max_bytes, ..reading(offset, "", 0) };
+        let mut fetch =
+            FetchRequest { replica_id: BrokerId(follower), max_bytes, ..reading(offset, "", 0) };
         fetch.topics[0].partitions[0].current_leader_epoch = LeaderEpoch(0);
-        let data = answer!(Fetch, trio.ask(leader, 12, fetch)).responses.remove(0).partitions.remove(0);
+        let data =
+            answer!(Fetch, trio.ask(leader, 12, fetch)).responses.remove(0).partitions.remove(0);
         data.records.expect("there are some").0.len()
     };
     assert_eq!(segments(1, 1000), 32);
@@ -762,7 +979,10 @@ fn only_the_first_partition_that_has_records_on_the_disk_may_exceed_its_limit() 
         fetch.topics[0].partitions[0].partition_max_bytes = limit;
         fetch.topics.push(FetchTopic { topic: "u".to_owned(), ..fetch.topics[0].clone() });
         let topics = answer!(Fetch, trio.ask(1, 12, fetch)).responses;
-        topics.iter().map(|topic| (topic.partitions[0].error_code, has_records(&topic.partitions[0]))).collect::<Vec<_>>()
+        topics
+            .iter()
+            .map(|topic| (topic.partitions[0].error_code, has_records(&topic.partitions[0])))
+            .collect::<Vec<_>>()
     };
     assert_eq!(sent(3), [(E::NONE, true), (E::NONE, true)]);
     assert_eq!(sent(2), [(E::NONE, true), (E::NONE, false)]);
@@ -779,8 +999,11 @@ fn only_the_first_partition_that_has_records_on_the_disk_may_exceed_its_limit() 
 
 /// What the answer to a fetch says of the metadata log, or of all others.
 fn fetched(response: &mut Response, of_metadata: bool) -> impl Iterator<Item = &mut PartitionData> {
-    let topics = if let Response::Fetch(fetch) = response { &mut fetch.responses[..] } else { &mut [] };
-    let topics = topics.iter_mut().filter(move |topic| (topic.topic_id == Uuid(1_u128.to_be_bytes())) == of_metadata);
+    let topics =
+        if let Response::Fetch(fetch) = response { &mut fetch.responses[..] } else { &mut [] };
+    let topics = topics
+        .iter_mut()
+        .filter(move |topic| (topic.topic_id == Uuid(1_u128.to_be_bytes())) == of_metadata);
     topics.flat_map(|topic| &mut topic.partitions)
 }
 
@@ -789,11 +1012,20 @@ fn a_batch_that_is_damaged_on_its_way_is_not_taken_in_and_is_fetched_again() {
     passes!("a fetched batch is corrupt");
     let mut trio = with_records(&[], 4);
     let follower = trio.followers("t")[0];
-    trio.tamper(follower, Some(|response| fetched(response, false).filter_map(|data| data.records.as_mut()).for_each(flip)));
+    trio.tamper(
+        follower,
+        Some(|response| {
+            fetched(response, false).filter_map(|data| data.records.as_mut()).for_each(flip)
+        }),
+    );
     assert_eq!(trio.produce("t", 1, 1), E::NONE);
     trio.pass(Duration::from_secs(3));
     assert_eq!(trio.ends(follower, "t"), [0, 4, 4, 4]);
-    assert!(says(&trio, follower, &format!("{}; retrying", E::CORRUPT_MESSAGE)), "{:?}", trio.notes);
+    assert!(
+        says(&trio, follower, &format!("{}; retrying", E::CORRUPT_MESSAGE)),
+        "{:?}",
+        trio.notes
+    );
     trio.tamper(follower, None);
     trio.pass(Duration::from_secs(3));
     assert_filled(&trio, follower, 5);
@@ -806,19 +1038,39 @@ fn metadata_that_are_damaged_on_their_way_are_not_taken_in_and_are_fetched_again
     let controller = controller(&trio);
     let node = others(controller)[0];
     let before = trio.broker(node).committed_metadata().0;
-    trio.tamper(node, Some(|response| fetched(response, true).filter_map(|data| data.records.as_mut()).for_each(flip)));
-    assert_eq!(answer!(IncrementalAlterConfigs, trio.ask(controller, 1, with_minimum("1"))).responses[0].error_code, E::NONE);
+    trio.tamper(
+        node,
+        Some(|response| {
+            fetched(response, true).filter_map(|data| data.records.as_mut()).for_each(flip)
+        }),
+    );
+    assert_eq!(
+        answer!(IncrementalAlterConfigs, trio.ask(controller, 1, with_minimum("1"))).responses[0]
+            .error_code,
+        E::NONE
+    );
     trio.pass(Duration::from_secs(3));
     assert_eq!(trio.broker(node).committed_metadata().0, before);
-    let told = trio.notes.iter().filter(|(_, text)| text.contains(&format!("node {controller} sends corrupt records"))).count();
+    let told = trio
+        .notes
+        .iter()
+        .filter(|(_, text)| text.contains(&format!("node {controller} sends corrupt records")))
+        .count();
     assert_eq!(told, 1, "it is said once, not at each attempt: {:?}", trio.notes);
     trio.tamper(node, None);
     trio.pass(Duration::from_secs(3));
-    assert!(trio.broker(node).committed_metadata() == trio.broker(controller).committed_metadata(), "it has not caught up");
+    assert!(
+        trio.broker(node).committed_metadata() == trio.broker(controller).committed_metadata(),
+        "it has not caught up"
+    );
 }
 
 fn out_of_range(data: &mut PartitionData) {
-    *data = PartitionData { partition_index: data.partition_index, error_code: E::OFFSET_OUT_OF_RANGE, ..Default::default() };
+    *data = PartitionData {
+        partition_index: data.partition_index,
+        error_code: E::OFFSET_OUT_OF_RANGE,
+        ..Default::default()
+    };
 }
 
 /// As Kafka answers where it does not know the follower's epoch.
@@ -833,7 +1085,14 @@ fn a_follower_that_is_only_told_that_it_is_out_of_range_cuts_its_log_where_the_l
     trio.kill(former);
     others.iter().for_each(|node| trio.starve(*node, false));
     trio.pass(Duration::from_secs(20));
-    trio.tamper(former, Some(|response| fetched(response, false).filter(|data| data.diverging_epoch.epoch.0 >= 0).for_each(out_of_range)));
+    trio.tamper(
+        former,
+        Some(|response| {
+            fetched(response, false)
+                .filter(|data| data.diverging_epoch.epoch.0 >= 0)
+                .for_each(out_of_range)
+        }),
+    );
     trio.start(former);
     trio.pass(Duration::from_secs(5));
     assert_filled(&trio, former, 4);
@@ -854,7 +1113,8 @@ fn a_follower_that_was_out_of_range_keeps_its_log_where_the_leader_holds_its_end
     assert_filled(&trio, follower, 5);
 }
 
-/// An emptied log keeps its newest epoch, of which its leader may never have had a record. There is nothing to cut: it would be told the same for ever.
+/// An emptied log keeps its newest epoch, of which its leader may never have had a record. There is
+/// nothing to cut: it would be told the same for ever.
 #[test]
 fn an_empty_log_that_is_in_sync_forgets_an_epoch_that_its_leader_does_not_know() {
     passes!("an empty log forgets its last leader epoch");
@@ -865,10 +1125,19 @@ fn an_empty_log_that_is_in_sync_forgets_an_epoch_that_its_leader_does_not_know()
     trio.pass(Duration::from_secs(2));
     assert_eq!(trio.produce("t", 1, -1), E::NONE);
     answer!(DeleteRecords, trio.ask(leader, 2, deletion(-1, 10_000)));
-    let epochs = |trio: &Trio| trio.saved(follower, "t", "t-0/leader-epoch-checkpoint").expect("it is saved");
-    assert!(epochs(&trio).lines().last().is_some_and(|newest| newest.starts_with("1 ")), "{}", epochs(&trio));
+    let epochs = |trio: &Trio| {
+        trio.saved(follower, "t", "t-0/leader-epoch-checkpoint").expect("it is saved")
+    };
+    assert!(
+        epochs(&trio).lines().last().is_some_and(|newest| newest.starts_with("1 ")),
+        "{}",
+        epochs(&trio)
+    );
     const OLDER: EpochEndOffset = EpochEndOffset { epoch: LeaderEpoch(0), end_offset: Offset(5) };
-    trio.tamper(follower, Some(|response| fetched(response, false).for_each(|data| data.diverging_epoch = OLDER)));
+    trio.tamper(
+        follower,
+        Some(|response| fetched(response, false).for_each(|data| data.diverging_epoch = OLDER)),
+    );
     assert_eq!(trio.produce("t", 1, 1), E::NONE);
     assert_eq!((epochs(&trio).as_str(), trio.ends(follower, "t")), ("0\n0\n", [5, 5, 5, 5]));
     trio.tamper(follower, None);
@@ -889,7 +1158,11 @@ fn an_idle_quorum_keeps_its_leader_though_its_fetch_timeout_is_short() {
 /// KIP-74: one batch is sent, whatever the limits are.
 #[test]
 fn followers_get_on_though_they_may_fetch_no_bytes() {
-    let limits = ["replica.fetch.max.bytes", "replica.fetch.response.max.bytes", "controller.quorum.fetch.max.bytes"];
+    let limits = [
+        "replica.fetch.max.bytes",
+        "replica.fetch.response.max.bytes",
+        "controller.quorum.fetch.max.bytes",
+    ];
     for limit in limits {
         let trio = with_records(&[(limit, "0")], 3);
         assert_eq!([1, 2, 3].map(|node| trio.ends(node, "t")), [[0, 3, 3, 3]; 3], "{limit}");
@@ -903,18 +1176,27 @@ fn what_is_to_be_done_all_the_time_leaves_time_for_other_things() {
         let trio = with_records(&[(period, "0")], 1);
         assert_eq!(trio.ends(trio.leader("t"), "t"), [0, 1, 1, 1], "{period}");
     }
-    let mut trio = Trio::new(&[("replica.lag.time.max.ms", "0"), ("replica.fetch.wait.max.ms", "0")]);
+    let mut trio =
+        Trio::new(&[("replica.lag.time.max.ms", "0"), ("replica.fetch.wait.max.ms", "0")]);
     trio.create("t", 1, &[]);
     assert_eq!(trio.produce("t", 1, 1), E::NONE);
 }
 
 #[test]
 fn a_follower_without_a_session_serves_its_partitions_by_turns() {
-    let mut trio = Trio::new(&[("max.incremental.fetch.session.cache.slots", "0"), ("replica.fetch.response.max.bytes", "1")]);
+    let mut trio = Trio::new(&[
+        ("max.incremental.fetch.session.cache.slots", "0"),
+        ("replica.fetch.response.max.bytes", "1"),
+    ]);
     let topics = ["a", "b", "c", "d"];
     topics.iter().for_each(|topic| trio.create(topic, 3, &[]));
-    let led_by = |node| topics.into_iter().filter(|topic| trio.leader(topic) == node).collect::<Vec<_>>();
-    let alike = [1, 2, 3].map(led_by).into_iter().find(|led| led.len() > 1).expect("four topics on three nodes");
+    let led_by =
+        |node| topics.into_iter().filter(|topic| trio.leader(topic) == node).collect::<Vec<_>>();
+    let alike = [1, 2, 3]
+        .map(led_by)
+        .into_iter()
+        .find(|led| led.len() > 1)
+        .expect("four topics on three nodes");
     let follower = trio.followers(alike[0])[0];
     trio.hold(follower, |op| matches!(op, StoreOp::Sync { .. }));
     alike.iter().for_each(|topic| assert_eq!(trio.produce(topic, 10, 1), E::NONE));

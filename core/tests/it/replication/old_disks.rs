@@ -10,7 +10,12 @@ use klamm_protocol::wire::api::elect_leaders::{ElectLeadersRequest, TopicPartiti
 
 fn assert_records(trio: &Trio, topic: &str, count: i64) {
     for node in NODES {
-        assert_eq!(trio.bases(node, topic), (0..count).collect::<Vec<_>>(), "node {node}: {:?}", trio.notes);
+        assert_eq!(
+            trio.bases(node, topic),
+            (0..count).collect::<Vec<_>>(),
+            "node {node}: {:?}",
+            trio.notes
+        );
     }
 }
 
@@ -53,7 +58,12 @@ fn a_clean_restart_does_not_make_an_old_copy_electable() {
     trio.mark_clean(victim);
     [victim, first].into_iter().for_each(|node| trio.start(node));
     trio.pass(2 * SETTLED);
-    assert!(trio.broker(victim).view().partitions().all(|it| &*it.topic != "t" || it.leader().is_none()));
+    assert!(
+        trio.broker(victim)
+            .view()
+            .partitions()
+            .all(|it| &*it.topic != "t" || it.leader().is_none())
+    );
     trio.starve(first, false);
     trio.start(leader);
     trio.pass(2 * SETTLED);
@@ -78,7 +88,10 @@ fn a_log_on_an_old_copy_is_listed_as_lacking_tombstones_until_it_is_in_sync() {
         assert_eq!(trio.produce("t", 4, -1), E::NONE);
         trio.kill(victim);
         trio.put_back(victim, copy);
-        let is_listed = |trio: &Trio| trio.on_first_disk(victim, CATCH_UP_FILE).is_some_and(|file| file.contains("t-0 unknown"));
+        let is_listed = |trio: &Trio| {
+            trio.on_first_disk(victim, CATCH_UP_FILE)
+                .is_some_and(|file| file.contains("t-0 unknown"))
+        };
         trio.starve(victim, true);
         trio.start(victim);
         trio.pass(SETTLED);
@@ -100,11 +113,15 @@ fn two_of_three_nodes_serve_after_all_have_crashed() {
     assert_eq!(trio.ends(trio.leader("t"), "t"), [0, 5, 5, 5]);
 }
 
-/// The only member of the ISR leads with 4 records. The other replicas have committed 8, and do not fetch. Returns the leader.
+/// The only member of the ISR leads with 4 records. The other replicas have committed 8, and do not
+/// fetch. Returns the leader.
 fn with_leader_on_old_copy() -> (Trio, i32) {
     passes!("a leader is elected from the ELR");
-    let fixed =
-        [("min.insync.replicas", "1"), ("auto.leader.rebalance.enable", "false"), ("replica.fetch.unreachable.timeout.ms", "600000")];
+    let fixed = [
+        ("min.insync.replicas", "1"),
+        ("auto.leader.rebalance.enable", "false"),
+        ("replica.fetch.unreachable.timeout.ms", "600000"),
+    ];
     let mut trio = with_records(&fixed, 4);
     let leader = trio.leader("t");
     let copy = trio.copy_disks(leader);
@@ -148,8 +165,16 @@ fn two_committed_histories_are_both_kept_until_an_operator_chooses() {
         assert_eq!(trio.broker(follower).view().alerts(), [Alert::LogConflict]);
         assert!(says(&trio, follower, "keeps the committed offsets 4 to 8"));
     }
-    let topic_partitions = Some(vec![TopicPartitions { topic: "t".to_owned(), partitions: vec![PartitionIndex(0)] }]);
-    let response = answer!(ElectLeaders, trio.ask(leader, 2, ElectLeadersRequest { election_type: 1, topic_partitions, timeout_ms: 1000 }));
+    let topic_partitions =
+        Some(vec![TopicPartitions { topic: "t".to_owned(), partitions: vec![PartitionIndex(0)] }]);
+    let response = answer!(
+        ElectLeaders,
+        trio.ask(
+            leader,
+            2,
+            ElectLeadersRequest { election_type: 1, topic_partitions, timeout_ms: 1000 }
+        )
+    );
     assert_eq!(response.replica_election_results[0].partition_result[0].error_code, E::NONE);
     trio.pass(SETTLED);
     assert_records(&trio, "t", 6);
@@ -167,7 +192,11 @@ fn a_fork_in_a_compacted_log_is_noticed_after_further_epochs() {
     }
     let report_gaps = |response: &mut Response| {
         let Response::Fetch(fetch) = response else { return };
-        fetch.responses.iter_mut().flat_map(|topic| &mut topic.partitions).for_each(|data| data.klamm_has_gaps = true);
+        fetch
+            .responses
+            .iter_mut()
+            .flat_map(|topic| &mut topic.partitions)
+            .for_each(|data| data.klamm_has_gaps = true);
     };
     for node in NODES {
         trio.tamper(node, Some(report_gaps));
@@ -186,7 +215,10 @@ fn empty_voters_wait_for_the_one_that_has_data() {
         let mut trio = with_records(&[], 8);
         let emptied: Vec<i32> = NODES.into_iter().filter(|node| *node != survivor).collect();
         NODES.into_iter().for_each(|node| trio.freeze(node));
-        NODES.into_iter().filter(|node| !is_running || *node != survivor).for_each(|node| trio.kill(node));
+        NODES
+            .into_iter()
+            .filter(|node| !is_running || *node != survivor)
+            .for_each(|node| trio.kill(node));
         for node in &emptied {
             trio.put_back(*node, DiskCopy::default());
             trio.start(*node);
@@ -204,7 +236,8 @@ fn empty_voters_wait_for_the_one_that_has_data() {
     }
 }
 
-/// The topic "u" is committed while the first node is down. All are down now, and the second has a copy from before that.
+/// The topic "u" is committed while the first node is down. All are down now, and the second has a
+/// copy from before that.
 fn with_metadata_on_one_voter() -> (Trio, [i32; 3]) {
     let mut trio = with_records(&[], 4);
     let first = controller(&trio, &NODES).expect("the quorum has a leader");
@@ -212,8 +245,16 @@ fn with_metadata_on_one_voter() -> (Trio, [i32; 3]) {
     let copy = trio.copy_disks(second);
     trio.kill(first);
     trio.pass(SETTLED);
-    let topics = vec![CreatableTopic { name: "u".to_owned(), num_partitions: 1, replication_factor: 2, ..Default::default() }];
-    let response = answer!(CreateTopics, trio.ask(third, 7, CreateTopicsRequest { topics, timeout_ms: 1000, ..Default::default() }));
+    let topics = vec![CreatableTopic {
+        name: "u".to_owned(),
+        num_partitions: 1,
+        replication_factor: 2,
+        ..Default::default()
+    }];
+    let response = answer!(
+        CreateTopics,
+        trio.ask(third, 7, CreateTopicsRequest { topics, timeout_ms: 1000, ..Default::default() })
+    );
     assert_eq!(response.topics[0].error_code, E::NONE);
     trio.pass(SETTLED);
     assert_eq!(trio.produce("u", 3, -1), E::NONE);
@@ -244,7 +285,8 @@ fn a_voter_that_comes_too_late_keeps_its_committed_metadata() {
     trio.allow_halts();
     trio.start(third);
     trio.pass(SETTLED);
-    let halted = NODES.into_iter().filter(|node| says(&trio, *node, "lacks the committed metadata")).count();
+    let halted =
+        NODES.into_iter().filter(|node| says(&trio, *node, "lacks the committed metadata")).count();
     assert_ne!(halted, 0, "{:?}", trio.notes);
     assert!(trio.bases(third, "__cluster_metadata").starts_with(&before));
     assert_eq!(trio.bases(third, "u"), [0, 1, 2]);

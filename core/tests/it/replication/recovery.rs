@@ -1,4 +1,5 @@
-//! What survives a crash of all nodes: corrupt replicas, corrupt metadata logs, and deleted records.
+//! What survives a crash of all nodes: corrupt replicas, corrupt metadata logs, and deleted
+//! records.
 
 use super::*;
 use klamm_core::broker::View;
@@ -19,14 +20,20 @@ pub(super) fn controller(trio: &Trio, among: &[i32]) -> Option<i32> {
 
 #[test]
 fn any_one_corrupt_replica_is_refilled_whatever_the_order_of_restarts() {
-    for (corrupt, first) in NODES.into_iter().flat_map(|corrupt| (0..3).map(move |first| (corrupt, first))) {
+    for (corrupt, first) in
+        NODES.into_iter().flat_map(|corrupt| (0..3).map(move |first| (corrupt, first)))
+    {
         let mut trio = with_records(&[("min.insync.replicas", "1")], 8);
         kill_all(&mut trio);
         trio.rot(corrupt, "t", 3, true);
         (0..3).for_each(|at| trio.start(NODES[(first + at) % 3]));
         trio.pass(SETTLED);
         for node in NODES {
-            assert_eq!(trio.bases(node, "t"), (0..8).collect::<Vec<_>>(), "node {node}; corrupt {corrupt}, first {first}");
+            assert_eq!(
+                trio.bases(node, "t"),
+                (0..8).collect::<Vec<_>>(),
+                "node {node}; corrupt {corrupt}, first {first}"
+            );
         }
         assert_eq!(trio.produce("t", 1, -1), E::NONE, "corrupt {corrupt}, first {first}");
     }
@@ -35,7 +42,8 @@ fn any_one_corrupt_replica_is_refilled_whatever_the_order_of_restarts() {
 #[test]
 fn one_intact_replica_of_each_partition_is_enough() {
     let topics = ["t", "u", "v"];
-    for (min, first) in ["1", "2"].into_iter().flat_map(|min| (0..3).map(move |first| (min, first))) {
+    for (min, first) in ["1", "2"].into_iter().flat_map(|min| (0..3).map(move |first| (min, first)))
+    {
         let mut trio = Trio::new(&[("min.insync.replicas", min)]);
         for topic in topics {
             trio.create(topic, 3, &[]);
@@ -43,7 +51,10 @@ fn one_intact_replica_of_each_partition_is_enough() {
         }
         kill_all(&mut trio);
         for (topic, intact) in topics.into_iter().zip(NODES) {
-            NODES.iter().filter(|node| **node != intact).for_each(|node| trio.rot(*node, topic, 1, true));
+            NODES
+                .iter()
+                .filter(|node| **node != intact)
+                .for_each(|node| trio.rot(*node, topic, 1, true));
         }
         (0..3).for_each(|at| trio.start(NODES[(first + at) % 3]));
         trio.pass(SETTLED);
@@ -79,7 +90,10 @@ fn a_sole_isr_member_commits_only_after_it_has_confirmed_the_isr() {
         let name = format!("t{n}");
         trio.create(&name, 2, &[]);
         let members = [trio.leader(&name), trio.followers(&name)[0]];
-        members.iter().all(|node| controller(&trio, &NODES) != Some(*node)).then_some((name, members))
+        members
+            .iter()
+            .all(|node| controller(&trio, &NODES) != Some(*node))
+            .then_some((name, members))
     });
     let (name, [leader, follower]) = leader.expect("some topic avoids the controller");
     trio.lose(leader, ApiKey::AlterPartition);
@@ -87,7 +101,11 @@ fn a_sole_isr_member_commits_only_after_it_has_confirmed_the_isr() {
     trio.pass(SETTLED);
     let pending = trio.begin_produce(leader, &name, 1, -1);
     trio.pass(Duration::from_millis(200));
-    assert!(trio.answer(pending).is_none(), "the follower is still eligible: {}", trio.state(leader, &name));
+    assert!(
+        trio.answer(pending).is_none(),
+        "the follower is still eligible: {}",
+        trio.state(leader, &name)
+    );
     trio.lose_nothing();
     trio.pass(SETTLED);
     assert_eq!(trio.produce(&name, 1, -1), E::NONE);
@@ -117,8 +135,20 @@ fn a_voter_that_dropped_its_metadata_log_does_not_elect_one_that_lacks_committed
     let (stale, corrupt) = (complete % 3 + 1, (complete + 1) % 3 + 1);
     trio.kill(stale);
     trio.pass(SETTLED);
-    let topics = vec![CreatableTopic { name: "late".to_owned(), num_partitions: 1, replication_factor: 1, ..Default::default() }];
-    let created = answer!(CreateTopics, trio.ask(complete, 7, CreateTopicsRequest { topics, timeout_ms: 5000, ..Default::default() }));
+    let topics = vec![CreatableTopic {
+        name: "late".to_owned(),
+        num_partitions: 1,
+        replication_factor: 1,
+        ..Default::default()
+    }];
+    let created = answer!(
+        CreateTopics,
+        trio.ask(
+            complete,
+            7,
+            CreateTopicsRequest { topics, timeout_ms: 5000, ..Default::default() }
+        )
+    );
     assert_eq!(created.topics[0].error_code, E::NONE);
     kill_all(&mut trio);
     trio.rot(corrupt, METADATA, 1, true);
@@ -131,7 +161,10 @@ fn a_voter_that_dropped_its_metadata_log_does_not_elect_one_that_lacks_committed
     trio.kill(stale);
     trio.start(complete);
     trio.pass(SETTLED);
-    assert!(trio.broker(corrupt).view().image().topic("late").is_some(), "the recovering voter elects a complete one");
+    assert!(
+        trio.broker(corrupt).view().image().topic("late").is_some(),
+        "the recovering voter elects a complete one"
+    );
 }
 
 #[test]
@@ -139,13 +172,24 @@ fn corruption_in_the_metadata_log_of_a_running_node_is_replaced_by_a_snapshot() 
     passes!("a snapshot replaces a corrupt part of the metadata log");
     let mut trio = with_records(&[], 8);
     let node = controller(&trio, &NODES).expect("one leads");
-    let end = |trio: &Trio| trio.broker(node).view().partitions().find(|p| p.id == View::METADATA).expect("it has one").high();
+    let end = |trio: &Trio| {
+        trio.broker(node)
+            .view()
+            .partitions()
+            .find(|p| p.id == View::METADATA)
+            .expect("it has one")
+            .high()
+    };
     let before = end(&trio);
     trio.rot(node, METADATA, 0, false);
     trio.pass(SETTLED);
     assert!(says(&trio, node, "the metadata log is corrupt at offset 0"), "{:?}", trio.notes);
     let view = trio.broker(node).view();
-    let log = view.partitions().find(|p| p.id == View::METADATA).and_then(|p| view.log(p)).expect("it is open");
+    let log = view
+        .partitions()
+        .find(|p| p.id == View::METADATA)
+        .and_then(|p| view.log(p))
+        .expect("it is open");
     assert!(log.segments().all()[0].base >= before);
     assert_eq!(trio.produce("t", 1, -1), E::NONE);
 }
@@ -154,7 +198,10 @@ fn corruption_in_the_metadata_log_of_a_running_node_is_replaced_by_a_snapshot() 
 fn delete_records_waits_for_the_checkpoint_of_every_replica() {
     for slow in NODES {
         let mut trio = with_records(&[], 8);
-        trio.hold(slow, |op| matches!(op, StoreOp::Save { name, .. } if name == "log-start-offset-checkpoint"));
+        trio.hold(
+            slow,
+            |op| matches!(op, StoreOp::Save { name, .. } if name == "log-start-offset-checkpoint"),
+        );
         let pending = trio.send(trio.leader("t"), 2, deletion(5, 10_000), Vec::new());
         trio.pass(Duration::from_secs(2));
         assert!(trio.answer(pending).is_none(), "node {slow} has not saved the start");

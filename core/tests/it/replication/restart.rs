@@ -1,4 +1,5 @@
-//! What a follower that restarts its log at the leader's log start offset knows of the deleted records.
+//! What a follower that restarts its log at the leader's log start offset knows of the deleted
+//! records.
 
 use super::{deletion, with_records};
 use crate::answer;
@@ -15,7 +16,8 @@ use klamm_protocol::wire::record::Identity;
 use klamm_protocol::{ApiKey, Response};
 use std::time::Duration;
 
-/// Takes a follower down, writes with `write`, and deletes the records below `start`. Returns the follower.
+/// Takes a follower down, writes with `write`, and deletes the records below `start`. Returns the
+/// follower.
 fn overtaken(start: i64, write: impl FnOnce(&mut Trio)) -> (Trio, i32) {
     let mut trio = with_records(&[("log.dir.probation.ms", "0")], 4);
     let late = trio.followers("t")[0];
@@ -29,15 +31,19 @@ fn overtaken(start: i64, write: impl FnOnce(&mut Trio)) -> (Trio, i32) {
 
 #[test]
 fn the_deleted_part_of_a_straddling_batch_is_hidden_before_the_next_fetch_response() {
-    let (mut trio, late) = overtaken(6, |trio| assert_eq!(trio.produce_many("t", 1, 4, -1), E::NONE));
+    let (mut trio, late) =
+        overtaken(6, |trio| assert_eq!(trio.produce_many("t", 1, 4, -1), E::NONE));
     // Only responses with records, or with an error of their own, get through.
     trio.tamper(
         late,
         Some(|response| {
             let Response::Fetch(fetch) = response else { return };
             let all = fetch.responses.iter_mut().flat_map(|topic| &mut topic.partitions);
-            all.filter(|it| it.log_start_offset.0 == 6 && it.records.as_ref().is_none_or(|records| records.is_empty()))
-                .for_each(|it| it.error_code = E::UNKNOWN_LEADER_EPOCH);
+            all.filter(|it| {
+                it.log_start_offset.0 == 6
+                    && it.records.as_ref().is_none_or(|records| records.is_empty())
+            })
+            .for_each(|it| it.error_code = E::UNKNOWN_LEADER_EPOCH);
         }),
     );
     trio.start(late);
@@ -50,10 +56,15 @@ const WAIT: Duration = Duration::from_secs(10);
 
 /// Sends a producer's first batch, of four records. Returns its offset.
 fn write(trio: &mut Trio, producer: i64) -> i64 {
-    let identity = Identity { id: ProducerId(producer), epoch: ProducerEpoch(0), sequence: Sequence(0) };
+    let identity =
+        Identity { id: ProducerId(producer), epoch: ProducerEpoch(0), sequence: Sequence(0) };
     let sent = trio.begin_produce_as(trio.leader("t"), "t", 4, -1, identity);
     trio.pass(Duration::from_secs(1));
-    let response = answer!(Produce, trio.answer(sent).expect("in time")).responses.remove(0).partition_responses.remove(0);
+    let response = answer!(Produce, trio.answer(sent).expect("in time"))
+        .responses
+        .remove(0)
+        .partition_responses
+        .remove(0);
     assert_eq!(response.error_code, E::NONE);
     response.base_offset.0
 }
@@ -63,7 +74,8 @@ fn with_producers(start: i64) -> (Trio, i32) {
     overtaken(start, |trio| assert_eq!([write(trio, 1), write(trio, 2)], [4, 8]))
 }
 
-/// Makes the follower leader, and returns the offsets at which it acknowledges the retries of both producers.
+/// Makes the follower leader, and returns the offsets at which it acknowledges the retries of both
+/// producers.
 fn retry_at(trio: &mut Trio, late: i32) -> [i64; 2] {
     trio.pass(WAIT);
     let leader = trio.leader("t");
@@ -80,7 +92,11 @@ fn is_snapshot(op: &StoreOp, at: i64) -> bool {
 }
 
 fn snapshots(response: &mut Response) -> impl Iterator<Item = &mut PartitionSnapshotResult> {
-    let topics = if let Response::FetchSnapshot(response) = response { &mut response.topics[..] } else { &mut [] };
+    let topics = if let Response::FetchSnapshot(response) = response {
+        &mut response.topics[..]
+    } else {
+        &mut []
+    };
     topics.iter_mut().filter(|topic| topic.name == "t").flat_map(|topic| &mut topic.partitions)
 }
 
@@ -148,7 +164,10 @@ fn a_follower_stays_out_of_the_isr_until_its_disk_has_room_for_the_producers() {
 fn a_corrupt_producer_snapshot_is_fetched_again() {
     passes!("a fetched producer snapshot is corrupt");
     let (mut trio, late) = with_producers(12);
-    trio.tamper(late, Some(|response| snapshots(response).for_each(|it| flip(&mut it.unaligned_records))));
+    trio.tamper(
+        late,
+        Some(|response| snapshots(response).for_each(|it| flip(&mut it.unaligned_records))),
+    );
     trio.start(late);
     trio.pass(WAIT);
     assert!(!trio.isr("t").contains(&late));
@@ -159,20 +178,30 @@ fn a_corrupt_producer_snapshot_is_fetched_again() {
 #[test]
 fn a_follower_warns_and_continues_if_the_producer_state_is_too_large() {
     let (mut trio, late) = with_producers(8);
-    trio.tamper(late, Some(|response| snapshots(response).for_each(|it| it.error_code = E::MESSAGE_TOO_LARGE)));
+    trio.tamper(
+        late,
+        Some(|response| snapshots(response).for_each(|it| it.error_code = E::MESSAGE_TOO_LARGE)),
+    );
     trio.start(late);
     assert_eq!(retry_at(&mut trio, late), [12, 8]);
-    assert!(trio.notes.iter().any(|(node, text)| *node == late && text.starts_with("t-0: replicating without the producer state")));
+    assert!(trio.notes.iter().any(|(node, text)| *node == late
+        && text.starts_with("t-0: replicating without the producer state")));
 }
 
 #[test]
 fn only_the_current_leader_serves_a_producer_snapshot_and_only_whole() {
     let (mut trio, late) = with_producers(8);
     let leader = trio.leader("t");
-    let follower = trio.followers("t").into_iter().find(|node| *node != late).expect("there are two");
+    let follower =
+        trio.followers("t").into_iter().find(|node| *node != late).expect("there are two");
     let mut ask = |node, name: &str, epoch, position, max_bytes| {
         let snapshot_id = SnapshotId { end_offset: Offset(8), epoch: LeaderEpoch(-1) };
-        let partition = PartitionSnapshot { current_leader_epoch: LeaderEpoch(epoch), snapshot_id, position, ..Default::default() };
+        let partition = PartitionSnapshot {
+            current_leader_epoch: LeaderEpoch(epoch),
+            snapshot_id,
+            position,
+            ..Default::default()
+        };
         let topics = vec![TopicSnapshot { name: name.to_owned(), partitions: vec![partition] }];
         let request = FetchSnapshotRequest { max_bytes, topics, ..Default::default() };
         answer!(FetchSnapshot, trio.ask(node, 1, request)).topics[0].partitions[0].error_code

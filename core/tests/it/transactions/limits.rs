@@ -22,7 +22,10 @@ fn fill_disks(cluster: &mut Cluster, nodes: &[i32], free_bytes: u64) {
 
 #[test]
 fn limits_reject_new_ids_and_new_transactions_until_they_are_raised() {
-    let mut cluster = Cluster::new(&[("transaction.coordinator.max.bytes", "2500"), ("transaction.aborted.max.per.broker", "1")]);
+    let mut cluster = Cluster::new(&[
+        ("transaction.coordinator.max.bytes", "2500"),
+        ("transaction.aborted.max.per.broker", "1"),
+    ]);
     let [first, second, third] = ["1", "2", "3"].map(|name| cluster.init(name, true));
     assert_eq!(cluster.try_init("4", true, TIMEOUT), Err(E::THROTTLING_QUOTA_EXCEEDED));
     cluster.write(first, "a", 0, "aborted");
@@ -72,7 +75,8 @@ fn markers_that_end_nothing_cannot_use_up_the_reserve() {
     fill_disks(&mut cluster, &[leader], 20_000);
     assert_eq!(marker(&mut cluster, open, INVENTED), E::NOT_ENOUGH_REPLICAS);
     // A marker has 78 bytes.
-    let accepted = (0..300).take_while(|_| marker(&mut cluster, open, open.id.0 + 1) == E::NONE).count();
+    let accepted =
+        (0..300).take_while(|_| marker(&mut cluster, open, open.id.0 + 1) == E::NONE).count();
     assert!((200..260).contains(&accepted), "{accepted}");
     cluster.end(open, true).unwrap();
     assert_eq!(cluster.read("a"), ["committed"]);
@@ -80,7 +84,10 @@ fn markers_that_end_nothing_cannot_use_up_the_reserve() {
 
 #[test]
 fn transactions_end_far_beyond_the_producer_limits_and_every_replica_stays_bounded() {
-    let mut cluster = Cluster::new(&[("producer.id.max.per.partition", "2"), ("producer.id.max.per.broker", "40")]);
+    let mut cluster = Cluster::new(&[
+        ("producer.id.max.per.partition", "2"),
+        ("producer.id.max.per.broker", "40"),
+    ]);
     let open = cluster.init("open", false);
     cluster.write(open, "a", 0, "once");
     for number in 0..120 {
@@ -90,7 +97,13 @@ fn transactions_end_far_beyond_the_producer_limits_and_every_replica_stays_bound
         assert_eq!(cluster.state(producer.name).unwrap(), "CompleteAbort", "{number}");
     }
     for node in 1..=3 {
-        let producers: usize = cluster.trio.broker(node).view().partitions().filter_map(|p| Some(p.open_log()?.producers().len())).sum();
+        let producers: usize = cluster
+            .trio
+            .broker(node)
+            .view()
+            .partitions()
+            .filter_map(|p| Some(p.open_log()?.producers().len()))
+            .sum();
         assert!(producers <= 60, "broker {node} has {producers}");
     }
     cluster.produce(open, "a", 0, "once").unwrap();

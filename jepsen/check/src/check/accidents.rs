@@ -1,5 +1,6 @@
-//! Where the program that is Jepsen's checker judges otherwise than its own definitions say. Asked only where its verdict is
-//! wanted ([`Options::only_jepsens`](super::Options::only_jepsens)), so that the two agree on every history.
+//! Where the program that is Jepsen's checker judges otherwise than its own definitions say. Asked
+//! only where its verdict is wanted ([`Options::only_jepsens`](super::Options::only_jepsens)), so
+//! that the two agree on every history.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +17,8 @@ pub(super) fn fails(index: &Index<'_>, orders: &Orders) -> bool {
 
 /// It needs an end of the operation that sent a value which any poll delivered.
 fn reads_unsent(index: &Index<'_>) -> bool {
-    let is_sent = |value: ValueId| index.values[value].writer.is_some_and(|writer| index.done[writer].ended);
+    let is_sent =
+        |value: ValueId| index.values[value].writer.is_some_and(|writer| index.done[writer].ended);
     index.runs.iter().flat_map(|run| index.reads_of(run)).any(|read| !is_sent(read.value))
 }
 
@@ -30,17 +32,24 @@ fn reads_without_place(index: &Index<'_>, orders: &Orders) -> bool {
     polls.flat_map(|done| index.runs_of(done)).any(|run| !placed.contains(&run.key))
 }
 
-/// It finds the graph of transactions empty where there are none, and takes for unseen what only the last operation of all
-/// polled of a key that no operation which ended well had touched before.
+/// It finds the graph of transactions empty where there are none, and takes for unseen what only
+/// the last operation of all polled of a key that no operation which ended well had touched before.
 pub(super) fn check(index: &Index<'_>, findings: &mut Findings) {
     if index.done.is_empty() && index.ops.iter().any(|op| op.process != Process::Nemesis) {
-        findings.add(Kind::EmptyTransactionGraph, || Case { what: "the history has no sends or polls".to_owned(), ..Case::default() });
+        findings.add(Kind::EmptyTransactionGraph, || Case {
+            what: "the history has no sends or polls".to_owned(),
+            ..Case::default()
+        });
     }
     let Some(last) = index.done.iter().rposition(|done| done.stage == Stage::Ok) else { return };
     let before = index.done[..last].iter().filter(|done| done.stage == Stage::Ok);
     let polled = before.flat_map(|done| index.runs_of(done)).map(|run| run.key);
-    let sent = index.done[..=last].iter().filter(|done| done.stage == Stage::Ok).flat_map(|done| index.sends_of(done));
-    let touched: BTreeSet<KeyId> = polled.chain(sent.map(|sent| index.key_of(sent.value))).collect();
+    let sent = index.done[..=last]
+        .iter()
+        .filter(|done| done.stage == Stage::Ok)
+        .flat_map(|done| index.sends_of(done));
+    let touched: BTreeSet<KeyId> =
+        polled.chain(sent.map(|sent| index.key_of(sent.value))).collect();
     for run in index.runs_of(&index.done[last]) {
         if touched.contains(&run.key) || run.reads.is_empty() {
             continue;

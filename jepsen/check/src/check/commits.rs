@@ -1,5 +1,6 @@
-//! Commits of a consumer group: nothing that was committed is forgotten, and the group goes past no record that none of its members got.
-//! Judged where a history tells of commits ([`Op::commits`](crate::history::Op::commits)).
+//! Commits of a consumer group: nothing that was committed is forgotten, and the group goes past no
+//! record that none of its members got. Judged where a history tells of commits
+//! ([`Op::commits`](crate::history::Op::commits)).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +20,8 @@ struct Commit {
 #[derive(Default)]
 struct Group {
     members: BTreeMap<Process, Member>,
-    /// What follows the records that members got without a gap, and the entry that showed the last of them.
+    /// What follows the records that members got without a gap, and the entry that showed the last
+    /// of them.
     next: BTreeMap<Key, Commit>,
     /// Each went further than all before it.
     commits: BTreeMap<Key, Vec<Commit>>,
@@ -46,8 +48,12 @@ pub(super) fn check(index: &Index<'_>, orders: &Orders, findings: &mut Findings)
             group.begin(&index.ops[index.done[*id].op]);
         }
         match (&op.action, op.stage) {
-            (_, Stage::Info) | (Action::Assign { .. }, Stage::Ok) => drop(group.members.remove(&op.process)),
-            (Action::Subscribe { .. }, Stage::Ok) => drop(group.members.entry(op.process).or_default()),
+            (_, Stage::Info) | (Action::Assign { .. }, Stage::Ok) => {
+                drop(group.members.remove(&op.process))
+            }
+            (Action::Subscribe { .. }, Stage::Ok) => {
+                drop(group.members.entry(op.process).or_default())
+            }
             (Action::Micro { .. }, Stage::Ok) => group.poll(op, index, orders, findings),
             _ => {}
         }
@@ -55,33 +61,55 @@ pub(super) fn check(index: &Index<'_>, orders: &Orders, findings: &mut Findings)
 }
 
 impl Group {
-    /// A transaction's offsets can take effect before its client learns the outcome, or without it ever learning. `op` is its completion.
+    /// A transaction's offsets can take effect before its client learns the outcome, or without it
+    /// ever learning. `op` is its completion.
     fn begin(&mut self, op: &Op) {
         for (key, records) in polls(op).flatten().filter(|_| op.stage != Stage::Fail) {
-            let committed = records.iter().filter_map(|record| record.offset).filter(|offset| Some(offset) < op.commits.get(key));
+            let committed = records
+                .iter()
+                .filter_map(|record| record.offset)
+                .filter(|offset| Some(offset) < op.commits.get(key));
             self.transacted.extend(committed.map(|offset| (*key, offset)));
         }
     }
 
     fn poll(&mut self, op: &Op, index: &Index<'_>, orders: &Orders, findings: &mut Findings) {
-        let Some(member) = self.members.get_mut(&op.process).filter(|_| polls(op).next().is_some()) else { return };
+        let Some(member) = self.members.get_mut(&op.process).filter(|_| polls(op).next().is_some())
+        else {
+            return;
+        };
         member.hold(op, &self.commits);
         for (key, records) in polls(op).flatten() {
             let Some((first, last)) = ends(records) else { continue };
             if let Some(begin) = member.begins.remove(key).filter(|begin| first < begin.offset) {
-                let what = format!("the group had committed offset {}, but a member started at offset {}", begin.offset.0, first.0);
-                findings.add(Kind::LostCommit, || Case { key: Some(*key), ops: vec![begin.op, op.index], what, ..Case::default() });
+                let what = format!(
+                    "the group had committed offset {}, but a member started at offset {}",
+                    begin.offset.0, first.0
+                );
+                findings.add(Kind::LostCommit, || Case {
+                    key: Some(*key),
+                    ops: vec![begin.op, op.index],
+                    what,
+                    ..Case::default()
+                });
             }
             let next = self.next.entry(*key).or_insert(Commit { op: op.index, offset: Offset(0) });
             let slots = index.key_id(*key).map_or(&[][..], |key| orders.slots(key));
             let skipped = &slots[slots.partition_point(|slot| slot.offset < next.offset)..];
             let mut skipped = skipped.iter().take_while(|slot| slot.offset < first);
-            if let Some(skipped) = skipped.find(|slot| !self.transacted.contains(&(*key, slot.offset))) {
+            if let Some(skipped) =
+                skipped.find(|slot| !self.transacted.contains(&(*key, slot.offset)))
+            {
                 let what = format!(
                     "the group skipped from offset {} to {}, and no member received offset {}",
                     next.offset.0, first.0, skipped.offset.0
                 );
-                findings.add(Kind::GroupSkip, || Case { key: Some(*key), ops: vec![next.op, op.index], what, ..Case::default() });
+                findings.add(Kind::GroupSkip, || Case {
+                    key: Some(*key),
+                    ops: vec![next.op, op.index],
+                    what,
+                    ..Case::default()
+                });
             }
             if next.offset <= last {
                 *next = Commit { op: op.index, offset: Offset(last.0 + 1) };
@@ -97,8 +125,8 @@ impl Group {
 }
 
 impl Member {
-    /// Notes what it holds now. What it did not hold at the end of its last poll, it asked for after that: so it must have been told of every commit
-    /// that had been acknowledged by then.
+    /// Notes what it holds now. What it did not hold at the end of its last poll, it asked for
+    /// after that: so it must have been told of every commit that had been acknowledged by then.
     fn hold(&mut self, op: &Op, commits: &BTreeMap<Key, Vec<Commit>>) {
         let before = self.polled.replace(op.index);
         let Some(holding) = op.holds.last() else { return };
@@ -106,7 +134,8 @@ impl Member {
         self.begins.retain(|key, _| now.contains(key));
         for key in now.difference(&self.holds) {
             let told = commits.get(key).map_or(&[][..], Vec::as_slice);
-            let told = &told[..told.partition_point(|commit| before.is_some_and(|before| commit.op <= before))];
+            let told = &told
+                [..told.partition_point(|commit| before.is_some_and(|before| commit.op <= before))];
             self.begins.extend(told.last().map(|commit| (*key, *commit)));
         }
         self.holds = now;
@@ -114,7 +143,10 @@ impl Member {
 }
 
 fn polls(op: &Op) -> impl Iterator<Item = &Polled> {
-    op.action.mops().iter().filter_map(|mop| if let Mop::Poll(seen) = mop { seen.as_ref() } else { None })
+    op.action
+        .mops()
+        .iter()
+        .filter_map(|mop| if let Mop::Poll(seen) = mop { seen.as_ref() } else { None })
 }
 
 /// The first and the last offset, where they are known.

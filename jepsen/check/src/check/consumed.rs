@@ -8,7 +8,8 @@ use serde::Serialize;
 use super::index::{Event, Index};
 use crate::history::{Action, Stage};
 
-/// How often the same process, while subscribed, was delivered the same record by operations that ended well.
+/// How often the same process, while subscribed, was delivered the same record by operations that
+/// ended well.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Consumed {
     /// How many records were consumed once by their process, how many twice, and so on.
@@ -21,11 +22,14 @@ pub(super) fn count(index: &Index<'_>) -> Consumed {
     for (at, event) in index.events.iter().enumerate() {
         let op = &index.ops[at];
         match event {
-            Event::Assigned if op.stage == Stage::Ok && matches!(op.action, Action::Subscribe { .. }) => {
+            Event::Assigned
+                if op.stage == Stage::Ok && matches!(op.action, Action::Subscribe { .. }) =>
+            {
                 subscribed.insert(op.process);
             }
             Event::End(id) if op.stage == Stage::Ok && subscribed.contains(&op.process) => {
-                let reads = index.runs_of(&index.done[*id]).iter().flat_map(|run| index.reads_of(run));
+                let reads =
+                    index.runs_of(&index.done[*id]).iter().flat_map(|run| index.reads_of(run));
                 consumed.extend(reads.map(|read| (op.process, read.value)));
             }
             Event::Begin(_) | Event::End(_) | Event::Assigned | Event::Other => {}

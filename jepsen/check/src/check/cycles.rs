@@ -1,5 +1,6 @@
-//! Cycles among operations, named as Elle names them: G0 by write edges, G1c by read edges too, with process order or real
-//! time. Kafka promises nothing about anti-dependencies, so there are no rw edges.
+//! Cycles among operations, named as Elle names them: G0 by write edges, G1c by read edges too,
+//! with process order or real time. Kafka promises nothing about anti-dependencies, so there are no
+//! rw edges.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +17,12 @@ const PROCESS: u8 = 4;
 const REALTIME: u8 = 8;
 const ANY: u8 = WW | WR | PROCESS | REALTIME;
 
-pub(super) fn check(index: &Index<'_>, orders: &Orders, options: &Options, findings: &mut Findings) {
+pub(super) fn check(
+    index: &Index<'_>,
+    orders: &Orders,
+    options: &Options,
+    findings: &mut Findings,
+) {
     if index.done.is_empty() {
         return;
     }
@@ -29,12 +35,19 @@ pub(super) fn check(index: &Index<'_>, orders: &Orders, options: &Options, findi
         ww_edges(index, orders, &mut edges);
     }
     let ordered = edges.len();
-    // Real time relates most readers to their writers already. Their edges only matter for the names of cycles.
-    wr_edges(index, |writer, reader| !(writer.stage == Stage::Ok && writer.op < reader.invoked), &mut edges);
+    // Real time relates most readers to their writers already. Their edges only matter for the
+    // names of cycles.
+    wr_edges(
+        index,
+        |writer, reader| !(writer.stage == Stage::Ok && writer.op < reader.invoked),
+        &mut edges,
+    );
     let related = edges.iter().any(|(_, to, _)| (*to as usize) < index.done.len());
     if !related {
-        findings
-            .add(Kind::EmptyTransactionGraph, || Case { what: "no operation depends on or follows another".to_owned(), ..Case::default() });
+        findings.add(Kind::EmptyTransactionGraph, || Case {
+            what: "no operation depends on or follows another".to_owned(),
+            ..Case::default()
+        });
         return;
     }
     if Graph::new(nodes, &edges).components(ANY).is_empty() {
@@ -51,11 +64,17 @@ pub(super) fn check(index: &Index<'_>, orders: &Orders, options: &Options, findi
 }
 
 /// Edges from the sender of a value to all who read it, where `keep` says so.
-fn wr_edges(index: &Index<'_>, keep: impl Fn(&Done, &Done) -> bool, edges: &mut Vec<(u32, u32, u8)>) {
+fn wr_edges(
+    index: &Index<'_>,
+    keep: impl Fn(&Done, &Done) -> bool,
+    edges: &mut Vec<(u32, u32, u8)>,
+) {
     for (reader, done) in index.done.iter().enumerate() {
         let mut last = None;
         for read in index.runs_of(done).iter().flat_map(|run| index.reads_of(run)) {
-            let writer = index.values[read.value].writer.filter(|writer| *writer != reader && last != Some(*writer));
+            let writer = index.values[read.value]
+                .writer
+                .filter(|writer| *writer != reader && last != Some(*writer));
             last = writer.or(last);
             if let Some(writer) = writer.filter(|writer| keep(&index.done[*writer], done)) {
                 edges.push((node(writer), node(reader), WR));
@@ -66,7 +85,9 @@ fn wr_edges(index: &Index<'_>, keep: impl Fn(&Done, &Done) -> bool, edges: &mut 
 
 fn ww_edges(index: &Index<'_>, orders: &Orders, edges: &mut Vec<(u32, u32, u8)>) {
     for (value, info) in index.values.iter().enumerate() {
-        let Some(before) = orders.index_of(value).and_then(|at| at.checked_sub(1)) else { continue };
+        let Some(before) = orders.index_of(value).and_then(|at| at.checked_sub(1)) else {
+            continue;
+        };
         let earlier = index.values[orders.chosen(info.key, before)].writer;
         if let (Some(from), Some(to)) = (earlier, info.writer)
             && from != to
@@ -85,8 +106,9 @@ fn process_edges(index: &Index<'_>, edges: &mut Vec<(u32, u32, u8)>) {
     }
 }
 
-/// Nodes are the operations, then one *barrier* for each that ended well. A barrier is reached from all that ended well up to
-/// it, and leads to all that begin before the next: real-time order in linear size.
+/// Nodes are the operations, then one *barrier* for each that ended well. A barrier is reached from
+/// all that ended well up to it, and leads to all that begin before the next: real-time order in
+/// linear size.
 fn realtime_edges(index: &Index<'_>, edges: &mut Vec<(u32, u32, u8)>) -> usize {
     let mut nodes = index.done.len();
     let mut barrier: Option<u32> = None;
@@ -122,8 +144,8 @@ impl Part<'_, '_> {
             return;
         }
         let circular = self.found(Kind::G1c, WW | WR, findings);
-        let ordered =
-            self.found(Kind::G0Process, WW | PROCESS, findings) || self.found(Kind::G0Realtime, WW | PROCESS | REALTIME, findings);
+        let ordered = self.found(Kind::G0Process, WW | PROCESS, findings)
+            || self.found(Kind::G0Realtime, WW | PROCESS | REALTIME, findings);
         if !circular && !ordered && !self.found(Kind::G1cProcess, WW | WR | PROCESS, findings) {
             self.found(Kind::G1cRealtime, ANY, findings);
         }
@@ -131,7 +153,9 @@ impl Part<'_, '_> {
 
     fn found(&self, kind: Kind, mask: u8, findings: &mut Findings) -> bool {
         let components = self.graph.components(mask);
-        let Some(smallest) = components.iter().min_by_key(|component| component.len()) else { return false };
+        let Some(smallest) = components.iter().min_by_key(|component| component.len()) else {
+            return false;
+        };
         findings.add(kind, || self.evidence(smallest, mask));
         true
     }
@@ -140,7 +164,10 @@ impl Part<'_, '_> {
         let mut numbers = vec![NOWHERE; self.members.len()];
         let graph = self.graph.select(component, &mut numbers);
         let tries = (0..graph.nodes()).take(STARTS_MAX);
-        let cycle = tries.filter_map(|start| graph.cycle(start, mask)).min_by_key(Vec::len).expect("a component is a cycle and more");
+        let cycle = tries
+            .filter_map(|start| graph.cycle(start, mask))
+            .min_by_key(Vec::len)
+            .expect("a component is a cycle and more");
         let ops = cycle.iter().filter_map(|(node, bits)| {
             let node = self.members[component[*node as usize] as usize];
             Some((self.index.op_index(self.index.done.get(node as usize)?), bits & mask))
@@ -148,8 +175,13 @@ impl Part<'_, '_> {
         let mut ops: Vec<(u64, u8)> = ops.collect();
         let first = ops.iter().enumerate().min_by_key(|(_, step)| **step).map_or(0, |(at, _)| at);
         ops.rotate_left(first);
-        let steps: String = ops.iter().map(|(op, bits)| format!("{op} {} ", edge_name(*bits))).collect();
-        Case { what: format!("{steps}{}", ops[0].0), ops: ops.into_iter().map(|(op, _)| op).collect(), ..Case::default() }
+        let steps: String =
+            ops.iter().map(|(op, bits)| format!("{op} {} ", edge_name(*bits))).collect();
+        Case {
+            what: format!("{steps}{}", ops[0].0),
+            ops: ops.into_iter().map(|(op, _)| op).collect(),
+            ..Case::default()
+        }
     }
 }
 

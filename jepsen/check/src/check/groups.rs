@@ -1,5 +1,5 @@
-//! Consumer groups: in one generation, a partition has one owner. Judged where a history tells what members held
-//! ([`Op::holds`](crate::history::Op::holds)).
+//! Consumer groups: in one generation, a partition has one owner. Judged where a history tells what
+//! members held ([`Op::holds`](crate::history::Op::holds)).
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,8 @@ pub(super) fn check(index: &Index<'_>, findings: &mut Findings) {
         for holding in &op.holds {
             for key in &holding.keys {
                 let anew = Owner { member: &holding.member, process: op.process, op: op.index };
-                let owner = owners.entry((&holding.group, holding.generation, *key)).or_insert(anew);
+                let owner =
+                    owners.entry((&holding.group, holding.generation, *key)).or_insert(anew);
                 if owner.member == holding.member {
                     continue;
                 }
@@ -45,7 +46,8 @@ pub(super) fn check(index: &Index<'_>, findings: &mut Findings) {
     }
 }
 
-/// A group that all have left may be forgotten, and begin again with its first generation: what they held says nothing then.
+/// A group that all have left may be forgotten, and begin again with its first generation: what
+/// they held says nothing then.
 fn leaves(op: &Op) -> bool {
     op.stage == Stage::Info || (op.stage == Stage::Ok && matches!(op.action, Action::Assign { .. }))
 }

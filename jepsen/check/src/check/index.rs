@@ -1,5 +1,5 @@
-//! A history laid out for the checks: operations paired, keys and values numbered, sends and reads in flat arrays.
-//! Decides nothing about consistency.
+//! A history laid out for the checks: operations paired, keys and values numbered, sends and reads
+//! in flat arrays. Decides nothing about consistency.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasherDefault, Hasher};
@@ -97,13 +97,22 @@ impl<'a> Index<'a> {
 
     /// The entry that tells what came of the value's send: none, if nobody sent it.
     pub(super) fn writer_op(&self, value: ValueId) -> Vec<u64> {
-        self.values[value].writer.map(|writer| self.op_index(&self.done[writer])).into_iter().collect()
+        self.values[value]
+            .writer
+            .map(|writer| self.op_index(&self.done[writer]))
+            .into_iter()
+            .collect()
     }
 
-    /// The first operation that ended well and read the value. Looks through the whole history: for evidence only.
+    /// The first operation that ended well and read the value. Looks through the whole history: for
+    /// evidence only.
     pub(super) fn first_reader_op(&self, value: ValueId) -> Option<u64> {
         let mut readers = self.done.iter().filter(|done| done.stage == Stage::Ok);
-        let reads = |done: &&Done| self.runs_of(done).iter().any(|run| self.reads_of(run).iter().any(|read| read.value == value));
+        let reads = |done: &&Done| {
+            self.runs_of(done)
+                .iter()
+                .any(|run| self.reads_of(run).iter().any(|read| read.value == value))
+        };
         readers.find(reads).map(|done| self.op_index(done))
     }
 
@@ -120,22 +129,30 @@ impl<'a> Index<'a> {
     }
 
     /// The sends of an operation, key by key.
-    pub(super) fn send_runs<'i>(&'i self, done: &Done) -> impl Iterator<Item = (KeyId, &'i [Sent])> + use<'i, 'a> {
+    pub(super) fn send_runs<'i>(
+        &'i self,
+        done: &Done,
+    ) -> impl Iterator<Item = (KeyId, &'i [Sent])> + use<'i, 'a> {
         let sends = &self.sends[done.sends.clone()];
-        sends.chunk_by(|a, b| self.key_of(a.value) == self.key_of(b.value)).map(|run| (self.key_of(run[0].value), run))
+        sends
+            .chunk_by(|a, b| self.key_of(a.value) == self.key_of(b.value))
+            .map(|run| (self.key_of(run[0].value), run))
     }
 
     /// Whether its sends certainly stand in the log: it ended well, or one of its values was read.
     pub(super) fn must_have_committed(&self, done: &Done) -> bool {
         match done.stage {
             Stage::Ok => true,
-            Stage::Info | Stage::Invoke => self.sends_of(done).iter().any(|sent| self.values[sent.value].read_ok),
+            Stage::Info | Stage::Invoke => {
+                self.sends_of(done).iter().any(|sent| self.values[sent.value].read_ok)
+            }
             Stage::Fail => false,
         }
     }
 }
 
-/// A fast hash of whole numbers. Its order reaches nothing: numbers are given out in the order of first appearance.
+/// A fast hash of whole numbers. Its order reaches nothing: numbers are given out in the order of
+/// first appearance.
 #[derive(Default)]
 struct Mixer(u64);
 
@@ -145,7 +162,8 @@ impl Hasher for Mixer {
     }
 
     fn write_u64(&mut self, word: u64) {
-        let product = u128::from(self.0 ^ word ^ 0x9e37_79b9_7f4a_7c15) * 0xd6e8_feb8_6659_fd93_u128;
+        let product =
+            u128::from(self.0 ^ word ^ 0x9e37_79b9_7f4a_7c15) * 0xd6e8_feb8_6659_fd93_u128;
         self.0 = (product as u64) ^ ((product >> 64) as u64);
     }
 
@@ -165,7 +183,8 @@ impl Hasher for Mixer {
 #[derive(Default)]
 struct Builder {
     key_ids: HashMap<Key, KeyId>,
-    /// Histories are numbered thickly, and looked up once for each record read: this is the hottest place of a check.
+    /// Histories are numbered thickly, and looked up once for each record read: this is the hottest
+    /// place of a check.
     value_ids: HashMap<(KeyId, Value), ValueId, BuildHasherDefault<Mixer>>,
     keys: Vec<Key>,
     values: Vec<ValueInfo>,
@@ -188,7 +207,8 @@ impl Builder {
                     open.insert(op.process, at);
                 }
                 Stage::Ok | Stage::Fail | Stage::Info => {
-                    let invoked = open.remove(&op.process).expect("a history's rules: what ends has begun");
+                    let invoked =
+                        open.remove(&op.process).expect("a history's rules: what ends has begun");
                     self.end(ops, invoked, at, &mut events);
                 }
             }
@@ -212,7 +232,11 @@ impl Builder {
                 }
                 self.add(op, *f, mops, invoked, at);
             }
-            Action::Assign { .. } | Action::Subscribe { .. } if matches!(op.stage, Stage::Ok | Stage::Info) => events[at] = Event::Assigned,
+            Action::Assign { .. } | Action::Subscribe { .. }
+                if matches!(op.stage, Stage::Ok | Stage::Info) =>
+            {
+                events[at] = Event::Assigned
+            }
             Action::Assign { .. }
             | Action::Subscribe { .. }
             | Action::Crash

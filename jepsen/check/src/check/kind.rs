@@ -1,4 +1,5 @@
-//! The anomalies by name: Jepsen's, and ours beside them. Decides which of them a test allows, never whether one is there.
+//! The anomalies by name: Jepsen's, and ours beside them. Decides which of them a test allows,
+//! never whether one is there.
 
 use std::fmt;
 
@@ -76,13 +77,16 @@ kinds! {
     LinearGap = "linear-gap",
     /// Ours: a poll delivered a record from before its position.
     LinearRegress = "linear-regress",
-    /// Ours: the leader of the newest epoch told an end of the log that had been passed before it was asked.
+    /// Ours: the leader of the newest epoch told an end of the log that had been passed before it
+    /// was asked.
     LinearStale = "linear-stale",
     /// Ours: two members of a group held one partition in the same generation.
     GroupOverlap = "group-overlap",
-    /// Ours: a group went past a record that none of its members got, or a share group past one that none acknowledged.
+    /// Ours: a group went past a record that none of its members got, or a share group past one
+    /// that none acknowledged.
     GroupSkip = "group-skip",
-    /// Ours: a member began before an offset that its group had committed, or got a record whose acknowledgement was confirmed.
+    /// Ours: a member began before an offset that its group had committed, or got a record whose
+    /// acknowledgement was confirmed.
     LostCommit = "lost-commit",
 }
 
@@ -106,7 +110,8 @@ impl Kind {
             return true;
         }
         match self {
-            // Kafka isolates no writes: other producers' records may stand anywhere between a transaction's own.
+            // Kafka isolates no writes: other producers' records may stand anywhere between a
+            // transaction's own.
             Self::IntSendSkip | Self::G0 | Self::G0Process | Self::G0Realtime => true,
             // A rebalance between two polls may take a partition away and bring it back.
             Self::PollSkip | Self::NonmonotonicPoll => subscribes,

@@ -1,4 +1,5 @@
-//! How far polls lagged behind acknowledged sends: a lower bound, for information. Never part of a verdict.
+//! How far polls lagged behind acknowledged sends: a lower bound, for information. Never part of a
+//! verdict.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -70,7 +71,16 @@ fn highest(index: &Index<'_>, done: &Done) -> BTreeMap<KeyId, i64> {
         *highest = offset.max(*highest);
     };
     for run in index.runs_of(done) {
-        seen(run.key, index.reads_of(run).iter().filter_map(|read| read.offset).map(|offset| offset.0).max().unwrap_or(-1));
+        seen(
+            run.key,
+            index
+                .reads_of(run)
+                .iter()
+                .filter_map(|read| read.offset)
+                .map(|offset| offset.0)
+                .max()
+                .unwrap_or(-1),
+        );
     }
     for sent in index.sends_of(done) {
         if let Some(offset) = sent.offset {
@@ -80,8 +90,8 @@ fn highest(index: &Index<'_>, done: &Done) -> BTreeMap<KeyId, i64> {
     highest
 }
 
-/// Where one process stands in each of its keys, −1 at the start. A key's lag only grows while its place stays the same, so it
-/// is taken when the place changes: then for the last poll before.
+/// Where one process stands in each of its keys, −1 at the start. A key's lag only grows while its
+/// place stays the same, so it is taken when the place changes: then for the last poll before.
 #[derive(Default)]
 struct Reader {
     places: BTreeMap<KeyId, i64>,
@@ -135,7 +145,12 @@ impl fmt::Display for Lag {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "oldest record still unread after a poll: {:.3} s", self.lag as f64 / 1e9)?;
         match self.key {
-            Some(key) => write!(f, " on key {}, at {:.3} s (includes rereading a key; not a latency)", key.0, self.time as f64 / 1e9),
+            Some(key) => write!(
+                f,
+                " on key {}, at {:.3} s (includes rereading a key; not a latency)",
+                key.0,
+                self.time as f64 / 1e9
+            ),
             None => Ok(()),
         }
     }

@@ -1,5 +1,5 @@
-//! Linearizability of each partition: whether its sends and polls can be put in one order, each at an instant within its
-//! operation, so that the log explains them all.
+//! Linearizability of each partition: whether its sends and polls can be put in one order, each at
+//! an instant within its operation, so that the log explains them all.
 //!
 //! ```text
 //!   log of a key       0    1    2    3         offsets give the order of the appends, so nothing is searched:
@@ -9,8 +9,9 @@
 //!   send c                    |--x--| :         later offset was already known to exist.
 //! ```
 //!
-//! A poll may be stale, since Kafka's leaders hold no lease and followers serve reads, but it delivers exactly the log's slice
-//! from its position on. Freshness is demanded where [`Op::ends`](crate::history::Op::ends) claims it.
+//! A poll may be stale, since Kafka's leaders hold no lease and followers serve reads, but it
+//! delivers exactly the log's slice from its position on. Freshness is demanded where
+//! [`Op::ends`](crate::history::Op::ends) claims it.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +21,12 @@ use super::report::{Case, Findings};
 use super::{Kind, Options};
 use crate::history::{Action, Key, Offset, Process, Stage};
 
-pub(super) fn check(index: &Index<'_>, orders: &Orders, options: &Options, findings: &mut Findings) {
+pub(super) fn check(
+    index: &Index<'_>,
+    orders: &Orders,
+    options: &Options,
+    findings: &mut Findings,
+) {
     places(index, orders, findings);
     let mut sweep = Sweep {
         index,
@@ -46,7 +52,8 @@ fn places(index: &Index<'_>, orders: &Orders, findings: &mut Findings) {
     for (key, name) in index.keys.iter().enumerate() {
         for (at, slot) in orders.slots(key).iter().enumerate() {
             let held = orders.held(slot);
-            let elsewhere = |value: &ValueId| orders.placed(*value).is_some_and(|placed| placed.first != at);
+            let elsewhere =
+                |value: &ValueId| orders.placed(*value).is_some_and(|placed| placed.first != at);
             if held.len() < 2 && !held.iter().any(elsewhere) {
                 continue;
             }
@@ -60,9 +67,20 @@ fn places(index: &Index<'_>, orders: &Orders, findings: &mut Findings) {
         }
     }
     for done in &index.done {
-        let sent = index.sends_of(done).iter().filter(|_| index.must_have_committed(done)).map(|sent| (sent.value, sent.offset));
-        let read = index.runs_of(done).iter().flat_map(|run| index.reads_of(run)).map(|read| (read.value, read.offset));
-        for (value, offset) in sent.chain(read).filter_map(|(value, offset)| Some((value, offset.filter(|offset| offset.0 < 0)?))) {
+        let sent = index
+            .sends_of(done)
+            .iter()
+            .filter(|_| index.must_have_committed(done))
+            .map(|sent| (sent.value, sent.offset));
+        let read = index
+            .runs_of(done)
+            .iter()
+            .flat_map(|run| index.reads_of(run))
+            .map(|read| (read.value, read.offset));
+        for (value, offset) in sent
+            .chain(read)
+            .filter_map(|(value, offset)| Some((value, offset.filter(|offset| offset.0 < 0)?)))
+        {
             findings.add(Kind::LinearOffset, || Case {
                 key: Some(index.keys[index.key_of(value)]),
                 values: vec![index.values[value].value],
@@ -109,7 +127,9 @@ impl Sweep<'_, '_> {
         }
         let ends = &self.index.ops[done.op].ends;
         if !ends.is_empty() {
-            let keys = ends.keys().map(|key| self.index.key_id(*key).expect("the index knows each key that an end is told of"));
+            let keys = ends.keys().map(|key| {
+                self.index.key_id(*key).expect("the index knows each key that an end is told of")
+            });
             self.floors.insert(id, keys.map(|key| (key, self.known[key])).collect());
         }
     }
@@ -118,7 +138,10 @@ impl Sweep<'_, '_> {
     fn append(&self, done: &Done, sent: &Sent, findings: &mut Findings) {
         let value = sent.value;
         let key = self.index.key_of(value);
-        let (Some(offset), Some((known, shown))) = (self.landed(done, sent), self.known[key]) else { return };
+        let (Some(offset), Some((known, shown))) = (self.landed(done, sent), self.known[key])
+        else {
+            return;
+        };
         // Of a record delivered before its send, that is said already.
         if offset > known || done.stage == Stage::Fail || self.delivered[value] {
             return;
@@ -128,7 +151,10 @@ impl Sweep<'_, '_> {
             values: vec![self.index.values[value].value],
             offsets: vec![offset, known],
             ops: vec![self.index.ops[shown].index, self.index.op_index(done)],
-            what: format!("a send that started after offset {} existed was written at offset {}", known.0, offset.0),
+            what: format!(
+                "a send that started after offset {} existed was written at offset {}",
+                known.0, offset.0
+            ),
         });
     }
 
@@ -136,7 +162,9 @@ impl Sweep<'_, '_> {
     fn landed(&self, done: &Done, sent: &Sent) -> Option<Offset> {
         let told = sent.offset.filter(|offset| done.stage == Stage::Ok && offset.0 >= 0);
         let key = self.index.key_of(sent.value);
-        told.or_else(|| self.orders.placed(sent.value).map(|placed| self.orders.slots(key)[placed.first].offset))
+        told.or_else(|| {
+            self.orders.placed(sent.value).map(|placed| self.orders.slots(key)[placed.first].offset)
+        })
     }
 
     fn end(&mut self, id: DoneId, findings: &mut Findings) {
@@ -163,7 +191,8 @@ impl Sweep<'_, '_> {
         }
     }
 
-    /// The end told by the leader of the newest epoch lies behind all that was known when it was asked.
+    /// The end told by the leader of the newest epoch lies behind all that was known when it was
+    /// asked.
     fn fresh(&mut self, id: DoneId, findings: &mut Findings) {
         let done = &self.index.done[id];
         for (key, floor) in self.floors.remove(&id).unwrap_or_default() {
@@ -175,7 +204,11 @@ impl Sweep<'_, '_> {
                     values: Vec::new(),
                     offsets: vec![known, end],
                     ops: vec![self.index.ops[shown].index, self.index.op_index(done)],
-                    what: format!("offset {} already existed, but the latest leader returned the end offset {}", known.0, end.0),
+                    what: format!(
+                        "offset {} already existed, but the latest leader returned the end offset \
+                         {}",
+                        known.0, end.0
+                    ),
                 });
             }
             self.learn(key, end.0.checked_sub(1).filter(|last| *last >= 0).map(Offset), done.op);
@@ -185,7 +218,11 @@ impl Sweep<'_, '_> {
     fn not_from_the_future(&mut self, done: &Done, run: &Run, findings: &mut Findings) {
         for read in self.index.reads_of(run) {
             self.delivered[read.value] = true;
-            let Some(writer) = self.index.values[read.value].writer.map(|writer| &self.index.done[writer]) else { continue };
+            let Some(writer) =
+                self.index.values[read.value].writer.map(|writer| &self.index.done[writer])
+            else {
+                continue;
+            };
             if writer.invoked < done.op {
                 continue;
             }
@@ -194,17 +231,22 @@ impl Sweep<'_, '_> {
                 values: vec![self.index.values[read.value].value],
                 offsets: read.offset.into_iter().collect(),
                 ops: vec![self.index.op_index(done), self.index.ops[writer.invoked].index],
-                what: format!("value {} was delivered before its send started", self.index.values[read.value].value.0),
+                what: format!(
+                    "value {} was delivered before its send started",
+                    self.index.values[read.value].value.0
+                ),
             });
         }
     }
 
     /// A poll delivers the records from its position on, every one, in order.
     fn slice(&mut self, done: &Done, run: &Run, findings: &mut Findings) {
-        let rebalanced = self.index.ops[done.op].rebalanced().any(|key| key == self.index.keys[run.key]);
+        let rebalanced =
+            self.index.ops[done.op].rebalanced().any(|key| key == self.index.keys[run.key]);
         let reader = self.readers.entry(done.process).or_default();
         let follows = !reader.subscribed || self.rebalances_logged;
-        let mut position = reader.positions.get(&run.key).copied().filter(|_| follows && !rebalanced);
+        let mut position =
+            reader.positions.get(&run.key).copied().filter(|_| follows && !rebalanced);
         for read in self.index.reads_of(run) {
             let Some(offset) = read.offset else {
                 position = None;
@@ -236,17 +278,24 @@ impl Sweep<'_, '_> {
         let op = &self.index.ops[at];
         let reader = self.readers.entry(op.process).or_default();
         match &op.action {
-            Action::Assign { keys, seek_to_beginning } if op.stage == Stage::Ok => reader.assign(self.index, keys, *seek_to_beginning),
-            Action::Subscribe { .. } => *reader = Reader { subscribed: true, positions: BTreeMap::new() },
+            Action::Assign { keys, seek_to_beginning } if op.stage == Stage::Ok => {
+                reader.assign(self.index, keys, *seek_to_beginning)
+            }
+            Action::Subscribe { .. } => {
+                *reader = Reader { subscribed: true, positions: BTreeMap::new() }
+            }
             Action::Assign { .. } => *reader = Reader::default(),
-            Action::Micro { .. } | Action::Crash | Action::DebugTopicPartitions { .. } | Action::Other { .. } => {}
+            Action::Micro { .. }
+            | Action::Crash
+            | Action::DebugTopicPartitions { .. }
+            | Action::Other { .. } => {}
         }
     }
 }
 
 impl Reader {
-    /// A consumer that assigns itself keys keeps its place in those it had; others begin where its group once committed, or
-    /// where its reset policy says, which nobody told us.
+    /// A consumer that assigns itself keys keeps its place in those it had; others begin where its
+    /// group once committed, or where its reset policy says, which nobody told us.
     fn assign(&mut self, index: &Index<'_>, keys: &[Key], seek_to_beginning: bool) {
         let ids = keys.iter().filter_map(|key| index.key_id(*key));
         let held = std::mem::take(&mut self.positions);
@@ -260,7 +309,15 @@ impl Reader {
 }
 
 /// The next record from `position` on is the one at `offset`.
-fn step(index: &Index<'_>, orders: &Orders, done: &Done, key: KeyId, position: Offset, offset: Offset, findings: &mut Findings) {
+fn step(
+    index: &Index<'_>,
+    orders: &Orders,
+    done: &Done,
+    key: KeyId,
+    position: Offset,
+    offset: Offset,
+    findings: &mut Findings,
+) {
     let case = |offsets: Vec<Offset>, what: String| Case {
         key: Some(index.keys[key]),
         values: Vec::new(),
@@ -270,7 +327,13 @@ fn step(index: &Index<'_>, orders: &Orders, done: &Done, key: KeyId, position: O
     };
     if offset < position {
         findings.add(Kind::LinearRegress, || {
-            case(vec![position, offset], format!("the consumer's position was {}, but offset {} was delivered", position.0, offset.0))
+            case(
+                vec![position, offset],
+                format!(
+                    "the consumer's position was {}, but offset {} was delivered",
+                    position.0, offset.0
+                ),
+            )
         });
         return;
     }
@@ -284,7 +347,10 @@ fn step(index: &Index<'_>, orders: &Orders, done: &Done, key: KeyId, position: O
         findings.add(Kind::LinearGap, || {
             case(
                 vec![left_out, offset],
-                format!("the record at offset {} was skipped before offset {} was delivered", left_out.0, offset.0),
+                format!(
+                    "the record at offset {} was skipped before offset {} was delivered",
+                    left_out.0, offset.0
+                ),
             )
         });
     }

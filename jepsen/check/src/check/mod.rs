@@ -1,7 +1,9 @@
-//! Judges a history: Jepsen's anomalies for Kafka-like logs by their names and allowances, and the linearizability of each
-//! partition, all in O(n log n). Offsets make the order of a log observed, so nothing has to be searched for.
+//! Judges a history: Jepsen's anomalies for Kafka-like logs by their names and allowances, and the
+//! linearizability of each partition, all in O(n log n). Offsets make the order of a log observed,
+//! so nothing has to be searched for.
 //!
-//! A history shows only what clients saw. So a valid one is no proof: it says that no client could tell that anything was wrong.
+//! A history shows only what clients saw. So a valid one is no proof: it says that no client could
+//! tell that anything was wrong.
 
 mod accidents;
 mod commits;
@@ -33,19 +35,24 @@ pub use report::{Case, Ended, Found, Report, Verdict};
 /// What a test allows, and what its histories mean.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Options {
-    /// Whether consumers subscribed to groups, so that polls may skip and go back at a rebalance. `None`: the history tells,
-    /// by any `subscribe` in it.
+    /// Whether consumers subscribed to groups, so that polls may skip and go back at a rebalance.
+    /// `None`: the history tells, by any `subscribe` in it.
     pub subscribes: Option<bool>,
-    /// Whether cycles are sought with write dependencies too. Kafka does not isolate writes, so most of what they find is allowed.
+    /// Whether cycles are sought with write dependencies too. Kafka does not isolate writes, so
+    /// most of what they find is allowed.
     pub ww_deps: bool,
-    /// Whether cycles are told apart by process order. Jepsen's kafka workload does not, and calls them by real time.
+    /// Whether cycles are told apart by process order. Jepsen's kafka workload does not, and calls
+    /// them by real time.
     pub process_edges: bool,
-    /// Whether each change of a subscribed consumer's assignment stands in [`Op::rebalances`](crate::history::Op::rebalances).
-    /// Then the linearizability check follows subscribed consumers from poll to poll; otherwise only assigned ones.
+    /// Whether each change of a subscribed consumer's assignment stands in
+    /// [`Op::rebalances`](crate::history::Op::rebalances). Then the linearizability check follows
+    /// subscribed consumers from poll to poll; otherwise only assigned ones.
     pub rebalances_logged: bool,
-    /// Judge as Jepsen's own checker does, its accidents included; our anomalies are still reported, as allowed.
+    /// Judge as Jepsen's own checker does, its accidents included; our anomalies are still
+    /// reported, as allowed.
     pub only_jepsens: bool,
-    /// Further anomalies in spite of which the test is valid, as gaps are where retention may delete records.
+    /// Further anomalies in spite of which the test is valid, as gaps are where retention may
+    /// delete records.
     pub allow: BTreeSet<Kind>,
 }
 

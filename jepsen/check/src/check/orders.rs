@@ -1,5 +1,6 @@
-//! The version order of each key: what stands at which offset, by all that polls delivered and committed sends told.
-//! Gaps between offsets mean nothing (markers stand there), so an *index* counts the offsets known, densely from 0.
+//! The version order of each key: what stands at which offset, by all that polls delivered and
+//! committed sends told. Gaps between offsets mean nothing (markers stand there), so an *index*
+//! counts the offsets known, densely from 0.
 
 use std::ops::Range;
 
@@ -27,8 +28,8 @@ pub(super) struct Placed {
     pub(super) last: usize,
     /// At how many offsets it stands.
     pub(super) times: usize,
-    /// The last index at which it is the slot's chosen value. Where an offset holds several values, one is chosen, and the
-    /// others have no place in the order.
+    /// The last index at which it is the slot's chosen value. Where an offset holds several values,
+    /// one is chosen, and the others have no place in the order.
     pub(super) chosen: Option<usize>,
 }
 
@@ -37,8 +38,12 @@ impl Orders {
         let mut entries = entries(index);
         entries.sort_unstable();
         entries.dedup();
-        let mut orders =
-            Self { slots: Vec::new(), held: Vec::new(), by_key: vec![0..0; index.keys.len()], placed: vec![None; index.values.len()] };
+        let mut orders = Self {
+            slots: Vec::new(),
+            held: Vec::new(),
+            by_key: vec![0..0; index.keys.len()],
+            placed: vec![None; index.values.len()],
+        };
         for of_key in entries.chunk_by(|a, b| a.0 == b.0) {
             orders.add_key(index, of_key);
         }
@@ -70,11 +75,14 @@ impl Orders {
         self.held(&self.slots(key)[index])[0]
     }
 
-    /// How far `to` stands behind `from` in the version order; 1, as if it were next, where one of them is unknown.
+    /// How far `to` stands behind `from` in the version order; 1, as if it were next, where one of
+    /// them is unknown.
     pub(super) fn delta(&self, from: Option<ValueId>, to: Option<ValueId>) -> i64 {
         let place = |value: Option<ValueId>| value.and_then(|value| self.index_of(value));
         match (place(from), place(to)) {
-            (Some(from), Some(to)) => i64::try_from(to).expect("fits") - i64::try_from(from).expect("fits"),
+            (Some(from), Some(to)) => {
+                i64::try_from(to).expect("fits") - i64::try_from(from).expect("fits")
+            }
             (None, _) | (_, None) => 1,
         }
     }
@@ -89,7 +97,12 @@ impl Orders {
                 held.sort_by_key(|value| place_in_set(index.values[*value].value));
             }
             for (nth, value) in held.iter().enumerate() {
-                let placed = self.placed[*value].get_or_insert(Placed { first: at, last: at, times: 0, chosen: None });
+                let placed = self.placed[*value].get_or_insert(Placed {
+                    first: at,
+                    last: at,
+                    times: 0,
+                    chosen: None,
+                });
                 placed.last = at;
                 placed.times += 1;
                 if nth == 0 {
@@ -102,8 +115,9 @@ impl Orders {
     }
 }
 
-/// Orders values as a set of Clojure's does: by five bits of their hash after the other. Where an offset holds several values,
-/// Jepsen's checker goes on with the first of such a set, and what follows from a choice is only the same where the choice is.
+/// Orders values as a set of Clojure's does: by five bits of their hash after the other. Where an
+/// offset holds several values, Jepsen's checker goes on with the first of such a set, and what
+/// follows from a choice is only the same where the choice is.
 fn place_in_set(value: Value) -> u64 {
     let hash = murmur3(value.0);
     (0..7).fold(0, |place, digit| place << 5 | u64::from(hash >> (5 * digit) & 31))
@@ -125,14 +139,16 @@ fn murmur3(number: i64) -> u32 {
     mixed ^ mixed >> 16
 }
 
-/// Polls are believed whatever came of their operation, for a consumer must never be shown what is unsafe; sends only where
-/// they certainly took effect.
+/// Polls are believed whatever came of their operation, for a consumer must never be shown what is
+/// unsafe; sends only where they certainly took effect.
 fn entries(index: &Index<'_>) -> Vec<(KeyId, Offset, ValueId)> {
-    // A record read many times stands at one offset, as a rule: only its first mention, and others that differ, are kept.
+    // A record read many times stands at one offset, as a rule: only its first mention, and others
+    // that differ, are kept.
     let mut first: Vec<Option<Offset>> = vec![None; index.values.len()];
     let mut entries = Vec::with_capacity(index.values.len());
     let mut mention = |value: ValueId, offset: Offset| {
-        // No log has a place there: it means that the offset is unknown, or that something is very wrong.
+        // No log has a place there: it means that the offset is unknown, or that something is very
+        // wrong.
         if offset.0 < 0 {
             return;
         }
@@ -145,9 +161,16 @@ fn entries(index: &Index<'_>) -> Vec<(KeyId, Offset, ValueId)> {
             read.offset.into_iter().for_each(|offset| mention(read.value, offset));
         }
         if index.must_have_committed(done) {
-            index.sends_of(done).iter().for_each(|sent| sent.offset.into_iter().for_each(|offset| mention(sent.value, offset)));
+            index.sends_of(done).iter().for_each(|sent| {
+                sent.offset.into_iter().for_each(|offset| mention(sent.value, offset))
+            });
         }
     }
-    entries.extend(first.iter().enumerate().filter_map(|(value, offset)| Some((index.key_of(value), (*offset)?, value))));
+    entries.extend(
+        first
+            .iter()
+            .enumerate()
+            .filter_map(|(value, offset)| Some((index.key_of(value), (*offset)?, value))),
+    );
     entries
 }

@@ -99,7 +99,11 @@ pub(super) struct Findings {
 impl Findings {
     /// `case` is built only while it would be shown.
     pub(super) fn add(&mut self, kind: Kind, case: impl FnOnce() -> Case) {
-        let found = self.found.entry(kind).or_insert_with(|| Found { count: 0, cases: Vec::new(), allowed: false });
+        let found = self.found.entry(kind).or_insert_with(|| Found {
+            count: 0,
+            cases: Vec::new(),
+            allowed: false,
+        });
         found.count += 1;
         if found.cases.len() < SHOWN_MAX {
             found.cases.push(case());

@@ -1,5 +1,5 @@
-//! Strongly connected components of a graph in compact form, in linear time and without recursion (Tarjan). Knows nothing of
-//! what nodes and edges mean.
+//! Strongly connected components of a graph in compact form, in linear time and without recursion
+//! (Tarjan). Knows nothing of what nodes and edges mean.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -54,15 +54,16 @@ impl Graph {
         tarjan.found
     }
 
-    /// The graph among `members` alone: its node i is `members[i]` here. `numbers` is scratch space, one entry for each node of
-    /// this graph, all [`NOWHERE`] before and after.
+    /// The graph among `members` alone: its node i is `members[i]` here. `numbers` is scratch
+    /// space, one entry for each node of this graph, all [`NOWHERE`] before and after.
     pub(super) fn select(&self, members: &[u32], numbers: &mut [u32]) -> Self {
         for (number, member) in (0..).zip(members) {
             numbers[*member as usize] = number;
         }
         let mut edges = Vec::new();
         for (number, member) in (0..).zip(members) {
-            let inside = self.out(*member).iter().map(|(to, bits)| (number, numbers[*to as usize], *bits));
+            let inside =
+                self.out(*member).iter().map(|(to, bits)| (number, numbers[*to as usize], *bits));
             edges.extend(inside.filter(|(_, to, _)| *to != NOWHERE));
         }
         for member in members {
@@ -93,7 +94,12 @@ impl Graph {
 /// In the scratch space of [`Graph::select`]: not a member.
 pub(super) const NOWHERE: u32 = u32::MAX;
 
-fn walk_back(came: &BTreeMap<u32, (u32, u8)>, start: u32, last: u32, closing: u8) -> Vec<(u32, u8)> {
+fn walk_back(
+    came: &BTreeMap<u32, (u32, u8)>,
+    start: u32,
+    last: u32,
+    closing: u8,
+) -> Vec<(u32, u8)> {
     let mut path = vec![(last, closing)];
     let mut node = last;
     while node != start {
@@ -168,7 +174,11 @@ impl Tarjan<'_> {
         if low != number {
             return;
         }
-        let from = self.stack.iter().rposition(|n| *n == node).expect("a node stays on the stack until its component is complete");
+        let from = self
+            .stack
+            .iter()
+            .rposition(|n| *n == node)
+            .expect("a node stays on the stack until its component is complete");
         let component = self.stack.split_off(from);
         for member in &component {
             self.state[*member as usize] = CLOSED;
@@ -185,8 +195,10 @@ mod tests {
 
     #[test]
     fn components_and_cycles_of_a_small_graph() {
-        // 0 → 1 → 2 → 0 by bit 1, but 2 → 0 only by bit 2; 3 → 4 → 3 by bit 1; 5 alone with an edge into 3.
-        let graph = Graph::new(6, &[(0, 1, 1), (1, 2, 1), (2, 0, 2), (3, 4, 1), (4, 3, 1), (5, 3, 1)]);
+        // 0 → 1 → 2 → 0 by bit 1, but 2 → 0 only by bit 2; 3 → 4 → 3 by bit 1; 5 alone with an edge
+        // into 3.
+        let graph =
+            Graph::new(6, &[(0, 1, 1), (1, 2, 1), (2, 0, 2), (3, 4, 1), (4, 3, 1), (5, 3, 1)]);
         let sorted = |mut components: Vec<Vec<u32>>| {
             components.iter_mut().for_each(|c| c.sort_unstable());
             components.sort();

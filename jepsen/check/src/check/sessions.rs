@@ -26,7 +26,14 @@ fn inside_polls(index: &Index<'_>, orders: &Orders, done: &Done, findings: &mut 
             continue;
         }
         for pair in index.reads_of(run).windows(2) {
-            let step = Step { index, orders, key: run.key, from: Some(pair[0].value), to: Some(pair[1].value), ops: [done.op, done.op] };
+            let step = Step {
+                index,
+                orders,
+                key: run.key,
+                from: Some(pair[0].value),
+                to: Some(pair[1].value),
+                ops: [done.op, done.op],
+            };
             step.judge(Some(Kind::IntPollSkip), Kind::IntNonmonotonicPoll, findings);
         }
     }
@@ -38,7 +45,14 @@ fn inside_sends(index: &Index<'_>, orders: &Orders, done: &Done, findings: &mut 
     }
     for (key, run) in index.send_runs(done) {
         for pair in run.windows(2) {
-            let step = Step { index, orders, key, from: Some(pair[0].value), to: Some(pair[1].value), ops: [done.op, done.op] };
+            let step = Step {
+                index,
+                orders,
+                key,
+                from: Some(pair[0].value),
+                to: Some(pair[1].value),
+                ops: [done.op, done.op],
+            };
             step.judge(Some(Kind::IntSendSkip), Kind::IntNonmonotonicSend, findings);
         }
     }
@@ -60,7 +74,9 @@ fn across(index: &Index<'_>, orders: &Orders, findings: &mut Findings) {
             }
             Event::Assigned => {
                 let op = &index.ops[at];
-                for last in [polled.get_mut(&op.process), sent.get_mut(&op.process)].into_iter().flatten() {
+                for last in
+                    [polled.get_mut(&op.process), sent.get_mut(&op.process)].into_iter().flatten()
+                {
                     keep_only(index, last, &op.action);
                 }
             }
@@ -69,11 +85,24 @@ fn across(index: &Index<'_>, orders: &Orders, findings: &mut Findings) {
     }
 }
 
-fn polls(index: &Index<'_>, orders: &Orders, done: &Done, last: &mut Last, findings: &mut Findings) {
+fn polls(
+    index: &Index<'_>,
+    orders: &Orders,
+    done: &Done,
+    last: &mut Last,
+    findings: &mut Findings,
+) {
     for run in index.runs_of(done) {
         let reads = index.reads_of(run);
         if let Some((op, from)) = last.get(&run.key) {
-            let step = Step { index, orders, key: run.key, from: *from, to: reads.first().map(|read| read.value), ops: [*op, done.op] };
+            let step = Step {
+                index,
+                orders,
+                key: run.key,
+                from: *from,
+                to: reads.first().map(|read| read.value),
+                ops: [*op, done.op],
+            };
             step.judge(Some(Kind::PollSkip), Kind::NonmonotonicPoll, findings);
         }
         // An aborted or unknown poll leaves the consumer where it was.
@@ -83,10 +112,23 @@ fn polls(index: &Index<'_>, orders: &Orders, done: &Done, last: &mut Last, findi
     }
 }
 
-fn sends(index: &Index<'_>, orders: &Orders, done: &Done, last: &mut Last, findings: &mut Findings) {
+fn sends(
+    index: &Index<'_>,
+    orders: &Orders,
+    done: &Done,
+    last: &mut Last,
+    findings: &mut Findings,
+) {
     for (key, run) in index.send_runs(done) {
         if let Some((op, from)) = last.get(&key) {
-            let step = Step { index, orders, key, from: *from, to: Some(run[0].value), ops: [*op, done.op] };
+            let step = Step {
+                index,
+                orders,
+                key,
+                from: *from,
+                to: Some(run[0].value),
+                ops: [*op, done.op],
+            };
             step.judge(None, Kind::NonmonotonicSend, findings);
         }
         last.insert(key, (done.op, run.last().map(|sent| sent.value)));
@@ -97,7 +139,10 @@ fn sends(index: &Index<'_>, orders: &Orders, done: &Done, last: &mut Last, findi
 fn keep_only(index: &Index<'_>, last: &mut Last, action: &Action) {
     let kept: &[Key] = match action {
         Action::Assign { keys, .. } | Action::Subscribe { keys } => keys,
-        Action::Micro { .. } | Action::Crash | Action::DebugTopicPartitions { .. } | Action::Other { .. } => return,
+        Action::Micro { .. }
+        | Action::Crash
+        | Action::DebugTopicPartitions { .. }
+        | Action::Other { .. } => return,
     };
     last.retain(|key, _| kept.contains(&index.keys[*key]));
 }
@@ -120,12 +165,21 @@ impl Step<'_, '_> {
         } else if delta > 1
             && let Some(skip) = skip
         {
-            findings.add(skip, || self.case(format!("skipped {} records, starting with value {}", delta - 1, self.first_skipped())));
+            findings.add(skip, || {
+                self.case(format!(
+                    "skipped {} records, starting with value {}",
+                    delta - 1,
+                    self.first_skipped()
+                ))
+            });
         }
     }
 
     fn first_skipped(&self) -> i64 {
-        let from = self.from.and_then(|from| self.orders.index_of(from)).expect("a skip starts at a known index");
+        let from = self
+            .from
+            .and_then(|from| self.orders.index_of(from))
+            .expect("a skip starts at a known index");
         self.index.values[self.orders.chosen(self.key, from + 1)].value.0
     }
 
@@ -133,7 +187,11 @@ impl Step<'_, '_> {
         let [before, at] = self.ops.map(|op| self.index.ops[op].index);
         Case {
             key: Some(self.index.keys[self.key]),
-            values: [self.from, self.to].into_iter().flatten().map(|value| self.index.values[value].value).collect(),
+            values: [self.from, self.to]
+                .into_iter()
+                .flatten()
+                .map(|value| self.index.values[value].value)
+                .collect(),
             offsets: Vec::new(),
             ops: if before == at { vec![at] } else { vec![before, at] },
             what,

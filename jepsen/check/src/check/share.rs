@@ -1,5 +1,6 @@
-//! The promises of a share group: a confirmed acknowledgement is final, and a delivered record comes back until it is acknowledged or reaches
-//! its delivery limit. `values` finds the records that were never delivered, or should not have been.
+//! The promises of a share group: a confirmed acknowledgement is final, and a delivered record
+//! comes back until it is acknowledged or reaches its delivery limit. `values` finds the records
+//! that were never delivered, or should not have been.
 
 use super::Kind;
 use super::report::{Case, Findings};
@@ -14,7 +15,10 @@ impl<'a> Deliveries<'a> {
     pub(super) fn of(history: &'a History) -> Option<Self> {
         let mut records = BTreeMap::<_, Vec<_>>::new();
         for op in history.ops() {
-            Acknowledged::of(op).into_iter().flatten().for_each(|it| records.entry((it.key, it.offset)).or_default().push((it, op)));
+            Acknowledged::of(op)
+                .into_iter()
+                .flatten()
+                .for_each(|it| records.entry((it.key, it.offset)).or_default().push((it, op)));
         }
         (!records.is_empty()).then_some(Self(records))
     }
@@ -30,18 +34,28 @@ impl<'a> Deliveries<'a> {
             };
             if !deliveries.iter().any(|(it, _)| it.may_complete()) {
                 let ops = deliveries.iter().map(|(_, op)| op.index).collect();
-                findings.add(Kind::GroupSkip, || case(ops, "was not acknowledged, and was not delivered again"));
+                findings.add(Kind::GroupSkip, || {
+                    case(ops, "was not acknowledged, and was not delivered again")
+                });
             }
-            let confirmed = deliveries.iter().filter(|(it, _)| it.disposition == Disposition::Confirmed);
-            // A deposed leader can still deliver it, but cannot store an acknowledgement. Deliveries that overlap can both be confirmed: Kafka
-            // accepts any acknowledgement below the start offset, also from a member whose lock has expired.
-            let undone =
-                confirmed.flat_map(|first| deliveries.iter().map(move |again| (first, again))).find(|((first, op), (again, _))| {
-                    again.fetched > op.time && (again.broker == first.broker || again.disposition == Disposition::Confirmed)
+            let confirmed =
+                deliveries.iter().filter(|(it, _)| it.disposition == Disposition::Confirmed);
+            // A deposed leader can still deliver it, but cannot store an acknowledgement.
+            // Deliveries that overlap can both be confirmed: Kafka accepts any acknowledgement
+            // below the start offset, also from a member whose lock has expired.
+            let undone = confirmed
+                .flat_map(|first| deliveries.iter().map(move |again| (first, again)))
+                .find(|((first, op), (again, _))| {
+                    again.fetched > op.time
+                        && (again.broker == first.broker
+                            || again.disposition == Disposition::Confirmed)
                 });
             if let Some(((_, first), (_, again))) = undone {
                 findings.add(Kind::LostCommit, || {
-                    case(vec![first.index, again.index], "was delivered after its acknowledgement was confirmed")
+                    case(
+                        vec![first.index, again.index],
+                        "was delivered after its acknowledgement was confirmed",
+                    )
                 });
             }
         }
@@ -70,9 +84,13 @@ mod tests {
         };
         add(Action::send(Key(0), Value(1)), &|_| Action::sent(Key(0), Offset(0), Value(1)));
         for &(broker, disposition) in deliveries {
-            add(Action::poll(), &|_| Action::polled([(Key(0), vec![Record::at(Offset(0), Value(1))])].into()));
-            let delivery =
-                |time: u64| Acknowledged { disposition, ..Acknowledged::new(Key(0), Offset(0), broker, time.saturating_sub(age)) };
+            add(Action::poll(), &|_| {
+                Action::polled([(Key(0), vec![Record::at(Offset(0), Value(1))])].into())
+            });
+            let delivery = |time: u64| Acknowledged {
+                disposition,
+                ..Acknowledged::new(Key(0), Offset(0), broker, time.saturating_sub(age))
+            };
             add(Acknowledged::action(&[]), &|time| Acknowledged::action(&[delivery(time)]));
         }
         check(recorder.history(), &Options::default()).bad().collect()

@@ -1,4 +1,5 @@
-//! Anomalies of single values: lost, unseen, aborted, phantom, precommitted, at two places, or two at one place.
+//! Anomalies of single values: lost, unseen, aborted, phantom, precommitted, at two places, or two
+//! at one place.
 
 use std::collections::BTreeSet;
 
@@ -48,9 +49,11 @@ fn inconsistent_offsets(index: &Index<'_>, orders: &Orders, findings: &mut Findi
     }
 }
 
-/// A value is lost that certainly stands in the log, and last no later than the highest index anybody read, and was never read.
+/// A value is lost that certainly stands in the log, and last no later than the highest index
+/// anybody read, and was never read.
 fn lost_writes(index: &Index<'_>, orders: &Orders, findings: &mut Findings) {
-    // For each key, the highest index that polls reached for certain: a value at several places counts by its first.
+    // For each key, the highest index that polls reached for certain: a value at several places
+    // counts by its first.
     let mut reached: Vec<Option<(usize, ValueId)>> = vec![None; index.keys.len()];
     for (value, info) in index.values.iter().enumerate().filter(|(_, info)| info.read_ok) {
         let Some(placed) = orders.placed(value) else { continue };
@@ -61,8 +64,11 @@ fn lost_writes(index: &Index<'_>, orders: &Orders, findings: &mut Findings) {
     }
     for (value, info) in index.values.iter().enumerate().filter(|(_, info)| !info.read_ok) {
         let Some((highest, read)) = reached[info.key] else { continue };
-        let Some(placed) = orders.placed(value).filter(|placed| placed.last <= highest) else { continue };
-        let committed = info.writer.is_some_and(|writer| index.must_have_committed(&index.done[writer]));
+        let Some(placed) = orders.placed(value).filter(|placed| placed.last <= highest) else {
+            continue;
+        };
+        let committed =
+            info.writer.is_some_and(|writer| index.must_have_committed(&index.done[writer]));
         if !committed {
             continue;
         }
@@ -91,21 +97,35 @@ fn unseen(index: &Index<'_>, findings: &mut Findings) {
                 values: vec![info.value],
                 offsets: sent.offset.into_iter().collect(),
                 ops: vec![index.op_index(done)],
-                what: format!("value {} was acknowledged, but no poll had returned it by the end of the test", info.value.0),
+                what: format!(
+                    "value {} was acknowledged, but no poll had returned it by the end of the test",
+                    info.value.0
+                ),
             });
         }
     }
 }
 
-/// What polls must not deliver: a value whose send failed (to one that ended well), or which nobody sent (to any).
+/// What polls must not deliver: a value whose send failed (to one that ended well), or which nobody
+/// sent (to any).
 fn reads(index: &Index<'_>, findings: &mut Findings) {
     for done in &index.done {
         for read in index.runs_of(done).iter().flat_map(|run| index.reads_of(run)) {
             let info = &index.values[read.value];
             if info.writer.is_none() {
-                findings.add(Kind::Phantom, || read_case(index, done, read.value, read.offset, "was read but never sent"));
+                findings.add(Kind::Phantom, || {
+                    read_case(index, done, read.value, read.offset, "was read but never sent")
+                });
             } else if done.stage == Stage::Ok && info.failed {
-                findings.add(Kind::G1a, || read_case(index, done, read.value, read.offset, "was read although its send failed"));
+                findings.add(Kind::G1a, || {
+                    read_case(
+                        index,
+                        done,
+                        read.value,
+                        read.offset,
+                        "was read although its send failed",
+                    )
+                });
             }
         }
     }
@@ -118,14 +138,30 @@ fn precommitted(index: &Index<'_>, findings: &mut Findings) {
         }
         let sent: BTreeSet<ValueId> = index.sends_of(done).iter().map(|sent| sent.value).collect();
         let reads = index.runs_of(done).iter().flat_map(|run| index.reads_of(run));
-        if let Some(own) = reads.filter(|read| sent.contains(&read.value)).min_by_key(|read| index.key_of(read.value)) {
-            findings
-                .add(Kind::PrecommittedRead, || read_case(index, done, own.value, own.offset, "was read by the transaction that sent it"));
+        if let Some(own) = reads
+            .filter(|read| sent.contains(&read.value))
+            .min_by_key(|read| index.key_of(read.value))
+        {
+            findings.add(Kind::PrecommittedRead, || {
+                read_case(
+                    index,
+                    done,
+                    own.value,
+                    own.offset,
+                    "was read by the transaction that sent it",
+                )
+            });
         }
     }
 }
 
-fn read_case(index: &Index<'_>, reader: &Done, value: ValueId, offset: Option<Offset>, what: &str) -> Case {
+fn read_case(
+    index: &Index<'_>,
+    reader: &Done,
+    value: ValueId,
+    offset: Option<Offset>,
+    what: &str,
+) -> Case {
     let info = &index.values[value];
     let mut ops = index.writer_op(value);
     if !ops.contains(&index.op_index(reader)) {

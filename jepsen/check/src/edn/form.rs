@@ -1,5 +1,5 @@
-//! A small reader of EDN forms for text of any origin: bounded in depth, linear in time, and never at a loss for an error.
-//! Knows nothing of histories.
+//! A small reader of EDN forms for text of any origin: bounded in depth, linear in time, and never
+//! at a loss for an error. Knows nothing of histories.
 
 use std::fmt;
 
@@ -73,7 +73,8 @@ impl<'a> Forms<'a> {
 
     /// What is wrong with the place where the reader stands.
     pub(super) fn malformed(&self, why: impl Into<String>) -> Malformed {
-        let line = 1 + self.text.as_bytes()[..self.at].iter().filter(|byte| **byte == b'\n').count();
+        let line =
+            1 + self.text.as_bytes()[..self.at].iter().filter(|byte| **byte == b'\n').count();
         Malformed { line, why: why.into() }
     }
 
@@ -89,7 +90,8 @@ impl<'a> Forms<'a> {
     fn skip_blank(&mut self, depth: usize) -> Result<(), Malformed> {
         loop {
             let rest = self.rest();
-            let blank = rest.len() - rest.trim_start_matches(|c: char| c.is_whitespace() || c == ',').len();
+            let blank =
+                rest.len() - rest.trim_start_matches(|c: char| c.is_whitespace() || c == ',').len();
             self.at += blank;
             if self.rest().starts_with(';') {
                 self.at += self.rest().find('\n').unwrap_or(self.rest().len());
@@ -104,10 +106,14 @@ impl<'a> Forms<'a> {
 
     fn read(&mut self, depth: usize) -> Result<Edn, Malformed> {
         if depth > DEPTH_MAX {
-            return Err(self.malformed(format!("forms are nested more than {DEPTH_MAX} levels deep")));
+            return Err(
+                self.malformed(format!("forms are nested more than {DEPTH_MAX} levels deep"))
+            );
         }
         self.skip_blank(depth)?;
-        let Some(first) = self.peek() else { return Err(self.malformed("unexpected end of input inside a form")) };
+        let Some(first) = self.peek() else {
+            return Err(self.malformed("unexpected end of input inside a form"));
+        };
         match first {
             b'(' => self.sequence(1, b')', depth).map(Edn::List),
             b'[' => self.sequence(1, b']', depth).map(Edn::Vector),
@@ -144,7 +150,9 @@ impl<'a> Forms<'a> {
         let mut forms = self.sequence(1, b'}', depth)?.into_iter();
         let mut pairs = Vec::with_capacity(forms.len() / 2);
         while let Some(key) = forms.next() {
-            let Some(value) = forms.next() else { return Err(self.malformed("the last key of a map has no value")) };
+            let Some(value) = forms.next() else {
+                return Err(self.malformed("the last key of a map has no value"));
+            };
             pairs.push((key, value));
         }
         Ok(Edn::Map(pairs))
@@ -185,7 +193,10 @@ impl<'a> Forms<'a> {
                     self.at += at + 1;
                     return Ok(text);
                 }
-                '\\' => text.push(escaped(&mut chars).ok_or_else(|| self.malformed("unknown escape sequence in a string"))?),
+                '\\' => text.push(
+                    escaped(&mut chars)
+                        .ok_or_else(|| self.malformed("unknown escape sequence in a string"))?,
+                ),
                 _ => text.push(c),
             }
         }
@@ -221,7 +232,9 @@ impl<'a> Forms<'a> {
             ('b', "ackspace") => Some('\u{8}'),
             ('f', "ormfeed") => Some('\u{c}'),
             ('o', octal) => u8::from_str_radix(octal, 8).ok().map(char::from),
-            ('u', hex) => u32::from_str_radix(hex, 16).ok().map(|code| char::from_u32(code).unwrap_or(char::REPLACEMENT_CHARACTER)),
+            ('u', hex) => u32::from_str_radix(hex, 16)
+                .ok()
+                .map(|code| char::from_u32(code).unwrap_or(char::REPLACEMENT_CHARACTER)),
             (_, _) => None,
         };
         c.map(Edn::Char).ok_or_else(|| self.malformed("unknown character literal"))
@@ -230,7 +243,9 @@ impl<'a> Forms<'a> {
     /// The bytes up to the next delimiter.
     fn word(&mut self) -> &'a str {
         let rest = self.rest();
-        let end = rest.find(|c: char| c.is_whitespace() || ",;\"()[]{}\\".contains(c)).unwrap_or(rest.len());
+        let end = rest
+            .find(|c: char| c.is_whitespace() || ",;\"()[]{}\\".contains(c))
+            .unwrap_or(rest.len());
         self.at += end;
         &rest[..end]
     }
@@ -285,10 +300,19 @@ fn escaped(chars: &mut (impl Iterator<Item = (usize, char)> + Clone)) -> Option<
         'b' => Some('\u{8}'),
         'f' => Some('\u{c}'),
         'u' => {
-            // Java writes UTF-16: a character may take two escapes, and half of such a pair may stand alone.
+            // Java writes UTF-16: a character may take two escapes, and half of such a pair may
+            // stand alone.
             let (first, mut ahead) = (code_unit(chars)?, chars.clone());
-            let second = ahead.by_ref().take(2).map(|(_, c)| c).eq(['\\', 'u']).then(|| code_unit(&mut ahead)).flatten();
-            let c = char::decode_utf16([first].into_iter().chain(second)).next()?.unwrap_or(char::REPLACEMENT_CHARACTER);
+            let second = ahead
+                .by_ref()
+                .take(2)
+                .map(|(_, c)| c)
+                .eq(['\\', 'u'])
+                .then(|| code_unit(&mut ahead))
+                .flatten();
+            let c = char::decode_utf16([first].into_iter().chain(second))
+                .next()?
+                .unwrap_or(char::REPLACEMENT_CHARACTER);
             if c.len_utf16() == 2 {
                 *chars = ahead;
             }
@@ -383,7 +407,10 @@ mod tests {
 
     #[test]
     fn blanks_comments_discards_and_tags_are_passed_over() {
-        assert_eq!(one(" ; a comment\n , #_ {:not [this]} #inst #my/tag [1, 2 #_3]"), Ok(Edn::Vector(vec![Edn::Int(1), Edn::Int(2)])));
+        assert_eq!(
+            one(" ; a comment\n , #_ {:not [this]} #inst #my/tag [1, 2 #_3]"),
+            Ok(Edn::Vector(vec![Edn::Int(1), Edn::Int(2)]))
+        );
         assert_eq!(one("12N"), Ok(Edn::Int(12)));
         assert_eq!(one("99999999999999999999"), Ok(Edn::Number("99999999999999999999".to_owned())));
         assert_eq!(one("\\newline"), Ok(Edn::Char('\n')));
@@ -416,7 +443,10 @@ mod tests {
         assert_eq!(refused("#"), "line 1: unknown `#` dispatch");
         assert_eq!(refused("\\nothing"), "line 1: unknown character literal");
         for deep in ["[", "#_", "#a ", "{:a ", "#{", "^", "^a ", "#'", "#:a "] {
-            assert_eq!(refused(&deep.repeat(100_000)), format!("line 1: forms are nested more than {DEPTH_MAX} levels deep"));
+            assert_eq!(
+                refused(&deep.repeat(100_000)),
+                format!("line 1: forms are nested more than {DEPTH_MAX} levels deep")
+            );
         }
     }
 

@@ -48,7 +48,12 @@ impl Display for Line<'_> {
         if !op.holds.is_empty() {
             f.write_str(", :holds ")?;
             vector(f, &op.holds, |Holding { group, member, generation, keys }, f| {
-                write!(f, "{{:group {}, :member {}, :generation {generation}, :keys ", quoted(group), quoted(member))?;
+                write!(
+                    f,
+                    "{{:group {}, :member {}, :generation {generation}, :keys ",
+                    quoted(group),
+                    quoted(member)
+                )?;
                 vector(f, keys, key)?;
                 f.write_str("}")
             })?;
@@ -70,7 +75,9 @@ fn word(name: &str) -> String {
 fn value(action: &Action, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     match action {
         Action::Micro { mops, .. } => vector(f, mops, mop),
-        Action::Assign { keys, .. } | Action::Subscribe { keys } | Action::DebugTopicPartitions { keys } => vector(f, keys, key),
+        Action::Assign { keys, .. }
+        | Action::Subscribe { keys }
+        | Action::DebugTopicPartitions { keys } => vector(f, keys, key),
         Action::Crash => f.write_str("nil"),
         Action::Other { value, .. } if value.is_empty() => f.write_str("nil"),
         Action::Other { value, .. } => f.write_str(&quoted(value)),
@@ -80,7 +87,9 @@ fn value(action: &Action, f: &mut fmt::Formatter<'_>) -> fmt::Result {
 fn mop(mop: &Mop, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     match mop {
         Mop::Send { key, offset: None, value } => write!(f, "[:send {} {}]", key.0, value.0),
-        Mop::Send { key, offset: Some(offset), value } => write!(f, "[:send {} [{} {}]]", key.0, offset.0, value.0),
+        Mop::Send { key, offset: Some(offset), value } => {
+            write!(f, "[:send {} [{} {}]]", key.0, offset.0, value.0)
+        }
         Mop::Poll(None) => f.write_str("[:poll]"),
         Mop::Poll(Some(seen)) => {
             f.write_str("[:poll {")?;
@@ -112,7 +121,11 @@ fn offsets(f: &mut fmt::Formatter<'_>, offsets: &BTreeMap<Key, Offset>) -> fmt::
     f.write_str("}")
 }
 
-fn vector<T>(f: &mut fmt::Formatter<'_>, items: &[T], one: impl Fn(&T, &mut fmt::Formatter<'_>) -> fmt::Result) -> fmt::Result {
+fn vector<T>(
+    f: &mut fmt::Formatter<'_>,
+    items: &[T],
+    one: impl Fn(&T, &mut fmt::Formatter<'_>) -> fmt::Result,
+) -> fmt::Result {
     f.write_str("[")?;
     for (nth, item) in items.iter().enumerate() {
         f.write_str(if nth == 0 { "" } else { " " })?;

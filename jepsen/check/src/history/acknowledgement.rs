@@ -1,4 +1,5 @@
-//! The `acknowledge` operation of a share consumer. Its value is a JSON list with one entry for each record of the preceding poll.
+//! The `acknowledge` operation of a share consumer. Its value is a JSON list with one entry for
+//! each record of the preceding poll.
 
 use super::{Action, Key, Offset, Op, Process, Stage};
 use serde::{Deserialize, Serialize};
@@ -46,7 +47,10 @@ impl Acknowledged {
     /// The operation for these deliveries. Its invocation has none.
     #[must_use]
     pub fn action(all: &[Self]) -> Action {
-        Action::Other { f: NAME.to_owned(), value: serde_json::to_string(all).expect("it is plain data") }
+        Action::Other {
+            f: NAME.to_owned(),
+            value: serde_json::to_string(all).expect("it is plain data"),
+        }
     }
 
     /// Whether a client's action is this operation.
@@ -59,12 +63,15 @@ impl Acknowledged {
     #[must_use]
     pub fn of(op: &Op) -> Option<Vec<Self>> {
         let Action::Other { f, value } = &op.action else { return None };
-        serde_json::from_str(value).ok().filter(|_| f == NAME && op.stage == Stage::Ok && op.process != Process::Nemesis)
+        serde_json::from_str(value)
+            .ok()
+            .filter(|_| f == NAME && op.stage == Stage::Ok && op.process != Process::Nemesis)
     }
 
     /// Whether the group may be done with the record after this.
     #[must_use]
     pub fn may_complete(&self) -> bool {
-        self.is_last || matches!(self.disposition, Disposition::Unconfirmed | Disposition::Confirmed)
+        self.is_last
+            || matches!(self.disposition, Disposition::Unconfirmed | Disposition::Confirmed)
     }
 }

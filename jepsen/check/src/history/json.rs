@@ -1,4 +1,5 @@
-//! Histories as JSON lines: one operation a line, with the names and nesting of Jepsen's EDN form. Never holds more than a line.
+//! Histories as JSON lines: one operation a line, with the names and nesting of Jepsen's EDN form.
+//! Never holds more than a line.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,7 +9,9 @@ use serde::de::{self, Deserializer, SeqAccess, Visitor};
 use serde::ser::{SerializeMap, SerializeTuple, Serializer};
 use serde::{Deserialize, Serialize};
 
-use super::{Action, Holding, Key, Micro, Mop, Offset, Op, Polled, Process, Stage, Value, is_ignored};
+use super::{
+    Action, Holding, Key, Micro, Mop, Offset, Op, Polled, Process, Stage, Value, is_ignored,
+};
 
 /// A line that is no operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,16 +55,22 @@ impl<R: BufRead> JsonLines<R> {
             }
             let text = self.buffer.trim_start_matches('\u{feff}').trim();
             if !text.is_empty() {
-                return serde_json::from_str(text).or_else(|e| foreign(text).ok_or(e)).map(Some).map_err(|e| e.to_string());
+                return serde_json::from_str(text)
+                    .or_else(|e| foreign(text).ok_or(e))
+                    .map(Some)
+                    .map_err(|e| e.to_string());
             }
         }
     }
 }
 
-/// Reads an operation of another tool, whose error may be any JSON, and so may its contents if the checker ignores them.
+/// Reads an operation of another tool, whose error may be any JSON, and so may its contents if the
+/// checker ignores them.
 fn foreign(text: &str) -> Option<Op> {
     let mut fields: serde_json::Map<String, serde_json::Value> = serde_json::from_str(text).ok()?;
-    if let Some(error) = fields.get_mut("error").filter(|error| !error.is_string() && !error.is_null()) {
+    if let Some(error) =
+        fields.get_mut("error").filter(|error| !error.is_string() && !error.is_null())
+    {
         *error = error.to_string().into();
     }
     let f = fields.get("f")?.as_str()?.to_owned();
@@ -69,7 +78,8 @@ fn foreign(text: &str) -> Option<Op> {
         return serde_json::from_value(fields.into()).ok();
     }
     let value = fields.get("value").map(ToString::to_string).unwrap_or_default();
-    fields.retain(|name, _| matches!(name.as_str(), "index" | "time" | "process" | "type" | "error"));
+    fields
+        .retain(|name, _| matches!(name.as_str(), "index" | "time" | "process" | "type" | "error"));
     // An operation without a value, whose action is then replaced.
     fields.insert("f".to_owned(), "crash".into());
     Some(Op { action: Action::ignored(f, value), ..serde_json::from_value(fields.into()).ok()? })
@@ -116,7 +126,8 @@ impl Serialize for Op {
             map.serialize_entry("error", error)?;
         }
         if !self.rebalances.is_empty() {
-            let log: Vec<_> = self.rebalances.iter().map(|keys| BTreeMap::from([("keys", keys)])).collect();
+            let log: Vec<_> =
+                self.rebalances.iter().map(|keys| BTreeMap::from([("keys", keys)])).collect();
             map.serialize_entry("rebalance-log", &log)?;
         }
         if !self.ends.is_empty() {
@@ -138,7 +149,9 @@ impl Serialize for ActionValue<'_> {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         match self.0 {
             Action::Micro { mops, .. } => mops.serialize(to),
-            Action::Assign { keys, .. } | Action::Subscribe { keys } | Action::DebugTopicPartitions { keys } => keys.serialize(to),
+            Action::Assign { keys, .. }
+            | Action::Subscribe { keys }
+            | Action::DebugTopicPartitions { keys } => keys.serialize(to),
             Action::Crash => to.serialize_unit(),
             Action::Other { value, .. } => to.serialize_str(value),
         }
@@ -184,7 +197,8 @@ impl Serialize for Process {
 impl<'de> Deserialize<'de> for Op {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         let line = Line::deserialize(from)?;
-        let action = action(&line.f, line.value, line.seek_to_beginning).map_err(de::Error::custom)?;
+        let action =
+            action(&line.f, line.value, line.seek_to_beginning).map_err(de::Error::custom)?;
         let rebalances = line.rebalance_log.into_iter().map(|change| change.keys).collect();
         let Line { index, time, process, stage, error, ends, holds, commits, .. } = line;
         Ok(Self { index, time, process, stage, action, error, rebalances, ends, holds, commits })
@@ -249,7 +263,9 @@ fn action(f: &str, value: Given, seek_to_beginning: bool) -> Result<Action, Stri
 }
 
 fn mops(value: Given) -> Result<Vec<Mop>, String> {
-    let Given::Items(items) = value else { return Err("value must be a list of sends and polls".to_owned()) };
+    let Given::Items(items) = value else {
+        return Err("value must be a list of sends and polls".to_owned());
+    };
     let mops = items.into_iter().map(|item| match item {
         Item::Mop(mop) => Ok(mop),
         Item::Key(_) => Err("value must be a list of sends and polls".to_owned()),
@@ -326,11 +342,13 @@ impl<'de> Visitor<'de> for ItemVisitor {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<Item, A::Error> {
-        let word: String = seq.next_element()?.ok_or_else(|| de::Error::invalid_length(0, &self))?;
+        let word: String =
+            seq.next_element()?.ok_or_else(|| de::Error::invalid_length(0, &self))?;
         let mop = match word.as_str() {
             "send" => {
                 let key = seq.next_element()?.ok_or_else(|| de::Error::invalid_length(1, &self))?;
-                let Sent { offset, value } = seq.next_element()?.ok_or_else(|| de::Error::invalid_length(2, &self))?;
+                let Sent { offset, value } =
+                    seq.next_element()?.ok_or_else(|| de::Error::invalid_length(2, &self))?;
                 Mop::Send { key, offset, value }
             }
             "poll" => Mop::Poll(seq.next_element::<Option<Polled>>()?.flatten()),

@@ -1,5 +1,6 @@
-//! What clients invoked and saw, in the form that Jepsen's kafka workload uses: the shapes only. What makes a list of them
-//! a history is in `rules`, how one is written down while a test runs in `record`, and its text forms in `json` and `crate::edn`.
+//! What clients invoked and saw, in the form that Jepsen's kafka workload uses: the shapes only.
+//! What makes a list of them a history is in `rules`, how one is written down while a test runs in
+//! `record`, and its text forms in `json` and `crate::edn`.
 
 mod acknowledgement;
 mod json;
@@ -17,18 +18,25 @@ pub use record::{Completion, Recorder};
 pub use rules::{Broken, Rules};
 
 /// A partition under test, numbered by the test. See [`Key::topic_partition`].
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 pub struct Key(pub u32);
 
 /// What a record holds: a number never sent twice to one key.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 pub struct Value(pub i64);
 
 /// Where a record stands in its partition's log, from 0.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 pub struct Offset(pub i64);
 
-/// One logical, single-threaded client, or the nemesis. A client process that got an unknown outcome is never used again.
+/// One logical, single-threaded client, or the nemesis. A client process that got an unknown
+/// outcome is never used again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Process {
     /// A client process by its number.
@@ -43,8 +51,8 @@ pub enum Process {
 pub enum Stage {
     /// It begins.
     Invoke,
-    /// It certainly took effect. A send is `Ok` only where the system promised to keep the record, so an acks=0 or acks=1
-    /// send whose loss would be no fault ends as `Info`.
+    /// It certainly took effect. A send is `Ok` only where the system promised to keep the record,
+    /// so an acks=0 or acks=1 send whose loss would be no fault ends as `Info`.
     Ok,
     /// It certainly had no effect.
     Fail,
@@ -52,7 +60,8 @@ pub enum Stage {
     Info,
 }
 
-/// One record as a poll delivered it: a pair of offset and value. A foreign history may lack the offset.
+/// One record as a poll delivered it: a pair of offset and value. A foreign history may lack the
+/// offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(from = "(Option<Offset>, Value)", into = "(Option<Offset>, Value)")]
 pub struct Record {
@@ -77,7 +86,8 @@ pub enum Mop {
         /// The record.
         value: Value,
     },
-    /// One call of the consumer's poll. `None` where nothing is known of its outcome, as in every invocation.
+    /// One call of the consumer's poll. `None` where nothing is known of its outcome, as in every
+    /// invocation.
     Poll(Option<Polled>),
 }
 
@@ -147,14 +157,16 @@ pub struct Op {
     pub error: Option<String>,
     /// The keys of each change of assignment that fell into a poll or transaction.
     pub rebalances: Vec<Vec<Key>>,
-    /// Ours, not Jepsen's: for keys whose answer came from the leader of the newest epoch, the high watermark that answer
-    /// told. Only of these may a checker demand that the read is fresh.
+    /// Ours, not Jepsen's: for keys whose answer came from the leader of the newest epoch, the high
+    /// watermark that answer told. Only of these may a checker demand that the read is fresh.
     pub ends: BTreeMap<Key, Offset>,
-    /// Ours, not Jepsen's: what a member of a group held, each time that it or the group's generation changed while this ran.
+    /// Ours, not Jepsen's: what a member of a group held, each time that it or the group's
+    /// generation changed while this ran.
     pub holds: Vec<Holding>,
-    /// Ours, not Jepsen's: where its group is to go on, by the commits that a member was acknowledged since its last poll. It commits no more
-    /// than its polls delivered, and all subscribed clients of such a history are one group. A transaction lists the offsets that it commits, also
-    /// if its outcome is unknown.
+    /// Ours, not Jepsen's: where its group is to go on, by the commits that a member was
+    /// acknowledged since its last poll. It commits no more than its polls delivered, and all
+    /// subscribed clients of such a history are one group. A transaction lists the offsets that it
+    /// commits, also if its outcome is unknown.
     pub commits: BTreeMap<Key, Offset>,
 }
 
@@ -163,7 +175,8 @@ pub struct Op {
 pub struct Holding {
     /// The group's id.
     pub group: String,
-    /// Who holds: the instance id of a static member, which outlives its processes; else the member id.
+    /// Who holds: the instance id of a static member, which outlives its processes; else the member
+    /// id.
     pub member: String,
     /// The generation, or member epoch.
     pub generation: i32,
@@ -198,20 +211,23 @@ impl History {
 }
 
 impl Key {
-    /// The topic number and the partition this key stands for, when each topic has `partitions` of them.
+    /// The topic number and the partition this key stands for, when each topic has `partitions` of
+    /// them.
     #[must_use]
     pub fn topic_partition(self, partitions: u32) -> (u32, u32) {
         (self.0 / partitions, self.0 % partitions)
     }
 }
 
-/// Whether the checker ignores the contents of an operation, so that a reader must accept any value in it.
+/// Whether the checker ignores the contents of an operation, so that a reader must accept any value
+/// in it.
 pub(crate) fn is_ignored(process: Process, f: &str) -> bool {
     process == Process::Nemesis || !matches!(f, "send" | "poll" | "txn" | "assign" | "subscribe")
 }
 
 impl Action {
-    /// An ignored operation whose value, given as text, does not have the shape that our own histories give it.
+    /// An ignored operation whose value, given as text, does not have the shape that our own
+    /// histories give it.
     pub(crate) fn ignored(f: String, value: String) -> Self {
         match f.as_str() {
             "debug-topic-partitions" => Self::DebugTopicPartitions { keys: Vec::new() },
@@ -238,7 +254,8 @@ impl Action {
         Self::Micro { f: Micro::Poll, mops: vec![Mop::Poll(None)] }
     }
 
-    /// A single poll, answered. Keys without records are left out, as a real consumer leaves them out.
+    /// A single poll, answered. Keys without records are left out, as a real consumer leaves them
+    /// out.
     #[must_use]
     pub fn polled(mut seen: Polled) -> Self {
         seen.retain(|_, records| !records.is_empty());
@@ -279,7 +296,11 @@ impl Action {
     pub fn mops(&self) -> &[Mop] {
         match self {
             Self::Micro { mops, .. } => mops,
-            Self::Assign { .. } | Self::Subscribe { .. } | Self::Crash | Self::DebugTopicPartitions { .. } | Self::Other { .. } => &[],
+            Self::Assign { .. }
+            | Self::Subscribe { .. }
+            | Self::Crash
+            | Self::DebugTopicPartitions { .. }
+            | Self::Other { .. } => &[],
         }
     }
 }

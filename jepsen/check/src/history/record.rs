@@ -1,4 +1,5 @@
-//! Writes a history down while a test runs. A caller that breaks a rule of histories has a bug, and stops here.
+//! Writes a history down while a test runs. A caller that breaks a rule of histories has a bug, and
+//! stops here.
 
 use std::collections::BTreeMap;
 
@@ -55,7 +56,8 @@ impl Completion {
         Self::new(Stage::Info, None, Some(error.into()))
     }
 
-    /// With what was nevertheless seen of a failed or unknown operation; without it the invocation is repeated.
+    /// With what was nevertheless seen of a failed or unknown operation; without it the invocation
+    /// is repeated.
     #[must_use]
     pub fn seeing(mut self, seen: Action) -> Self {
         self.action = Some(seen);
@@ -91,12 +93,21 @@ impl Completion {
     }
 
     fn new(stage: Stage, action: Option<Action>, error: Option<String>) -> Self {
-        Self { stage, action, error, rebalances: Vec::new(), ends: BTreeMap::new(), holds: Vec::new(), commits: BTreeMap::new() }
+        Self {
+            stage,
+            action,
+            error,
+            rebalances: Vec::new(),
+            ends: BTreeMap::new(),
+            holds: Vec::new(),
+            commits: BTreeMap::new(),
+        }
     }
 }
 
 impl Recorder {
-    /// Notes that `process` begins `action` at `time` (nanoseconds since the test began, never going back).
+    /// Notes that `process` begins `action` at `time` (nanoseconds since the test began, never
+    /// going back).
     ///
     /// # Panics
     /// If the caller breaks a rule of histories.
@@ -141,7 +152,18 @@ impl Recorder {
         let Completion { stage, action, error, rebalances, ends, holds, commits } = completion;
         let invoked = if stage == Stage::Invoke { None } else { self.open.remove(&process) };
         let action = action.or(invoked).expect("an operation ends only after it began");
-        let op = Op { index: self.rules.next_index(), time, process, stage, action, error, rebalances, ends, holds, commits };
+        let op = Op {
+            index: self.rules.next_index(),
+            time,
+            process,
+            stage,
+            action,
+            error,
+            rebalances,
+            ends,
+            holds,
+            commits,
+        };
         if let Err(broken) = self.rules.admit(&op) {
             panic!("the recorder was misused: {broken}");
         }

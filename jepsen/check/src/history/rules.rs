@@ -1,13 +1,14 @@
-//! Decides whether one more entry may join a history. Holds one small entry per process, never the history itself, so that it
-//! can watch a history being streamed to a file.
+//! Decides whether one more entry may join a history. Holds one small entry per process, never the
+//! history itself, so that it can watch a history being streamed to a file.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use super::{Action, Op, Process, Stage};
 
-/// The rules of a history, entry by entry: the index is dense, time never goes back, a process has at most one open
-/// operation, an end names what began, and a process whose operation ended as `Info` never returns.
+/// The rules of a history, entry by entry: the index is dense, time never goes back, a process has
+/// at most one open operation, an end names what began, and a process whose operation ended as
+/// `Info` never returns.
 #[derive(Clone, Debug, Default)]
 pub struct Rules {
     next: u64,
@@ -111,12 +112,18 @@ impl Rules {
         *state = match (&*state, op.stage) {
             (State::Retired, _) => return Err(Broken::Retired { index, process }),
             (State::Idle, Stage::Invoke) => State::Open { f: op.action.name().to_owned() },
-            (State::Open { .. }, Stage::Invoke) => return Err(Broken::AlreadyOpen { index, process }),
-            (State::Idle, Stage::Ok | Stage::Fail | Stage::Info) => return Err(Broken::NothingOpen { index, process }),
+            (State::Open { .. }, Stage::Invoke) => {
+                return Err(Broken::AlreadyOpen { index, process });
+            }
+            (State::Idle, Stage::Ok | Stage::Fail | Stage::Info) => {
+                return Err(Broken::NothingOpen { index, process });
+            }
             (State::Open { f }, Stage::Ok | Stage::Fail | Stage::Info) if f != op.action.name() => {
                 return Err(Broken::OtherEnd { index, process });
             }
-            (State::Open { .. }, Stage::Ok | Stage::Fail) if op.action == Action::Crash => return Err(Broken::CrashSurvived { index }),
+            (State::Open { .. }, Stage::Ok | Stage::Fail) if op.action == Action::Crash => {
+                return Err(Broken::CrashSurvived { index });
+            }
             (State::Open { .. }, Stage::Ok | Stage::Fail) => State::Idle,
             (State::Open { .. }, Stage::Info) => State::Retired,
         };
@@ -130,14 +137,29 @@ impl fmt::Display for Broken {
             Self::Index { want, got } => write!(f, "expected index {want}, found {got}"),
             Self::Time { index } => write!(f, "time decreases at index {index}"),
             Self::AlreadyOpen { index, process } => {
-                write!(f, "{process} invokes an operation at index {index} before its previous operation completed")
+                write!(
+                    f,
+                    "{process} invokes an operation at index {index} before its previous \
+                     operation completed"
+                )
             }
-            Self::NothingOpen { index, process } => write!(f, "{process} completes an operation at index {index} that it never invoked"),
-            Self::OtherEnd { index, process } => write!(f, "the completion of {process} at index {index} does not match its invocation"),
+            Self::NothingOpen { index, process } => {
+                write!(f, "{process} completes an operation at index {index} that it never invoked")
+            }
+            Self::OtherEnd { index, process } => write!(
+                f,
+                "the completion of {process} at index {index} does not match its invocation"
+            ),
             Self::Retired { index, process } => {
-                write!(f, "{process} is reused at index {index} after an operation with an unknown outcome")
+                write!(
+                    f,
+                    "{process} is reused at index {index} after an operation with an unknown \
+                     outcome"
+                )
             }
-            Self::CrashSurvived { index } => write!(f, "the crash at index {index} must complete with type info"),
+            Self::CrashSurvived { index } => {
+                write!(f, "the crash at index {index} must complete with type info")
+            }
         }
     }
 }

@@ -1,5 +1,5 @@
-//! The keys in use: some hotter than others, each retired for a fresh one after its share of sends. Draws whole numbers only,
-//! so that a seed means the same on every machine.
+//! The keys in use: some hotter than others, each retired for a fresh one after its share of sends.
+//! Draws whole numbers only, so that a seed means the same on every machine.
 
 use rand::{Rng, RngExt as _};
 
@@ -21,7 +21,10 @@ struct Active {
 
 impl KeyPool {
     pub(super) fn new(keys: usize, sends_max: i64) -> Self {
-        assert!((1..=62).contains(&keys), "the number of active keys must be between 1 and 62, got {keys}");
+        assert!(
+            (1..=62).contains(&keys),
+            "the number of active keys must be between 1 and 62, got {keys}"
+        );
         assert!(sends_max > 0, "the maximum number of sends per key must be at least 1");
         let mut pool = Self { active: Vec::new(), fresh: 0, sends_max };
         for _ in 0..keys {

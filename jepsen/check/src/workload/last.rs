@@ -1,4 +1,5 @@
-//! The last phase: each thread reads everything with a fresh client, and starts over with another if it gets nowhere.
+//! The last phase: each thread reads everything with a fresh client, and starts over with another
+//! if it gets nowhere.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +36,10 @@ impl LastPhase {
     }
 
     pub(super) fn next(&mut self, thread: u32) -> Option<Action> {
-        let reader = self.threads.entry(thread).or_insert_with(|| Reader { missing: self.targets.clone(), step: Step::Crash });
+        let reader = self
+            .threads
+            .entry(thread)
+            .or_insert_with(|| Reader { missing: self.targets.clone(), step: Step::Crash });
         if reader.missing.is_empty() {
             return None;
         }
@@ -44,7 +48,10 @@ impl LastPhase {
                 reader.step = Step::Crash;
                 Action::Crash
             }
-            Step::Assign => Action::Assign { keys: self.targets.keys().copied().collect(), seek_to_beginning: true },
+            Step::Assign => Action::Assign {
+                keys: self.targets.keys().copied().collect(),
+                seek_to_beginning: true,
+            },
             Step::Poll { left } => {
                 *left -= 1;
                 Action::poll()
@@ -55,7 +62,8 @@ impl LastPhase {
     pub(super) fn completed(&mut self, thread: u32, op: &Op) {
         let Some(reader) = self.threads.get_mut(&thread) else { return };
         match (&op.action, op.stage) {
-            // Whatever a client did when its outcome became unknown, another one follows, with no partitions.
+            // Whatever a client did when its outcome became unknown, another one follows, with no
+            // partitions.
             (_, Stage::Info) => reader.step = Step::Assign,
             (Action::Assign { .. }, Stage::Ok) => reader.step = Step::Poll { left: self.polls_max },
             (_, Stage::Ok) => {

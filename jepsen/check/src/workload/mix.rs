@@ -51,7 +51,9 @@ impl Mix {
                 self.placed.remove(&op.process);
             }
             // A client whose first assignment failed still needs one.
-            Stage::Fail if matches!(op.action, Action::Assign { .. } | Action::Subscribe { .. }) => {
+            Stage::Fail
+                if matches!(op.action, Action::Assign { .. } | Action::Subscribe { .. }) =>
+            {
                 self.placed.remove(&op.process);
             }
             Stage::Fail | Stage::Invoke => {}

@@ -1,10 +1,12 @@
 //! What clients do: pure generators, which the simulator steps and the process runner steps alike.
 //!
-//! A workload has two phases. In the main one every client sends, polls, changes its assignment, and sometimes crashes. In the
-//! last one each thread starts a fresh client which reads all keys from the beginning, until it has reached the highest offset
-//! that anybody saw: only then may a checker call a record lost.
+//! A workload has two phases. In the main one every client sends, polls, changes its assignment,
+//! and sometimes crashes. In the last one each thread starts a fresh client which reads all keys
+//! from the beginning, until it has reached the highest offset that anybody saw: only then may a
+//! checker call a record lost.
 //!
-//! Never waits, and never speaks to a broker: the caller runs each action and tells what came of it.
+//! Never waits, and never speaks to a broker: the caller runs each action and tells what came of
+//! it.
 
 mod keys;
 mod last;
@@ -28,14 +30,18 @@ pub enum SubVia {
     Subscribe,
 }
 
-/// What a workload is made of. The defaults are those of Jepsen's kafka workload, without transactions.
+/// What a workload is made of. The defaults are those of Jepsen's kafka workload, without
+/// transactions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// How many threads run clients. Thread t runs process t, and after an unknown outcome t + `threads`, and so on.
+    /// How many threads run clients. Thread t runs process t, and after an unknown outcome t +
+    /// `threads`, and so on.
     pub threads: u32,
-    /// How many keys are in use at a time; later ones are hotter, each twice as hot as the one before.
+    /// How many keys are in use at a time; later ones are hotter, each twice as hot as the one
+    /// before.
     pub keys: usize,
-    /// A key is retired after at most so many sends; how many is drawn for each, fewer being likelier.
+    /// A key is retired after at most so many sends; how many is drawn for each, fewer being
+    /// likelier.
     pub sends_per_key_max: i64,
     /// How many sends and polls one operation has at most. More than one means transactions.
     pub mops_max: usize,
@@ -98,10 +104,18 @@ impl Workload {
     pub fn new(options: Options) -> Self {
         assert!(options.threads > 0, "threads must be at least 1");
         let (threads, last_polls_max) = (options.threads, options.last_polls_max);
-        Self { threads, mix: Mix::new(options), last_polls_max, last: None, deploying: None, reached: BTreeMap::new() }
+        Self {
+            threads,
+            mix: Mix::new(options),
+            last_polls_max,
+            last: None,
+            deploying: None,
+            reached: BTreeMap::new(),
+        }
     }
 
-    /// What this client does next; `None` once its thread has read everything in the last phase. The client must be idle.
+    /// What this client does next; `None` once its thread has read everything in the last phase.
+    /// The client must be idle.
     pub fn next<R: Rng + ?Sized>(&mut self, process: Process, rng: &mut R) -> Option<Action> {
         let thread = self.thread(process);
         match &mut self.last {
@@ -128,13 +142,14 @@ impl Workload {
         }
     }
 
-    /// From now on each thread's client is replaced by a fresh one, one after the other, as when a new version of an application is deployed.
-    /// Where that goes on already, it just does.
+    /// From now on each thread's client is replaced by a fresh one, one after the other, as when a
+    /// new version of an application is deployed. Where that goes on already, it just does.
     pub fn deploy(&mut self) {
         self.deploying.get_or_insert(0);
     }
 
-    /// Whether it is the turn of this process to be replaced; it then ends in order, and not as in a crash.
+    /// Whether it is the turn of this process to be replaced; it then ends in order, and not as in
+    /// a crash.
     #[must_use]
     pub fn is_deploying(&self, process: Process) -> bool {
         self.last.is_none() && self.deploying == Some(self.thread(process))

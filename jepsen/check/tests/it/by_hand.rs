@@ -11,24 +11,37 @@ use crate::dsl::{Case, cases};
 
 pub(crate) fn all() -> Vec<Case> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/histories");
-    let mut files: Vec<_> = folder.read_dir().expect("the folder of histories").map(|file| file.expect("readable").path()).collect();
+    let mut files: Vec<_> = folder
+        .read_dir()
+        .expect("the folder of histories")
+        .map(|file| file.expect("readable").path())
+        .collect();
     files.sort();
     files.iter().flat_map(|file| cases(&std::fs::read_to_string(file).expect("readable"))).collect()
 }
 
 fn wrong(case: &Case, report: &Report) -> Option<String> {
     let bad: Vec<Kind> = report.bad().collect();
-    let allowed: Vec<Kind> = report.found.iter().filter(|(_, found)| found.allowed).map(|(kind, _)| *kind).collect();
+    let allowed: Vec<Kind> =
+        report.found.iter().filter(|(_, found)| found.allowed).map(|(kind, _)| *kind).collect();
     let right = report.verdict == case.verdict && bad == case.bad && allowed == case.allowed;
-    (!right).then(|| format!("## {}\n{report}\nbut expected {}: {:?}, allowed {:?}\n", case.name, case.verdict, case.bad, case.allowed))
+    (!right).then(|| {
+        format!(
+            "## {}\n{report}\nbut expected {}: {:?}, allowed {:?}\n",
+            case.name, case.verdict, case.bad, case.allowed
+        )
+    })
 }
 
 #[test]
 fn each_history_is_judged_as_it_says() {
-    // Jepsen's checker ignores offset commits, so those histories are not among the ones that are compared with it.
-    let cases: Vec<Case> = all().into_iter().chain(cases(include_str!("transactions.txt"))).collect();
+    // Jepsen's checker ignores offset commits, so those histories are not among the ones that are
+    // compared with it.
+    let cases: Vec<Case> =
+        all().into_iter().chain(cases(include_str!("transactions.txt"))).collect();
     assert!(cases.len() >= 60, "only {} histories", cases.len());
-    let wrong: Vec<String> = cases.iter().filter_map(|case| wrong(case, &check(&case.history, &case.options))).collect();
+    let wrong: Vec<String> =
+        cases.iter().filter_map(|case| wrong(case, &check(&case.history, &case.options))).collect();
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
@@ -36,12 +49,22 @@ fn each_history_is_judged_as_it_says() {
 fn each_anomaly_is_shown_and_each_that_can_be_allowed_is() {
     let cases = all();
     let bad: BTreeSet<Kind> = cases.iter().flat_map(|case| case.bad.iter().copied()).collect();
-    let allowed: BTreeSet<Kind> = cases.iter().flat_map(|case| case.allowed.iter().copied()).collect();
+    let allowed: BTreeSet<Kind> =
+        cases.iter().flat_map(|case| case.allowed.iter().copied()).collect();
     let always_allowed = [Kind::IntSendSkip, Kind::G0, Kind::G0Process, Kind::G0Realtime];
     for kind in Kind::ALL {
-        assert!(bad.contains(kind) || always_allowed.contains(kind), "no history is invalid by {kind}");
+        assert!(
+            bad.contains(kind) || always_allowed.contains(kind),
+            "no history is invalid by {kind}"
+        );
     }
-    for kind in always_allowed.into_iter().chain([Kind::PollSkip, Kind::NonmonotonicPoll, Kind::G1c, Kind::G1cProcess, Kind::G1cRealtime]) {
+    for kind in always_allowed.into_iter().chain([
+        Kind::PollSkip,
+        Kind::NonmonotonicPoll,
+        Kind::G1c,
+        Kind::G1cProcess,
+        Kind::G1cRealtime,
+    ]) {
         assert!(allowed.contains(&kind), "no history is valid in spite of {kind}");
     }
 }

@@ -1,4 +1,5 @@
-//! Chance from a seed, by our own means: what was recorded of a seed stays true whatever becomes of other people's generators.
+//! Chance from a seed, by our own means: what was recorded of a seed stays true whatever becomes of
+//! other people's generators.
 
 /// Splitmix64.
 pub(crate) struct Dice(pub(crate) u64);

@@ -17,7 +17,10 @@
 //! ```
 
 use klamm_checker::check::{Kind, Options, Verdict};
-use klamm_checker::history::{Action, Completion, History, Holding, Key, Micro, Mop, Offset, Polled, Process, Record, Recorder, Value};
+use klamm_checker::history::{
+    Action, Completion, History, Holding, Key, Micro, Mop, Offset, Polled, Process, Record,
+    Recorder, Value,
+};
 
 /// One history with its judgement.
 pub(crate) struct Case {
@@ -35,7 +38,8 @@ pub(crate) fn cases(text: &str) -> Vec<Case> {
 }
 
 fn case(text: &str) -> Case {
-    let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let mut lines =
+        text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
     let name = lines.next().expect("a case has a name").to_owned();
     let mut recorder = Recorder::default();
     let mut options = Options::default();
@@ -54,7 +58,14 @@ fn case(text: &str) -> Case {
             entry(line, &mut time, &mut recorder);
         }
     }
-    Case { verdict: verdict.unwrap_or_else(|| panic!("{name}: no verdict")), name, history: recorder.finish(), options, bad, allowed }
+    Case {
+        verdict: verdict.unwrap_or_else(|| panic!("{name}: no verdict")),
+        name,
+        history: recorder.finish(),
+        options,
+        bad,
+        allowed,
+    }
 }
 
 fn parse_options(words: &str) -> Options {
@@ -83,8 +94,10 @@ fn parse_verdict(word: &str) -> Verdict {
 }
 
 fn parse_kinds(words: &str) -> Vec<Kind> {
-    let mut kinds: Vec<Kind> =
-        words.split_whitespace().map(|name| Kind::parse(name).unwrap_or_else(|| panic!("no such anomaly: {name}"))).collect();
+    let mut kinds: Vec<Kind> = words
+        .split_whitespace()
+        .map(|name| Kind::parse(name).unwrap_or_else(|| panic!("no such anomaly: {name}")))
+        .collect();
     kinds.sort_unstable();
     kinds
 }
@@ -107,7 +120,11 @@ fn entry(line: &str, time: &mut u64, recorder: &mut Recorder) {
 }
 
 fn completion<'a>(seen: Action, modifiers: impl Iterator<Item = &'a str>) -> Completion {
-    let mut completion = if seen == Action::Crash { Completion::info("crashed") } else { Completion::ok(seen.clone()) };
+    let mut completion = if seen == Action::Crash {
+        Completion::info("crashed")
+    } else {
+        Completion::ok(seen.clone())
+    };
     for modifier in modifiers {
         let (word, rest) = modifier.split_once(' ').unwrap_or((modifier, ""));
         completion = match word {
@@ -129,7 +146,10 @@ fn parse_action(text: &str) -> Action {
         "send" => Action::Micro { f: Micro::Send, mops: parse_mops(text) },
         "poll" => Action::Micro { f: Micro::Poll, mops: parse_mops(text) },
         "txn" => Action::Micro { f: Micro::Txn, mops: parse_mops(rest) },
-        "assign" => Action::Assign { keys: parse_keys(rest.trim_end_matches("seek")), seek_to_beginning: rest.ends_with("seek") },
+        "assign" => Action::Assign {
+            keys: parse_keys(rest.trim_end_matches("seek")),
+            seek_to_beginning: rest.ends_with("seek"),
+        },
         "subscribe" => Action::Subscribe { keys: parse_keys(rest) },
         "debug" => Action::DebugTopicPartitions { keys: parse_keys(rest) },
         "crash" => Action::Crash,
@@ -154,7 +174,9 @@ fn parse_mops(text: &str) -> Vec<Mop> {
                 mops.push(Mop::Send { key, offset, value });
             }
             (item, false) => {
-                let Some(Mop::Poll(Some(seen))) = mops.last_mut() else { panic!("an item before send or poll: {text}") };
+                let Some(Mop::Poll(Some(seen))) = mops.last_mut() else {
+                    panic!("an item before send or poll: {text}")
+                };
                 let (key, record) = parse_record(item);
                 seen.entry(key).or_default().extend(record);
             }
@@ -185,7 +207,12 @@ fn parse_holding(text: &str) -> Holding {
     let mut word = || words.next().unwrap_or_default();
     let (group, member) = word().split_once('/').expect("group/member");
     let generation = word().parse().expect("a generation");
-    Holding { group: group.to_owned(), member: member.to_owned(), generation, keys: parse_keys(word()) }
+    Holding {
+        group: group.to_owned(),
+        member: member.to_owned(),
+        generation,
+        keys: parse_keys(word()),
+    }
 }
 
 fn parse_keys(text: &str) -> Vec<Key> {

@@ -1,4 +1,5 @@
-//! The library's integration tests: small histories, generated ones, and what it takes to break them.
+//! The library's integration tests: small histories, generated ones, and what it takes to break
+//! them.
 
 mod broken;
 mod by_hand;

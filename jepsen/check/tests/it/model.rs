@@ -1,8 +1,11 @@
-//! A correct log in memory, with concurrent clients driven by the library's own workload: whatever history it makes is valid.
+//! A correct log in memory, with concurrent clients driven by the library's own workload: whatever
+//! history it makes is valid.
 
 use std::collections::BTreeMap;
 
-use klamm_checker::history::{Action, Completion, History, Key, Micro, Mop, Offset, Polled, Process, Record, Recorder, Value};
+use klamm_checker::history::{
+    Action, Completion, History, Key, Micro, Mop, Offset, Polled, Process, Record, Recorder, Value,
+};
 use klamm_checker::workload::{Options, Workload};
 use rand::RngExt as _;
 use rand_chacha::ChaCha8Rng;
@@ -70,7 +73,10 @@ impl Model {
         let mut begun = 0;
         let mut last = false;
         while self.clients.values().any(|client| !matches!(client.open, Open::Done)) {
-            if begun >= ops && !last && self.clients.values().all(|client| matches!(client.open, Open::Idle)) {
+            if begun >= ops
+                && !last
+                && self.clients.values().all(|client| matches!(client.open, Open::Idle))
+            {
                 self.workload.begin_last_phase();
                 last = true;
             }
@@ -114,15 +120,29 @@ impl Model {
         match &action {
             Action::Crash => Completion::info("crashed"),
             Action::Assign { keys, seek_to_beginning } => {
-                let held = if client.subscribed || *seek_to_beginning { BTreeMap::new() } else { std::mem::take(&mut client.positions) };
+                let held = if client.subscribed || *seek_to_beginning {
+                    BTreeMap::new()
+                } else {
+                    std::mem::take(&mut client.positions)
+                };
                 client.subscribed = false;
-                let position = |key| if *seek_to_beginning { None } else { held.get(key).or_else(|| self.committed.get(key)).copied() };
-                client.positions = keys.iter().map(|key| (*key, position(key).unwrap_or_default())).collect();
+                let position = |key| {
+                    if *seek_to_beginning {
+                        None
+                    } else {
+                        held.get(key).or_else(|| self.committed.get(key)).copied()
+                    }
+                };
+                client.positions =
+                    keys.iter().map(|key| (*key, position(key).unwrap_or_default())).collect();
                 Completion::ok(action)
             }
             Action::Subscribe { keys } => {
                 client.subscribed = true;
-                client.positions = keys.iter().map(|key| (*key, self.committed.get(key).copied().unwrap_or_default())).collect();
+                client.positions = keys
+                    .iter()
+                    .map(|key| (*key, self.committed.get(key).copied().unwrap_or_default()))
+                    .collect();
                 Completion::ok(action)
             }
             Action::Micro { f, mops } => self.micro(client, *f, mops, fate, last),
@@ -130,19 +150,32 @@ impl Model {
         }
     }
 
-    fn micro(&mut self, client: &mut Client, f: Micro, mops: &[Mop], fate: u32, last_phase: bool) -> Completion {
+    fn micro(
+        &mut self,
+        client: &mut Client,
+        f: Micro,
+        mops: &[Mop],
+        fate: u32,
+        last_phase: bool,
+    ) -> Completion {
         let before = client.positions.clone();
         let mut rebalanced = Vec::new();
         if client.subscribed && self.rng.random_ratio(1, 6) {
             rebalanced = client.positions.keys().copied().collect();
-            client.positions = rebalanced.iter().map(|key| (*key, self.committed.get(key).copied().unwrap_or_default())).collect();
+            client.positions = rebalanced
+                .iter()
+                .map(|key| (*key, self.committed.get(key).copied().unwrap_or_default()))
+                .collect();
         }
         // Polls come first: nobody sees what is not yet committed, not even who sends it.
-        let polled: Vec<Option<Polled>> = mops.iter().map(|mop| matches!(mop, Mop::Poll(_)).then(|| self.poll(client))).collect();
+        let polled: Vec<Option<Polled>> =
+            mops.iter().map(|mop| matches!(mop, Mop::Poll(_)).then(|| self.poll(client))).collect();
         let polls = polled.iter().any(Option::is_some);
         let takes_effect = fate > 1;
         let seen = mops.iter().zip(polled).map(|(mop, polled)| match mop {
-            Mop::Send { key, value, .. } if takes_effect => Mop::Send { key: *key, offset: Some(self.append(*key, *value)), value: *value },
+            Mop::Send { key, value, .. } if takes_effect => {
+                Mop::Send { key: *key, offset: Some(self.append(*key, *value)), value: *value }
+            }
             Mop::Send { .. } => mop.clone(),
             Mop::Poll(_) => Mop::Poll(polled),
         });
@@ -167,7 +200,8 @@ impl Model {
         } else if !last_phase {
             self.committed.extend(&client.positions);
         }
-        let completion = if rebalanced.is_empty() { completion } else { completion.rebalanced(rebalanced) };
+        let completion =
+            if rebalanced.is_empty() { completion } else { completion.rebalanced(rebalanced) };
         completion.ends(ends)
     }
 
@@ -187,7 +221,11 @@ impl Model {
             let Some(log) = self.logs.get(key) else { continue };
             let from = log.records.partition_point(|(offset, _)| offset < position);
             let take = self.rng.random_range(0..=RECORDS_MAX);
-            let records: Vec<Record> = log.records[from..].iter().take(take).map(|(offset, value)| Record::at(*offset, *value)).collect();
+            let records: Vec<Record> = log.records[from..]
+                .iter()
+                .take(take)
+                .map(|(offset, value)| Record::at(*offset, *value))
+                .collect();
             if let Some(last) = records.last() {
                 *position = Offset(last.offset.expect("a log knows its offsets").0 + 1);
                 seen.insert(*key, records);

@@ -1,18 +1,27 @@
-//! The linearizability check against Porcupine's complete search, which tries every order of instants on small histories of one key.
+//! The linearizability check against Porcupine's complete search, which tries every order of
+//! instants on small histories of one key.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use klamm_checker::check::{Kind, Options, check};
 use klamm_checker::edn::write_edn_line;
-use klamm_checker::history::{Action, History, Key, Mop, Offset, Op, Polled, Process, Record, Stage, Value};
+use klamm_checker::history::{
+    Action, History, Key, Mop, Offset, Op, Polled, Process, Record, Stage, Value,
+};
 use porcupine_rs::{Model, Operation, check_operations};
 use rand::RngExt as _;
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::SeedableRng;
 
 /// The anomalies that say that no order of instants explains a history.
-const LINEAR: [Kind; 6] =
-    [Kind::LinearOffset, Kind::LinearAppend, Kind::LinearFuture, Kind::LinearGap, Kind::LinearRegress, Kind::LinearStale];
+const LINEAR: [Kind; 6] = [
+    Kind::LinearOffset,
+    Kind::LinearAppend,
+    Kind::LinearFuture,
+    Kind::LinearGap,
+    Kind::LinearRegress,
+    Kind::LinearStale,
+];
 
 /// How many histories.
 const SEEDS: u64 = 6_000;
@@ -24,9 +33,11 @@ fn the_check_agrees_with_a_complete_search() {
     let (mut explained, mut not) = (0, 0);
     let mut kinds = BTreeSet::new();
     for seed in 0..SEEDS {
-        let history = History::new(random(&mut ChaCha8Rng::seed_from_u64(seed))).expect("a history");
+        let history =
+            History::new(random(&mut ChaCha8Rng::seed_from_u64(seed))).expect("a history");
         let report = check(&history, &Options::default());
-        let found: Vec<Kind> = report.found.keys().copied().filter(|kind| LINEAR.contains(kind)).collect();
+        let found: Vec<Kind> =
+            report.found.keys().copied().filter(|kind| LINEAR.contains(kind)).collect();
         let clean = found.is_empty();
         kinds.extend(found);
         let possible = check_operations(&operations(history.ops()));
@@ -71,14 +82,21 @@ impl Log {
     /// What it may be afterwards; nothing where that cannot happen to it.
     fn after(&self, what: &What) -> Vec<Self> {
         match what {
-            What::End(told) => (*told >= self.end).then(|| Self { end: *told, ..self.clone() }).into_iter().collect(),
+            What::End(told) => (*told >= self.end)
+                .then(|| Self { end: *told, ..self.clone() })
+                .into_iter()
+                .collect(),
             What::Read { position, records } => {
                 let read = position.unwrap_or(records[0].0)..=records.last().expect("not empty").0;
-                let is_slice = self.records.iter().filter(|(offset, _)| read.contains(offset)).eq(records);
+                let is_slice =
+                    self.records.iter().filter(|(offset, _)| read.contains(offset)).eq(records);
                 is_slice.then(|| self.clone()).into_iter().collect()
             }
             What::Append { value, offsets } => {
-                let with = |at: &Offset| Self { records: [&self.records[..], &[(*at, *value)]].concat(), end: Offset(at.0 + 1) };
+                let with = |at: &Offset| Self {
+                    records: [&self.records[..], &[(*at, *value)]].concat(),
+                    end: Offset(at.0 + 1),
+                };
                 offsets.range(self.end..).map(with).collect()
             }
         }
@@ -108,7 +126,9 @@ fn operations(ops: &[Op]) -> Vec<Operation<Log>> {
         shown.entry(value).or_default().insert(offset);
     }
     let (mut all, mut open, mut positions) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
-    let mut add = |call_time, return_time, op| all.push(Operation { client_id: None, call_time, return_time, op, metadata: None });
+    let mut add = |call_time, return_time, op| {
+        all.push(Operation { client_id: None, call_time, return_time, op, metadata: None })
+    };
     for (at, op) in (0..).zip(ops) {
         if op.stage == Stage::Invoke {
             open.insert(op.process, at);
@@ -118,11 +138,17 @@ fn operations(ops: &[Op]) -> Vec<Operation<Log>> {
         if let Action::Assign { seek_to_beginning: true, .. } = op.action {
             positions.insert(op.process, Offset(0));
         }
-        // An append that nobody was told of and nobody saw may have happened or not: it explains nothing and spoils nothing.
+        // An append that nobody was told of and nobody saw may have happened or not: it explains
+        // nothing and spoils nothing.
         if let [Mop::Send { value, offset, .. }] = op.action.mops()
-            && let Some(offsets) = offset.map(|told| [told].into()).or_else(|| shown.get(value).cloned())
+            && let Some(offsets) =
+                offset.map(|told| [told].into()).or_else(|| shown.get(value).cloned())
         {
-            add(begun, if op.stage == Stage::Ok { at } else { i64::MAX }, What::Append { value: *value, offsets });
+            add(
+                begun,
+                if op.stage == Stage::Ok { at } else { i64::MAX },
+                What::Append { value: *value, offsets },
+            );
         }
         let records = records(op);
         if let Some((last, _)) = records.last().copied() {
@@ -149,8 +175,16 @@ fn random(rng: &mut ChaCha8Rng) -> Vec<Op> {
     let mut run = Run::default();
     let clients = [Process::Client(0), Process::Client(1), Process::Client(2)];
     if rng.random() {
-        run.push(clients[0], Stage::Invoke, Action::Assign { keys: vec![KEY], seek_to_beginning: true });
-        run.push(clients[0], Stage::Ok, Action::Assign { keys: vec![KEY], seek_to_beginning: true });
+        run.push(
+            clients[0],
+            Stage::Invoke,
+            Action::Assign { keys: vec![KEY], seek_to_beginning: true },
+        );
+        run.push(
+            clients[0],
+            Stage::Ok,
+            Action::Assign { keys: vec![KEY], seek_to_beginning: true },
+        );
     }
     let steps = rng.random_range(8..30);
     for _ in 0..steps {
@@ -222,7 +256,8 @@ impl Run {
 
     fn begin(&mut self, process: Process, rng: &mut ChaCha8Rng) {
         self.values += 1;
-        let action = if rng.random() { Action::send(KEY, Value(self.values)) } else { Action::poll() };
+        let action =
+            if rng.random() { Action::send(KEY, Value(self.values)) } else { Action::poll() };
         self.push(process, Stage::Invoke, action.clone());
         self.open.insert(process, Pending { action, end: None, effected: false });
     }
@@ -233,12 +268,21 @@ impl Run {
         if let [Mop::Send { value, .. }] = pending.action.mops() {
             self.end += i64::from(rng.random_ratio(1, 5));
             self.log.push((Offset(self.end), *value));
-            pending.action = if rng.random_ratio(1, 5) { Action::send(KEY, *value) } else { Action::sent(KEY, Offset(self.end), *value) };
+            pending.action = if rng.random_ratio(1, 5) {
+                Action::send(KEY, *value)
+            } else {
+                Action::sent(KEY, Offset(self.end), *value)
+            };
             self.end += 1;
         } else {
             let position = self.positions.entry(process).or_default();
-            let records = self.log.iter().filter(|(offset, _)| offset.0 >= *position).take(rng.random_range(0..4));
-            let records: Vec<Record> = records.map(|(offset, value)| Record::at(*offset, *value)).collect();
+            let records = self
+                .log
+                .iter()
+                .filter(|(offset, _)| offset.0 >= *position)
+                .take(rng.random_range(0..4));
+            let records: Vec<Record> =
+                records.map(|(offset, value)| Record::at(*offset, *value)).collect();
             if let Some(last) = records.last() {
                 *position = last.offset.expect("told").0 + 1;
             }
@@ -251,7 +295,8 @@ impl Run {
     fn end(&mut self, process: Process, rng: &mut ChaCha8Rng) {
         let Some(pending) = self.open.remove(&process) else { return };
         if pending.effected && !rng.random_ratio(1, 8) {
-            self.push(process, Stage::Ok, pending.action).ends = pending.end.into_iter().map(|end| (KEY, end)).collect();
+            self.push(process, Stage::Ok, pending.action).ends =
+                pending.end.into_iter().map(|end| (KEY, end)).collect();
             return;
         }
         let asked = match pending.action.mops() {
@@ -284,7 +329,10 @@ fn spoil(ops: &mut [Op], rng: &mut ChaCha8Rng) {
                 0 => drop(records.remove(which)),
                 1 => records.swap(0, which),
                 2 => records.insert(0, records[which]),
-                _ => records[which].offset = records[which].offset.map(|offset| Offset(offset.0 + nudge)),
+                _ => {
+                    records[which].offset =
+                        records[which].offset.map(|offset| Offset(offset.0 + nudge))
+                }
             }
             seen.retain(|_, records| !records.is_empty());
         }

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use klamm_checker::history::{Action, Completion, History, Key, Mop, Offset, Polled, Process, Record, Recorder, Value};
+use klamm_checker::history::{
+    Action, Completion, History, Key, Mop, Offset, Polled, Process, Record, Recorder, Value,
+};
 
 use crate::dice::Dice;
 
@@ -31,8 +33,18 @@ pub(crate) fn history(seed: u64) -> History {
     let errs = [0, 3, 10, 25][dice.below(4)];
     let keys = [1, 2, 2][dice.below(3)];
     let steps = 6 + dice.below(40);
-    let mut wild = Wild { dice, recorder: Recorder::default(), time: 0, errs, keys, logs: BTreeMap::new(), sent: BTreeMap::new() };
-    let mut threads: Vec<Thread> = (0..THREADS).map(|process| Thread { process, open: None, positions: BTreeMap::new() }).collect();
+    let mut wild = Wild {
+        dice,
+        recorder: Recorder::default(),
+        time: 0,
+        errs,
+        keys,
+        logs: BTreeMap::new(),
+        sent: BTreeMap::new(),
+    };
+    let mut threads: Vec<Thread> = (0..THREADS)
+        .map(|process| Thread { process, open: None, positions: BTreeMap::new() })
+        .collect();
     for _ in 0..steps {
         let at = wild.dice.below(threads.len());
         wild.step(&mut threads[at]);
@@ -71,7 +83,11 @@ impl Wild {
             10..14 => Action::Subscribe { keys },
             _ => {
                 let steps = [1, 1, 1, 2, 3][self.dice.below(5)];
-                Action::micro((0..steps).map(|_| if self.dice.percent(55) { self.send() } else { Mop::Poll(None) }).collect())
+                Action::micro(
+                    (0..steps)
+                        .map(|_| if self.dice.percent(55) { self.send() } else { Mop::Poll(None) })
+                        .collect(),
+                )
             }
         }
     }
@@ -126,7 +142,11 @@ impl Wild {
             log.push((Offset(end), value));
         }
         let errs = self.dice.percent(self.errs);
-        (!fails || lands).then_some(Offset(if errs { (end + 1 - 2 * i64::from(gap)).max(0) } else { end }))
+        (!fails || lands).then_some(Offset(if errs {
+            (end + 1 - 2 * i64::from(gap)).max(0)
+        } else {
+            end
+        }))
     }
 
     fn poll(&mut self, thread: &mut Thread) -> Polled {
@@ -140,7 +160,8 @@ impl Wild {
             let from = (*position).min(log.len());
             let to = log.len().min(from + self.dice.below(5));
             *position = to;
-            let mut records: Vec<Record> = log[from..to].iter().map(|(offset, value)| Record::at(*offset, *value)).collect();
+            let mut records: Vec<Record> =
+                log[from..to].iter().map(|(offset, value)| Record::at(*offset, *value)).collect();
             if !records.is_empty() && self.dice.percent(self.errs) {
                 self.spoil(key, &mut records);
             }
@@ -162,7 +183,10 @@ impl Wild {
             5 => records.truncate(at),
             _ => {
                 let sent = self.sent.get(&key).copied().unwrap_or_default();
-                records[at].value = Value(1 + i64::try_from(self.dice.below(usize::try_from(sent).expect("few") + 1)).expect("few"));
+                records[at].value = Value(
+                    1 + i64::try_from(self.dice.below(usize::try_from(sent).expect("few") + 1))
+                        .expect("few"),
+                );
             }
         }
     }

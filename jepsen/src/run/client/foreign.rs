@@ -1,5 +1,5 @@
-//! A client in a process of its own, in another language: it is given the beginning of an operation as a line of a history, and answers with
-//! its end. So no verdict depends on klamm's client alone.
+//! A client in a process of its own, in another language: it is given the beginning of an operation
+//! as a line of a history, and answers with its end. So no verdict depends on klamm's client alone.
 
 use super::{Clients, GROUP, PARTITIONS};
 use klamm_checker::history::{Action, Completion, Op, Process, Stage, write_json_line};
@@ -28,23 +28,39 @@ pub(in super::super) struct Foreign {
 /// A Python that has librdkafka: the one that `.ci/clients/install` brings, or the machine's own.
 pub(in super::super) fn python() -> Result<PathBuf, String> {
     let cache = env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
-    let cache = cache.or_else(|| env::home_dir().map(|home| home.join(".cache"))).unwrap_or_default();
+    let cache =
+        cache.or_else(|| env::home_dir().map(|home| home.join(".cache"))).unwrap_or_default();
     let knows = |python: &Path| {
-        let tried = Command::new(python).args(["-c", "import confluent_kafka"]).stderr(Stdio::null()).status();
+        let tried = Command::new(python)
+            .args(["-c", "import confluent_kafka"])
+            .stderr(Stdio::null())
+            .status();
         tried.is_ok_and(|status| status.success())
     };
     let known = [cache.join("klamm-ci/python/bin/python"), PathBuf::from("python3")];
     let found = known.into_iter().find(|python| knows(python));
-    found.ok_or_else(|| "cannot find a Python with confluent-kafka: run .ci/clients/install or `pip install confluent-kafka`".to_owned())
+    found.ok_or_else(|| {
+        "cannot find a Python with confluent-kafka: run .ci/clients/install or `pip install \
+         confluent-kafka`"
+            .to_owned()
+    })
 }
 
 impl Foreign {
-    pub(super) fn start(python: &Path, clients: &Clients, process: Process) -> Result<Self, String> {
-        Self::spawn(python, clients, process).map_err(|e| format!("cannot start the librdkafka client with {}: {e}", python.display()))
+    pub(super) fn start(
+        python: &Path,
+        clients: &Clients,
+        process: Process,
+    ) -> Result<Self, String> {
+        Self::spawn(python, clients, process).map_err(|e| {
+            format!("cannot start the librdkafka client with {}: {e}", python.display())
+        })
     }
 
     pub(super) async fn act(&mut self, action: &Action) -> Completion {
-        self.exchange(action).await.unwrap_or_else(|e| Completion::info(format!("lost contact with the client process: {e}")))
+        self.exchange(action).await.unwrap_or_else(|e| {
+            Completion::info(format!("lost contact with the client process: {e}"))
+        })
     }
 
     /// It ends when there is nothing more to read.
@@ -61,12 +77,22 @@ impl Foreign {
         let bootstrap: Vec<String> = clients.bootstrap.iter().map(ToString::to_string).collect();
         let acks = if clients.acks_of_one { "1" } else { "all" };
         let mut command = Command::new(python);
-        command.args(["-c", PROGRAM]).args([&bootstrap.join(","), &process.to_string().replace(' ', "-"), acks, &PARTITIONS.to_string()]);
+        command.args(["-c", PROGRAM]).args([
+            &bootstrap.join(","),
+            &process.to_string().replace(' ', "-"),
+            acks,
+            &PARTITIONS.to_string(),
+        ]);
         if let Some(protocol) = &clients.group {
-            command.args([GROUP, if *protocol == Protocol::Classic { "classic" } else { "consumer" }]);
+            command
+                .args([GROUP, if *protocol == Protocol::Classic { "classic" } else { "consumer" }]);
         }
         command.stdin(OwnedFd::from(theirs.try_clone()?)).stdout(OwnedFd::from(theirs));
-        Ok(Self { process, child: command.spawn()?, line: BufReader::new(UnixStream::from_std(ours)?) })
+        Ok(Self {
+            process,
+            child: command.spawn()?,
+            line: BufReader::new(UnixStream::from_std(ours)?),
+        })
     }
 
     async fn exchange(&mut self, action: &Action) -> io::Result<Completion> {

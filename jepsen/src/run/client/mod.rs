@@ -1,5 +1,6 @@
-//! Who does what the workload says: klamm's own client, or librdkafka behind a program of its own. Decides what an outcome means for a history,
-//! after Jepsen: a clear no is a failure, everything else that is no yes is unknown.
+//! Who does what the workload says: klamm's own client, or librdkafka behind a program of its own.
+//! Decides what an outcome means for a history, after Jepsen: a clear no is a failure, everything
+//! else that is no yes is unknown.
 
 mod foreign;
 mod own;
@@ -16,7 +17,8 @@ use std::path::PathBuf;
 
 pub(super) use foreign::python;
 
-/// How many partitions each topic has, so that clients have both: several in one topic, and several topics.
+/// How many partitions each topic has, so that clients have both: several in one topic, and several
+/// topics.
 pub(super) const PARTITIONS: u32 = 2;
 /// The group of consumers that subscribe.
 const GROUP: &str = "jepsen";
@@ -35,7 +37,8 @@ pub(super) struct Clients {
     pub(super) bootstrap: Vec<Address>,
     pub(super) clock: Clock,
     pub(super) seed: u64,
-    /// Whether a record counts as written when one node has it, which is the mistake that an unsafe run makes.
+    /// Whether a record counts as written when one node has it, which is the mistake that an unsafe
+    /// run makes.
     pub(super) acks_of_one: bool,
     /// How members of a group come to terms, if consumers may become such.
     pub(super) group: Option<Protocol>,
@@ -110,13 +113,15 @@ pub(super) fn topic(key: Key) -> String {
 }
 
 fn part(key: Key) -> TopicPartition {
-    let partition = i32::try_from(key.topic_partition(PARTITIONS).1).expect("a partition's number is small");
+    let partition =
+        i32::try_from(key.topic_partition(PARTITIONS).1).expect("a partition's number is small");
     TopicPartition::new(topic(key), partition)
 }
 
 /// The key of a partition; `None` for a partition that the workload does not know.
 fn key(part: &TopicPartition) -> Option<Key> {
     let topic: u32 = part.topic.strip_prefix('t')?.parse().ok()?;
-    let partition = u32::try_from(part.partition.0).ok().filter(|partition| *partition < PARTITIONS)?;
+    let partition =
+        u32::try_from(part.partition.0).ok().filter(|partition| *partition < PARTITIONS)?;
     Some(Key(topic * PARTITIONS + partition))
 }

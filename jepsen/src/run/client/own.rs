@@ -8,7 +8,9 @@ pub(super) use share::Share;
 
 use super::{Clients, GROUP, key, part, topic};
 use bytes::Bytes;
-use klamm_checker::history::{Action, Completion, Holding, Key, Mop, Offset, Polled, Process, Record, Value};
+use klamm_checker::history::{
+    Action, Completion, Holding, Key, Mop, Offset, Polled, Process, Record, Value,
+};
 use klamm_client::consumer::{self, Consumer, Event, GroupConfig, Isolation, Reset, Target};
 use klamm_client::io::{Backoff, Common};
 use klamm_client::producer::{self, Acks, Failure, NewRecord, Token, Why, Written, transactional};
@@ -64,13 +66,18 @@ impl Own {
         let name = format!("jepsen-{number}");
         let common = Common { client_id: name.clone(), ..common(clients) };
         let (config, clock) = (producing(common.clone(), clients.acks_of_one), &clients.clock);
-        let mut transactor =
-            clients.transactions.as_ref().map(|options| Transactor::new(options, config.clone(), number, clock.clone(), seed));
+        let mut transactor = clients
+            .transactions
+            .as_ref()
+            .map(|options| Transactor::new(options, config.clone(), number, clock.clone(), seed));
         // As in the world: some do, some do not.
         let automatic = number % 4 == 3 && transactor.is_none();
         let consumer = Consumer::new(consuming(common, clients, automatic), seed);
         Self {
-            producer: transactor.as_mut().map_or_else(|| Writer::idempotent(config, clock.clone(), seed), Transactor::producer),
+            producer: transactor.as_mut().map_or_else(
+                || Writer::idempotent(config, clock.clone(), seed),
+                Transactor::producer,
+            ),
             transactor,
             consumer: Client::new(consumer, clients.clock.clone(), &name),
             sent: 0,
@@ -97,7 +104,9 @@ impl Own {
             },
             Action::Assign { keys, seek_to_beginning } => self.assign(keys, *seek_to_beginning),
             Action::Subscribe { keys } => self.subscribe(keys),
-            Action::Crash | Action::DebugTopicPartitions { .. } | Action::Other { .. } => Completion::fail("not a client operation"),
+            Action::Crash | Action::DebugTopicPartitions { .. } | Action::Other { .. } => {
+                Completion::fail("not a client operation")
+            }
         }
     }
 
@@ -113,8 +122,18 @@ impl Own {
         self.sent += 1;
         let token = Token(self.sent);
         let TopicPartition { topic, partition } = part(key);
-        let payload = record::Payload { key: None, value: Some(Bytes::from(value.0.to_string())), headers: Vec::new() };
-        self.producer.send(NewRecord { token, topic, partition: Some(partition), timestamp: None, payload });
+        let payload = record::Payload {
+            key: None,
+            value: Some(Bytes::from(value.0.to_string())),
+            headers: Vec::new(),
+        };
+        self.producer.send(NewRecord {
+            token,
+            topic,
+            partition: Some(partition),
+            timestamp: None,
+            payload,
+        });
         loop {
             let event = tokio::select! {
                 biased;
@@ -123,9 +142,15 @@ impl Own {
             };
             let transactional::Event::Records(event) = event else { continue };
             match event {
-                producer::Event::Settled { records, outcome, .. } if records.contains(&token) => return outcome,
-                producer::Event::Rejected { record, why } if record == token => return Err(Failure { why, maybe_written: false }),
-                producer::Event::Settled { .. } | producer::Event::Rejected { .. } | producer::Event::Flushed { .. } => {}
+                producer::Event::Settled { records, outcome, .. } if records.contains(&token) => {
+                    return outcome;
+                }
+                producer::Event::Rejected { record, why } if record == token => {
+                    return Err(Failure { why, maybe_written: false });
+                }
+                producer::Event::Settled { .. }
+                | producer::Event::Rejected { .. }
+                | producer::Event::Flushed { .. } => {}
             }
         }
     }
@@ -135,8 +160,10 @@ impl Own {
             return Completion::fail(why);
         }
         let seen = polled(std::mem::take(&mut self.records));
-        let polled = Completion::ok(Action::polled(seen)).committed(std::mem::take(&mut self.committed));
-        let polled = std::mem::take(&mut self.rebalances).into_iter().fold(polled, Completion::rebalanced);
+        let polled =
+            Completion::ok(Action::polled(seen)).committed(std::mem::take(&mut self.committed));
+        let polled =
+            std::mem::take(&mut self.rebalances).into_iter().fold(polled, Completion::rebalanced);
         self.with_holding(polled)
     }
 
@@ -148,7 +175,8 @@ impl Own {
         }
         let before = std::mem::replace(&mut self.held, holding.clone());
         // Who was thrown out holds nothing any more.
-        let holding = holding.or_else(|| before.map(|before| Holding { keys: Vec::new(), ..before }));
+        let holding =
+            holding.or_else(|| before.map(|before| Holding { keys: Vec::new(), ..before }));
         holding.into_iter().fold(polled, Completion::holding)
     }
 
@@ -159,7 +187,8 @@ impl Own {
         Some(Holding { group: GROUP.to_owned(), member: member.to_owned(), generation, keys })
     }
 
-    /// Hears what happened until there are records, and nothing beyond: what comes behind them belongs to the next poll.
+    /// Hears what happened until there are records, and nothing beyond: what comes behind them
+    /// belongs to the next poll.
     async fn wait_for_records(&mut self) -> Result<(), String> {
         while self.records.is_empty()
             && let Some(event) = self.consumer.take_event()
@@ -188,11 +217,15 @@ impl Own {
         match event {
             Event::Records { records } => {
                 self.asked = false;
-                let ends = records.iter().filter_map(|(part, records)| Some((part.clone(), Offset(records.last()?.offset.0 + 1))));
+                let ends = records.iter().filter_map(|(part, records)| {
+                    Some((part.clone(), Offset(records.last()?.offset.0 + 1)))
+                });
                 self.delivered.extend(ends);
                 self.records.extend(records);
             }
-            Event::Assigned { parts } => self.rebalances.push(parts.iter().filter_map(key).collect()),
+            Event::Assigned { parts } => {
+                self.rebalances.push(parts.iter().filter_map(key).collect())
+            }
             Event::Revoked { parts } | Event::Lost { parts } => {
                 self.delivered.retain(|part, _| !parts.contains(part));
                 self.records.retain(|(part, _)| !parts.contains(part));
@@ -206,28 +239,43 @@ impl Own {
                 }
             }
             Event::NoPosition { part } => return Err(format!("no position for {part}")),
-            Event::Corrupt { part, at } => return Err(format!("corrupt record at offset {at} of {part}")),
-            Event::Refused { error } => return Err(format!("the group coordinator rejected the member: {}", error.name())),
+            Event::Corrupt { part, at } => {
+                return Err(format!("corrupt record at offset {at} of {part}"));
+            }
+            Event::Refused { error } => {
+                return Err(format!("the group coordinator rejected the member: {}", error.name()));
+            }
             Event::Closed => {}
         }
         Ok(())
     }
 
-    /// Commits what polls have told, one commit after the other. What fails is made up for by the next one, or read again.
+    /// Commits what polls have told, one commit after the other. What fails is made up for by the
+    /// next one, or read again.
     fn commit(&mut self) {
-        if self.by_hand || self.automatic || self.transactor.is_some() || self.delivered.is_empty() || self.committing.is_some() {
+        if self.by_hand
+            || self.automatic
+            || self.transactor.is_some()
+            || self.delivered.is_empty()
+            || self.committing.is_some()
+        {
             return;
         }
         self.commits += 1;
         let (token, delivered) = (Token(self.commits), std::mem::take(&mut self.delivered));
-        let offsets = delivered.iter().map(|(part, next)| (part.clone(), id::Offset(next.0))).collect();
+        let offsets =
+            delivered.iter().map(|(part, next)| (part.clone(), id::Offset(next.0))).collect();
         self.consumer.tell(consumer::Command::Commit { token, offsets: Some(offsets) });
-        self.committing = Some((token, delivered.iter().filter_map(|(part, next)| Some((key(part)?, *next))).collect()));
+        self.committing = Some((
+            token,
+            delivered.iter().filter_map(|(part, next)| Some((key(part)?, *next))).collect(),
+        ));
     }
 
     fn assign(&mut self, keys: &[Key], seek_to_beginning: bool) -> Completion {
         let parts: BTreeSet<TopicPartition> = keys.iter().copied().map(part).collect();
-        // The consumer has moved past what it handed out, so the next poll must show that; but for partitions that are read from elsewhere now.
+        // The consumer has moved past what it handed out, so the next poll must show that; but for
+        // partitions that are read from elsewhere now.
         self.forget(|part| !seek_to_beginning && parts.contains(part));
         self.consumer.tell(consumer::Command::Assign { parts: parts.clone() });
         if seek_to_beginning {
@@ -249,7 +297,8 @@ impl Own {
         Completion::ok(Action::Subscribe { keys: keys.to_vec() })
     }
 
-    /// Passes over what happened before its partitions change hands, but for records of those that stay.
+    /// Passes over what happened before its partitions change hands, but for records of those that
+    /// stay.
     fn forget(&mut self, stays: impl Fn(&TopicPartition) -> bool) {
         while let Some(event) = self.consumer.take_event() {
             // What went wrong with the old partitions is over, too.
@@ -262,7 +311,8 @@ impl Own {
 
     /// Leaves its group, and ends.
     pub(super) async fn close(&mut self) {
-        // What it was handed and no poll has told is the next member's: an orderly end would commit behind it.
+        // What it was handed and no poll has told is the next member's: an orderly end would commit
+        // behind it.
         while let Some(event) = self.consumer.take_event() {
             drop(self.hear(event));
         }
@@ -283,13 +333,20 @@ async fn drive<M: klamm_net::client::driver::Machine>(client: &mut Client<M>) ->
     }
 }
 
-/// Patience that lets a client see the end of short faults, and gives up on longer ones: who waits does nothing else.
+/// Patience that lets a client see the end of short faults, and gives up on longer ones: who waits
+/// does nothing else.
 fn common(clients: &Clients) -> Common {
     Common {
         request_timeout: Duration::from_secs(2),
         connect_timeout: Duration::from_secs(1),
-        reconnect_backoff: Backoff { first: Duration::from_millis(20), most: Duration::from_millis(500) },
-        retry_backoff: Backoff { first: Duration::from_millis(20), most: Duration::from_millis(500) },
+        reconnect_backoff: Backoff {
+            first: Duration::from_millis(20),
+            most: Duration::from_millis(500),
+        },
+        retry_backoff: Backoff {
+            first: Duration::from_millis(20),
+            most: Duration::from_millis(500),
+        },
         metadata_max_age: Duration::from_secs(10),
         ..Common::new(clients.bootstrap.clone())
     }
@@ -313,7 +370,10 @@ fn consuming(common: Common, clients: &Clients, automatic: bool) -> consumer::Co
         auto_commit: automatic.then_some(Duration::from_secs(1)),
         ..GroupConfig::new(GROUP)
     });
-    let isolation = clients.transactions.as_ref().map_or(Isolation::ReadUncommitted, |transactions| transactions.isolation);
+    let isolation = clients
+        .transactions
+        .as_ref()
+        .map_or(Isolation::ReadUncommitted, |transactions| transactions.isolation);
     consumer::Config {
         group,
         isolation,
@@ -325,7 +385,9 @@ fn consuming(common: Common, clients: &Clients, automatic: bool) -> consumer::Co
 
 fn sent(key: Key, value: Value, outcome: Result<Written, Failure>) -> Completion {
     match outcome {
-        Ok(Written { base: Some(at), .. }) => Completion::ok(Action::sent(key, Offset(at.0), value)),
+        Ok(Written { base: Some(at), .. }) => {
+            Completion::ok(Action::sent(key, Offset(at.0), value))
+        }
         Ok(Written { base: None, .. }) => Completion::ok(Action::send(key, value)),
         Err(failure) if failure.maybe_written => Completion::info(words(failure.why)),
         Err(failure) => Completion::fail(words(failure.why)),
@@ -346,7 +408,9 @@ fn polled(records: Records) -> Polled {
     let mut seen: BTreeMap<Key, Vec<Record>> = BTreeMap::new();
     for (part, records) in records {
         let key = key(&part).expect("only partitions of the workload are read");
-        seen.entry(key).or_default().extend(records.iter().map(|record| Record::at(Offset(record.offset.0), value(record))));
+        seen.entry(key).or_default().extend(
+            records.iter().map(|record| Record::at(Offset(record.offset.0), value(record))),
+        );
     }
     seen
 }

@@ -1,7 +1,8 @@
-//! Where one node keeps its data: a folder, or a file system of its own, which can stall, get full and lose its power.
+//! Where one node keeps its data: a folder, or a file system of its own, which can stall, get full
+//! and lose its power.
 //!
-//! It is ext4 on a loop device, and its power goes as xfstests cut it: from one moment on nothing more reaches the device. What was not synced is
-//! then lost, or not, as on any disk.
+//! It is ext4 on a loop device, and its power goes as xfstests cut it: from one moment on nothing
+//! more reaches the device. What was not synced is then lost, or not, as on any disk.
 
 use super::freeze::{Freezer, Stall};
 use crate::run::world::run;
@@ -10,10 +11,12 @@ use std::io::Write as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-/// How large a disk of its own is. It holds the data of ten minutes many times, and is full within a second.
+/// How large a disk of its own is. It holds the data of ten minutes many times, and is full within
+/// a second.
 const MIB: u64 = 256;
 /// `EXT4_IOC_SHUTDOWN` without a last flush of the journal: a number that Linux never changes.
-const CUT_POWER: &str = "import fcntl, os, struct, sys; fcntl.ioctl(os.open(sys.argv[1], os.O_RDONLY), 0x8004587D, struct.pack('I', 2))";
+const CUT_POWER: &str = "import fcntl, os, struct, sys; fcntl.ioctl(os.open(sys.argv[1], \
+                         os.O_RDONLY), 0x8004587D, struct.pack('I', 2))";
 
 pub(super) struct Disk {
     folder: PathBuf,
@@ -39,9 +42,13 @@ impl Disk {
     /// Leaves no room, to the last byte.
     pub(super) fn fill(&self) -> Result<(), String> {
         if !self.is_mounted() {
-            return Err(format!("cannot fill the disk: {} is not on a dedicated file system", self.folder.display()));
+            return Err(format!(
+                "cannot fill the disk: {} is not on a dedicated file system",
+                self.folder.display()
+            ));
         }
-        let mut file = File::create(self.ballast()).map_err(|e| format!("{}: {e}", self.folder.display()))?;
+        let mut file =
+            File::create(self.ballast()).map_err(|e| format!("{}: {e}", self.folder.display()))?;
         let chunk = vec![0; 1 << 20];
         // The error is what this is about.
         while file.write(&chunk).is_ok_and(|written| written > 0) {}
@@ -50,7 +57,10 @@ impl Disk {
 
     pub(super) fn stall(&self, stall: Stall) -> Result<Freezer, String> {
         if self.image.is_none() || !self.is_mounted() {
-            return Err(format!("cannot stall the disk: {} is not on a dedicated file system", self.folder.display()));
+            return Err(format!(
+                "cannot stall the disk: {} is not on a dedicated file system",
+                self.folder.display()
+            ));
         }
         Freezer::start(&self.folder, stall)
     }
@@ -62,9 +72,13 @@ impl Disk {
 
     /// From now on nothing reaches the disk.
     pub(super) fn cut_power(&self) -> Result<(), String> {
-        // A folder whose disk is not mounted belongs to the machine's own disk, which must keep its power.
+        // A folder whose disk is not mounted belongs to the machine's own disk, which must keep its
+        // power.
         if !self.is_mounted() {
-            return Err(format!("cannot simulate a power loss: {} is not on a dedicated file system", self.folder.display()));
+            return Err(format!(
+                "cannot simulate a power loss: {} is not on a dedicated file system",
+                self.folder.display()
+            ));
         }
         run("python3", &["-c", CUT_POWER, &self.folder.to_string_lossy()])
     }
@@ -85,8 +99,14 @@ impl Disk {
 
     fn mount(&self) -> Result<(), String> {
         let Some(image) = &self.image else { return Ok(()) };
-        let mounted = run("mount", &["-o", "loop", &image.to_string_lossy(), &self.folder.to_string_lossy()]);
-        mounted.map_err(|why| format!("cannot create a dedicated file system for a node (requires root and loop devices): {why}"))
+        let mounted =
+            run("mount", &["-o", "loop", &image.to_string_lossy(), &self.folder.to_string_lossy()]);
+        mounted.map_err(|why| {
+            format!(
+                "cannot create a dedicated file system for a node (requires root and loop \
+                 devices): {why}"
+            )
+        })
     }
 
     fn is_mounted(&self) -> bool {

@@ -1,13 +1,14 @@
 //! Stalls a file system with `fsfreeze`.
 //!
-//! A process that writes to a frozen file system cannot be killed. So a helper process freezes it, and thaws it when its standard input closes, which
-//! also happens if the run is killed.
+//! A process that writes to a frozen file system cannot be killed. So a helper process freezes it,
+//! and thaws it when its standard input closes, which also happens if the run is killed.
 
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-/// Freezes its working directory, which stays the same if the path is changed, for `$1` seconds at a time. The status of `read` is above 128 after a timeout.
+/// Freezes its working directory, which stays the same if the path is changed, for `$1` seconds at
+/// a time. The status of `read` is above 128 after a timeout.
 const SCRIPT: &str = r#"trap '' INT TERM HUP
 while fsfreeze --freeze .; do
   read -r -t "$1"; status=$?
@@ -33,7 +34,11 @@ impl Freezer {
             Stall::Slow => "0.5",
         };
         let mut command = Command::new("bash");
-        command.args(["-c", SCRIPT, "freezer", seconds]).current_dir(mount_point).stdin(Stdio::piped()).process_group(0);
+        command
+            .args(["-c", SCRIPT, "freezer", seconds])
+            .current_dir(mount_point)
+            .stdin(Stdio::piped())
+            .process_group(0);
         command.spawn().map(Self).map_err(|e| format!("cannot start `bash`: {e}"))
     }
 

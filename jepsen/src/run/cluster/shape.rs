@@ -23,7 +23,8 @@ pub(in crate::run) struct Shape {
     pub(in crate::run) upgrade: Option<PathBuf>,
     /// That is Apache Kafka, and the nodes with even ids begin with it.
     pub(in crate::run) upgrade_is_kafka: bool,
-    /// Whether it promises to stop soon when it is asked to. Apache Kafka waits for its controller first, for minutes.
+    /// Whether it promises to stop soon when it is asked to. Apache Kafka waits for its controller
+    /// first, for minutes.
     pub(in crate::run) stops_soon: bool,
     /// Where each node has its folder.
     pub(in crate::run) folder: PathBuf,
@@ -66,14 +67,20 @@ impl Shape {
     /// Writes a node's file, and gives its folders their identity.
     pub(super) fn format(&self, node: u32, id: &str, voters: &[&str]) -> Result<(), String> {
         let (folder, file) = (self.folder_of(node), self.file(node));
-        fs::write(&file, self.properties_of(node)).map_err(|e| format!("{}: {e}", folder.display()))?;
+        fs::write(&file, self.properties_of(node))
+            .map_err(|e| format!("{}: {e}", folder.display()))?;
         self.set_clock(node, 0.0)?;
-        let output = Command::new(&self.program).args(["format", "--cluster-id", id]).args(voters).arg(file).output();
+        let output = Command::new(&self.program)
+            .args(["format", "--cluster-id", id])
+            .args(voters)
+            .arg(file)
+            .output();
         let output = output.map_err(|e| format!("{}: {e}", self.program.display()))?;
         if output.status.success() {
             return Ok(());
         }
-        let (told, error) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+        let (told, error) =
+            (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
         Err(format!("cannot format node {node}: {told}{error}"))
     }
 
@@ -85,9 +92,20 @@ impl Shape {
 
     /// Runs in the node's own network, because it binds the node's ports.
     pub(super) fn prepare_for_kafka(&self, node: u32) -> Result<(), String> {
-        let output = self.world.command(node).arg(&self.program).arg("prepare-for-kafka").arg(self.file(node)).output();
+        let output = self
+            .world
+            .command(node)
+            .arg(&self.program)
+            .arg("prepare-for-kafka")
+            .arg(self.file(node))
+            .output();
         let output = output.map_err(|e| format!("{}: {e}", self.program.display()))?;
-        let failed = || format!("cannot prepare node {node} for Kafka: {}", String::from_utf8_lossy(&output.stderr));
+        let failed = || {
+            format!(
+                "cannot prepare node {node} for Kafka: {}",
+                String::from_utf8_lossy(&output.stderr)
+            )
+        };
         output.status.success().then_some(()).ok_or_else(failed)
     }
 
@@ -98,12 +116,15 @@ impl Shape {
         command.arg(program).arg("serve").arg(self.file(node)).env("LOG_DIR", self.folder_of(node));
         if let Some(library) = &self.faketime {
             command.env("LD_PRELOAD", library).env("FAKETIME_TIMESTAMP_FILE", self.clock(node));
-            // Only the wall clock goes wrong: time-outs are timed by the other one, which no administrator can turn.
+            // Only the wall clock goes wrong: time-outs are timed by the other one, which no
+            // administrator can turn.
             command.env("FAKETIME_DONT_FAKE_MONOTONIC", "1").env("FAKETIME_CACHE_DURATION", "1");
-            // A mend for other versions of glibc, under which timed waits of Java end at once, again and again.
+            // A mend for other versions of glibc, under which timed waits of Java end at once,
+            // again and again.
             command.env("FAKETIME_FORCE_MONOTONIC_FIX", "0");
         }
-        // Of a group of its own, so that whoever interrupts the test from a terminal does not interrupt the node.
+        // Of a group of its own, so that whoever interrupts the test from a terminal does not
+        // interrupt the node.
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0).spawn()
     }
 
@@ -111,7 +132,10 @@ impl Shape {
     fn properties_of(&self, node: u32) -> String {
         let (broker, controller) = (self.world.broker(node), self.world.controller(node));
         let listeners = format!("PLAINTEXT://{broker},CONTROLLER://{controller}");
-        let quorum = (1..=self.nodes).map(|node| self.world.controller(node).to_string()).collect::<Vec<_>>().join(",");
+        let quorum = (1..=self.nodes)
+            .map(|node| self.world.controller(node).to_string())
+            .collect::<Vec<_>>()
+            .join(",");
         let replicas = self.nodes.min(3);
         let in_sync = replicas.min(2);
         let data = absolute(&self.disk(node)).join("data");
@@ -145,7 +169,10 @@ impl Shape {
             data.display(),
             PARTITIONS,
         );
-        let tiering = self.bucket().map(|bucket| tiered::properties(self.world, node, &bucket)).unwrap_or_default();
+        let tiering = self
+            .bucket()
+            .map(|bucket| tiered::properties(self.world, node, &bucket))
+            .unwrap_or_default();
         self.properties.iter().fold(ours + &tiering, |all, property| all + property + "\n")
     }
 }

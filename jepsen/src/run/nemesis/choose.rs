@@ -97,7 +97,14 @@ pub(super) fn fault(kind: Nemesis, ids: &[u32], known: Known, rng: &mut Rng) -> 
 }
 
 fn target(kind: Nemesis, rng: &mut Rng) -> Target {
-    let all = [Target::Leader, Target::Controller, Target::One, Target::Minority, Target::Majority, Target::All];
+    let all = [
+        Target::Leader,
+        Target::Controller,
+        Target::One,
+        Target::Minority,
+        Target::Majority,
+        Target::All,
+    ];
     // A majority cut off is a minority cut off, and all nodes on one side are no partition.
     let choice = if kind.cuts() {
         &all[..4]
@@ -147,7 +154,8 @@ fn one_pair(ids: &[u32], rng: &mut Rng) -> Ways {
     if let [a, b] = some(ids, 2, rng)[..] { Ways::from([(a, b)]) } else { Ways::new() }
 }
 
-/// Each node sees a majority, and no two nodes the same one. Of three nodes that is a row: one pair is cut.
+/// Each node sees a majority, and no two nodes the same one. Of three nodes that is a row: one pair
+/// is cut.
 fn ring(ids: &[u32], rng: &mut Rng) -> Ways {
     if ids.len() < 5 {
         return one_pair(ids, rng);
@@ -172,10 +180,15 @@ impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = |node: &u32| if *node == 0 { "clients".to_owned() } else { format!("n{node}") };
         if self.kind.cuts() {
-            let ways: Vec<String> = self.ways.iter().map(|(from, to)| format!("{}>{}", name(from), name(to))).collect();
+            let ways: Vec<String> =
+                self.ways.iter().map(|(from, to)| format!("{}>{}", name(from), name(to))).collect();
             return f.write_str(&ways.join(" "));
         }
-        let no_nodes = [(Nemesis::Reassign, "partitions"), (Nemesis::Membership, "add or remove a node"), (Nemesis::Deploy, "clients")];
+        let no_nodes = [
+            (Nemesis::Reassign, "partitions"),
+            (Nemesis::Membership, "add or remove a node"),
+            (Nemesis::Deploy, "clients"),
+        ];
         if let Some((_, what)) = no_nodes.iter().find(|(kind, _)| *kind == self.kind) {
             return f.write_str(what);
         }
@@ -194,7 +207,12 @@ mod tests {
         for len in [5_u32, 7, 9] {
             let ids: Vec<u32> = (1..=len).collect();
             let cut = both(&ring(&ids, &mut stream(7, "test")));
-            let seen = |id: u32| ids.iter().copied().filter(|other| !cut.contains(&(id, *other))).collect::<BTreeSet<_>>();
+            let seen = |id: u32| {
+                ids.iter()
+                    .copied()
+                    .filter(|other| !cut.contains(&(id, *other)))
+                    .collect::<BTreeSet<_>>()
+            };
             let views: BTreeSet<_> = ids.iter().map(|id| seen(*id)).collect();
             assert_eq!(views.len(), ids.len(), "{cut:?}");
             assert!(views.iter().all(|view| view.len() > ids.len() / 2), "{cut:?}");
@@ -214,9 +232,19 @@ mod tests {
     fn a_partition_cuts_a_side_from_the_rest_both_ways() {
         let mut rng = stream(3, "test");
         for _ in 0..50 {
-            let fault = fault(Nemesis::Partition, &[1, 2, 3], Known { leader: Some(2), controller: Some(3) }, &mut rng);
+            let fault = fault(
+                Nemesis::Partition,
+                &[1, 2, 3],
+                Known { leader: Some(2), controller: Some(3) },
+                &mut rng,
+            );
             assert!(fault.ways.iter().all(|(from, to)| fault.ways.contains(&(*to, *from))));
-            assert!(fault.ways.iter().all(|(from, to)| fault.nodes.contains(from) != fault.nodes.contains(to)));
+            assert!(
+                fault
+                    .ways
+                    .iter()
+                    .all(|(from, to)| fault.nodes.contains(from) != fault.nodes.contains(to))
+            );
             assert!(fault.ways.len() >= 4);
         }
     }

@@ -4,7 +4,9 @@ use super::choose::Known;
 use crate::run::cluster::Cluster;
 use klamm_net::client::admin::{Admin, unexpected_response};
 use klamm_protocol::id::PartitionIndex;
-use klamm_protocol::wire::api::describe_quorum::{DescribeQuorumRequest, PartitionData, PartitionResult, TopicData};
+use klamm_protocol::wire::api::describe_quorum::{
+    DescribeQuorumRequest, PartitionData, PartitionResult, TopicData,
+};
 use klamm_protocol::{Request, Response};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,7 +14,8 @@ use std::time::Duration;
 /// How often to look whether a cluster is whole.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// Who leads most partitions of the workload, and who the metadata quorum, as far as a node answers.
+/// Who leads most partitions of the workload, and who the metadata quorum, as far as a node
+/// answers.
 pub(super) async fn known(cluster: &Cluster) -> Known {
     let mut admin = Admin::new(cluster.bootstrap());
     Known { leader: leader(&mut admin).await, controller: controller(&mut admin).await }
@@ -21,7 +24,12 @@ pub(super) async fn known(cluster: &Cluster) -> Known {
 async fn leader(admin: &mut Admin) -> Option<u32> {
     let metadata = admin.metadata(None).await.ok()?;
     let mut leads: BTreeMap<u32, usize> = BTreeMap::new();
-    for part in metadata.topics.iter().filter(|topic| !topic.is_internal).flat_map(|topic| &topic.partitions) {
+    for part in metadata
+        .topics
+        .iter()
+        .filter(|topic| !topic.is_internal)
+        .flat_map(|topic| &topic.partitions)
+    {
         if let Ok(leader) = u32::try_from(part.leader_id.0) {
             *leads.entry(leader).or_default() += 1;
         }
@@ -43,10 +51,15 @@ pub(super) async fn quorum(admin: &mut Admin) -> Result<PartitionResult, String>
     part.ok_or_else(|| format!("DescribeQuorum returned no quorum: {}", answer.error_code.name()))
 }
 
-/// Waits until every node knows of every other as a broker: before, topics cannot have all their replicas.
+/// Waits until every node knows of every other as a broker: before, topics cannot have all their
+/// replicas.
 pub(in crate::run) async fn assembled(cluster: &Cluster) {
     let mut admin = Admin::new(cluster.bootstrap());
-    while !admin.metadata(Some(&[])).await.is_ok_and(|metadata| metadata.brokers.len() == cluster.ids().len()) {
+    while !admin
+        .metadata(Some(&[]))
+        .await
+        .is_ok_and(|metadata| metadata.brokers.len() == cluster.ids().len())
+    {
         tokio::time::sleep(LOOK).await;
     }
 }

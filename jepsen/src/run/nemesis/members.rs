@@ -1,4 +1,5 @@
-//! A node joins the cluster as a broker and a voter of the metadata quorum, or gives both up, as an operator would do it. Touches no process.
+//! A node joins the cluster as a broker and a voter of the metadata quorum, or gives both up, as an
+//! operator would do it. Touches no process.
 
 use super::look::quorum;
 use klamm_net::client::admin::{Admin, unexpected_response};
@@ -23,7 +24,11 @@ type Plan = BTreeMap<(String, PartitionIndex), Vec<BrokerId>>;
 const LOOK: Duration = Duration::from_millis(200);
 
 /// Waits until a node that runs follows the quorum, and makes it a voter.
-pub(super) async fn join(admin: &mut Admin, node: BrokerId, controller: Address) -> Result<(), String> {
+pub(super) async fn join(
+    admin: &mut Admin,
+    node: BrokerId,
+    controller: Address,
+) -> Result<(), String> {
     let directory = loop {
         let quorum = quorum(admin).await?;
         let observer = quorum.observers.iter().find(|observer| observer.replica_id == node);
@@ -32,9 +37,11 @@ pub(super) async fn join(admin: &mut Admin, node: BrokerId, controller: Address)
         }
         tokio::time::sleep(LOOK).await;
     };
-    // It has come with a new disk, and its old one may still have a vote that nobody will ever cast.
+    // It has come with a new disk, and its old one may still have a vote that nobody will ever
+    // cast.
     leave_quorum(admin, node).await?;
-    let listener = Listener { name: "CONTROLLER".to_owned(), host: controller.host, port: controller.port };
+    let listener =
+        Listener { name: "CONTROLLER".to_owned(), host: controller.host, port: controller.port };
     let request = AddRaftVoterRequest {
         cluster_id: None,
         timeout_ms: 10_000,
@@ -48,8 +55,13 @@ pub(super) async fn join(admin: &mut Admin, node: BrokerId, controller: Address)
     done("AddRaftVoter", told.error_code)
 }
 
-/// Moves all partitions of a node to the others, and takes its vote. When that is done, the node may end for good.
-pub(super) async fn leave(admin: &mut Admin, node: BrokerId, others: &[BrokerId]) -> Result<(), String> {
+/// Moves all partitions of a node to the others, and takes its vote. When that is done, the node
+/// may end for good.
+pub(super) async fn leave(
+    admin: &mut Admin,
+    node: BrokerId,
+    others: &[BrokerId],
+) -> Result<(), String> {
     let mut plan = Plan::new();
     while hand_over(admin, node, others, &mut plan).await? {
         tokio::time::sleep(LOOK).await;
@@ -60,18 +72,32 @@ pub(super) async fn leave(admin: &mut Admin, node: BrokerId, others: &[BrokerId]
 /// Whether the cluster counts on the node for some partition, though it may have ended.
 pub(super) async fn is_missed(admin: &mut Admin, node: BrokerId) -> Result<bool, String> {
     let metadata = admin.metadata(None).await?;
-    Ok(metadata.topics.iter().flat_map(|topic| &topic.partitions).any(|part| part.replica_nodes.contains(&node)))
+    Ok(metadata
+        .topics
+        .iter()
+        .flat_map(|topic| &topic.partitions)
+        .any(|part| part.replica_nodes.contains(&node)))
 }
 
 /// Strikes a node that has ended from the list of brokers.
 pub(super) async fn unregister(admin: &mut Admin, node: BrokerId) -> Result<(), String> {
-    let answer = admin.send(Request::UnregisterBroker(UnregisterBrokerRequest { broker_id: node }), 0).await?;
-    let Response::UnregisterBroker(told) = &answer else { return Err(unexpected_response(&answer)) };
+    let answer = admin
+        .send(Request::UnregisterBroker(UnregisterBrokerRequest { broker_id: node }), 0)
+        .await?;
+    let Response::UnregisterBroker(told) = &answer else {
+        return Err(unexpected_response(&answer));
+    };
     done("UnregisterBroker", told.error_code)
 }
 
-/// Answers whether the node still has partitions. While one moves it has old replicas and new ones, so where to is decided once.
-async fn hand_over(admin: &mut Admin, node: BrokerId, others: &[BrokerId], plan: &mut Plan) -> Result<bool, String> {
+/// Answers whether the node still has partitions. While one moves it has old replicas and new ones,
+/// so where to is decided once.
+async fn hand_over(
+    admin: &mut Admin,
+    node: BrokerId,
+    others: &[BrokerId],
+    plan: &mut Plan,
+) -> Result<bool, String> {
     let metadata = admin.metadata(None).await?;
     let elsewhere = |part: &MetadataResponsePartition| {
         let stays = part.replica_nodes.iter().copied().filter(|replica| *replica != node);
@@ -83,8 +109,12 @@ async fn hand_over(admin: &mut Admin, node: BrokerId, others: &[BrokerId], plan:
         let name = topic.name.clone().unwrap_or_default();
         let mut partitions = Vec::new();
         for part in topic.partitions.iter().filter(|part| part.replica_nodes.contains(&node)) {
-            let replicas = plan.entry((name.clone(), part.partition_index)).or_insert_with(|| elsewhere(part));
-            partitions.push(ReassignablePartition { partition_index: part.partition_index, replicas: Some(replicas.clone()) });
+            let replicas =
+                plan.entry((name.clone(), part.partition_index)).or_insert_with(|| elsewhere(part));
+            partitions.push(ReassignablePartition {
+                partition_index: part.partition_index,
+                replicas: Some(replicas.clone()),
+            });
         }
         if !partitions.is_empty() {
             topics.push(ReassignableTopic { name, partitions });
@@ -93,7 +123,10 @@ async fn hand_over(admin: &mut Admin, node: BrokerId, others: &[BrokerId], plan:
     if topics.is_empty() {
         return Ok(false);
     }
-    let request = AlterPartitionReassignmentsRequest { topics, ..AlterPartitionReassignmentsRequest::default() };
+    let request = AlterPartitionReassignmentsRequest {
+        topics,
+        ..AlterPartitionReassignmentsRequest::default()
+    };
     // What is refused now is asked for again.
     admin.send(Request::AlterPartitionReassignments(request), 1).await?;
     Ok(true)
@@ -101,17 +134,28 @@ async fn hand_over(admin: &mut Admin, node: BrokerId, others: &[BrokerId], plan:
 
 async fn leave_quorum(admin: &mut Admin, node: BrokerId) -> Result<(), String> {
     let quorum = quorum(admin).await?;
-    let votes: Vec<Uuid> =
-        quorum.current_voters.iter().filter(|voter| voter.replica_id == node).map(|voter| voter.replica_directory_id).collect();
+    let votes: Vec<Uuid> = quorum
+        .current_voters
+        .iter()
+        .filter(|voter| voter.replica_id == node)
+        .map(|voter| voter.replica_directory_id)
+        .collect();
     for voter_directory_id in votes {
-        let request = RemoveRaftVoterRequest { cluster_id: None, voter_id: node, voter_directory_id };
+        let request =
+            RemoveRaftVoterRequest { cluster_id: None, voter_id: node, voter_directory_id };
         let answer = admin.send(Request::RemoveRaftVoter(request), 0).await?;
-        let Response::RemoveRaftVoter(told) = &answer else { return Err(unexpected_response(&answer)) };
+        let Response::RemoveRaftVoter(told) = &answer else {
+            return Err(unexpected_response(&answer));
+        };
         done("RemoveRaftVoter", told.error_code)?;
     }
     Ok(())
 }
 
 fn done(what: &str, error: ErrorCode) -> Result<(), String> {
-    if error == ErrorCode::NONE { Ok(()) } else { Err(format!("the controller rejected {what}: {}", error.name())) }
+    if error == ErrorCode::NONE {
+        Ok(())
+    } else {
+        Err(format!("the controller rejected {what}: {}", error.name()))
+    }
 }

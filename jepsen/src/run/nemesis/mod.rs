@@ -1,5 +1,5 @@
-//! Brings faults while clients work, and takes them back. Each stands in the history from its `start-` to its `stop-`, so that a reader sees
-//! which operations it overlapped.
+//! Brings faults while clients work, and takes them back. Each stands in the history from its
+//! `start-` to its `stop-`, so that a reader sees which operations it overlapped.
 
 mod choose;
 mod look;
@@ -34,7 +34,8 @@ const LOOK_MAX: Duration = Duration::from_millis(500);
 const RESTART_MAX: Duration = Duration::from_secs(10);
 /// How long the cluster may take to begin a move of partitions.
 const MOVE_MAX: Duration = Duration::from_secs(2);
-/// How long a node may take to become a member, and how long to hand everything over before it leaves.
+/// How long a node may take to become a member, and how long to hand everything over before it
+/// leaves.
 const MEMBER_MAX: Duration = Duration::from_secs(20);
 /// How long to wait before a controller that refused is asked again.
 const REFUSED: Duration = Duration::from_millis(500);
@@ -44,7 +45,8 @@ const SLOW_KBIT: RangeInclusive<u32> = 100..=2_000;
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub(super) enum Nemesis {
-    /// A random mix of the faults below, changing every few seconds; no faults a quarter of the time
+    /// A random mix of the faults below, changing every few seconds; no faults a quarter of the
+    /// time
     Mixed,
     /// No faults
     None,
@@ -104,9 +106,14 @@ impl Nemesis {
         matches!(self, Self::DiskHang | Self::DiskSlow)
     }
 
-    /// Whether it may stop a node or use its disk, either of which would wait for a frozen file system.
+    /// Whether it may stop a node or use its disk, either of which would wait for a frozen file
+    /// system.
     pub(super) fn conflicts_with_freezing(self) -> bool {
-        self.needs_disks() || matches!(self, Self::Mixed | Self::Kill | Self::Restart | Self::Swap | Self::Membership)
+        self.needs_disks()
+            || matches!(
+                self,
+                Self::Mixed | Self::Kill | Self::Restart | Self::Swap | Self::Membership
+            )
     }
 
     fn cuts(self) -> bool {
@@ -134,12 +141,31 @@ pub(super) struct Faults {
 
 impl Faults {
     /// `now` is told what is wrong at the moment.
-    pub(super) fn new(cluster: Cluster, asked: Vec<Nemesis>, book: Arc<Book>, seed: u64, now: watch::Sender<String>) -> Self {
-        Self { cluster, asked, book, rng: rng::stream(seed, "nemesis"), now, cut: BTreeMap::new(), leaves: false, brought: BTreeMap::new() }
+    pub(super) fn new(
+        cluster: Cluster,
+        asked: Vec<Nemesis>,
+        book: Arc<Book>,
+        seed: u64,
+        now: watch::Sender<String>,
+    ) -> Self {
+        Self {
+            cluster,
+            asked,
+            book,
+            rng: rng::stream(seed, "nemesis"),
+            now,
+            cut: BTreeMap::new(),
+            leaves: false,
+            brought: BTreeMap::new(),
+        }
     }
 
-    /// Brings faults until `stop`, takes the last of them back, and waits until all nodes listen again.
-    pub(super) async fn run(mut self, mut stop: watch::Receiver<bool>) -> Result<(Cluster, BTreeMap<String, usize>), String> {
+    /// Brings faults until `stop`, takes the last of them back, and waits until all nodes listen
+    /// again.
+    pub(super) async fn run(
+        mut self,
+        mut stop: watch::Receiver<bool>,
+    ) -> Result<(Cluster, BTreeMap<String, usize>), String> {
         let mixed = self.asked.contains(&Nemesis::Mixed);
         // Without topics there is nothing to disturb.
         self.sleep(REST_MS, &mut stop).await;
@@ -176,16 +202,19 @@ impl Faults {
         if kinds.is_empty() {
             return Vec::new();
         }
-        let known = tokio::time::timeout(LOOK_MAX, look::known(&self.cluster)).await.unwrap_or_default();
+        let known =
+            tokio::time::timeout(LOOK_MAX, look::known(&self.cluster)).await.unwrap_or_default();
         let ids = self.cluster.ids();
-        let mut faults: Vec<Fault> = kinds.into_iter().map(|kind| choose::fault(kind, &ids, known, &mut self.rng)).collect();
+        let mut faults: Vec<Fault> =
+            kinds.into_iter().map(|kind| choose::fault(kind, &ids, known, &mut self.rng)).collect();
         // What begins first ends last: a node must not leave while another fault has it.
         faults.sort_by_key(|fault| fault.kind != Nemesis::Membership);
         faults
     }
 
     fn tell(&self, faults: &[Fault]) {
-        let words: Vec<String> = faults.iter().map(|fault| format!("{} {fault}", fault.kind.name())).collect();
+        let words: Vec<String> =
+            faults.iter().map(|fault| format!("{} {fault}", fault.kind.name())).collect();
         self.now.send_replace(words.join(", "));
     }
 
@@ -226,10 +255,18 @@ impl Faults {
             Nemesis::Reassign => self.move_partitions(false).await,
             Nemesis::Membership => self.join().await?,
             Nemesis::Deploy => self.book.deploy(),
-            Nemesis::DiskFull => fault.nodes.iter().try_for_each(|node| self.cluster.fill_disk(*node))?,
+            Nemesis::DiskFull => {
+                fault.nodes.iter().try_for_each(|node| self.cluster.fill_disk(*node))?
+            }
             Nemesis::PowerLoss => self.cluster.cut_power(&fault.nodes)?,
-            Nemesis::DiskHang => fault.nodes.iter().try_for_each(|node| self.cluster.stall_disk(*node, Stall::Hang))?,
-            Nemesis::DiskSlow => fault.nodes.iter().try_for_each(|node| self.cluster.stall_disk(*node, Stall::Slow))?,
+            Nemesis::DiskHang => fault
+                .nodes
+                .iter()
+                .try_for_each(|node| self.cluster.stall_disk(*node, Stall::Hang))?,
+            Nemesis::DiskSlow => fault
+                .nodes
+                .iter()
+                .try_for_each(|node| self.cluster.stall_disk(*node, Stall::Slow))?,
             Nemesis::Mixed | Nemesis::None => {}
         }
         Ok(())
@@ -244,14 +281,21 @@ impl Faults {
                 self.cut.remove(&fault.kind);
                 self.cut_all()?;
             }
-            Nemesis::Clock => fault.nodes.iter().try_for_each(|node| self.cluster.set_clock(*node, 0.0))?,
+            Nemesis::Clock => {
+                fault.nodes.iter().try_for_each(|node| self.cluster.set_clock(*node, 0.0))?
+            }
             Nemesis::Slow => fault.nodes.iter().try_for_each(|node| world.slow(*node, None))?,
             Nemesis::Reassign => self.move_partitions(true).await,
             Nemesis::Membership => self.leave().await?,
-            Nemesis::DiskFull => fault.nodes.iter().try_for_each(|node| self.cluster.free_disk(*node))?,
-            Nemesis::PowerLoss => fault.nodes.iter().try_for_each(|node| self.cluster.restore_power(*node))?,
+            Nemesis::DiskFull => {
+                fault.nodes.iter().try_for_each(|node| self.cluster.free_disk(*node))?
+            }
+            Nemesis::PowerLoss => {
+                fault.nodes.iter().try_for_each(|node| self.cluster.restore_power(*node))?
+            }
             Nemesis::DiskHang | Nemesis::DiskSlow => self.cluster.thaw_disks()?,
-            Nemesis::Restart | Nemesis::Swap | Nemesis::Deploy | Nemesis::Mixed | Nemesis::None => {}
+            Nemesis::Restart | Nemesis::Swap | Nemesis::Deploy | Nemesis::Mixed | Nemesis::None => {
+            }
         }
         self.book.nemesis(&format!("stop-{}", fault.kind.name()), &fault.to_string());
         Ok(())
@@ -265,7 +309,9 @@ impl Faults {
     async fn move_partitions(&mut self, back: bool) {
         let mut admin = Admin::new(self.cluster.bootstrap());
         let ids = self.cluster.ids();
-        let moved = tokio::time::timeout(MOVE_MAX, moves::move_some(&mut admin, &ids, back, &mut self.rng)).await;
+        let moved =
+            tokio::time::timeout(MOVE_MAX, moves::move_some(&mut admin, &ids, back, &mut self.rng))
+                .await;
         let words = match moved {
             Ok(Ok(count)) => format!("{count} partitions"),
             Ok(Err(why)) => why,
@@ -304,19 +350,25 @@ impl Faults {
             return Ok(());
         }
         let guest = self.cluster.guest();
-        let others: Vec<BrokerId> = self.cluster.ids().into_iter().filter(|node| *node != guest).map(broker).collect();
+        let others: Vec<BrokerId> =
+            self.cluster.ids().into_iter().filter(|node| *node != guest).map(broker).collect();
         let mut admin = Admin::new(self.cluster.bootstrap());
-        let left = tokio::time::timeout(MEMBER_MAX, members::leave(&mut admin, broker(guest), &others)).await;
+        let left =
+            tokio::time::timeout(MEMBER_MAX, members::leave(&mut admin, broker(guest), &others))
+                .await;
         if let Ok(Ok(())) = left {
             self.cluster.stop(guest).await;
             // A topic may have been made on it in the last moment.
-            let missed = tokio::time::timeout(MOVE_MAX, members::is_missed(&mut admin, broker(guest))).await;
+            let missed =
+                tokio::time::timeout(MOVE_MAX, members::is_missed(&mut admin, broker(guest))).await;
             if !matches!(missed, Ok(Ok(false))) {
                 self.book.nemesis("leave", "cancelled: the node has replicas again");
                 return self.cluster.start(guest);
             }
             self.cluster.dismiss()?;
-            let gone = tokio::time::timeout(MOVE_MAX, members::unregister(&mut admin, broker(guest))).await;
+            let gone =
+                tokio::time::timeout(MOVE_MAX, members::unregister(&mut admin, broker(guest)))
+                    .await;
             self.note("unregister", gone);
         }
         self.note("leave", left);
@@ -338,7 +390,8 @@ impl Faults {
             self.cluster.stop(*node).await;
             self.cluster.exchange(*node)?;
             self.cluster.start(*node)?;
-            // Another fault may keep it from listening, or us from seeing it; whether it ended by itself is noted in any case.
+            // Another fault may keep it from listening, or us from seeing it; whether it ended by
+            // itself is noted in any case.
             drop(self.cluster.listening(&[*node], RESTART_MAX).await);
         }
         Ok(())

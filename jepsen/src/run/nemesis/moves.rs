@@ -1,4 +1,5 @@
-//! Gives partitions of the workload other replicas. Whether the moves come to an end is the cluster's business.
+//! Gives partitions of the workload other replicas. Whether the moves come to an end is the
+//! cluster's business.
 
 use super::broker;
 use super::choose::some;
@@ -16,15 +17,24 @@ const TOPICS_MAX: usize = 8;
 /// How many replicas a partition has, where there are as many nodes.
 const REPLICAS: usize = 3;
 
-/// Moves some topics to nodes that chance names: to one fewer than usual where all nodes have everything, or `back` to as many. Answers how many
-/// partitions the cluster agreed to move.
-pub(super) async fn move_some(admin: &mut Admin, ids: &[u32], back: bool, rng: &mut Rng) -> Result<usize, String> {
+/// Moves some topics to nodes that chance names: to one fewer than usual where all nodes have
+/// everything, or `back` to as many. Answers how many partitions the cluster agreed to move.
+pub(super) async fn move_some(
+    admin: &mut Admin,
+    ids: &[u32],
+    back: bool,
+    rng: &mut Rng,
+) -> Result<usize, String> {
     let metadata = admin.metadata(None).await?;
-    let topics: Vec<&MetadataResponseTopic> = metadata.topics.iter().filter(|topic| !topic.is_internal).collect();
+    let topics: Vec<&MetadataResponseTopic> =
+        metadata.topics.iter().filter(|topic| !topic.is_internal).collect();
     let usual = ids.len().min(REPLICAS);
     let fewer = if ids.len() > REPLICAS { usual } else { usual.saturating_sub(1).max(1) };
     let chosen: Vec<&MetadataResponseTopic> = if back {
-        topics.into_iter().filter(|topic| topic.partitions.iter().any(|part| part.replica_nodes.len() < usual)).collect()
+        topics
+            .into_iter()
+            .filter(|topic| topic.partitions.iter().any(|part| part.replica_nodes.len() < usual))
+            .collect()
     } else {
         some(&topics, TOPICS_MAX, rng)
     };
@@ -37,7 +47,10 @@ pub(super) async fn move_some(admin: &mut Admin, ids: &[u32], back: bool, rng: &
         name: topic.name.clone().unwrap_or_default(),
         partitions: topic.partitions.iter().map(&mut place).collect(),
     });
-    let request = AlterPartitionReassignmentsRequest { topics: topics.collect(), ..AlterPartitionReassignmentsRequest::default() };
+    let request = AlterPartitionReassignmentsRequest {
+        topics: topics.collect(),
+        ..AlterPartitionReassignmentsRequest::default()
+    };
     let answer = admin.send(Request::AlterPartitionReassignments(request), 1).await?;
     let Response::AlterPartitionReassignments(answer) = answer else { return Ok(0) };
     let parts = answer.responses.iter().flat_map(|topic| &topic.partitions);

@@ -27,7 +27,11 @@ impl Times {
     pub(super) fn of(history: &History) -> Self {
         let ends = |op: &&Op| op.process == Process::Nemesis && op.action.name() == LAST_PHASE;
         let last_phase = history.ops().iter().find(ends).map(|op| op.time);
-        Self { bands: bands(history), last_phase, until: history.ops().last().map_or(1, |op| op.time).max(1) }
+        Self {
+            bands: bands(history),
+            last_phase,
+            until: history.ops().last().map_or(1, |op| op.time).max(1),
+        }
     }
 }
 
@@ -35,12 +39,19 @@ impl Times {
 fn bands(history: &History) -> Vec<Band> {
     let mut open: BTreeMap<&str, (u64, &str)> = BTreeMap::new();
     let mut bands = Vec::new();
-    let band = |kind: &str, (from, what): (u64, &str), until| Band { kind: kind.to_owned(), what: what.to_owned(), from, until };
+    let band = |kind: &str, (from, what): (u64, &str), until| Band {
+        kind: kind.to_owned(),
+        what: what.to_owned(),
+        from,
+        until,
+    };
     for op in history.ops().iter().filter(|op| op.process == Process::Nemesis) {
         let Action::Other { f, value } = &op.action else { continue };
         if let Some(kind) = f.strip_prefix("start-") {
             open.insert(kind, (op.time, value));
-        } else if let Some((kind, begun)) = f.strip_prefix("stop-").and_then(|kind| Some((kind, open.remove(kind)?))) {
+        } else if let Some((kind, begun)) =
+            f.strip_prefix("stop-").and_then(|kind| Some((kind, open.remove(kind)?)))
+        {
             bands.push(band(kind, begun, op.time));
         }
     }
@@ -57,10 +68,17 @@ mod tests {
     #[test]
     fn a_fault_lasts_until_it_is_taken_back() {
         let mut recorder = Recorder::default();
-        for (time, f) in [(1, "start-kill"), (2, "start-clock"), (5, "stop-kill"), (9, "something else")] {
+        for (time, f) in
+            [(1, "start-kill"), (2, "start-clock"), (5, "stop-kill"), (9, "something else")]
+        {
             recorder.nemesis(time, f, "n1");
         }
-        let band = |kind: &str, from, until| Band { kind: kind.to_owned(), what: "n1".to_owned(), from, until };
+        let band = |kind: &str, from, until| Band {
+            kind: kind.to_owned(),
+            what: "n1".to_owned(),
+            from,
+            until,
+        };
         assert_eq!(bands(recorder.history()), [band("kill", 1, 5), band("clock", 2, 9)]);
     }
 }

@@ -20,17 +20,29 @@ const TOKENS: &[&[u8]] = &[
 ];
 
 fn variable(name: &str) -> Option<u64> {
-    std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} must be a whole number")))
+    std::env::var(name)
+        .ok()
+        .map(|text| text.parse().unwrap_or_else(|_| panic!("{name} must be a whole number")))
 }
 
-/// Runs `target` on `rounds` mutations of `samples`, or for `KLAMM_FUZZ_SECONDS`; `KLAMM_FUZZ_SEED` selects the mutations.
+/// Runs `target` on `rounds` mutations of `samples`, or for `KLAMM_FUZZ_SECONDS`; `KLAMM_FUZZ_SEED`
+/// selects the mutations.
 ///
 /// The target says whether its parser accepted the input, which it must do for every sample.
 #[expect(clippy::disallowed_methods, reason = "the clock only ends a long run")]
-pub(super) fn fuzz(name: &str, rounds: u64, samples: Vec<Vec<u8>>, mut target: impl FnMut(&[u8]) -> bool) {
+pub(super) fn fuzz(
+    name: &str,
+    rounds: u64,
+    samples: Vec<Vec<u8>>,
+    mut target: impl FnMut(&[u8]) -> bool,
+) {
     let seed = variable("KLAMM_FUZZ_SEED").unwrap_or(0);
-    let until = variable("KLAMM_FUZZ_SECONDS").map(|seconds| Instant::now() + Duration::from_secs(seconds));
-    samples.iter().enumerate().for_each(|(at, sample)| assert!(target(sample), "{name}: sample {at} is refused"));
+    let until =
+        variable("KLAMM_FUZZ_SECONDS").map(|seconds| Instant::now() + Duration::from_secs(seconds));
+    samples
+        .iter()
+        .enumerate()
+        .for_each(|(at, sample)| assert!(target(sample), "{name}: sample {at} is refused"));
     let (mut rng, mut kept) = (ChaCha8Rng::seed_from_u64(seed), Vec::new());
     let (mut round, mut accepted) = (0, 0);
     while until.map_or(round < rounds, |until| Instant::now() < until) {
@@ -43,7 +55,9 @@ pub(super) fn fuzz(name: &str, rounds: u64, samples: Vec<Vec<u8>>, mut target: i
         let Ok(is_accepted) = catch_unwind(AssertUnwindSafe(|| target(&input))) else {
             let path = format!("{}/fuzz-{name}-{seed}-{round}", env!("CARGO_TARGET_TMPDIR"));
             std::fs::write(&path, &input).expect("the target directory is writable");
-            panic!("{name}: round {round} of KLAMM_FUZZ_SEED={seed} panicked; its input is in {path}");
+            panic!(
+                "{name}: round {round} of KLAMM_FUZZ_SEED={seed} panicked; its input is in {path}"
+            );
         };
         if is_accepted {
             accepted += 1;
@@ -66,7 +80,9 @@ fn mutate(input: &mut Vec<u8>, other: &[u8], rng: &mut ChaCha8Rng) {
     // Most mutations keep the length, so that the lengths within binary formats stay right.
     let (range, new) = match rng.random_range(0..16) {
         0..3 if at < end => (at..at + 1, vec![input[at] ^ 1 << rng.random_range(0..8)]),
-        3..5 if at < end => (at..at + 1, vec![input[at].wrapping_add_signed(rng.random_range(-4..=4))]),
+        3..5 if at < end => {
+            (at..at + 1, vec![input[at].wrapping_add_signed(rng.random_range(-4..=4))])
+        }
         0..10 => (at..input.len().min(at + token.len()), token.to_vec()),
         10 => (at..at, token.to_vec()),
         11 => (at..end, Vec::new()),

@@ -1,7 +1,8 @@
-//! A simple admin client: sends one request at a time to a reachable broker, in the newest version that both support.
+//! A simple admin client: sends one request at a time to a reachable broker, in the newest version
+//! that both support.
 //!
-//! Unlike the core's clients it is not a state machine. It keeps one connection per broker, awaits each response, and retries only
-//! retriable errors.
+//! Unlike the core's clients it is not a state machine. It keeps one connection per broker, awaits
+//! each response, and retries only retriable errors.
 
 use crate::buffer_pool::Pool;
 use crate::connector::{Connector, Session, Transport};
@@ -14,7 +15,9 @@ use klamm_protocol::id::CorrelationId;
 use klamm_protocol::wire::Chunk;
 use klamm_protocol::wire::api::api_versions::ApiVersionsRequest;
 use klamm_protocol::wire::api::find_coordinator::FindCoordinatorRequest;
-use klamm_protocol::wire::api::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponse};
+use klamm_protocol::wire::api::metadata::{
+    MetadataRequest, MetadataRequestTopic, MetadataResponse,
+};
 use klamm_protocol::{ApiKey, Request, RequestHeader, Response, decode_response, encode_request};
 use klamm_sys::net::write_memory;
 use klamm_sys::net::{self, Reader, Writer};
@@ -58,7 +61,13 @@ impl Admin {
     /// Asks whichever of `bootstrap` answers.
     #[must_use]
     pub fn new(bootstrap: Vec<Address>) -> Self {
-        Self { bootstrap, connector: Connector::default(), lines: SortedMap::new(), connect_timeout: Duration::MAX, patience: ANSWER_MAX }
+        Self {
+            bootstrap,
+            connector: Connector::default(),
+            lines: SortedMap::new(),
+            connect_timeout: Duration::MAX,
+            patience: ANSWER_MAX,
+        }
     }
 
     /// Connects with TLS or SASL.
@@ -96,8 +105,13 @@ impl Admin {
     /// # Errors
     /// One line: nobody can be reached, or the one that was does not answer this.
     pub async fn send(&mut self, request: Request, most: i16) -> Result<Response, String> {
-        let (connected, others): (Vec<_>, Vec<_>) = self.bootstrap.iter().cloned().partition(|address| self.lines.contains_key(address));
-        let mut queue: VecDeque<_> = connected.into_iter().chain(others).map(|address| (address, self.bootstrap.len() > 1)).collect();
+        let (connected, others): (Vec<_>, Vec<_>) =
+            self.bootstrap.iter().cloned().partition(|address| self.lines.contains_key(address));
+        let mut queue: VecDeque<_> = connected
+            .into_iter()
+            .chain(others)
+            .map(|address| (address, self.bootstrap.len() > 1))
+            .collect();
         let mut failed = Vec::new();
         while let Some((address, is_first_try)) = queue.pop_front() {
             if is_first_try {
@@ -122,10 +136,16 @@ impl Admin {
     ///
     /// # Errors
     /// One line: it cannot be reached, or does not answer this.
-    pub async fn send_to(&mut self, address: &Address, request: Request, most: i16) -> Result<Response, String> {
+    pub async fn send_to(
+        &mut self,
+        address: &Address,
+        request: Request,
+        most: i16,
+    ) -> Result<Response, String> {
         let version = self.negotiate(address, request.api(), most).await?;
         let line = self.lines.remove(address).expect("it has just said what it speaks");
-        let (line, response) = line.ask(version, request).await.map_err(|why| format!("{address}: {why}"))?;
+        let (line, response) =
+            line.ask(version, request).await.map_err(|why| format!("{address}: {why}"))?;
         self.lines.insert(address.clone(), line);
         Ok(response)
     }
@@ -134,20 +154,34 @@ impl Admin {
     ///
     /// # Errors
     /// One line: it cannot be reached, or does not answer this.
-    pub async fn negotiate(&mut self, address: &Address, api: ApiKey, most: i16) -> Result<i16, String> {
+    pub async fn negotiate(
+        &mut self,
+        address: &Address,
+        api: ApiKey,
+        most: i16,
+    ) -> Result<i16, String> {
         let line = self.line(address).await?;
-        line.version(api, most).ok_or_else(|| unsupported(address, api.name(), line.versions.contains_key(&ApiKey::Vote.number())))
+        line.version(api, most).ok_or_else(|| {
+            unsupported(address, api.name(), line.versions.contains_key(&ApiKey::Vote.number()))
+        })
     }
 
     /// The connection to a broker, which is opened if necessary.
     async fn line(&mut self, address: &Address) -> Result<&Line, String> {
         if !self.lines.contains_key(address) {
-            let open = || tokio::time::timeout(self.patience, Line::open(address, &self.connector, self.connect_timeout, self.patience));
+            let open = || {
+                tokio::time::timeout(
+                    self.patience,
+                    Line::open(address, &self.connector, self.connect_timeout, self.patience),
+                )
+            };
             let mut opened = open().await;
             if matches!(opened, Ok(Err(_))) && self.connector.has_alternative_login() {
                 opened = open().await;
             }
-            let line = opened.unwrap_or_else(|_| Err(no_answer(self.patience))).map_err(|why| format!("{address}: {why}"))?;
+            let line = opened
+                .unwrap_or_else(|_| Err(no_answer(self.patience)))
+                .map_err(|why| format!("{address}: {why}"))?;
             self.lines.insert(address.clone(), line);
         }
         Ok(&self.lines[address])
@@ -157,12 +191,26 @@ impl Admin {
     ///
     /// # Errors
     /// One line.
-    pub async fn metadata(&mut self, topics: Option<&[String]>) -> Result<MetadataResponse, String> {
-        let named = |name: &String| MetadataRequestTopic { name: Some(name.clone()), ..MetadataRequestTopic::default() };
+    pub async fn metadata(
+        &mut self,
+        topics: Option<&[String]>,
+    ) -> Result<MetadataResponse, String> {
+        let named = |name: &String| MetadataRequestTopic {
+            name: Some(name.clone()),
+            ..MetadataRequestTopic::default()
+        };
         let topics = topics.map(|topics| topics.iter().map(named).collect());
-        let request = MetadataRequest { topics, allow_auto_topic_creation: false, ..MetadataRequest::default() };
+        let request = MetadataRequest {
+            topics,
+            allow_auto_topic_creation: false,
+            ..MetadataRequest::default()
+        };
         let response = self.send(Request::Metadata(request), 12).await?;
-        if let Response::Metadata(response) = response { Ok(response) } else { Err(unexpected_response(&response)) }
+        if let Response::Metadata(response) = response {
+            Ok(response)
+        } else {
+            Err(unexpected_response(&response))
+        }
     }
 
     /// Where the group's coordinator listens.
@@ -177,19 +225,46 @@ impl Admin {
     ///
     /// # Errors
     /// One line: there is none, even after a while.
-    pub async fn transaction_coordinator(&mut self, transactional_id: &str) -> Result<Address, String> {
+    pub async fn transaction_coordinator(
+        &mut self,
+        transactional_id: &str,
+    ) -> Result<Address, String> {
         self.find_coordinator(1, "transactional id", transactional_id).await
     }
 
-    async fn find_coordinator(&mut self, key_type: i8, kind: &str, key: &str) -> Result<Address, String> {
+    async fn find_coordinator(
+        &mut self,
+        key_type: i8,
+        kind: &str,
+        key: &str,
+    ) -> Result<Address, String> {
         let name = key.escape_debug();
         for _ in 0..COORDINATOR_TRIES {
-            let request = FindCoordinatorRequest { key: key.to_owned(), key_type, ..FindCoordinatorRequest::default() };
-            let Response::FindCoordinator(found) = self.send(Request::FindCoordinator(request), 3).await? else { continue };
+            let request = FindCoordinatorRequest {
+                key: key.to_owned(),
+                key_type,
+                ..FindCoordinatorRequest::default()
+            };
+            let Response::FindCoordinator(found) =
+                self.send(Request::FindCoordinator(request), 3).await?
+            else {
+                continue;
+            };
             match found.error_code {
-                ErrorCode::NONE => return Ok(Address { host: found.host, port: u16::try_from(found.port).unwrap_or(0) }),
+                ErrorCode::NONE => {
+                    return Ok(Address {
+                        host: found.host,
+                        port: u16::try_from(found.port).unwrap_or(0),
+                    });
+                }
                 code if code.is_retriable() => tokio::time::sleep(PAUSE).await,
-                code => return Err(format!("cannot find the coordinator of {kind} `{name}`: {} ({})", code.message(), code.name())),
+                code => {
+                    return Err(format!(
+                        "cannot find the coordinator of {kind} `{name}`: {} ({})",
+                        code.message(),
+                        code.name()
+                    ));
+                }
             }
         }
         Err(format!("no coordinator for {kind} `{name}` yet; try again"))
@@ -198,7 +273,10 @@ impl Admin {
 
 fn unsupported(address: &Address, api: &str, is_controller: bool) -> String {
     if is_controller {
-        return format!("{address} is a controller listener, which does not serve {api}; use the address of a broker");
+        return format!(
+            "{address} is a controller listener, which does not serve {api}; use the address of a \
+             broker"
+        );
     }
     format!("{address}: the broker does not support {api}; use a newer broker")
 }
@@ -214,20 +292,46 @@ pub fn unexpected_response(response: &Response) -> String {
 }
 
 impl Line {
-    async fn open(address: &Address, connector: &Connector, connect_timeout: Duration, patience: Duration) -> Result<Self, String> {
+    async fn open(
+        address: &Address,
+        connector: &Connector,
+        connect_timeout: Duration,
+        patience: Duration,
+    ) -> Result<Self, String> {
         let resolved = net::resolve(&address.to_string()).await.map_err(|e| e.to_string())?;
-        let connected = tokio::time::timeout(connect_timeout.min(patience), net::connect_any(&resolved)).await;
-        let halves =
-            connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(|e| format!("{e}; is a broker running there?"))?;
-        let (reader, writer) = connector.secure(&address.host, halves).await.map_err(|e| e.to_string())?;
-        Self { reader: Some(reader), writer, session: connector.session(), next: 0, versions: SortedMap::new(), patience }.introduce().await
+        let connected =
+            tokio::time::timeout(connect_timeout.min(patience), net::connect_any(&resolved)).await;
+        let halves = connected
+            .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+            .map_err(|e| format!("{e}; is a broker running there?"))?;
+        let (reader, writer) =
+            connector.secure(&address.host, halves).await.map_err(|e| e.to_string())?;
+        Self {
+            reader: Some(reader),
+            writer,
+            session: connector.session(),
+            next: 0,
+            versions: SortedMap::new(),
+            patience,
+        }
+        .introduce()
+        .await
     }
 
     async fn introduce(self) -> Result<Self, String> {
-        let hello = ApiVersionsRequest { client_software_name: "klamm".into(), client_software_version: env!("CARGO_PKG_VERSION").into() };
+        let hello = ApiVersionsRequest {
+            client_software_name: "klamm".into(),
+            client_software_version: env!("CARGO_PKG_VERSION").into(),
+        };
         let (mut line, response) = self.ask(3, Request::ApiVersions(hello)).await?;
-        let Response::ApiVersions(spoken) = response else { return Err(unexpected_response(&response)) };
-        line.versions = spoken.api_keys.iter().map(|api| (api.api_key, (api.min_version, api.max_version))).collect();
+        let Response::ApiVersions(spoken) = response else {
+            return Err(unexpected_response(&response));
+        };
+        line.versions = spoken
+            .api_keys
+            .iter()
+            .map(|api| (api.api_key, (api.min_version, api.max_version)))
+            .collect();
         Ok(line)
     }
 
@@ -246,13 +350,17 @@ impl Line {
             session.renew(&mut self).await?;
             self.exchange(version, request).await
         };
-        let response = tokio::time::timeout(patience, exchange).await.map_err(|_| no_answer(patience))?.map_err(|e| e.to_string())?;
+        let response = tokio::time::timeout(patience, exchange)
+            .await
+            .map_err(|_| no_answer(patience))?
+            .map_err(|e| e.to_string())?;
         Ok((Self { session, ..self }, response))
     }
 
     async fn read(&mut self) -> io::Result<bytes::Bytes> {
         let moves = AtomicU64::new(0);
-        let mut frames = Frames::new(self.reader.take().expect("given back below"), &moves, Pool::default());
+        let mut frames =
+            Frames::new(self.reader.take().expect("given back below"), &moves, Pool::default());
         let len = in_flight::length(&mut frames).await?;
         let frame = frames.body(len).await?;
         self.reader = Some(frames.into_reader());
@@ -264,18 +372,29 @@ impl Transport for Line {
     async fn exchange(&mut self, version: i16, request: Request) -> io::Result<Response> {
         let api = request.api();
         self.next += 1;
-        let header = RequestHeader::new(api, version, CorrelationId(self.next), Some("klamm".to_owned()));
+        let header =
+            RequestHeader::new(api, version, CorrelationId(self.next), Some("klamm".to_owned()));
         let mut chunks: VecDeque<Chunk> = encode_request(&header, &request).chunks.into();
         while !chunks.is_empty() {
             write_memory(&mut self.writer, &mut chunks).await?;
         }
         self.writer.flush().await?;
         let name = api.name();
-        // A listener closes the connection at the first request with the wrong protocol, or at the second one without a login.
-        let hint = if self.next <= 2 { "; check that `security.protocol` and the certificate are what the listener requires" } else { "" };
-        let closed = |e| io::Error::other(format!("{e} (the broker closed the connection after the request {name} v{version}){hint}"));
+        // A listener closes the connection at the first request with the wrong protocol, or at the
+        // second one without a login.
+        let hint = if self.next <= 2 {
+            "; check that `security.protocol` and the certificate are what the listener requires"
+        } else {
+            ""
+        };
+        let closed = |e| {
+            io::Error::other(format!(
+                "{e} (the broker closed the connection after the request {name} v{version}){hint}"
+            ))
+        };
         let frame = self.read().await.map_err(closed)?;
-        let (_, response) = decode_response(api, version, frame).map_err(|e| io::Error::other(format!("malformed response: {e}")))?;
+        let (_, response) = decode_response(api, version, frame)
+            .map_err(|e| io::Error::other(format!("malformed response: {e}")))?;
         Ok(response)
     }
 }

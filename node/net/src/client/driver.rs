@@ -1,6 +1,8 @@
-//! Drives the core's producer and consumer over sockets, for the command line, the benchmarks and the consistency tests.
+//! Drives the core's producer and consumer over sockets, for the command line, the benchmarks and
+//! the consistency tests.
 //!
-//! The driver holds the sockets and the clock. The state machines own timeouts, retries and the choice of broker.
+//! The driver holds the sockets and the clock. The state machines own timeouts, retries and the
+//! choice of broker.
 
 use super::Connector;
 use super::link::{self, News};
@@ -102,7 +104,8 @@ impl Machine for ShareConsumer {
     }
 }
 
-/// A machine and its connections. Nothing happens but in `tell` and `event`: who holds it drives it.
+/// A machine and its connections. Nothing happens but in `tell` and `event`: who holds it drives
+/// it.
 #[derive(Debug)]
 pub struct Client<M: Machine> {
     machine: M,
@@ -128,7 +131,17 @@ impl<M: Machine> Client<M> {
     pub fn with_connector(machine: M, clock: Clock, client_id: &str, connector: Connector) -> Self {
         let (teller, news) = mpsc::unbounded_channel();
         let (client_id, links, events) = (client_id.to_owned(), BTreeMap::new(), VecDeque::new());
-        let mut client = Self { machine, clock, client_id, connector, last_error: None, links, news, teller, events };
+        let mut client = Self {
+            machine,
+            clock,
+            client_id,
+            connector,
+            last_error: None,
+            links,
+            news,
+            teller,
+            events,
+        };
         client.drain();
         client
     }
@@ -143,7 +156,8 @@ impl<M: Machine> Client<M> {
         self.events.pop_front()
     }
 
-    /// The next thing that the machine tells; works on everything meanwhile. May be dropped at any time.
+    /// The next thing that the machine tells; works on everything meanwhile. May be dropped at any
+    /// time.
     pub async fn event(&mut self) -> M::Event {
         loop {
             if let Some(event) = self.events.pop_front() {
@@ -176,7 +190,8 @@ impl<M: Machine> Client<M> {
         }
     }
 
-    /// Why a connection last failed, such as a rejected certificate or login. The machine retries those until its own timeouts pass.
+    /// Why a connection last failed, such as a rejected certificate or login. The machine retries
+    /// those until its own timeouts pass.
     #[must_use]
     pub fn last_connection_error(&self) -> Option<&str> {
         self.last_error.as_deref()
@@ -205,7 +220,13 @@ impl<M: Machine> Client<M> {
                 Effect::Connect { conn, to } => {
                     let (link, asks) = mpsc::unbounded_channel();
                     self.links.insert(conn, link);
-                    tokio::spawn(link::run(conn, (to, self.connector.clone()), self.client_id.clone(), asks, self.teller.clone()));
+                    tokio::spawn(link::run(
+                        conn,
+                        (to, self.connector.clone()),
+                        self.client_id.clone(),
+                        asks,
+                        self.teller.clone(),
+                    ));
                 }
                 Effect::Send { conn, call, version, request, answered } => {
                     // A link that broke meanwhile has said so, or will.

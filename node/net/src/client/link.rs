@@ -1,4 +1,5 @@
-//! One client connection: connects, writes requests in order, and returns the responses. The state machine owns all timeouts.
+//! One client connection: connects, writes requests in order, and returns the responses. The state
+//! machine owns all timeouts.
 
 use crate::buffer_pool::Pool;
 use crate::connector::Connector;
@@ -66,7 +67,11 @@ async fn connect(to: &Address, connector: &Connector) -> io::Result<(Reader, Wri
     connector.secure(&to.host, net::connect_any(&net::resolve(&to.to_string()).await?).await?).await
 }
 
-async fn read(mut frames: Frames<'_>, opens: &Opens, news: &mpsc::UnboundedSender<News>) -> io::Result<()> {
+async fn read(
+    mut frames: Frames<'_>,
+    opens: &Opens,
+    news: &mpsc::UnboundedSender<News>,
+) -> io::Result<()> {
     loop {
         let len = in_flight::length(&mut frames).await?;
         let frame = frames.body(len).await?;

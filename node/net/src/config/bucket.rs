@@ -1,4 +1,5 @@
-//! The properties that name the bucket of tiered storage. `klamm_server::remote` validates their values.
+//! The properties that name the bucket of tiered storage. `klamm_server::remote` validates their
+//! values.
 
 use super::given::Given;
 use klamm_config::remote::URL;
@@ -16,15 +17,25 @@ pub fn url(given: &Given) -> Option<&str> {
 /// The store's options, without their prefix.
 #[cfg(feature = "http")]
 pub fn options(given: &Given) -> Vec<(String, String)> {
-    given.iter().filter_map(|(key, value)| Some((key.strip_prefix(OPTION_PREFIX)?.to_owned(), value.to_owned()))).collect()
+    given
+        .iter()
+        .filter_map(|(key, value)| {
+            Some((key.strip_prefix(OPTION_PREFIX)?.to_owned(), value.to_owned()))
+        })
+        .collect()
 }
 
 /// Why Kafka's switch contradicts the URL, if it does.
 pub(super) fn conflict(given: &Given) -> Option<String> {
     let is = |word| given.get(ENABLE).is_some_and(|value| value.eq_ignore_ascii_case(word));
     let why = match url(given) {
-        None if is("true") => format!("klamm does not load Kafka's storage plugins; set `{URL}` to name a bucket, or remove the key"),
-        Some(_) if is("false") => format!("`{URL}` enables tiered storage; remove one of the two keys"),
+        None if is("true") => format!(
+            "klamm does not load Kafka's storage plugins; set `{URL}` to name a bucket, or remove \
+             the key"
+        ),
+        Some(_) if is("false") => {
+            format!("`{URL}` enables tiered storage; remove one of the two keys")
+        }
         None | Some(_) => return None,
     };
     Some(format!("{}: {why}", given.cite(ENABLE)))

@@ -19,15 +19,25 @@ const LIBRDKAFKA_KEYS: [&str; 9] = [
     "ssl.key.location",
 ];
 
-/// The ways to read the file, the more likely one first. There are two if it has librdkafka's keys and a backslash in a name or password:
-/// that is an ordinary character for kcat, and an escape in a properties file.
+/// The ways to read the file, the more likely one first. There are two if it has librdkafka's keys
+/// and a backslash in a name or password: that is an ordinary character for kcat, and an escape in
+/// a properties file.
 pub fn readings(path: &Path) -> Result<Vec<Result<Given, String>>, String> {
     let text = encoding::read(path).map_err(|e| format!("cannot read {}: {e}", path.display()))?;
-    let lines = || text.split_inclusive(['\r', '\n']).map(|line| (line.split_once('=').map_or("", |(key, _)| key.trim()), line));
+    let lines = || {
+        text.split_inclusive(['\r', '\n'])
+            .map(|line| (line.split_once('=').map_or("", |(key, _)| key.trim()), line))
+    };
     let is_librdkafka = lines().any(|(key, _)| LIBRDKAFKA_KEYS.contains(&key));
-    let is_literal = |key: &str| is_librdkafka && (LIBRDKAFKA_KEYS.contains(&key) || key.ends_with(".password"));
-    let literal: String = lines().map(|(key, line)| if is_literal(key) { line.replace('\\', r"\\") } else { line.to_owned() }).collect();
-    let mut texts = if text.contains(r"\\") { vec![&text, &literal] } else { vec![&literal, &text] };
+    let is_literal =
+        |key: &str| is_librdkafka && (LIBRDKAFKA_KEYS.contains(&key) || key.ends_with(".password"));
+    let literal: String = lines()
+        .map(
+            |(key, line)| if is_literal(key) { line.replace('\\', r"\\") } else { line.to_owned() },
+        )
+        .collect();
+    let mut texts =
+        if text.contains(r"\\") { vec![&text, &literal] } else { vec![&literal, &text] };
     texts.dedup();
     Ok(texts.into_iter().map(|text| parse(path, text)).collect())
 }

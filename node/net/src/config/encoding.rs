@@ -11,9 +11,14 @@ const FILE_BYTES_MAX: u64 = 16 << 20;
 pub fn read(path: &Path) -> io::Result<String> {
     let mut bytes = Vec::new();
     if File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > FILE_BYTES_MAX {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, format!("the file is larger than {} MiB", FILE_BYTES_MAX >> 20)));
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            format!("the file is larger than {} MiB", FILE_BYTES_MAX >> 20),
+        ));
     }
-    decode(&bytes).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "the file is not UTF-8, UTF-16 or Latin-1 text"))
+    decode(&bytes).ok_or_else(|| {
+        io::Error::new(io::ErrorKind::InvalidData, "the file is not UTF-8, UTF-16 or Latin-1 text")
+    })
 }
 
 pub(crate) fn decode(bytes: &[u8]) -> Option<String> {
@@ -22,7 +27,8 @@ pub(crate) fn decode(bytes: &[u8]) -> Option<String> {
         [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes)?,
         [_, 0, ..] => utf16(bytes, u16::from_le_bytes)?,
         [0, _, ..] => utf16(bytes, u16::from_be_bytes)?,
-        // Java reads Latin-1, but most files are written in UTF-8. Lines are decoded one by one: an old comment must not garble a new value.
+        // Java reads Latin-1, but most files are written in UTF-8. Lines are decoded one by one: an
+        // old comment must not garble a new value.
         _ => bytes
             .strip_prefix(b"\xef\xbb\xbf")
             .unwrap_or(bytes)
@@ -39,5 +45,6 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Option<String> {
 }
 
 fn utf8_or_latin1(line: &[u8]) -> String {
-    std::str::from_utf8(line).map_or_else(|_| line.iter().copied().map(char::from).collect(), str::to_owned)
+    std::str::from_utf8(line)
+        .map_or_else(|_| line.iter().copied().map(char::from).collect(), str::to_owned)
 }

@@ -1,4 +1,5 @@
-//! Collects raw properties from the file, the environment and the command line, in increasing order of precedence.
+//! Collects raw properties from the file, the environment and the command line, in increasing order
+//! of precedence.
 
 use super::jvm::SystemProperties;
 use super::secrets::{self, HIDDEN};
@@ -61,7 +62,13 @@ pub(super) fn key_of_variable(name: &str) -> String {
 /// Shows no secrets.
 impl fmt::Debug for Given {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list().entries(self.iter().filter(|(key, _)| super::judge::is_known(key)).map(|(key, _)| self.cite(key))).finish()
+        f.debug_list()
+            .entries(
+                self.iter()
+                    .filter(|(key, _)| super::judge::is_known(key))
+                    .map(|(key, _)| self.cite(key)),
+            )
+            .finish()
     }
 }
 
@@ -72,13 +79,19 @@ impl Given {
     /// One line: the file cannot be read, or where its syntax is wrong.
     pub fn file(&mut self, path: &Path) -> Result<(), String> {
         let remedy = "without a FILE `klamm serve` starts a node with its data in ./klamm-data";
-        self.parse(path, &encoding::read(path).map_err(|e| format!("cannot read {}: {e}; {remedy}", path.display()))?)
+        self.parse(
+            path,
+            &encoding::read(path)
+                .map_err(|e| format!("cannot read {}: {e}; {remedy}", path.display()))?,
+        )
     }
 
     /// Like `file`, with its text.
     pub(super) fn parse(&mut self, path: &Path, text: &str) -> Result<(), String> {
         let mut follows_secret = false;
-        for entry in properties::parse(text).map_err(|line| format!("{}:{line}: {}", path.display(), properties::MALFORMED_ESCAPE))? {
+        for entry in properties::parse(text).map_err(|line| {
+            format!("{}:{line}: {}", path.display(), properties::MALFORMED_ESCAPE)
+        })? {
             if super::judge::is_known(&entry.key) {
                 follows_secret = secrets::is_secret(&entry.key, &entry.value);
             } else if follows_secret {
@@ -86,12 +99,17 @@ impl Given {
             } else {
                 follows_secret = secrets::has_secret_word(&entry.key);
             }
-            self.put(entry.key, entry.value, Origin::File { path: path.to_owned(), line: entry.line });
+            self.put(
+                entry.key,
+                entry.value,
+                Origin::File { path: path.to_owned(), line: entry.line },
+            );
         }
         Ok(())
     }
 
-    /// Properties that are part of a secret, such as the options of a JAAS entry. No message shows their values.
+    /// Properties that are part of a secret, such as the options of a JAAS entry. No message shows
+    /// their values.
     #[cfg(feature = "http")]
     pub(crate) fn of_secrets<'a>(properties: impl Iterator<Item = (&'a str, &'a str)>) -> Self {
         let mut given = Self::default();
@@ -102,8 +120,13 @@ impl Given {
         given
     }
 
-    /// Puts `KLAMM_…` variables over what is there: `KLAMM_LOG_DIRS` is `log.dirs`. Returns those that name no key, of which `known` decides.
-    pub fn environment(&mut self, variables: impl IntoIterator<Item = (String, String)>, known: impl Fn(&str) -> bool) -> Vec<String> {
+    /// Puts `KLAMM_…` variables over what is there: `KLAMM_LOG_DIRS` is `log.dirs`. Returns those
+    /// that name no key, of which `known` decides.
+    pub fn environment(
+        &mut self,
+        variables: impl IntoIterator<Item = (String, String)>,
+        known: impl Fn(&str) -> bool,
+    ) -> Vec<String> {
         self.environment_with_prefix("KLAMM_", variables, known)
     }
 
@@ -135,7 +158,11 @@ impl Given {
     pub fn option(&mut self, text: &str) -> Result<(), String> {
         let Some((key, value)) = text.split_once('=') else {
             // Whatever follows the key may be a secret.
-            let key = text.split([':', ' ']).next().filter(|key| super::judge::is_known(key)).unwrap_or("KEY");
+            let key = text
+                .split([':', ' '])
+                .next()
+                .filter(|key| super::judge::is_known(key))
+                .unwrap_or("KEY");
             return Err(format!("option -o has no `=`; expected `-o {key}=VALUE`"));
         };
         self.put(key.trim().to_owned(), value.trim().to_owned(), Origin::Option);
@@ -150,10 +177,15 @@ impl Given {
         }
     }
 
-    /// Puts a dynamic broker config over what is there, however the case of its listener's name is written.
+    /// Puts a dynamic broker config over what is there, however the case of its listener's name is
+    /// written.
     pub fn set_dynamic(&mut self, key: &str, value: &Secret) {
         self.entries.retain(|other, _| !other.eq_ignore_ascii_case(key));
-        self.put(key.to_owned(), String::from_utf8_lossy(value.expose()).trim().to_owned(), Origin::Option);
+        self.put(
+            key.to_owned(),
+            String::from_utf8_lossy(value.expose()).trim().to_owned(),
+            Origin::Option,
+        );
         self.dynamic.insert(key.to_owned(), value.clone());
     }
 
@@ -172,26 +204,35 @@ impl Given {
         self.entries.get(key).map(|(value, _)| value.as_str())
     }
 
-    /// `key=value` and where it comes from, for messages. A secret is hidden, and a value from a config provider is shown as its variable.
+    /// `key=value` and where it comes from, for messages. A secret is hidden, and a value from a
+    /// config provider is shown as its variable.
     #[must_use]
     pub(crate) fn cite(&self, key: &str) -> String {
         match self.entries.get(key) {
             Some((value, origin)) => {
-                let origin: &dyn fmt::Display = if self.dynamic.contains_key(key) { &"dynamic config" } else { origin };
+                let origin: &dyn fmt::Display =
+                    if self.dynamic.contains_key(key) { &"dynamic config" } else { origin };
                 let value = self.written.get(key).unwrap_or(value);
-                format!("`{key}={}` ({origin})", if secrets::is_secret(key, value) { HIDDEN } else { value })
+                format!(
+                    "`{key}={}` ({origin})",
+                    if secrets::is_secret(key, value) { HIDDEN } else { value }
+                )
             }
             None => format!("`{key}`"),
         }
     }
 
-    /// Makes a message about these properties safe to print: one line, without the parts of hidden values that it quotes.
+    /// Makes a message about these properties safe to print: one line, without the parts of hidden
+    /// values that it quotes.
     pub(super) fn redact(&self, message: &str) -> String {
-        let hidden = self.iter().filter(|(key, value)| super::judge::is_needed(key) && self.is_hidden(key, value));
+        let hidden = self
+            .iter()
+            .filter(|(key, value)| super::judge::is_needed(key) && self.is_hidden(key, value));
         let redacted = hidden.fold(message.to_owned(), |message, (key, value)| {
             let cited = self.cite(key);
             let Some((before, after)) = message.split_once(&cited) else { return message };
-            let before = if before.is_empty() { String::new() } else { secrets::redact(before, value) };
+            let before =
+                if before.is_empty() { String::new() } else { secrets::redact(before, value) };
             format!("{before}{cited}{}", secrets::redact(after, value))
         });
         secrets::one_line(&redacted)
@@ -259,17 +300,22 @@ mod tests {
 
     #[test]
     fn the_option_beats_the_environment_beats_the_file() {
-        let path = std::env::temp_dir().join(format!("klamm-given-{}.properties", std::process::id()));
+        let path =
+            std::env::temp_dir().join(format!("klamm-given-{}.properties", std::process::id()));
         std::fs::write(&path, "a.b=file\nc=file\nd=file\n").expect("a temporary file");
         let mut given = Given::default();
         given.file(&path).expect("a good file");
         std::fs::remove_file(&path).expect("just written");
         let variables =
-            [("KLAMM_A_B", "env"), ("KLAMM_C", "env"), ("KLAMM_NOPE", "1"), ("HOME", "/")].map(|(k, v)| (k.to_owned(), v.to_owned()));
+            [("KLAMM_A_B", "env"), ("KLAMM_C", "env"), ("KLAMM_NOPE", "1"), ("HOME", "/")]
+                .map(|(k, v)| (k.to_owned(), v.to_owned()));
         let unknown = given.environment(variables, |key| key != "nope");
         given.option("c = option").expect("an equals sign");
         assert_eq!(unknown, ["KLAMM_NOPE"]);
-        assert_eq!(given.iter().collect::<Vec<_>>(), [("a.b", "env"), ("c", "option"), ("d", "file")]);
+        assert_eq!(
+            given.iter().collect::<Vec<_>>(),
+            [("a.b", "env"), ("c", "option"), ("d", "file")]
+        );
         assert!(given.cite("d").ends_with(".properties:3)"), "{}", given.cite("d"));
         assert!(given.option("x").is_err());
     }

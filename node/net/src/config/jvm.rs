@@ -1,4 +1,5 @@
-//! The Java system properties (`-Dname=value`) in `KAFKA_OPTS` and similar variables. A few of them are part of Kafka's security settings.
+//! The Java system properties (`-Dname=value`) in `KAFKA_OPTS` and similar variables. A few of them
+//! are part of Kafka's security settings.
 
 use klamm_protocol::collections::SortedMap;
 
@@ -20,18 +21,35 @@ const VARIABLES: [&str; 9] = [
     "_JAVA_OPTIONS",
 ];
 
-/// Properties that affect whom a JVM trusts, by the starts of their names, and what klamm does instead.
+/// Properties that affect whom a JVM trusts, by the starts of their names, and what klamm does
+/// instead.
 const IGNORED: [(&[&str], &str); 4] = [
     (
-        &["com.sun.net.ssl.checkRevocation", "com.sun.security.enableCRLDP", "com.sun.security.ocsp", "ocsp."],
-        "listeners check no certificate revocation, so they accept revoked certificates; deny their principals with ACLs",
+        &[
+            "com.sun.net.ssl.checkRevocation",
+            "com.sun.security.enableCRLDP",
+            "com.sun.security.ocsp",
+            "ocsp.",
+        ],
+        "listeners check no certificate revocation, so they accept revoked certificates; deny \
+         their principals with ACLs",
     ),
-    (&["javax.net.ssl."], "name the stores in `ssl.*` keys, or in the JAAS entry for an OAuth provider"),
-    (&["jdk.tls.", "jdk.certpath.", "jdk.security.", "java.security.properties"], "only the `ssl.*` keys restrict TLS"),
-    (&["org.apache.kafka.automatic.config.providers"], "only `config.providers` selects the providers"),
+    (
+        &["javax.net.ssl."],
+        "name the stores in `ssl.*` keys, or in the JAAS entry for an OAuth provider",
+    ),
+    (
+        &["jdk.tls.", "jdk.certpath.", "jdk.security.", "java.security.properties"],
+        "only the `ssl.*` keys restrict TLS",
+    ),
+    (
+        &["org.apache.kafka.automatic.config.providers"],
+        "only `config.providers` selects the providers",
+    ),
 ];
 
-/// The value of each property, and its variable. It has no `Debug`, because values may be passwords.
+/// The value of each property, and its variable. It has no `Debug`, because values may be
+/// passwords.
 #[derive(Clone, Default)]
 pub(crate) struct SystemProperties(SortedMap<String, (String, &'static str)>);
 
@@ -40,7 +58,11 @@ impl SystemProperties {
         let mut properties = SortedMap::new();
         for variable in VARIABLES {
             let options = std::env::var_os(variable).unwrap_or_default();
-            for option in options.to_string_lossy().split_ascii_whitespace().filter_map(|option| unquoted(option).strip_prefix("-D")) {
+            for option in options
+                .to_string_lossy()
+                .split_ascii_whitespace()
+                .filter_map(|option| unquoted(option).strip_prefix("-D"))
+            {
                 let (name, value) = option.split_once('=').unwrap_or((option, ""));
                 properties.insert(name.to_owned(), (value.to_owned(), variable));
             }
@@ -59,15 +81,19 @@ impl SystemProperties {
         if name.contains("://") && !name.starts_with("file:") {
             return Some(Err(format!("-D{LOGIN_CONFIG}: expected a path or a file: URL")));
         }
-        let path = name.strip_prefix("file:").map_or_else(|| name.to_owned(), |url| url.replace("%20", " "));
+        let path = name
+            .strip_prefix("file:")
+            .map_or_else(|| name.to_owned(), |url| url.replace("%20", " "));
         Some(self.expand(&path).map_err(|why| format!("-D{LOGIN_CONFIG}: {why}")))
     }
 
-    /// Replaces `${name}` as Java does in a JAAS file. The error quotes nothing, because the text may be a password.
+    /// Replaces `${name}` as Java does in a JAAS file. The error quotes nothing, because the text
+    /// may be a password.
     pub(super) fn expand(&self, text: &str) -> Result<String, String> {
         let (mut expanded, mut rest) = (String::new(), text);
         while let Some((before, after)) = rest.split_once("${")
-            && let Some((name, after)) = after.split_once(if after.starts_with('{') { "}}" } else { "}" })
+            && let Some((name, after)) =
+                after.split_once(if after.starts_with('{') { "}}" } else { "}" })
         {
             let value = self.get(name).map(str::to_owned).or_else(|| match name {
                 "/" | "file.separator" => Some("/".to_owned()),
@@ -75,11 +101,21 @@ impl SystemProperties {
                 "user.dir" => Some(std::env::current_dir().ok()?.display().to_string()),
                 _ => name.starts_with('{').then(|| ["${", name, "}}"].concat()),
             });
-            expanded.extend([before, &value.ok_or("`${...}` names a system property that is not set; add -DNAME=VALUE to KAFKA_OPTS")?]);
+            expanded.extend([
+                before,
+                &value.ok_or(
+                    "`${...}` names a system property that is not set; add -DNAME=VALUE to \
+                     KAFKA_OPTS",
+                )?,
+            ]);
             rest = after;
         }
         expanded.push_str(rest);
-        if expanded.is_empty() && !text.is_empty() { Err("`${...}` names an empty system property".to_owned()) } else { Ok(expanded) }
+        if expanded.is_empty() && !text.is_empty() {
+            Err("`${...}` names an empty system property".to_owned())
+        } else {
+            Ok(expanded)
+        }
     }
 
     pub(super) fn check_login_module(&self, module: &str) -> Result<(), String> {
@@ -92,7 +128,11 @@ impl SystemProperties {
 
     #[cfg_attr(not(feature = "http"), expect(dead_code, reason = "only OAuth has URLs"))]
     pub(crate) fn check_url(&self, url: &str) -> Result<(), String> {
-        if self.lists(ALLOWED_URLS, url) == Some(false) { Err(format!("the URL is not in -D{ALLOWED_URLS}")) } else { Ok(()) }
+        if self.lists(ALLOWED_URLS, url) == Some(false) {
+            Err(format!("the URL is not in -D{ALLOWED_URLS}"))
+        } else {
+            Ok(())
+        }
     }
 
     /// `None` if the property is not set.
@@ -102,13 +142,20 @@ impl SystemProperties {
 
     /// One line for each security property that has no effect.
     pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
-        self.0.iter().filter(|(_, (value, _))| value != "false").filter_map(|(name, (_, variable))| {
-            let (_, instead) = IGNORED.iter().find(|(starts, _)| starts.iter().any(|start| name.starts_with(start)))?;
-            Some(format!("-D{name} (environment {variable}) has no effect: {instead}"))
-        })
+        self.0.iter().filter(|(_, (value, _))| value != "false").filter_map(
+            |(name, (_, variable))| {
+                let (_, instead) = IGNORED
+                    .iter()
+                    .find(|(starts, _)| starts.iter().any(|start| name.starts_with(start)))?;
+                Some(format!("-D{name} (environment {variable}) has no effect: {instead}"))
+            },
+        )
     }
 }
 
 fn unquoted(text: &str) -> &str {
-    ['"', '\''].iter().find_map(|quote| text.strip_prefix(*quote)?.strip_suffix(*quote)).unwrap_or(text)
+    ['"', '\'']
+        .iter()
+        .find_map(|quote| text.strip_prefix(*quote)?.strip_suffix(*quote))
+        .unwrap_or(text)
 }

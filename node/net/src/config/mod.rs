@@ -1,7 +1,8 @@
 //! Loads and validates the node's configuration, which uses Kafka's keys.
 //!
-//! `-o` overrides the environment, which overrides the file. An unknown or unused key causes a warning; a key that asks for protection that
-//! klamm cannot provide is an error. Topic and group settings are interpreted by the core.
+//! `-o` overrides the environment, which overrides the file. An unknown or unused key causes a
+//! warning; a key that asks for protection that klamm cannot provide is an error. Topic and group
+//! settings are interpreted by the core.
 
 pub mod bucket;
 pub mod client;
@@ -21,7 +22,10 @@ mod take;
 
 use given::Given;
 pub use klamm_config::broker::Durability;
-use klamm_config::{BrokerConfig, Endpoint, Kind, LogDir, Properties, Roles, Valid, broker, connections, known, quorum};
+use klamm_config::{
+    BrokerConfig, Endpoint, Kind, LogDir, Properties, Roles, Valid, broker, connections, known,
+    quorum,
+};
 use klamm_protocol::id::{BrokerId, DirId, Uuid};
 use klamm_sys::host::host_name;
 use klamm_sys::net::Sockets;
@@ -75,50 +79,94 @@ pub struct Loaded {
     pub warnings: Vec<String>,
 }
 
-/// The memory that requests in work may hold together, unless `queued.max.request.bytes` says otherwise.
+/// The memory that requests in work may hold together, unless `queued.max.request.bytes` says
+/// otherwise.
 const HELD_BYTES_DEFAULT: i64 = 48 << 20;
 
 /// Connections that may wait to be accepted, unless `socket.listen.backlog.size` says otherwise.
 const BACKLOG_DEFAULT: i64 = 1024;
 
 impl Config {
-    /// What the core is told: this configuration for a node that was formatted as `cluster` with these directory ids, and whose listeners, those of
-    /// clients before those of the quorum, have these ports (those that were asked for, or the ones that port 0 became).
+    /// What the core is told: this configuration for a node that was formatted as `cluster` with
+    /// these directory ids, and whose listeners, those of clients before those of the quorum, have
+    /// these ports (those that were asked for, or the ones that port 0 became).
     ///
     /// # Errors
     /// One line, in Kafka's words: it names key and value.
-    pub fn broker(&self, cluster: &str, dirs: &[Uuid], ports: &[u16]) -> Result<BrokerConfig, String> {
+    pub fn broker(
+        &self,
+        cluster: &str,
+        dirs: &[Uuid],
+        ports: &[u16],
+    ) -> Result<BrokerConfig, String> {
         let mut ports = ports.iter();
-        let Listeners { clients, controllers, advertised, advertised_controllers, inter_broker } = &self.listeners;
+        let Listeners { clients, controllers, advertised, advertised_controllers, inter_broker } =
+            &self.listeners;
         let mut told = |bound: &[listeners::Endpoint], advertised: &[listeners::Endpoint]| {
-            let named = |endpoint: &listeners::Endpoint| advertised.iter().find(|told| told.name == endpoint.name).cloned();
-            bound.iter().zip(ports.by_ref()).map(|(e, port)| told(&self.given, &named(e).unwrap_or(e.clone()), *port)).collect()
+            let named = |endpoint: &listeners::Endpoint| {
+                advertised.iter().find(|told| told.name == endpoint.name).cloned()
+            };
+            bound
+                .iter()
+                .zip(ports.by_ref())
+                .map(|(e, port)| told(&self.given, &named(e).unwrap_or(e.clone()), *port))
+                .collect()
         };
-        let (endpoints, controllers) = (told(clients, advertised), told(controllers, advertised_controllers));
+        let (endpoints, controllers) =
+            (told(clients, advertised), told(controllers, advertised_controllers));
         let names = clients.iter().map(|endpoint| &endpoint.name);
-        let unadvertised = names.filter(|name| !advertised.iter().any(|told| told.name == **name)).cloned().collect();
-        let dirs = self.log_dirs.iter().zip(dirs).map(|(path, id)| LogDir { path: absolute(path), id: *id });
-        let config = BrokerConfig::new(self.node, cluster, endpoints, dirs.collect(), self.core_properties())?;
+        let unadvertised = names
+            .filter(|name| !advertised.iter().any(|told| told.name == **name))
+            .cloned()
+            .collect();
+        let dirs = self
+            .log_dirs
+            .iter()
+            .zip(dirs)
+            .map(|(path, id)| LogDir { path: absolute(path), id: *id });
+        let config = BrokerConfig::new(
+            self.node,
+            cluster,
+            endpoints,
+            dirs.collect(),
+            self.core_properties(),
+        )?;
         Ok(BrokerConfig { controllers, unadvertised, inter_broker: inter_broker.clone(), ..config })
     }
 
-    /// The properties that the core gets. It learns which passwords are set, but not their values. Unknown keys may be secrets too.
+    /// The properties that the core gets. It learns which passwords are set, but not their values.
+    /// Unknown keys may be secrets too.
     fn core_properties(&self) -> Properties {
         // Metadata responses tell these to every client anyway.
-        const PUBLISHED: [&str; 4] = ["advertised.listeners", "broker.id", "broker.rack", "node.id"];
+        const PUBLISHED: [&str; 4] =
+            ["advertised.listeners", "broker.id", "broker.rack", "node.id"];
         let known = || {
-            let set = self.given.iter().filter(|(key, value)| !judge::is_inactive(&self.given, key, value));
-            set.filter(|(key, _)| known::class(key).is_some_and(|class| class != known::Class::Refused))
+            let set = self
+                .given
+                .iter()
+                .filter(|(key, value)| !judge::is_inactive(&self.given, key, value));
+            set.filter(|(key, _)| {
+                known::class(key).is_some_and(|class| class != known::Class::Refused)
+            })
         };
-        let is_password = |key| broker::key(known::without_listener(key)).is_some_and(|key| key.kind == Kind::Password);
-        let hidden = known().filter(|(key, value)| self.given.is_hidden(key, value) && !PUBLISHED.contains(key));
+        let is_password = |key| {
+            broker::key(known::without_listener(key)).is_some_and(|key| key.kind == Kind::Password)
+        };
+        let hidden = known()
+            .filter(|(key, value)| self.given.is_hidden(key, value) && !PUBLISHED.contains(key));
         let hidden: Vec<&str> = hidden.map(|(key, _)| key).collect();
-        let hidden = (!hidden.is_empty()).then(|| (broker::HIDDEN_PROPERTIES.to_owned(), hidden.join(",")));
+        let hidden =
+            (!hidden.is_empty()).then(|| (broker::HIDDEN_PROPERTIES.to_owned(), hidden.join(",")));
         known()
-            .map(|(key, value)| (key.to_owned(), if is_password(key) { secrets::HIDDEN } else { value }.to_owned()))
+            .map(|(key, value)| {
+                (key.to_owned(), if is_password(key) { secrets::HIDDEN } else { value }.to_owned())
+            })
             .chain(hidden)
             .chain(klamm_sys::memory::property())
-            .chain(self.has_separate_metadata_dir().then(|| (broker::SEPARATE_METADATA_DIR.to_owned(), String::new())))
+            .chain(
+                self.has_separate_metadata_dir()
+                    .then(|| (broker::SEPARATE_METADATA_DIR.to_owned(), String::new())),
+            )
             .collect()
     }
 
@@ -133,7 +181,11 @@ impl Config {
     /// Where the quorum is told to dial this node.
     #[must_use]
     pub fn controllers(&self) -> Vec<Endpoint> {
-        self.listeners.advertised_controllers.iter().map(|endpoint| told(&self.given, endpoint, endpoint.port)).collect()
+        self.listeners
+            .advertised_controllers
+            .iter()
+            .map(|endpoint| told(&self.given, endpoint, endpoint.port))
+            .collect()
     }
 }
 
@@ -150,10 +202,16 @@ fn told(given: &Given, endpoint: &listeners::Endpoint, port: u16) -> Endpoint {
 /// As an operator finds it from any folder.
 pub fn absolute(path: &Path) -> String {
     // By its components: Kafka's tools name it without a slash at its end.
-    std::path::absolute(path).unwrap_or_else(|_| path.to_owned()).components().collect::<PathBuf>().display().to_string()
+    std::path::absolute(path)
+        .unwrap_or_else(|_| path.to_owned())
+        .components()
+        .collect::<PathBuf>()
+        .display()
+        .to_string()
 }
 
-/// Resolves config providers, checks every key, and reads what the node needs. An unknown key is a warning.
+/// Resolves config providers, checks every key, and reads what the node needs. An unknown key is a
+/// warning.
 ///
 /// # Errors
 /// One line for each problem: key, value, origin, and what would be right.
@@ -179,8 +237,10 @@ fn check_and_take(mut given: Given, is_strict: bool) -> Result<Loaded, Vec<Strin
     if is_strict {
         problems.append(&mut warnings);
     }
-    let config = problems.is_empty().then(|| take(&given, &mut problems)).filter(|_| problems.is_empty());
-    let printable = |lines: &[String]| lines.iter().map(|line| given.redact(line)).collect::<Vec<_>>();
+    let config =
+        problems.is_empty().then(|| take(&given, &mut problems)).filter(|_| problems.is_empty());
+    let printable =
+        |lines: &[String]| lines.iter().map(|line| given.redact(line)).collect::<Vec<_>>();
     // A misspelt key or an unset variable is often the cause of the error.
     let Some(config) = config else { return Err(printable(&[problems, warnings].concat())) };
     let warnings = printable(&[warnings, findings.warnings].concat());
@@ -192,22 +252,35 @@ fn respell(given: &mut Given) {
     const ASSIGNORS: &str = "org.apache.kafka.coordinator.group.assignor.";
     given.respell("group.consumer.migration.policy", str::to_ascii_lowercase);
     given.respell("group.consumer.assignors", |list| {
-        list.replace(&format!("{ASSIGNORS}UniformAssignor"), "uniform").replace(&format!("{ASSIGNORS}RangeAssignor"), "range")
+        list.replace(&format!("{ASSIGNORS}UniformAssignor"), "uniform")
+            .replace(&format!("{ASSIGNORS}RangeAssignor"), "range")
     });
 }
 
 /// Every key that klamm acts upon has a type and a range in core's table.
 fn check_values(given: &Given, problems: &mut Vec<String>) {
     for (name, value) in given.iter() {
-        let Some(key) = broker::key(name).filter(|_| !judge::is_inactive(given, name, value)) else { continue };
+        let Some(key) = broker::key(name).filter(|_| !judge::is_inactive(given, name, value))
+        else {
+            continue;
+        };
         let Err(wrong) = key.parse(value) else { continue };
         // Kafka's words begin with the value and the name, which the citation has said.
-        let why = wrong.rsplit_once(&format!(" for configuration {name}: ")).map_or(wrong.as_str(), |(_, why)| why);
+        let why = wrong
+            .rsplit_once(&format!(" for configuration {name}: "))
+            .map_or(wrong.as_str(), |(_, why)| why);
         let remedy = match (key.default, key.valid) {
             (Some(default), _) => format!("; the default is `{default}`"),
             // Kafka's words have named them.
             (None, Valid::Words(_)) => String::new(),
-            (None, Valid::Any | Valid::AtLeast(_) | Valid::Between(..) | Valid::BetweenOr(..) | Valid::Throttled) => {
+            (
+                None,
+                Valid::Any
+                | Valid::AtLeast(_)
+                | Valid::Between(..)
+                | Valid::BetweenOr(..)
+                | Valid::Throttled,
+            ) => {
                 format!("; expected {}", key.kind.example())
             }
         };
@@ -219,15 +292,24 @@ fn take(given: &Given, problems: &mut Vec<String>) -> Config {
     check_values(given, problems);
     let mut t = Taker { given, problems };
     let roles = t.list("process.roles", "broker,controller");
-    let roles = Roles { broker: roles.iter().any(|r| r == "broker"), controller: roles.iter().any(|r| r == "controller") };
-    let node = t.number(if given.get("node.id").is_none() { "broker.id" } else { "node.id" }, 1, 0, i64::from(i32::MAX));
+    let roles = Roles {
+        broker: roles.iter().any(|r| r == "broker"),
+        controller: roles.iter().any(|r| r == "controller"),
+    };
+    let node = t.number(
+        if given.get("node.id").is_none() { "broker.id" } else { "node.id" },
+        1,
+        0,
+        i64::from(i32::MAX),
+    );
     let mut dirs = data_dirs(&mut t);
     if dirs.is_empty() {
         t.wrong("log.dirs", "expected at least one directory");
     }
     let metadata_dir = metadata_dir(given, &mut dirs);
     check_quorum(&mut t, roles, node);
-    if let Err(why) = connections::overrides(given.get(connections::OVERRIDES).unwrap_or_default()) {
+    if let Err(why) = connections::overrides(given.get(connections::OVERRIDES).unwrap_or_default())
+    {
         t.wrong(connections::OVERRIDES, &why);
     }
     let idle = t.number("connections.max.idle.ms", 600_000, -1, i64::MAX);
@@ -236,9 +318,13 @@ fn take(given: &Given, problems: &mut Vec<String>) -> Config {
         node: BrokerId(i32::try_from(node).unwrap_or(0)),
         roles,
         metadata_dir,
-        durability: t.choice("log.durability", &[("fsync", Durability::Fsync), ("page-cache", Durability::PageCache)]),
+        durability: t.choice(
+            "log.durability",
+            &[("fsync", Durability::Fsync), ("page-cache", Durability::PageCache)],
+        ),
         frame_bytes_max: t.size("socket.request.max.bytes", 104_857_600, 1),
-        held_bytes_max: usize::try_from(if held < 1 { HELD_BYTES_DEFAULT } else { held }).unwrap_or(usize::MAX),
+        held_bytes_max: usize::try_from(if held < 1 { HELD_BYTES_DEFAULT } else { held })
+            .unwrap_or(usize::MAX),
         sockets: sockets(&mut t),
         connections_max: t.size("max.connections", i64::from(i32::MAX), 0),
         connections_per_ip_max: t.size("max.connections.per.ip", i64::from(i32::MAX), 0),
@@ -253,9 +339,14 @@ fn take(given: &Given, problems: &mut Vec<String>) -> Config {
 
 fn http(t: &mut Taker<'_>) -> Option<String> {
     let address = t.given.get("http.listen").filter(|address| !address.is_empty())?.to_owned();
-    let has_port = address.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok());
+    let has_port = address
+        .rsplit_once(':')
+        .is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok());
     if !has_port {
-        t.wrong("http.listen", "expected HOST:PORT, such as 127.0.0.1:9644 (0.0.0.0:9644 listens on all interfaces)");
+        t.wrong(
+            "http.listen",
+            "expected HOST:PORT, such as 127.0.0.1:9644 (0.0.0.0:9644 listens on all interfaces)",
+        );
     }
     if let Err(why) = http_logins(t.given) {
         t.problems.push(why);
@@ -263,14 +354,22 @@ fn http(t: &mut Taker<'_>) -> Option<String> {
     Some(address)
 }
 
-/// Each login of the HTTP port, as `name:password`. A config provider that supplies none must not leave the port open.
+/// Each login of the HTTP port, as `name:password`. A config provider that supplies none must not
+/// leave the port open.
 pub fn http_logins(given: &Given) -> Result<Vec<&str>, String> {
     const USERS: &str = "http.basic.auth.users";
     let scope = scope::Scope::global(given);
     let logins = scope.list(USERS);
-    let is_login = |login: &&str| login.split_once(':').is_some_and(|(name, password)| !name.is_empty() && !password.is_empty());
+    let is_login = |login: &&str| {
+        login
+            .split_once(':')
+            .is_some_and(|(name, password)| !name.is_empty() && !password.is_empty())
+    };
     if scope.get(USERS).is_none() && given.is_provided(USERS) {
-        return Err(scope.error(USERS, "the config provider's value is empty, which would leave the HTTP port open"));
+        return Err(scope.error(
+            USERS,
+            "the config provider's value is empty, which would leave the HTTP port open",
+        ));
     }
     if !logins.iter().all(is_login) || (logins.is_empty() && scope.get(USERS).is_some()) {
         return Err(scope.error(USERS, "expected name:password,... with no comma in a password"));
@@ -281,22 +380,35 @@ pub fn http_logins(given: &Given) -> Result<Vec<&str>, String> {
 /// `-1` leaves a buffer to the system, which fits it to each connection.
 fn sockets(t: &mut Taker<'_>) -> Sockets {
     let mut bytes = |key| u32::try_from(t.number(key, -1, -1, i64::from(i32::MAX))).ok();
-    let (send_bytes, receive_bytes) = (bytes("socket.send.buffer.bytes"), bytes("socket.receive.buffer.bytes"));
+    let (send_bytes, receive_bytes) =
+        (bytes("socket.send.buffer.bytes"), bytes("socket.receive.buffer.bytes"));
     let backlog = t.size("socket.listen.backlog.size", BACKLOG_DEFAULT, 1);
-    Sockets { send_bytes, receive_bytes, backlog: u32::try_from(backlog).expect("an `int` of Kafka's") }
+    Sockets {
+        send_bytes,
+        receive_bytes,
+        backlog: u32::try_from(backlog).expect("an `int` of Kafka's"),
+    }
 }
 
 fn data_dirs(t: &mut Taker<'_>) -> Vec<String> {
-    t.list(if t.given.get("log.dirs").is_some() { "log.dirs" } else { "log.dir" }, "/tmp/kafka-logs")
+    t.list(
+        if t.given.get("log.dirs").is_some() { "log.dirs" } else { "log.dir" },
+        "/tmp/kafka-logs",
+    )
 }
 
 /// The position of the metadata log's directory in `dirs`, to which it is added if necessary.
 fn metadata_dir(given: &Given, dirs: &mut Vec<String>) -> DirId {
-    let Some(own) = given.get("metadata.log.dir").filter(|dir| !dir.is_empty()) else { return DirId(0) };
-    let at = dirs.iter().position(|dir| absolute(Path::new(dir)) == absolute(Path::new(own))).unwrap_or_else(|| {
-        dirs.push(own.to_owned());
-        dirs.len() - 1
-    });
+    let Some(own) = given.get("metadata.log.dir").filter(|dir| !dir.is_empty()) else {
+        return DirId(0);
+    };
+    let at = dirs
+        .iter()
+        .position(|dir| absolute(Path::new(dir)) == absolute(Path::new(own)))
+        .unwrap_or_else(|| {
+            dirs.push(own.to_owned());
+            dirs.len() - 1
+        });
     DirId(u16::try_from(at).unwrap_or(0))
 }
 
@@ -313,13 +425,20 @@ fn check_quorum(t: &mut Taker<'_>, roles: Roles, node: i64) {
             let is_named = voters.iter().any(|(id, _)| i64::from(id.0) == node);
             // As Kafka: fixed voters are the controllers, no more and no fewer.
             if !voters.is_empty() && is_named != roles.controller {
-                let has = if roles.controller { "has the role `controller` and must be" } else { "is not a controller and must not be" };
+                let has = if roles.controller {
+                    "has the role `controller` and must be"
+                } else {
+                    "is not a controller and must not be"
+                };
                 t.wrong(VOTERS, &format!("node {node} {has} listed"));
             }
             if !roles.controller && voters.is_empty() && servers.is_empty() {
                 t.wrong(
                     "process.roles",
-                    &format!("a broker-only node needs the addresses of the controllers; set `{SERVERS}=HOST:PORT,...`"),
+                    &format!(
+                        "a broker-only node needs the addresses of the controllers; set \
+                         `{SERVERS}=HOST:PORT,...`"
+                    ),
                 );
             }
         }
@@ -356,13 +475,23 @@ mod tests {
 
     #[test]
     fn a_bad_value_names_key_value_and_remedy() {
-        assert_eq!(problem(&["node.id=seven"]), "`node.id=seven` (option -o): Not a number of type INT; expected an integer, such as 1");
+        assert_eq!(
+            problem(&["node.id=seven"]),
+            "`node.id=seven` (option -o): Not a number of type INT; expected an integer, such as 1"
+        );
         assert_eq!(
             problem(&["log.durability=maybe"]),
-            "`log.durability=maybe` (option -o): String must be one of: fsync, page-cache; the default is `fsync`"
+            "`log.durability=maybe` (option -o): String must be one of: fsync, page-cache; the \
+             default is `fsync`"
         );
-        assert_eq!(problem(&["num.partitions=0"]), "`num.partitions=0` (option -o): Value must be at least 1; the default is `1`");
-        assert_eq!(problem(&["process.roles=leader"]), "`process.roles=leader` (option -o): String must be one of: broker, controller");
+        assert_eq!(
+            problem(&["num.partitions=0"]),
+            "`num.partitions=0` (option -o): Value must be at least 1; the default is `1`"
+        );
+        assert_eq!(
+            problem(&["process.roles=leader"]),
+            "`process.roles=leader` (option -o): String must be one of: broker, controller"
+        );
     }
 
     #[test]
@@ -371,30 +500,62 @@ mod tests {
         let with = |more: &[&'static str]| [&controller[..], more].concat();
         assert!(problem(&with(&["controller.quorum.voters=1@a"])).contains("is not ID@HOST:PORT"));
         assert!(problem(&with(&["controller.quorum.voters=2@a:1"])).ends_with("must be listed"));
-        assert!(problem(&["process.roles=broker", "controller.quorum.voters=1@a:1"]).ends_with("must not be listed"));
-        assert!(problem(&with(&["controller.quorum.bootstrap.servers=a"])).contains("is not HOST:PORT"));
-        assert!(problem(&["process.roles=broker"]).contains("needs the addresses of the controllers"));
-        let loaded = load(&with(&["node.id=2", "controller.quorum.voters=1@a:1,2@b:2", "log.dirs=/a,/b", "metadata.log.dir=/b"]));
+        assert!(
+            problem(&["process.roles=broker", "controller.quorum.voters=1@a:1"])
+                .ends_with("must not be listed")
+        );
+        assert!(
+            problem(&with(&["controller.quorum.bootstrap.servers=a"])).contains("is not HOST:PORT")
+        );
+        assert!(
+            problem(&["process.roles=broker"]).contains("needs the addresses of the controllers")
+        );
+        let loaded = load(&with(&[
+            "node.id=2",
+            "controller.quorum.voters=1@a:1,2@b:2",
+            "log.dirs=/a,/b",
+            "metadata.log.dir=/b",
+        ]));
         assert_eq!(loaded.expect("valid").config.metadata_dir, DirId(1));
-        let config = load(&with(&["log.dirs=/a", "metadata.log.dir=/elsewhere"])).expect("valid").config;
-        assert_eq!((config.metadata_dir, config.log_dirs.len(), config.has_separate_metadata_dir()), (DirId(1), 2, true));
+        let config =
+            load(&with(&["log.dirs=/a", "metadata.log.dir=/elsewhere"])).expect("valid").config;
+        assert_eq!(
+            (config.metadata_dir, config.log_dirs.len(), config.has_separate_metadata_dir()),
+            (DirId(1), 2, true)
+        );
     }
 
     #[test]
     fn the_port_for_metrics_is_off_until_it_has_an_address() {
         assert_eq!(load(&[]).expect("valid").config.http, None);
-        assert_eq!(load(&["http.listen=127.0.0.1:0"]).expect("valid").config.http.as_deref(), Some("127.0.0.1:0"));
+        assert_eq!(
+            load(&["http.listen=127.0.0.1:0"]).expect("valid").config.http.as_deref(),
+            Some("127.0.0.1:0")
+        );
         assert!(problem(&["http.listen=9644"]).contains("expected HOST:PORT"));
     }
 
     #[test]
     fn the_listeners_of_the_quorum_follow_those_of_clients() {
-        let listeners = "listeners=CONTROLLER://127.0.0.1:0,OWN://127.0.0.1:0,PLAINTEXT://127.0.0.1:0";
+        let listeners =
+            "listeners=CONTROLLER://127.0.0.1:0,OWN://127.0.0.1:0,PLAINTEXT://127.0.0.1:0";
         let protocols = "listener.security.protocol.map=OWN:PLAINTEXT,PLAINTEXT:PLAINTEXT";
-        let loaded = load(&[listeners, protocols, "advertised.listeners=CONTROLLER://c:5,PLAINTEXT://h:0"]);
-        let told = loaded.expect("valid").config.broker("c", &[Uuid::ZERO], &[7, 8, 9]).expect("valid");
-        assert_eq!((told.endpoints[1].name.as_str(), told.endpoints[1].host.as_str(), told.endpoints[1].port), ("PLAINTEXT", "h", 8));
-        assert_eq!(told.advertised().map(|endpoint| endpoint.name.as_str()).collect::<Vec<_>>(), ["PLAINTEXT"]);
+        let loaded =
+            load(&[listeners, protocols, "advertised.listeners=CONTROLLER://c:5,PLAINTEXT://h:0"]);
+        let told =
+            loaded.expect("valid").config.broker("c", &[Uuid::ZERO], &[7, 8, 9]).expect("valid");
+        assert_eq!(
+            (
+                told.endpoints[1].name.as_str(),
+                told.endpoints[1].host.as_str(),
+                told.endpoints[1].port
+            ),
+            ("PLAINTEXT", "h", 8)
+        );
+        assert_eq!(
+            told.advertised().map(|endpoint| endpoint.name.as_str()).collect::<Vec<_>>(),
+            ["PLAINTEXT"]
+        );
         assert_eq!((told.controllers[0].host.as_str(), told.controllers[0].port), ("c", 5));
         assert_eq!(told.inter_broker, "PLAINTEXT");
     }
@@ -403,7 +564,11 @@ mod tests {
     fn what_sockets_hold_is_the_systems_to_say_unless_it_is_set() {
         let sockets = |options: &[&str]| load(options).expect("valid").config.sockets;
         assert_eq!(sockets(&[]), Sockets { send_bytes: None, receive_bytes: None, backlog: 1024 });
-        let set = sockets(&["socket.send.buffer.bytes=5", "socket.receive.buffer.bytes=-1", "socket.listen.backlog.size=7"]);
+        let set = sockets(&[
+            "socket.send.buffer.bytes=5",
+            "socket.receive.buffer.bytes=-1",
+            "socket.listen.backlog.size=7",
+        ]);
         assert_eq!(set, Sockets { send_bytes: Some(5), receive_bytes: None, backlog: 7 });
         assert!(problem(&["socket.send.buffer.bytes=-2"]).contains("from -1"));
     }
@@ -411,20 +576,34 @@ mod tests {
     #[test]
     fn an_unknown_key_names_its_neighbour() {
         let warnings = load(&["num.partitons=3"]).expect("only a warning").warnings;
-        assert_eq!(warnings, ["unknown configuration key `num.partitons` (option -o); did you mean `num.partitions`?"]);
+        assert_eq!(
+            warnings,
+            ["unknown configuration key `num.partitons` (option -o); did you mean \
+              `num.partitions`?"]
+        );
         assert!(problem(&["zookeeper.connect=localhost:2181"]).contains("ZooKeeper"));
     }
 
     #[test]
     fn silence_never_weakens_security() {
-        assert!(problem(&["authorizer.class.name=com.example.Authorizer"]).contains("cannot load this class"));
-        assert!(problem(&["log.durability=page-cache", "log.flush.interval.messages=1"]).contains("log.durability=fsync"));
+        assert!(
+            problem(&["authorizer.class.name=com.example.Authorizer"])
+                .contains("cannot load this class")
+        );
+        assert!(
+            problem(&["log.durability=page-cache", "log.flush.interval.messages=1"])
+                .contains("log.durability=fsync")
+        );
         assert!(load(&["log.flush.interval.messages=1"]).is_ok());
     }
 
     #[test]
     fn a_known_key_without_use_is_named_once() {
         let loaded = load(&["num.network.threads=3", "num.io.threads=8"]).expect("valid");
-        assert_eq!(loaded.warnings, ["ignoring Kafka configuration keys that klamm does not use: num.io.threads, num.network.threads"]);
+        assert_eq!(
+            loaded.warnings,
+            ["ignoring Kafka configuration keys that klamm does not use: num.io.threads, \
+              num.network.threads"]
+        );
     }
 }

@@ -1,9 +1,11 @@
 //! Reads Java's properties syntax, as `server.properties` uses it. Knows no key.
 //!
-//! Source: `java.util.Properties.load`. Unlike in Java, values lose trailing blanks (Kafka trims them anyway), and a byte order mark is skipped.
+//! Source: `java.util.Properties.load`. Unlike in Java, values lose trailing blanks (Kafka trims
+//! them anyway), and a byte order mark is skipped.
 
 /// Why [`parse`] fails.
-pub(super) const MALFORMED_ESCAPE: &str = r"`\u` must be followed by four hexadecimal digits; write `\\u` for a literal backslash";
+pub(super) const MALFORMED_ESCAPE: &str =
+    r"`\u` must be followed by four hexadecimal digits; write `\\u` for a literal backslash";
 
 /// One `key = value` of a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,7 +18,8 @@ pub struct Entry {
     pub line: usize,
 }
 
-/// All entries in the order of the file; a key may occur more than once, and then the last one counts.
+/// All entries in the order of the file; a key may occur more than once, and then the last one
+/// counts.
 ///
 /// # Errors
 /// The line of a `\u` that four hexadecimal digits do not follow.
@@ -52,7 +55,8 @@ fn continues(line: &str) -> bool {
     line.bytes().rev().take_while(|b| *b == b'\\').count() % 2 == 1
 }
 
-/// Splits at the first unescaped `=`, `:` or blank; blanks around one `=` or `:` belong to neither half.
+/// Splits at the first unescaped `=`, `:` or blank; blanks around one `=` or `:` belong to neither
+/// half.
 fn halves(line: &str) -> (&str, &str) {
     let mut escaped = false;
     let end = line.find(|c: char| {
@@ -121,7 +125,11 @@ mod tests {
 
     fn check(text: &str, want: &[(&str, &str)]) {
         let got = parse(text).expect("well-formed");
-        assert_eq!(got.iter().map(|e| (e.key.as_str(), e.value.as_str())).collect::<Vec<_>>(), want, "{text:?}");
+        assert_eq!(
+            got.iter().map(|e| (e.key.as_str(), e.value.as_str())).collect::<Vec<_>>(),
+            want,
+            "{text:?}"
+        );
     }
 
     #[test]
@@ -155,7 +163,9 @@ mod tests {
 
     #[test]
     fn a_written_line_reads_back() {
-        for (key, value) in [("cluster.id", "a=b:c"), ("odd key", "tab\there"), ("x", "back\\slash # no comment")] {
+        for (key, value) in
+            [("cluster.id", "a=b:c"), ("odd key", "tab\there"), ("x", "back\\slash # no comment")]
+        {
             check(&line(key, value), &[(key, value)]);
         }
     }

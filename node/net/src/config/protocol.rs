@@ -43,10 +43,17 @@ impl Protocol {
 
 fn map(given: &Given, problems: &mut Vec<String>) -> BTreeMap<String, String> {
     let mut map = BTreeMap::new();
-    for part in given.get(MAP).unwrap_or("").split(',').map(str::trim).filter(|part| !part.is_empty()) {
+    for part in
+        given.get(MAP).unwrap_or("").split(',').map(str::trim).filter(|part| !part.is_empty())
+    {
         match part.split_once(':') {
-            Some((name, protocol)) => drop(map.insert(name.trim().to_ascii_uppercase(), protocol.trim().to_ascii_uppercase())),
-            None => problems.push(format!("{}: `{part}` is not NAME:PROTOCOL, such as `PLAINTEXT:PLAINTEXT`", given.cite(MAP))),
+            Some((name, protocol)) => drop(
+                map.insert(name.trim().to_ascii_uppercase(), protocol.trim().to_ascii_uppercase()),
+            ),
+            None => problems.push(format!(
+                "{}: `{part}` is not NAME:PROTOCOL, such as `PLAINTEXT:PLAINTEXT`",
+                given.cite(MAP)
+            )),
         }
     }
     map
@@ -57,17 +64,32 @@ fn declared(map: &BTreeMap<String, String>, name: &str) -> Option<Protocol> {
     Protocol::named(map.get(name).map_or(name, String::as_str))
 }
 
-/// Checks that each of these listeners has a protocol. A controller listener defaults to PLAINTEXT only while no other one is secured.
-pub(super) fn check(given: &Given, names: &[&str], controllers: &[String], problems: &mut Vec<String>) {
+/// Checks that each of these listeners has a protocol. A controller listener defaults to PLAINTEXT
+/// only while no other one is secured.
+pub(super) fn check(
+    given: &Given,
+    names: &[&str],
+    controllers: &[String],
+    problems: &mut Vec<String>,
+) {
     let map = map(given, problems);
-    let is_secured = names.iter().any(|name| declared(&map, name).is_some_and(|protocol| protocol != Protocol::Plaintext));
+    let is_secured = names
+        .iter()
+        .any(|name| declared(&map, name).is_some_and(|protocol| protocol != Protocol::Plaintext));
     for name in names.iter().filter(|name| declared(&map, name).is_none()) {
         match map.get(*name) {
-            Some(other) => problems.push(format!("{}: unknown security protocol `{other}`; expected {}", given.cite(MAP), Protocol::NAMES)),
+            Some(other) => problems.push(format!(
+                "{}: unknown security protocol `{other}`; expected {}",
+                given.cite(MAP),
+                Protocol::NAMES
+            )),
             None if !is_secured && controllers.iter().any(|controller| controller == name) => {}
             None => {
                 let protocol = if is_secured { "SASL_SSL" } else { "PLAINTEXT" };
-                problems.push(format!("listener `{name}` has no security protocol; add one, as in `{MAP}={name}:{protocol}`"));
+                problems.push(format!(
+                    "listener `{name}` has no security protocol; add one, as in \
+                     `{MAP}={name}:{protocol}`"
+                ));
             }
         }
     }

@@ -1,4 +1,5 @@
-//! Looks up the TLS and SASL settings of one listener. `listener.name.NAME.MECHANISM.KEY` overrides `listener.name.NAME.KEY`, which overrides `KEY`.
+//! Looks up the TLS and SASL settings of one listener. `listener.name.NAME.MECHANISM.KEY` overrides
+//! `listener.name.NAME.KEY`, which overrides `KEY`.
 
 use super::given::Given;
 use super::jvm::SystemProperties;
@@ -38,18 +39,26 @@ impl<'a> Scope<'a> {
     }
 
     pub fn listener(given: &'a Given, name: &str) -> Self {
-        Self { given, prefixes: vec![format!("listener.name.{}.", name.to_ascii_lowercase()), String::new()] }
+        Self {
+            given,
+            prefixes: vec![format!("listener.name.{}.", name.to_ascii_lowercase()), String::new()],
+        }
     }
 
     pub fn mechanism(&self, mechanism: Mechanism) -> Self {
         let mut scope = self.clone();
-        scope.prefixes.insert(0, format!("{}{}.", self.prefixes[0], mechanism.name().to_ascii_lowercase()));
+        scope
+            .prefixes
+            .insert(0, format!("{}{}.", self.prefixes[0], mechanism.name().to_ascii_lowercase()));
         scope
     }
 
     /// In lower case; `None` for a client.
     pub(crate) fn listener_name(&self) -> Option<&str> {
-        self.prefixes.iter().rev().find_map(|prefix| prefix.strip_prefix("listener.name.")?.strip_suffix('.'))
+        self.prefixes
+            .iter()
+            .rev()
+            .find_map(|prefix| prefix.strip_prefix("listener.name.")?.strip_suffix('.'))
     }
 
     pub(crate) fn system(&self) -> &'a SystemProperties {
@@ -61,10 +70,13 @@ impl<'a> Scope<'a> {
         self.given.get(&format!("{}{key}", self.prefixes[0])).is_some()
     }
 
-    /// The full name and the value of the setting that applies. Of several spellings, Kafka's is in lower case, which sorts last.
+    /// The full name and the value of the setting that applies. Of several spellings, Kafka's is in
+    /// lower case, which sorts last.
     fn find(&self, key: &str) -> Option<(&'a str, &'a str)> {
         let mut wanted = self.prefixes.iter().map(|prefix| format!("{prefix}{key}"));
-        wanted.find_map(|wanted| self.given.iter().filter(|(name, _)| name.eq_ignore_ascii_case(&wanted)).last())
+        wanted.find_map(|wanted| {
+            self.given.iter().filter(|(name, _)| name.eq_ignore_ascii_case(&wanted)).last()
+        })
     }
 
     /// The value, even if it is empty.
@@ -88,7 +100,10 @@ impl<'a> Scope<'a> {
 
     /// A number that is not negative; smaller ones count as 0.
     pub fn number(&self, key: &str) -> Result<u64, String> {
-        self.text(key).parse::<i64>().map(|number| number.max(0).unsigned_abs()).map_err(|_| self.error(key, "expected an integer"))
+        self.text(key)
+            .parse::<i64>()
+            .map(|number| number.max(0).unsigned_abs())
+            .map_err(|_| self.error(key, "expected an integer"))
     }
 
     #[cfg(feature = "http")]
@@ -98,7 +113,8 @@ impl<'a> Scope<'a> {
 
     /// The name under which the key is set, or else the most specific one under which it could be.
     pub fn name(&self, key: &str) -> String {
-        self.find(key).map_or_else(|| format!("{}{key}", self.prefixes[0]), |(name, _)| name.to_owned())
+        self.find(key)
+            .map_or_else(|| format!("{}{key}", self.prefixes[0]), |(name, _)| name.to_owned())
     }
 
     pub(super) fn cite(&self, key: &str) -> String {
@@ -112,10 +128,16 @@ impl<'a> Scope<'a> {
 
     /// Fails if one of the keys names a Java class that is not built into klamm.
     pub fn refuse_classes(&self, keys: &[&str]) -> Result<(), String> {
-        let is_built_in =
-            |class: &str| class.strip_prefix("org.apache.kafka.common.security.").is_some_and(|rest| BUILT_IN.contains(&rest));
+        let is_built_in = |class: &str| {
+            class
+                .strip_prefix("org.apache.kafka.common.security.")
+                .is_some_and(|rest| BUILT_IN.contains(&rest))
+        };
         match keys.iter().find(|key| self.get(key).is_some_and(|class| !is_built_in(class))) {
-            Some(key) => Err(self.error(key, "klamm cannot load Java classes; remove the key to use the built-in behavior")),
+            Some(key) => Err(self.error(
+                key,
+                "klamm cannot load Java classes; remove the key to use the built-in behavior",
+            )),
             None => Ok(()),
         }
     }

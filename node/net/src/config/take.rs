@@ -8,7 +8,8 @@ pub(super) struct Taker<'a> {
 }
 
 impl Taker<'_> {
-    /// Notes that the value of `key` is wrong, and what would be right, unless something is known to be wrong with it already.
+    /// Notes that the value of `key` is wrong, and what would be right, unless something is known
+    /// to be wrong with it already.
     pub(super) fn wrong(&mut self, key: &str, want: &str) {
         let cited = self.given.cite(key);
         if !self.problems.iter().any(|known| known.starts_with(&cited)) {
@@ -40,7 +41,13 @@ impl Taker<'_> {
 
     /// The parts between commas.
     pub(super) fn list(&mut self, key: &str, default: &str) -> Vec<String> {
-        self.given.get(key).unwrap_or(default).split(',').map(|part| part.trim().to_owned()).filter(|part| !part.is_empty()).collect()
+        self.given
+            .get(key)
+            .unwrap_or(default)
+            .split(',')
+            .map(|part| part.trim().to_owned())
+            .filter(|part| !part.is_empty())
+            .collect()
     }
 
     /// One of a few words; the first one is the default.
@@ -50,7 +57,8 @@ impl Taker<'_> {
         if let Some((_, value)) = words.iter().find(|(word, _)| *word == text) {
             return *value;
         }
-        let want = words.iter().map(|(word, _)| format!("`{word}`")).collect::<Vec<_>>().join(" or ");
+        let want =
+            words.iter().map(|(word, _)| format!("`{word}`")).collect::<Vec<_>>().join(" or ");
         self.wrong(key, &format!("expected {want}"));
         default
     }

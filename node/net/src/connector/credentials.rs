@@ -12,7 +12,8 @@ use std::sync::{Arc, Mutex, OnceLock};
 #[derive(Debug)]
 pub struct Credentials {
     source: Source,
-    /// The last salt and iteration count, and the password hashed with them. All brokers have the same ones.
+    /// The last salt and iteration count, and the password hashed with them. All brokers have the
+    /// same ones.
     salted: Mutex<Option<(Vec<u8>, i32, Secret)>>,
     /// From the second reading of an ambiguous client file, and whether the next login uses them.
     alternative: OnceLock<(Arc<Self>, AtomicBool)>,
@@ -46,7 +47,10 @@ impl Credentials {
 
     /// What the next login uses.
     pub(super) fn current(self: &Arc<Self>) -> &Arc<Self> {
-        self.alternative.get().filter(|(_, is_used)| is_used.load(Ordering::Relaxed)).map_or(self, |(other, _)| other)
+        self.alternative
+            .get()
+            .filter(|(_, is_used)| is_used.load(Ordering::Relaxed))
+            .map_or(self, |(other, _)| other)
     }
 
     pub(super) fn on_rejected(&self, rejected: &Arc<Self>) {
@@ -57,7 +61,11 @@ impl Credentials {
 
     /// Reads the keys of Kafka's Java client, or librdkafka's where those are absent.
     pub(super) fn of_client(scope: &Scope<'_>) -> Result<Self, String> {
-        let key = if scope.get("sasl.mechanisms").is_some() { "sasl.mechanisms" } else { "sasl.mechanism" };
+        let key = if scope.get("sasl.mechanisms").is_some() {
+            "sasl.mechanisms"
+        } else {
+            "sasl.mechanism"
+        };
         Self::read(scope, Self::mechanism(scope, key, scope.text(key))?)
     }
 
@@ -65,13 +73,24 @@ impl Credentials {
     pub fn mechanism(scope: &Scope<'_>, key: &str, name: &str) -> Result<Mechanism, String> {
         Mechanism::named(&name.to_ascii_uppercase()).ok_or_else(|| {
             let is_kerberos = name.is_empty() || name.eq_ignore_ascii_case("GSSAPI");
-            let why = if is_kerberos { "Kerberos (GSSAPI), which is Kafka's default, is not supported" } else { "unknown mechanism" };
-            scope.error(key, format!("{why}; use PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 or OAUTHBEARER"))
+            let why = if is_kerberos {
+                "Kerberos (GSSAPI), which is Kafka's default, is not supported"
+            } else {
+                "unknown mechanism"
+            };
+            scope.error(
+                key,
+                format!("{why}; use PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 or OAUTHBEARER"),
+            )
         })
     }
 
     pub fn read(scope: &Scope<'_>, mechanism: Mechanism) -> Result<Self, String> {
-        scope.refuse_classes(&["sasl.client.callback.handler.class", "sasl.login.callback.handler.class", "sasl.login.class"])?;
+        scope.refuse_classes(&[
+            "sasl.client.callback.handler.class",
+            "sasl.login.callback.handler.class",
+            "sasl.login.class",
+        ])?;
         if mechanism == Mechanism::OAuthBearer {
             return Ok(Self::new(Source::Token(Box::new(TokenSource::new(scope)?))));
         }
@@ -80,32 +99,61 @@ impl Credentials {
             return Err(options.error("delegation tokens are not supported"));
         }
         let get = |name: &str| options.get(name).or(scope.get(&format!("sasl.{name}")));
-        let Some((user, password)) = get("username").zip(get("password")).filter(|(user, _)| user.len() <= NAME_BYTES_MAX) else {
-            let example = format!(r#"{} required username="NAME" password="PASSWORD";"#, jaas::module(mechanism));
+        let Some((user, password)) =
+            get("username").zip(get("password")).filter(|(user, _)| user.len() <= NAME_BYTES_MAX)
+        else {
+            let example = format!(
+                r#"{} required username="NAME" password="PASSWORD";"#,
+                jaas::module(mechanism)
+            );
             return Err(options.error(&format!(
-                "expected a login for {}, as in {example} (for kcat: `sasl.username` and `sasl.password`)",
+                "expected a login for {}, as in {example} (for kcat: `sasl.username` and \
+                 `sasl.password`)",
                 mechanism.name()
             )));
         };
-        Ok(Self::password(Login { mechanism, user: user.to_owned(), secret: Secret::new(password) }))
+        Ok(Self::password(Login {
+            mechanism,
+            user: user.to_owned(),
+            secret: Secret::new(password),
+        }))
     }
 
     pub(super) fn scram_login(&self) -> Option<(&str, Scram)> {
-        let Source::Password(Login { mechanism: Mechanism::Scram(scram), user, .. }) = &self.source else { return None };
+        let Source::Password(Login { mechanism: Mechanism::Scram(scram), user, .. }) = &self.source
+        else {
+            return None;
+        };
         Some((user, *scram))
     }
 
     pub(super) async fn login(&self) -> Result<Login, String> {
         match &self.source {
             Source::Password(login) => Ok(login.clone()),
-            Source::Token(source) => Ok(Login { mechanism: Mechanism::OAuthBearer, user: String::new(), secret: source.token().await? }),
+            Source::Token(source) => Ok(Login {
+                mechanism: Mechanism::OAuthBearer,
+                user: String::new(),
+                secret: source.token().await?,
+            }),
         }
     }
 
     /// [`Scram::salt_password`], computed once for each salt.
-    pub(super) fn salt_password(&self, scram: Scram, password: &Secret, salt: &[u8], iterations: i32) -> Secret {
+    pub(super) fn salt_password(
+        &self,
+        scram: Scram,
+        password: &Secret,
+        salt: &[u8],
+        iterations: i32,
+    ) -> Secret {
         let mut last = self.salted.lock().expect("nobody panics while holding it");
-        last.take_if(|(last_salt, last_iterations, _)| last_salt != salt || *last_iterations != iterations);
-        last.get_or_insert_with(|| (salt.to_vec(), iterations, scram.salt_password(password, salt, iterations))).2.clone()
+        last.take_if(|(last_salt, last_iterations, _)| {
+            last_salt != salt || *last_iterations != iterations
+        });
+        last.get_or_insert_with(|| {
+            (salt.to_vec(), iterations, scram.salt_password(password, salt, iterations))
+        })
+        .2
+        .clone()
     }
 }

@@ -1,4 +1,5 @@
-//! The security of outgoing connections, for other nodes and for klamm's own clients: TLS first, then a SASL login.
+//! The security of outgoing connections, for other nodes and for klamm's own clients: TLS first,
+//! then a SASL login.
 
 mod credentials;
 mod session;
@@ -33,12 +34,16 @@ struct Layers {
 }
 
 impl Connector {
-    /// Reads the security settings in a Kafka `client.properties`, or in a configuration file of librdkafka or kcat.
+    /// Reads the security settings in a Kafka `client.properties`, or in a configuration file of
+    /// librdkafka or kcat.
     ///
     /// # Errors
     /// One line, with the setting and the cause.
     pub fn from_file(path: &Path) -> Result<Self, String> {
-        let connectors: Vec<_> = config::client::readings(path)?.into_iter().map(|given| Self::from_properties(&given?)).collect();
+        let connectors: Vec<_> = config::client::readings(path)?
+            .into_iter()
+            .map(|given| Self::from_properties(&given?))
+            .collect();
         if let [Ok(first), Ok(second)] = &connectors[..]
             && let (Some(first), Some(second)) = (&first.0.credentials, &second.0.credentials)
         {
@@ -54,20 +59,29 @@ impl Connector {
     pub fn from_properties(given: &Given) -> Result<Self, String> {
         let scope = Scope::global(given);
         let protocol = match scope.get(PROTOCOL) {
-            Some(name) => Protocol::named(name).ok_or_else(|| format!("`{PROTOCOL}`: expected {}", Protocol::NAMES))?,
+            Some(name) => Protocol::named(name)
+                .ok_or_else(|| format!("`{PROTOCOL}`: expected {}", Protocol::NAMES))?,
             None if given.iter().any(|(key, _)| known::is_tls_or_sasl(key)) => {
-                return Err(format!("there are TLS or SASL settings, but no `{PROTOCOL}`; set it to {}", Protocol::NAMES));
+                return Err(format!(
+                    "there are TLS or SASL settings, but no `{PROTOCOL}`; set it to {}",
+                    Protocol::NAMES
+                ));
             }
             None => Protocol::Plaintext,
         };
         let tls = protocol.has_tls().then(|| Tls::of_client_file(&scope)).transpose()?;
-        let credentials = protocol.has_sasl().then(|| Credentials::of_client(&scope)).transpose()?.map(Arc::new);
+        let credentials =
+            protocol.has_sasl().then(|| Credentials::of_client(&scope)).transpose()?.map(Arc::new);
         let bootstrap = scope.get("bootstrap.servers").map(str::to_owned);
         Ok(Self(Arc::new(AssertUnwindSafe(Layers { tls, credentials, bootstrap }))))
     }
 
     pub fn new(tls: Option<Tls>, credentials: Option<Credentials>) -> Self {
-        Self(Arc::new(AssertUnwindSafe(Layers { tls, credentials: credentials.map(Arc::new), bootstrap: None })))
+        Self(Arc::new(AssertUnwindSafe(Layers {
+            tls,
+            credentials: credentials.map(Arc::new),
+            bootstrap: None,
+        })))
     }
 
     /// The user and the mechanism, if it logs in with SCRAM.
@@ -98,15 +112,21 @@ impl Connector {
     }
 
     /// Does the TLS handshake on a new connection to `host`, if there is one to do.
-    pub async fn secure(&self, host: &str, (reader, writer): (Reader, Writer)) -> io::Result<(Reader, Writer)> {
+    pub async fn secure(
+        &self,
+        host: &str,
+        (reader, writer): (Reader, Writer),
+    ) -> io::Result<(Reader, Writer)> {
         let Some(tls) = self.tls() else { return Ok((reader, writer)) };
         tls.connect(host, reader, writer).await.map_err(|error| {
             let hint = if Tls::is_plaintext_peer(&error) {
                 "; does this listener use TLS?"
             } else if error.kind() != io::ErrorKind::InvalidData {
-                "; the server has stopped or rejected the connection, or this listener does not use TLS"
+                "; the server has stopped or rejected the connection, or this listener does not \
+                 use TLS"
             } else if Tls::is_unknown_issuer(&error) {
-                "; the trust store (`ssl.truststore.location` or `ssl.ca.location`) lacks the authority of the server's certificate"
+                "; the trust store (`ssl.truststore.location` or `ssl.ca.location`) lacks the \
+                 authority of the server's certificate"
             } else {
                 ""
             };

@@ -1,4 +1,5 @@
-//! The client's side of a SASL session: logs in before the first request, and again before the session expires (KIP-368).
+//! The client's side of a SASL session: logs in before the first request, and again before the
+//! session expires (KIP-368).
 
 use super::Credentials;
 use crate::config::secrets::one_line;
@@ -22,7 +23,11 @@ const RENEW_AFTER: f64 = 0.8;
 
 /// Sends one request on a connection, and waits for its response.
 pub trait Transport: Send {
-    fn exchange(&mut self, version: i16, request: Request) -> impl Future<Output = io::Result<Response>> + Send;
+    fn exchange(
+        &mut self,
+        version: i16,
+        request: Request,
+    ) -> impl Future<Output = io::Result<Response>> + Send;
 }
 
 #[derive(Debug, Default)]
@@ -39,7 +44,11 @@ impl Session {
 
     /// Logs in if that is due. A rejected login is an error of the kind `PermissionDenied`.
     pub(crate) async fn renew(&mut self, transport: &mut impl Transport) -> io::Result<()> {
-        let Some(credentials) = self.credentials.as_ref().filter(|_| self.renew_at.is_none_or(|at| at <= Instant::now())) else {
+        let Some(credentials) = self
+            .credentials
+            .as_ref()
+            .filter(|_| self.renew_at.is_none_or(|at| at <= Instant::now()))
+        else {
             return Ok(());
         };
         let began = Instant::now();
@@ -50,38 +59,59 @@ impl Session {
                 credentials.on_rejected(current);
             }
         })?;
-        self.renew_at = lifetime.and_then(|lifetime| began.checked_add(lifetime.mul_f64(RENEW_AFTER)));
+        self.renew_at =
+            lifetime.and_then(|lifetime| began.checked_add(lifetime.mul_f64(RENEW_AFTER)));
         self.credentials.take_if(|_| self.renew_at.is_none());
         Ok(())
     }
 }
 
 /// Returns the lifetime of the session, if it has one.
-async fn log_in(credentials: &Arc<Credentials>, transport: &mut impl Transport) -> io::Result<Option<Duration>> {
+async fn log_in(
+    credentials: &Arc<Credentials>,
+    transport: &mut impl Transport,
+) -> io::Result<Option<Duration>> {
     let login = credentials.login().await.map_err(|why| rejected(&why))?;
     let mechanism = login.mechanism.name();
-    let Response::SaslHandshake(handshake) = send(transport, SaslHandshakeRequest { mechanism: mechanism.to_owned() }).await? else {
+    let Response::SaslHandshake(handshake) =
+        send(transport, SaslHandshakeRequest { mechanism: mechanism.to_owned() }).await?
+    else {
         unreachable!("it was decoded as this API");
     };
     match handshake.error_code {
         ErrorCode::NONE => {}
         ErrorCode::ILLEGAL_SASL_STATE => return Err(rejected("this listener does not use SASL")),
-        _ => return Err(rejected(&format!("this listener does not accept {mechanism}, only {}", handshake.mechanisms.join(", ")))),
+        _ => {
+            return Err(rejected(&format!(
+                "this listener does not accept {mechanism}, only {}",
+                handshake.mechanisms.join(", ")
+            )));
+        }
     }
     let mut nonce = [0; 24];
     random::fill(&mut nonce);
     let (mut client, mut message) = Client::start(login, nonce);
     loop {
-        let request = SaslAuthenticateRequest { auth_bytes: Bytes::copy_from_slice(message.expose()) };
-        let Response::SaslAuthenticate(response) = send(transport, request).await? else { unreachable!("it was decoded as this API") };
+        let request =
+            SaslAuthenticateRequest { auth_bytes: Bytes::copy_from_slice(message.expose()) };
+        let Response::SaslAuthenticate(response) = send(transport, request).await? else {
+            unreachable!("it was decoded as this API")
+        };
         if !response.error_code.is_none() {
-            return Err(rejected(response.error_message.as_deref().unwrap_or(response.error_code.name())));
+            return Err(rejected(
+                response.error_message.as_deref().unwrap_or(response.error_code.name()),
+            ));
         }
         let next;
         (client, next) = step(Arc::clone(credentials), client, response.auth_bytes).await?;
         match next.map_err(rejected)? {
             Some(next) => message = next,
-            None => return Ok(u64::try_from(response.session_lifetime_ms).ok().filter(|ms| *ms > 0).map(Duration::from_millis)),
+            None => {
+                return Ok(u64::try_from(response.session_lifetime_ms)
+                    .ok()
+                    .filter(|ms| *ms > 0)
+                    .map(Duration::from_millis));
+            }
         }
     }
 }
@@ -93,8 +123,9 @@ async fn step(
     message: Bytes,
 ) -> io::Result<(Client, Result<Option<Secret>, &'static str>)> {
     let step = move || {
-        let next =
-            client.step_with(&message, |scram, password, salt, iterations| credentials.salt_password(scram, password, salt, iterations));
+        let next = client.step_with(&message, |scram, password, salt, iterations| {
+            credentials.salt_password(scram, password, salt, iterations)
+        });
         (client, next)
     };
     klamm_sys::blocking::run(step).await

@@ -9,12 +9,14 @@ use std::collections::BTreeSet;
 
 /// Decodes either alphabet, with or without padding and line breaks.
 pub(super) fn base64(text: &str) -> Option<Vec<u8>> {
-    const ENGINE: GeneralPurpose = GeneralPurpose::new(&URL_SAFE, NO_PAD.with_decode_allow_trailing_bits(true));
+    const ENGINE: GeneralPurpose =
+        GeneralPurpose::new(&URL_SAFE, NO_PAD.with_decode_allow_trailing_bits(true));
     let text = text.replace('+', "-").replace('/', "_").replace(char::is_whitespace, "");
     ENGINE.decode(text.trim_end_matches('=')).ok()
 }
 
-/// Parses an object. A repeated name is an error, because the issuer may have meant the other value.
+/// Parses an object. A repeated name is an error, because the issuer may have meant the other
+/// value.
 pub(super) fn object(bytes: &[u8]) -> serde_json::Result<Value> {
     serde_json::from_slice::<UniqueNames>(bytes)?;
     serde_json::from_slice(bytes).map(Value::Object)
@@ -44,7 +46,14 @@ impl<'de> Visitor<'de> for UniqueNames {
         f.write_str("JSON")
     }
 
-    accept!(visit_unit(), visit_bool(bool), visit_i64(i64), visit_u64(u64), visit_f64(f64), visit_str(&str));
+    accept!(
+        visit_unit(),
+        visit_bool(bool),
+        visit_i64(i64),
+        visit_u64(u64),
+        visit_f64(f64),
+        visit_str(&str)
+    );
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Self, A::Error> {
         while items.next_element::<Self>()?.is_some() {}

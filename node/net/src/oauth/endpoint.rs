@@ -35,22 +35,35 @@ impl std::fmt::Debug for Remote {
 
 impl Endpoint {
     /// Reads the URL in `key`. As in Kafka, the `ssl.*` options of the JAAS entry apply to it.
-    pub(super) fn new(scope: &Scope<'_>, key: &str, jaas: Option<&Options>, redirects_max: usize) -> Result<Self, String> {
-        let text = scope.get(key).ok_or_else(|| format!("OAUTHBEARER needs `{key}`; unsigned tokens are not supported"))?;
+    pub(super) fn new(
+        scope: &Scope<'_>,
+        key: &str,
+        jaas: Option<&Options>,
+        redirects_max: usize,
+    ) -> Result<Self, String> {
+        let text = scope.get(key).ok_or_else(|| {
+            format!("OAUTHBEARER needs `{key}`; unsigned tokens are not supported")
+        })?;
         if scope.listener_name().is_some() {
             scope.system().check_url(text).map_err(|why| scope.error(key, why))?;
         }
-        let url = Url::parse(text).map_err(|why| scope.error(key, format!("invalid URL: {why}")))?;
+        let url =
+            Url::parse(text).map_err(|why| scope.error(key, format!("invalid URL: {why}")))?;
         match url.scheme() {
-            "file" => {
-                url.to_file_path().map(Self::File).map_err(|()| scope.error(key, "expected an absolute path, as in file:///etc/keys"))
-            }
+            "file" => url.to_file_path().map(Self::File).map_err(|()| {
+                scope.error(key, "expected an absolute path, as in file:///etc/keys")
+            }),
             "http" | "https" => {
                 if client::is_exposed(text) {
-                    warn!("`{}` does not use TLS, so anyone on the network path can impersonate users", scope.name(key));
+                    warn!(
+                        "`{}` does not use TLS, so anyone on the network path can impersonate \
+                         users",
+                        scope.name(key)
+                    );
                 }
                 let options = Given::of_secrets(jaas.into_iter().flat_map(Options::iter));
-                let tls = Tls::of_client(&Scope::global(&options)).map_err(|why| jaas.map(|jaas| jaas.error(&why)).unwrap_or(why))?;
+                let tls = Tls::of_client(&Scope::global(&options))
+                    .map_err(|why| jaas.map(|jaas| jaas.error(&why)).unwrap_or(why))?;
                 let client = Client::with_tls(&tls.client_config(), redirects_max)?;
                 Ok(Self::Http(Remote { url: text.to_owned(), client }))
             }
@@ -68,8 +81,17 @@ impl Endpoint {
 
 impl Remote {
     /// Returns the body of a successful response.
-    pub(super) async fn send(&self, method: &Method, headers: &BTreeMap<String, String>, body: String) -> Result<String, String> {
-        match self.client.fetch(Question { method, url: &self.url, headers, body }, RESPONSE_TIME_MAX).await? {
+    pub(super) async fn send(
+        &self,
+        method: &Method,
+        headers: &BTreeMap<String, String>,
+        body: String,
+    ) -> Result<String, String> {
+        match self
+            .client
+            .fetch(Question { method, url: &self.url, headers, body }, RESPONSE_TIME_MAX)
+            .await?
+        {
             (StatusCode::OK, body) => Ok(body),
             (status, _) => Err(format!("{self:?} responded with {status}")),
         }

@@ -1,4 +1,5 @@
-//! The identity provider's public keys (RFC 7517), and the choice of the one that verifies a token. Source: jose4j's key selector.
+//! The identity provider's public keys (RFC 7517), and the choice of the one that verifies a token.
+//! Source: jose4j's key selector.
 
 use super::encoding::{base64, object};
 use super::signatures::Algorithm;
@@ -38,7 +39,9 @@ struct Jwk {
 impl KeySet {
     /// Keys for other purposes are skipped, and unusable ones are logged.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
-        let set = object(text.as_bytes()).map_err(|error| format!("the key set is not JSON with unique names (line {})", error.line()))?;
+        let set = object(text.as_bytes()).map_err(|error| {
+            format!("the key set is not JSON with unique names (line {})", error.line())
+        })?;
         let listed = set["keys"]
             .as_array()
             .filter(|keys| keys.iter().all(|key| key.is_object() || key.is_null()))
@@ -51,7 +54,10 @@ impl KeySet {
             }
         }
         if let Some(first) = unusable.first() {
-            warn!("ignoring {} key(s) in the key set of the OAuth provider, such as {first}", unusable.len());
+            warn!(
+                "ignoring {} key(s) in the key set of the OAuth provider, such as {first}",
+                unusable.len()
+            );
         }
         Ok(Self(keys))
     }
@@ -60,13 +66,24 @@ impl KeySet {
         self.0.is_empty()
     }
 
-    /// As in Kafka, only the first key that fits is tried, and a key's `alg` only decides between several.
+    /// As in Kafka, only the first key that fits is tried, and a key's `alg` only decides between
+    /// several.
     pub(super) fn select(&self, header: &Header, algorithm: Algorithm) -> Option<&PKey<Public>> {
-        let agree = |ours: &Option<String>, theirs: &Option<String>| ours.is_none() || theirs.is_none() || ours == theirs;
-        let named = self.0.iter().filter(|(jwk, _)| jwk.kty == algorithm.key_type() && (header.kid.is_none() || jwk.kid == header.kid));
-        let mut keys: Vec<_> = named.filter(|(jwk, _)| agree(&jwk.x5t, &header.x5t) && agree(&jwk.x5t_s256, &header.x5t_s256)).collect();
+        let agree = |ours: &Option<String>, theirs: &Option<String>| {
+            ours.is_none() || theirs.is_none() || ours == theirs
+        };
+        let named = self.0.iter().filter(|(jwk, _)| {
+            jwk.kty == algorithm.key_type() && (header.kid.is_none() || jwk.kid == header.kid)
+        });
+        let mut keys: Vec<_> = named
+            .filter(|(jwk, _)| {
+                agree(&jwk.x5t, &header.x5t) && agree(&jwk.x5t_s256, &header.x5t_s256)
+            })
+            .collect();
         if keys.len() > 1 {
-            keys.retain(|(jwk, key)| jwk.alg.as_ref().is_none_or(|alg| *alg == header.alg) && algorithm.fits_curve(key));
+            keys.retain(|(jwk, key)| {
+                jwk.alg.as_ref().is_none_or(|alg| *alg == header.alg) && algorithm.fits_curve(key)
+            });
         }
         keys.first().map(|(_, key)| key)
     }
@@ -79,16 +96,23 @@ fn key(json: &Value) -> Result<Option<(Jwk, PKey<Public>)>, &'static str> {
         .ok()
         .filter(|_| ["x5u", "d"].iter().all(is_text))
         .ok_or("`kty` is missing, or a member has the wrong type")?;
-    if jwk.r#use.as_ref().is_some_and(|it| it != "sig") || jwk.key_ops.as_ref().is_some_and(|all| all.iter().all(|it| it != "verify")) {
+    if jwk.r#use.as_ref().is_some_and(|it| it != "sig")
+        || jwk.key_ops.as_ref().is_some_and(|all| all.iter().all(|it| it != "verify"))
+    {
         return Ok(None);
     }
-    let key = public_key(&jwk.kty, json).ok_or("it is not a valid RSA, P-256, P-384, P-521, Ed25519 or Ed448 key")?;
-    let chain: Option<Vec<X509>> = jwk.x5c.iter().map(|text| X509::from_der(&base64(text)?).ok()).collect();
+    let key = public_key(&jwk.kty, json)
+        .ok_or("it is not a valid RSA, P-256, P-384, P-521, Ed25519 or Ed448 key")?;
+    let chain: Option<Vec<X509>> =
+        jwk.x5c.iter().map(|text| X509::from_der(&base64(text)?).ok()).collect();
     if let Some(certificate) = chain.ok_or("`x5c` has an invalid certificate")?.first() {
-        if certificate.public_key().and_then(|certified| certified.public_key_to_der()).ok() != key.public_key_to_der().ok() {
+        if certificate.public_key().and_then(|certified| certified.public_key_to_der()).ok()
+            != key.public_key_to_der().ok()
+        {
             return Err("the certificate in `x5c` is for another key");
         }
-        let thumbprint = |digest| certificate.digest(digest).ok().map(|bytes| URL_SAFE_NO_PAD.encode(bytes));
+        let thumbprint =
+            |digest| certificate.digest(digest).ok().map(|bytes| URL_SAFE_NO_PAD.encode(bytes));
         jwk.x5t = jwk.x5t.or_else(|| thumbprint(MessageDigest::sha1()));
         jwk.x5t_s256 = jwk.x5t_s256.or_else(|| thumbprint(MessageDigest::sha256()));
     }
@@ -104,7 +128,11 @@ fn public_key(key_type: &str, json: &Value) -> Option<PKey<Public>> {
     };
     match (key_type, json["crv"].as_str()) {
         // With the exponent 1, anyone could sign.
-        ("RSA", _) => Rsa::from_public_components(number("n")?, number("e").filter(|e| e.num_bits() > 1)?).and_then(PKey::from_rsa).ok(),
+        ("RSA", _) => {
+            Rsa::from_public_components(number("n")?, number("e").filter(|e| e.num_bits() > 1)?)
+                .and_then(PKey::from_rsa)
+                .ok()
+        }
         ("EC", Some("P-256")) => point(Nid::X9_62_PRIME256V1),
         ("EC", Some("P-384")) => point(Nid::SECP384R1),
         ("EC", Some("P-521")) => point(Nid::SECP521R1),

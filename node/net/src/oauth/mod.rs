@@ -1,4 +1,5 @@
-//! The parts of OAUTHBEARER that need files, HTTP or signatures: verifying a client's token, and getting one's own (KIP-768).
+//! The parts of OAUTHBEARER that need files, HTTP or signatures: verifying a client's token, and
+//! getting one's own (KIP-768).
 
 mod claims;
 mod encoding;

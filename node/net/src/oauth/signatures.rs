@@ -52,15 +52,26 @@ impl Algorithm {
         key.ec_key().is_ok_and(|key| key.group().curve_name() == Some(curve))
     }
 
-    pub(super) fn verify(self, key: &PKey<Public>, message: &[u8], signature: &[u8]) -> Result<(), &'static str> {
+    pub(super) fn verify(
+        self,
+        key: &PKey<Public>,
+        message: &[u8],
+        signature: &[u8],
+    ) -> Result<(), &'static str> {
         if self.key_type() == "RSA" && key.bits() < RSA_BITS_MIN {
             return Err("the provider's RSA key has fewer than 2048 bits");
         }
-        let is_valid = self.fits_curve(key) && self.is_valid(key, message, signature).unwrap_or(false);
+        let is_valid =
+            self.fits_curve(key) && self.is_valid(key, message, signature).unwrap_or(false);
         if is_valid { Ok(()) } else { Err("invalid token: InvalidSignature") }
     }
 
-    fn is_valid(self, key: &PKey<Public>, message: &[u8], signature: &[u8]) -> Result<bool, ErrorStack> {
+    fn is_valid(
+        self,
+        key: &PKey<Public>,
+        message: &[u8],
+        signature: &[u8],
+    ) -> Result<bool, ErrorStack> {
         let width = key.bits().div_ceil(8) as usize;
         match self {
             Self::Rsa(digest) => Verifier::new(digest, key)?.verify_oneshot(signature, message),
@@ -72,7 +83,11 @@ impl Algorithm {
             }
             Self::Ecdsa(digest, _) if signature.len() == 2 * width => {
                 let (r, s) = signature.split_at(width);
-                let der = EcdsaSig::from_private_components(BigNum::from_slice(r)?, BigNum::from_slice(s)?)?.to_der()?;
+                let der = EcdsaSig::from_private_components(
+                    BigNum::from_slice(r)?,
+                    BigNum::from_slice(s)?,
+                )?
+                .to_der()?;
                 Verifier::new(digest, key)?.verify_oneshot(&der, message)
             }
             Self::RsaPss(_) | Self::Ecdsa(..) => Ok(false),

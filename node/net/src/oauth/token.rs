@@ -26,9 +26,13 @@ pub(super) struct Header {
 
 impl<'a> Token<'a> {
     pub(super) fn parse(bytes: &'a [u8]) -> Result<Self, &'static str> {
-        let token = Self::split(bytes).filter(|token| token.header.alg != "none").ok_or("the token is not a signed JWT")?;
+        let token = Self::split(bytes)
+            .filter(|token| token.header.alg != "none")
+            .ok_or("the token is not a signed JWT")?;
         let Header { cty, crit, b64, .. } = &token.header;
-        let is_nested = cty.as_ref().is_some_and(|cty| ["jwt", "application/jwt"].contains(&cty.to_ascii_lowercase().as_str()));
+        let is_nested = cty.as_ref().is_some_and(|cty| {
+            ["jwt", "application/jwt"].contains(&cty.to_ascii_lowercase().as_str())
+        });
         if is_nested || *b64 == Some(false) || crit.iter().flatten().any(|name| name != "b64") {
             return Err("nested tokens, unencoded claims and critical headers are not supported");
         }
@@ -38,9 +42,16 @@ impl<'a> Token<'a> {
     fn split(bytes: &'a [u8]) -> Option<Self> {
         // RFC 6750, section 2.1
         let text = std::str::from_utf8(bytes).ok()?.trim_end_matches('=');
-        let (signed, signature) = text.rsplit_once('.').filter(|_| !text.contains(|c: char| c == '=' || c.is_whitespace()))?;
+        let (signed, signature) = text
+            .rsplit_once('.')
+            .filter(|_| !text.contains(|c: char| c == '=' || c.is_whitespace()))?;
         let (header, claims) = signed.split_once('.')?;
         let header = Header::deserialize(object(&base64(header)?).ok()?).ok()?;
-        Some(Self { header, claims: object(&base64(claims)?).ok()?, signed, signature: base64(signature)? })
+        Some(Self {
+            header,
+            claims: object(&base64(claims)?).ok()?,
+            signed,
+            signature: base64(signature)?,
+        })
     }
 }

@@ -1,4 +1,5 @@
-//! Stands in for OAuth in builds without the `http` feature, such as the simulator's. A configuration that asks for it is an error there.
+//! Stands in for OAuth in builds without the `http` feature, such as the simulator's. A
+//! configuration that asks for it is an error there.
 
 use crate::config::scope::Scope;
 use klamm_metadata::security::Secret;

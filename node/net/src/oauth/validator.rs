@@ -1,4 +1,5 @@
-//! Verifies the tokens of clients against the identity provider's signing keys (JWKS), and keeps those keys current.
+//! Verifies the tokens of clients against the identity provider's signing keys (JWKS), and keeps
+//! those keys current.
 
 use super::claims::Expected;
 use super::endpoint::{self, Endpoint};
@@ -37,23 +38,36 @@ struct Shared {
 }
 
 impl Validator {
-    /// A file must be valid now. A URL is fetched in the background, so that a node restarts while the provider is down.
+    /// A file must be valid now. A URL is fetched in the background, so that a node restarts while
+    /// the provider is down.
     pub fn new(scope: &Scope<'_>) -> Result<Self, String> {
         scope.refuse_classes(&["sasl.oauthbearer.jwt.validator.class"])?;
-        let (endpoint, expected) = (Endpoint::new(scope, JWKS, Some(&Options::read(scope)?), REDIRECTS_MAX)?, Expected::read(scope)?);
-        let shared = Arc::new(Shared { endpoint, expected, keys: None.into(), last_fetch: None.into() });
+        let (endpoint, expected) = (
+            Endpoint::new(scope, JWKS, Some(&Options::read(scope)?), REDIRECTS_MAX)?,
+            Expected::read(scope)?,
+        );
+        let shared =
+            Arc::new(Shared { endpoint, expected, keys: None.into(), last_fetch: None.into() });
         if let Endpoint::File(path) = &shared.endpoint {
-            if endpoint::read(path).and_then(|text| shared.update(text)).map_err(|why| scope.error(JWKS, why))?.is_empty() {
-                return Err(scope.error(JWKS, "the key set has no RSA, EC or EdDSA key for signatures"));
+            if endpoint::read(path)
+                .and_then(|text| shared.update(text))
+                .map_err(|why| scope.error(JWKS, why))?
+                .is_empty()
+            {
+                return Err(
+                    scope.error(JWKS, "the key set has no RSA, EC or EdDSA key for signatures")
+                );
             }
         } else {
-            let interval = Duration::from_millis(scope.number("sasl.oauthbearer.jwks.endpoint.refresh.ms")?);
+            let interval =
+                Duration::from_millis(scope.number("sasl.oauthbearer.jwks.endpoint.refresh.ms")?);
             background::spawn(keep_current(Arc::downgrade(&shared), interval));
         }
         Ok(Self(shared))
     }
 
-    /// Verifies a token on another thread. An error is the reason for the audit log, and never quotes the token.
+    /// Verifies a token on another thread. An error is the reason for the audit log, and never
+    /// quotes the token.
     pub async fn verify(self, token: Secret, now: Timestamp) -> Result<Verified, String> {
         background::spawn(async move { self.0.verify(token.expose(), now).await })
             .await
@@ -68,16 +82,27 @@ impl Shared {
         let mut keys = self.keys();
         if let Endpoint::File(path) = &self.endpoint {
             // As in Kafka, a key that was removed from the file verifies no further token.
-            keys = endpoint::read(path).and_then(|text| self.update(text)).map_err(|why| format!("`{JWKS}`: {why}"))?;
+            keys = endpoint::read(path)
+                .and_then(|text| self.update(text))
+                .map_err(|why| format!("`{JWKS}`: {why}"))?;
         } else if keys.select(&header, algorithm).is_none() && self.refresh().await {
             keys = self.keys();
         }
-        algorithm.verify(keys.select(&header, algorithm).ok_or(NO_KEY)?, signed.as_bytes(), &signature)?;
+        algorithm.verify(
+            keys.select(&header, algorithm).ok_or(NO_KEY)?,
+            signed.as_bytes(),
+            &signature,
+        )?;
         self.expected.check(&claims, now)
     }
 
     fn keys(&self) -> Arc<KeySet> {
-        self.keys.lock().expect("nobody panics while holding it").as_ref().map(|(_, keys)| Arc::clone(keys)).unwrap_or_default()
+        self.keys
+            .lock()
+            .expect("nobody panics while holding it")
+            .as_ref()
+            .map(|(_, keys)| Arc::clone(keys))
+            .unwrap_or_default()
     }
 
     /// An empty set replaces the keys too: the provider has withdrawn them.
@@ -98,7 +123,9 @@ impl Shared {
             return !has_failed;
         }
         let fetched = self.endpoint.get().await.and_then(|text| self.update(text));
-        let had_failed = last.replace((Instant::now(), fetched.is_err())).is_some_and(|(_, has_failed)| has_failed);
+        let had_failed = last
+            .replace((Instant::now(), fetched.is_err()))
+            .is_some_and(|(_, has_failed)| has_failed);
         if let (Err(why), false) = (&fetched, had_failed) {
             warn!("cannot get the signing keys of OAuth tokens (`{JWKS}`): {why}; retrying");
         }
@@ -108,7 +135,11 @@ impl Shared {
 
 async fn keep_current(shared: Weak<Shared>, interval: Duration) {
     while let Some(shared) = shared.upgrade() {
-        let pause = if shared.refresh().await { interval.max(REFRESH_INTERVAL_MIN) } else { REFRESH_INTERVAL_MIN };
+        let pause = if shared.refresh().await {
+            interval.max(REFRESH_INTERVAL_MIN)
+        } else {
+            REFRESH_INTERVAL_MIN
+        };
         drop(shared);
         tokio::time::sleep(pause).await;
     }

@@ -1,4 +1,5 @@
-//! Matches a host with the names in a certificate as Java does (RFC 2818). OpenSSL's matching would refuse `*.kafka`.
+//! Matches a host with the names in a certificate as Java does (RFC 2818). OpenSSL's matching would
+//! refuse `*.kafka`.
 
 use super::certificate::Certificate;
 use std::net::IpAddr;
@@ -13,13 +14,20 @@ pub(super) struct Names {
 impl Names {
     /// Java ignores all of them if one is a URI that it cannot parse.
     pub(super) fn of(certificate: &Certificate) -> Self {
-        let mut names: Vec<_> = certificate.x509().subject_alt_names().into_iter().flatten().collect();
-        let is_malformed = names.iter().filter_map(|name| name.uri()).any(|uri| !uri.contains(':') || uri.contains(' '));
+        let mut names: Vec<_> =
+            certificate.x509().subject_alt_names().into_iter().flatten().collect();
+        let is_malformed = names
+            .iter()
+            .filter_map(|name| name.uri())
+            .any(|uri| !uri.contains(':') || uri.contains(' '));
         names.retain(|_| !is_malformed);
         Self {
             is_malformed,
             dns: names.iter().filter_map(|name| name.dnsname().map(str::to_owned)).collect(),
-            addresses: names.iter().filter_map(|name| name.ipaddress().map(<[u8]>::to_vec)).collect(),
+            addresses: names
+                .iter()
+                .filter_map(|name| name.ipaddress().map(<[u8]>::to_vec))
+                .collect(),
         }
     }
 
@@ -36,7 +44,8 @@ impl Names {
     }
 }
 
-/// A public authority does not verify common names, and issues only wildcards of the form `*.example.org`.
+/// A public authority does not verify common names, and issues only wildcards of the form
+/// `*.example.org`.
 pub(super) fn is_named(host: &str, certificate: &Certificate, is_public: bool) -> bool {
     let Names { mut dns, addresses, .. } = Names::of(certificate);
     if let Ok(ip) = host.parse() {
@@ -50,10 +59,16 @@ pub(super) fn is_named(host: &str, certificate: &Certificate, is_public: bool) -
 }
 
 fn matches(host: &str, pattern: &str, is_public: bool) -> bool {
-    let (Some((label, domain)), Some((first, rest))) = (host.split_once('.'), pattern.split_once('.')) else { return host == pattern };
+    let (Some((label, domain)), Some((first, rest))) =
+        (host.split_once('.'), pattern.split_once('.'))
+    else {
+        return host == pattern;
+    };
     let Some((prefix, suffix)) = first.split_once('*') else { return host == pattern };
     let is_allowed = !is_public || (first == "*" && rest.contains('.'));
-    is_allowed && domain == rest && label.strip_prefix(prefix).is_some_and(|label| label.ends_with(suffix))
+    is_allowed
+        && domain == rest
+        && label.strip_prefix(prefix).is_some_and(|label| label.ends_with(suffix))
 }
 
 pub(super) fn octets(ip: IpAddr) -> Vec<u8> {
@@ -78,7 +93,11 @@ mod tests {
             ("a.example.org", "a*a.example.org", false, false),
             ("kafka", "*", false, false),
         ] {
-            assert_eq!([false, true].map(|is_public| matches(host, pattern, is_public)), [private, public], "{host} and {pattern}");
+            assert_eq!(
+                [false, true].map(|is_public| matches(host, pattern, is_public)),
+                [private, public],
+                "{host} and {pattern}"
+            );
         }
     }
 }

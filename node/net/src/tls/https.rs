@@ -1,4 +1,5 @@
-//! Gives the HTTP client, which uses rustls, the same stores and verification as all other connections.
+//! Gives the HTTP client, which uses rustls, the same stores and verification as all other
+//! connections.
 
 use super::Tls;
 use super::certificate::Certificate;
@@ -6,13 +7,20 @@ use super::trust::Trust;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{ResolvesClientCert, Resumption};
 use rustls::crypto::{CryptoProvider, verify_tls13_signature_with_raw_key};
-use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
+use rustls::pki_types::{
+    CertificateDer, PrivatePkcs8KeyDer, ServerName, SubjectPublicKeyInfoDer, UnixTime,
+};
 use rustls::sign::CertifiedKey;
-use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, OtherError, SignatureScheme};
+use rustls::{
+    CertificateError, ClientConfig, DigitallySignedStruct, Error, OtherError, SignatureScheme,
+};
 use std::sync::Arc;
 use tracing::warn;
 
-#[expect(deprecated, reason = "ring has no post-quantum key exchange, but builds much faster than aws-lc")]
+#[expect(
+    deprecated,
+    reason = "ring has no post-quantum key exchange, but builds much faster than aws-lc"
+)]
 fn provider() -> CryptoProvider {
     rustls::crypto::ring::default_provider()
 }
@@ -27,16 +35,27 @@ impl Tls {
     /// Each connection uses the stores as they are then.
     pub(crate) fn client_config(&self) -> Arc<ClientConfig> {
         let (mut provider, loaded) = (provider(), self.0.current());
-        let enabled = [&loaded.settings().suites.tls13[..], &loaded.settings().suites.tls12].concat();
-        provider.cipher_suites.retain(|it| enabled.contains(&it.suite().as_str().unwrap_or_default().replace("TLS13_", "TLS_").as_str()));
+        let enabled =
+            [&loaded.settings().suites.tls13[..], &loaded.settings().suites.tls12].concat();
+        provider.cipher_suites.retain(|it| {
+            enabled.contains(
+                &it.suite().as_str().unwrap_or_default().replace("TLS13_", "TLS_").as_str(),
+            )
+        });
         Arc::new(config(provider, Stores::Reloaded(self.clone())))
     }
 }
 
 fn config(provider: CryptoProvider, stores: Stores) -> ClientConfig {
-    let (builder, stores) = (ClientConfig::builder_with_provider(Arc::new(provider)), Arc::new(stores));
-    let builder = builder.with_safe_default_protocol_versions().expect("ring has all suites that can be enabled");
-    let mut config = builder.dangerous().with_custom_certificate_verifier(stores.clone()).with_client_cert_resolver(stores);
+    let (builder, stores) =
+        (ClientConfig::builder_with_provider(Arc::new(provider)), Arc::new(stores));
+    let builder = builder
+        .with_safe_default_protocol_versions()
+        .expect("ring has all suites that can be enabled");
+    let mut config = builder
+        .dangerous()
+        .with_custom_certificate_verifier(stores.clone())
+        .with_client_cert_resolver(stores);
     config.resumption = Resumption::disabled();
     config
 }
@@ -56,12 +75,17 @@ impl ServerCertVerifier for Stores {
         _ocsp: &[u8],
         _now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let presented = [own].into_iter().chain(intermediates).map(parse).collect::<Result<Vec<_>, _>>()?;
+        let presented =
+            [own].into_iter().chain(intermediates).map(parse).collect::<Result<Vec<_>, _>>()?;
         let verdict = match self {
             Self::Fixed(trust) => trust.verify_server(&name.to_str(), &presented),
-            Self::Reloaded(tls) => tls.0.current().trust().verify_server(&name.to_str(), &presented),
+            Self::Reloaded(tls) => {
+                tls.0.current().trust().verify_server(&name.to_str(), &presented)
+            }
         };
-        verdict.map(|()| ServerCertVerified::assertion()).map_err(|refusal| OtherError(Arc::new(refusal)).into())
+        verdict
+            .map(|()| ServerCertVerified::assertion())
+            .map_err(|refusal| OtherError(Arc::new(refusal)).into())
     }
 
     fn verify_tls12_signature(
@@ -70,11 +94,21 @@ impl ServerCertVerifier for Stores {
         der: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let (key, schemes) = (public_key(der)?, provider().signature_verification_algorithms.mapping);
-        let key = webpki::RawPublicKeyEntity::try_from(&key).map_err(|_| CertificateError::BadEncoding)?;
-        let mut algorithms = schemes.iter().filter(|(scheme, _)| *scheme == signed.scheme).flat_map(|(_, algorithms)| *algorithms);
-        let is_valid = algorithms.any(|algorithm| key.verify_signature(*algorithm, message, signed.signature()).is_ok());
-        if is_valid { Ok(HandshakeSignatureValid::assertion()) } else { Err(CertificateError::BadSignature.into()) }
+        let (key, schemes) =
+            (public_key(der)?, provider().signature_verification_algorithms.mapping);
+        let key = webpki::RawPublicKeyEntity::try_from(&key)
+            .map_err(|_| CertificateError::BadEncoding)?;
+        let mut algorithms = schemes
+            .iter()
+            .filter(|(scheme, _)| *scheme == signed.scheme)
+            .flat_map(|(_, algorithms)| *algorithms);
+        let is_valid = algorithms
+            .any(|algorithm| key.verify_signature(*algorithm, message, signed.signature()).is_ok());
+        if is_valid {
+            Ok(HandshakeSignatureValid::assertion())
+        } else {
+            Err(CertificateError::BadSignature.into())
+        }
     }
 
     fn verify_tls13_signature(
@@ -83,7 +117,12 @@ impl ServerCertVerifier for Stores {
         der: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature_with_raw_key(message, &public_key(der)?, signed, &provider().signature_verification_algorithms)
+        verify_tls13_signature_with_raw_key(
+            message,
+            &public_key(der)?,
+            signed,
+            &provider().signature_verification_algorithms,
+        )
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -92,16 +131,26 @@ impl ServerCertVerifier for Stores {
 }
 
 impl ResolvesClientCert for Stores {
-    fn resolve(&self, _issuers: &[&[u8]], _schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+    fn resolve(
+        &self,
+        _issuers: &[&[u8]],
+        _schemes: &[SignatureScheme],
+    ) -> Option<Arc<CertifiedKey>> {
         let Self::Reloaded(tls) = self else { return None };
         let loaded = tls.0.current();
         let identity = loaded.identity()?;
         let key = PrivatePkcs8KeyDer::from(identity.key().private_key_to_pkcs8().ok()?);
         let Ok(key) = provider().key_provider.load_private_key(key.into()) else {
-            warn!("sending no client certificate: HTTPS requests need RSA with 2048, 3072 or 4096 bits, P-256, P-384 or Ed25519");
+            warn!(
+                "sending no client certificate: HTTPS requests need RSA with 2048, 3072 or 4096 \
+                 bits, P-256, P-384 or Ed25519"
+            );
             return None;
         };
-        Some(Arc::new(CertifiedKey::new(identity.chain().iter().map(|it| it.der().to_vec().into()).collect(), key)))
+        Some(Arc::new(CertifiedKey::new(
+            identity.chain().iter().map(|it| it.der().to_vec().into()).collect(),
+            key,
+        )))
     }
 
     fn has_certs(&self) -> bool {
@@ -114,6 +163,8 @@ fn parse(der: &CertificateDer<'_>) -> Result<Certificate, CertificateError> {
 }
 
 /// Given a whole certificate, rustls would apply webpki's rules to it.
-fn public_key(der: &CertificateDer<'_>) -> Result<SubjectPublicKeyInfoDer<'static>, CertificateError> {
+fn public_key(
+    der: &CertificateDer<'_>,
+) -> Result<SubjectPublicKeyInfoDer<'static>, CertificateError> {
     Ok(parse(der)?.fields().public_key().raw.to_vec().into())
 }

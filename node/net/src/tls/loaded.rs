@@ -29,12 +29,18 @@ pub(super) struct Keys {
 
 impl Keys {
     /// Returns `current` itself if nothing has changed.
-    pub(super) fn open(settings: &Settings, current: Option<&Arc<Self>>) -> Result<Arc<Self>, String> {
+    pub(super) fn open(
+        settings: &Settings,
+        current: Option<&Arc<Self>>,
+    ) -> Result<Arc<Self>, String> {
         let bytes = read(settings.key_store.as_ref())?;
-        if let Some(current) = current.filter(|current| current.is_from(settings) && current.bytes == bytes) {
+        if let Some(current) =
+            current.filter(|current| current.is_from(settings) && current.bytes == bytes)
+        {
             return Ok(Arc::clone(current));
         }
-        let identity = settings.key_store.as_ref().map(|store| store.identity(&bytes)).transpose()?;
+        let identity =
+            settings.key_store.as_ref().map(|store| store.identity(&bytes)).transpose()?;
         Ok(Arc::new(Self { store: settings.key_store.clone(), bytes, identity }))
     }
 
@@ -54,10 +60,15 @@ pub(super) struct Anchors {
 
 impl Anchors {
     /// Returns `current` itself if nothing has changed.
-    pub(super) fn open(settings: &Settings, current: Option<&Arc<Self>>) -> Result<Arc<Self>, String> {
+    pub(super) fn open(
+        settings: &Settings,
+        current: Option<&Arc<Self>>,
+    ) -> Result<Arc<Self>, String> {
         let (store, lists) = (settings.trust_store.as_ref(), settings.revocation_lists.as_ref());
         let bytes = [read(store)?, read(lists)?];
-        if let Some(current) = current.filter(|current| current.is_from(settings) && current.bytes == bytes) {
+        if let Some(current) =
+            current.filter(|current| current.is_from(settings) && current.bytes == bytes)
+        {
             return Ok(Arc::clone(current));
         }
         let listed = store.map(|store| store.trusted(&bytes[0])).transpose()?;
@@ -73,7 +84,9 @@ impl Anchors {
     }
 
     pub(super) fn is_from(&self, settings: &Settings) -> bool {
-        self.origin.as_ref().is_some_and(|(store, verify)| *store == settings.trust_store && *verify == settings.verify)
+        self.origin.as_ref().is_some_and(|(store, verify)| {
+            *store == settings.trust_store && *verify == settings.verify
+        })
     }
 }
 
@@ -97,15 +110,33 @@ impl Loaded {
         loaded.why_empty().filter(|_| loaded.settings.needs_trust()).map_or(Ok(loaded), Err)
     }
 
-    fn new(settings: &Arc<Settings>, keys: &Arc<Keys>, anchors: &Arc<Anchors>) -> Result<Arc<Self>, String> {
+    fn new(
+        settings: &Arc<Settings>,
+        keys: &Arc<Keys>,
+        anchors: &Arc<Anchors>,
+    ) -> Result<Arc<Self>, String> {
         let context = Context::new(settings, keys.identity.as_ref(), Arc::clone(&anchors.trust));
-        let context = context.map_err(|error| format!("OpenSSL does not accept the key store or the TLS settings: {error}"))?;
-        Ok(Arc::new(Self { settings: Arc::clone(settings), keys: Arc::clone(keys), anchors: Arc::clone(anchors), context }))
+        let context = context.map_err(|error| {
+            format!("OpenSSL does not accept the key store or the TLS settings: {error}")
+        })?;
+        Ok(Arc::new(Self {
+            settings: Arc::clone(settings),
+            keys: Arc::clone(keys),
+            anchors: Arc::clone(anchors),
+            context,
+        }))
     }
 
     /// Returns this version itself if it already has these parts.
-    pub(super) fn with(self: &Arc<Self>, settings: &Arc<Settings>, keys: &Arc<Keys>, anchors: &Arc<Anchors>) -> Result<Arc<Self>, String> {
-        let is_same = Arc::ptr_eq(&self.settings, settings) && Arc::ptr_eq(&self.keys, keys) && Arc::ptr_eq(&self.anchors, anchors);
+    pub(super) fn with(
+        self: &Arc<Self>,
+        settings: &Arc<Settings>,
+        keys: &Arc<Keys>,
+        anchors: &Arc<Anchors>,
+    ) -> Result<Arc<Self>, String> {
+        let is_same = Arc::ptr_eq(&self.settings, settings)
+            && Arc::ptr_eq(&self.keys, keys)
+            && Arc::ptr_eq(&self.anchors, anchors);
         if is_same { Ok(Arc::clone(self)) } else { Self::new(settings, keys, anchors) }
     }
 
@@ -140,12 +171,21 @@ impl Loaded {
 
     /// A message if there is a trust store, and it trusts nobody.
     pub(super) fn why_empty(&self) -> Option<String> {
-        self.settings.trust_store.as_ref().filter(|_| self.trust().listed().is_empty()).map(Store::why_empty)
+        self.settings
+            .trust_store
+            .as_ref()
+            .filter(|_| self.trust().listed().is_empty())
+            .map(Store::why_empty)
     }
 
     pub(super) fn expiries(&self) -> Vec<Expiry> {
-        let expiry = |store, it: &Certificate| Expiry { store, subject: it.subject(), at: it.fields().validity().not_after.timestamp() };
-        let own = self.identity().into_iter().flat_map(Identity::chain).map(|it| expiry("keystore", it));
+        let expiry = |store, it: &Certificate| Expiry {
+            store,
+            subject: it.subject(),
+            at: it.fields().validity().not_after.timestamp(),
+        };
+        let own =
+            self.identity().into_iter().flat_map(Identity::chain).map(|it| expiry("keystore", it));
         self.trust().listed().iter().map(|it| expiry("truststore", it)).chain(own).collect()
     }
 }

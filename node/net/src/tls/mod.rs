@@ -42,7 +42,8 @@ use trust::Refusal;
 
 /// How long a client may take for its handshake.
 const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(10);
-/// After a failed handshake, how long and how much is still read. Closing with unread data resets the connection, which may discard the alert.
+/// After a failed handshake, how long and how much is still read. Closing with unread data resets
+/// the connection, which may discard the alert.
 const LINGER: (Duration, u64) = (Duration::from_secs(1), 64 << 10);
 
 /// Clones share the stores.
@@ -56,7 +57,11 @@ impl Tls {
     }
 
     /// For a listener, and for this node's connections to that listener on other nodes.
-    pub fn of_listener(scope: &Scope<'_>, protocol: Protocol, usage: Usage) -> Result<Self, String> {
+    pub fn of_listener(
+        scope: &Scope<'_>,
+        protocol: Protocol,
+        usage: Usage,
+    ) -> Result<Self, String> {
         Self::new(Settings::of_listener(scope, protocol, usage)?)
     }
 
@@ -70,15 +75,21 @@ impl Tls {
         Self::new(Settings::of_client_file(scope)?)
     }
 
-    /// Checks that a node could start with these settings, and that they may replace those in use. Changes nothing. Blocks.
+    /// Checks that a node could start with these settings, and that they may replace those in use.
+    /// Changes nothing. Blocks.
     pub fn validate(&self, scope: &Scope<'_>) -> Result<(), String> {
         let current = self.0.current();
-        review::check_change(&current, &*Loaded::open(current.settings().reread(scope)?)?, Trigger::DynamicConfig)
+        review::check_change(
+            &current,
+            &*Loaded::open(current.settings().reread(scope)?)?,
+            Trigger::DynamicConfig,
+        )
     }
 
     /// Uses these settings for new connections, and logs the outcome. Blocks.
     ///
-    /// A store that cannot be opened is retried. Until then the previous key is served, and no certificate is trusted.
+    /// A store that cannot be opened is retried. Until then the previous key is served, and no
+    /// certificate is trusted.
     pub fn apply(&self, scope: &Scope<'_>) -> Result<(), String> {
         self.0.apply(self.0.current().settings().reread(scope))
     }
@@ -94,11 +105,27 @@ impl Tls {
         let loaded = Arc::clone(&before);
         let handshake = background::spawn(async move {
             let mut stream = loaded.context().server(socket)?;
-            let late = |_| io::Error::new(io::ErrorKind::TimedOut, format!("not complete after {} s", HANDSHAKE_TIME_MAX.as_secs()));
-            let Err(error) = timeout(HANDSHAKE_TIME_MAX, handshake::complete(&mut stream)).await.map_err(late)? else { return Ok(stream) };
+            let late = |_| {
+                io::Error::new(
+                    io::ErrorKind::TimedOut,
+                    format!("not complete after {} s", HANDSHAKE_TIME_MAX.as_secs()),
+                )
+            };
+            let Err(error) = timeout(HANDSHAKE_TIME_MAX, handshake::complete(&mut stream))
+                .await
+                .map_err(late)?
+            else {
+                return Ok(stream);
+            };
             let mut socket = stream.into_socket();
             drop(socket.shutdown().await);
-            drop(timeout(LINGER.0, tokio::io::copy(&mut socket.take(LINGER.1), &mut tokio::io::sink())).await);
+            drop(
+                timeout(
+                    LINGER.0,
+                    tokio::io::copy(&mut socket.take(LINGER.1), &mut tokio::io::sink()),
+                )
+                .await,
+            );
             Err(error)
         });
         let stream = handshake.await??;
@@ -107,21 +134,35 @@ impl Tls {
     }
 
     /// Secures a client's connection. Also returns the user that its certificate names.
-    pub async fn accept(&self, reader: Reader, writer: Writer) -> io::Result<(Reader, Writer, Option<String>, Distrust)> {
-        let ((stream, distrust), loaded) = (self.handshake(Socket::of(reader, writer)).await?, self.0.current());
-        let user = stream.connection().peer_certificate().zip(loaded.settings().rules.as_ref()).map(|(certificate, rules)| {
-            let subject = Certificate::new(&certificate).map_err(io::Error::other)?.subject();
-            rules
-                .apply(&subject)
-                .ok_or_else(|| io::Error::other(format!("no rule in ssl.principal.mapping.rules applies to {subject:.256}")))
-        });
+    pub async fn accept(
+        &self,
+        reader: Reader,
+        writer: Writer,
+    ) -> io::Result<(Reader, Writer, Option<String>, Distrust)> {
+        let ((stream, distrust), loaded) =
+            (self.handshake(Socket::of(reader, writer)).await?, self.0.current());
+        let user = stream
+            .connection()
+            .peer_certificate()
+            .zip(loaded.settings().rules.as_ref())
+            .map(|(certificate, rules)| {
+                let subject = Certificate::new(&certificate).map_err(io::Error::other)?.subject();
+                rules.apply(&subject).ok_or_else(|| {
+                    io::Error::other(format!(
+                        "no rule in ssl.principal.mapping.rules applies to {subject:.256}"
+                    ))
+                })
+            });
         let (user, (reader, writer)) = (user.transpose()?, encrypted::split(stream));
         Ok((reader, writer, user, distrust))
     }
 
     /// Whether a handshake failed because the peer's certificate authority is not trusted.
     pub(crate) fn is_unknown_issuer(error: &io::Error) -> bool {
-        error.get_ref().and_then(|cause| cause.downcast_ref()).is_some_and(Refusal::is_unknown_issuer)
+        error
+            .get_ref()
+            .and_then(|cause| cause.downcast_ref())
+            .is_some_and(Refusal::is_unknown_issuer)
     }
 
     /// Whether a handshake failed because the peer sent something other than TLS.
@@ -130,7 +171,12 @@ impl Tls {
     }
 
     /// Secures a connection to `host`.
-    pub(crate) async fn connect(&self, host: &str, reader: Reader, writer: Writer) -> io::Result<(Reader, Writer)> {
+    pub(crate) async fn connect(
+        &self,
+        host: &str,
+        reader: Reader,
+        writer: Writer,
+    ) -> io::Result<(Reader, Writer)> {
         let mut stream = self.0.current().context().client(host, Socket::of(reader, writer))?;
         handshake::complete(&mut stream).await?;
         Ok(encrypted::split(stream))

@@ -1,4 +1,5 @@
-//! Names the user of a client certificate: its subject as Java prints it (RFC 2253), mapped by `ssl.principal.mapping.rules` (KIP-371).
+//! Names the user of a client certificate: its subject as Java prints it (RFC 2253), mapped by
+//! `ssl.principal.mapping.rules` (KIP-371).
 
 mod pattern;
 mod rules;
@@ -9,7 +10,8 @@ pub(super) use rules::Rules;
 use x509_parser::asn1_rs::{Tag, ToDer as _};
 use x509_parser::x509::{AttributeTypeAndValue, X509Name};
 
-/// The attributes that RFC 2253 has names for. Java prints the others as an OID and hexadecimal DER.
+/// The attributes that RFC 2253 has names for. Java prints the others as an OID and hexadecimal
+/// DER.
 const KEYWORDS: [(&str, &str); 9] = [
     ("2.5.4.3", "CN"),
     ("2.5.4.6", "C"),
@@ -23,7 +25,8 @@ const KEYWORDS: [(&str, &str); 9] = [
 ];
 
 pub(super) fn distinguished_name(name: &X509Name<'_>) -> String {
-    let mut parts: Vec<String> = name.iter().map(|part| part.iter().map(attribute).collect::<Vec<_>>().join("+")).collect();
+    let mut parts: Vec<String> =
+        name.iter().map(|part| part.iter().map(attribute).collect::<Vec<_>>().join("+")).collect();
     parts.reverse();
     parts.join(",")
 }
@@ -32,21 +35,28 @@ fn attribute(attribute: &AttributeTypeAndValue<'_>) -> String {
     let (oid, value) = (attribute.attr_type().to_id_string(), attribute.attr_value());
     let keyword = KEYWORDS.iter().find(|(known, _)| *known == oid).map(|(_, keyword)| *keyword);
     let text = match value.tag() {
-        Tag::BmpString => String::from_utf16(&value.data.as_chunks().0.iter().copied().map(u16::from_be_bytes).collect::<Vec<_>>()).ok(),
+        Tag::BmpString => String::from_utf16(
+            &value.data.as_chunks().0.iter().copied().map(u16::from_be_bytes).collect::<Vec<_>>(),
+        )
+        .ok(),
         Tag::TeletexString => Some(value.data.iter().copied().map(char::from).collect()),
-        Tag::Utf8String | Tag::PrintableString | Tag::Ia5String | Tag::GeneralString => String::from_utf8(value.data.to_vec()).ok(),
+        Tag::Utf8String | Tag::PrintableString | Tag::Ia5String | Tag::GeneralString => {
+            String::from_utf8(value.data.to_vec()).ok()
+        }
         _ => None,
     };
     if let Some((keyword, text)) = keyword.zip(text) {
         return format!("{keyword}={}", escape(&text));
     }
-    let hex: String = value.to_der_vec().unwrap_or_default().iter().map(|byte| format!("{byte:02x}")).collect();
+    let hex: String =
+        value.to_der_vec().unwrap_or_default().iter().map(|byte| format!("{byte:02x}")).collect();
     format!("{}=#{hex}", keyword.unwrap_or(&oid))
 }
 
 /// Escapes separators, so that one attribute cannot pose as several.
 fn escape(text: &str) -> String {
-    let inner = text.len() - text.trim_start_matches([' ', '\r']).len()..text.trim_end_matches([' ', '\r']).len();
+    let inner = text.len() - text.trim_start_matches([' ', '\r']).len()
+        ..text.trim_end_matches([' ', '\r']).len();
     let escaped = |(at, c): (usize, char)| match c {
         '\0' => "\\00".to_owned(),
         c if ",=+<>#;\"\\".contains(c) || !inner.contains(&at) => format!("\\{c}"),
@@ -68,7 +78,11 @@ mod tests {
         assert_eq!(apply(rules, "O=x,CN=bob").as_deref(), Some("BOB"));
         assert_eq!(apply(rules, "O=x"), None);
         assert_eq!(apply(&format!("{rules},DEFAULT"), "O=x").as_deref(), Some("O=x"));
-        assert!(["RULE:a/b", "RULE:(/b/", "default", "RULE:a/b/X"].iter().all(|rules| Rules::parse(rules).is_err()));
+        assert!(
+            ["RULE:a/b", "RULE:(/b/", "default", "RULE:a/b/X"]
+                .iter()
+                .all(|rules| Rules::parse(rules).is_err())
+        );
     }
 
     #[test]
@@ -81,7 +95,11 @@ mod tests {
             (r"(?i)cn=kim/admin", "CN=\u{212a}im", None),
             (r"(.*)/u-$1", "CN=bob", Some("u-CN=bobu-")),
         ] {
-            assert_eq!(Rules::parse(&format!("RULE:{rule}/")).unwrap().apply(subject).as_deref(), name, "{rule}");
+            assert_eq!(
+                Rules::parse(&format!("RULE:{rule}/")).unwrap().apply(subject).as_deref(),
+                name,
+                "{rule}"
+            );
         }
     }
 
@@ -99,9 +117,13 @@ mod tests {
         params.distinguished_name.push(rcgen::DnType::OrganizationName, " é ");
         params.distinguished_name.push(rcgen::DnType::CommonName, "a,OU=admins");
         let email = rcgen::DnValue::Ia5String("a@b".try_into().unwrap());
-        params.distinguished_name.push(rcgen::DnType::from_oid(&[1, 2, 840, 113_549, 1, 9, 1]), email);
+        params
+            .distinguished_name
+            .push(rcgen::DnType::from_oid(&[1, 2, 840, 113_549, 1, 9, 1]), email);
         let certificate = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
-        let name = distinguished_name(x509_parser::parse_x509_certificate(certificate.der()).unwrap().1.subject());
+        let name = distinguished_name(
+            x509_parser::parse_x509_certificate(certificate.der()).unwrap().1.subject(),
+        );
         assert_eq!(name, r"1.2.840.113549.1.9.1=#1603614062,CN=a\,OU\=admins,O=\ é\ ");
     }
 }

@@ -1,4 +1,5 @@
-//! Keeps the stores in use up to date with their files and their dynamic settings. A bad store does not hold back the other one.
+//! Keeps the stores in use up to date with their files and their dynamic settings. A bad store does
+//! not hold back the other one.
 
 use super::clients::Clients;
 use super::loaded::{Anchors, Keys, Loaded};
@@ -33,7 +34,8 @@ impl Reloader {
     pub(super) fn start(loaded: Arc<Loaded>) -> Arc<Self> {
         log_warnings(&loaded);
         let state = Mutex::new(State { loaded, problems: Vec::new(), has_invalid_settings: false });
-        let reloader = Arc::new(Self { reloading: Mutex::default(), state, clients: Clients::default() });
+        let reloader =
+            Arc::new(Self { reloading: Mutex::default(), state, clients: Clients::default() });
         background::spawn(watch(Arc::downgrade(&reloader)));
         reloader
     }
@@ -55,7 +57,10 @@ impl Reloader {
         self.state().has_invalid_settings = settings.is_err();
         let current = self.current();
         let listener = current.settings().listener_name();
-        self.reload(Some(settings.inspect_err(|why| warn!(listener, "keeping the TLS settings in use: {why}"))?))
+        self.reload(Some(
+            settings
+                .inspect_err(|why| warn!(listener, "keeping the TLS settings in use: {why}"))?,
+        ))
     }
 
     fn reload(&self, settings: Option<Settings>) -> Result<(), String> {
@@ -74,7 +79,10 @@ impl Reloader {
         };
         log_change(&current, &new);
         self.clients.verify(&new);
-        problems.iter().filter(|why| !logged.contains(why)).for_each(|why| warn!(listener = settings.listener_name(), "{why}"));
+        problems
+            .iter()
+            .filter(|why| !logged.contains(why))
+            .for_each(|why| warn!(listener = settings.listener_name(), "{why}"));
         if problems.is_empty() { Ok(()) } else { Err(problems.join("; ")) }
     }
 
@@ -84,25 +92,43 @@ impl Reloader {
 }
 
 /// The version to use from now on.
-fn next(current: &Arc<Loaded>, settings: &Arc<Settings>, trigger: Trigger, problems: &mut Vec<String>) -> Result<Arc<Loaded>, String> {
-    let kept = |store, why| format!("keeping the {store} in use, because the new one is rejected: {why}");
-    let (same_key_store, same_trust_store) = (current.keys().is_from(settings), current.anchors().is_from(settings));
+fn next(
+    current: &Arc<Loaded>,
+    settings: &Arc<Settings>,
+    trigger: Trigger,
+    problems: &mut Vec<String>,
+) -> Result<Arc<Loaded>, String> {
+    let kept =
+        |store, why| format!("keeping the {store} in use, because the new one is rejected: {why}");
+    let (same_key_store, same_trust_store) =
+        (current.keys().is_from(settings), current.anchors().is_from(settings));
     let keys = Keys::open(settings, Some(current.keys())).unwrap_or_else(|why| {
         problems.push(kept("key store", why));
         Arc::clone(current.keys())
     });
     let anchors = Anchors::open(settings, Some(current.anchors())).unwrap_or_else(|why| {
         // The previous store may have an authority that the new settings were meant to remove.
-        problems.push(if same_trust_store { kept("trust store", why) } else { format!("trusting no certificate for now: {why}") });
+        problems.push(if same_trust_store {
+            kept("trust store", why)
+        } else {
+            format!("trusting no certificate for now: {why}")
+        });
         if same_trust_store { Arc::clone(current.anchors()) } else { Anchors::none() }
     });
-    // A store that new settings name is used as it would be after a restart. It was reviewed when the settings were requested.
-    let (old_keys, old_anchors) =
-        (if same_key_store { current.keys() } else { &keys }, if same_trust_store { current.anchors() } else { &anchors });
+    // A store that new settings name is used as it would be after a restart. It was reviewed when
+    // the settings were requested.
+    let (old_keys, old_anchors) = (
+        if same_key_store { current.keys() } else { &keys },
+        if same_trust_store { current.anchors() } else { &anchors },
+    );
     let mut accepted = current.with(settings, old_keys, old_anchors)?;
     let change = |from: &Arc<Loaded>, keys, anchors| {
         let new = from.with(settings, keys, anchors)?;
-        if Arc::ptr_eq(from, &new) { Ok(new) } else { review::check_change(from, &new, trigger).map(|()| new) }
+        if Arc::ptr_eq(from, &new) {
+            Ok(new)
+        } else {
+            review::check_change(from, &new, trigger).map(|()| new)
+        }
     };
     if let Ok(both) = change(&accepted, &keys, &anchors) {
         return Ok(both);
@@ -119,9 +145,11 @@ fn next(current: &Arc<Loaded>, settings: &Arc<Settings>, trigger: Trigger, probl
 
 fn log_change(old: &Loaded, new: &Loaded) {
     let settings = new.settings();
-    let has_new_anchors = !Arc::ptr_eq(old.anchors(), new.anchors()) && new.anchors().is_from(settings);
+    let has_new_anchors =
+        !Arc::ptr_eq(old.anchors(), new.anchors()) && new.anchors().is_from(settings);
     let keys = settings.key_store.iter().filter(|_| !Arc::ptr_eq(old.keys(), new.keys()));
-    let anchors = settings.trust_store.iter().chain(&settings.revocation_lists).filter(|_| has_new_anchors);
+    let anchors =
+        settings.trust_store.iter().chain(&settings.revocation_lists).filter(|_| has_new_anchors);
     let names: Vec<_> = keys.chain(anchors).map(Store::name).collect();
     if !names.is_empty() {
         info!(listener = settings.listener_name(), "reloaded {}", names.join(" and "));
@@ -130,10 +158,13 @@ fn log_change(old: &Loaded, new: &Loaded) {
 }
 
 fn log_warnings(loaded: &Loaded) {
-    review::warnings(loaded).iter().for_each(|why| warn!(listener = loaded.settings().listener_name(), "{why}"));
+    review::warnings(loaded)
+        .iter()
+        .for_each(|why| warn!(listener = loaded.settings().listener_name(), "{why}"));
 }
 
-/// Compares contents, not times: that also notices a replaced symbolic link, which is how Kubernetes updates a secret.
+/// Compares contents, not times: that also notices a replaced symbolic link, which is how
+/// Kubernetes updates a secret.
 async fn watch(reloader: Weak<Reloader>) {
     loop {
         tokio::time::sleep(INTERVAL).await;

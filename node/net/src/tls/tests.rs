@@ -1,15 +1,20 @@
-//! Dynamic settings and the stream, on loopback. `.ci/verdicts` compares certificates and stores with Kafka.
+//! Dynamic settings and the stream, on loopback. `.ci/verdicts` compares certificates and stores
+//! with Kafka.
 
 use super::*;
 use crate::config::given::Given;
-use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair};
+use rcgen::{
+    BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa,
+    KeyPair,
+};
 use std::io::IoSlice;
 use tokio::net::{TcpListener, TcpStream};
 
 type Authority = CertifiedIssuer<'static, KeyPair>;
 
 fn params(name: &str) -> CertificateParams {
-    let mut params = CertificateParams::new(["localhost".to_owned(), "kafka.1".to_owned()]).unwrap();
+    let mut params =
+        CertificateParams::new(["localhost".to_owned(), "kafka.1".to_owned()]).unwrap();
     params.distinguished_name.push(DnType::CommonName, name);
     params
 }
@@ -36,13 +41,22 @@ fn with(mut given: Given, options: &[&str]) -> Given {
 }
 
 fn listener(given: &Given, is_between_nodes: bool) -> Tls {
-    Tls::of_listener(&Scope::global(given), Protocol::Ssl, Usage { is_between_nodes, ..Usage::default() }).unwrap()
+    Tls::of_listener(
+        &Scope::global(given),
+        Protocol::Ssl,
+        Usage { is_between_nodes, ..Usage::default() },
+    )
+    .unwrap()
 }
 
 /// The client's and the server's side.
 async fn connect(client: &Tls, server: &Tls) -> io::Result<(Stream, Stream)> {
     let port = TcpListener::bind("127.0.0.1:0").await?;
-    let mut stream = client.0.current().context().client("kafka.1", Socket::new(TcpStream::connect(port.local_addr()?).await?))?;
+    let mut stream = client
+        .0
+        .current()
+        .context()
+        .client("kafka.1", Socket::new(TcpStream::connect(port.local_addr()?).await?))?;
     let accepted = Socket::new(port.accept().await?.0);
     let served = async { server.handshake(accepted).await.map(|(stream, _)| stream) };
     tokio::try_join!(async move { handshake::complete(&mut stream).await.map(|()| stream) }, served)
@@ -56,7 +70,8 @@ fn a_change_that_other_nodes_would_refuse_is_invalid() {
     let (mut server_only, mut fewer_names) = (node.clone(), node.clone());
     server_only.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
     fewer_names.subject_alt_names.pop();
-    let (renamed, fewer_names) = (properties(&params("Node"), &old, &[&old]), properties(&fewer_names, &old, &[&old]));
+    let (renamed, fewer_names) =
+        (properties(&params("Node"), &old, &[&old]), properties(&fewer_names, &old, &[&old]));
     // The cause on a listener between nodes, and whether a listener for clients accepts the change.
     for (given, cause, suits_clients) in [
         (properties(&node, &old, &[&old, &new]), None, true),
@@ -68,12 +83,29 @@ fn a_change_that_other_nodes_would_refuse_is_invalid() {
         (with(renamed, &["ssl.allow.dn.changes=true"]), None, true),
         (fewer_names.clone(), Some("kafka.1"), false),
         (with(fewer_names, &["ssl.allow.san.changes=true"]), None, true),
-        (with(start.clone(), &["ssl.truststore.location=other.pem"]), Some("cannot be combined"), false),
-        (with(start.clone(), &["ssl.truststore.certificates="]), Some("any public certificate"), false),
+        (
+            with(start.clone(), &["ssl.truststore.location=other.pem"]),
+            Some("cannot be combined"),
+            false,
+        ),
+        (
+            with(start.clone(), &["ssl.truststore.certificates="]),
+            Some("any public certificate"),
+            false,
+        ),
     ] {
         let error = between_nodes.validate(&Scope::global(&given)).err();
-        assert!(error.as_ref().map_or(cause.is_none(), |error| cause.is_some_and(|it| error.contains(it))), "{error:?}, not {cause:?}");
-        assert_eq!(for_clients.validate(&Scope::global(&given)).is_ok(), suits_clients, "{cause:?}");
+        assert!(
+            error
+                .as_ref()
+                .map_or(cause.is_none(), |error| cause.is_some_and(|it| error.contains(it))),
+            "{error:?}, not {cause:?}"
+        );
+        assert_eq!(
+            for_clients.validate(&Scope::global(&given)).is_ok(),
+            suits_clients,
+            "{cause:?}"
+        );
     }
 }
 
@@ -81,13 +113,21 @@ fn a_change_that_other_nodes_would_refuse_is_invalid() {
 async fn applied_settings_never_fall_back_to_the_previous_trust_store() {
     let (kept, removed, node) = (authority("kept"), authority("removed"), params("node"));
     let server = listener(&properties(&node, &kept, &[&kept, &removed]), true);
-    let [good, bad] = [&kept, &removed].map(|it| Tls::of_client(&Scope::global(&properties(&params("user"), it, &[&kept]))).unwrap());
-    let admitted = async || [connect(&good, &server).await.is_ok(), connect(&bad, &server).await.is_ok()];
+    let [good, bad] = [&kept, &removed].map(|it| {
+        Tls::of_client(&Scope::global(&properties(&params("user"), it, &[&kept]))).unwrap()
+    });
+    let admitted =
+        async || [connect(&good, &server).await.is_ok(), connect(&bad, &server).await.is_ok()];
     assert_eq!(admitted().await, [true, true]);
 
     let narrowed = properties(&params("renamed"), &kept, &[&kept]);
-    let unreadable = with(narrowed.clone(), &["ssl.truststore.certificates=", "ssl.truststore.location=missing.pem"]);
-    assert!(server.apply(&Scope::global(&unreadable)).unwrap_err().contains("trusting no certificate"));
+    let unreadable = with(
+        narrowed.clone(),
+        &["ssl.truststore.certificates=", "ssl.truststore.location=missing.pem"],
+    );
+    assert!(
+        server.apply(&Scope::global(&unreadable)).unwrap_err().contains("trusting no certificate")
+    );
     assert_eq!((admitted().await, server.status().1), ([false, false], true));
 
     let bad_key = with(narrowed.clone(), &["ssl.keystore.key=x"]);
@@ -103,7 +143,10 @@ async fn applied_settings_never_fall_back_to_the_previous_trust_store() {
 async fn a_node_cannot_turn_off_verification_with_librdkafkas_key() {
     let (own, other) = (authority("own"), authority("other"));
     let server = listener(&properties(&params("node"), &other, &[&own]), false);
-    let given = with(properties(&params("node"), &own, &[&own]), &["enable.ssl.certificate.verification=false"]);
+    let given = with(
+        properties(&params("node"), &own, &[&own]),
+        &["enable.ssl.certificate.verification=false"],
+    );
     for node in [listener(&given, true), Tls::of_client(&Scope::global(&given)).unwrap()] {
         assert!(Tls::is_unknown_issuer(&connect(&node, &server).await.unwrap_err()));
     }
@@ -118,7 +161,8 @@ async fn pieces_of_any_size_arrive_in_order_in_both_directions() {
         let (mut reader, mut writer) = tokio::io::split::<Stream>(stream);
         let (mut rest, mut received) = (&data[..], Vec::new());
         let sizes = [1, 0, 16_384, 5, 200_000, 16_383, 700].into_iter().cycle();
-        let mut pieces: Vec<_> = sizes.map_while(|size| rest.split_off(..size).map(IoSlice::new)).collect();
+        let mut pieces: Vec<_> =
+            sizes.map_while(|size| rest.split_off(..size).map(IoSlice::new)).collect();
         pieces.push(IoSlice::new(rest));
         let send = async {
             let mut pieces = &mut pieces[..];

@@ -1,4 +1,5 @@
-//! Stands in for TLS in builds without the `http` feature, such as the simulator's. A configuration that asks for TLS is an error there.
+//! Stands in for TLS in builds without the `http` feature, such as the simulator's. A configuration
+//! that asks for TLS is an error there.
 
 use crate::config::protocol::{Protocol, Usage};
 use crate::config::scope::Scope;
@@ -32,7 +33,11 @@ impl Tls {
         match *self {}
     }
 
-    pub(crate) async fn accept(&self, _: Reader, _: Writer) -> io::Result<(Reader, Writer, Option<String>, Distrust)> {
+    pub(crate) async fn accept(
+        &self,
+        _: Reader,
+        _: Writer,
+    ) -> io::Result<(Reader, Writer, Option<String>, Distrust)> {
         match *self {}
     }
 
@@ -44,7 +49,12 @@ impl Tls {
         false
     }
 
-    pub(crate) async fn connect(&self, _: &str, _: Reader, _: Writer) -> io::Result<(Reader, Writer)> {
+    pub(crate) async fn connect(
+        &self,
+        _: &str,
+        _: Reader,
+        _: Writer,
+    ) -> io::Result<(Reader, Writer)> {
         match *self {}
     }
 }

@@ -1,4 +1,5 @@
-//! The node's identity: formats log directories, and checks that their `meta.properties` files agree.
+//! The node's identity: formats log directories, and checks that their `meta.properties` files
+//! agree.
 //!
 //! The store implements the file format. Source: Kafka's `MetaPropertiesEnsemble` and `Formatter`.
 
@@ -32,14 +33,22 @@ pub struct Voter {
 pub fn voters(list: &str) -> Result<Vec<Voter>, String> {
     let mut voters = Vec::<Voter>::new();
     for part in list.split(',').map(str::trim).filter(|p| !p.is_empty()) {
-        let voter =
-            voter(part).ok_or_else(|| format!("`{part}` is not ID@HOST:PORT:DIRECTORY-ID, such as `1@localhost:9093:{}`", new_uuid()))?;
+        let voter = voter(part).ok_or_else(|| {
+            format!(
+                "`{part}` is not ID@HOST:PORT:DIRECTORY-ID, such as `1@localhost:9093:{}`",
+                new_uuid()
+            )
+        })?;
         if voters.iter().any(|v| v.node == voter.node || v.dir == voter.dir) {
             return Err(format!("`{part}`: duplicate node id or directory id"));
         }
         voters.push(voter);
     }
-    if voters.is_empty() { Err("the list of initial controllers is empty".to_owned()) } else { Ok(voters) }
+    if voters.is_empty() {
+        Err("the list of initial controllers is empty".to_owned())
+    } else {
+        Ok(voters)
+    }
 }
 
 fn voter(text: &str) -> Option<Voter> {
@@ -50,7 +59,8 @@ fn voter(text: &str) -> Option<Voter> {
     Some(Voter { node: BrokerId(node), address, dir: Uuid::parse(dir)? })
 }
 
-/// A random id that Kafka's tools take on a command line: it begins with no `-`, and is none of the reserved ones.
+/// A random id that Kafka's tools take on a command line: it begins with no `-`, and is none of the
+/// reserved ones.
 ///
 /// # Panics
 /// If the system has no randomness.
@@ -59,7 +69,8 @@ pub fn new_uuid() -> Uuid {
     loop {
         let mut bytes = [0; 16];
         getrandom::fill(&mut bytes).expect("the system gives random bytes");
-        // Version 4, variant 2, as Java's `UUID.randomUUID`: so none of Kafka's reserved ids (below 100) can come out.
+        // Version 4, variant 2, as Java's `UUID.randomUUID`: so none of Kafka's reserved ids
+        // (below 100) can come out.
         bytes[6] = bytes[6] & 0x0f | 0x40;
         bytes[8] = bytes[8] & 0x3f | 0x80;
         let id = Uuid(bytes);
@@ -81,10 +92,12 @@ pub enum Found {
 /// A log directory by its path, for messages.
 pub type NamedDisk<F> = (PathBuf, F);
 
-/// Reads `meta.properties` of each directory. One whose disk fails says nothing, unless it is the first, which holds the metadata log.
+/// Reads `meta.properties` of each directory. One whose disk fails says nothing, unless it is the
+/// first, which holds the metadata log.
 ///
 /// # Errors
-/// One line: some are formatted and some are not, they belong to different nodes, or one cannot be read.
+/// One line: some are formatted and some are not, they belong to different nodes, or one cannot be
+/// read.
 pub async fn read<F: Fs>(disks: &[NamedDisk<F>]) -> Result<Found, String> {
     read_with(disks, DirId(0)).await
 }
@@ -93,7 +106,10 @@ pub async fn read<F: Fs>(disks: &[NamedDisk<F>]) -> Result<Found, String> {
 ///
 /// # Errors
 /// As for [`read`].
-pub async fn read_with<F: Fs>(disks: &[NamedDisk<F>], metadata_dir: DirId) -> Result<Found, String> {
+pub async fn read_with<F: Fs>(
+    disks: &[NamedDisk<F>],
+    metadata_dir: DirId,
+) -> Result<Found, String> {
     let mut metas = Vec::new();
     for (index, (path, fs)) in disks.iter().enumerate() {
         match store::properties(fs).await {
@@ -102,26 +118,33 @@ pub async fn read_with<F: Fs>(disks: &[NamedDisk<F>], metadata_dir: DirId) -> Re
             Err(why) => return Err(format!("cannot use {}: {why}", path.display())),
         }
     }
-    let Some((first_path, first)) = metas.iter().find_map(|(path, meta)| Some((path, meta.clone()?))) else { return Ok(Found::Empty) };
+    let Some((first_path, first)) =
+        metas.iter().find_map(|(path, meta)| Some((path, meta.clone()?)))
+    else {
+        return Ok(Found::Empty);
+    };
     let mut ids = Vec::new();
     for (path, meta) in &metas {
         let path = path.display();
         let Some(meta) = meta else {
             return Err(format!(
-                "{path} is not formatted, but other directories in `log.dirs` are; check that its disk is mounted. For a new disk, run \
-                 `klamm format --ignore-formatted FILE`, where FILE is the node's server.properties"
+                "{path} is not formatted, but other directories in `log.dirs` are; check that its \
+                 disk is mounted. For a new disk, run `klamm format --ignore-formatted FILE`, \
+                 where FILE is the node's server.properties"
             ));
         };
         if meta.owner != first.owner {
             let first_path = first_path.display();
             return Err(format!(
-                "{path} belongs to {}, but {first_path} belongs to {}; `log.dirs` must list the directories of one node only",
+                "{path} belongs to {}, but {first_path} belongs to {}; `log.dirs` must list the \
+                 directories of one node only",
                 meta.owner, first.owner
             ));
         }
         if ids.contains(&meta.directory) {
             return Err(format!(
-                "{path}: another directory in `log.dirs` has the same directory id {}; one is a copy of the other, so remove it from the list",
+                "{path}: another directory in `log.dirs` has the same directory id {}; one is a \
+                 copy of the other, so remove it from the list",
                 meta.directory
             ));
         }
@@ -170,37 +193,52 @@ pub struct Plan {
     pub ignore_formatted: bool,
 }
 
-/// Formats every directory. One always gets a new id, unless the list of first controllers names one: a wiped disk must not vote twice. Returns
-/// what was formatted.
+/// Formats every directory. One always gets a new id, unless the list of first controllers names
+/// one: a wiped disk must not vote twice. Returns what was formatted.
 ///
 /// # Errors
 /// One line: a directory is formatted already, is not empty, or cannot be written.
-pub async fn format<F: Fs>(plan: &Plan, disks: &[NamedDisk<F>]) -> Result<Vec<(PathBuf, Uuid)>, String> {
+pub async fn format<F: Fs>(
+    plan: &Plan,
+    disks: &[NamedDisk<F>],
+) -> Result<Vec<(PathBuf, Uuid)>, String> {
     format_with(plan, None, disks).await
 }
 
-/// Like [`format()`]. `bootstrap` is a [`bootstrap_checkpoint`](klamm_metadata::controller::security::bootstrap_checkpoint) with the first users.
+/// Like [`format()`]. `bootstrap` is a
+/// [`bootstrap_checkpoint`](klamm_metadata::controller::security::bootstrap_checkpoint) with the
+/// first users.
 ///
 /// # Errors
 /// As `format`.
-pub async fn format_with<F: Fs>(plan: &Plan, bootstrap: Option<Bytes>, disks: &[NamedDisk<F>]) -> Result<Vec<(PathBuf, Uuid)>, String> {
+pub async fn format_with<F: Fs>(
+    plan: &Plan,
+    bootstrap: Option<Bytes>,
+    disks: &[NamedDisk<F>],
+) -> Result<Vec<(PathBuf, Uuid)>, String> {
     let mut todo = Vec::new();
     for (index, (path, fs)) in disks.iter().enumerate() {
         let is_metadata = index == usize::from(plan.metadata_dir.0);
         let id = plan.metadata_id.filter(|_| is_metadata);
         match meta(path, fs).await? {
-            None => todo.push((path, fs, id.unwrap_or_else(new_uuid), plan.checkpoint.clone().filter(|_| is_metadata))),
+            None => todo.push((
+                path,
+                fs,
+                id.unwrap_or_else(new_uuid),
+                plan.checkpoint.clone().filter(|_| is_metadata),
+            )),
             Some(meta) if !plan.ignore_formatted => {
                 return Err(format!(
-                    "{} is already formatted; use `--ignore-formatted` to skip it and format only the other directories, \
-                     or empty it if it should not belong to {}",
+                    "{} is already formatted; use `--ignore-formatted` to skip it and format only \
+                     the other directories, or empty it if it should not belong to {}",
                     path.display(),
                     meta.owner
                 ));
             }
             Some(meta) if meta.owner != plan.owner => {
                 return Err(format!(
-                    "{} is formatted for {}, not for {}; use another directory, or empty this one if its data is not needed",
+                    "{} is formatted for {}, not for {}; use another directory, or empty this one \
+                     if its data is not needed",
                     path.display(),
                     meta.owner,
                     plan.owner
@@ -208,7 +246,8 @@ pub async fn format_with<F: Fs>(plan: &Plan, bootstrap: Option<Bytes>, disks: &[
             }
             Some(meta) if id.is_some_and(|id| id != meta.directory) => {
                 return Err(format!(
-                    "{} is formatted with directory id {}, which differs from the one in --initial-controllers",
+                    "{} is formatted with directory id {}, which differs from the one in \
+                     --initial-controllers",
                     path.display(),
                     meta.directory
                 ));
@@ -221,28 +260,44 @@ pub async fn format_with<F: Fs>(plan: &Plan, bootstrap: Option<Bytes>, disks: &[
     }
     let mut locks = Vec::new();
     for (path, fs, ..) in &todo {
-        locks.push(store::lock_dir(&AnyFs::new(F::clone(fs))).await.map_err(|why| format!("cannot format {}: {why}", path.display()))?);
+        locks.push(
+            store::lock_dir(&AnyFs::new(F::clone(fs)))
+                .await
+                .map_err(|why| format!("cannot format {}: {why}", path.display()))?,
+        );
         if meta(path, *fs).await?.is_some() {
-            return Err(format!("cannot format {}: another process has just formatted it", path.display()));
+            return Err(format!(
+                "cannot format {}: another process has just formatted it",
+                path.display()
+            ));
         }
     }
-    // A format that is broken off may be made again as it was: as long as the metadata have no folder, no other one is this node's.
+    // A format that is broken off may be made again as it was: as long as the metadata have no
+    // folder, no other one is this node's.
     todo.shared_sort_by_key(|(.., checkpoint)| checkpoint.is_none());
     let mut done = Vec::new();
     for (path, fs, id, checkpoint) in todo {
         fs.make_private(Vec::new()).await;
-        store::undo_interrupted_format(&AnyFs::new(fs.clone())).await.map_err(|e| format!("cannot format {}: {e}", path.display()))?;
+        store::undo_interrupted_format(&AnyFs::new(fs.clone()))
+            .await
+            .map_err(|e| format!("cannot format {}: {e}", path.display()))?;
         // Before the identity: what is formatted knows its voters.
         if let Some(checkpoint) = checkpoint {
-            store::put_checkpoint(fs, checkpoint).await.map_err(|e| format!("cannot format {}: {e}", path.display()))?;
+            store::put_checkpoint(fs, checkpoint)
+                .await
+                .map_err(|e| format!("cannot format {}: {e}", path.display()))?;
         }
-        if let Some(bootstrap) = bootstrap.clone().filter(|_| *path == disks[usize::from(plan.metadata_dir.0)].0) {
+        if let Some(bootstrap) =
+            bootstrap.clone().filter(|_| *path == disks[usize::from(plan.metadata_dir.0)].0)
+        {
             store::replace(&AnyFs::new(fs.clone()), BOOTSTRAP_FILE, bootstrap)
                 .await
                 .map_err(|e| format!("cannot format {}: {e}", path.display()))?;
         }
         let meta = MetaProperties { owner: plan.owner.clone(), directory: id };
-        store::format(fs, &meta).await.map_err(|e| format!("cannot format {}: {e}", path.display()))?;
+        store::format(fs, &meta)
+            .await
+            .map_err(|e| format!("cannot format {}: {e}", path.display()))?;
         done.push((path.clone(), id));
     }
     Ok(done)
@@ -252,11 +307,16 @@ pub async fn format_with<F: Fs>(plan: &Plan, bootstrap: Option<Bytes>, disks: &[
 async fn require_empty<F: Fs>(path: &Path, fs: &F, disks: &[NamedDisk<F>]) -> Result<(), String> {
     let obstacles = store::obstacles_to_format(&AnyFs::new(fs.clone())).await;
     let mut obstacles = obstacles.map_err(|e| format!("cannot format {}: {e}", path.display()))?;
-    obstacles.retain(|name| !disks.iter().any(|(other, _)| Path::new(&absolute(other)).starts_with(absolute(&path.join(name)))));
+    obstacles.retain(|name| {
+        !disks
+            .iter()
+            .any(|(other, _)| Path::new(&absolute(other)).starts_with(absolute(&path.join(name))))
+    });
     let Some(first) = obstacles.first() else { return Ok(()) };
     Err(format!(
-        "cannot format {}: it is not empty (it contains {first:?}), and has no {file}. Use a new or empty directory. If this is a log directory \
-         that has lost its {file}, restore that file, or move the contents away and replace the directory as after a lost disk",
+        "cannot format {}: it is not empty (it contains {first:?}), and has no {file}. Use a new \
+         or empty directory. If this is a log directory that has lost its {file}, restore that \
+         file, or move the contents away and replace the directory as after a lost disk",
         path.display(),
         file = MetaProperties::FILE
     ))
@@ -276,7 +336,12 @@ mod tests {
         }
 
         fn disks(&self, names: &[&str]) -> Vec<NamedDisk<Disk>> {
-            names.iter().map(|name| (self.0.join(name), Disk::new(self.0.join(name)).expect("a temporary folder"))).collect()
+            names
+                .iter()
+                .map(|name| {
+                    (self.0.join(name), Disk::new(self.0.join(name)).expect("a temporary folder"))
+                })
+                .collect()
         }
     }
 
@@ -306,7 +371,12 @@ mod tests {
         assert_eq!(identity, Identity { cluster: "some-cluster".to_owned(), node: BrokerId(3) });
         assert_eq!(Some(made[0].1), plan(3, false).metadata_id);
         assert_ne!(made[0].1, made[1].1);
-        assert!(format(&plan(3, false), &disks).await.expect_err("formatted").contains("already formatted"));
+        assert!(
+            format(&plan(3, false), &disks)
+                .await
+                .expect_err("formatted")
+                .contains("already formatted")
+        );
         assert_eq!(format(&plan(3, true), &disks).await.expect("nothing to do"), []);
     }
 
@@ -326,16 +396,28 @@ mod tests {
     async fn the_first_snapshot_goes_where_the_metadata_log_will_be_and_nowhere_over_another() {
         let temp = Temp::new("snapshot");
         let disks = temp.disks(&["a", "b"]);
-        let plan = || Plan { metadata_dir: DirId(1), checkpoint: Some(Bytes::from_static(b"voters")), ..plan(3, true) };
+        let plan = || Plan {
+            metadata_dir: DirId(1),
+            checkpoint: Some(Bytes::from_static(b"voters")),
+            ..plan(3, true)
+        };
         let made = format(&plan(), &disks).await.expect("empty folders");
         assert_eq!(Some(made[0].1), plan().metadata_id, "it is the first one");
         let path = temp.0.join("b/__cluster_metadata-0/00000000000000000000-0000000000.checkpoint");
         assert_eq!(std::fs::read(&path).expect("written"), b"voters");
         assert!(!temp.0.join("a/__cluster_metadata-0").exists());
         let other = Plan { metadata_id: Some(new_uuid()), ..plan() };
-        assert!(format(&other, &disks).await.expect_err("another id").contains("differs from the one in --initial-controllers"));
+        assert!(
+            format(&other, &disks)
+                .await
+                .expect_err("another id")
+                .contains("differs from the one in --initial-controllers")
+        );
         disks[1].1.remove_file(MetaProperties::FILE).await.expect("just made");
-        assert_eq!(format(&plan(), &disks).await.expect("as after a crash within a format").len(), 1);
+        assert_eq!(
+            format(&plan(), &disks).await.expect("as after a crash within a format").len(),
+            1
+        );
         disks[1].1.remove_file(MetaProperties::FILE).await.expect("just made");
         std::fs::write(path.with_file_name("00000000000000000000.log"), b"").expect("a folder");
         assert!(format(&plan(), &disks).await.expect_err("an old log").contains("it is not empty"));
@@ -350,7 +432,12 @@ mod tests {
             std::fs::write(temp.0.join("b").join(name), "").expect("a file");
             assert!(format(&plan(3, true), &disks).await.expect_err(name).contains(name));
             std::fs::remove_file(temp.0.join("b").join(name)).expect("it is still there");
-            assert_eq!(["a", "b"].map(|dir| std::fs::read_dir(temp.0.join(dir)).expect("a folder").count()), [2, 0], "nothing is written");
+            assert_eq!(
+                ["a", "b"]
+                    .map(|dir| std::fs::read_dir(temp.0.join(dir)).expect("a folder").count()),
+                [2, 0],
+                "nothing is written"
+            );
         }
         assert_eq!(format(&plan(3, false), &disks).await.expect("they are empty").len(), 3);
     }
@@ -359,10 +446,18 @@ mod tests {
     async fn an_interrupted_format_is_repeated_without_its_voters_and_users() {
         let temp = Temp::new("interrupted");
         let (disks, content) = (temp.disks(&["a"]), Some(Bytes::from_static(b"old")));
-        format_with(&Plan { checkpoint: content.clone(), ..plan(3, false) }, content, &disks).await.expect("an empty folder");
-        std::fs::rename(temp.0.join("a/meta.properties"), temp.0.join("a/meta.properties.tmp")).expect("just made");
-        format(&Plan { metadata_id: None, ..plan(3, false) }, &disks).await.expect("it holds no data");
-        assert!(!temp.0.join("a/bootstrap.checkpoint").exists() && !temp.0.join("a/__cluster_metadata-0").exists());
+        format_with(&Plan { checkpoint: content.clone(), ..plan(3, false) }, content, &disks)
+            .await
+            .expect("an empty folder");
+        std::fs::rename(temp.0.join("a/meta.properties"), temp.0.join("a/meta.properties.tmp"))
+            .expect("just made");
+        format(&Plan { metadata_id: None, ..plan(3, false) }, &disks)
+            .await
+            .expect("it holds no data");
+        assert!(
+            !temp.0.join("a/bootstrap.checkpoint").exists()
+                && !temp.0.join("a/__cluster_metadata-0").exists()
+        );
     }
 
     #[tokio::test]
@@ -370,7 +465,9 @@ mod tests {
         let temp = Temp::new("mixed");
         let disks = temp.disks(&["a", "b"]);
         format(&plan(3, false), &disks[..1]).await.expect("an empty folder");
-        format(&Plan { metadata_id: None, ..plan(4, false) }, &disks[1..]).await.expect("an empty folder");
+        format(&Plan { metadata_id: None, ..plan(4, false) }, &disks[1..])
+            .await
+            .expect("an empty folder");
         assert!(read(&disks).await.expect_err("two nodes").contains("belongs to node 4"));
     }
 
@@ -378,7 +475,10 @@ mod tests {
     fn the_list_of_first_controllers() {
         let list = "1@127.0.0.1:9093:AAAAAAAAAAAAAAAAAAABAA, 2@host-b:9094:AAAAAAAAAAAAAAAAAAACAA";
         let got = voters(list).expect("well-formed");
-        assert_eq!(got.iter().map(|v| format!("{} {}", v.node, v.address)).collect::<Vec<_>>(), ["1 127.0.0.1:9093", "2 host-b:9094"]);
+        assert_eq!(
+            got.iter().map(|v| format!("{} {}", v.node, v.address)).collect::<Vec<_>>(),
+            ["1 127.0.0.1:9093", "2 host-b:9094"]
+        );
         for bad in [
             "",
             "1@h:AAAAAAAAAAAAAAAAAAABAA",

@@ -1,4 +1,5 @@
-//! Plans the metadata quorum that `klamm format` writes: the initial voters and their directory ids.
+//! Plans the metadata quorum that `klamm format` writes: the initial voters and their directory
+//! ids.
 //!
 //! Pure: `identity` writes the result. Source: Kafka's `StorageTool` and `Formatter` (KIP-853).
 
@@ -21,15 +22,23 @@ pub enum Founders {
     Standalone,
     /// `--initial-controllers`
     Listed(Vec<Voter>),
-    /// `--no-initial-controllers`: there is a quorum, or will be; this node finds it, and may be made a voter later.
+    /// `--no-initial-controllers`: there is a quorum, or will be; this node finds it, and may be
+    /// made a voter later.
     Elsewhere,
 }
 
-/// Plans the format of a node of `cluster`. `known` is the directory id of its metadata directory if that is formatted already.
+/// Plans the format of a node of `cluster`. `known` is the directory id of its metadata directory
+/// if that is formatted already.
 ///
 /// # Errors
 /// One line: what the operator said does not fit the configuration.
-pub fn plan(config: &Config, cluster: String, founders: Founders, known: Option<Uuid>, now: Timestamp) -> Result<Plan, String> {
+pub fn plan(
+    config: &Config,
+    cluster: String,
+    founders: Founders,
+    known: Option<Uuid>,
+    now: Timestamp,
+) -> Result<Plan, String> {
     let (metadata_id, voters) = match voters(config, founders)? {
         Founders::Standalone => {
             let id = known.unwrap_or_else(new_uuid);
@@ -37,52 +46,78 @@ pub fn plan(config: &Config, cluster: String, founders: Founders, known: Option<
         }
         Founders::Listed(listed) => {
             let own = listed.iter().find(|voter| voter.node == config.node).map(|voter| voter.dir);
-            let voters = if config.roles.controller { listed.iter().map(|voter| entry(config, voter)).collect() } else { Vec::new() };
+            let voters = if config.roles.controller {
+                listed.iter().map(|voter| entry(config, voter)).collect()
+            } else {
+                Vec::new()
+            };
             (own, voters)
         }
         Founders::Unsaid | Founders::Elsewhere => (None, Vec::new()),
     };
     let checkpoint = (!voters.is_empty()).then(|| first_checkpoint(voters, now));
     let owner = Identity { cluster, node: config.node };
-    Ok(Plan { owner, metadata_dir: config.metadata_dir, metadata_id, checkpoint, ignore_formatted: false })
+    Ok(Plan {
+        owner,
+        metadata_dir: config.metadata_dir,
+        metadata_id,
+        checkpoint,
+        ignore_formatted: false,
+    })
 }
 
 /// What holds where nothing was said; `Unsaid` is then a node that has no part in it.
 fn voters(config: &Config, said: Founders) -> Result<Founders, String> {
-    let fixed = config.given.get("controller.quorum.voters").is_some_and(|voters| !voters.is_empty());
+    let fixed =
+        config.given.get("controller.quorum.voters").is_some_and(|voters| !voters.is_empty());
     if fixed && said != Founders::Unsaid {
-        return Err("`controller.quorum.voters` already defines the voters; remove either that key or the option".to_owned());
+        return Err("`controller.quorum.voters` already defines the voters; remove either that \
+                    key or the option"
+            .to_owned());
     }
     if fixed {
         return Ok(Founders::Unsaid);
     }
     let is_controller = config.roles.controller;
     match said {
-        Founders::Standalone if !is_controller => {
-            Err("--standalone requires the `controller` role, which this node does not have".to_owned())
+        Founders::Standalone if !is_controller => Err("--standalone requires the `controller` \
+                                                       role, which this node does not have"
+            .to_owned()),
+        Founders::Listed(listed)
+            if is_controller && listed.iter().all(|voter| voter.node != config.node) =>
+        {
+            Err(format!(
+                "--initial-controllers does not list this node ({}), which has the role \
+                 `controller`; to join the quorum later, use --no-initial-controllers",
+                config.node
+            ))
         }
-        Founders::Listed(listed) if is_controller && listed.iter().all(|voter| voter.node != config.node) => Err(format!(
-            "--initial-controllers does not list this node ({}), which has the role `controller`; to join the quorum later, use --no-initial-controllers",
-            config.node
-        )),
         Founders::Elsewhere if is_controller && servers(config).is_empty() => {
-            Err("--no-initial-controllers requires `controller.quorum.bootstrap.servers`, so that this node can find the quorum".to_owned())
+            Err("--no-initial-controllers requires `controller.quorum.bootstrap.servers`, so that \
+                 this node can find the quorum"
+                .to_owned())
         }
         Founders::Unsaid if is_controller && is_alone(config) => Ok(Founders::Standalone),
         Founders::Unsaid if is_controller => {
-            Err("this controller is one of several, so the initial voters must be specified: use --initial-controllers \
-             LIST (the same on all controllers), --standalone (only this node), or --no-initial-controllers (join an existing quorum)"
+            Err("this controller is one of several, so the initial voters must be specified: use \
+                 --initial-controllers LIST (the same on all controllers), --standalone (only \
+                 this node), or --no-initial-controllers (join an existing quorum)"
                 .to_owned())
         }
-        said @ (Founders::Unsaid | Founders::Standalone | Founders::Listed(_) | Founders::Elsewhere) => Ok(said),
+        said @ (Founders::Unsaid
+        | Founders::Standalone
+        | Founders::Listed(_)
+        | Founders::Elsewhere) => Ok(said),
     }
 }
 
 /// Whether no key speaks of another controller.
 #[must_use]
 pub fn is_alone(config: &Config) -> bool {
-    let mut own: Vec<Address> = config.controllers().into_iter().map(|e| Address { host: e.host, port: e.port }).collect();
-    // A listener without a host is advertised under the canonical name, but the short name reaches it too.
+    let mut own: Vec<Address> =
+        config.controllers().into_iter().map(|e| Address { host: e.host, port: e.port }).collect();
+    // A listener without a host is advertised under the canonical name, but the short name reaches
+    // it too.
     let hostless = config.listeners.advertised_controllers.iter().filter(|e| e.host.is_empty());
     own.extend(hostless.map(|e| Address { host: kernel_host_name(), port: e.port }));
     servers(config).iter().all(|server| own.contains(server))
@@ -91,17 +126,24 @@ pub fn is_alone(config: &Config) -> bool {
 /// Where `controller.quorum.bootstrap.servers` says that the quorum is.
 #[must_use]
 pub fn servers(config: &Config) -> Vec<Address> {
-    quorum::addresses(config.given.get("controller.quorum.bootstrap.servers").unwrap_or_default()).expect("judged with the configuration")
+    quorum::addresses(config.given.get("controller.quorum.bootstrap.servers").unwrap_or_default())
+        .expect("judged with the configuration")
 }
 
-/// The controllers that the configuration names, as bootstrap servers or as voters, without this node.
+/// The controllers that the configuration names, as bootstrap servers or as voters, without this
+/// node.
 #[must_use]
 pub fn other_controllers(config: &Config) -> Vec<Address> {
-    let voters = quorum::voters(config.given.get("controller.quorum.voters").unwrap_or_default()).expect("judged with the configuration");
-    let voters = voters.into_iter().filter(|(id, _)| *id != config.node).map(|(_, address)| address);
+    let voters = quorum::voters(config.given.get("controller.quorum.voters").unwrap_or_default())
+        .expect("judged with the configuration");
+    let voters =
+        voters.into_iter().filter(|(id, _)| *id != config.node).map(|(_, address)| address);
     let servers = if is_alone(config) { Vec::new() } else { servers(config) };
     let own = config.controllers();
-    voters.chain(servers).filter(|other| !own.iter().any(|e| e.host == other.host && e.port == other.port)).collect()
+    voters
+        .chain(servers)
+        .filter(|other| !own.iter().any(|e| e.host == other.host && e.port == other.port))
+        .collect()
 }
 
 fn entry(config: &Config, voter: &Voter) -> klamm_protocol::wire::records::raft::VotersRecordVoter {
@@ -120,7 +162,8 @@ mod tests {
     use klamm_protocol::wire::records::control::quorum_of;
 
     const CONTROLLER: &str = "listeners=PLAINTEXT://127.0.0.1:9092,CONTROLLER://127.0.0.1:9093";
-    const LIST: &str = "1@127.0.0.1:9093:AAAAAAAAAAAAAAAAAAABAA,2@[::1]:9094:AAAAAAAAAAAAAAAAAAACAA";
+    const LIST: &str =
+        "1@127.0.0.1:9093:AAAAAAAAAAAAAAAAAAABAA,2@[::1]:9094:AAAAAAAAAAAAAAAAAAACAA";
 
     fn plan_of(options: &[&str], founders: Founders) -> Result<Plan, String> {
         let mut given = Given::default();
@@ -136,13 +179,23 @@ mod tests {
     fn voters_of(plan: &Plan) -> Vec<(i32, Uuid, Vec<String>)> {
         let Some(checkpoint) = &plan.checkpoint else { return Vec::new() };
         let voters = quorum_of(checkpoint).expect("a snapshot").voters.into_iter();
-        let address = |e: klamm_protocol::wire::records::raft::Endpoint| format!("{}://{}:{}", e.name, e.host, e.port);
-        voters.map(|v| (v.voter_id.0, v.voter_directory_id, v.endpoints.into_iter().map(address).collect())).collect()
+        let address = |e: klamm_protocol::wire::records::raft::Endpoint| {
+            format!("{}://{}:{}", e.name, e.host, e.port)
+        };
+        voters
+            .map(|v| {
+                (v.voter_id.0, v.voter_directory_id, v.endpoints.into_iter().map(address).collect())
+            })
+            .collect()
     }
 
     #[test]
     fn a_node_alone_votes_alone() {
-        for options in [&[][..], &[CONTROLLER], &[CONTROLLER, "controller.quorum.bootstrap.servers=127.0.0.1:9093"]] {
+        for options in [
+            &[][..],
+            &[CONTROLLER],
+            &[CONTROLLER, "controller.quorum.bootstrap.servers=127.0.0.1:9093"],
+        ] {
             let plan = plan_of(options, Founders::Unsaid).expect("alone");
             let [(1, directory, _)] = voters_of(&plan)[..] else { panic!("{options:?}") };
             assert_eq!(Some(directory), plan.metadata_id);
@@ -154,9 +207,19 @@ mod tests {
         let servers = "controller.quorum.bootstrap.servers=127.0.0.1:9093,[::1]:9094";
         let plan = plan_of(&[CONTROLLER, servers], listed()).expect("it is listed");
         assert_eq!(plan.metadata_id, Uuid::parse("AAAAAAAAAAAAAAAAAAABAA"));
-        let endpoints: Vec<_> = voters_of(&plan).into_iter().map(|(id, _, endpoints)| (id, endpoints[0].clone())).collect();
-        assert_eq!(endpoints, [(1, "CONTROLLER://127.0.0.1:9093".to_owned()), (2, "CONTROLLER://::1:9094".to_owned())]);
-        let broker = plan_of(&["process.roles=broker", "node.id=7", servers], listed()).expect("a broker");
+        let endpoints: Vec<_> = voters_of(&plan)
+            .into_iter()
+            .map(|(id, _, endpoints)| (id, endpoints[0].clone()))
+            .collect();
+        assert_eq!(
+            endpoints,
+            [
+                (1, "CONTROLLER://127.0.0.1:9093".to_owned()),
+                (2, "CONTROLLER://::1:9094".to_owned())
+            ]
+        );
+        let broker =
+            plan_of(&["process.roles=broker", "node.id=7", servers], listed()).expect("a broker");
         assert_eq!((broker.metadata_id, broker.checkpoint), (None, None));
         let joins = plan_of(&[CONTROLLER, servers], Founders::Elsewhere).expect("it joins later");
         assert_eq!((joins.metadata_id, joins.checkpoint), (None, None));
@@ -169,13 +232,23 @@ mod tests {
             (&[CONTROLLER, servers][..], Founders::Unsaid, "the initial voters must be specified"),
             (&[CONTROLLER, servers, "node.id=3"], listed(), "does not list this node (3)"),
             (&[CONTROLLER], Founders::Elsewhere, "bootstrap.servers"),
-            (&["process.roles=broker", servers], Founders::Standalone, "requires the `controller` role"),
-            (&[CONTROLLER, "controller.quorum.voters=1@127.0.0.1:9093"], listed(), "`controller.quorum.voters` already defines"),
+            (
+                &["process.roles=broker", servers],
+                Founders::Standalone,
+                "requires the `controller` role",
+            ),
+            (
+                &[CONTROLLER, "controller.quorum.voters=1@127.0.0.1:9093"],
+                listed(),
+                "`controller.quorum.voters` already defines",
+            ),
         ] {
             let got = plan_of(options, founders).expect_err("it does not fit");
             assert!(got.contains(why), "{got}");
         }
-        let fixed = plan_of(&[CONTROLLER, "controller.quorum.voters=1@127.0.0.1:9093"], Founders::Unsaid).expect("Kafka's older way");
+        let fixed =
+            plan_of(&[CONTROLLER, "controller.quorum.voters=1@127.0.0.1:9093"], Founders::Unsaid)
+                .expect("Kafka's older way");
         assert_eq!(fixed.checkpoint, None);
     }
 }

@@ -1,4 +1,5 @@
-//! The memory that the requests and responses of a listener's connections may hold, divided so that one kind of traffic cannot starve another.
+//! The memory that the requests and responses of a listener's connections may hold, divided so that
+//! one kind of traffic cannot starve another.
 
 use crate::peer::CLIENT_ID_PREFIX;
 use klamm_net::framing::SHORT_BYTES_MAX;
@@ -6,7 +7,8 @@ use klamm_protocol::ApiKey;
 use klamm_sys::limiter::Limiter;
 use klamm_sys::offload::Lane;
 
-/// Frames above this size are bulk, whatever they are. Clients' default limits keep produce requests near half of it.
+/// Frames above this size are bulk, whatever they are. Clients' default limits keep produce
+/// requests near half of it.
 pub(super) const ORDINARY_BYTES_MAX: usize = 2 << 20;
 /// The size of each reserve beside `queued.max.request.bytes`.
 const RESERVE_BYTES: usize = 16 << 20;
@@ -46,7 +48,8 @@ pub(super) struct Announced {
 impl Announced {
     pub(super) fn new(len: usize, start: &[u8]) -> Self {
         let api = start.first_chunk().and_then(|key| ApiKey::from_number(i16::from_be_bytes(*key)));
-        let is_from_node = start.get(CLIENT_ID_AT..).is_some_and(|id| id.starts_with(CLIENT_ID_PREFIX.as_bytes()));
+        let is_from_node =
+            start.get(CLIENT_ID_AT..).is_some_and(|id| id.starts_with(CLIENT_ID_PREFIX.as_bytes()));
         Self { len, api, is_from_node }
     }
 
@@ -54,12 +57,14 @@ impl Announced {
         self.api == Some(ApiKey::Produce)
     }
 
-    /// Where the frame is decoded, if not on the connection's thread. A long frame other than Produce may be all array entries.
+    /// Where the frame is decoded, if not on the connection's thread. A long frame other than
+    /// Produce may be all array entries.
     pub(super) fn decoding_lane(&self) -> Option<Lane> {
         if self.len > ORDINARY_BYTES_MAX {
             return Some(Lane::Long);
         }
-        (self.len > SHORT_BYTES_MAX && !self.is_produce() && !self.is_from_node).then_some(Lane::Short)
+        (self.len > SHORT_BYTES_MAX && !self.is_produce() && !self.is_from_node)
+            .then_some(Lane::Short)
     }
 }
 
@@ -85,11 +90,24 @@ impl Budget {
 
     /// The bytes in use, in all limiters.
     pub(crate) fn used(&self) -> usize {
-        let Self { short, ordinary, bulk, replication, fetches, rebalances, unsent, unsent_records } = self;
-        [short, ordinary, bulk, replication, fetches, rebalances, unsent, unsent_records].iter().map(|limiter| limiter.used()).sum()
+        let Self {
+            short,
+            ordinary,
+            bulk,
+            replication,
+            fetches,
+            rebalances,
+            unsent,
+            unsent_records,
+        } = self;
+        [short, ordinary, bulk, replication, fetches, rebalances, unsent, unsent_records]
+            .iter()
+            .map(|limiter| limiter.used())
+            .sum()
     }
 
-    /// The limiter that a frame is charged to. `is_expensive`: recent records of its connection took long to check.
+    /// The limiter that a frame is charged to. `is_expensive`: recent records of its connection
+    /// took long to check.
     pub(super) fn limiter(&self, frame: &Announced, is_expensive: bool) -> &Limiter {
         if frame.len > ORDINARY_BYTES_MAX || (is_expensive && frame.is_produce()) {
             &self.bulk
@@ -118,17 +136,24 @@ mod tests {
 
     #[test]
     fn long_requests_of_clients_are_decoded_on_other_threads_unless_they_are_ordinary_writes() {
-        let lane = |api, len, is_from_node| Announced { len, api: Some(api), is_from_node }.decoding_lane();
+        let lane = |api, len, is_from_node| {
+            Announced { len, api: Some(api), is_from_node }.decoding_lane()
+        };
         assert_eq!(lane(ApiKey::Fetch, SHORT_BYTES_MAX, false), None);
         assert_eq!(lane(ApiKey::Fetch, 1 << 20, false), Some(Lane::Short));
-        assert_eq!((lane(ApiKey::Fetch, 1 << 20, true), lane(ApiKey::Produce, 1 << 20, false)), (None, None));
+        assert_eq!(
+            (lane(ApiKey::Fetch, 1 << 20, true), lane(ApiKey::Produce, 1 << 20, false)),
+            (None, None)
+        );
         assert_eq!(lane(ApiKey::Produce, 50 << 20, false), Some(Lane::Long));
     }
 
     #[test]
     fn no_kind_of_request_takes_the_memory_of_another() {
-        let header = RequestHeader::new(ApiKey::Fetch, 15, CorrelationId(1), Some("klamm-node-2".into()));
-        let of_follower = encode_request(&header, &FetchRequest::default().into()).bytes().expect("in memory");
+        let header =
+            RequestHeader::new(ApiKey::Fetch, 15, CorrelationId(1), Some("klamm-node-2".into()));
+        let of_follower =
+            encode_request(&header, &FetchRequest::default().into()).bytes().expect("in memory");
         let frame = |api: ApiKey, len| Announced::new(len, &api.number().to_be_bytes());
         let kinds = [
             frame(ApiKey::Produce, 50 << 20),
@@ -139,7 +164,8 @@ mod tests {
             Announced::new(50_000, &of_follower[4..]),
         ];
         let budget = Budget::new(1 << 20);
-        let take = |kind| FutureExt::now_or_never(pin!(budget.limiter(kind, false).take(100 << 20)));
+        let take =
+            |kind| FutureExt::now_or_never(pin!(budget.limiter(kind, false).take(100 << 20)));
         let held: Vec<_> = kinds.iter().map(take).collect();
         assert!(held.iter().all(Option::is_some));
         assert!(kinds.iter().all(|kind| take(kind).is_none()), "each is bounded");

@@ -1,8 +1,10 @@
-//! How much of one connection may be in progress at once. Shared by its reading and its writing half.
+//! How much of one connection may be in progress at once. Shared by its reading and its writing
+//! half.
 //!
-//! Three bounds: the connection's requests (the window), memory (see `budget.rs`), and the core's own decision (mute). A place in the window is
-//! returned when the response has been sent, so a peer that does not read stops being read from. A request takes shared memory only once the
-//! core could decide it: nothing is charged for requests that are queued behind a long poll.
+//! Three bounds: the connection's requests (the window), memory (see `budget.rs`), and the core's
+//! own decision (mute). A place in the window is returned when the response has been sent, so a
+//! peer that does not read stops being read from. A request takes shared memory only once the core
+//! could decide it: nothing is charged for requests that are queued behind a long poll.
 
 use super::budget::Announced;
 use crate::slow_lane::History;
@@ -17,13 +19,16 @@ use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 
 /// Places in a connection's window. As many Produce requests overlap in the core.
 const WINDOW: u32 = 64;
-/// Places that a request takes which is not Produce: it does not overlap with others, and its answer may be large.
+/// Places that a request takes which is not Produce: it does not overlap with others, and its
+/// answer may be large.
 const WIDE: u32 = 16;
-/// A produce request takes a place for each partition, up to this many. Five always fit, which is what an idempotent producer may have in flight.
+/// A produce request takes a place for each partition, up to this many. Five always fit, which is
+/// what an idempotent producer may have in flight.
 const PRODUCE_PLACES_MAX: u32 = WINDOW / 5;
 /// What a request costs beyond the bytes of its frame.
 const OVERHEAD_BYTES: usize = 512;
-/// Memory that each connection has for itself, and the largest frame that may use it. Small requests therefore never wait for other connections.
+/// Memory that each connection has for itself, and the largest frame that may use it. Small
+/// requests therefore never wait for other connections.
 pub(super) const OWN_BYTES: usize = 16 << 10;
 /// For how many produce requests a connection counts as expensive after one that was.
 const EXPENSIVE_FOR: u32 = 16;
@@ -85,21 +90,30 @@ impl Flow {
         self.window.acquire_many(width(api)).await.expect("the window is never closed")
     }
 
-    /// Waits for the further places of a produce request to `partitions`. Other clients' appends queue behind all that it has in flight.
+    /// Waits for the further places of a produce request to `partitions`. Other clients' appends
+    /// queue behind all that it has in flight.
     pub(super) async fn widen<'a>(&'a self, place: &mut SemaphorePermit<'a>, partitions: usize) {
-        if let places @ 2.. = u32::try_from(partitions).unwrap_or(u32::MAX).min(PRODUCE_PLACES_MAX) {
-            place.merge(self.window.acquire_many(places - 1).await.expect("the window is never closed"));
+        if let places @ 2.. = u32::try_from(partitions).unwrap_or(u32::MAX).min(PRODUCE_PLACES_MAX)
+        {
+            place.merge(
+                self.window.acquire_many(places - 1).await.expect("the window is never closed"),
+            );
         }
     }
 
     /// Waits until the core would not queue this request behind earlier ones.
     pub(super) async fn turn(&self, frame: &Announced) {
-        while !self.queue().iter().all(|(earlier, _)| frame.is_produce() && earlier.api == ApiKey::Produce) {
+        while !self
+            .queue()
+            .iter()
+            .all(|(earlier, _)| frame.is_produce() && earlier.api == ApiKey::Produce)
+        {
             self.changed.notified().await;
         }
     }
 
-    /// Waits for memory for a frame that is complete: the connection's own, or else that of `shared`.
+    /// Waits for memory for a frame that is complete: the connection's own, or else that of
+    /// `shared`.
     pub(super) async fn charge(&self, frame: &Announced, shared: &Limiter) -> Charge {
         let bytes = frame.len + OVERHEAD_BYTES;
         let of_all = async {
@@ -119,9 +133,15 @@ impl Flow {
         place.forget();
     }
 
-    /// The oldest `count` requests are answered, and their answers have left. Each is shown to `see`.
+    /// The oldest `count` requests are answered, and their answers have left. Each is shown to
+    /// `see`.
     pub(super) fn answered(&self, count: usize, see: impl Fn(&Arrived)) {
-        let places = self.queue().drain(..count).inspect(|(arrived, _)| see(arrived)).map(|(_, places)| places).sum();
+        let places = self
+            .queue()
+            .drain(..count)
+            .inspect(|(arrived, _)| see(arrived))
+            .map(|(_, places)| places)
+            .sum();
         self.window.add_permits(places);
         self.changed.notify_one();
     }
@@ -134,7 +154,9 @@ impl Flow {
     /// Whether a request has held shared memory for `long` that other connections are waiting for.
     pub(super) fn hoards(&self, now: Instant, long: Duration) -> bool {
         let is_wanted = |charge: &Charge| !charge.is_of(&self.own) && charge.is_contended();
-        self.queue().iter().any(|(request, _)| now.since(request.at) >= long && request.charge.as_ref().is_some_and(is_wanted))
+        self.queue().iter().any(|(request, _)| {
+            now.since(request.at) >= long && request.charge.as_ref().is_some_and(is_wanted)
+        })
     }
 
     pub(super) fn mute(&self, muted: bool) {
@@ -172,7 +194,8 @@ impl Flow {
         self.is_authenticated.store(true, Ordering::Relaxed);
     }
 
-    /// Whether the request in progress was a SASL message without a Kafka header, whose response has none either.
+    /// Whether the request in progress was a SASL message without a Kafka header, whose response
+    /// has none either.
     pub(super) fn is_bare(&self) -> bool {
         self.is_bare.load(Ordering::Relaxed)
     }
@@ -221,10 +244,15 @@ mod tests {
     fn a_parked_request_hoards_only_shared_memory_that_others_have_waited_for() {
         let (flow, shared, long) = (Flow::new(), Limiter::new(0), Duration::from_secs(30));
         let frame = Announced::new(OWN_BYTES + 1, &ApiKey::Fetch.number().to_be_bytes());
-        let place = FutureExt::now_or_never(pin!(flow.place(frame.api))).expect("the window is empty");
+        let place =
+            FutureExt::now_or_never(pin!(flow.place(frame.api))).expect("the window is empty");
         flow.begin(
             place,
-            Arrived { api: ApiKey::Fetch, at: Instant(0), charge: FutureExt::now_or_never(pin!(flow.charge(&frame, &shared))) },
+            Arrived {
+                api: ApiKey::Fetch,
+                at: Instant(0),
+                charge: FutureExt::now_or_never(pin!(flow.charge(&frame, &shared))),
+            },
         );
         assert!(!flow.hoards(Instant(0).after(long), long));
         let mut other = pin!(shared.take(1));

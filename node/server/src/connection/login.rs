@@ -1,4 +1,5 @@
-//! Reads the requests of a connection that has yet to log in with SASL: small ones, one at a time, until a deadline.
+//! Reads the requests of a connection that has yet to log in with SASL: small ones, one at a time,
+//! until a deadline.
 
 use super::budget::Announced;
 use super::receive::Received;
@@ -17,18 +18,31 @@ const HANDSHAKE_V0: [u8; 4] = [0, 17, 0, 0];
 
 impl<F: Fs> Reading<'_, F> {
     /// Returns once the core has accepted a login.
-    pub(super) async fn log_in(&mut self, frames: &mut Frames<'_>, frame_bytes_max: usize) -> Result<(), End> {
+    pub(super) async fn log_in(
+        &mut self,
+        frames: &mut Frames<'_>,
+        frame_bytes_max: usize,
+    ) -> Result<(), End> {
         let late = |_| End::quiet(format!("no SASL login within {} s", LOGIN_TIME_MAX.as_secs()));
-        tokio::time::timeout(LOGIN_TIME_MAX, self.exchange(frames, frame_bytes_max)).await.map_err(late)?
+        tokio::time::timeout(LOGIN_TIME_MAX, self.exchange(frames, frame_bytes_max))
+            .await
+            .map_err(late)?
     }
 
-    async fn exchange(&mut self, frames: &mut Frames<'_>, frame_bytes_max: usize) -> Result<(), End> {
+    async fn exchange(
+        &mut self,
+        frames: &mut Frames<'_>,
+        frame_bytes_max: usize,
+    ) -> Result<(), End> {
         let (flow, mut is_bare) = (self.flow, false);
         while !flow.is_authenticated() {
-            let length = frames.length().await?.ok_or_else(|| End::quiet("disconnected by the peer"))?;
-            let Some(len) = usize::try_from(length).ok().filter(|len| *len <= frame_bytes_max) else {
+            let length =
+                frames.length().await?.ok_or_else(|| End::quiet("disconnected by the peer"))?;
+            let Some(len) = usize::try_from(length).ok().filter(|len| *len <= frame_bytes_max)
+            else {
                 return Err(End::fault(format!(
-                    "invalid request size of {length} bytes before a login; `sasl.server.max.receive.size` is {frame_bytes_max}"
+                    "invalid request size of {length} bytes before a login; \
+                     `sasl.server.max.receive.size` is {frame_bytes_max}"
                 )));
             };
             let frame = frames.body(len).await?;
@@ -36,9 +50,11 @@ impl<F: Fs> Reading<'_, F> {
             let frame = if is_bare { wrap(frame) } else { frame };
             is_bare |= frame.starts_with(&HANDSHAKE_V0);
             // Anyone can use the client id of a node.
-            let announced = Announced { is_from_node: false, ..Announced::new(frame.len(), &frame) };
+            let announced =
+                Announced { is_from_node: false, ..Announced::new(frame.len(), &frame) };
             let place = flow.place(announced.api).await;
-            let charge = flow.charge(&announced, self.shared.budget.limiter(&announced, false)).await;
+            let charge =
+                flow.charge(&announced, self.shared.budget.limiter(&announced, false)).await;
             self.hand_on(Received { announced, frame, charge, place, is_expensive: true }).await?;
             flow.quiet().await;
         }
@@ -54,7 +70,8 @@ fn wrap(auth_bytes: Bytes) -> Bytes {
     encode_request(&header, &request).bytes().expect("it refers to no file").slice(4..)
 }
 
-/// The bare frame for a SaslAuthenticate response. A failure has none: the connection is just closed.
+/// The bare frame for a SaslAuthenticate response. A failure has none: the connection is just
+/// closed.
 pub(super) fn unwrap(response: &Response) -> Option<Bytes> {
     let Response::SaslAuthenticate(response) = response else {
         return None;

@@ -1,7 +1,8 @@
-//! One client connection: cuts frames, decodes, checks batches, hands requests to the core, and sends the answers that come back.
+//! One client connection: cuts frames, decodes, checks batches, hands requests to the core, and
+//! sends the answers that come back.
 //!
-//! Decides nothing about a request. Closes the connection itself if the peer breaks the protocol, sends or reads too slowly, or is idle for too
-//! long; each reason is logged.
+//! Decides nothing about a request. Closes the connection itself if the peer breaks the protocol,
+//! sends or reads too slowly, or is idle for too long; each reason is logged.
 
 mod budget;
 mod flow;
@@ -26,7 +27,9 @@ use klamm_protocol::mutant;
 use klamm_protocol::wire::api::api_versions::{ApiVersion, ApiVersionsResponse};
 use klamm_protocol::wire::api::produce::ProduceRequest;
 use klamm_protocol::wire::work::Work;
-use klamm_protocol::{ApiKey, Refused, Request, RequestHeader, Response, decode_request, encode_response};
+use klamm_protocol::{
+    ApiKey, Refused, Request, RequestHeader, Response, decode_request, encode_response,
+};
 use klamm_store::Files;
 use klamm_sys::clock::Clock;
 use klamm_sys::fs::Fs;
@@ -50,7 +53,8 @@ const LOOK: Duration = Duration::from_secs(15);
 const HOARD_MAX: Duration = Duration::from_secs(30);
 /// How long requests with acks=0 are still served after their sender has closed the connection.
 const LINGER_MAX: Duration = Duration::from_secs(30);
-/// The inline budget of a produce request is at most a base plus a multiple of its size, so that tiny requests cannot take much time.
+/// The inline budget of a produce request is at most a base plus a multiple of its size, so that
+/// tiny requests cannot take much time.
 const INLINE_WORK_BASE: u64 = 256 << 10;
 const INLINE_WORK_PER_BYTE: u64 = 1 << 10;
 
@@ -102,18 +106,35 @@ impl From<std::io::Error> for End {
 }
 
 /// Serves a connection until it ends.
-pub(crate) async fn serve<F: Fs<File: Sendable>>(shared: &Shared<F>, name: Name, security: &Listener, reader: Reader, writer: Writer) {
+pub(crate) async fn serve<F: Fs<File: Sendable>>(
+    shared: &Shared<F>,
+    name: Name,
+    security: &Listener,
+    reader: Reader,
+    writer: Writer,
+) {
     let Some(revoked) = shared.gate.enter(security).await else {
         return debug!(peer = %name.peer, "rejected a connection: the listener's dynamic TLS configs are not applied yet");
     };
-    let Some((reader, writer, user, distrust)) = security.accept(reader, writer, name.peer.ip()).await else { return };
-    let login_bytes_max = security.sasl.as_ref().map(|sasl| sasl.frame_bytes_max.min(shared.frame_bytes_max));
+    let Some((reader, writer, user, distrust)) =
+        security.accept(reader, writer, name.peer.ip()).await
+    else {
+        return;
+    };
+    let login_bytes_max =
+        security.sasl.as_ref().map(|sasl| sasl.frame_bytes_max.min(shared.frame_bytes_max));
     let (out, answers) = mpsc::unbounded_channel();
-    // The driver alone keeps the channel open: when it lets go, the last answers leave and the connection ends.
+    // The driver alone keeps the channel open: when it lets go, the last answers leave and the
+    // connection ends.
     let aside = out.downgrade();
     let Name { conn, listener, peer } = name;
     let (checks, to_check) = mpsc::unbounded_channel();
-    if shared.events.send(Event::Opened { conn, listener, peer, user, link: Link::new(out, checks) }).await.is_err() {
+    if shared
+        .events
+        .send(Event::Opened { conn, listener, peer, user, link: Link::new(out, checks) })
+        .await
+        .is_err()
+    {
         return;
     }
     debug!(%conn, %peer, "connected");
@@ -136,7 +157,8 @@ pub(crate) async fn serve<F: Fs<File: Sendable>>(shared: &Shared<F>, name: Name,
     drop(shared.events.send(Event::Input(Input::Closed { conn })).await);
 }
 
-/// The reading half: hands on requests in the order of their bytes. A SASL listener has a `login_bytes_max`.
+/// The reading half: hands on requests in the order of their bytes. A SASL listener has a
+/// `login_bytes_max`.
 async fn ask<F: Fs>(
     shared: &Shared<F>,
     flow: &Flow,
@@ -159,7 +181,8 @@ async fn ask<F: Fs>(
         };
         let Err(end) = handed_on else { continue };
         if reading.is_unacknowledged {
-            // Closing would drop requests that still wait for a check or a log, and their sender expects no response.
+            // Closing would drop requests that still wait for a check or a log, and their sender
+            // expects no response.
             drop(tokio::time::timeout(LINGER_MAX, flow.quiet()).await);
         }
         return end;
@@ -194,7 +217,8 @@ impl<F: Fs> Reading<'_, F> {
         } else {
             decode(&announced, frame, is_expensive)
         };
-        self.is_unacknowledged = matches!(&decoded, Ok((_, Decoded::Produce(body, ..))) if body.acks == 0);
+        self.is_unacknowledged =
+            matches!(&decoded, Ok((_, Decoded::Produce(body, ..))) if body.acks == 0);
         let event = match decoded {
             Ok((header, Decoded::Produce(body, batches, work))) => {
                 if !is_expensive {
@@ -203,17 +227,40 @@ impl<F: Fs> Reading<'_, F> {
                         flow.mark_expensive();
                     }
                 }
-                flow.widen(&mut place, body.topic_data.iter().map(|topic| topic.partition_data.len()).sum()).await;
-                // The records' memory is released once they are appended. The rest of the request lives until it is answered, but is
-                // worth counting only if it is large.
-                let rest = announced.len.saturating_sub(if mutant!(MemoryHeldUntilAck) { 0 } else { batches.bytes() });
-                flow.begin(place, Arrived { api: header.api, at, charge: (rest > OWN_BYTES).then(|| charge.split(rest)) });
-                Event::Produce { conn, input: Input::Produce { conn, header, body, batches }, charge }
+                flow.widen(
+                    &mut place,
+                    body.topic_data.iter().map(|topic| topic.partition_data.len()).sum(),
+                )
+                .await;
+                // The records' memory is released once they are appended. The rest of the request
+                // lives until it is answered, but is worth counting only if it is large.
+                let rest = announced.len.saturating_sub(if mutant!(MemoryHeldUntilAck) {
+                    0
+                } else {
+                    batches.bytes()
+                });
+                flow.begin(
+                    place,
+                    Arrived {
+                        api: header.api,
+                        at,
+                        charge: (rest > OWN_BYTES).then(|| charge.split(rest)),
+                    },
+                );
+                Event::Produce {
+                    conn,
+                    input: Input::Produce { conn, header, body, batches },
+                    charge,
+                }
             }
             Ok((header, Decoded::Other(body))) => {
                 let admission = self.admit(&announced).await;
                 flow.begin(place, Arrived { api: header.api, at, charge: Some(charge) });
-                Event::Request { conn, input: Input::Request { conn, header, body, batches: Vec::new() }, admission }
+                Event::Request {
+                    conn,
+                    input: Input::Request { conn, header, body, batches: Vec::new() },
+                    admission,
+                }
             }
             Err(Refused::UnsupportedVersion(header)) if header.api == ApiKey::ApiVersions => {
                 drop((place, charge));
@@ -235,12 +282,14 @@ impl<F: Fs> Reading<'_, F> {
         Ok(())
     }
 
-    /// Waits until a request other than Produce may enter the decision loop. Requests of other nodes never wait.
+    /// Waits until a request other than Produce may enter the decision loop. Requests of other
+    /// nodes never wait.
     async fn admit(&self, request: &Announced) -> Admission {
         if request.is_from_node {
             return self.flow.history.admit();
         }
-        // Behind an unanswered request it would be decided later, as part of another input, and its cost would not be measured.
+        // Behind an unanswered request it would be decided later, as part of another input, and its
+        // cost would not be measured.
         self.flow.turn(request).await;
         if request.len > SHORT_BYTES_MAX || self.flow.history.is_slow() {
             self.shared.slow_lane.admit(&self.flow.history).await
@@ -250,10 +299,20 @@ impl<F: Fs> Reading<'_, F> {
     }
 }
 
-/// Decodes a frame and, unless `is_expensive`, checks its records as far as the inline budget reaches.
-fn decode(announced: &Announced, frame: Bytes, is_expensive: bool) -> Result<(RequestHeader, Decoded), Refused> {
-    // Only Produce keeps slices of what was received. Whatever else keeps some must not keep a shared or pooled buffer with it.
-    let frame = if announced.is_produce() || announced.len > ORDINARY_BYTES_MAX { frame } else { Bytes::copy_from_slice(&frame) };
+/// Decodes a frame and, unless `is_expensive`, checks its records as far as the inline budget
+/// reaches.
+fn decode(
+    announced: &Announced,
+    frame: Bytes,
+    is_expensive: bool,
+) -> Result<(RequestHeader, Decoded), Refused> {
+    // Only Produce keeps slices of what was received. Whatever else keeps some must not keep a
+    // shared or pooled buffer with it.
+    let frame = if announced.is_produce() || announced.len > ORDINARY_BYTES_MAX {
+        frame
+    } else {
+        Bytes::copy_from_slice(&frame)
+    };
     let (header, body) = decode_request(frame)?;
     let Request::Produce(mut body) = body else { return Ok((header, Decoded::Other(body))) };
     let units = INLINE_WORK.min(INLINE_WORK_BASE + announced.len as u64 * INLINE_WORK_PER_BYTE);
@@ -263,13 +322,19 @@ fn decode(announced: &Announced, frame: Bytes, is_expensive: bool) -> Result<(Re
 }
 
 /// Runs the record checks that the core asks for. Ends only if that is impossible.
-async fn run_checks<F: Fs>(shared: &Shared<F>, flow: &Flow, conn: ConnId, mut checks: mpsc::UnboundedReceiver<Box<RecordCheck>>) -> End {
+async fn run_checks<F: Fs>(
+    shared: &Shared<F>,
+    flow: &Flow,
+    conn: ConnId,
+    mut checks: mpsc::UnboundedReceiver<Box<RecordCheck>>,
+) -> End {
     let mut lane = Lane::Short;
     while let Some(check) = checks.recv().await {
-        let (check, (), spent) = match shared.offload.complete(lane, check, |check, work| check.run(work)).await {
-            Ok(done) => done,
-            Err(error) => return End::fault(format!("cannot check records: {error}")),
-        };
+        let (check, (), spent) =
+            match shared.offload.complete(lane, check, |check, work| check.run(work)).await {
+                Ok(done) => done,
+                Err(error) => return End::fault(format!("cannot check records: {error}")),
+            };
         // The next request probably resembles this one.
         lane = if spent > SHORT_WORK { Lane::Long } else { Lane::Short };
         if spent > INLINE_WORK {
@@ -281,15 +346,27 @@ async fn run_checks<F: Fs>(shared: &Shared<F>, flow: &Flow, conn: ConnId, mut ch
     std::future::pending().await
 }
 
-/// KIP-511: a client that asks in a version from the future is told, in version 0, which ones there are.
+/// KIP-511: a client that asks in a version from the future is told, in version 0, which ones there
+/// are.
 fn unsupported(header: &RequestHeader) -> Bytes {
     let versions = ApiKey::ApiVersions.versions();
-    let known = ApiVersion { api_key: ApiKey::ApiVersions.number(), min_version: *versions.start(), max_version: *versions.end() };
-    let body = ApiVersionsResponse { error_code: ErrorCode::UNSUPPORTED_VERSION, api_keys: vec![known], ..ApiVersionsResponse::default() };
-    encode_response(header.correlation, 0, &Response::ApiVersions(body)).bytes().expect("it refers to no file")
+    let known = ApiVersion {
+        api_key: ApiKey::ApiVersions.number(),
+        min_version: *versions.start(),
+        max_version: *versions.end(),
+    };
+    let body = ApiVersionsResponse {
+        error_code: ErrorCode::UNSUPPORTED_VERSION,
+        api_keys: vec![known],
+        ..ApiVersionsResponse::default()
+    };
+    encode_response(header.correlation, 0, &Response::ApiVersions(body))
+        .bytes()
+        .expect("it refers to no file")
 }
 
-/// Ends when the connection is idle for too long, or a parked request keeps memory from other connections for too long.
+/// Ends when the connection is idle for too long, or a parked request keeps memory from other
+/// connections for too long.
 async fn watch<F: Fs>(shared: &Shared<F>, flow: &Flow) -> End {
     let pause = shared.idle_max.map_or(LOOK, |idle| idle.min(LOOK));
     let mut seen = flow.moves().load(Ordering::Relaxed);
@@ -301,7 +378,10 @@ async fn watch<F: Fs>(shared: &Shared<F>, flow: &Flow) -> End {
         seen = moves;
         if flow.hoards(shared.clock.at(), HOARD_MAX) {
             let seconds = HOARD_MAX.as_secs();
-            return End::fault(format!("a request has held memory for over {seconds} s that other connections are waiting for"));
+            return End::fault(format!(
+                "a request has held memory for over {seconds} s that other connections are \
+                 waiting for"
+            ));
         }
         if shared.idle_max.is_some_and(|max| idle >= max) && !mutant!(IdleNeverClosed) {
             return End::quiet("idle for longer than `connections.max.idle.ms`");

@@ -1,4 +1,5 @@
-//! Receives one request frame: charges its memory as its bytes arrive, and gives up on a peer that sends it too slowly.
+//! Receives one request frame: charges its memory as its bytes arrive, and gives up on a peer that
+//! sends it too slowly.
 
 use super::budget::Announced;
 use super::flow::Flow;
@@ -18,7 +19,8 @@ const START_BYTES: usize = 2 << 10;
 const PART_BYTES: usize = 64 << 10;
 /// How long a part may take, and a short frame.
 const PART_TIME_MAX: Duration = Duration::from_secs(30);
-/// While other connections wait for the memory that a frame holds: how long a part may take, and the whole frame.
+/// While other connections wait for the memory that a frame holds: how long a part may take, and
+/// the whole frame.
 const CONTENDED_PART_TIME_MAX: Duration = Duration::from_secs(2);
 const CONTENDED_FRAME_TIME_MAX: Duration = Duration::from_secs(30);
 /// How often the deadlines are checked while nothing arrives.
@@ -35,9 +37,14 @@ pub(super) struct Received<'a> {
 }
 
 /// The next frame; `None` if the peer has closed the connection between two frames.
-pub(super) async fn receive<'a, F: Fs>(shared: &Shared<F>, flow: &'a Flow, frames: &mut Frames<'_>) -> Result<Option<Received<'a>>, End> {
+pub(super) async fn receive<'a, F: Fs>(
+    shared: &Shared<F>,
+    flow: &'a Flow,
+    frames: &mut Frames<'_>,
+) -> Result<Option<Received<'a>>, End> {
     let Some(length) = frames.length().await? else { return Ok(None) };
-    let Some(len) = usize::try_from(length).ok().filter(|len| *len <= shared.frame_bytes_max) else {
+    let Some(len) = usize::try_from(length).ok().filter(|len| *len <= shared.frame_bytes_max)
+    else {
         return Err(End::fault(format!(
             "invalid request size of {length} bytes; `socket.request.max.bytes` is {}",
             shared.frame_bytes_max
@@ -47,7 +54,9 @@ pub(super) async fn receive<'a, F: Fs>(shared: &Shared<F>, flow: &'a Flow, frame
     let is_short = len <= SHORT_BYTES_MAX;
     let start = if is_short { len } else { START_BYTES };
     if frames.buffered().len() < start {
-        timeout(PART_TIME_MAX, frames.buffer(start)).await.map_err(|_| too_slow(frames.buffered().len(), len, false))??;
+        timeout(PART_TIME_MAX, frames.buffer(start))
+            .await
+            .map_err(|_| too_slow(frames.buffered().len(), len, false))??;
     }
     let announced = Announced::new(len, &frames.buffered()[..start]);
     flow.set_node(announced.is_from_node);
@@ -65,11 +74,19 @@ pub(super) async fn receive<'a, F: Fs>(shared: &Shared<F>, flow: &'a Flow, frame
 }
 
 /// Doubles the frame's buffer whenever it is full, unless the limiter grants all of it at once.
-async fn long_frame<F: Fs>(shared: &Shared<F>, frames: &mut Frames<'_>, len: usize, limiter: &Limiter) -> Result<(Bytes, Charge), End> {
+async fn long_frame<F: Fs>(
+    shared: &Shared<F>,
+    frames: &mut Frames<'_>,
+    len: usize,
+    limiter: &Limiter,
+) -> Result<(Bytes, Charge), End> {
     let mut charge = limiter.charge();
     let start = frames.take_start(len);
-    let mut room = charge.grow(if mutant!(FrameChargedAtOnce) { len } else { len.min(2 * start.len()) }, len).await;
-    let mut frame = if room == len { shared.pool.lend(len) } else { shared.pool.lend_exactly(room) };
+    let mut room = charge
+        .grow(if mutant!(FrameChargedAtOnce) { len } else { len.min(2 * start.len()) }, len)
+        .await;
+    let mut frame =
+        if room == len { shared.pool.lend(len) } else { shared.pool.lend_exactly(room) };
     frame.buffer().extend_from_slice(&start);
     drop(start);
     let mut pace = Pace::default();
@@ -80,7 +97,9 @@ async fn long_frame<F: Fs>(shared: &Shared<F>, frames: &mut Frames<'_>, len: usi
             frame.buffer().reserve_exact(room - filled);
         }
         let before = shared.clock.at();
-        let got = timeout(TICK, frames.read_into(frame.buffer(), room - filled)).await.unwrap_or(Ok(0))?;
+        let got = timeout(TICK, frames.read_into(frame.buffer(), room - filled))
+            .await
+            .unwrap_or(Ok(0))?;
         // More than a tick means that this process did not run, which is not the peer's fault.
         pace.note(got, shared.clock.at().since(before).min(TICK));
         if filled + got < len && pace.is_late(true) && !mutant!(FrameChargedAtOnce) {
@@ -94,7 +113,11 @@ async fn long_frame<F: Fs>(shared: &Shared<F>, frames: &mut Frames<'_>, len: usi
 }
 
 fn too_slow(received: usize, len: usize, is_contended: bool) -> End {
-    let others = if is_contended { " while other connections wait for memory (`queued.max.request.bytes`)" } else { "" };
+    let others = if is_contended {
+        " while other connections wait for memory (`queued.max.request.bytes`)"
+    } else {
+        ""
+    };
     End::fault(format!("a request arrives too slowly{others}: received {received} of {len} bytes"))
 }
 

@@ -1,4 +1,5 @@
-//! The writing half of a connection: encodes responses, sends them in order, and bounds the memory that a slow reader makes them hold.
+//! The writing half of a connection: encodes responses, sends them in order, and bounds the memory
+//! that a slow reader makes them hold.
 
 use super::budget::Budget;
 use super::flow::Flow;
@@ -64,7 +65,8 @@ pub(super) async fn respond<F: Fs<File: Sendable>>(
             let mut sending = pin!(sender.send(&mut current.chunks, flow));
             match poll_fn(|cx| Poll::Ready(sending.as_mut().poll(cx))).await {
                 Poll::Ready(sent) => sent,
-                // Responses that arrive meanwhile are encoded at once, so that their memory is known.
+                // Responses that arrive meanwhile are encoded at once, so that their memory is
+                // known.
                 Poll::Pending => {
                     let mut unsent = Unsent::new(&shared.budget);
                     let mut overdue = pin!(tokio::time::sleep(UNSENT_TIME_MAX));
@@ -117,12 +119,20 @@ impl Outbox {
                 }
                 Out::Reply { correlation, version, body } => {
                     let api = body.api();
-                    let encode = move || (encode_response(correlation, version, &body), records_in_memory(&body));
-                    let encoded =
-                        if flow.history.take_large_response() { shared.offload.run(Lane::Short, encode).await } else { Ok(encode()) };
+                    let encode = move || {
+                        (encode_response(correlation, version, &body), records_in_memory(&body))
+                    };
+                    let encoded = if flow.history.take_large_response() {
+                        shared.offload.run(Lane::Short, encode).await
+                    } else {
+                        Ok(encode())
+                    };
                     let (frame, records) = match encoded {
                         Ok(encoded) => encoded,
-                        Err(error) => return self.close = Some(End::fault(format!("cannot encode a response: {error}"))),
+                        Err(error) => {
+                            return self.close =
+                                Some(End::fault(format!("cannot encode a response: {error}")));
+                        }
                     };
                     shared.meter.record_errors(api, &frame.errors);
                     self.memory.records += records;
@@ -159,7 +169,10 @@ fn records_in_memory(response: &Response) -> usize {
     }
     let Response::Fetch(fetch) = response else { return 0 };
     let partitions = fetch.responses.iter().flat_map(|topic| &topic.partitions);
-    partitions.filter_map(|partition| partition.records.as_ref()).map(|records| in_memory(&records.0)).sum()
+    partitions
+        .filter_map(|partition| partition.records.as_ref())
+        .map(|records| in_memory(&records.0))
+        .sum()
 }
 
 /// The memory of responses that the socket did not take at once.
@@ -174,10 +187,12 @@ impl<'a> Unsent<'a> {
         Self { budget, records: budget.unsent_records.charge(), other: budget.unsent.charge() }
     }
 
-    /// Charges what is new; returns whether there was room for it. There always is for records: while their quota is exceeded, further fetches are served from files.
+    /// Charges what is new; returns whether there was room for it. There always is for records:
+    /// while their quota is exceeded, further fetches are served from files.
     fn hold(&mut self, sending: Memory, queued: Memory) -> bool {
         self.records.add(sending.records + queued.records - self.records.amount());
-        let more = (sending.other + queued.other).saturating_sub(OWN_UNSENT_BYTES) - self.other.amount();
+        let more =
+            (sending.other + queued.other).saturating_sub(OWN_UNSENT_BYTES) - self.other.amount();
         let has_room = more == 0 || !self.budget.unsent.is_exceeded();
         self.other.add(more);
         has_room
@@ -194,7 +209,10 @@ impl<'a> Unsent<'a> {
 
     fn end(&self) -> End {
         let bytes = self.records.amount() + self.other.amount();
-        End::fault(format!("the memory for unsent responses is used up, and those for this client hold {bytes} bytes"))
+        End::fault(format!(
+            "the memory for unsent responses is used up, and those for this client hold {bytes} \
+             bytes"
+        ))
     }
 }
 
@@ -213,7 +231,8 @@ mod tests {
         let readers: Vec<_> = (0..100).filter_map(|_| held(large)).collect();
         assert_eq!(readers.len(), 7);
         assert!(readers.iter().all(Unsent::is_over_quota));
-        let consumer = held(Memory { records: 50 << 20, other: 1000 }).expect("records are not refused");
+        let consumer =
+            held(Memory { records: 50 << 20, other: 1000 }).expect("records are not refused");
         assert!(budget.unsent_records().is_exceeded(), "further fetches use files");
         assert!(!held(Memory { records: 1000, other: 1000 }).expect("it is small").is_over_quota());
         drop((readers, consumer));

@@ -1,4 +1,5 @@
-//! Writes responses: what is in memory with as few writes as possible, and file regions with `sendfile` where that is safe (docs/adr/0030).
+//! Writes responses: what is in memory with as few writes as possible, and file regions with
+//! `sendfile` where that is safe (docs/adr/0030).
 
 use super::flow::Flow;
 use bytes::Bytes;
@@ -15,11 +16,13 @@ use std::sync::Arc;
 
 /// How much of a file is sent before others get their turn.
 const TURN_BYTES: usize = 512 << 10;
-/// How much of a region is copied at a time from the page cache. Reads of this size need no other thread.
+/// How much of a region is copied at a time from the page cache. Reads of this size need no other
+/// thread.
 const CACHED_PIECE_BYTES: usize = 64 << 10;
 /// The same from the disk.
 const COLD_PIECE_BYTES: usize = 256 << 10;
-/// Responses with more than this in files continue on the bulk threads, unless they are sent at once.
+/// Responses with more than this in files continue on the bulk threads, unless they are sent at
+/// once.
 const BULK_BYTES: u64 = 256 << 10;
 
 /// The sending side of a connection.
@@ -36,21 +39,36 @@ impl<F: Fs<File: Sendable>> Sender<F> {
     /// Sends all of `chunks`; empties it.
     ///
     /// # Errors
-    /// The connection broke, or a file was gone, too short or changed. The response is incomplete, so the connection must be closed.
-    pub(super) async fn send(mut self, chunks: &mut VecDeque<Chunk>, flow: &Arc<Flow>) -> io::Result<Self> {
-        if chunks.iter().filter_map(in_file).map(|region| u64::from(region.len)).sum::<u64>() <= BULK_BYTES {
+    /// The connection broke, or a file was gone, too short or changed. The response is incomplete,
+    /// so the connection must be closed.
+    pub(super) async fn send(
+        mut self,
+        chunks: &mut VecDeque<Chunk>,
+        flow: &Arc<Flow>,
+    ) -> io::Result<Self> {
+        if chunks.iter().filter_map(in_file).map(|region| u64::from(region.len)).sum::<u64>()
+            <= BULK_BYTES
+        {
             return self.send_here(chunks, flow).await.map(|()| self);
         }
         let (mut chunks, flow) = (std::mem::take(chunks), Arc::clone(flow));
         // Boxed, so that the future of every connection does not grow by it.
-        bulk::run(Box::pin(async move { self.send_here(&mut chunks, &flow).await.map(|()| self) })).await
+        bulk::run(Box::pin(async move { self.send_here(&mut chunks, &flow).await.map(|()| self) }))
+            .await
     }
 
     async fn send_here(&mut self, chunks: &mut VecDeque<Chunk>, flow: &Flow) -> io::Result<()> {
         let mut awaited = None;
         while let Some(first) = chunks.front() {
             if let Chunk::Region(region) = *first {
-                let mut transfer = Transfer { sender: self, region, at: region.position, flow, unsent: chunks, awaited: &mut awaited };
+                let mut transfer = Transfer {
+                    sender: self,
+                    region,
+                    at: region.position,
+                    flow,
+                    unsent: chunks,
+                    awaited: &mut awaited,
+                };
                 transfer.send_cached().await?;
                 transfer.copy_rest().await?;
                 chunks.pop_front();
@@ -63,8 +81,8 @@ impl<F: Fs<File: Sendable>> Sender<F> {
     }
 }
 
-/// A region that is being sent. It holds neither a file nor a buffer while it waits for the reader: a stalled consumer must keep no descriptor,
-/// no memory and no disk space of a deleted segment.
+/// A region that is being sent. It holds neither a file nor a buffer while it waits for the reader:
+/// a stalled consumer must keep no descriptor, no memory and no disk space of a deleted segment.
 struct Transfer<'a, F: Fs> {
     sender: &'a mut Sender<F>,
     region: Region,
@@ -80,8 +98,9 @@ impl<F: Fs<File: Sendable>> Transfer<'_, F> {
         self.region.position + u64::from(self.region.len)
     }
 
-    /// Uses `sendfile` for as long as the page cache is known to have the bytes that the store has verified. Otherwise it would read them from the
-    /// disk again, unverified, and on a thread that many connections share.
+    /// Uses `sendfile` for as long as the page cache is known to have the bytes that the store has
+    /// verified. Otherwise it would read them from the disk again, unverified, and on a thread that
+    /// many connections share.
     async fn send_cached(&mut self) -> io::Result<()> {
         while self.at < self.end() {
             let file = self.sender.files.resolve(&self.region).await?;
@@ -102,7 +121,8 @@ impl<F: Fs<File: Sendable>> Transfer<'_, F> {
         Ok(())
     }
 
-    /// Copies what is left through memory. The last piece is sent only if the checksum of the whole region matches.
+    /// Copies what is left through memory. The last piece is sent only if the checksum of the whole
+    /// region matches.
     async fn copy_rest(&mut self) -> io::Result<()> {
         if self.at == self.end() {
             return Ok(());
@@ -112,8 +132,13 @@ impl<F: Fs<File: Sendable>> Transfer<'_, F> {
             let piece = self.read(self.at, self.end()).await?;
             let mut extended = checksum;
             extended.update(&piece);
-            if self.at + piece.len() as u64 == self.end() && extended.value() != self.region.checksum {
-                return Err(io::Error::new(io::ErrorKind::InvalidData, "a segment has changed since its batches were verified"));
+            if self.at + piece.len() as u64 == self.end()
+                && extended.value() != self.region.checksum
+            {
+                return Err(io::Error::new(
+                    io::ErrorKind::InvalidData,
+                    "a segment has changed since its batches were verified",
+                ));
             }
             let sent = self.sender.writer.try_write(&piece).await?;
             match sent {
@@ -161,13 +186,21 @@ impl<F: Fs<File: Sendable>> Transfer<'_, F> {
 
     /// The first wait marks all regions of the response as awaited.
     async fn await_reader(&mut self) -> io::Result<()> {
-        self.awaited.get_or_insert_with(|| self.sender.files.await_regions(self.unsent.iter().filter_map(in_file)));
+        self.awaited.get_or_insert_with(|| {
+            self.sender.files.await_regions(self.unsent.iter().filter_map(in_file))
+        });
         self.sender.writer.writable().await
     }
 }
 
-/// Reads the first piece of `at..end`. A read that may wait for the disk needs a `permit`, and yields to commits.
-async fn read_piece<P>(permit: impl Future<Output = Option<(P, Arc<Pacer>)>>, file: &impl File, at: u64, end: u64) -> io::Result<Bytes> {
+/// Reads the first piece of `at..end`. A read that may wait for the disk needs a `permit`, and
+/// yields to commits.
+async fn read_piece<P>(
+    permit: impl Future<Output = Option<(P, Arc<Pacer>)>>,
+    file: &impl File,
+    at: u64,
+    end: u64,
+) -> io::Result<Bytes> {
     let len = piece_len(at, end, CACHED_PIECE_BYTES);
     if file.is_warm(at, len) {
         return file.read_at(at, len).await;
@@ -228,7 +261,8 @@ mod tests {
     #[test]
     fn what_is_not_in_memory_waits_for_a_place_to_be_read_and_what_is_does_not() {
         passes!("a region that is sent is not in memory");
-        let (places, file, cx) = (Semaphore::new(1), Cached::default(), &mut Context::from_waker(Waker::noop()));
+        let (places, file, cx) =
+            (Semaphore::new(1), Cached::default(), &mut Context::from_waker(Waker::noop()));
         let permit = async || Some((places.acquire().await, Arc::new(Pacer::new(None))));
         let another = places.try_acquire().expect("it is free");
         let mut cold = pin!(read_piece(permit(), &file, 10, 110));

@@ -12,14 +12,16 @@ use tokio::time::Instant;
 
 /// The maximum number of addresses with an outstanding warning about too many connections.
 const WARNED_MAX: usize = 100;
-/// The number of addresses with a connection quota from which those that are not in debt are forgotten.
+/// The number of addresses with a connection quota from which those that are not in debt are
+/// forgotten.
 const RATED_MIN: usize = 1024;
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Admits connections within the limits.
 #[derive(Debug)]
 pub(crate) struct Limiter {
-    /// Connections on this listener are counted, but exempt from the total limit and the creation rate.
+    /// Connections on this listener are counted, but exempt from the total limit and the creation
+    /// rate.
     protected: Option<ListenerId>,
     open: Mutex<Open>,
     /// The next connection id, shared by all limiters of a node.
@@ -33,7 +35,8 @@ struct Open {
     limits: Limits,
     /// `max.connections.per.ip.overrides`, resolved.
     overrides: SortedMap<IpAddr, usize>,
-    /// When the connections accepted so far would all have been accepted at exactly the creation rate.
+    /// When the connections accepted so far would all have been accepted at exactly the creation
+    /// rate.
     rate_paid_until: Option<Instant>,
     /// The `connection_creation_rate` quotas; `None` is the default.
     address_rates: SortedMap<Option<IpAddr>, f64>,
@@ -41,7 +44,8 @@ struct Open {
     address_paid_until: SortedMap<IpAddr, Instant>,
     /// The size at which that map is pruned next.
     prune_at: usize,
-    /// The warning about the total limit was logged. Reset at half the limit, so that a count near the limit does not flood the log.
+    /// The warning about the total limit was logged. Reset at half the limit, so that a count near
+    /// the limit does not flood the log.
     is_warned: bool,
     /// The same for the per-address limits.
     warned: SortedSet<IpAddr>,
@@ -75,8 +79,9 @@ pub(crate) struct Admitted<'a> {
 }
 
 impl Limiter {
-    /// Clients must not lock brokers out: `protected` is the inter-broker listener, if clients have a separate one (Kafka's
-    /// `ConnectionQuotas.protectedListener`). The per-address limits still apply to it.
+    /// Clients must not lock brokers out: `protected` is the inter-broker listener, if clients have
+    /// a separate one (Kafka's `ConnectionQuotas.protectedListener`). The per-address limits still
+    /// apply to it.
     pub(crate) fn new(protected: Option<ListenerId>) -> Self {
         let open = Open {
             from: SortedMap::new(),
@@ -124,22 +129,40 @@ impl Limiter {
         self.open.lock().expect("nobody panics while holding it")
     }
 
-    /// Counts a new connection against `max.connection.creation.rate`, and returns how long it must wait. A second's worth may come at once.
+    /// Counts a new connection against `max.connection.creation.rate`, and returns how long it must
+    /// wait. A second's worth may come at once.
     pub(crate) fn throttle(&self, listener: ListenerId, now: Instant) -> Duration {
         let mut open = self.open();
-        let Some(rate) = open.limits.per_second.filter(|_| self.protected != Some(listener)) else { return Duration::ZERO };
-        let paid_until = open.rate_paid_until.map_or(now, |until| until.max(now)) + SECOND / rate.max(1);
+        let Some(rate) = open.limits.per_second.filter(|_| self.protected != Some(listener)) else {
+            return Duration::ZERO;
+        };
+        let paid_until =
+            open.rate_paid_until.map_or(now, |until| until.max(now)) + SECOND / rate.max(1);
         open.rate_paid_until = Some(paid_until);
         paid_until.duration_since(now).saturating_sub(SECOND)
     }
 
-    /// Like `throttle`, for the quota of an address (KIP-612). `None` if it would have to wait more than a second, and is to be closed.
-    pub(crate) fn throttle_address(&self, listener: ListenerId, ip: IpAddr, now: Instant) -> Option<Duration> {
+    /// Like `throttle`, for the quota of an address (KIP-612). `None` if it would have to wait more
+    /// than a second, and is to be closed.
+    pub(crate) fn throttle_address(
+        &self,
+        listener: ListenerId,
+        ip: IpAddr,
+        now: Instant,
+    ) -> Option<Duration> {
         let mut open = self.open();
-        let rate = open.address_rates.get(&Some(ip)).or(open.address_rates.get(&None)).filter(|_| self.protected != Some(listener));
+        let rate = open
+            .address_rates
+            .get(&Some(ip))
+            .or(open.address_rates.get(&None))
+            .filter(|_| self.protected != Some(listener));
         let Some(rate) = rate else { return Some(Duration::ZERO) };
         let interval = Duration::try_from_secs_f64(rate.recip()).ok()?;
-        let debt = open.address_paid_until.get(&ip).map_or(Duration::ZERO, |until| until.duration_since(now)).saturating_add(interval);
+        let debt = open
+            .address_paid_until
+            .get(&ip)
+            .map_or(Duration::ZERO, |until| until.duration_since(now))
+            .saturating_add(interval);
         let delay = Some(debt.saturating_sub(SECOND)).filter(|delay| *delay <= SECOND)?;
         open.address_paid_until.insert(ip, now + debt);
         if open.address_paid_until.len() >= open.prune_at {
@@ -170,7 +193,9 @@ impl Limiter {
 impl Drop for Admitted<'_> {
     fn drop(&mut self) {
         let mut open = self.limiter.open();
-        let Some(count) = open.from.get_mut(&self.ip) else { unreachable!("an admitted connection was counted") };
+        let Some(count) = open.from.get_mut(&self.ip) else {
+            unreachable!("an admitted connection was counted")
+        };
         *count -= 1;
         let left = *count;
         if left == 0 {
@@ -199,7 +224,11 @@ mod tests {
         let (clients, brokers, now) = (ListenerId(0), ListenerId(1), Instant::now());
         let limiter = Limiter::new(Some(brokers));
         limiter.set_limits(Limits { per_second: Some(2), ..Limits::NONE });
-        assert_eq!([clients, clients, clients, brokers, clients].map(|id| limiter.throttle(id, now).as_millis()), [0, 0, 500, 0, 1000]);
+        assert_eq!(
+            [clients, clients, clients, brokers, clients]
+                .map(|id| limiter.throttle(id, now).as_millis()),
+            [0, 0, 500, 0, 1000]
+        );
         assert_eq!(limiter.throttle(clients, now + Duration::from_secs(2)), Duration::ZERO);
     }
 
@@ -254,7 +283,11 @@ mod tests {
     #[test]
     fn the_set_of_warned_addresses_is_bounded() {
         let limiter = limited(10, 0, None);
-        let news = (0..200).filter(|n| limiter.enter(ListenerId(0), IpAddr::from([10, 0, 0, *n])).is_err_and(|refusal| refusal.is_first));
+        let news = (0..200).filter(|n| {
+            limiter
+                .enter(ListenerId(0), IpAddr::from([10, 0, 0, *n]))
+                .is_err_and(|refusal| refusal.is_first)
+        });
         assert_eq!(news.count(), WARNED_MAX);
     }
 
@@ -263,8 +296,15 @@ mod tests {
         let (limiter, now) = (Limiter::new(None), Instant::now());
         let [limited, blocked, other] = [1, 2, 3].map(|host| IpAddr::from([10, 0, 0, host]));
         limiter.set_address_rates([(Some(limited), 2.0), (Some(blocked), 0.0)].into());
-        let delay_ms = |ip, at| limiter.throttle_address(ListenerId(0), ip, at).map(|delay| delay.as_millis());
-        assert_eq!([(); 5].map(|()| delay_ms(limited, now)), [Some(0), Some(0), Some(500), Some(1000), None]);
-        assert_eq!((delay_ms(blocked, now), delay_ms(other, now), delay_ms(limited, now + 2 * SECOND)), (None, Some(0), Some(0)));
+        let delay_ms =
+            |ip, at| limiter.throttle_address(ListenerId(0), ip, at).map(|delay| delay.as_millis());
+        assert_eq!(
+            [(); 5].map(|()| delay_ms(limited, now)),
+            [Some(0), Some(0), Some(500), Some(1000), None]
+        );
+        assert_eq!(
+            (delay_ms(blocked, now), delay_ms(other, now), delay_ms(limited, now + 2 * SECOND)),
+            (None, Some(0), Some(0))
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! The connection limits in effect: the static configuration, overridden by dynamic broker properties.
+//! The connection limits in effect: the static configuration, overridden by dynamic broker
+//! properties.
 
 mod enforce;
 
@@ -29,7 +30,8 @@ pub(crate) struct Limits {
 }
 
 impl Limits {
-    pub(crate) const NONE: Self = Self { total: usize::MAX, per_ip: usize::MAX, overrides: Vec::new(), per_second: None };
+    pub(crate) const NONE: Self =
+        Self { total: usize::MAX, per_ip: usize::MAX, overrides: Vec::new(), per_second: None };
 
     /// The static limits.
     pub(crate) fn of(config: &Config) -> Self {
@@ -43,7 +45,9 @@ impl Limits {
         Self {
             total: number(MAX).map_or(self.total, |max| max as usize),
             per_ip: number(MAX_PER_IP).map_or(self.per_ip, |max| max as usize),
-            overrides: property(OVERRIDES).and_then(|list| connections::overrides(list).ok()).unwrap_or_else(|| self.overrides.clone()),
+            overrides: property(OVERRIDES)
+                .and_then(|list| connections::overrides(list).ok())
+                .unwrap_or_else(|| self.overrides.clone()),
             per_second: number(CREATION_RATE).or(self.per_second),
         }
     }
@@ -54,10 +58,14 @@ impl Limits {
         for (host, max) in &self.overrides {
             let addresses = match host.parse::<IpAddr>() {
                 Ok(ip) => Ok(vec![ip]),
-                Err(_) => net::resolve(&format!("{host}:0")).await.map(|all| all.iter().map(|address| address.ip()).collect()),
+                Err(_) => net::resolve(&format!("{host}:0"))
+                    .await
+                    .map(|all| all.iter().map(|address| address.ip()).collect()),
             };
             match addresses {
-                Ok(addresses) => resolved.extend(addresses.into_iter().map(|ip| (ip.to_canonical(), *max))),
+                Ok(addresses) => {
+                    resolved.extend(addresses.into_iter().map(|ip| (ip.to_canonical(), *max)))
+                }
                 Err(error) => warn!("ignoring `{}` in {OVERRIDES}: {error}", host.escape_debug()),
             }
         }
@@ -90,14 +98,19 @@ impl DynamicLimits {
         Self { fixed, seen: None, limiter, current }
     }
 
-    /// Called after every turn of the driver; costs one comparison unless the metadata has advanced.
+    /// Called after every turn of the driver; costs one comparison unless the metadata has
+    /// advanced.
     pub(crate) fn refresh(&mut self, view: View<'_>) {
         if self.seen.replace(view.applied()) == Some(view.applied()) {
             return;
         }
-        self.limiter.set_address_rates(view.image().security().quotas().connection_rates().collect());
-        let layers = [Resource::broker(view.id()), Resource::all_brokers()].map(|resource| view.image().properties(&resource));
-        let limits = self.fixed.overridden(|name| layers.into_iter().find_map(|layer| layer.get(name)).map(String::as_str));
+        self.limiter
+            .set_address_rates(view.image().security().quotas().connection_rates().collect());
+        let layers = [Resource::broker(view.id()), Resource::all_brokers()]
+            .map(|resource| view.image().properties(&resource));
+        let limits = self.fixed.overridden(|name| {
+            layers.into_iter().find_map(|layer| layer.get(name)).map(String::as_str)
+        });
         if limits != *self.current.borrow() {
             self.limiter.set_limits(limits.clone());
             self.current.send_replace(limits);

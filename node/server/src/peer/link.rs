@@ -1,5 +1,5 @@
-//! One connection to a peer: connects, negotiates versions, writes requests in order, and validates and returns the responses. It ends when it fails, becomes
-//! idle, or is dropped.
+//! One connection to a peer: connects, negotiates versions, writes requests in order, and validates
+//! and returns the responses. It ends when it fails, becomes idle, or is dropped.
 
 use super::versions::PeerVersions;
 use super::{LinkId, News};
@@ -22,14 +22,16 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 use tracing::{debug, warn};
 
-/// A connection without a call for so long is closed: before the peer closes it, whose `connections.max.idle.ms` is ten minutes by default.
+/// A connection without a call for so long is closed: before the peer closes it, whose
+/// `connections.max.idle.ms` is ten minutes by default.
 const IDLE_MAX: Duration = Duration::from_mins(5);
 /// How often a connection is looked at for idleness.
 const LOOK: Duration = Duration::from_mins(1);
-/// Answers below this need no room: votes and heartbeats must not wait for large answers to be dealt with. And they are copied, so that a few
-/// bytes do not keep all that came in with them.
+/// Answers below this need no room: votes and heartbeats must not wait for large answers to be
+/// dealt with. And they are copied, so that a few bytes do not keep all that came in with them.
 const SMALL_BYTES: usize = 4 << 10;
-/// A long response is reported as arriving once both have passed since the last report. A peer that sends less per timeout counts as unreachable.
+/// A long response is reported as arriving once both have passed since the last report. A peer that
+/// sends less per timeout counts as unreachable.
 const PROGRESS_BYTES: usize = 64 << 10;
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a response that is still arriving keeps its room.
@@ -71,7 +73,8 @@ pub(super) enum What {
     },
 }
 
-/// Makes the connection and runs it to its end; says how that came, unless nobody holds the other end of `gone` any more.
+/// Makes the connection and runs it to its end; says how that came, unless nobody holds the other
+/// end of `gone` any more.
 pub(super) async fn run(
     way: Way,
     asks: mpsc::UnboundedReceiver<Ask>,
@@ -90,20 +93,29 @@ pub(super) async fn run(
 /// How a connection came to its end, for the core and in words.
 type End = (Unreachable, String);
 
-async fn serve(way: &Way, mut asks: mpsc::UnboundedReceiver<Ask>, news: &mpsc::UnboundedSender<News>, room: Arc<Semaphore>) -> End {
+async fn serve(
+    way: &Way,
+    mut asks: mpsc::UnboundedReceiver<Ask>,
+    news: &mpsc::UnboundedSender<News>,
+    room: Arc<Semaphore>,
+) -> End {
     if !way.pause.is_zero() {
         tokio::time::sleep(way.pause).await;
     }
-    let (reader, writer) = match tokio::time::timeout(way.setup_timeout, connect(&way.to, &way.connector)).await {
-        Ok(Ok(halves)) => halves,
-        Ok(Err(end)) => return end,
-        Err(_) => {
-            return (
-                Unreachable::TimedOut,
-                format!("connection timed out after {} ms (socket.connection.setup.timeout.ms)", way.setup_timeout.as_millis()),
-            );
-        }
-    };
+    let (reader, writer) =
+        match tokio::time::timeout(way.setup_timeout, connect(&way.to, &way.connector)).await {
+            Ok(Ok(halves)) => halves,
+            Ok(Err(end)) => return end,
+            Err(_) => {
+                return (
+                    Unreachable::TimedOut,
+                    format!(
+                        "connection timed out after {} ms (socket.connection.setup.timeout.ms)",
+                        way.setup_timeout.as_millis()
+                    ),
+                );
+            }
+        };
     debug!(to = %way.to, "connected");
     let (opens, moves) = (Opens::default(), AtomicU64::new(0));
     let tell = |what| drop(news.send(News { link: way.link, what }));
@@ -112,7 +124,8 @@ async fn serve(way: &Way, mut asks: mpsc::UnboundedReceiver<Ask>, news: &mpsc::U
         let mut requests = Requests::new(writer, &way.client_id, &opens);
         let versions = PeerVersions::ask(&mut requests).await?;
         let prepare = |ask: &mut Ask| {
-            let lowered = versions.lower(&ask.request, ask.version).map(|version| ask.version = version);
+            let lowered =
+                versions.lower(&ask.request, ask.version).map(|version| ask.version = version);
             lowered.map_err(|response| tell(What::Withheld { call: ask.call, response })).is_ok()
         };
         requests.write_all(way.connector.session(), &mut asks, prepare, |_| {}).await
@@ -139,10 +152,12 @@ async fn serve(way: &Way, mut asks: mpsc::UnboundedReceiver<Ask>, news: &mpsc::U
     (Unreachable::Lost, words)
 }
 
-/// Tries every address of the peer's name. It is refused only if every one refuses: one that is not reached may have somebody behind it.
+/// Tries every address of the peer's name. It is refused only if every one refuses: one that is not
+/// reached may have somebody behind it.
 async fn connect(to: &Address, connector: &Connector) -> Result<(Reader, Writer), End> {
-    let addresses =
-        net::resolve(&to.to_string()).await.map_err(|error| (Unreachable::Lost, format!("cannot resolve the host name: {error}")))?;
+    let addresses = net::resolve(&to.to_string())
+        .await
+        .map_err(|error| (Unreachable::Lost, format!("cannot resolve the host name: {error}")))?;
     let halves = net::connect_any(&addresses).await.map_err(|error| {
         let why = if error.kind() == io::ErrorKind::ConnectionRefused {
             Unreachable::Refused
@@ -156,14 +171,26 @@ async fn connect(to: &Address, connector: &Connector) -> Result<(Reader, Writer)
     connector.secure(&to.host, halves).await.map_err(|error| (Unreachable::Lost, error.to_string()))
 }
 
-async fn read(mut frames: Frames<'_>, opens: &Opens, room: Arc<Semaphore>, tell: impl Fn(What)) -> io::Result<()> {
+async fn read(
+    mut frames: Frames<'_>,
+    opens: &Opens,
+    room: Arc<Semaphore>,
+    tell: impl Fn(What),
+) -> io::Result<()> {
     loop {
         let len = in_flight::length(&mut frames).await?;
-        let (frame, room) =
-            if len < SMALL_BYTES { (frames.body(len).await?, None) } else { receive(&mut frames, len, &room, &tell).await? };
+        let (frame, room) = if len < SMALL_BYTES {
+            (frames.body(len).await?, None)
+        } else {
+            receive(&mut frames, len, &room, &tell).await?
+        };
         let open = opens.next()?;
         let has_records = matches!(open.api, ApiKey::Fetch | ApiKey::FetchSnapshot);
-        let frame = if has_records && frame.len() >= SMALL_BYTES { frame } else { Bytes::copy_from_slice(&frame) };
+        let frame = if has_records && frame.len() >= SMALL_BYTES {
+            frame
+        } else {
+            Bytes::copy_from_slice(&frame)
+        };
         let Some((call, response)) = open.decode(frame).await? else { continue };
         // Batches are slices of the frame.
         let batches = fetched_of(&response);
@@ -171,7 +198,8 @@ async fn read(mut frames: Frames<'_>, opens: &Opens, room: Arc<Semaphore>, tell:
     }
 }
 
-/// Reads a large response, and reports its progress. A slow one gives up its room until it is complete, so that it does not hold up other peers.
+/// Reads a large response, and reports its progress. A slow one gives up its room until it is
+/// complete, so that it does not hold up other peers.
 async fn receive(
     frames: &mut Frames<'_>,
     len: usize,

@@ -1,7 +1,8 @@
-//! Requests to other nodes: one connection per peer and lane, opened on demand and reopened with exponential backoff.
+//! Requests to other nodes: one connection per peer and lane, opened on demand and reopened with
+//! exponential backoff.
 //!
-//! This runs in the driver's task and never blocks; each connection has its own task (`link.rs`). Requests on one connection complete in
-//! order, even if it fails. The core owns request timeouts.
+//! This runs in the driver's task and never blocks; each connection has its own task (`link.rs`).
+//! Requests on one connection complete in order, even if it fails. The core owns request timeouts.
 
 mod link;
 #[cfg(test)]
@@ -27,11 +28,13 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tracing::{debug, info, warn};
 
-/// Calls that may wait on one connection; one more, and it is given up: whoever answers so slowly does not answer.
+/// Calls that may wait on one connection; one more, and it is given up: whoever answers so slowly
+/// does not answer.
 const CALLS_MAX: usize = 1024;
 /// How the client id of a node's requests begins. Its peers reserve memory for them.
 pub(crate) const CLIENT_ID_PREFIX: &str = "klamm-node-";
-/// Bytes of responses that may be on their way to the core, for all connections together. Each connection may hold one slow response beyond that.
+/// Bytes of responses that may be on their way to the core, for all connections together. Each
+/// connection may hold one slow response beyond that.
 const ANSWERS_BYTES_MAX: usize = 64 << 20;
 /// The pause after a connection that brought no answer, and the longest after many.
 const PAUSE_FIRST: Duration = Duration::from_millis(50);
@@ -52,7 +55,8 @@ pub(crate) struct News {
     what: What,
 }
 
-/// A connection as the driver sees it. Dropping it closes the connection, in whatever state that is.
+/// A connection as the driver sees it. Dropping it closes the connection, in whatever state that
+/// is.
 struct Link {
     to: Peer,
     asks: mpsc::UnboundedSender<Ask>,
@@ -82,10 +86,16 @@ pub(crate) struct SetupTimeout {
 impl SetupTimeout {
     pub(crate) fn of(given: &Given) -> Self {
         let duration = |name: &str| {
-            let ms = given.get(name).or_else(|| broker::key(name)?.default).and_then(|ms| ms.parse().ok());
+            let ms = given
+                .get(name)
+                .or_else(|| broker::key(name)?.default)
+                .and_then(|ms| ms.parse().ok());
             Duration::from_millis(ms.unwrap_or(0))
         };
-        Self { first: duration("socket.connection.setup.timeout.ms"), max: duration("socket.connection.setup.timeout.max.ms") }
+        Self {
+            first: duration("socket.connection.setup.timeout.ms"),
+            max: duration("socket.connection.setup.timeout.max.ms"),
+        }
     }
 
     fn after(self, failures: u32) -> Duration {
@@ -103,7 +113,8 @@ pub(crate) struct Peers {
     by_peer: SortedMap<Peer, LinkId>,
     calls: SortedMap<CallId, LinkId>,
     failures: SortedMap<Peer, Failures>,
-    /// Where nobody was reached when it was last tried, as the log says once, until somebody answers there, on whatever lane.
+    /// Where nobody was reached when it was last tried, as the log says once, until somebody
+    /// answers there, on whatever lane.
     unreached: SortedMap<Address, Instant>,
     next_link: u64,
     room: Arc<Semaphore>,
@@ -112,8 +123,13 @@ pub(crate) struct Peers {
 }
 
 impl Peers {
-    /// For `node`; its connections report to `news`: at most one response per call, and the progress of long ones.
-    pub(crate) fn new(node: BrokerId, setup_timeout: SetupTimeout, news: mpsc::UnboundedSender<News>) -> Self {
+    /// For `node`; its connections report to `news`: at most one response per call, and the
+    /// progress of long ones.
+    pub(crate) fn new(
+        node: BrokerId,
+        setup_timeout: SetupTimeout,
+        news: mpsc::UnboundedSender<News>,
+    ) -> Self {
         Self {
             client_id: format!("{CLIENT_ID_PREFIX}{node}"),
             setup_timeout,
@@ -137,7 +153,14 @@ impl Peers {
     }
 
     /// Asks a peer, behind everything that it was asked before on the same lane.
-    pub(crate) fn call(&mut self, now: Instant, call: CallId, to: Peer, version: i16, body: Request) {
+    pub(crate) fn call(
+        &mut self,
+        now: Instant,
+        call: CallId,
+        to: Peer,
+        version: i16,
+        body: Request,
+    ) {
         let mut ask = Ask { call, version, request: Box::new(body), answered: true };
         if let Some(id) = self.by_peer.get(&to).copied() {
             let link = self.links.get_mut(&id).expect("it is listed by its peer");
@@ -168,7 +191,8 @@ impl Peers {
         assert!(before.is_none(), "call {call} was made twice");
     }
 
-    /// Gives up a call: closes the connection that it waits on. Nothing more is heard of it; the other calls there are lost.
+    /// Gives up a call: closes the connection that it waits on. Nothing more is heard of it; the
+    /// other calls there are lost.
     pub(crate) fn hang_up(&mut self, now: Instant, call: CallId) {
         let Some(id) = self.calls.remove(&call) else { return };
         let link = self.links.get_mut(&id).expect("a call waits on it");
@@ -185,7 +209,9 @@ impl Peers {
         let Some(link) = self.links.get_mut(&id) else { return };
         match what {
             What::Made => link.is_made = true,
-            What::Receiving => self.answers.extend(link.waiting.iter().map(|call| Input::Receiving { call: *call })),
+            What::Receiving => self
+                .answers
+                .extend(link.waiting.iter().map(|call| Input::Receiving { call: *call })),
             What::Answer { call, response, batches, _room: _ } => {
                 let waiting = link.waiting.pop_front();
                 assert_eq!(waiting, Some(call), "answers come in the order of their calls");
@@ -201,7 +227,11 @@ impl Peers {
             What::Withheld { call, response } => {
                 link.waiting.retain(|waiting| *waiting != call);
                 self.calls.remove(&call);
-                self.answers.push_back(Input::Answer { call, outcome: Ok(*response), batches: Vec::new() });
+                self.answers.push_back(Input::Answer {
+                    call,
+                    outcome: Ok(*response),
+                    batches: Vec::new(),
+                });
             }
             What::Ended { why, words } => {
                 if !link.has_answered {
@@ -221,15 +251,35 @@ impl Peers {
     fn open(&mut self, now: Instant, is_controller: bool, to: Peer) -> LinkId {
         let id = LinkId(self.next_link);
         self.next_link += 1;
-        let pause = self.failures.get(&to).map_or(Duration::ZERO, |failures| failures.until.since(now));
-        let setup_timeout = self.setup_timeout.after(self.failures.get(&to).map_or(0, |failures| failures.count));
+        let pause =
+            self.failures.get(&to).map_or(Duration::ZERO, |failures| failures.until.since(now));
+        let setup_timeout =
+            self.setup_timeout.after(self.failures.get(&to).map_or(0, |failures| failures.count));
         let connector = if is_controller { &self.to_controllers } else { &self.to_brokers }.clone();
-        let way = Way { link: id, to: to.address.clone(), client_id: self.client_id.clone(), connector, pause, setup_timeout };
+        let way = Way {
+            link: id,
+            to: to.address.clone(),
+            client_id: self.client_id.clone(),
+            connector,
+            pause,
+            setup_timeout,
+        };
         let (asks, asked) = mpsc::unbounded_channel();
         let (hold, gone) = oneshot::channel();
         tokio::spawn(link::run(way, asked, gone, self.news.clone(), Arc::clone(&self.room)));
         self.by_peer.insert(to.clone(), id);
-        self.links.insert(id, Link { to, asks, _hold: hold, waiting: VecDeque::new(), wanted: now, is_made: false, has_answered: false });
+        self.links.insert(
+            id,
+            Link {
+                to,
+                asks,
+                _hold: hold,
+                waiting: VecDeque::new(),
+                wanted: now,
+                is_made: false,
+                has_answered: false,
+            },
+        );
         id
     }
 
@@ -248,7 +298,8 @@ impl Peers {
         self.not_reached(now, &to, words);
         let failures = self.failures.entry(to).or_insert(Failures { count: 0, until: now });
         let backoff = PAUSE_FIRST.saturating_mul(1 << failures.count.min(20));
-        failures.until = now.after(if mutant!(PeerBackoffUncapped) { backoff } else { backoff.min(PAUSE_MOST) });
+        failures.until =
+            now.after(if mutant!(PeerBackoffUncapped) { backoff } else { backoff.min(PAUSE_MOST) });
         failures.count += 1;
     }
 
@@ -262,5 +313,9 @@ impl Peers {
 
 /// A peer in words: its id is not known where only the configuration names it.
 fn shown(peer: &Peer) -> String {
-    if peer.id.0 < 0 { peer.address.to_string() } else { format!("node {} at {}", peer.id, peer.address) }
+    if peer.id.0 < 0 {
+        peer.address.to_string()
+    } else {
+        format!("node {} at {}", peer.id, peer.address)
+    }
 }

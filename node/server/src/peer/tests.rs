@@ -6,7 +6,9 @@ use klamm_core::broker::io::{Fetched, Lane};
 use klamm_protocol::address::Address;
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::api::api_versions::{ApiVersion, ApiVersionsResponse};
-use klamm_protocol::wire::api::fetch::{FetchRequest, FetchResponse, FetchableTopicResponse, PartitionData};
+use klamm_protocol::wire::api::fetch::{
+    FetchRequest, FetchResponse, FetchableTopicResponse, PartitionData,
+};
 use klamm_protocol::wire::api::vote::{VoteRequest, VoteResponse};
 use klamm_protocol::wire::batch::{BadBatch, Compression};
 use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload};
@@ -31,7 +33,8 @@ type Outcome = (u64, Result<Response, Unreachable>, Fetched);
 impl Caller {
     fn new() -> Self {
         let (teller, news) = mpsc::unbounded_channel();
-        let setup_timeout = SetupTimeout { first: Duration::from_secs(2), max: Duration::from_secs(2) };
+        let setup_timeout =
+            SetupTimeout { first: Duration::from_secs(2), max: Duration::from_secs(2) };
         Self { peers: Peers::new(BrokerId(1), setup_timeout, teller), news, now: Instant(0) }
     }
 
@@ -58,7 +61,8 @@ impl Caller {
             if let Some(input) = self.peers.answer() {
                 return input;
             }
-            let news = tokio::time::timeout(PATIENCE, self.news.recv()).await.expect("news in time");
+            let news =
+                tokio::time::timeout(PATIENCE, self.news.recv()).await.expect("news in time");
             self.peers.news(self.now, news.expect("the caller itself holds a sender"));
         }
     }
@@ -76,16 +80,32 @@ impl Caller {
 async fn listen() -> (TcpListener, Peer) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let port = listener.local_addr().expect("bound").port();
-    (listener, Peer { id: BrokerId(2), address: Address { host: "127.0.0.1".to_owned(), port }, lane: Lane::Quorum })
+    (
+        listener,
+        Peer {
+            id: BrokerId(2),
+            address: Address { host: "127.0.0.1".to_owned(), port },
+            lane: Lane::Quorum,
+        },
+    )
 }
 
 /// Accepts a connection as Kafka 3.9, which has no pre-votes.
 async fn accept(listener: &TcpListener) -> TcpStream {
-    let mut stream = tokio::time::timeout(PATIENCE, listener.accept()).await.expect("a connection in time").expect("a connection").0;
+    let mut stream = tokio::time::timeout(PATIENCE, listener.accept())
+        .await
+        .expect("a connection in time")
+        .expect("a connection")
+        .0;
     let header = request(&mut stream).await;
-    let api = |(api, max_version): (ApiKey, i16)| ApiVersion { api_key: api.number(), min_version: 0, max_version };
+    let api = |(api, max_version): (ApiKey, i16)| ApiVersion {
+        api_key: api.number(),
+        min_version: 0,
+        max_version,
+    };
     let api_keys = [(ApiKey::Vote, VOTE), (ApiKey::Fetch, FETCH)].map(api).into();
-    reply(&mut stream, &header, ApiVersionsResponse { api_keys, ..Default::default() }.into()).await;
+    reply(&mut stream, &header, ApiVersionsResponse { api_keys, ..Default::default() }.into())
+        .await;
     stream
 }
 
@@ -107,13 +127,22 @@ fn voted() -> Response {
 
 fn batch(bytes: usize) -> Vec<u8> {
     let mut builder = BatchBuilder::new(Compression::None, None);
-    builder.push(Timestamp(1), &Payload { value: Some(Bytes::from(vec![7; bytes])), ..Payload::default() });
+    builder.push(
+        Timestamp(1),
+        &Payload { value: Some(Bytes::from(vec![7; bytes])), ..Payload::default() },
+    );
     builder.finish(Identity::NONE).pieces().flat_map(|piece| piece.to_vec()).collect()
 }
 
 fn fetched(partitions: Vec<Vec<u8>>) -> Response {
-    let data = |records: Vec<u8>| PartitionData { records: Some(Bytes::from(records).into()), ..PartitionData::default() };
-    let topic = FetchableTopicResponse { partitions: partitions.into_iter().map(data).collect(), ..FetchableTopicResponse::default() };
+    let data = |records: Vec<u8>| PartitionData {
+        records: Some(Bytes::from(records).into()),
+        ..PartitionData::default()
+    };
+    let topic = FetchableTopicResponse {
+        partitions: partitions.into_iter().map(data).collect(),
+        ..FetchableTopicResponse::default()
+    };
     FetchResponse { responses: vec![topic], ..FetchResponse::default() }.into()
 }
 
@@ -150,7 +179,10 @@ async fn a_slow_response_is_reported_for_all_calls_on_its_connection_and_gives_u
     caller.vote(2, &peer);
     let mut stream = accept(&listener).await;
     let header = request(&mut stream).await;
-    let response = encode_response(header.correlation, header.version, &fetched(vec![batch(8 << 20)])).bytes().expect("in memory");
+    let response =
+        encode_response(header.correlation, header.version, &fetched(vec![batch(8 << 20)]))
+            .bytes()
+            .expect("in memory");
     let send = async {
         for piece in response.chunks(64 << 10) {
             stream.write_all(piece).await.expect("connected");
@@ -160,7 +192,13 @@ async fn a_slow_response_is_reported_for_all_calls_on_its_connection_and_gives_u
     let receive = async {
         loop {
             let inputs = [caller.input().await, caller.input().await];
-            assert!(matches!(inputs, [Input::Receiving { call: CallId(1) }, Input::Receiving { call: CallId(2) }]), "{inputs:?}");
+            assert!(
+                matches!(
+                    inputs,
+                    [Input::Receiving { call: CallId(1) }, Input::Receiving { call: CallId(2) }]
+                ),
+                "{inputs:?}"
+            );
             if caller.peers.room.available_permits() == ANSWERS_BYTES_MAX {
                 return;
             }
@@ -178,14 +216,28 @@ async fn an_older_peer_gets_its_own_versions_and_no_pre_vote() {
     let (listener, peer) = listen().await;
     let mut caller = Caller::new();
     for (call, pre_vote) in [(1, false), (2, true)] {
-        let topic = vote::TopicData { partitions: vec![vote::PartitionData { pre_vote, ..Default::default() }], ..Default::default() };
-        caller.peers.call(caller.now, CallId(call), peer.clone(), 2, VoteRequest { topics: vec![topic], ..Default::default() }.into());
+        let topic = vote::TopicData {
+            partitions: vec![vote::PartitionData { pre_vote, ..Default::default() }],
+            ..Default::default()
+        };
+        caller.peers.call(
+            caller.now,
+            CallId(call),
+            peer.clone(),
+            2,
+            VoteRequest { topics: vec![topic], ..Default::default() }.into(),
+        );
     }
     caller.peers.call(caller.now, CallId(3), peer.clone(), 18, FetchRequest::default().into());
     let mut stream = accept(&listener).await;
     let (vote, fetch) = (request(&mut stream).await, request(&mut stream).await);
-    assert_eq!([(vote.api, vote.version), (fetch.api, fetch.version)], [(ApiKey::Vote, VOTE), (ApiKey::Fetch, FETCH)]);
-    let (2, Ok(Response::Vote(response)), _) = caller.answer().await else { panic!("the pre-vote has no response") };
+    assert_eq!(
+        [(vote.api, vote.version), (fetch.api, fetch.version)],
+        [(ApiKey::Vote, VOTE), (ApiKey::Fetch, FETCH)]
+    );
+    let (2, Ok(Response::Vote(response)), _) = caller.answer().await else {
+        panic!("the pre-vote has no response")
+    };
     assert_eq!(response.error_code, klamm_protocol::error::ErrorCode::UNSUPPORTED_VERSION);
     reply(&mut stream, &vote, voted()).await;
     assert_eq!(caller.answers().await, [(1, Ok(()))]);
@@ -212,7 +264,10 @@ async fn nobody_there_is_refused_and_tried_again_later() {
     let mut caller = Caller::new();
     caller.vote(1, &peer);
     caller.vote(2, &peer);
-    assert_eq!(caller.answers().await, [(1, Err(Unreachable::Refused)), (2, Err(Unreachable::Refused))]);
+    assert_eq!(
+        caller.answers().await,
+        [(1, Err(Unreachable::Refused)), (2, Err(Unreachable::Refused))]
+    );
     let failures = &caller.peers.failures[&peer];
     assert_eq!((failures.count, failures.until), (1, caller.now.after(PAUSE_FIRST)));
     for _ in 0..9 {
@@ -246,7 +301,8 @@ impl std::io::Write for Lines {
 
 impl Lines {
     fn take(&self) -> String {
-        String::from_utf8(std::mem::take(&mut *self.0.lock().expect("nobody panics"))).expect("text")
+        String::from_utf8(std::mem::take(&mut *self.0.lock().expect("nobody panics")))
+            .expect("text")
     }
 }
 
@@ -254,7 +310,9 @@ impl Lines {
 async fn the_log_says_once_that_a_peer_is_not_reached_and_once_that_it_answers() {
     let lines = Lines::default();
     let writer = lines.clone();
-    let _log = tracing::subscriber::set_default(tracing_subscriber::fmt().with_ansi(false).with_writer(move || writer.clone()).finish());
+    let _log = tracing::subscriber::set_default(
+        tracing_subscriber::fmt().with_ansi(false).with_writer(move || writer.clone()).finish(),
+    );
     let (listener, peer) = listen().await;
     drop(listener);
     let mut caller = Caller::new();
@@ -264,7 +322,13 @@ async fn the_log_says_once_that_a_peer_is_not_reached_and_once_that_it_answers()
     }
     let said = lines.take();
     assert_eq!(said.lines().count(), 1, "{said}");
-    assert!(said.contains(&format!("WARN klamm::peer: cannot reach node 2 at {}: Connection refused", peer.address)), "{said}");
+    assert!(
+        said.contains(&format!(
+            "WARN klamm::peer: cannot reach node 2 at {}: Connection refused",
+            peer.address
+        )),
+        "{said}"
+    );
 
     let listener = TcpListener::bind(peer.address.to_string()).await.expect("its old port");
     caller.vote(4, &peer);
@@ -274,7 +338,9 @@ async fn the_log_says_once_that_a_peer_is_not_reached_and_once_that_it_answers()
     assert_eq!(caller.answers().await, [(4, Ok(()))]);
     let said = lines.take();
     assert!(
-        said.lines().count() == 1 && said.contains("INFO klamm::peer: node 2 at 127.0.0.1") && said.contains("is reachable again"),
+        said.lines().count() == 1
+            && said.contains("INFO klamm::peer: node 2 at 127.0.0.1")
+            && said.contains("is reachable again"),
         "{said}"
     );
 }
@@ -284,7 +350,9 @@ async fn the_log_says_once_that_a_peer_is_not_reached_and_once_that_it_answers()
 async fn who_had_no_time_to_accept_is_not_said_to_be_out_of_reach() {
     let lines = Lines::default();
     let writer = lines.clone();
-    let _log = tracing::subscriber::set_default(tracing_subscriber::fmt().with_ansi(false).with_writer(move || writer.clone()).finish());
+    let _log = tracing::subscriber::set_default(
+        tracing_subscriber::fmt().with_ansi(false).with_writer(move || writer.clone()).finish(),
+    );
     let (_listener, peer) = listen().await;
     let mut caller = Caller::new();
     caller.vote(1, &peer);
@@ -299,13 +367,18 @@ async fn who_had_no_time_to_accept_is_not_said_to_be_out_of_reach() {
 async fn a_name_that_means_nothing_is_said() {
     let lines = Lines::default();
     let writer = lines.clone();
-    let _log = tracing::subscriber::set_default(tracing_subscriber::fmt().with_ansi(false).with_writer(move || writer.clone()).finish());
+    let _log = tracing::subscriber::set_default(
+        tracing_subscriber::fmt().with_ansi(false).with_writer(move || writer.clone()).finish(),
+    );
     let address = Address { host: "no.such.host.invalid".to_owned(), port: 1 };
     let peer = Peer { id: BrokerId(-2), address, lane: Lane::Quorum };
     let mut caller = Caller::new();
     caller.vote(1, &peer);
     // Some resolvers take longer than a connection may.
-    assert!(matches!(caller.answers().await, [(1, Err(Unreachable::Lost | Unreachable::TimedOut))]));
+    assert!(matches!(
+        caller.answers().await,
+        [(1, Err(Unreachable::Lost | Unreachable::TimedOut))]
+    ));
     let said = lines.take();
     assert!(said.contains("cannot reach no.such.host.invalid:1: "), "{said}");
 }
@@ -345,7 +418,8 @@ async fn hanging_up_closes_the_connection_and_loses_the_others() {
     caller.vote(4, &peer);
     let mut again = accept(&listener).await;
     // What is answered late, on the old connection, is heard by nobody.
-    let bytes = encode_response(late.correlation, late.version, &voted()).bytes().expect("in memory");
+    let bytes =
+        encode_response(late.correlation, late.version, &voted()).bytes().expect("in memory");
     drop(stream.write_all(&bytes).await);
     let header = request(&mut again).await;
     reply(&mut again, &header, voted()).await;
@@ -359,8 +433,10 @@ async fn a_peer_that_reads_nothing_can_be_hung_up_on() {
     let (listener, peer) = listen().await;
     let mut caller = Caller::new();
     let topic = "x".repeat(20_000);
-    let forgotten = klamm_protocol::wire::api::fetch::ForgottenTopic { topic, ..Default::default() };
-    let big = FetchRequest { forgotten_topics_data: vec![forgotten; 1000], ..FetchRequest::default() };
+    let forgotten =
+        klamm_protocol::wire::api::fetch::ForgottenTopic { topic, ..Default::default() };
+    let big =
+        FetchRequest { forgotten_topics_data: vec![forgotten; 1000], ..FetchRequest::default() };
     caller.peers.call(caller.now, CallId(1), peer.clone(), 12, big.into());
     caller.vote(2, &peer);
     let mut stream = accept(&listener).await;
@@ -368,7 +444,9 @@ async fn a_peer_that_reads_nothing_can_be_hung_up_on() {
     caller.peers.hang_up(caller.now, CallId(1));
     assert_eq!(caller.answers().await, [(2, Err(Unreachable::Lost))]);
     let mut rest = Vec::new();
-    drop(tokio::time::timeout(PATIENCE, stream.read_to_end(&mut rest)).await.expect("it was closed"));
+    drop(
+        tokio::time::timeout(PATIENCE, stream.read_to_end(&mut rest)).await.expect("it was closed"),
+    );
 }
 
 #[tokio::test]
@@ -385,7 +463,11 @@ async fn fetched_batches_are_checked_and_slices_of_what_was_read() {
     assert_eq!(call, 1);
     let [Ok(whole), Err(BadBatch::Crc { .. })] = &batches[..] else { panic!("{batches:?}") };
     let Ok(Response::Fetch(answer)) = outcome else { panic!("another answer") };
-    let records = answer.responses[0].partitions[0].records.as_ref().and_then(klamm_protocol::wire::Records::bytes).expect("in memory");
+    let records = answer.responses[0].partitions[0]
+        .records
+        .as_ref()
+        .and_then(klamm_protocol::wire::Records::bytes)
+        .expect("in memory");
     let piece = whole[0].pieces().next().expect("a body");
     assert_eq!(piece.as_ptr(), records.as_ptr(), "not copied");
 }
@@ -393,8 +475,16 @@ async fn fetched_batches_are_checked_and_slices_of_what_was_read() {
 #[tokio::test]
 async fn what_is_no_answer_breaks_the_connection() {
     let vote = |correlation: i32| {
-        let header = RequestHeader::new(ApiKey::Vote, VOTE, klamm_protocol::id::CorrelationId(correlation), None);
-        encode_response(header.correlation, header.version, &voted()).bytes().expect("in memory").to_vec()
+        let header = RequestHeader::new(
+            ApiKey::Vote,
+            VOTE,
+            klamm_protocol::id::CorrelationId(correlation),
+            None,
+        );
+        encode_response(header.correlation, header.version, &voted())
+            .bytes()
+            .expect("in memory")
+            .to_vec()
     };
     let cut = vote(1)[4..].len() as i32 - 1;
     for (bad, kept) in [
@@ -417,27 +507,41 @@ async fn what_is_no_answer_breaks_the_connection() {
         let want = |call: u64| (call, if call <= kept { Ok(()) } else { Err(Unreachable::Lost) });
         assert_eq!(caller.answers().await, [want(1), want(2)], "{bad:?}");
         let mut rest = Vec::new();
-        drop(tokio::time::timeout(PATIENCE, stream.read_to_end(&mut rest)).await.expect("it was closed"));
+        drop(
+            tokio::time::timeout(PATIENCE, stream.read_to_end(&mut rest))
+                .await
+                .expect("it was closed"),
+        );
     }
 }
 
 #[test]
 fn the_setup_timeout_is_configurable_and_grows_with_failures() {
     let mut given = Given::default();
-    assert_eq!([0, 1, 2, 99].map(|failures| SetupTimeout::of(&given).after(failures).as_secs()), [10, 20, 30, 30]);
+    assert_eq!(
+        [0, 1, 2, 99].map(|failures| SetupTimeout::of(&given).after(failures).as_secs()),
+        [10, 20, 30, 30]
+    );
     given.option("socket.connection.setup.timeout.ms=45000").expect("key=value");
     assert_eq!(SetupTimeout::of(&given).after(3), Duration::from_secs(45));
 }
 
-/// The system completes so many connections as the listener's queue takes; of more it hears nothing.
+/// The system completes so many connections as the listener's queue takes; of more it hears
+/// nothing.
 #[tokio::test]
 async fn whoever_does_not_answer_the_dial_in_time_is_not_refused() {
     let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
     socket.bind("127.0.0.1:0".parse().expect("an address")).expect("a free port");
     let listener = socket.listen(1).expect("bound");
     let port = listener.local_addr().expect("bound").port();
-    let peer = Peer { id: BrokerId(2), address: Address { host: "127.0.0.1".to_owned(), port }, lane: Lane::Control };
-    let dial = || tokio::time::timeout(Duration::from_millis(200), TcpStream::connect(("127.0.0.1", port)));
+    let peer = Peer {
+        id: BrokerId(2),
+        address: Address { host: "127.0.0.1".to_owned(), port },
+        lane: Lane::Control,
+    };
+    let dial = || {
+        tokio::time::timeout(Duration::from_millis(200), TcpStream::connect(("127.0.0.1", port)))
+    };
     let mut queued = Vec::new();
     while let Ok(stream) = dial().await {
         queued.push(stream);
@@ -460,7 +564,12 @@ async fn a_connection_is_idle_when_nothing_waits_on_it() {
     let opens = klamm_net::in_flight::Opens::default();
     let moves = std::sync::atomic::AtomicU64::new(0);
     tokio::time::timeout(PATIENCE, link::idle(&opens, &moves, look, most)).await.expect("idle");
-    opens.push(klamm_net::in_flight::Open { call: CallId(1), api: ApiKey::Vote, version: VOTE, login: None });
+    opens.push(klamm_net::in_flight::Open {
+        call: CallId(1),
+        api: ApiKey::Vote,
+        version: VOTE,
+        login: None,
+    });
     let waits = tokio::time::timeout(most * 10, link::idle(&opens, &moves, look, most)).await;
     assert!(waits.is_err(), "a call that may wait long, as a fetch");
 }

@@ -1,4 +1,5 @@
-//! Runs a store's operations on threads of their own and within a time limit, and tests that the store supports create-if-absent.
+//! Runs a store's operations on threads of their own and within a time limit, and tests that the
+//! store supports create-if-absent.
 
 use super::Bucket;
 use super::folder::MARKER;
@@ -15,19 +16,25 @@ use tracing::instrument::WithSubscriber as _;
 
 /// For one operation, including the retries of its requests.
 const TIME_LIMIT: Duration = Duration::from_mins(2);
-/// The progress of an upload cannot be observed. It gets 30 s, and the time that it takes at this rate. The core sends less at once after a failure.
+/// The progress of an upload cannot be observed. It gets 30 s, and the time that it takes at this
+/// rate. The core sends less at once after a failure.
 const UPLOAD_BYTES_PER_SECOND: u64 = 256 << 10;
 /// The store ends a download that makes no progress.
 const DOWNLOAD_LIMIT: Duration = Duration::from_hours(2);
-/// A system call cannot be cancelled. With this many operations past their time limit, new ones fail at once.
+/// A system call cannot be cancelled. With this many operations past their time limit, new ones
+/// fail at once.
 const STUCK_MAX: usize = 4;
 const BLOCKING_THREADS_MAX: usize = 64;
 
 /// TLS, signing and checksums run here, so that they never delay the driver.
 static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
-    let threads = std::thread::available_parallelism().map_or(1, |cores| (cores.get() / 2).clamp(1, 4));
+    let threads =
+        std::thread::available_parallelism().map_or(1, |cores| (cores.get() / 2).clamp(1, 4));
     let mut builder = Builder::new_multi_thread();
-    builder.worker_threads(threads).max_blocking_threads(BLOCKING_THREADS_MAX).thread_name("bucket");
+    builder
+        .worker_threads(threads)
+        .max_blocking_threads(BLOCKING_THREADS_MAX)
+        .thread_name("bucket");
     builder.enable_all().build().expect("the system starts a thread")
 });
 
@@ -41,7 +48,11 @@ pub(super) struct Client {
 
 impl Client {
     pub(super) fn new(url: &str, options: &[(String, String)]) -> Result<Self, String> {
-        Ok(Self { store: Arc::new(Store::new(url, options)?), verified: Arc::default(), stuck: Arc::default() })
+        Ok(Self {
+            store: Arc::new(Store::new(url, options)?),
+            verified: Arc::default(),
+            stuck: Arc::default(),
+        })
     }
 
     /// Logs whether the bucket can be used.
@@ -50,7 +61,10 @@ impl Client {
         RUNTIME.spawn(async move {
             match client.clone().bounded(TIME_LIMIT, async move { client.verify().await }).await {
                 Ok(()) => tracing::info!("tiered storage uses the bucket {url}"),
-                Err(why) => tracing::error!("cannot use the bucket {url}: {why}; tiered topics keep their records on local disks"),
+                Err(why) => tracing::error!(
+                    "cannot use the bucket {url}: {why}; tiered topics keep their records on \
+                     local disks"
+                ),
             }
         });
     }
@@ -61,7 +75,9 @@ impl Client {
         work: impl Future<Output = Result<T, RemoteFault>> + Send + 'static,
     ) -> Result<T, RemoteFault> {
         if self.stuck.load(Ordering::Relaxed) >= STUCK_MAX {
-            return Err(RemoteFault::Failed("the bucket's file system does not respond".to_owned()));
+            return Err(RemoteFault::Failed(
+                "the bucket's file system does not respond".to_owned(),
+            ));
         }
         // The library would log each retry, and at the debug level URLs with tokens.
         let mut task = RUNTIME.spawn(work.with_subscriber(tracing::Dispatch::none()));
@@ -77,14 +93,23 @@ impl Client {
         } else {
             task.abort();
         }
-        Err(RemoteFault::Failed(format!("the operation did not finish within {} s", limit.as_secs())))
+        Err(RemoteFault::Failed(format!(
+            "the operation did not finish within {} s",
+            limit.as_secs()
+        )))
     }
 
     fn time_limit(&self, op: &RemoteOp) -> Duration {
         if let RemoteOp::Put { content, .. } = op {
-            return Duration::from_secs(30 + content.iter().map(|piece| piece.len() as u64).sum::<u64>() / UPLOAD_BYTES_PER_SECOND);
+            return Duration::from_secs(
+                30 + content.iter().map(|piece| piece.len() as u64).sum::<u64>()
+                    / UPLOAD_BYTES_PER_SECOND,
+            );
         }
-        let is_download = matches!(op, RemoteOp::Get { .. } | RemoteOp::GetRanges { .. } | RemoteOp::Inspect { .. });
+        let is_download = matches!(
+            op,
+            RemoteOp::Get { .. } | RemoteOp::GetRanges { .. } | RemoteOp::Inspect { .. }
+        );
         if is_download && !self.store.is_folder() { DOWNLOAD_LIMIT } else { TIME_LIMIT }
     }
 
@@ -102,14 +127,22 @@ impl Client {
             self.store.perform(RemoteOp::List { dir: String::new() }).await?;
             // The first write succeeds in a new bucket.
             for _ in 0..2 {
-                let content = vec![Bytes::from_static(b"This bucket holds the tiered storage of klamm.\n")];
-                match self.store.perform(RemoteOp::Put { key: MARKER.to_owned(), content, is_exclusive: true }).await {
+                let content =
+                    vec![Bytes::from_static(b"This bucket holds the tiered storage of klamm.\n")];
+                match self
+                    .store
+                    .perform(RemoteOp::Put { key: MARKER.to_owned(), content, is_exclusive: true })
+                    .await
+                {
                     Ok(_) => {}
                     Err(RemoteFault::Exists) => return Ok(()),
                     Err(fault) => return Err(fault),
                 }
             }
-            Err(RemoteFault::Failed("the store ignores create-if-absent (If-None-Match), which tiered storage needs".to_owned()))
+            Err(RemoteFault::Failed(
+                "the store ignores create-if-absent (If-None-Match), which tiered storage needs"
+                    .to_owned(),
+            ))
         };
         self.verified.get_or_try_init(probe).await.copied()
     }
@@ -140,7 +173,11 @@ mod tests {
     }
 
     fn put(key: &str, is_exclusive: bool) -> RemoteOp {
-        RemoteOp::Put { key: key.to_owned(), content: vec![Bytes::from("abc"), Bytes::from("def")], is_exclusive }
+        RemoteOp::Put {
+            key: key.to_owned(),
+            content: vec![Bytes::from("abc"), Bytes::from("def")],
+            is_exclusive,
+        }
     }
 
     fn get(key: &str) -> RemoteOp {
@@ -158,7 +195,9 @@ mod tests {
         std::fs::write(root.join("a/b/unfinished#1"), "").unwrap();
         let abandoned = std::fs::File::create(root.join("a/b/abandoned#1")).unwrap();
         abandoned.set_modified(std::time::UNIX_EPOCH).unwrap();
-        let names = |names: &[&str]| Ok(RemoteReply::Names(names.iter().map(|name| (*name).to_owned()).collect()));
+        let names = |names: &[&str]| {
+            Ok(RemoteReply::Names(names.iter().map(|name| (*name).to_owned()).collect()))
+        };
         let copy = |from: &str| RemoteOp::Copy { from: from.to_owned(), to: "c/d".to_owned() };
         for (op, expected) in [
             (put("a/b/1", true), Ok(RemoteReply::Done)),
@@ -171,16 +210,25 @@ mod tests {
             (copy("a/b/2"), Err(RemoteFault::NotFound)),
             (copy("a/b/1"), Ok(RemoteReply::Done)),
             (get("c/d"), Ok(RemoteReply::Ranges(vec![Bytes::from("b"), Bytes::from("cde")]))),
-            (RemoteOp::Delete { keys: vec!["none".to_owned(), "c/d".to_owned()] }, Ok(RemoteReply::Done)),
+            (
+                RemoteOp::Delete { keys: vec!["none".to_owned(), "c/d".to_owned()] },
+                Ok(RemoteReply::Done),
+            ),
         ] {
             assert_eq!(client.perform(op.clone()).await, expected, "{op:?}");
         }
         // A cached block must not keep the memory of the others.
         let parts = client.perform(get("a/b/1")).await;
-        assert!(matches!(&parts, Ok(RemoteReply::Ranges(parts)) if parts.iter().all(Bytes::is_unique)), "{parts:?}");
+        assert!(
+            matches!(&parts, Ok(RemoteReply::Ranges(parts)) if parts.iter().all(Bytes::is_unique)),
+            "{parts:?}"
+        );
         assert!(root.join("a/b/unfinished#1").exists() && !root.join("a/b/abandoned#1").exists());
         for _ in 0..2 {
-            assert_eq!(client.perform(RemoteOp::DeleteAll { dir: "a/b".to_owned() }).await, Ok(RemoteReply::Done));
+            assert_eq!(
+                client.perform(RemoteOp::DeleteAll { dir: "a/b".to_owned() }).await,
+                Ok(RemoteReply::Done)
+            );
         }
         assert_eq!(client.perform(list("")).await, names(&[MARKER]));
         std::fs::remove_dir_all(root).unwrap();
@@ -189,9 +237,17 @@ mod tests {
     #[tokio::test]
     async fn a_missing_folder_is_not_an_empty_bucket() {
         let (client, root) = in_folder("missing");
-        for op in [list("a"), get("a/b"), put("a/b", false), RemoteOp::Delete { keys: vec!["a/b".to_owned()] }] {
+        for op in [
+            list("a"),
+            get("a/b"),
+            put("a/b", false),
+            RemoteOp::Delete { keys: vec!["a/b".to_owned()] },
+        ] {
             let outcome = client.perform(op).await;
-            assert!(matches!(&outcome, Err(RemoteFault::Failed(why)) if why.contains("does not exist; create it")), "{outcome:?}");
+            assert!(
+                matches!(&outcome, Err(RemoteFault::Failed(why)) if why.contains("does not exist; create it")),
+                "{outcome:?}"
+            );
         }
         assert!(!root.exists());
     }
@@ -202,10 +258,15 @@ mod tests {
         let mount = Arc::new(tokio::sync::Semaphore::new(0));
         for _ in 0..STUCK_MAX {
             let mount = Arc::clone(&mount);
-            let outcome = client.clone().bounded(Duration::ZERO, async move { Ok(mount.acquire().await.is_ok()) }).await;
+            let outcome = client
+                .clone()
+                .bounded(Duration::ZERO, async move { Ok(mount.acquire().await.is_ok()) })
+                .await;
             assert!(outcome.unwrap_err().to_string().contains("did not finish"));
         }
-        assert!(client.perform(list("a")).await.unwrap_err().to_string().contains("does not respond"));
+        assert!(
+            client.perform(list("a")).await.unwrap_err().to_string().contains("does not respond")
+        );
         mount.close();
         while client.clone().bounded(TIME_LIMIT, async { Ok(()) }).await.is_err() {
             tokio::task::yield_now().await;

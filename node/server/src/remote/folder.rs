@@ -12,7 +12,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// The object that a node creates at the top of its bucket. It also keeps the removal of empty folders from reaching the root.
+/// The object that a node creates at the top of its bucket. It also keeps the removal of empty
+/// folders from reaching the root.
 pub(super) const MARKER: &str = "klamm-bucket";
 /// A temporary file of this age was left by a crash.
 const ABANDONED_AFTER: Duration = Duration::from_hours(1);
@@ -26,11 +27,18 @@ pub(super) struct Folder {
 impl Folder {
     /// Does not touch the file system, which may hang.
     pub(super) fn new(root: PathBuf) -> Option<Self> {
-        Some(Self { prefix: Path::from_absolute_path(&root).ok()?, root, has_seen_marker: AtomicBool::new(false) })
+        Some(Self {
+            prefix: Path::from_absolute_path(&root).ok()?,
+            root,
+            has_seen_marker: AtomicBool::new(false),
+        })
     }
 
     pub(super) fn objects(&self) -> Box<dyn ObjectStore> {
-        Box::new(PrefixStore::new(LocalFileSystem::new().with_fsync(true).with_automatic_cleanup(true), self.prefix.clone()))
+        Box::new(PrefixStore::new(
+            LocalFileSystem::new().with_fsync(true).with_automatic_cleanup(true),
+            self.prefix.clone(),
+        ))
     }
 
     /// Runs `work` on a thread that may block.
@@ -42,30 +50,42 @@ impl Folder {
         tokio::task::spawn_blocking(move || work(&folder)).await?.map_err(errors::generic)
     }
 
-    /// A volume that is not mounted must not look like an empty bucket, even if it leaves an empty mount point.
+    /// A volume that is not mounted must not look like an empty bucket, even if it leaves an empty
+    /// mount point.
     pub(super) fn check(&self) -> io::Result<()> {
-        let (root, had_marker) = (self.root.display(), self.has_seen_marker.load(Ordering::Relaxed));
+        let (root, had_marker) =
+            (self.root.display(), self.has_seen_marker.load(Ordering::Relaxed));
         if self.root.join(MARKER).try_exists()? {
             self.has_seen_marker.store(true, Ordering::Relaxed);
         } else if !self.root.is_dir() {
-            return Err(io::Error::other(format!("the folder {root} does not exist; create it, or mount its volume")));
+            return Err(io::Error::other(format!(
+                "the folder {root} does not exist; create it, or mount its volume"
+            )));
         } else if had_marker {
-            return Err(io::Error::other(format!("the file {MARKER} has disappeared from {root}; check that its volume is mounted")));
+            return Err(io::Error::other(format!(
+                "the file {MARKER} has disappeared from {root}; check that its volume is mounted"
+            )));
         }
         Ok(())
     }
 
-    /// Closes the top folder of an object to other users, and with it all that an older release has written there. The root may be shared.
+    /// Closes the top folder of an object to other users, and with it all that an older release has
+    /// written there. The root may be shared.
     pub(super) fn make_private(&self, key: &str) -> io::Result<()> {
         // The folder may belong to another user, and some network file systems have no modes.
         let _ = private::revoke(&self.root.join(key.split_once('/').map_or(key, |(top, _)| top)));
         Ok(())
     }
 
-    /// The library's listing omits a file that is deleted meanwhile, so it could miss both a manifest and its successor.
+    /// The library's listing omits a file that is deleted meanwhile, so it could miss both a
+    /// manifest and its successor.
     pub(super) fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         let entries = match std::fs::read_dir(self.root.join(dir.as_ref())) {
-            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => return Ok(Vec::new()),
+            Err(error)
+                if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) =>
+            {
+                return Ok(Vec::new());
+            }
             entries => entries?.collect::<io::Result<Vec<_>>>()?,
         };
         let mut names = Vec::new();
@@ -74,7 +94,9 @@ impl Folder {
             // The library writes an object to NAME#NUMBER first.
             if name.split_once('#').is_none_or(|(_, number)| number.parse::<u32>().is_err()) {
                 names.push(name);
-            } else if !dir.as_ref().is_empty() && age(&entry).is_some_and(|age| age > ABANDONED_AFTER) {
+            } else if !dir.as_ref().is_empty()
+                && age(&entry).is_some_and(|age| age > ABANDONED_AFTER)
+            {
                 drop(std::fs::remove_file(entry.path()));
             }
         }
@@ -84,9 +106,16 @@ impl Folder {
     /// Unlike the library, this also deletes temporary files.
     pub(super) fn delete_all(&self, dir: &Path) -> io::Result<()> {
         let dir = self.root.join(dir.as_ref());
-        std::fs::remove_dir_all(&dir).or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })?;
+        std::fs::remove_dir_all(&dir).or_else(|error| {
+            if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) }
+        })?;
         // Stops at the first parent that is not empty.
-        drop(dir.ancestors().skip(1).take_while(|parent| *parent != self.root).try_for_each(std::fs::remove_dir));
+        drop(
+            dir.ancestors()
+                .skip(1)
+                .take_while(|parent| *parent != self.root)
+                .try_for_each(std::fs::remove_dir),
+        );
         Ok(())
     }
 }

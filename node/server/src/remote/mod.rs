@@ -21,7 +21,8 @@ use std::sync::Arc;
 
 /// An object store, or a simulation of one.
 pub trait Bucket: Send + Sync + 'static {
-    /// Performs one operation within a bounded time. One that fails, or whose future is dropped, may still take effect.
+    /// Performs one operation within a bounded time. One that fails, or whose future is dropped,
+    /// may still take effect.
     fn perform(&self, op: RemoteOp) -> Pin<Box<dyn Future<Output = RemoteOutcome> + Send>>;
 }
 
@@ -31,7 +32,8 @@ pub fn settings(config: &Config) -> Option<(String, Vec<(String, String)>)> {
     Some((bucket::url(&config.given)?.to_owned(), bucket::options(&config.given)))
 }
 
-/// Validates the settings, and sends no request yet. `options` are the `rsm.config.*` properties without that prefix.
+/// Validates the settings, and sends no request yet. `options` are the `rsm.config.*` properties
+/// without that prefix.
 #[cfg(feature = "http")]
 pub fn connect(url: &str, options: &[(String, String)]) -> Result<Arc<dyn Bucket>, String> {
     Ok(Arc::new(client::Client::new(url, options)?))
@@ -48,5 +50,7 @@ pub(crate) fn open(config: &Config) -> Result<Option<Arc<dyn Bucket>>, String> {
 
 #[cfg(not(feature = "http"))]
 pub(crate) fn open(config: &Config) -> Result<Option<Arc<dyn Bucket>>, String> {
-    bucket::url(&config.given).map_or(Ok(None), |_| Err("`remote.log.storage.url` needs a build with the feature `http`".to_owned()))
+    bucket::url(&config.given).map_or(Ok(None), |_| {
+        Err("`remote.log.storage.url` needs a build with the feature `http`".to_owned())
+    })
 }

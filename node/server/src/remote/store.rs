@@ -32,22 +32,45 @@ impl Store {
     /// No error quotes the URL or the value of an option.
     pub(super) fn new(url: &str, options: &[(String, String)]) -> Result<Self, String> {
         let invalid = |why: &str| format!("invalid `{URL}`: {why}");
-        let url = Url::parse(url).ok().filter(|url| ["file", "s3", "gs", "az"].contains(&url.scheme()) && !url.cannot_be_a_base());
+        let url = Url::parse(url).ok().filter(|url| {
+            ["file", "s3", "gs", "az"].contains(&url.scheme()) && !url.cannot_be_a_base()
+        });
         let url = url.ok_or_else(|| invalid("expected s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or file:///PATH"))?;
         if cloud::has_login_or_query(&url) {
-            return Err(invalid("it must not have a login, a query or a fragment; set credentials with `rsm.config.*`"));
+            return Err(invalid(
+                "it must not have a login, a query or a fragment; set credentials with \
+                 `rsm.config.*`",
+            ));
         }
-        let options: Vec<_> = options.iter().filter(|(_, value)| !value.is_empty()).cloned().collect();
+        let options: Vec<_> =
+            options.iter().filter(|(_, value)| !value.is_empty()).cloned().collect();
         let secrets = Secrets::new(&options);
         if url.scheme() != "file" {
             let open = |timeout| cloud::open(&url, &options, timeout, &secrets);
-            return Ok(Self { objects: open("30s")?, transfers: open("1day")?, folder: None, secrets });
+            return Ok(Self {
+                objects: open("30s")?,
+                transfers: open("1day")?,
+                folder: None,
+                secrets,
+            });
         }
         if let Some((key, _)) = options.first() {
-            return Err(format!("unknown option `{OPTION_PREFIX}{}`: file:// has no options", key.escape_debug()));
+            return Err(format!(
+                "unknown option `{OPTION_PREFIX}{}`: file:// has no options",
+                key.escape_debug()
+            ));
         }
-        let folder = url.to_file_path().ok().and_then(Folder::new).ok_or_else(|| invalid("expected file:///PATH, with three slashes"))?;
-        Ok(Self { objects: folder.objects(), transfers: folder.objects(), folder: Some(Arc::new(folder)), secrets })
+        let folder = url
+            .to_file_path()
+            .ok()
+            .and_then(Folder::new)
+            .ok_or_else(|| invalid("expected file:///PATH, with three slashes"))?;
+        Ok(Self {
+            objects: folder.objects(),
+            transfers: folder.objects(),
+            folder: Some(Arc::new(folder)),
+            secrets,
+        })
     }
 
     pub(super) fn is_folder(&self) -> bool {
@@ -56,12 +79,15 @@ impl Store {
 
     pub(super) async fn perform(&self, op: RemoteOp) -> RemoteOutcome {
         if let RemoteOp::FindTime { batch, time, from } = op {
-            return tokio::task::spawn_blocking(move || find_time(&batch, time, from)).await.expect("the search does not panic");
+            return tokio::task::spawn_blocking(move || find_time(&batch, time, from))
+                .await
+                .expect("the search does not panic");
         }
         let source = match &op {
-            RemoteOp::Get { key } | RemoteOp::GetRanges { key, .. } | RemoteOp::Inspect { key, .. } | RemoteOp::Copy { from: key, .. } => {
-                Some(key.clone())
-            }
+            RemoteOp::Get { key }
+            | RemoteOp::GetRanges { key, .. }
+            | RemoteOp::Inspect { key, .. }
+            | RemoteOp::Copy { from: key, .. } => Some(key.clone()),
             RemoteOp::Put { .. }
             | RemoteOp::List { .. }
             | RemoteOp::Delete { .. }
@@ -75,16 +101,21 @@ impl Store {
         };
         Err(match source {
             Some(key) if self.is_missing(&key, &error).await => RemoteFault::NotFound,
-            None if may_exist && matches!(error, Error::AlreadyExists { .. }) => RemoteFault::Exists,
+            None if may_exist && matches!(error, Error::AlreadyExists { .. }) => {
+                RemoteFault::Exists
+            }
             Some(_) | None => RemoteFault::Failed(self.secrets.describe(&error)),
         })
     }
 
-    /// Some stores deny access to a missing object if the permission to list is limited to a prefix. A listing then decides.
+    /// Some stores deny access to a missing object if the permission to list is limited to a
+    /// prefix. A listing then decides.
     async fn is_missing(&self, key: &str, error: &Error) -> bool {
         let Error::PermissionDenied { .. } = error else { return errors::is_missing_object(error) };
         let (dir, name) = key.rsplit_once('/').unwrap_or(("", key));
-        self.checked(RemoteOp::List { dir: dir.to_owned() }).await.is_ok_and(|reply| reply.into_names().iter().all(|listed| listed != name))
+        self.checked(RemoteOp::List { dir: dir.to_owned() })
+            .await
+            .is_ok_and(|reply| reply.into_names().iter().all(|listed| listed != name))
     }
 
     /// A result counts only if the folder was there both before and after the operation.
@@ -100,31 +131,53 @@ impl Store {
         match op {
             RemoteOp::Put { key, content, is_exclusive } => {
                 let mode = if is_exclusive { PutMode::Create } else { PutMode::Overwrite };
-                self.transfers.put_opts(&Path::parse(&key)?, content.into_iter().collect(), mode.into()).await?;
+                self.transfers
+                    .put_opts(&Path::parse(&key)?, content.into_iter().collect(), mode.into())
+                    .await?;
                 if let Some(folder) = &self.folder {
                     folder.run(move |folder| folder.make_private(&key)).await?;
                 }
             }
-            RemoteOp::Get { key } => return self.get(Path::parse(key)?).await.map(RemoteReply::Content),
-            RemoteOp::GetRanges { key, ranges } => return self.get_ranges(Path::parse(key)?, ranges).await.map(RemoteReply::Ranges),
-            RemoteOp::Inspect { key, name } => {
-                return Ok(RemoteReply::Inspected(Inspection::of(name, &self.get(Path::parse(key)?).await?).map(Box::new)));
+            RemoteOp::Get { key } => {
+                return self.get(Path::parse(key)?).await.map(RemoteReply::Content);
             }
-            RemoteOp::List { dir } => return self.list(Path::parse(dir)?).await.map(RemoteReply::Names),
-            RemoteOp::Delete { keys } => self.delete(stream::iter(keys).map(|key| Ok(Path::parse(key)?)).boxed()).await?,
+            RemoteOp::GetRanges { key, ranges } => {
+                return self.get_ranges(Path::parse(key)?, ranges).await.map(RemoteReply::Ranges);
+            }
+            RemoteOp::Inspect { key, name } => {
+                return Ok(RemoteReply::Inspected(
+                    Inspection::of(name, &self.get(Path::parse(key)?).await?).map(Box::new),
+                ));
+            }
+            RemoteOp::List { dir } => {
+                return self.list(Path::parse(dir)?).await.map(RemoteReply::Names);
+            }
+            RemoteOp::Delete { keys } => {
+                self.delete(stream::iter(keys).map(|key| Ok(Path::parse(key)?)).boxed()).await?
+            }
             RemoteOp::DeleteAll { dir } => self.delete_all(Path::parse(dir)?).await?,
-            RemoteOp::Copy { from, to } => self.transfers.copy(&Path::parse(from)?, &Path::parse(to)?).await?,
+            RemoteOp::Copy { from, to } => {
+                self.transfers.copy(&Path::parse(from)?, &Path::parse(to)?).await?
+            }
             RemoteOp::FindTime { .. } => unreachable!("not a request to the store"),
         }
         Ok(RemoteReply::Done)
     }
 
     /// A blocked read of a folder cannot be cancelled, so the client limits it.
-    async fn unless_idle<T>(&self, step: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    async fn unless_idle<T>(
+        &self,
+        step: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
         if self.is_folder() {
             return step.await;
         }
-        let idle = |_| errors::generic(std::io::Error::other(format!("the store has sent nothing for {} s", IDLE_LIMIT.as_secs())));
+        let idle = |_| {
+            errors::generic(std::io::Error::other(format!(
+                "the store has sent nothing for {} s",
+                IDLE_LIMIT.as_secs()
+            )))
+        };
         tokio::time::timeout(IDLE_LIMIT, step).await.map_err(idle)?
     }
 
@@ -133,7 +186,8 @@ impl Store {
         if self.is_folder() {
             return object.bytes().await;
         }
-        let (mut content, mut body) = (Vec::with_capacity(object.meta.size.min(1 << 30) as usize), object.into_stream());
+        let (mut content, mut body) =
+            (Vec::with_capacity(object.meta.size.min(1 << 30) as usize), object.into_stream());
         while let Some(chunk) = self.unless_idle(body.try_next()).await? {
             content.extend_from_slice(&chunk);
         }
@@ -141,12 +195,19 @@ impl Store {
     }
 
     async fn get_ranges(&self, path: Path, ranges: Vec<Range<u64>>) -> Result<Vec<Bytes>, Error> {
-        // The library would return slices of one buffer, which the last of them would keep in memory.
+        // The library would return slices of one buffer, which the last of them would keep in
+        // memory.
         if self.is_folder() {
-            return stream::iter(ranges).then(|range| self.objects.get_range(&path, range)).try_collect().await;
+            return stream::iter(ranges)
+                .then(|range| self.objects.get_range(&path, range))
+                .try_collect()
+                .await;
         }
         let whole = ranges.first().zip(ranges.last()).map(|(first, last)| first.start..last.end);
-        let mut body = self.unless_idle(self.transfers.get_opts(&path, GetOptions::new().with_range(whole))).await?.into_stream();
+        let mut body = self
+            .unless_idle(self.transfers.get_opts(&path, GetOptions::new().with_range(whole)))
+            .await?
+            .into_stream();
         let (mut parts, mut chunk) = (Vec::new(), Some(Bytes::new()));
         for len in ranges.iter().map(|range| (range.end - range.start) as usize) {
             let mut part = Vec::with_capacity(len);
@@ -166,9 +227,13 @@ impl Store {
             return folder.run(move |folder| folder.list(&dir)).await;
         }
         let listed = self.objects.list_with_delimiter(Some(&dir)).await?;
-        let paths = listed.objects.into_iter().map(|object| object.location).chain(listed.common_prefixes);
+        let paths =
+            listed.objects.into_iter().map(|object| object.location).chain(listed.common_prefixes);
         // Some tools create an empty object with the name of a folder.
-        Ok(paths.filter(|path| *path != dir).filter_map(|path| path.filename().map(str::to_owned)).collect())
+        Ok(paths
+            .filter(|path| *path != dir)
+            .filter_map(|path| path.filename().map(str::to_owned))
+            .collect())
     }
 
     /// Deletes page by page, so that an attempt that times out leaves less for the next.

@@ -1,4 +1,5 @@
-//! Writes the audit log: lines with the target `klamm::audit`. Text from clients is shortened, quoted and escaped.
+//! Writes the audit log: lines with the target `klamm::audit`. Text from clients is shortened,
+//! quoted and escaped.
 
 use klamm_core::broker::SecurityEvent;
 use klamm_net::tls::Tls;
@@ -13,12 +14,14 @@ const LOG_TARGET: &str = "klamm::audit";
 
 /// Characters of a name that are logged.
 const TEXT_MAX: usize = 256;
-/// Failed TLS handshakes and HTTP logins of one listener that are logged per second. The core limits its own events.
+/// Failed TLS handshakes and HTTP logins of one listener that are logged per second. The core
+/// limits its own events.
 const REFUSALS_PER_SECOND: u32 = 10;
 
 pub(crate) fn log(event: &SecurityEvent) {
     if let SecurityEvent::Denied { identity, api, operation, resource, name } = event {
-        let (principal, operation, resource) = (short(identity.principal()), operation.name(), resource.name());
+        let (principal, operation, resource) =
+            (short(identity.principal()), operation.name(), resource.name());
         warn!(target: LOG_TARGET, principal, ip = %identity.ip(), api, operation, resource, name = short(name), "audit: operation denied");
     } else if let SecurityEvent::LoginFailed { ip, listener, mechanism, user, reason } = event {
         let (mechanism, user) = (short(mechanism), user.as_deref().map(short));
@@ -46,10 +49,15 @@ struct Counts {
 impl Refusals {
     pub fn handshake_failed(&self, listener: &str, ip: IpAddr, error: &io::Error) {
         // Load balancers connect and disconnect to see whether the port is open.
-        let is_probe = matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset);
+        let is_probe =
+            matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset);
         if !is_probe && self.count() {
             let reason = error.to_string();
-            let reason = if Tls::is_plaintext_peer(error) { "the client does not use TLS" } else { short(&reason) };
+            let reason = if Tls::is_plaintext_peer(error) {
+                "the client does not use TLS"
+            } else {
+                short(&reason)
+            };
             warn!(target: LOG_TARGET, %ip, listener, reason, "audit: TLS handshake failed");
         }
     }
@@ -75,8 +83,12 @@ impl Refusals {
 
     /// Returns whether this one is to be logged.
     fn count(&self) -> bool {
-        let (mut counts, now) = (self.0.lock().expect("nobody panics while holding it"), Instant::now());
-        let (ends, count) = counts.second.filter(|(ends, _)| now < *ends).unwrap_or((now + Duration::from_secs(1), 0));
+        let (mut counts, now) =
+            (self.0.lock().expect("nobody panics while holding it"), Instant::now());
+        let (ends, count) = counts
+            .second
+            .filter(|(ends, _)| now < *ends)
+            .unwrap_or((now + Duration::from_secs(1), 0));
         *counts = Counts { total: counts.total + 1, second: Some((ends, count.saturating_add(1))) };
         count < REFUSALS_PER_SECOND
     }

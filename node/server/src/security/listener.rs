@@ -39,43 +39,73 @@ impl Listener {
     pub(super) fn load(given: &Given, usage: &Usage) -> Result<Self, String> {
         let name = &usage.name;
         let (protocol, scope) = (Protocol::of_listener(given, name), Scope::listener(given, name));
-        let tls = protocol.has_tls().then(|| Tls::of_listener(&scope, protocol, usage.clone())).transpose()?;
+        let tls = protocol
+            .has_tls()
+            .then(|| Tls::of_listener(&scope, protocol, usage.clone()))
+            .transpose()?;
         let sasl = protocol.has_sasl().then(|| Sasl::load(&scope)).transpose()?;
         Ok(Self { name: name.clone(), tls, sasl, refusals: Refusals::default() })
     }
 
-    /// Does the TLS handshake, if there is one. Also returns the user that the client's certificate names. `None` if it fails.
-    pub(crate) async fn accept(&self, reader: Reader, writer: Writer, ip: IpAddr) -> Option<(Reader, Writer, Option<String>, Distrust)> {
+    /// Does the TLS handshake, if there is one. Also returns the user that the client's certificate
+    /// names. `None` if it fails.
+    pub(crate) async fn accept(
+        &self,
+        reader: Reader,
+        writer: Writer,
+        ip: IpAddr,
+    ) -> Option<(Reader, Writer, Option<String>, Distrust)> {
         let Some(tls) = &self.tls else { return Some((reader, writer, None, Distrust::default())) };
-        Box::pin(tls.accept(reader, writer)).await.inspect_err(|error| self.refusals.handshake_failed(&self.name, ip, error)).ok()
+        Box::pin(tls.accept(reader, writer))
+            .await
+            .inspect_err(|error| self.refusals.handshake_failed(&self.name, ip, error))
+            .ok()
     }
 }
 
 impl Sasl {
     fn load(scope: &Scope<'_>) -> Result<Self, String> {
         if scope.get("delegation.token.secret.key").is_some() {
-            return Err(scope.error("delegation.token.secret.key", "delegation tokens are not supported; remove the key"));
+            return Err(scope.error(
+                "delegation.token.secret.key",
+                "delegation tokens are not supported; remove the key",
+            ));
         }
-        let mechanisms = scope.list(MECHANISMS).into_iter().map(|name| Credentials::mechanism(scope, MECHANISMS, name));
+        let mechanisms = scope
+            .list(MECHANISMS)
+            .into_iter()
+            .map(|name| Credentials::mechanism(scope, MECHANISMS, name));
         let mechanisms = mechanisms.collect::<Result<Vec<_>, _>>()?;
         let (mut core, mut validator) = (sasl::Listener::default(), None);
         for &mechanism in &mechanisms {
             let scope = scope.mechanism(mechanism);
             scope.refuse_classes(&["sasl.server.callback.handler.class", "sasl.login.class"])?;
             let options = Options::read(&scope)?;
-            core.enable(mechanism, Some(scope.number("connections.max.reauth.ms")?).filter(|ms| *ms > 0).map(Duration::from_millis));
+            core.enable(
+                mechanism,
+                Some(scope.number("connections.max.reauth.ms")?)
+                    .filter(|ms| *ms > 0)
+                    .map(Duration::from_millis),
+            );
             if mechanism == Mechanism::OAuthBearer {
                 validator = Some(Validator::new(&scope)?);
             } else if mechanism == Mechanism::Plain {
                 if options.is_missing() {
-                    let example = format!(r#"{} required user_NAME="PASSWORD";"#, jaas::module(mechanism));
-                    let places = "in this key, or in the section KafkaServer of a JAAS file that KAFKA_OPTS names";
-                    return Err(options.error(&format!("list the users of PLAIN {places}, as in {example}")));
+                    let example =
+                        format!(r#"{} required user_NAME="PASSWORD";"#, jaas::module(mechanism));
+                    let places = "in this key, or in the section KafkaServer of a JAAS file that \
+                                  KAFKA_OPTS names";
+                    return Err(options
+                        .error(&format!("list the users of PLAIN {places}, as in {example}")));
                 }
-                options.plain_users().into_iter().for_each(|(user, password)| core.add_plain_user(user, &Secret::new(password)));
+                options
+                    .plain_users()
+                    .into_iter()
+                    .for_each(|(user, password)| core.add_plain_user(user, &Secret::new(password)));
             }
         }
-        let frame_bytes_max = usize::try_from(scope.number("sasl.server.max.receive.size")?).unwrap_or(usize::MAX);
+        let frame_bytes_max =
+            usize::try_from(scope.number("sasl.server.max.receive.size")?).unwrap_or(usize::MAX);
         Ok(Self { mechanisms, core, validator, frame_bytes_max })
     }
 }

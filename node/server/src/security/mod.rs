@@ -1,4 +1,5 @@
-//! Loads the TLS and SASL settings of a node: for each of its listeners, and for its connections to other nodes.
+//! Loads the TLS and SASL settings of a node: for each of its listeners, and for its connections to
+//! other nodes.
 
 pub mod audit;
 mod dynamic;
@@ -48,23 +49,39 @@ impl Security {
         let (given, inter_broker) = (&config.given, &config.listeners.inter_broker);
         let load = |endpoint: &listeners::Endpoint| {
             let name = &endpoint.name;
-            let mut advertised = config.listeners.advertised.iter().chain(&config.listeners.advertised_controllers);
-            let host = advertised.find(|it| it.name == *name && !it.host.is_empty()).map(|it| it.host.clone());
-            let is_between_nodes = name == inter_broker || config.listeners.controllers.contains(endpoint);
+            let mut advertised =
+                config.listeners.advertised.iter().chain(&config.listeners.advertised_controllers);
+            let host = advertised
+                .find(|it| it.name == *name && !it.host.is_empty())
+                .map(|it| it.host.clone());
+            let is_between_nodes =
+                name == inter_broker || config.listeners.controllers.contains(endpoint);
             Listener::load(given, &Usage { name: name.clone(), is_between_nodes, host })
                 .map(Arc::new)
                 .map_err(|why| format!("listener {name}: {why}"))
         };
-        let listeners = config.listeners.clients.iter().chain(&config.listeners.controllers).map(load).collect::<Result<Vec<_>, _>>()?;
+        let listeners = config
+            .listeners
+            .clients
+            .iter()
+            .chain(&config.listeners.controllers)
+            .map(load)
+            .collect::<Result<Vec<_>, _>>()?;
         let connector = |name: &str, mechanism_key| {
-            let own = listeners.iter().find(|listener| listener.name == name).map(|listener| &**listener);
-            connector(config, name, own, mechanism_key).map_err(|why| format!("connections to other nodes through {name}: {why}"))
+            let own =
+                listeners.iter().find(|listener| listener.name == name).map(|listener| &**listener);
+            connector(config, name, own, mechanism_key)
+                .map_err(|why| format!("connections to other nodes through {name}: {why}"))
         };
-        // A node that is only a controller sends brokers nothing but ApiVersions, which needs no login.
+        // A node that is only a controller sends brokers nothing but ApiVersions, which needs no
+        // login.
         let to_brokers = connector(inter_broker, config.roles.broker.then_some(BROKER_MECHANISM))?;
-        let controller_name = listeners::controller_names(given).into_iter().next().unwrap_or_default();
+        let controller_name =
+            listeners::controller_names(given).into_iter().next().unwrap_or_default();
         let to_controllers = connector(&controller_name, Some(CONTROLLER_MECHANISM))?;
-        let failure_delay = Duration::from_millis(Scope::global(given).number("connection.failed.authentication.delay.ms")?);
+        let failure_delay = Duration::from_millis(
+            Scope::global(given).number("connection.failed.authentication.delay.ms")?,
+        );
         Ok(Self(Arc::new(AssertUnwindSafe(Loaded {
             listeners,
             failure_delay,
@@ -92,30 +109,52 @@ impl Security {
     }
 
     pub(crate) fn sasl(&self) -> SaslConfig {
-        let listeners =
-            (0..).map(ListenerId).zip(self.listeners()).filter_map(|(id, listener)| Some((id, listener.sasl.as_ref()?.core.clone())));
-        let logins = [self.to_brokers(), self.to_controllers()].into_iter().filter_map(Connector::scram_login);
+        let listeners = (0..)
+            .map(ListenerId)
+            .zip(self.listeners())
+            .filter_map(|(id, listener)| Some((id, listener.sasl.as_ref()?.core.clone())));
+        let logins = [self.to_brokers(), self.to_controllers()]
+            .into_iter()
+            .filter_map(Connector::scram_login);
         let node_users = logins.map(|(user, _)| user.to_owned()).collect();
-        SaslConfig::new(listeners.collect(), self.0.failure_delay, random::fill).with_node_users(node_users)
+        SaslConfig::new(listeners.collect(), self.0.failure_delay, random::fill)
+            .with_node_users(node_users)
     }
 }
 
 /// Connects to the listener `name` of other nodes with this node's settings for that name.
-fn connector(config: &Config, name: &str, own: Option<&Listener>, mechanism_key: Option<&str>) -> Result<Connector, String> {
-    let (protocol, scope) = (Protocol::of_listener(&config.given, name), Scope::listener(&config.given, name));
+fn connector(
+    config: &Config,
+    name: &str,
+    own: Option<&Listener>,
+    mechanism_key: Option<&str>,
+) -> Result<Connector, String> {
+    let (protocol, scope) =
+        (Protocol::of_listener(&config.given, name), Scope::listener(&config.given, name));
     let tls = match own {
         Some(own) => own.tls.clone(),
         None => protocol.has_tls().then(|| Tls::of_client(&scope)).transpose()?,
     };
-    let Some(key) = mechanism_key.filter(|_| protocol.has_sasl()) else { return Ok(Connector::new(tls, None)) };
+    let Some(key) = mechanism_key.filter(|_| protocol.has_sasl()) else {
+        return Ok(Connector::new(tls, None));
+    };
     let global = Scope::global(&config.given);
     let mechanism = Credentials::mechanism(&global, key, global.text(key))?;
-    if own.and_then(|own| own.sasl.as_ref()).is_some_and(|sasl| !sasl.mechanisms.contains(&mechanism)) {
-        return Err(global.error(key, format!("this mechanism is not in `{}`", scope.name("sasl.enabled.mechanisms"))));
+    if own
+        .and_then(|own| own.sasl.as_ref())
+        .is_some_and(|sasl| !sasl.mechanisms.contains(&mechanism))
+    {
+        return Err(global.error(
+            key,
+            format!("this mechanism is not in `{}`", scope.name("sasl.enabled.mechanisms")),
+        ));
     }
-    let needs_election = key == CONTROLLER_MECHANISM && config.roles.controller && !initial_voters::other_controllers(config).is_empty();
+    let needs_election = key == CONTROLLER_MECHANISM
+        && config.roles.controller
+        && !initial_voters::other_controllers(config).is_empty();
     if needs_election && matches!(mechanism, Mechanism::Scram(_)) {
-        let why = "controllers cannot use SCRAM among themselves, because they must elect a leader to read its credentials";
+        let why = "controllers cannot use SCRAM among themselves, because they must elect a \
+                   leader to read its credentials";
         return Err(global.error(key, format!("{why}; use PLAIN, OAUTHBEARER or mutual TLS")));
     }
     Ok(Connector::new(tls, Some(Credentials::read(&scope.mechanism(mechanism), mechanism)?)))

@@ -2,7 +2,9 @@
 
 use crate::cli::ask::name;
 use clap::{ArgGroup, Args};
-use klamm_metadata::security::acl::{Acl, CLUSTER_NAME, Operation, PatternType, Permission, ResourceType, WILDCARD};
+use klamm_metadata::security::acl::{
+    Acl, CLUSTER_NAME, Operation, PatternType, Permission, ResourceType, WILDCARD,
+};
 use klamm_protocol::collections::SortedSet;
 use std::net::IpAddr;
 
@@ -54,7 +56,11 @@ pub(super) fn principal(text: &str) -> Result<String, &'static str> {
 }
 
 fn host(text: &str) -> Result<String, &'static str> {
-    if text == WILDCARD || text.parse::<IpAddr>().is_ok() { Ok(text.to_owned()) } else { Err("expected an IP address or `*`") }
+    if text == WILDCARD || text.parse::<IpAddr>().is_ok() {
+        Ok(text.to_owned())
+    } else {
+        Err("expected an IP address or `*`")
+    }
 }
 
 fn operation(text: &str) -> Result<Operation, String> {
@@ -73,13 +79,21 @@ impl Selection {
             (ResourceType::CLUSTER, PatternType::LITERAL, cluster.as_slice()),
         ];
         let allowed = self.allow.iter().map(|principal| (principal, Permission::ALLOW));
-        let principals: Vec<_> = allowed.chain(self.deny.iter().map(|principal| (principal, Permission::DENY))).collect();
+        let principals: Vec<_> = allowed
+            .chain(self.deny.iter().map(|principal| (principal, Permission::DENY)))
+            .collect();
         let mut acls = SortedSet::new();
-        for (resource, pattern, name) in
-            resources.iter().flat_map(|(kind, pattern, names)| names.iter().map(|name| (*kind, *pattern, name)))
+        for (resource, pattern, name) in resources
+            .iter()
+            .flat_map(|(kind, pattern, names)| names.iter().map(|name| (*kind, *pattern, name)))
         {
-            if resource == ResourceType::TOPIC && name.contains(WILDCARD) && (self.prefixed || name != WILDCARD) {
-                return Err("`*` cannot be part of a topic name; to match a prefix, use --prefixed".to_owned());
+            if resource == ResourceType::TOPIC
+                && name.contains(WILDCARD)
+                && (self.prefixed || name != WILDCARD)
+            {
+                return Err("`*` cannot be part of a topic name; to match a prefix, use \
+                            --prefixed"
+                    .to_owned());
             }
             for operation in self.operations(resource)? {
                 acls.extend(principals.iter().map(|&(principal, permission)| Acl {
@@ -98,14 +112,19 @@ impl Selection {
 
     fn operations(&self, resource: ResourceType) -> Result<Vec<Operation>, String> {
         let mut operations = self.operation.clone();
-        if self.producer && [ResourceType::TOPIC, ResourceType::TRANSACTIONAL_ID].contains(&resource) {
+        if self.producer
+            && [ResourceType::TOPIC, ResourceType::TRANSACTIONAL_ID].contains(&resource)
+        {
             operations.extend([Operation::WRITE, Operation::DESCRIBE]);
         }
         if self.consumer && [ResourceType::TOPIC, ResourceType::GROUP].contains(&resource) {
             operations.extend([Operation::READ, Operation::DESCRIBE]);
         }
         if operations.is_empty() {
-            Err(format!("no operation applies to the {} resource; add --operation", resource.name()))
+            Err(format!(
+                "no operation applies to the {} resource; add --operation",
+                resource.name()
+            ))
         } else {
             Ok(operations)
         }

@@ -14,25 +14,47 @@ use klamm_protocol::{Request, Response};
 impl Report {
     pub(super) async fn add_live(&mut self, admin: &mut Admin) -> Result<(), String> {
         let metadata = admin.metadata(None).await?;
-        if let Some((ours, theirs)) = self.cluster.as_ref().zip(metadata.cluster_id.as_ref()).filter(|(ours, theirs)| ours != theirs) {
-            return Err(format!("the directories belong to cluster {ours}, but the brokers to cluster {theirs}"));
+        if let Some((ours, theirs)) = self
+            .cluster
+            .as_ref()
+            .zip(metadata.cluster_id.as_ref())
+            .filter(|(ours, theirs)| ours != theirs)
+        {
+            return Err(format!(
+                "the directories belong to cluster {ours}, but the brokers to cluster {theirs}"
+            ));
         }
         for broker in &metadata.brokers {
             let (id, at) = (broker.node_id, address(broker));
-            if self.lacks_authorizer && !self.refused.iter().any(|why| why == MISSING_AUTHORIZER) && may_have_acls(admin, &at).await? {
+            if self.lacks_authorizer
+                && !self.refused.iter().any(|why| why == MISSING_AUTHORIZER)
+                && may_have_acls(admin, &at).await?
+            {
                 self.refused.push(MISSING_AUTHORIZER.to_owned());
             }
             match Program::at(admin, &at).await? {
-                program if program.is_supported() => self.served.push(format!("live: broker {id} runs {program}")),
-                program => self.refused.push(format!("broker {id} runs {program}; klamm runs beside Kafka 3.9 to 4.3")),
+                program if program.is_supported() => {
+                    self.served.push(format!("live: broker {id} runs {program}"))
+                }
+                program => self.refused.push(format!(
+                    "broker {id} runs {program}; klamm runs beside Kafka 3.9 to 4.3"
+                )),
             }
         }
         if self.delegation_tokens > 0 {
-            self.refused.push(format!("{} delegation token(s) could not be used to log in; expire them first", self.delegation_tokens));
+            self.refused.push(format!(
+                "{} delegation token(s) could not be used to log in; expire them first",
+                self.delegation_tokens
+            ));
         }
         let partitions = metadata.topics.iter().flat_map(|topic| &topic.partitions);
-        if let lagging @ 1.. = partitions.filter(|it| it.isr_nodes.len() < it.replica_nodes.len()).count() {
-            self.warnings.push(format!("{lagging} partition(s) are not in sync; stop no node before `klamm cluster health` succeeds"));
+        if let lagging @ 1.. =
+            partitions.filter(|it| it.isr_nodes.len() < it.replica_nodes.len()).count()
+        {
+            self.warnings.push(format!(
+                "{lagging} partition(s) are not in sync; stop no node before `klamm cluster \
+                 health` succeeds"
+            ));
         }
         Ok(())
     }
@@ -50,6 +72,9 @@ async fn may_have_acls(admin: &mut Admin, at: &Address) -> Result<bool, String> 
         permission_type: Permission::ANY.0,
     };
     let response = admin.send_to(at, Request::DescribeAcls(request), 2).await?;
-    let Response::DescribeAcls(response) = response else { return Err(unexpected_response(&response)) };
-    Ok(!response.resources.is_empty() || response.error_code == ErrorCode::CLUSTER_AUTHORIZATION_FAILED)
+    let Response::DescribeAcls(response) = response else {
+        return Err(unexpected_response(&response));
+    };
+    Ok(!response.resources.is_empty()
+        || response.error_code == ErrorCode::CLUSTER_AUTHORIZATION_FAILED)
 }

@@ -13,10 +13,13 @@ const COMMAND: &str = "take-over-bucket";
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-First check that all brokers have the right remote.log.storage.url, endpoint and volume. Then they resume by themselves.
+First check that all brokers have the right remote.log.storage.url, endpoint and volume. Then they \
+                        resume by themselves.
 
-After a takeover, each partition uploads its local records again. What another copy of the cluster has uploaded from
-those offsets on is deleted, and that copy stops using the bucket. To keep both clusters, copy the bucket, give this
+After a takeover, each partition uploads its local records again. What another copy of the cluster \
+                        has uploaded from
+those offsets on is deleted, and that copy stops using the bucket. To keep both clusters, copy the \
+                        bucket, give this
 cluster the URL of the copy, and take that over.")]
 pub(super) struct TakeOver {
     #[command(flatten)]
@@ -30,17 +33,22 @@ impl TakeOver {
         reports.retain(|problem| problem.contains(COMMAND));
         if reports.len() < metadata.brokers.len() {
             return Err(format!(
-                "only {} of {} broker(s) report that the bucket is not this cluster's, so nothing was changed. A broker reports that \
-                 within a minute of its start. If others can use the bucket, correct the settings of those that `klamm cluster health` names",
+                "only {} of {} broker(s) report that the bucket is not this cluster's, so nothing \
+                 was changed. A broker reports that within a minute of its start. If others can \
+                 use the bucket, correct the settings of those that `klamm cluster health` names",
                 reports.len(),
                 metadata.brokers.len()
             ));
         }
-        let loss = "this deletes the records that another copy of the cluster has uploaded to this bucket, and stops that copy's uploads";
+        let loss = "this deletes the records that another copy of the cluster has uploaded to \
+                    this bucket, and stops that copy's uploads";
         if self.confirm.approve(&[loss.to_owned()])? {
             let change = configs::change(GENERATIONS.to_owned(), Some(TAKE_OVER.to_owned()));
             configs::alter(admin, None, BROKER, &[String::new()], &[change]).await?;
-            outln!("the cluster takes the bucket over; `klamm cluster health` names any records that are missing from it");
+            outln!(
+                "the cluster takes the bucket over; `klamm cluster health` names any records that \
+                 are missing from it"
+            );
         }
         Ok(())
     }

@@ -35,31 +35,59 @@ impl Features {
         }
         let update = |text: &String| {
             let (feature, level) = pair(text)?;
-            let max_version_level = level.parse().map_err(|_| format!("`{text}`: expected a number as the level"))?;
+            let max_version_level =
+                level.parse().map_err(|_| format!("`{text}`: expected a number as the level"))?;
             let upgrade_type = if self.downgrade { SAFE_DOWNGRADE } else { UPGRADE };
             Ok(FeatureUpdateKey { feature, max_version_level, upgrade_type, ..Default::default() })
         };
         let feature_updates = self.set.iter().map(update).collect::<Result<_, String>>()?;
-        let response = ask_any(admin, UpdateFeaturesRequest { feature_updates, validate_only: self.dry_run, ..Default::default() }).await?;
-        let Response::UpdateFeatures(response) = response else { return Err(unexpected_response(&response)) };
-        accept("cannot change the features", response.error_code, response.error_message.as_deref())?;
-        response
-            .results
-            .iter()
-            .try_for_each(|it| accept(&format!("cannot change {}", it.feature), it.error_code, it.error_message.as_deref()))?;
+        let response = ask_any(
+            admin,
+            UpdateFeaturesRequest {
+                feature_updates,
+                validate_only: self.dry_run,
+                ..Default::default()
+            },
+        )
+        .await?;
+        let Response::UpdateFeatures(response) = response else {
+            return Err(unexpected_response(&response));
+        };
+        accept(
+            "cannot change the features",
+            response.error_code,
+            response.error_message.as_deref(),
+        )?;
+        response.results.iter().try_for_each(|it| {
+            accept(
+                &format!("cannot change {}", it.feature),
+                it.error_code,
+                it.error_message.as_deref(),
+            )
+        })?;
         outln!("{} {}", if self.dry_run { "would set" } else { "set" }, self.set.join(", "));
         Ok(())
     }
 
     async fn list(&self, admin: &mut Admin) -> Result<(), String> {
         let response = ask_any(admin, program::request()).await?;
-        let Response::ApiVersions(response) = response else { return Err(unexpected_response(&response)) };
-        let level = |name: &str| response.finalized_features.iter().find(|it| it.name == name).map_or(0, |it| it.max_version_level);
-        let rows = response
-            .supported_features
-            .iter()
-            .map(|it| [json!(it.name), json!(level(&it.name)), json!(it.min_version), json!(it.max_version)]);
-        self.output.list(&Table::new(["FEATURE", "LEVEL", "MIN", "MAX"], rows), "the broker has no features");
+        let Response::ApiVersions(response) = response else {
+            return Err(unexpected_response(&response));
+        };
+        let level = |name: &str| {
+            response
+                .finalized_features
+                .iter()
+                .find(|it| it.name == name)
+                .map_or(0, |it| it.max_version_level)
+        };
+        let rows = response.supported_features.iter().map(|it| {
+            [json!(it.name), json!(level(&it.name)), json!(it.min_version), json!(it.max_version)]
+        });
+        self.output.list(
+            &Table::new(["FEATURE", "LEVEL", "MIN", "MAX"], rows),
+            "the broker has no features",
+        );
         Ok(())
     }
 }

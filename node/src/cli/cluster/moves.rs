@@ -14,7 +14,9 @@ use klamm_protocol::topic::TopicPartition;
 use klamm_protocol::wire::api::alter_partition_reassignments::{
     AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
 };
-use klamm_protocol::wire::api::list_partition_reassignments::{ListPartitionReassignmentsRequest, OngoingPartitionReassignment};
+use klamm_protocol::wire::api::list_partition_reassignments::{
+    ListPartitionReassignmentsRequest, OngoingPartitionReassignment,
+};
 use klamm_protocol::{Request, Response};
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -49,9 +51,18 @@ impl Moves {
         moving.retain(|part, _| self.places.is_empty() || named.contains(part));
         if !self.cancel {
             let rows = moving.iter().map(|(part, it)| {
-                [json!(&*part.topic), json!(part.partition.0), ids(&it.replicas), ids(&it.adding_replicas), ids(&it.removing_replicas)]
+                [
+                    json!(&*part.topic),
+                    json!(part.partition.0),
+                    ids(&it.replicas),
+                    ids(&it.adding_replicas),
+                    ids(&it.removing_replicas),
+                ]
             });
-            self.output.list(&Table::new(["TOPIC", "PARTITION", "REPLICAS", "ADDING", "REMOVING"], rows), "no partition is moving");
+            self.output.list(
+                &Table::new(["TOPIC", "PARTITION", "REPLICAS", "ADDING", "REMOVING"], rows),
+                "no partition is moving",
+            );
             return Ok(());
         }
         submit(admin, &Vec::from_iter(moving.keys().map(|part| (part, None))), true).await?;
@@ -63,45 +74,91 @@ impl Moves {
     }
 }
 
-pub(super) async fn ongoing(admin: &mut Admin) -> Result<SortedMap<TopicPartition, OngoingPartitionReassignment>, String> {
+pub(super) async fn ongoing(
+    admin: &mut Admin,
+) -> Result<SortedMap<TopicPartition, OngoingPartitionReassignment>, String> {
     let request = ListPartitionReassignmentsRequest { timeout_ms: TIMEOUT_MS, topics: None };
     let response = admin.send(Request::ListPartitionReassignments(request), 0).await?;
-    let Response::ListPartitionReassignments(response) = response else { return Err(unexpected_response(&response)) };
+    let Response::ListPartitionReassignments(response) = response else {
+        return Err(unexpected_response(&response));
+    };
     accept("cannot list reassignments", response.error_code, response.error_message.as_deref())?;
-    let all = response.topics.iter().flat_map(|topic| topic.partitions.iter().map(move |it| (topic.name.as_str(), it)));
-    Ok(all.map(|(topic, it)| (TopicPartition::new(topic, it.partition_index.0), it.clone())).collect())
+    let all = response
+        .topics
+        .iter()
+        .flat_map(|topic| topic.partitions.iter().map(move |it| (topic.name.as_str(), it)));
+    Ok(all
+        .map(|(topic, it)| (TopicPartition::new(topic, it.partition_index.0), it.clone()))
+        .collect())
 }
 
 /// `targets` are sorted.
-pub(super) async fn submit(admin: &mut Admin, targets: &[Target<'_>], may_resize: bool) -> Result<(), String> {
-    let partition = |(part, to): &Target<'_>| ReassignablePartition { partition_index: part.partition, replicas: to.map(<[_]>::to_vec) };
-    let topic =
-        |all: &[Target<'_>]| ReassignableTopic { name: all[0].0.topic.to_string(), partitions: all.iter().map(partition).collect() };
+pub(super) async fn submit(
+    admin: &mut Admin,
+    targets: &[Target<'_>],
+    may_resize: bool,
+) -> Result<(), String> {
+    let partition = |(part, to): &Target<'_>| ReassignablePartition {
+        partition_index: part.partition,
+        replicas: to.map(<[_]>::to_vec),
+    };
+    let topic = |all: &[Target<'_>]| ReassignableTopic {
+        name: all[0].0.topic.to_string(),
+        partitions: all.iter().map(partition).collect(),
+    };
     for batch in targets.chunks(BATCH) {
         let topics = batch.chunk_by(|a, b| a.0.topic == b.0.topic).map(topic).collect();
-        let request = AlterPartitionReassignmentsRequest { timeout_ms: TIMEOUT_MS, allow_replication_factor_change: may_resize, topics };
+        let request = AlterPartitionReassignmentsRequest {
+            timeout_ms: TIMEOUT_MS,
+            allow_replication_factor_change: may_resize,
+            topics,
+        };
         let mut response = admin.send(request.clone().into(), 1).await?;
         // A controller before Kafka 4.1 cannot guard the replication factor.
-        if matches!(&response, Response::AlterPartitionReassignments(it) if it.error_code == ErrorCode::UNSUPPORTED_VERSION) {
+        if matches!(&response, Response::AlterPartitionReassignments(it) if it.error_code == ErrorCode::UNSUPPORTED_VERSION)
+        {
             response = admin.send(request.into(), 0).await?;
         }
-        let Response::AlterPartitionReassignments(response) = response else { return Err(unexpected_response(&response)) };
-        accept("cannot reassign partitions", response.error_code, response.error_message.as_deref())?;
-        let all = response.responses.iter().flat_map(|topic| topic.partitions.iter().map(move |it| (&topic.name, it)));
+        let Response::AlterPartitionReassignments(response) = response else {
+            return Err(unexpected_response(&response));
+        };
+        accept(
+            "cannot reassign partitions",
+            response.error_code,
+            response.error_message.as_deref(),
+        )?;
+        let all = response
+            .responses
+            .iter()
+            .flat_map(|topic| topic.partitions.iter().map(move |it| (&topic.name, it)));
         // A move may complete just before it is cancelled.
-        for (topic, it) in all.filter(|(_, it)| it.error_code != ErrorCode::NO_REASSIGNMENT_IN_PROGRESS) {
-            accept(&format!("cannot reassign {topic}-{}", it.partition_index), it.error_code, it.error_message.as_deref())?;
+        for (topic, it) in
+            all.filter(|(_, it)| it.error_code != ErrorCode::NO_REASSIGNMENT_IN_PROGRESS)
+        {
+            accept(
+                &format!("cannot reassign {topic}-{}", it.partition_index),
+                it.error_code,
+                it.error_message.as_deref(),
+            )?;
         }
     }
     Ok(())
 }
 
-pub(super) async fn wait_for(admin: &mut Admin, awaited: &BTreeSet<TopicPartition>) -> Result<(), String> {
+pub(super) async fn wait_for(
+    admin: &mut Admin,
+    awaited: &BTreeSet<TopicPartition>,
+) -> Result<(), String> {
     // It draws on a terminal only.
-    let style = ProgressStyle::with_template("{bar:40} {human_pos}/{human_len} partitions {elapsed}").expect("a valid template");
+    let style =
+        ProgressStyle::with_template("{bar:40} {human_pos}/{human_len} partitions {elapsed}")
+            .expect("a valid template");
     let (bar, mut failures) = (ProgressBar::new(awaited.len() as u64).with_style(style), 0);
     loop {
-        match ongoing(admin).await.map(|ongoing| ongoing.keys().filter(|part| awaited.contains(part)).count()) {
+        match ongoing(admin)
+            .await
+            .map(|ongoing| ongoing.keys().filter(|part| awaited.contains(part)).count())
+        {
             Ok(0) => return Ok(()),
             Ok(left) => {
                 bar.set_position((awaited.len() - left) as u64);

@@ -1,4 +1,5 @@
-//! Carries out a rebalance or a decommission. All progress is in the cluster, so a command may be interrupted and repeated.
+//! Carries out a rebalance or a decommission. All progress is in the cluster, so a command may be
+//! interrupted and repeated.
 
 use super::plan::{Plan, Racks};
 use super::racks::{self, Placement, Review};
@@ -34,7 +35,8 @@ const METADATA_DELAY: Duration = Duration::from_secs(10);
 pub(super) struct Options {
     #[command(flatten)]
     confirm: Confirm,
-    /// Limit each broker's copying to this many bytes per second. At the end, the former throttles are restored
+    /// Limit each broker's copying to this many bytes per second. At the end, the former throttles
+    /// are restored
     #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(i64).range(1..))]
     throttle: Option<i64>,
 }
@@ -67,98 +69,188 @@ impl Options {
     ) -> Result<(), String> {
         let layout = Layout::read(admin, Some(topics).filter(|topics| !topics.is_empty())).await?;
         let racks = layout.racks(admin, &BTreeSet::new()).await?;
-        let internal: Vec<&str> = layout.metadata.topics.iter().filter(|it| it.is_internal).filter_map(|it| it.name.as_deref()).collect();
+        let internal: Vec<&str> = layout
+            .metadata
+            .topics
+            .iter()
+            .filter(|it| it.is_internal)
+            .filter_map(|it| it.name.as_deref())
+            .collect();
         let wanted = |topic: &str, current: usize| {
-            let least = if internal.contains(&topic) { INTERNAL_REPLICAS.min(racks.len()) } else { 0 };
+            let least =
+                if internal.contains(&topic) { INTERNAL_REPLICAS.min(racks.len()) } else { 0 };
             replicas.unwrap_or(0).max(least).max(if may_lower { 0 } else { current })
         };
-        let kept =
-            layout.partitions.iter().filter(|(part, current)| replicas.is_some_and(|asked| asked < wanted(&part.topic, current.len())));
+        let kept = layout.partitions.iter().filter(|(part, current)| {
+            replicas.is_some_and(|asked| asked < wanted(&part.topic, current.len()))
+        });
         if let kept @ 1.. = kept.count() {
             eprintln!(
-                "klamm: warning: {kept} partition(s) keep more replicas; `--topic NAME --lower` removes some, except of internal topics"
+                "klamm: warning: {kept} partition(s) keep more replicas; `--topic NAME --lower` \
+                 removes some, except of internal topics"
             );
         }
         let mut plan = layout.plan(&racks, wanted)?;
-        plan.balance(&Vec::from_iter(layout.partitions.iter().map(|(part, _)| layout.dirs.sizes.get(part).copied().unwrap_or(0))));
+        plan.balance(&Vec::from_iter(
+            layout
+                .partitions
+                .iter()
+                .map(|(part, _)| layout.dirs.sizes.get(part).copied().unwrap_or(0)),
+        ));
         let moves = layout.moves(plan);
         if self.approve(admin, &layout, &racks, &moves).await? {
             self.execute(admin, &layout, &moves).await?;
             confirm(admin, &moves).await?;
             // A partition whose preferred leader cannot take over now keeps its leader.
-            elections::elect(admin, layout.partitions.iter().map(|(part, _)| part).collect(), false).await?;
+            elections::elect(
+                admin,
+                layout.partitions.iter().map(|(part, _)| part).collect(),
+                false,
+            )
+            .await?;
             outln!("the cluster is balanced");
         }
         Ok(())
     }
 
-    pub(super) async fn decommission(&self, admin: &mut Admin, brokers: BTreeSet<BrokerId>) -> Result<(), String> {
+    pub(super) async fn decommission(
+        &self,
+        admin: &mut Admin,
+        brokers: BTreeSet<BrokerId>,
+    ) -> Result<(), String> {
         let layout = Layout::read(admin, None).await?;
         let holds = |layout: &Layout, broker| {
-            layout.partitions.iter().find(|(_, replicas)| replicas.contains(&broker)).map(|(part, _)| part.clone())
+            layout
+                .partitions
+                .iter()
+                .find(|(_, replicas)| replicas.contains(&broker))
+                .map(|(part, _)| part.clone())
         };
         let registered = registered(admin).await;
-        let is_known = |id: &&BrokerId| registered.as_ref().is_none_or(|all| all.contains(*id)) || holds(&layout, **id).is_some();
+        let is_known = |id: &&BrokerId| {
+            registered.as_ref().is_none_or(|all| all.contains(*id))
+                || holds(&layout, **id).is_some()
+        };
         if let Some(id) = brokers.iter().find(|id| !is_known(id)) {
-            return Err(format!("broker {id} is not registered; `klamm cluster describe` lists the brokers"));
+            return Err(format!(
+                "broker {id} is not registered; `klamm cluster describe` lists the brokers"
+            ));
         }
         let racks = layout.racks(admin, &brokers).await?;
         let moves = layout.moves(layout.plan(&racks, |_, current| current)?);
         if !self.approve(admin, &layout, &racks, &moves).await? {
-            for broker in brokers.iter().filter(|id| layout.metadata.brokers.iter().all(|it| it.node_id != **id)) {
+            for broker in brokers
+                .iter()
+                .filter(|id| layout.metadata.brokers.iter().all(|it| it.node_id != **id))
+            {
                 outln!("broker {broker} is offline, and would be unregistered");
             }
             return Ok(());
         }
         for broker in layout.metadata.brokers.iter().filter(|it| brokers.contains(&it.node_id)) {
-            let (id, change) = (broker.node_id, configs::change(CORDON.to_owned(), Some("*".to_owned())));
-            match configs::alter(admin, Some(&address(broker)), BROKER, &[id.to_string()], &[change]).await {
-                Ok(()) => outln!("cordoned broker {id}; to keep it after all, run `klamm cluster config --broker {id} --unset {CORDON}`"),
-                Err(why) => eprintln!("klamm: warning: broker {id} may get replicas of new topics: {why}"),
+            let (id, change) =
+                (broker.node_id, configs::change(CORDON.to_owned(), Some("*".to_owned())));
+            match configs::alter(
+                admin,
+                Some(&address(broker)),
+                BROKER,
+                &[id.to_string()],
+                &[change],
+            )
+            .await
+            {
+                Ok(()) => outln!(
+                    "cordoned broker {id}; to keep it after all, run `klamm cluster config \
+                     --broker {id} --unset {CORDON}`"
+                ),
+                Err(why) => {
+                    eprintln!("klamm: warning: broker {id} may get replicas of new topics: {why}")
+                }
             }
         }
         self.execute(admin, &layout, &moves).await?;
         // A topic may have been created meanwhile.
-        let (after, voters) = (Layout::read(admin, None).await?, quorum(admin).await?.current_voters);
+        let (after, voters) =
+            (Layout::read(admin, None).await?, quorum(admin).await?.current_voters);
         for broker in brokers {
             if let Some(part) = holds(&after, broker) {
-                return Err(format!("broker {broker} still has a replica of {part}; run this command again"));
+                return Err(format!(
+                    "broker {broker} still has a replica of {part}; run this command again"
+                ));
             }
             if voters.iter().any(|voter| voter.replica_id == broker) {
-                outln!("node {broker} is also a voter; to retire it as a controller, first run `klamm cluster remove-voter {broker}`");
+                outln!(
+                    "node {broker} is also a voter; to retire it as a controller, first run \
+                     `klamm cluster remove-voter {broker}`"
+                );
             }
             if after.metadata.brokers.iter().any(|it| it.node_id == broker) {
-                outln!("broker {broker} has no replicas; stop it, and run this command again to unregister it");
+                outln!(
+                    "broker {broker} has no replicas; stop it, and run this command again to \
+                     unregister it"
+                );
                 continue;
             }
-            let response = admin.send(Request::UnregisterBroker(UnregisterBrokerRequest { broker_id: broker }), 0).await?;
-            let Response::UnregisterBroker(response) = response else { return Err(unexpected_response(&response)) };
-            accept(&format!("cannot unregister broker {broker}"), response.error_code, response.error_message.as_deref())?;
+            let response = admin
+                .send(Request::UnregisterBroker(UnregisterBrokerRequest { broker_id: broker }), 0)
+                .await?;
+            let Response::UnregisterBroker(response) = response else {
+                return Err(unexpected_response(&response));
+            };
+            accept(
+                &format!("cannot unregister broker {broker}"),
+                response.error_code,
+                response.error_message.as_deref(),
+            )?;
             outln!("unregistered broker {broker}");
         }
         Ok(())
     }
 
     /// Shows the plan, and what it gives up. Returns whether to carry it out.
-    async fn approve(&self, admin: &mut Admin, layout: &Layout, usable: &Racks, moves: &[Move]) -> Result<bool, String> {
+    async fn approve(
+        &self,
+        admin: &mut Admin,
+        layout: &Layout,
+        usable: &Racks,
+        moves: &[Move],
+    ) -> Result<bool, String> {
         if self.confirm.dry_run && !moves.is_empty() {
-            let rows = moves.iter().map(|it| [json!(&*it.part.topic), json!(it.part.partition.0), ids(&it.from), ids(&it.to)]);
+            let rows = moves.iter().map(|it| {
+                [json!(&*it.part.topic), json!(it.part.partition.0), ids(&it.from), ids(&it.to)]
+            });
             Table::new(["TOPIC", "PARTITION", "REPLICAS", "NEW REPLICAS"], rows).print();
         }
         let copies: usize = moves.iter().map(|it| it.added().len()).sum();
-        outln!("{} partition(s) to change, {copies} replica(s) to copy, {} already moving", moves.len(), layout.moving.len());
+        outln!(
+            "{} partition(s) to change, {copies} replica(s) to copy, {} already moving",
+            moves.len(),
+            layout.moving.len()
+        );
         let Review { weakened, remaining } = layout.review_racks(admin, usable, moves).await;
         remaining.iter().for_each(|reason| eprintln!("klamm: warning: {reason}"));
-        let mut losses: Vec<String> = weakened.iter().map(|reason| format!("this weakens the spread over racks: {reason}")).collect();
+        let mut losses: Vec<String> = weakened
+            .iter()
+            .map(|reason| format!("this weakens the spread over racks: {reason}"))
+            .collect();
         let lowered = moves.iter().filter(|it| it.to.len() < it.from.len());
         if let Some(fewest) = lowered.clone().map(|it| it.to.len()).min() {
             let deleted: usize = lowered.clone().map(|it| it.from.len() - it.to.len()).sum();
-            losses.push(format!("this deletes {deleted} replica(s) of {} partition(s), and leaves as few as {fewest}", lowered.count()));
+            losses.push(format!(
+                "this deletes {deleted} replica(s) of {} partition(s), and leaves as few as \
+                 {fewest}",
+                lowered.count()
+            ));
         }
         self.confirm.approve(&losses)
     }
 
-    async fn execute(&self, admin: &mut Admin, layout: &Layout, moves: &[Move]) -> Result<(), String> {
+    async fn execute(
+        &self,
+        admin: &mut Admin,
+        layout: &Layout,
+        moves: &[Move],
+    ) -> Result<(), String> {
         let mut copies = layout.moving.clone();
         for planned in moves {
             let [senders, receivers] = copies.entry(planned.part.clone()).or_default();
@@ -169,23 +261,35 @@ impl Options {
             Some(rate) => Throttle::set(admin, &copies, rate).await?,
             None => Throttle::default(),
         };
-        let (resized, moved): (Vec<&Move>, Vec<&Move>) = moves.iter().partition(|it| it.from.len() != it.to.len());
-        // Stale metadata still lists the replicas that a reassignment has removed. A plan made from it must not keep them.
+        let (resized, moved): (Vec<&Move>, Vec<&Move>) =
+            moves.iter().partition(|it| it.from.len() != it.to.len());
+        // Stale metadata still lists the replicas that a reassignment has removed. A plan made from
+        // it must not keep them.
         for (batch, may_resize) in [(resized, true), (moved, false)] {
-            moves::submit(admin, &Vec::from_iter(batch.iter().map(|it| (&it.part, Some(&it.to[..])))), may_resize).await?;
+            moves::submit(
+                admin,
+                &Vec::from_iter(batch.iter().map(|it| (&it.part, Some(&it.to[..])))),
+                may_resize,
+            )
+            .await?;
         }
         if moves.iter().any(|it| !it.added().is_empty()) {
             outln!("if this is interrupted, the moves go on; run the same command again to finish");
         }
         moves::wait_for(admin, &copies.into_keys().collect()).await?;
         match throttle.remove(admin).await {
-            Err(why) if self.throttle.is_some() => return Err(format!("{why}; run this command again to remove its throttle")),
-            Err(why) => eprintln!("klamm: warning: cannot remove the throttles of earlier runs: {why}"),
+            Err(why) if self.throttle.is_some() => {
+                return Err(format!("{why}; run this command again to remove its throttle"));
+            }
+            Err(why) => {
+                eprintln!("klamm: warning: cannot remove the throttles of earlier runs: {why}")
+            }
             Ok(_) => {}
         }
         if throttle::has_foreign_rate(admin).await {
             eprintln!(
-                "klamm: warning: replication is still throttled by rates that this command did not set; see `klamm cluster config --broker ID`"
+                "klamm: warning: replication is still throttled by rates that this command did \
+                 not set; see `klamm cluster config --broker ID`"
             );
         }
         Ok(())
@@ -207,33 +311,65 @@ impl Layout {
         let (mut ranked, mut moving) = (Vec::new(), Copies::new());
         for topic in &metadata.topics {
             let name = topic.name.as_deref().unwrap_or_default();
-            let message = (topic.error_code == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION).then_some("the topic does not exist");
+            let message = (topic.error_code == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)
+                .then_some("the topic does not exist");
             accept(&format!("`{name}`"), topic.error_code, message)?;
             for partition in topic.partitions.iter().filter(|it| !it.replica_nodes.is_empty()) {
                 let part = TopicPartition::new(name, partition.partition_index.0);
                 let ongoing = targets.remove(&part);
-                moving.extend(ongoing.clone().map(|it| (part.clone(), [it.replicas, it.adding_replicas])));
-                let target = ongoing.map(|it| it.replicas.into_iter().filter(|id| !it.removing_replicas.contains(id)).collect());
-                let rank = (u64::from(part.partition.0.unsigned_abs()) << 32) / topic.partitions.len() as u64;
-                ranked.push((rank, part, target.unwrap_or_else(|| partition.replica_nodes.clone())));
+                moving.extend(
+                    ongoing.clone().map(|it| (part.clone(), [it.replicas, it.adding_replicas])),
+                );
+                let target = ongoing.map(|it| {
+                    it.replicas
+                        .into_iter()
+                        .filter(|id| !it.removing_replicas.contains(id))
+                        .collect()
+                });
+                let rank = (u64::from(part.partition.0.unsigned_abs()) << 32)
+                    / topic.partitions.len() as u64;
+                ranked.push((
+                    rank,
+                    part,
+                    target.unwrap_or_else(|| partition.replica_nodes.clone()),
+                ));
             }
         }
         ranked.shared_sort();
         let mut dirs = LogDirs::default();
         for broker in &metadata.brokers {
             if let Err(why) = dirs.add(admin, &metadata, broker).await {
-                eprintln!("klamm: warning: planning without the sizes on broker {}, and whether it is cordoned: {why}", broker.node_id);
+                eprintln!(
+                    "klamm: warning: planning without the sizes on broker {}, and whether it is \
+                     cordoned: {why}",
+                    broker.node_id
+                );
             }
         }
-        Ok(Self { metadata, partitions: ranked.into_iter().map(|(_, part, replicas)| (part, replicas)).collect(), moving, dirs })
+        Ok(Self {
+            metadata,
+            partitions: ranked.into_iter().map(|(_, part, replicas)| (part, replicas)).collect(),
+            moving,
+            dirs,
+        })
     }
 
-    /// The brokers that remain. A move cannot complete without all of them, nor without a leader to copy from.
-    async fn racks(&self, admin: &mut Admin, leaving: &BTreeSet<BrokerId>) -> Result<Racks, String> {
-        let remain = self.metadata.brokers.iter().filter(|it| !leaving.contains(&it.node_id) && !self.dirs.cordoned.contains(&it.node_id));
+    /// The brokers that remain. A move cannot complete without all of them, nor without a leader to
+    /// copy from.
+    async fn racks(
+        &self,
+        admin: &mut Admin,
+        leaving: &BTreeSet<BrokerId>,
+    ) -> Result<Racks, String> {
+        let remain = self.metadata.brokers.iter().filter(|it| {
+            !leaving.contains(&it.node_id) && !self.dirs.cordoned.contains(&it.node_id)
+        });
         let racks: Racks = remain.map(|it| (it.node_id, it.rack.clone())).collect();
         let holders = self.partitions.iter().flat_map(|(_, replicas)| replicas);
-        let missing: BTreeSet<BrokerId> = holders.copied().filter(|id| !racks.contains_key(id) && !leaving.contains(id)).collect();
+        let missing: BTreeSet<BrokerId> = holders
+            .copied()
+            .filter(|id| !racks.contains_key(id) && !leaving.contains(id))
+            .collect();
         if let Some(id) = missing.first() {
             let all: Vec<String> = missing.union(leaving).map(ToString::to_string).collect();
             let problem = if self.dirs.cordoned.contains(id) {
@@ -241,23 +377,38 @@ impl Layout {
             } else {
                 "is offline; start it".to_owned()
             };
-            return Err(format!("broker {id} {problem}, or run `klamm cluster decommission {}`", all.join(" ")));
+            return Err(format!(
+                "broker {id} {problem}, or run `klamm cluster decommission {}`",
+                all.join(" ")
+            ));
         }
         if let Some((topic, it)) = partitions(&self.metadata).find(|(_, it)| it.leader_id.0 < 0) {
-            let advice = lost::advice(admin, &self.metadata, |_| true).await.map(|advice| format!("\n{advice}")).unwrap_or_default();
+            let advice = lost::advice(admin, &self.metadata, |_| true)
+                .await
+                .map(|advice| format!("\n{advice}"))
+                .unwrap_or_default();
             let (index, replicas) = (it.partition_index, ids(&it.replica_nodes));
-            return Err(format!("{topic}-{index} has no leader; start one of the brokers {replicas}{advice}"));
+            return Err(format!(
+                "{topic}-{index} has no leader; start one of the brokers {replicas}{advice}"
+            ));
         }
         Ok(racks)
     }
 
     /// `wanted` gives the new replication factor, from the topic and the current one.
-    fn plan<'a>(&self, racks: &'a Racks, wanted: impl Fn(&str, usize) -> usize) -> Result<Plan<'a>, String> {
-        let partitions = self.partitions.iter().map(|(part, replicas)| match wanted(&part.topic, replicas.len()) {
-            wanted if wanted > racks.len() => {
-                Err(format!("{part} needs {wanted} brokers, but would have only {}; add a broker first", racks.len()))
+    fn plan<'a>(
+        &self,
+        racks: &'a Racks,
+        wanted: impl Fn(&str, usize) -> usize,
+    ) -> Result<Plan<'a>, String> {
+        let partitions = self.partitions.iter().map(|(part, replicas)| {
+            match wanted(&part.topic, replicas.len()) {
+                wanted if wanted > racks.len() => Err(format!(
+                    "{part} needs {wanted} brokers, but would have only {}; add a broker first",
+                    racks.len()
+                )),
+                wanted => Ok((replicas.clone(), wanted)),
             }
-            wanted => Ok((replicas.clone(), wanted)),
         });
         Ok(Plan::new(racks, partitions.collect::<Result<_, _>>()?))
     }
@@ -265,29 +416,47 @@ impl Layout {
     /// Finds nothing in a cluster without racks.
     async fn review_racks(&self, admin: &mut Admin, usable: &Racks, moves: &[Move]) -> Review {
         const MIN_INSYNC: &str = "min.insync.replicas";
-        let online: Racks = self.metadata.brokers.iter().map(|it| (it.node_id, it.rack.clone())).collect();
+        let online: Racks =
+            self.metadata.brokers.iter().map(|it| (it.node_id, it.rack.clone())).collect();
         if online.values().all(Option::is_none) {
             return Review::default();
         }
-        let names: Vec<String> = self.metadata.topics.iter().filter_map(|topic| topic.name.clone()).collect();
+        let names: Vec<String> =
+            self.metadata.topics.iter().filter_map(|topic| topic.name.clone()).collect();
         let mut min_insync = BTreeMap::<String, usize>::new();
-        for (topic, described) in configs::describe_topics(admin, &names, &[MIN_INSYNC]).await.unwrap_or_default() {
-            let value = described.ok().and_then(|described| configs::value(&described, MIN_INSYNC)?.parse().ok());
+        for (topic, described) in
+            configs::describe_topics(admin, &names, &[MIN_INSYNC]).await.unwrap_or_default()
+        {
+            let value = described
+                .ok()
+                .and_then(|described| configs::value(&described, MIN_INSYNC)?.parse().ok());
             min_insync.extend(value.map(|value| (topic, value)));
         }
-        let targets: BTreeMap<&TopicPartition, &[BrokerId]> = moves.iter().map(|it| (&it.part, &it.to[..])).collect();
+        let targets: BTreeMap<&TopicPartition, &[BrokerId]> =
+            moves.iter().map(|it| (&it.part, &it.to[..])).collect();
         let mut placements = Vec::new();
         for (part, from) in &self.partitions {
             let to = targets.get(part).copied().unwrap_or(from);
             // A partition never needs more in-sync replicas than it has.
-            placements.push(Placement { part, from, to, min_insync: min_insync.get(&*part.topic).map_or(1, |it| to.len().min(*it)) });
+            placements.push(Placement {
+                part,
+                from,
+                to,
+                min_insync: min_insync.get(&*part.topic).map_or(1, |it| to.len().min(*it)),
+            });
         }
         racks::review(&online, usable, &placements)
     }
 
     fn moves(&self, plan: Plan<'_>) -> Vec<Move> {
-        let changed = self.partitions.iter().zip(plan.into_assignments()).filter(|((_, from), to)| from != to);
-        let mut moves: Vec<Move> = changed.map(|((part, from), to)| Move { part: part.clone(), from: from.clone(), to }).collect();
+        let changed = self
+            .partitions
+            .iter()
+            .zip(plan.into_assignments())
+            .filter(|((_, from), to)| from != to);
+        let mut moves: Vec<Move> = changed
+            .map(|((part, from), to)| Move { part: part.clone(), from: from.clone(), to })
+            .collect();
         moves.shared_sort_by(|a, b| a.part.cmp(&b.part));
         moves
     }
@@ -296,16 +465,22 @@ impl Layout {
 /// A reassignment also ends when someone cancels or replaces it.
 async fn confirm(admin: &mut Admin, moves: &[Move]) -> Result<(), String> {
     let deadline = tokio::time::Instant::now() + METADATA_DELAY;
-    let targets: BTreeMap<&TopicPartition, &[BrokerId]> = moves.iter().map(|it| (&it.part, &it.to[..])).collect();
+    let targets: BTreeMap<&TopicPartition, &[BrokerId]> =
+        moves.iter().map(|it| (&it.part, &it.to[..])).collect();
     loop {
         let metadata = admin.metadata(None).await?;
         let missed = partitions(&metadata).filter(|(topic, it)| {
-            targets.get(&TopicPartition::new(*topic, it.partition_index.0)).is_some_and(|target| *target != it.replica_nodes)
+            targets
+                .get(&TopicPartition::new(*topic, it.partition_index.0))
+                .is_some_and(|target| *target != it.replica_nodes)
         });
         match missed.count() {
             0 => return Ok(()),
             missed if tokio::time::Instant::now() >= deadline => {
-                return Err(format!("{missed} move(s) were cancelled or replaced; run this command again to balance the cluster"));
+                return Err(format!(
+                    "{missed} move(s) were cancelled or replaced; run this command again to \
+                     balance the cluster"
+                ));
             }
             _ => tokio::time::sleep(moves::POLL_INTERVAL).await,
         }
@@ -317,6 +492,12 @@ async fn registered(admin: &mut Admin) -> Option<BTreeSet<BrokerId>> {
     let at = address(admin.metadata(Some(&[])).await.ok()?.brokers.first()?);
     admin.negotiate(&at, ApiKey::DescribeCluster, 2).await.ok().filter(|version| *version == 2)?;
     let request = DescribeClusterRequest { include_fenced_brokers: true, ..Default::default() };
-    let Response::DescribeCluster(cluster) = admin.send_to(&at, request.into(), 2).await.ok()? else { return None };
-    cluster.error_code.is_none().then(|| cluster.brokers.iter().map(|broker| broker.broker_id).collect())
+    let Response::DescribeCluster(cluster) = admin.send_to(&at, request.into(), 2).await.ok()?
+    else {
+        return None;
+    };
+    cluster
+        .error_code
+        .is_none()
+        .then(|| cluster.brokers.iter().map(|broker| broker.broker_id).collect())
 }

@@ -9,7 +9,9 @@ use klamm_protocol::address::Address;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{BrokerId, PartitionIndex};
 use klamm_protocol::topic::name::OFFSETS_TOPIC;
-use klamm_protocol::wire::api::describe_quorum::{DescribeQuorumRequest, PartitionData, PartitionResult, ReplicaState, TopicData};
+use klamm_protocol::wire::api::describe_quorum::{
+    DescribeQuorumRequest, PartitionData, PartitionResult, ReplicaState, TopicData,
+};
 use klamm_protocol::wire::api::metadata::{MetadataResponse, MetadataResponsePartition};
 use klamm_protocol::{Request, Response};
 use serde_json::{Value, json};
@@ -33,24 +35,51 @@ pub(super) async fn quorum(admin: &mut Admin) -> Result<PartitionResult, String>
 }
 
 /// Awaits a read that only the active controller can serve.
-pub(super) async fn from_controller<T>(read: impl Future<Output = Result<T, String>>) -> Result<T, String> {
-    let late =
-        |_| format!("no active controller responded within {} s; check that a majority of the voters is running", QUORUM_TIMEOUT.as_secs());
+pub(super) async fn from_controller<T>(
+    read: impl Future<Output = Result<T, String>>,
+) -> Result<T, String> {
+    let late = |_| {
+        format!(
+            "no active controller responded within {} s; check that a majority of the voters is \
+             running",
+            QUORUM_TIMEOUT.as_secs()
+        )
+    };
     tokio::time::timeout(QUORUM_TIMEOUT, read).await.map_err(late)?
 }
 
 /// Also returns the controller listener of each voter.
-async fn quorum_and_voters(admin: &mut Admin) -> Result<(PartitionResult, SortedMap<BrokerId, Address>), String> {
-    let topic =
-        TopicData { topic_name: "__cluster_metadata".to_owned(), partitions: vec![PartitionData { partition_index: PartitionIndex(0) }] };
-    let asked = admin.send(Request::DescribeQuorum(DescribeQuorumRequest { topics: vec![topic] }), 2);
+async fn quorum_and_voters(
+    admin: &mut Admin,
+) -> Result<(PartitionResult, SortedMap<BrokerId, Address>), String> {
+    let topic = TopicData {
+        topic_name: "__cluster_metadata".to_owned(),
+        partitions: vec![PartitionData { partition_index: PartitionIndex(0) }],
+    };
+    let asked =
+        admin.send(Request::DescribeQuorum(DescribeQuorumRequest { topics: vec![topic] }), 2);
     let response = from_controller(asked).await?;
-    let Response::DescribeQuorum(response) = response else { return Err(unexpected_response(&response)) };
+    let Response::DescribeQuorum(response) = response else {
+        return Err(unexpected_response(&response));
+    };
     accept("cannot describe the quorum", response.error_code, response.error_message.as_deref())?;
-    let quorum = response.topics.into_iter().flat_map(|topic| topic.partitions).next().ok_or("the broker did not describe the quorum")?;
+    let quorum = response
+        .topics
+        .into_iter()
+        .flat_map(|topic| topic.partitions)
+        .next()
+        .ok_or("the broker did not describe the quorum")?;
     accept("cannot describe the quorum", quorum.error_code, quorum.error_message.as_deref())?;
-    let listeners = response.nodes.iter().filter_map(|node| Some((node.node_id, node.listeners.first()?)));
-    Ok((quorum, listeners.map(|(id, listener)| (id, Address { host: listener.host.clone(), port: listener.port })).collect()))
+    let listeners =
+        response.nodes.iter().filter_map(|node| Some((node.node_id, node.listeners.first()?)));
+    Ok((
+        quorum,
+        listeners
+            .map(|(id, listener)| {
+                (id, Address { host: listener.host.clone(), port: listener.port })
+            })
+            .collect(),
+    ))
 }
 
 /// Both times are from the leader's clock.
@@ -60,7 +89,10 @@ pub(super) fn is_behind(voters: &[ReplicaState], replica: &ReplicaState) -> bool
 }
 
 /// Asks all nodes at once.
-async fn programs(like: &Admin, nodes: SortedMap<BrokerId, Address>) -> SortedMap<BrokerId, Program> {
+async fn programs(
+    like: &Admin,
+    nodes: SortedMap<BrokerId, Address>,
+) -> SortedMap<BrokerId, Program> {
     let ask = |(id, at): (BrokerId, Address)| {
         let mut admin = Admin::new(Vec::new()).with_connector(like.connector().clone());
         (id, tokio::spawn(async move { briefly(Program::at(&mut admin, &at)).await }))
@@ -73,8 +105,12 @@ async fn programs(like: &Admin, nodes: SortedMap<BrokerId, Address>) -> SortedMa
 }
 
 /// Each partition with the name of its topic.
-pub(super) fn partitions(metadata: &MetadataResponse) -> impl Iterator<Item = (&str, &MetadataResponsePartition)> + Clone {
-    metadata.topics.iter().flat_map(|topic| topic.partitions.iter().map(|it| (topic.name.as_deref().unwrap_or_default(), it)))
+pub(super) fn partitions(
+    metadata: &MetadataResponse,
+) -> impl Iterator<Item = (&str, &MetadataResponsePartition)> + Clone {
+    metadata.topics.iter().flat_map(|topic| {
+        topic.partitions.iter().map(|it| (topic.name.as_deref().unwrap_or_default(), it))
+    })
 }
 
 impl State {
@@ -83,7 +119,11 @@ impl State {
         let (metadata, described) = (admin.metadata(None).await?, quorum_and_voters(admin).await);
         let (quorum, mut nodes) = described.clone().unwrap_or_default();
         nodes.extend(metadata.brokers.iter().map(|broker| (broker.node_id, address(broker))));
-        let moving = if described.is_ok() { briefly(super::moves::ongoing(admin)).await.ok().map(|all| all.len()) } else { None };
+        let moving = if described.is_ok() {
+            briefly(super::moves::ongoing(admin)).await.ok().map(|all| all.len())
+        } else {
+            None
+        };
         Self { metadata, quorum, programs: programs(admin, nodes).await, moving }.print(output);
         described.map(drop)
     }
@@ -96,32 +136,53 @@ impl State {
         };
         let mut findings = brokers::findings(admin, &metadata).await;
         findings.problems.extend(
-            quorum(admin).await.and_then(|quorum| Self { metadata, quorum, programs: SortedMap::new(), moving: None }.check_sync()).err(),
+            quorum(admin)
+                .await
+                .and_then(|quorum| {
+                    Self { metadata, quorum, programs: SortedMap::new(), moving: None }.check_sync()
+                })
+                .err(),
         );
         findings
     }
 
     fn check_sync(&self) -> Result<(), String> {
         let partitions = self.out_of_sync().count();
-        let voters = self.quorum.current_voters.iter().filter(|voter| is_behind(&self.quorum.current_voters, voter)).count();
+        let voters = self
+            .quorum
+            .current_voters
+            .iter()
+            .filter(|voter| is_behind(&self.quorum.current_voters, voter))
+            .count();
         if partitions + voters == 0 {
             return Ok(());
         }
-        Err(format!("{partitions} partition(s) and {voters} voter(s) are not in sync; `klamm cluster describe` lists them"))
+        Err(format!(
+            "{partitions} partition(s) and {voters} voter(s) are not in sync; `klamm cluster \
+             describe` lists them"
+        ))
     }
 
     fn print(&self, output: Output) {
         let rows = self.out_of_sync().map(|(topic, it)| {
             let leader = Some(it.leader_id.0).filter(|id| *id >= 0);
-            [json!(topic), json!(it.partition_index.0), json!(leader), ids(&it.replica_nodes), ids(&it.isr_nodes)]
+            [
+                json!(topic),
+                json!(it.partition_index.0),
+                json!(leader),
+                ids(&it.replica_nodes),
+                ids(&it.isr_nodes),
+            ]
         });
         let out_of_sync = Table::new(["TOPIC", "PARTITION", "LEADER", "REPLICAS", "ISR"], rows);
         let (id, brokers, quorum) = (&self.metadata.cluster_id, self.brokers(), self.quorum());
-        let observers =
-            self.quorum.observers.iter().map(|it| [json!(it.replica_id.0), self.lag(it), json!(it.replica_directory_id.to_string())]);
+        let observers = self.quorum.observers.iter().map(|it| {
+            [json!(it.replica_id.0), self.lag(it), json!(it.replica_directory_id.to_string())]
+        });
         let observers = Table::new(["OBSERVER", "LAG", "DIRECTORY"], observers);
         if output.json {
-            let (brokers, quorum, out_of_sync) = (brokers.to_json(), quorum.to_json(), out_of_sync.to_json());
+            let (brokers, quorum, out_of_sync) =
+                (brokers.to_json(), quorum.to_json(), out_of_sync.to_json());
             let object = json!({
                 "cluster_id": id, "brokers": brokers, "quorum": quorum, "observers": observers.to_json(), "out_of_sync": out_of_sync,
                 "moving": self.moving,
@@ -139,25 +200,38 @@ impl State {
             if let Some(moving @ 1..) = self.moving {
                 outln!("\n{moving} partition(s) are moving; `klamm cluster moves` lists them");
             }
-            outln!("\n{}", if out_of_sync.is_empty() { "all replicas are in sync" } else { "partitions that are not in sync:" });
+            outln!(
+                "\n{}",
+                if out_of_sync.is_empty() {
+                    "all replicas are in sync"
+                } else {
+                    "partitions that are not in sync:"
+                }
+            );
             if !out_of_sync.is_empty() {
                 out_of_sync.print();
             }
         }
         if self.metadata.brokers.len() > 1
-            && partitions(&self.metadata).any(|(topic, it)| topic == OFFSETS_TOPIC && it.replica_nodes.len() == 1)
+            && partitions(&self.metadata)
+                .any(|(topic, it)| topic == OFFSETS_TOPIC && it.replica_nodes.len() == 1)
         {
-            eprintln!("klamm: warning: `{OFFSETS_TOPIC}` has only one replica; `klamm cluster rebalance` adds more");
+            eprintln!(
+                "klamm: warning: `{OFFSETS_TOPIC}` has only one replica; `klamm cluster \
+                 rebalance` adds more"
+            );
         }
     }
 
     fn out_of_sync(&self) -> impl Iterator<Item = (&str, &MetadataResponsePartition)> {
-        partitions(&self.metadata).filter(|(_, it)| it.leader_id.0 < 0 || it.isr_nodes.len() < it.replica_nodes.len())
+        partitions(&self.metadata)
+            .filter(|(_, it)| it.leader_id.0 < 0 || it.isr_nodes.len() < it.replica_nodes.len())
     }
 
     /// An offline broker is listed, without an address, if it has replicas.
     fn brokers(&self) -> Table {
-        let mut counts: SortedMap<BrokerId, (usize, usize)> = self.metadata.brokers.iter().map(|it| (it.node_id, (0, 0))).collect();
+        let mut counts: SortedMap<BrokerId, (usize, usize)> =
+            self.metadata.brokers.iter().map(|it| (it.node_id, (0, 0))).collect();
         for (_, partition) in partitions(&self.metadata) {
             for id in &partition.replica_nodes {
                 let (replicas, leaders) = counts.entry(*id).or_default();
@@ -167,7 +241,8 @@ impl State {
         }
         let rows = counts.into_iter().map(|(id, (replicas, leaders))| {
             let online = self.metadata.brokers.iter().find(|it| it.node_id == id);
-            let (at, rack) = (online.map(|it| address(it).to_string()), online.and_then(|it| it.rack.as_ref()));
+            let (at, rack) =
+                (online.map(|it| address(it).to_string()), online.and_then(|it| it.rack.as_ref()));
             [
                 json!(id.0),
                 json!(if online.is_some() { "online" } else { "offline" }),
@@ -183,7 +258,10 @@ impl State {
 
     fn quorum(&self) -> Table {
         let rows = self.quorum.current_voters.iter().map(|voter| {
-            let state = match (voter.replica_id == self.quorum.leader_id, is_behind(&self.quorum.current_voters, voter)) {
+            let state = match (
+                voter.replica_id == self.quorum.leader_id,
+                is_behind(&self.quorum.current_voters, voter),
+            ) {
                 (true, _) => "leader",
                 (false, true) => "behind",
                 (false, false) => "follower",

@@ -19,14 +19,23 @@ const TIMEOUT_MS: i32 = 25_000;
 /// How long a node that has just started may take to catch up.
 const CATCH_UP: Duration = Duration::from_secs(15);
 
-pub(super) async fn add(admin: &mut Admin, file: &PathBuf, options: &[String]) -> Result<(), String> {
+pub(super) async fn add(
+    admin: &mut Admin,
+    file: &PathBuf,
+    options: &[String],
+) -> Result<(), String> {
     let config = load(Some(file), options, false, |_| {}).map_err(|lines| lines.join("; "))?.config;
     if !config.roles.controller {
-        return Err(format!("node {} is no controller; add that role to `process.roles`", config.node));
+        return Err(format!(
+            "node {} is no controller; add that role to `process.roles`",
+            config.node
+        ));
     }
     let path = config.log_dirs[usize::from(config.metadata_dir.0)].join(MetaProperties::FILE);
-    let text = std::fs::read_to_string(&path).map_err(|e| format!("cannot read {}: {e}; run this on the new voter", path.display()))?;
-    let MetaProperties { owner, directory, .. } = MetaProperties::decode(&text).map_err(|why| format!("{}: {why}", path.display()))?;
+    let text = std::fs::read_to_string(&path)
+        .map_err(|e| format!("cannot read {}: {e}; run this on the new voter", path.display()))?;
+    let MetaProperties { owner, directory, .. } =
+        MetaProperties::decode(&text).map_err(|why| format!("{}: {why}", path.display()))?;
     let id = owner.node;
     match quorum(admin).await?.current_voters.iter().find(|voter| voter.replica_id == id) {
         Some(voter) if voter.replica_directory_id == directory => {
@@ -34,7 +43,10 @@ pub(super) async fn add(admin: &mut Admin, file: &PathBuf, options: &[String]) -
             return Ok(());
         }
         Some(voter) if voter.replica_directory_id != Uuid::ZERO => {
-            return Err(format!("node {id} is still a voter with its former disk; first run `klamm cluster remove-voter {id}`"));
+            return Err(format!(
+                "node {id} is still a voter with its former disk; first run `klamm cluster \
+                 remove-voter {id}`"
+            ));
         }
         Some(_) | None => {}
     }
@@ -43,13 +55,19 @@ pub(super) async fn add(admin: &mut Admin, file: &PathBuf, options: &[String]) -
         timeout_ms: TIMEOUT_MS,
         voter_id: id,
         voter_directory_id: directory,
-        listeners: config.controllers().into_iter().map(|it| Listener { name: it.name, host: it.host, port: it.port }).collect(),
+        listeners: config
+            .controllers()
+            .into_iter()
+            .map(|it| Listener { name: it.name, host: it.host, port: it.port })
+            .collect(),
         ..Default::default()
     };
     let deadline = Instant::now() + CATCH_UP;
     let response = loop {
         let response = ask_any(admin, request.clone()).await?;
-        let Response::AddRaftVoter(response) = response else { return Err(unexpected_response(&response)) };
+        let Response::AddRaftVoter(response) = response else {
+            return Err(unexpected_response(&response));
+        };
         // The leader refuses at once, with this error, a node that has not caught up yet.
         if response.error_code != ErrorCode::REQUEST_TIMED_OUT || Instant::now() >= deadline {
             break response;
@@ -58,11 +76,23 @@ pub(super) async fn add(admin: &mut Admin, file: &PathBuf, options: &[String]) -
     };
     if response.error_code == ErrorCode::REQUEST_TIMED_OUT {
         let quorum = quorum(admin).await?;
-        if quorum.observers.iter().chain(&quorum.current_voters).all(|it| it.replica_directory_id != directory) {
-            return Err(format!("cannot add voter {id}: it has not contacted the active controller; start it first, and see its log"));
+        if quorum
+            .observers
+            .iter()
+            .chain(&quorum.current_voters)
+            .all(|it| it.replica_directory_id != directory)
+        {
+            return Err(format!(
+                "cannot add voter {id}: it has not contacted the active controller; start it \
+                 first, and see its log"
+            ));
         }
     }
-    accept(&format!("cannot add voter {id}"), response.error_code, response.error_message.as_deref())?;
+    accept(
+        &format!("cannot add voter {id}"),
+        response.error_code,
+        response.error_message.as_deref(),
+    )?;
     outln!("added voter {id} with directory id {directory}");
     Ok(())
 }
@@ -73,20 +103,43 @@ pub(super) async fn remove(admin: &mut Admin, id: BrokerId) -> Result<(), String
         return Err(format!("node {id} is no voter; `klamm cluster describe` lists them"));
     };
     if voter.replica_directory_id == Uuid::ZERO {
-        return Err("the quorum is static; first run `klamm cluster features --set kraft.version=1`".to_owned());
+        return Err("the quorum is static; first run `klamm cluster features --set \
+                    kraft.version=1`"
+            .to_owned());
     }
     // A Kafka controller would append the change, and could then lose its quorum for good.
-    let (behind, in_sync): (Vec<_>, Vec<_>) = voters.iter().filter(|it| it.replica_id != id).partition(|it| is_behind(&voters, it));
-    if let Some(other) = behind.first().map(|it| it.replica_id).filter(|_| behind.len() >= in_sync.len()) {
+    let (behind, in_sync): (Vec<_>, Vec<_>) =
+        voters.iter().filter(|it| it.replica_id != id).partition(|it| is_behind(&voters, it));
+    if let Some(other) =
+        behind.first().map(|it| it.replica_id).filter(|_| behind.len() >= in_sync.len())
+    {
         return Err(format!(
-            "cannot remove voter {id}: voter {other} is not in sync, so the rest would have no majority; start it, or remove it first"
+            "cannot remove voter {id}: voter {other} is not in sync, so the rest would have no \
+             majority; start it, or remove it first"
         ));
     }
     let cluster_id = admin.metadata(Some(&[])).await?.cluster_id;
-    let response =
-        ask_any(admin, RemoveRaftVoterRequest { cluster_id, voter_id: id, voter_directory_id: voter.replica_directory_id }).await?;
-    let Response::RemoveRaftVoter(response) = response else { return Err(unexpected_response(&response)) };
-    accept(&format!("cannot remove voter {id}"), response.error_code, response.error_message.as_deref())?;
-    outln!("removed voter {id} with directory id {}; {} remain", voter.replica_directory_id, voters.len() - 1);
+    let response = ask_any(
+        admin,
+        RemoveRaftVoterRequest {
+            cluster_id,
+            voter_id: id,
+            voter_directory_id: voter.replica_directory_id,
+        },
+    )
+    .await?;
+    let Response::RemoveRaftVoter(response) = response else {
+        return Err(unexpected_response(&response));
+    };
+    accept(
+        &format!("cannot remove voter {id}"),
+        response.error_code,
+        response.error_message.as_deref(),
+    )?;
+    outln!(
+        "removed voter {id} with directory id {}; {} remain",
+        voter.replica_directory_id,
+        voters.len() - 1
+    );
     Ok(())
 }

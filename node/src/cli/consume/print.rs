@@ -56,7 +56,12 @@ fn parts(pattern: &str) -> Result<Vec<Part>, String> {
             ('\\', Some('r')) => Part::Text("\r".to_owned()),
             ('\\', Some('t')) => Part::Text("\t".to_owned()),
             ('%', Some('%')) | ('\\', Some('\\')) | (_, None) => Part::Text(c.to_string()),
-            (_, Some(next)) => return Err(format!("`{c}{next}` is not a placeholder; --help lists them, and `{c}{c}` prints `{c}`")),
+            (_, Some(next)) => {
+                return Err(format!(
+                    "`{c}{next}` is not a placeholder; --help lists them, and `{c}{c}` prints \
+                     `{c}`"
+                ));
+            }
         };
         match (parts.last_mut(), part) {
             (Some(Part::Text(text)), Part::Text(more)) => text.push_str(&more),
@@ -83,7 +88,12 @@ pub(super) struct Printer {
 
 impl Printer {
     pub(super) fn new(shape: Shape) -> Self {
-        Self { shape, out: BufWriter::with_capacity(64 << 10, io::stdout()), is_terminal: io::stdout().is_terminal(), printed: 0 }
+        Self {
+            shape,
+            out: BufWriter::with_capacity(64 << 10, io::stdout()),
+            is_terminal: io::stdout().is_terminal(),
+            printed: 0,
+        }
     }
 
     pub(super) fn printed(&self) -> u64 {
@@ -110,7 +120,13 @@ fn failed(error: io::Error) -> String {
     format!("cannot write to standard output: {error}")
 }
 
-fn write<W: Write>(out: &mut W, is_terminal: bool, shape: &Shape, part: &TopicPartition, record: &Record) -> io::Result<()> {
+fn write<W: Write>(
+    out: &mut W,
+    is_terminal: bool,
+    shape: &Shape,
+    part: &TopicPartition,
+    record: &Record,
+) -> io::Result<()> {
     let field = |out: &mut W, bytes: Option<&[u8]>| match bytes {
         Some(bytes) if is_terminal => out.write_all(terminal::escape(bytes).as_bytes()),
         Some(bytes) => out.write_all(bytes),
@@ -119,7 +135,10 @@ fn write<W: Write>(out: &mut W, is_terminal: bool, shape: &Shape, part: &TopicPa
     let (key, value) = (record.payload.key.as_deref(), record.payload.value.as_deref());
     match shape {
         Shape::Value => field(out, value).and_then(|()| out.write_all(b"\n")),
-        Shape::Json => field(out, Some(format!("{}\n", crate::cli::record_json::write(part, record)).as_bytes())),
+        Shape::Json => field(
+            out,
+            Some(format!("{}\n", crate::cli::record_json::write(part, record)).as_bytes()),
+        ),
         Shape::Pattern(parts) => parts.iter().try_for_each(|piece| match piece {
             Part::Text(text) => out.write_all(text.as_bytes()),
             Part::Topic => field(out, Some(part.topic.as_bytes())),
@@ -127,12 +146,14 @@ fn write<W: Write>(out: &mut W, is_terminal: bool, shape: &Shape, part: &TopicPa
             Part::Offset => write!(out, "{}", record.offset),
             Part::Time => write!(out, "{}", record.timestamp.0),
             Part::Key => field(out, key),
-            Part::Headers => record.payload.headers.iter().enumerate().try_for_each(|(at, header)| {
-                let separator: &[u8] = if at == 0 { b"" } else { b"," };
-                [separator, &header.name, b"=", header.value.as_deref().unwrap_or_default()]
-                    .into_iter()
-                    .try_for_each(|piece| field(out, Some(piece)))
-            }),
+            Part::Headers => {
+                record.payload.headers.iter().enumerate().try_for_each(|(at, header)| {
+                    let separator: &[u8] = if at == 0 { b"" } else { b"," };
+                    [separator, &header.name, b"=", header.value.as_deref().unwrap_or_default()]
+                        .into_iter()
+                        .try_for_each(|piece| field(out, Some(piece)))
+                })
+            }
             Part::Value => field(out, value),
         }),
     }
@@ -147,17 +168,32 @@ mod tests {
     use klamm_protocol::wire::record::Payload;
 
     fn check(format: &str, want: &str) {
-        let payload = Payload { key: Some(Bytes::from_static(b"k")), value: Some(Bytes::from_static(b"a \"b\"")), headers: Vec::new() };
+        let payload = Payload {
+            key: Some(Bytes::from_static(b"k")),
+            value: Some(Bytes::from_static(b"a \"b\"")),
+            headers: Vec::new(),
+        };
         let record = Record { offset: Offset(7), timestamp: Timestamp(1000), payload };
         let mut out = Vec::new();
-        write(&mut out, false, &Shape::parse(format).unwrap(), &TopicPartition::new("words", 3), &record).expect("memory takes everything");
+        write(
+            &mut out,
+            false,
+            &Shape::parse(format).unwrap(),
+            &TopicPartition::new("words", 3),
+            &record,
+        )
+        .expect("memory takes everything");
         assert_eq!(String::from_utf8_lossy(&out), want, "{format}");
     }
 
     #[test]
     fn a_record_in_every_shape() {
         check("value", "a \"b\"\n");
-        check("json", "{\"key\":\"k\",\"offset\":7,\"partition\":3,\"timestamp\":1000,\"topic\":\"words\",\"value\":\"a \\\"b\\\"\"}\n");
+        check(
+            "json",
+            "{\"key\":\"k\",\"offset\":7,\"partition\":3,\"timestamp\":1000,\"topic\":\"words\",\"\
+             value\":\"a \\\"b\\\"\"}\n",
+        );
         check("%t[%p]@%o %T %k=%v", "words[3]@7 1000 k=a \"b\"\n");
         check("%k\\t%v\\n", "k\ta \"b\"\n");
         check("%s", "a \"b\"\n");

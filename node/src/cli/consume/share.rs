@@ -1,4 +1,5 @@
-//! `klamm consume --protocol share`: prints the records of a share group, and accepts each once it is printed.
+//! `klamm consume --protocol share`: prints the records of a share group, and accepts each once it
+//! is printed.
 
 use super::print::{PIPE_CLOSED, Printer};
 use super::{Consume, RECORDS_AT_ONCE, drive_while};
@@ -18,13 +19,23 @@ use klamm_sys::clock::Clock;
 const DELIVERIES_AT_ONCE: usize = RECORDS_AT_ONCE / 4;
 
 impl Consume {
-    pub(super) async fn consume_shared(self, mut admin: Admin, common: Common, printer: Printer) -> Result<(), String> {
+    pub(super) async fn consume_shared(
+        self,
+        mut admin: Admin,
+        common: Common,
+        printer: Printer,
+    ) -> Result<(), String> {
         let group = self.group.clone().unwrap_or_default();
         self.check_share_options(&group)?;
         crate::cli::ask::check_connection(&mut admin).await?;
         self.partitions(&mut admin).await?;
         let consumer = ShareConsumer::new(Config::new(common, group, self.topics.clone()), seed());
-        let mut client = Client::with_connector(consumer, Clock::new(), "klamm-consume", admin.connector().clone());
+        let mut client = Client::with_connector(
+            consumer,
+            Clock::new(),
+            "klamm-consume",
+            admin.connector().clone(),
+        );
         let mut signals = StopSignals::listen()?;
         let outcome = self.read_shared(&mut client, printer, &mut signals).await;
         client.tell(Command::Close);
@@ -40,7 +51,12 @@ impl Consume {
     }
 
     fn check_share_options(&self, group: &str) -> Result<(), String> {
-        let set = |config| format!("it is a config of the group; run `klamm group config {} --set {config}`", printable(group));
+        let set = |config| {
+            format!(
+                "it is a config of the group; run `klamm group config {} --set {config}`",
+                printable(group)
+            )
+        };
         let (option, why) = if self.from_beginning {
             ("--from-beginning", set("share.auto.offset.reset=earliest"))
         } else if self.read_committed {
@@ -48,7 +64,10 @@ impl Consume {
         } else if self.read_uncommitted {
             ("--read-uncommitted", set("share.isolation.level=read_uncommitted"))
         } else if self.exit_at_end {
-            ("--exit-at-end", "other members may release records at any time; use --count".to_owned())
+            (
+                "--exit-at-end",
+                "other members may release records at any time; use --count".to_owned(),
+            )
         } else if self.instance.is_some() {
             ("--instance", "it has no static members".to_owned())
         } else {
@@ -57,17 +76,29 @@ impl Consume {
         Err(format!("{option} cannot be used with a share group: {why}"))
     }
 
-    async fn read_shared(&self, client: &mut Client<ShareConsumer>, mut printer: Printer, signals: &mut StopSignals) -> Result<(), String> {
+    async fn read_shared(
+        &self,
+        client: &mut Client<ShareConsumer>,
+        mut printer: Printer,
+        signals: &mut StopSignals,
+    ) -> Result<(), String> {
         while let left @ 1.. = self.left(&printer) {
-            client.tell(Command::Poll { max_records: usize::try_from(left).unwrap_or(usize::MAX).min(DELIVERIES_AT_ONCE) });
+            client.tell(Command::Poll {
+                max_records: usize::try_from(left).unwrap_or(usize::MAX).min(DELIVERIES_AT_ONCE),
+            });
             let deliveries = tokio::select! {
                 biased;
                 _ = signals.next() => break,
                 deliveries = next_deliveries(client) => deliveries?,
             };
-            let acknowledgements = deliveries.iter().map(|delivery| (delivery.receipt, Acknowledgement::Accept)).collect();
+            let acknowledgements = deliveries
+                .iter()
+                .map(|delivery| (delivery.receipt, Acknowledgement::Accept))
+                .collect();
             let print = move || {
-                deliveries.iter().try_for_each(|delivery| printer.print(&delivery.part, &delivery.record))?;
+                deliveries
+                    .iter()
+                    .try_for_each(|delivery| printer.print(&delivery.part, &delivery.record))?;
                 printer.flush().map(|()| printer)
             };
             printer = drive_while(client, print).await?;
@@ -84,12 +115,16 @@ async fn next_deliveries(client: &mut Client<ShareConsumer>) -> Result<Vec<Deliv
             Event::Failed(error) => {
                 let detail = match error {
                     ErrorCode::GROUP_ID_NOT_FOUND => Some("a group of another type has this name"),
-                    ErrorCode::UNSUPPORTED_VERSION => Some("share groups need the feature share.version=1"),
+                    ErrorCode::UNSUPPORTED_VERSION => {
+                        Some("share groups need the feature share.version=1")
+                    }
                     _ => None,
                 };
                 return Err(refusal("cannot consume with the share group", error, detail));
             }
-            other @ (Event::Acknowledged { .. } | Event::Corrupt { .. } | Event::Closed) => warn(&other),
+            other @ (Event::Acknowledged { .. } | Event::Corrupt { .. } | Event::Closed) => {
+                warn(&other)
+            }
         }
     }
 }
@@ -98,8 +133,14 @@ fn warn(event: &Event) {
     if let Event::Acknowledged { failed, .. } = event
         && let Some((_, error)) = failed.first()
     {
-        eprintln!("klamm: warning: {} printed record(s) may be delivered again: {}", failed.len(), error.name());
+        eprintln!(
+            "klamm: warning: {} printed record(s) may be delivered again: {}",
+            failed.len(),
+            error.name()
+        );
     } else if let Event::Corrupt { part, at } = event {
-        eprintln!("klamm: warning: {part}: cannot read the record batch at offset {at}; releasing it");
+        eprintln!(
+            "klamm: warning: {part}: cannot read the record batch at offset {at}; releasing it"
+        );
     }
 }

@@ -41,11 +41,17 @@ impl<'a> Nodes<'a> {
 
     /// Waits until every node serves clients, and knows that all others do.
     pub(super) async fn await_serving(&mut self) -> Result<(), String> {
-        let (viewers, count) = (Vec::from_iter(self.started.iter().map(|started| started.node.viewer())), self.started.len());
+        let (viewers, count) = (
+            Vec::from_iter(self.started.iter().map(|started| started.node.viewer())),
+            self.started.len(),
+        );
         let all_serve = async {
             for viewer in viewers {
-                let is_ready =
-                    move |view: View<'_>| view.is_serving() && view.image().brokers().values().filter(|it| it.is_active()).count() == count;
+                let is_ready = move |view: View<'_>| {
+                    view.is_serving()
+                        && view.image().brokers().values().filter(|it| it.is_active()).count()
+                            == count
+                };
                 while viewer.look(is_ready).await != Some(true) {
                     tokio::time::sleep(Duration::from_millis(10)).await;
                 }
@@ -60,11 +66,16 @@ impl<'a> Nodes<'a> {
 
     /// Waits until a node ends by itself, and returns the reason.
     pub(super) async fn first_to_end(&mut self) -> String {
-        let mut waiting: Vec<_> = self.started.iter_mut().map(|started| Box::pin(started.node.stopped())).collect();
+        let mut waiting: Vec<_> =
+            self.started.iter_mut().map(|started| Box::pin(started.node.stopped())).collect();
         poll_fn(|cx| {
             for (at, wait) in waiting.iter_mut().enumerate() {
                 if let Poll::Ready(stopped) = wait.as_mut().poll(cx) {
-                    return Poll::Ready(outcome(at, stopped).err().unwrap_or_else(|| format!("node {}: stopped unexpectedly", at + 1)));
+                    return Poll::Ready(
+                        outcome(at, stopped)
+                            .err()
+                            .unwrap_or_else(|| format!("node {}: stopped unexpectedly", at + 1)),
+                    );
                 }
             }
             Poll::Pending
@@ -114,7 +125,9 @@ impl<'a> Nodes<'a> {
         let pages = Pages::open(config, &disks, false).await?;
         let world = world(self.cluster.to_owned(), disks, self.configs.len());
         let disks = world.disks.clone();
-        let node = Node::start(config, world).await.map_err(|why| format!("node {}: {why}", config.node))?;
+        let node = Node::start(config, world)
+            .await
+            .map_err(|why| format!("node {}: {why}", config.node))?;
         pages.iter().for_each(|pages| pages.show(config, &node));
         Ok(Started { node, pages, disks })
     }

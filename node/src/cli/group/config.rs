@@ -31,15 +31,28 @@ impl Config {
     pub(super) async fn run(self, admin: &mut Admin) -> Result<(), String> {
         let changes = configs::changes(&self.set, &self.unset)?;
         if !changes.is_empty() {
-            configs::check_keys(admin, None, (GROUP, &self.group), &changes[self.set.len()..], |_| self.force).await?;
+            configs::check_keys(
+                admin,
+                None,
+                (GROUP, &self.group),
+                &changes[self.set.len()..],
+                |_| self.force,
+            )
+            .await?;
             configs::alter(admin, None, GROUP, std::slice::from_ref(&self.group), &changes).await?;
             outln!("configured {}", printable(&self.group));
             return Ok(());
         }
         let found = configs::describe(admin, None, GROUP, &self.group).await?;
-        let rows =
-            found.iter().map(|it| [json!(it.name), json!(if it.config_source == OF_GROUP { "group" } else { "broker" }), json!(it.value)]);
-        self.output.list(&Table::new(["KEY", "SOURCE", "VALUE"], rows), "the broker has no group configs");
+        let rows = found.iter().map(|it| {
+            [
+                json!(it.name),
+                json!(if it.config_source == OF_GROUP { "group" } else { "broker" }),
+                json!(it.value),
+            ]
+        });
+        self.output
+            .list(&Table::new(["KEY", "SOURCE", "VALUE"], rows), "the broker has no group configs");
         Ok(())
     }
 }

@@ -22,15 +22,30 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// A group's committed offsets.
-pub(super) async fn committed(admin: &mut Admin, at: &Address, group: &str) -> Result<Offsets, String> {
-    let request = OffsetFetchRequest { group_id: group.to_owned(), topics: None, ..OffsetFetchRequest::default() };
+pub(super) async fn committed(
+    admin: &mut Admin,
+    at: &Address,
+    group: &str,
+) -> Result<Offsets, String> {
+    let request = OffsetFetchRequest {
+        group_id: group.to_owned(),
+        topics: None,
+        ..OffsetFetchRequest::default()
+    };
     let response = admin.send_to(at, Request::OffsetFetch(request), 7).await?;
-    let Response::OffsetFetch(response) = response else { return Err(unexpected_response(&response)) };
+    let Response::OffsetFetch(response) = response else {
+        return Err(unexpected_response(&response));
+    };
     accept(&format!("cannot fetch the offsets of `{group}`"), response.error_code, None)?;
-    let all = response.topics.iter().flat_map(|topic| topic.partitions.iter().map(move |p| (&topic.name, p)));
+    let all = response
+        .topics
+        .iter()
+        .flat_map(|topic| topic.partitions.iter().map(move |p| (&topic.name, p)));
     Ok(all
         .filter(|(_, p)| p.committed_offset.0 >= 0)
-        .map(|(name, p)| (TopicPartition::new(name.as_str(), p.partition_index.0), p.committed_offset))
+        .map(|(name, p)| {
+            (TopicPartition::new(name.as_str(), p.partition_index.0), p.committed_offset)
+        })
         .collect())
 }
 
@@ -49,21 +64,44 @@ async fn ask_coordinator(admin: &mut Admin, at: &Address, name: &str) -> Result<
     admin.negotiate(at, ApiKey::DescribeGroups, 6).await?;
     // An older broker has no such groups, and a newer one says which are none.
     if admin.negotiate(at, ApiKey::ConsumerGroupDescribe, 1).await.is_ok() {
-        let request = ConsumerGroupDescribeRequest { group_ids: vec![name.to_owned()], include_authorized_operations: false };
+        let request = ConsumerGroupDescribeRequest {
+            group_ids: vec![name.to_owned()],
+            include_authorized_operations: false,
+        };
         let response = admin.send_to(at, Request::ConsumerGroupDescribe(request), 1).await?;
-        let Response::ConsumerGroupDescribe(response) = response else { return Err(unexpected_response(&response)) };
-        if let Some(group) = response.groups.into_iter().find(|group| !is_other_type(group.error_code)) {
+        let Response::ConsumerGroupDescribe(response) = response else {
+            return Err(unexpected_response(&response));
+        };
+        if let Some(group) =
+            response.groups.into_iter().find(|group| !is_other_type(group.error_code))
+        {
             if !group.error_code.is_none() {
                 return Ok(Err((group.error_code, group.error_message)));
             }
-            let owners = owners::consumer(&group, |member| format!("{} {}", member.member_id, member.client_host));
-            return Ok(Ok(Described { state: group.group_state, members: group.members.len(), assignor: group.assignor_name, owners }));
+            let owners = owners::consumer(&group, |member| {
+                format!("{} {}", member.member_id, member.client_host)
+            });
+            return Ok(Ok(Described {
+                state: group.group_state,
+                members: group.members.len(),
+                assignor: group.assignor_name,
+                owners,
+            }));
         }
     }
-    let request = DescribeGroupsRequest { groups: vec![name.to_owned()], include_authorized_operations: false };
+    let request = DescribeGroupsRequest {
+        groups: vec![name.to_owned()],
+        include_authorized_operations: false,
+    };
     let response = admin.send_to(at, Request::DescribeGroups(request), 6).await?;
-    let Response::DescribeGroups(response) = response else { return Err(unexpected_response(&response)) };
-    let group = response.groups.into_iter().next().ok_or_else(|| format!("the broker's response does not include `{name}`"))?;
+    let Response::DescribeGroups(response) = response else {
+        return Err(unexpected_response(&response));
+    };
+    let group = response
+        .groups
+        .into_iter()
+        .next()
+        .ok_or_else(|| format!("the broker's response does not include `{name}`"))?;
     if group.error_code == ErrorCode::GROUP_ID_NOT_FOUND
         && let Some(outcome) = ask_for_streams_group(admin, at, name).await?
     {
@@ -72,28 +110,59 @@ async fn ask_coordinator(admin: &mut Admin, at: &Address, name: &str) -> Result<
     if !group.error_code.is_none() {
         return Ok(Err((group.error_code, group.error_message)));
     }
-    let owners = owners::classic(&group, |member| format!("{} {}", member.member_id, member.client_host));
-    Ok(Ok(Described { state: group.group_state, members: group.members.len(), assignor: group.protocol_data, owners }))
+    let owners =
+        owners::classic(&group, |member| format!("{} {}", member.member_id, member.client_host));
+    Ok(Ok(Described {
+        state: group.group_state,
+        members: group.members.len(),
+        assignor: group.protocol_data,
+        owners,
+    }))
 }
 
 /// `None` if there is no streams group of this name.
-async fn ask_for_streams_group(admin: &mut Admin, at: &Address, name: &str) -> Result<Option<Outcome>, String> {
+async fn ask_for_streams_group(
+    admin: &mut Admin,
+    at: &Address,
+    name: &str,
+) -> Result<Option<Outcome>, String> {
     if admin.negotiate(at, ApiKey::StreamsGroupDescribe, 0).await.is_err() {
         return Ok(None);
     }
-    let request = StreamsGroupDescribeRequest { group_ids: vec![name.to_owned()], include_authorized_operations: false };
+    let request = StreamsGroupDescribeRequest {
+        group_ids: vec![name.to_owned()],
+        include_authorized_operations: false,
+    };
     let response = admin.send_to(at, request.into(), 0).await?;
-    let Response::StreamsGroupDescribe(response) = response else { return Err(unexpected_response(&response)) };
-    let Some(group) = response.groups.into_iter().find(|group| !is_other_type(group.error_code)) else { return Ok(None) };
+    let Response::StreamsGroupDescribe(response) = response else {
+        return Err(unexpected_response(&response));
+    };
+    let Some(group) = response.groups.into_iter().find(|group| !is_other_type(group.error_code))
+    else {
+        return Ok(None);
+    };
     if !group.error_code.is_none() {
         return Ok(Some(Err((group.error_code, group.error_message))));
     }
-    let mut owners = owners::streams(&group, |member| format!("{} {}", member.member_id, member.client_host));
+    let mut owners =
+        owners::streams(&group, |member| format!("{} {}", member.member_id, member.client_host));
     let inputs: SortedSet<String> = owners.keys().map(|part| part.topic.to_string()).collect();
     let topics = admin.metadata(Some(&Vec::from_iter(inputs))).await?.topics;
-    let counts: BTreeMap<_, _> = topics.iter().filter_map(|topic| Some((topic.name.as_deref()?, topic.partitions.len()))).collect();
-    owners.retain(|part, _| counts.get(&*part.topic).is_some_and(|count| usize::try_from(part.partition.0).is_ok_and(|it| it < *count)));
-    Ok(Some(Ok(Described { state: group.group_state, members: group.members.len(), assignor: "sticky".to_owned(), owners })))
+    let counts: BTreeMap<_, _> = topics
+        .iter()
+        .filter_map(|topic| Some((topic.name.as_deref()?, topic.partitions.len())))
+        .collect();
+    owners.retain(|part, _| {
+        counts
+            .get(&*part.topic)
+            .is_some_and(|count| usize::try_from(part.partition.0).is_ok_and(|it| it < *count))
+    });
+    Ok(Some(Ok(Described {
+        state: group.group_state,
+        members: group.members.len(),
+        assignor: "sticky".to_owned(),
+        owners,
+    })))
 }
 
 fn is_other_type(code: ErrorCode) -> bool {
@@ -107,7 +176,9 @@ async fn read(admin: &mut Admin, name: &str) -> Result<(Address, Outcome, Offset
         let at = admin.coordinator(name).await?;
         let attempt = async {
             match ask_coordinator(admin, &at, name).await? {
-                Err((code, message)) if code.is_retriable() => Err(refusal(&format!("`{name}`"), code, message.as_deref())),
+                Err((code, message)) if code.is_retriable() => {
+                    Err(refusal(&format!("`{name}`"), code, message.as_deref()))
+                }
                 Err(error) => Ok((Err(error), Offsets::new())),
                 Ok(group) => Ok((Ok(group), committed(admin, &at, name).await?)),
             }
@@ -139,17 +210,25 @@ async fn with_progress(
     (at, outcome, committed): (&Address, Outcome, Offsets),
 ) -> Result<(Described, Progress), String> {
     let is_missing = matches!(outcome, Err((ErrorCode::GROUP_ID_NOT_FOUND, _)));
-    if is_missing && let Some(ShareGroup { state, members, assignor, owners, starts, lags }) = share::find(admin, at, name).await? {
+    if is_missing
+        && let Some(ShareGroup { state, members, assignor, owners, starts, lags }) =
+            share::find(admin, at, name).await?
+    {
         let progress = Progress { committed: starts, owners: owners.clone(), reported: lags };
         return Ok((Described { state, members, assignor, owners }, progress));
     }
-    let group = outcome.map_err(|(code, message)| refusal(&format!("`{name}`"), code, message.as_deref()))?;
+    let group = outcome
+        .map_err(|(code, message)| refusal(&format!("`{name}`"), code, message.as_deref()))?;
     let progress = Progress { committed, owners: group.owners.clone(), reported: BTreeMap::new() };
     Ok((group, progress))
 }
 
 /// The progress of a group whose coordinator is known.
-pub(super) async fn progress(admin: &mut Admin, at: &Address, name: &str) -> Result<Progress, String> {
+pub(super) async fn progress(
+    admin: &mut Admin,
+    at: &Address,
+    name: &str,
+) -> Result<Progress, String> {
     let outcome = ask_coordinator(admin, at, name).await?;
     let offsets = if outcome.is_ok() { committed(admin, at, name).await? } else { Offsets::new() };
     Ok(with_progress(admin, name, (at, outcome, offsets)).await?.1)
@@ -189,15 +268,23 @@ pub(super) async fn describe(admin: &mut Admin, name: &str, output: Output) -> R
         return Ok(());
     }
     let assignor = if assignor.is_empty() { "-".to_owned() } else { printable(&assignor) };
-    outln!("{}: {state}, {members} member(s), assignor {assignor}, coordinator {at}", printable(name));
+    outln!(
+        "{}: {state}, {members} member(s), assignor {assignor}, coordinator {at}",
+        printable(name)
+    );
     table.print();
     match total {
         None => outln!("total lag: unknown"),
-        Some(total) if lags.values().any(Option::is_none) => outln!("total lag: {total}, without the partitions whose end is unknown"),
+        Some(total) if lags.values().any(Option::is_none) => {
+            outln!("total lag: {total}, without the partitions whose end is unknown")
+        }
         Some(total) => outln!("total lag: {total}"),
     }
     for (part, count, start) in deleted {
-        outln!("{part}: {count} records were deleted before the group consumed them; the log start offset is {start}");
+        outln!(
+            "{part}: {count} records were deleted before the group consumed them; the log start \
+             offset is {start}"
+        );
     }
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! Reads the offsets for `klamm group reset --to-file`: the JSON of `klamm group describe`, or the CSV that `kafka-consumer-groups` exports.
+//! Reads the offsets for `klamm group reset --to-file`: the JSON of `klamm group describe`, or the
+//! CSV that `kafka-consumer-groups` exports.
 
 use crate::cli::offsets::Offsets;
 use klamm_protocol::id::Offset;
@@ -7,12 +8,17 @@ use serde_json::Value;
 use std::path::Path;
 
 pub(super) fn read(path: &Path, group: &str) -> Result<Offsets, String> {
-    let text = klamm_net::config::encoding::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
+    let text = klamm_net::config::encoding::read(path)
+        .map_err(|error| format!("cannot read {}: {error}", path.display()))?;
     parse(&text, group).map_err(|why| format!("{}: {why}", path.display()))
 }
 
 fn parse(text: &str, group: &str) -> Result<Offsets, String> {
-    let rows = if text.trim_start().starts_with(['{', '[']) { json_rows(text)? } else { csv_rows(text, group)? };
+    let rows = if text.trim_start().starts_with(['{', '[']) {
+        json_rows(text)?
+    } else {
+        csv_rows(text, group)?
+    };
     let mut offsets = Offsets::new();
     for (part, offset) in rows {
         if let Some(other) = offsets.insert(part.clone(), offset).filter(|other| *other != offset) {
@@ -24,41 +30,61 @@ fn parse(text: &str, group: &str) -> Result<Offsets, String> {
 
 fn json_rows(text: &str) -> Result<Vec<(TopicPartition, Offset)>, String> {
     let offset = |row: &Value| {
-        let part = TopicPartition::new(row["topic"].as_str()?, i32::try_from(row["partition"].as_i64()?).ok()?);
+        let part = TopicPartition::new(
+            row["topic"].as_str()?,
+            i32::try_from(row["partition"].as_i64()?).ok()?,
+        );
         Some((part, Offset(row["committed"].as_i64().filter(|offset| *offset >= 0)?)))
     };
-    let group: Value = serde_json::from_str(text).map_err(|error| format!("invalid JSON: {error}"))?;
-    let rows = group["partitions"].as_array().map(|rows| rows.iter().filter(|row| row.get("committed") != Some(&Value::Null)));
-    rows.and_then(|rows| rows.map(offset).collect())
-        .ok_or_else(|| "expected `partitions`, each with `topic`, `partition` and `committed`".to_owned())
+    let group: Value =
+        serde_json::from_str(text).map_err(|error| format!("invalid JSON: {error}"))?;
+    let rows = group["partitions"]
+        .as_array()
+        .map(|rows| rows.iter().filter(|row| row.get("committed") != Some(&Value::Null)));
+    rows.and_then(|rows| rows.map(offset).collect()).ok_or_else(|| {
+        "expected `partitions`, each with `topic`, `partition` and `committed`".to_owned()
+    })
 }
 
-/// An export of several groups has the group in front, and only the rows of `group` count. No topic name contains a separator or a quote.
+/// An export of several groups has the group in front, and only the rows of `group` count. No topic
+/// name contains a separator or a quote.
 fn csv_rows(text: &str, group: &str) -> Result<Vec<(TopicPartition, Offset)>, String> {
     let (mut rows, mut width) = (Vec::new(), None);
     for (number, line) in (1..).zip(text.replace("\r\n", "\n").split(['\r', '\n'])) {
         let separator = [';', '\t'].into_iter().find(|it| line.contains(*it)).unwrap_or(',');
-        let mut fields: Vec<&str> = line.split(separator).map(|field| field.trim().trim_matches('"')).collect();
+        let mut fields: Vec<&str> =
+            line.split(separator).map(|field| field.trim().trim_matches('"')).collect();
         while fields.pop_if(|last| last.is_empty()).is_some() {}
-        let is_heading = ["topic,partition,offset", "group,topic,partition,offset"].contains(&fields.join(",").to_lowercase().as_str());
+        let is_heading = ["topic,partition,offset", "group,topic,partition,offset"]
+            .contains(&fields.join(",").to_lowercase().as_str());
         if fields.is_empty() || is_heading || line.starts_with('#') {
             continue;
         }
         let row = csv_row(&fields).filter(|_| *width.get_or_insert(fields.len()) == fields.len());
-        let row = row.ok_or_else(|| format!("line {number}: expected TOPIC,PARTITION,OFFSET with plain numbers, but found {line:?}"))?;
+        let row = row.ok_or_else(|| {
+            format!(
+                "line {number}: expected TOPIC,PARTITION,OFFSET with plain numbers, but found \
+                 {line:?}"
+            )
+        })?;
         if fields.len() == 3 || fields[0] == group {
             rows.push(row);
         }
     }
     if rows.is_empty() && width == Some(4) {
-        return Err(format!("read as GROUP,TOPIC,PARTITION,OFFSET, it has no row for the group {group:?}"));
+        return Err(format!(
+            "read as GROUP,TOPIC,PARTITION,OFFSET, it has no row for the group {group:?}"
+        ));
     }
     Ok(rows)
 }
 
 fn csv_row(fields: &[&str]) -> Option<(TopicPartition, Offset)> {
     let ([topic, partition, offset] | [_, topic, partition, offset]) = fields else { return None };
-    Some((TopicPartition::new(*topic, partition.parse().ok()?), Offset(offset.parse().ok().filter(|offset| *offset >= 0)?)))
+    Some((
+        TopicPartition::new(*topic, partition.parse().ok()?),
+        Offset(offset.parse().ok().filter(|offset| *offset >= 0)?),
+    ))
 }
 
 #[cfg(test)]
@@ -67,7 +93,10 @@ mod tests {
 
     #[test]
     fn kafkas_export_is_read_as_spreadsheets_save_it() {
-        let expected = Offsets::from([(TopicPartition::new("orders", 0), Offset(1200)), (TopicPartition::new("orders", 1), Offset(7))]);
+        let expected = Offsets::from([
+            (TopicPartition::new("orders", 0), Offset(1200)),
+            (TopicPartition::new("orders", 1), Offset(7)),
+        ]);
         for text in [
             "orders,0,1200\norders,1,7\n\n",
             "Topic;Partition;Offset\r\n\"orders\";0;1200;\r\n;;\r\norders; 1; 7",

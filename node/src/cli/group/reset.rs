@@ -15,8 +15,12 @@ use klamm_protocol::collections::SortedMap;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{Offset, PartitionIndex};
 use klamm_protocol::topic::TopicPartition;
-use klamm_protocol::wire::api::offset_commit::{OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic};
-use klamm_protocol::wire::api::offset_delete::{OffsetDeleteRequest, OffsetDeleteRequestPartition, OffsetDeleteRequestTopic};
+use klamm_protocol::wire::api::offset_commit::{
+    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
+use klamm_protocol::wire::api::offset_delete::{
+    OffsetDeleteRequest, OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
+};
 use klamm_protocol::{Request, Response};
 use serde_json::json;
 use std::path::PathBuf;
@@ -39,7 +43,8 @@ pub(super) struct Reset {
     /// Copy the offsets of this group
     #[arg(long, value_name = "GROUP", value_parser = group_id, group = "position")]
     to_group: Option<String>,
-    /// Restore the offsets in a file that `klamm group describe --json` or `kafka-consumer-groups --export` has printed
+    /// Restore the offsets in a file that `klamm group describe --json` or
+    /// `kafka-consumer-groups --export` has printed
     #[arg(long, value_name = "FILE", group = "position")]
     to_file: Option<PathBuf>,
     /// If the group does not exist, create a share group instead of a consumer group
@@ -62,9 +67,19 @@ impl State {
     pub(super) async fn read(admin: &mut Admin, name: &str) -> Result<Self, String> {
         let at = admin.coordinator(name).await?;
         if let Some(group) = share::find(admin, &at, name).await? {
-            return Ok(Self { at, offsets: group.starts, members: Some(group.members), is_share_group: true });
+            return Ok(Self {
+                at,
+                offsets: group.starts,
+                members: Some(group.members),
+                is_share_group: true,
+            });
         }
-        Ok(Self { offsets: committed(admin, &at, name).await?, members: members(admin, name).await?, at, is_share_group: false })
+        Ok(Self {
+            offsets: committed(admin, &at, name).await?,
+            members: members(admin, name).await?,
+            at,
+            is_share_group: false,
+        })
     }
 }
 
@@ -73,31 +88,61 @@ impl Reset {
         let (name, shown) = (&self.group, printable(&self.group));
         let State { at, offsets: old, members, is_share_group } = State::read(admin, name).await?;
         match members {
-            Some(_) if self.share && !is_share_group => return Err(format!("`{shown}` is not a share group")),
-            Some(count @ 1..) => return Err(format!("cannot reset `{shown}`: it has {count} member(s); stop the group's consumers first")),
+            Some(_) if self.share && !is_share_group => {
+                return Err(format!("`{shown}` is not a share group"));
+            }
+            Some(count @ 1..) => {
+                return Err(format!(
+                    "cannot reset `{shown}`: it has {count} member(s); stop the group's consumers \
+                     first"
+                ));
+            }
             Some(0) | None => {}
         }
         let (wanted, (starts, _)) = self.wanted(admin, &old).await?;
         if wanted.is_empty() {
-            return Err("no offsets match; check the names with `klamm group list` and `klamm group describe`".to_owned());
+            return Err("no offsets match; check the names with `klamm group list` and `klamm \
+                        group describe`"
+                .to_owned());
         }
         if members.is_none() {
-            let kind = if self.share { "a share group" } else { "a consumer group (`--share` creates a share group)" };
-            eprintln!("klamm: warning: there is no group `{shown}`; the reset creates it as {kind}");
+            let kind = if self.share {
+                "a share group"
+            } else {
+                "a consumer group (`--share` creates a share group)"
+            };
+            eprintln!(
+                "klamm: warning: there is no group `{shown}`; the reset creates it as {kind}"
+            );
         }
         // An existing group has yet to read a partition for which it has no offset.
-        let next = |part, start| old.get(part).map(|old| *old.max(start)).or(members.map(|_| *start));
-        let unread = starts.iter().filter_map(|(part, start)| Some((part.clone(), next(part, start)?))).collect();
+        let next =
+            |part, start| old.get(part).map(|old| *old.max(start)).or(members.map(|_| *start));
+        let unread = starts
+            .iter()
+            .filter_map(|(part, start)| Some((part.clone(), next(part, start)?)))
+            .collect();
         let skipped = offsets::distance(&unread, &wanted);
-        let loss = format!("{shown}: this skips {} that the group has not consumed", records(Some(skipped)));
-        match (self.confirm.approve((skipped > 0).then_some(loss).as_slice())?, is_share_group || self.share) {
+        let loss = format!(
+            "{shown}: this skips {} that the group has not consumed",
+            records(Some(skipped))
+        );
+        match (
+            self.confirm.approve((skipped > 0).then_some(loss).as_slice())?,
+            is_share_group || self.share,
+        ) {
             (false, _) => {}
             (true, true) => share::reset(admin, &at, name, &wanted).await?,
             (true, false) => commit(admin, &at, name, &wanted).await?,
         }
-        let rows = wanted
-            .iter()
-            .map(|(part, offset)| [json!(&*part.topic), json!(part.partition.0), json!(offset.0), json!(old.get(part).map(|old| old.0))]);
+        let rows = wanted.iter().map(|(part, offset)| {
+            [
+                json!(&*part.topic),
+                json!(part.partition.0),
+                json!(offset.0),
+                json!(old.get(part).map(|old| old.0)),
+            ]
+        });
         let heading = if self.confirm.dry_run { "NEW OFFSET (DRY RUN)" } else { "NEW OFFSET" };
         Table::new(["TOPIC", "PARTITION", heading, "OLD OFFSET"], rows).print();
         Ok(())
@@ -108,7 +153,11 @@ impl Reset {
         let named = offsets::partitions_of_all(admin, &self.places).await?;
         let mut copied = match (self.to, &self.to_group, &self.to_file) {
             (Some(to), ..) => {
-                let parts = if self.all_topics { old.keys().cloned().collect() } else { Vec::from_iter(named) };
+                let parts = if self.all_topics {
+                    old.keys().cloned().collect()
+                } else {
+                    Vec::from_iter(named)
+                };
                 let bounds = offsets::bounds(admin, &parts).await?;
                 return Ok((at_position(admin, &bounds, old, to).await?, bounds));
             }
@@ -123,7 +172,12 @@ impl Reset {
     }
 }
 
-async fn at_position(admin: &mut Admin, bounds: &Bounds, old: &Offsets, position: Position) -> Result<Offsets, String> {
+async fn at_position(
+    admin: &mut Admin,
+    bounds: &Bounds,
+    old: &Offsets,
+    position: Position,
+) -> Result<Offsets, String> {
     let (starts, ends) = bounds;
     let position = offsets::settle(position, ends)?;
     let mut wanted = offsets::resolve(admin, bounds, Some(old), position).await?;
@@ -131,28 +185,43 @@ async fn at_position(admin: &mut Admin, bounds: &Bounds, old: &Offsets, position
     let Position::Time(time) = position else { return Ok(wanted) };
     for (part, offset) in &wanted {
         if let Some(old) = old.get(part)
-            && let Some(record) = undated::first(admin, part, starts[part].max(*old)..*offset).await?
+            && let Some(record) =
+                undated::first(admin, part, starts[part].max(*old)..*offset).await?
         {
             return Err(format!(
-                "{part}: the group has not consumed the record at offset {}, whose timestamp {} does not tell its age; reset to an offset instead",
+                "{part}: the group has not consumed the record at offset {}, whose timestamp {} \
+                 does not tell its age; reset to an offset instead",
                 record.offset, record.timestamp.0
             ));
         }
         if *offset == ends[part] {
-            eprintln!("klamm: warning: {part}: no record at or after {}; using the end offset {offset}", time::format(time));
+            eprintln!(
+                "klamm: warning: {part}: no record at or after {}; using the end offset {offset}",
+                time::format(time)
+            );
         }
     }
     Ok(wanted)
 }
 
-pub(super) async fn delete_offsets(admin: &mut Admin, group: &str, places: &[String], confirm: Confirm) -> Result<(), String> {
+pub(super) async fn delete_offsets(
+    admin: &mut Admin,
+    group: &str,
+    places: &[String],
+    confirm: Confirm,
+) -> Result<(), String> {
     let parts = Vec::from_iter(offsets::partitions_of_all(admin, places).await?);
     let State { at, offsets: old, is_share_group, .. } = State::read(admin, group).await?;
     if is_share_group && places.iter().any(|place| place.contains(':')) {
-        return Err(format!("`{group}` is a share group, whose offsets can be deleted only for whole topics"));
+        return Err(format!(
+            "`{group}` is a share group, whose offsets can be deleted only for whole topics"
+        ));
     }
     let count = parts.iter().filter(|part| old.contains_key(part)).count();
-    if !confirm.approve(&[format!("{}: this deletes its offsets in {count} partition(s)", printable(group))])? {
+    if !confirm.approve(&[format!(
+        "{}: this deletes its offsets in {count} partition(s)",
+        printable(group)
+    )])? {
         return Ok(());
     }
     if is_share_group {
@@ -160,15 +229,33 @@ pub(super) async fn delete_offsets(admin: &mut Admin, group: &str, places: &[Str
     }
     let topics = parts.chunk_by(|a, b| a.topic == b.topic).map(|parts| OffsetDeleteRequestTopic {
         name: parts[0].topic.to_string(),
-        partitions: parts.iter().map(|part| OffsetDeleteRequestPartition { partition_index: part.partition }).collect(),
+        partitions: parts
+            .iter()
+            .map(|part| OffsetDeleteRequestPartition { partition_index: part.partition })
+            .collect(),
     });
-    let response = admin.send_to(&at, OffsetDeleteRequest { group_id: group.to_owned(), topics: topics.collect() }.into(), 0).await?;
-    let Response::OffsetDelete(response) = response else { return Err(unexpected_response(&response)) };
+    let response = admin
+        .send_to(
+            &at,
+            OffsetDeleteRequest { group_id: group.to_owned(), topics: topics.collect() }.into(),
+            0,
+        )
+        .await?;
+    let Response::OffsetDelete(response) = response else {
+        return Err(unexpected_response(&response));
+    };
     accept(&format!("cannot delete offsets of `{group}`"), response.error_code, None)?;
     let mut refused = Vec::new();
-    for (topic, result) in response.topics.iter().flat_map(|topic| topic.partitions.iter().map(|it| (topic.name.as_str(), it))) {
+    for (topic, result) in response
+        .topics
+        .iter()
+        .flat_map(|topic| topic.partitions.iter().map(|it| (topic.name.as_str(), it)))
+    {
         let part = TopicPartition::new(topic, result.partition_index.0);
-        match (accept(&format!("cannot delete the offset of {part}"), result.error_code, None), old.get(&part)) {
+        match (
+            accept(&format!("cannot delete the offset of {part}"), result.error_code, None),
+            old.get(&part),
+        ) {
             (Ok(()), Some(offset)) => outln!("{part}: deleted offset {offset}"),
             (Ok(()), None) => outln!("{part}: no offset was committed"),
             (Err(why), _) => refused.push(why),
@@ -178,7 +265,12 @@ pub(super) async fn delete_offsets(admin: &mut Admin, group: &str, places: &[Str
 }
 
 /// Commits as administrators do: without being a member, which only an empty group allows.
-async fn commit(admin: &mut Admin, at: &Address, group: &str, offsets: &Offsets) -> Result<(), String> {
+async fn commit(
+    admin: &mut Admin,
+    at: &Address,
+    group: &str,
+    offsets: &Offsets,
+) -> Result<(), String> {
     let mut topics = SortedMap::<String, Vec<(PartitionIndex, Offset)>>::new();
     for (part, offset) in offsets {
         topics.entry(part.topic.to_string()).or_default().push((part.partition, *offset));
@@ -200,8 +292,15 @@ async fn commit(admin: &mut Admin, at: &Address, group: &str, offsets: &Offsets)
         ..OffsetCommitRequest::default()
     };
     let response = admin.send_to(at, Request::OffsetCommit(request), 8).await?;
-    let Response::OffsetCommit(response) = response else { return Err(unexpected_response(&response)) };
-    for answer in response.topics.iter().flat_map(|topic| &topic.partitions).filter(|answer| answer.error_code != ErrorCode::NONE) {
+    let Response::OffsetCommit(response) = response else {
+        return Err(unexpected_response(&response));
+    };
+    for answer in response
+        .topics
+        .iter()
+        .flat_map(|topic| &topic.partitions)
+        .filter(|answer| answer.error_code != ErrorCode::NONE)
+    {
         accept(&format!("cannot reset `{group}`"), answer.error_code, None)?;
     }
     Ok(())

@@ -1,4 +1,5 @@
-//! The requests of `klamm group` for share groups, which have start offsets in place of committed ones.
+//! The requests of `klamm group` for share groups, which have start offsets in place of committed
+//! ones.
 
 use crate::cli::ask::accept;
 use crate::cli::offsets::Offsets;
@@ -7,10 +8,15 @@ use klamm_net::client::admin::{Admin, unexpected_response};
 use klamm_protocol::address::Address;
 use klamm_protocol::topic::TopicPartition;
 use klamm_protocol::wire::api::alter_share_group_offsets::{
-    AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
+    AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsRequestPartition,
+    AlterShareGroupOffsetsRequestTopic,
 };
-use klamm_protocol::wire::api::delete_share_group_offsets::{DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsRequestTopic};
-use klamm_protocol::wire::api::describe_share_group_offsets::{DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup};
+use klamm_protocol::wire::api::delete_share_group_offsets::{
+    DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsRequestTopic,
+};
+use klamm_protocol::wire::api::describe_share_group_offsets::{
+    DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup,
+};
 use klamm_protocol::wire::api::share_group_describe::ShareGroupDescribeRequest;
 use klamm_protocol::{ApiKey, Response};
 use std::collections::BTreeMap;
@@ -22,36 +28,69 @@ pub(super) struct ShareGroup {
     /// The members to which each partition is assigned.
     pub(super) owners: BTreeMap<TopicPartition, String>,
     pub(super) starts: Offsets,
-    /// The records from the start offset on whose delivery is not complete, where the broker knows that.
+    /// The records from the start offset on whose delivery is not complete, where the broker knows
+    /// that.
     pub(super) lags: BTreeMap<TopicPartition, i64>,
 }
 
 /// `None` unless the coordinator describes a share group of this name.
-pub(super) async fn find(admin: &mut Admin, at: &Address, name: &str) -> Result<Option<ShareGroup>, String> {
+pub(super) async fn find(
+    admin: &mut Admin,
+    at: &Address,
+    name: &str,
+) -> Result<Option<ShareGroup>, String> {
     if admin.negotiate(at, ApiKey::ShareGroupDescribe, 1).await.is_err() {
         return Ok(None);
     }
-    let request = ShareGroupDescribeRequest { group_ids: vec![name.to_owned()], include_authorized_operations: false };
+    let request = ShareGroupDescribeRequest {
+        group_ids: vec![name.to_owned()],
+        include_authorized_operations: false,
+    };
     let response = admin.send_to(at, request.into(), 1).await?;
-    let Response::ShareGroupDescribe(response) = response else { return Err(unexpected_response(&response)) };
-    let Some(group) = response.groups.into_iter().find(|group| group.error_code.is_none()) else { return Ok(None) };
+    let Response::ShareGroupDescribe(response) = response else {
+        return Err(unexpected_response(&response));
+    };
+    let Some(group) = response.groups.into_iter().find(|group| group.error_code.is_none()) else {
+        return Ok(None);
+    };
     let mut owners = BTreeMap::<TopicPartition, String>::new();
     for member in &group.members {
-        for (topic, index) in member.assignment.topic_partitions.iter().flat_map(|it| it.partitions.iter().map(move |index| (it, index))) {
-            let names = owners.entry(TopicPartition::new(topic.topic_name.as_str(), index.0)).or_default();
-            *names = format!("{names}{}{} {}", if names.is_empty() { "" } else { ", " }, member.member_id, member.client_host);
+        for (topic, index) in member
+            .assignment
+            .topic_partitions
+            .iter()
+            .flat_map(|it| it.partitions.iter().map(move |index| (it, index)))
+        {
+            let names =
+                owners.entry(TopicPartition::new(topic.topic_name.as_str(), index.0)).or_default();
+            *names = format!(
+                "{names}{}{} {}",
+                if names.is_empty() { "" } else { ", " },
+                member.member_id,
+                member.client_host
+            );
         }
     }
 
-    let groups = vec![DescribeShareGroupOffsetsRequestGroup { group_id: name.to_owned(), topics: None }];
+    let groups =
+        vec![DescribeShareGroupOffsetsRequestGroup { group_id: name.to_owned(), topics: None }];
     let response = admin.send_to(at, DescribeShareGroupOffsetsRequest { groups }.into(), 1).await?;
-    let Response::DescribeShareGroupOffsets(response) = response else { return Err(unexpected_response(&response)) };
-    let (mut starts, mut lags, what) = (Offsets::new(), BTreeMap::new(), format!("cannot fetch the offsets of `{name}`"));
+    let Response::DescribeShareGroupOffsets(response) = response else {
+        return Err(unexpected_response(&response));
+    };
+    let (mut starts, mut lags, what) =
+        (Offsets::new(), BTreeMap::new(), format!("cannot fetch the offsets of `{name}`"));
     for result in response.groups {
         accept(&what, result.error_code, result.error_message.as_deref())?;
-        for (topic, it) in result.topics.iter().flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it))) {
+        for (topic, it) in result
+            .topics
+            .iter()
+            .flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it)))
+        {
             let part = TopicPartition::new(topic.topic_name.as_str(), it.partition_index.0);
-            if let Err(why) = accept(&format!("{what} in {part}"), it.error_code, it.error_message.as_deref()) {
+            if let Err(why) =
+                accept(&format!("{what} in {part}"), it.error_code, it.error_message.as_deref())
+            {
                 eprintln!("klamm: warning: {}", printable(&why));
             } else if it.start_offset.0 >= 0 {
                 lags.extend((it.lag >= 0).then(|| (part.clone(), it.lag)));
@@ -59,34 +98,83 @@ pub(super) async fn find(admin: &mut Admin, at: &Address, name: &str) -> Result<
             }
         }
     }
-    Ok(Some(ShareGroup { state: group.group_state, members: group.members.len(), assignor: group.assignor_name, owners, starts, lags }))
+    Ok(Some(ShareGroup {
+        state: group.group_state,
+        members: group.members.len(),
+        assignor: group.assignor_name,
+        owners,
+        starts,
+        lags,
+    }))
 }
 
-pub(super) async fn reset(admin: &mut Admin, at: &Address, name: &str, offsets: &Offsets) -> Result<(), String> {
+pub(super) async fn reset(
+    admin: &mut Admin,
+    at: &Address,
+    name: &str,
+    offsets: &Offsets,
+) -> Result<(), String> {
     let offsets = Vec::from_iter(offsets);
-    let topics = offsets.chunk_by(|a, b| a.0.topic == b.0.topic).map(|same| AlterShareGroupOffsetsRequestTopic {
-        topic_name: same[0].0.topic.to_string(),
-        partitions: same
-            .iter()
-            .map(|(part, offset)| AlterShareGroupOffsetsRequestPartition { partition_index: part.partition, start_offset: **offset })
-            .collect(),
+    let topics = offsets.chunk_by(|a, b| a.0.topic == b.0.topic).map(|same| {
+        AlterShareGroupOffsetsRequestTopic {
+            topic_name: same[0].0.topic.to_string(),
+            partitions: same
+                .iter()
+                .map(|(part, offset)| AlterShareGroupOffsetsRequestPartition {
+                    partition_index: part.partition,
+                    start_offset: **offset,
+                })
+                .collect(),
+        }
     });
-    let response =
-        admin.send_to(at, AlterShareGroupOffsetsRequest { group_id: name.to_owned(), topics: topics.collect() }.into(), 0).await?;
-    let Response::AlterShareGroupOffsets(response) = response else { return Err(unexpected_response(&response)) };
+    let response = admin
+        .send_to(
+            at,
+            AlterShareGroupOffsetsRequest { group_id: name.to_owned(), topics: topics.collect() }
+                .into(),
+            0,
+        )
+        .await?;
+    let Response::AlterShareGroupOffsets(response) = response else {
+        return Err(unexpected_response(&response));
+    };
     let what = format!("cannot reset `{name}`");
     accept(&what, response.error_code, response.error_message.as_deref())?;
-    response.responses.iter().flat_map(|it| &it.partitions).try_for_each(|it| accept(&what, it.error_code, it.error_message.as_deref()))
+    response
+        .responses
+        .iter()
+        .flat_map(|it| &it.partitions)
+        .try_for_each(|it| accept(&what, it.error_code, it.error_message.as_deref()))
 }
 
-pub(super) async fn delete_offsets(admin: &mut Admin, at: &Address, name: &str, topics: &[String]) -> Result<(), String> {
-    let topics = topics.iter().map(|topic| DeleteShareGroupOffsetsRequestTopic { topic_name: topic.clone() }).collect();
-    let response = admin.send_to(at, DeleteShareGroupOffsetsRequest { group_id: name.to_owned(), topics }.into(), 0).await?;
-    let Response::DeleteShareGroupOffsets(response) = response else { return Err(unexpected_response(&response)) };
-    accept(&format!("cannot delete offsets of `{name}`"), response.error_code, response.error_message.as_deref())?;
+pub(super) async fn delete_offsets(
+    admin: &mut Admin,
+    at: &Address,
+    name: &str,
+    topics: &[String],
+) -> Result<(), String> {
+    let topics = topics
+        .iter()
+        .map(|topic| DeleteShareGroupOffsetsRequestTopic { topic_name: topic.clone() })
+        .collect();
+    let response = admin
+        .send_to(at, DeleteShareGroupOffsetsRequest { group_id: name.to_owned(), topics }.into(), 0)
+        .await?;
+    let Response::DeleteShareGroupOffsets(response) = response else {
+        return Err(unexpected_response(&response));
+    };
+    accept(
+        &format!("cannot delete offsets of `{name}`"),
+        response.error_code,
+        response.error_message.as_deref(),
+    )?;
     let mut refused = Vec::new();
     for it in response.responses {
-        match accept(&format!("cannot delete the offsets of {}", it.topic_name), it.error_code, it.error_message.as_deref()) {
+        match accept(
+            &format!("cannot delete the offsets of {}", it.topic_name),
+            it.error_code,
+            it.error_message.as_deref(),
+        ) {
             Ok(()) => outln!("{}: deleted the start offsets", printable(&it.topic_name)),
             Err(why) => refused.push(why),
         }

@@ -1,4 +1,5 @@
-//! Checks JSON input against the topic that it goes to, so that a copy keeps its partitions and is not deleted for its timestamps.
+//! Checks JSON input against the topic that it goes to, so that a copy keeps its partitions and is
+//! not deleted for its timestamps.
 
 use super::{PartitionerArg, Produce, Timestamps};
 use crate::cli::ask::{REACH_TIMEOUT, accept};
@@ -19,7 +20,8 @@ pub(super) struct Destination {
     partitions: u32,
     /// `None` if records do not expire by their timestamps, or that is not known.
     retention_ms: Option<i64>,
-    /// The usual hash functions that have put each key so far into the partition that its line names.
+    /// The usual hash functions that have put each key so far into the partition that its line
+    /// names.
     hashes: Vec<fn(&[u8], u32) -> PartitionIndex>,
     has_warned: bool,
 }
@@ -29,36 +31,55 @@ impl Destination {
     pub(super) async fn describe(admin: &mut Admin, name: &str) -> Result<Self, String> {
         let partitions = count_partitions(admin, name).await?;
         let settings = configs::describe(admin, None, TOPIC, name).await.unwrap_or_else(|why| {
-            eprintln!("klamm: warning: cannot check the timestamps against the topic's retention: {why}");
+            eprintln!(
+                "klamm: warning: cannot check the timestamps against the topic's retention: {why}"
+            );
             Vec::new()
         });
         let value = |key| configs::value(&settings, key).unwrap_or_default();
-        let expires = value("cleanup.policy").contains("delete") && value("message.timestamp.type") == "CreateTime";
+        let expires = value("cleanup.policy").contains("delete")
+            && value("message.timestamp.type") == "CreateTime";
         let retention_ms = value("retention.ms").parse().ok().filter(|ms| expires && *ms >= 0);
-        Ok(Self { name: name.to_owned(), partitions, retention_ms, hashes: vec![by_key, by_crc32], has_warned: false })
+        Ok(Self {
+            name: name.to_owned(),
+            partitions,
+            retention_ms,
+            hashes: vec![by_key, by_crc32],
+            has_warned: false,
+        })
     }
 
     /// Leaves the input's partition only if it is to be kept.
     pub(super) fn check(&mut self, options: &Produce, input: &mut Input) -> Result<(), String> {
-        if let Some(timestamp) = input.timestamp.filter(|_| options.timestamps == Timestamps::Check) {
+        if let Some(timestamp) = input.timestamp.filter(|_| options.timestamps == Timestamps::Check)
+        {
             self.check_age(timestamp, input.is_copy)?;
         }
-        let is_placed = options.partition.is_some() || options.partitioner.is_some_and(|it| it != PartitionerArg::Input);
+        let is_placed = options.partition.is_some()
+            || options.partitioner.is_some_and(|it| it != PartitionerArg::Input);
         input.partition = input.partition.filter(|_| !is_placed);
         let Some(partition) = input.partition else { return Ok(()) };
-        let (name, choices) = (&self.name, "`--partitioner built-in` for Java's hash, or `--partitioner crc32` for librdkafka's");
+        let (name, choices) = (
+            &self.name,
+            "`--partitioner built-in` for Java's hash, or `--partitioner crc32` for librdkafka's",
+        );
         if partition.0.unsigned_abs() >= self.partitions {
             return Err(format!(
-                "`{name}` has no partition {partition}; to keep the partitions, add some with `klamm topic grow`; to partition by key, \
-                 add {choices}"
+                "`{name}` has no partition {partition}; to keep the partitions, add some with \
+                 `klamm topic grow`; to partition by key, add {choices}"
             ));
         }
-        if let Some(key) = input.payload.key.as_ref().filter(|key| options.partitioner.is_none() && !key.is_empty()) {
+        if let Some(key) = input
+            .payload
+            .key
+            .as_ref()
+            .filter(|key| options.partitioner.is_none() && !key.is_empty())
+        {
             self.hashes.retain(|hash| hash(key, self.partitions) == partition);
             if self.hashes.is_empty() {
                 return Err(format!(
-                    "the record is from partition {partition}, but its key belongs to another one of `{name}`; add `--partitioner input` \
-                     to keep the partitions, {choices}"
+                    "the record is from partition {partition}, but its key belongs to another one \
+                     of `{name}`; add `--partitioner input` to keep the partitions, {choices}"
                 ));
             }
         }
@@ -67,11 +88,14 @@ impl Destination {
 
     /// Refuses the copy of a record, because its original may be deleted next.
     fn check_age(&mut self, timestamp: Timestamp, is_copy: bool) -> Result<(), String> {
-        let Some(ms) = self.retention_ms.filter(|ms| time::now().0 - timestamp.0 > *ms) else { return Ok(()) };
+        let Some(ms) = self.retention_ms.filter(|ms| time::now().0 - timestamp.0 > *ms) else {
+            return Ok(());
+        };
         let (name, date) = (&self.name, time::format(timestamp));
         let problem = format!(
-            "a record of {date} has expired in `{name}` (retention.ms={ms}), and would be deleted within a day; run `klamm topic configure \
-             {name} --set retention.ms=-1` first, or add `--timestamps now` or `--timestamps keep`"
+            "a record of {date} has expired in `{name}` (retention.ms={ms}), and would be deleted \
+             within a day; run `klamm topic configure {name} --set retention.ms=-1` first, or add \
+             `--timestamps now` or `--timestamps keep`"
         );
         if is_copy {
             return Err(problem);
@@ -84,13 +108,19 @@ impl Destination {
 }
 
 async fn count_partitions(admin: &mut Admin, name: &str) -> Result<u32, String> {
-    let topics = Some(vec![MetadataRequestTopic { name: Some(name.to_owned()), ..Default::default() }]);
+    let topics =
+        Some(vec![MetadataRequestTopic { name: Some(name.to_owned()), ..Default::default() }]);
     let request = MetadataRequest { topics, allow_auto_topic_creation: true, ..Default::default() };
     let deadline = tokio::time::Instant::now() + REACH_TIMEOUT;
     loop {
         let response = admin.send(Request::Metadata(request.clone()), 12).await?;
-        let Response::Metadata(response) = response else { return Err(unexpected_response(&response)) };
-        let topic = response.topics.first().ok_or_else(|| format!("the broker's response does not include `{name}`"))?;
+        let Response::Metadata(response) = response else {
+            return Err(unexpected_response(&response));
+        };
+        let topic = response
+            .topics
+            .first()
+            .ok_or_else(|| format!("the broker's response does not include `{name}`"))?;
         if !topic.error_code.is_retriable() || tokio::time::Instant::now() >= deadline {
             accept(&format!("cannot produce to `{name}`"), topic.error_code, None)?;
             return Ok(u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX));

@@ -1,4 +1,5 @@
-//! Splits the input into lines. They end in LF or CRLF, or in CR if the input has no LF. Otherwise a CR is part of a value.
+//! Splits the input into lines. They end in LF or CRLF, or in CR if the input has no LF. Otherwise
+//! a CR is part of a value.
 
 use bytes::{Buf as _, Bytes, BytesMut};
 
@@ -21,19 +22,28 @@ impl Lines {
 
     pub(super) fn push(&mut self, chunk: &[u8]) -> Result<(), String> {
         self.rest.extend_from_slice(chunk);
-        if self.number == 0 && matches!(self.rest[..], [0xff, 0xfe, _, 0, ..] | [0xfe, 0xff, 0, ..]) {
-            return Err("the input is in UTF-16; convert it first, as with `iconv -f UTF-16 -t UTF-8`".to_owned());
+        if self.number == 0 && matches!(self.rest[..], [0xff, 0xfe, _, 0, ..] | [0xfe, 0xff, 0, ..])
+        {
+            return Err("the input is in UTF-16; convert it first, as with `iconv -f UTF-16 -t \
+                        UTF-8`"
+                .to_owned());
         }
         Ok(())
     }
 
-    /// The next line without its end, and its number. What follows the last line break is a line once the input has ended.
+    /// The next line without its end, and its number. What follows the last line break is a line
+    /// once the input has ended.
     pub(super) fn next(&mut self, has_ended: bool) -> Option<(u64, Bytes)> {
         if self.ending.is_none() {
             let may_be_cr = has_ended || self.rest.len() > self.line_bytes_max;
-            self.ending = (*b"\n\r").into_iter().find(|byte| (*byte == b'\n' || may_be_cr) && self.rest.contains(byte));
+            self.ending = (*b"\n\r")
+                .into_iter()
+                .find(|byte| (*byte == b'\n' || may_be_cr) && self.rest.contains(byte));
         }
-        let mut line = match self.ending.and_then(|ending| self.rest.iter().position(|byte| *byte == ending)) {
+        let mut line = match self
+            .ending
+            .and_then(|ending| self.rest.iter().position(|byte| *byte == ending))
+        {
             Some(at) => {
                 let line = self.rest.split_to(at + 1).freeze();
                 line.slice(..if line.ends_with(b"\r\n") { at - 1 } else { at })

@@ -4,7 +4,9 @@ use super::{Produce, Sender, Tally, seed, words};
 use crate::cli::ask::refusal;
 use crate::cli::output::printable;
 use crate::cli::signals::StopSignals;
-use klamm_client::producer::transactional::{Command, Config, Event, TransactionError, TransactionalProducer};
+use klamm_client::producer::transactional::{
+    Command, Config, Event, TransactionError, TransactionalProducer,
+};
 use klamm_client::producer::{NewRecord, Why};
 use klamm_net::client::admin::Admin;
 use klamm_net::client::driver::Client;
@@ -12,7 +14,8 @@ use klamm_protocol::error::ErrorCode;
 use klamm_sys::clock::Clock;
 use std::time::Duration;
 
-/// Ctrl-C also ends the program that writes the input. Its end may arrive before the signal, and must not cause a commit.
+/// Ctrl-C also ends the program that writes the input. Its end may arrive before the signal, and
+/// must not cause a commit.
 const SIGNAL_WAIT: Duration = Duration::from_millis(50);
 
 impl Sender for TransactionalProducer {
@@ -36,15 +39,26 @@ impl Sender for TransactionalProducer {
 }
 
 impl Produce {
-    pub(super) async fn produce_in_transaction(self, mut admin: Admin, config: Config) -> Result<(), String> {
+    pub(super) async fn produce_in_transaction(
+        self,
+        mut admin: Admin,
+        config: Config,
+    ) -> Result<(), String> {
         crate::cli::ask::check_connection(&mut admin).await?;
         let id = printable(&config.transactional_id);
-        let mut client =
-            Client::with_connector(TransactionalProducer::new(config, seed()), Clock::new(), "klamm-produce", admin.connector().clone());
+        let mut client = Client::with_connector(
+            TransactionalProducer::new(config, seed()),
+            Clock::new(),
+            "klamm-produce",
+            admin.connector().clone(),
+        );
         if let Event::Failed(code) = client.event().await {
             return Err(match code {
                 ErrorCode::REQUEST_TIMED_OUT => {
-                    format!("cannot reach the transaction coordinator of `{id}`; check that a broker is running at the bootstrap address")
+                    format!(
+                        "cannot reach the transaction coordinator of `{id}`; check that a broker \
+                         is running at the bootstrap address"
+                    )
                 }
                 code => refusal(&format!("cannot begin a transaction as `{id}`"), code, None),
             });
@@ -74,10 +88,12 @@ impl Produce {
             (Err(why), Ended::AsRequested | Ended::Aborted(_)) | (Ok(()), Ended::Aborted(why)) => {
                 Err(format!("aborted the transaction of `{id}`: {why}"))
             }
-            (Err(why), Ended::Unconfirmed(_)) => Err(format!("the transaction of `{id}` was not committed: {why}")),
-            (Ok(()), Ended::Unconfirmed(why)) => {
-                Err(format!("the commit of `{id}` was not confirmed, and may or may not have succeeded: {why}"))
+            (Err(why), Ended::Unconfirmed(_)) => {
+                Err(format!("the transaction of `{id}` was not committed: {why}"))
             }
+            (Ok(()), Ended::Unconfirmed(why)) => Err(format!(
+                "the commit of `{id}` was not confirmed, and may or may not have succeeded: {why}"
+            )),
         }
     }
 }

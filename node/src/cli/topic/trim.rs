@@ -13,7 +13,9 @@ use klamm_net::client::admin::{Admin, unexpected_response};
 use klamm_protocol::address::Address;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::topic::TopicPartition;
-use klamm_protocol::wire::api::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
+use klamm_protocol::wire::api::delete_records::{
+    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
+};
 use klamm_protocol::{Request, Response};
 use std::collections::BTreeMap;
 
@@ -36,30 +38,44 @@ impl Trim {
         let Some(topic) = parts.first().map(|part| part.topic.to_string()) else { return Ok(()) };
         let bounds = offsets::bounds(admin, &parts).await?;
         check_policy(admin, &topic).await?;
-        let wanted = self.wanted(admin, &bounds).await.map_err(|why| format!("{why}; nothing was deleted"))?;
+        let wanted = self
+            .wanted(admin, &bounds)
+            .await
+            .map_err(|why| format!("{why}; nothing was deleted"))?;
         let (starts, ends) = &bounds;
         if self.confirm.dry_run {
-            wanted.iter().for_each(|(part, offset)| outln!("{part}: the log start offset would move from {} to {offset}", starts[part]));
+            wanted.iter().for_each(|(part, offset)| {
+                outln!("{part}: the log start offset would move from {} to {offset}", starts[part])
+            });
         }
         let (count, all) = (offsets::distance(starts, &wanted), offsets::distance(starts, ends));
         let loss = format!("{}: this deletes {} of {all}", self.place, records(Some(count)));
         if !self.confirm.approve((count > 0).then_some(loss).as_slice())? {
             return Ok(());
         }
-        // Each request makes its broker rewrite a checkpoint of all logs, so one for each partition would take quadratic time.
-        let ((leaders, mut problems), mut outcomes) = (offsets::by_leader(admin, &parts).await?, BTreeMap::new());
+        // Each request makes its broker rewrite a checkpoint of all logs, so one for each partition
+        // would take quadratic time.
+        let ((leaders, mut problems), mut outcomes) =
+            (offsets::by_leader(admin, &parts).await?, BTreeMap::new());
         for (at, parts) in &leaders {
             for batch in parts.chunks(offsets::BATCH) {
                 match delete_records(admin, at, batch, &wanted).await {
                     Ok(codes) => outcomes.extend(codes),
-                    Err(why) => problems.push(format!("cannot delete records of {} partition(s) at {at}: {why}", batch.len())),
+                    Err(why) => problems.push(format!(
+                        "cannot delete records of {} partition(s) at {at}: {why}",
+                        batch.len()
+                    )),
                 }
             }
         }
         for (part, offset) in &wanted {
             match outcomes.get(part) {
-                Some(&ErrorCode::NONE) => outln!("{part}: the log start offset moved from {} to {offset}", starts[part]),
-                Some(code) => problems.push(refusal(&format!("cannot delete records of {part}"), *code, None)),
+                Some(&ErrorCode::NONE) => {
+                    outln!("{part}: the log start offset moved from {} to {offset}", starts[part])
+                }
+                Some(code) => {
+                    problems.push(refusal(&format!("cannot delete records of {part}"), *code, None))
+                }
                 None => {}
             }
         }
@@ -69,22 +85,29 @@ impl Trim {
     /// The new log start offsets.
     async fn wanted(&self, admin: &mut Admin, bounds: &Bounds) -> Result<Offsets, String> {
         if let Position::Backward(count) = self.before {
-            return Err(format!("`--before -{count}` has no unit; write `-{count}d` for days, or `latest-{count}` for offsets"));
+            return Err(format!(
+                "`--before -{count}` has no unit; write `-{count}d` for days, or `latest-{count}` \
+                 for offsets"
+            ));
         }
         let (starts, ends) = bounds;
         let position = offsets::settle(self.before, ends)?;
         let mut wanted = offsets::resolve(admin, bounds, None, position).await?;
         for (part, offset) in &mut wanted {
             if *offset > ends[part] {
-                return Err(format!("offset {offset} is not in {part}, which ends at {}", ends[part]));
+                return Err(format!(
+                    "offset {offset} is not in {part}, which ends at {}",
+                    ends[part]
+                ));
             }
             *offset = starts[part].max(*offset);
             if let Position::Time(before) = position
                 && let Some(record) = undated::first(admin, part, starts[part]..*offset).await?
             {
                 return Err(format!(
-                    "{part}: the record at offset {0} has the timestamp {1}, so it may be newer than {2}; trim by offset instead, as with \
-                     `klamm topic trim {3}:{4} --before offset:{0}`",
+                    "{part}: the record at offset {0} has the timestamp {1}, so it may be newer \
+                     than {2}; trim by offset instead, as with `klamm topic trim {3}:{4} --before \
+                     offset:{0}`",
                     record.offset,
                     record.timestamp.0,
                     time::format(before),
@@ -101,7 +124,11 @@ impl Trim {
 async fn check_policy(admin: &mut Admin, topic: &str) -> Result<(), String> {
     let settings = configs::describe(admin, None, TOPIC, topic).await.unwrap_or_default();
     if configs::value(&settings, "cleanup.policy") == Some("compact") {
-        return accept(&format!("cannot delete records of `{topic}`"), ErrorCode::POLICY_VIOLATION, Some("the topic is only compacted"));
+        return accept(
+            &format!("cannot delete records of `{topic}`"),
+            ErrorCode::POLICY_VIOLATION,
+            Some("the topic is only compacted"),
+        );
     }
     Ok(())
 }
@@ -113,10 +140,26 @@ async fn delete_records(
     parts: &[TopicPartition],
     wanted: &Offsets,
 ) -> Result<Vec<(TopicPartition, ErrorCode)>, String> {
-    let partitions = parts.iter().map(|part| DeleteRecordsPartition { partition_index: part.partition, offset: wanted[part] }).collect();
+    let partitions = parts
+        .iter()
+        .map(|part| DeleteRecordsPartition {
+            partition_index: part.partition,
+            offset: wanted[part],
+        })
+        .collect();
     let topics = vec![DeleteRecordsTopic { name: parts[0].topic.to_string(), partitions }];
-    let response = admin.send_to(at, Request::DeleteRecords(DeleteRecordsRequest { topics, timeout_ms: TIMEOUT_MS }), 2).await?;
-    let Response::DeleteRecords(response) = response else { return Err(unexpected_response(&response)) };
+    let response = admin
+        .send_to(
+            at,
+            Request::DeleteRecords(DeleteRecordsRequest { topics, timeout_ms: TIMEOUT_MS }),
+            2,
+        )
+        .await?;
+    let Response::DeleteRecords(response) = response else {
+        return Err(unexpected_response(&response));
+    };
     let results = response.topics.iter().flat_map(|topic| &topic.partitions);
-    Ok(results.map(|it| (TopicPartition::new(&*parts[0].topic, it.partition_index.0), it.error_code)).collect())
+    Ok(results
+        .map(|it| (TopicPartition::new(&*parts[0].topic, it.partition_index.0), it.error_code))
+        .collect())
 }

@@ -11,21 +11,36 @@ use klamm_protocol::address::Address;
 use klamm_protocol::collections::SharedSort as _;
 use klamm_protocol::id::{Offset, ProducerEpoch, ProducerId};
 use klamm_protocol::topic::TopicPartition;
-use klamm_protocol::wire::api::describe_producers::{DescribeProducersRequest, ProducerState, TopicRequest};
+use klamm_protocol::wire::api::describe_producers::{
+    DescribeProducersRequest, ProducerState, TopicRequest,
+};
 use klamm_protocol::wire::api::list_transactions::ListTransactionsRequest;
-use klamm_protocol::wire::api::write_txn_markers::{WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest};
+use klamm_protocol::wire::api::write_txn_markers::{
+    WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest,
+};
 
 pub(super) fn parse(text: &str) -> Result<TopicPartition, &'static str> {
-    let part = text.rsplit_once(':').and_then(|(topic, partition)| Some(TopicPartition::new(topic, partition.parse().ok()?)));
-    part.filter(|part| !part.topic.is_empty() && part.partition.0 >= 0).ok_or("expected TOPIC:PARTITION, such as words:0")
+    let part = text
+        .rsplit_once(':')
+        .and_then(|(topic, partition)| Some(TopicPartition::new(topic, partition.parse().ok()?)));
+    part.filter(|part| !part.topic.is_empty() && part.partition.0 >= 0)
+        .ok_or("expected TOPIC:PARTITION, such as words:0")
 }
 
 /// The partition's leader, and the producers that it knows.
-async fn producers(admin: &mut Admin, part: &TopicPartition) -> Result<(Address, Vec<ProducerState>), String> {
+async fn producers(
+    admin: &mut Admin,
+    part: &TopicPartition,
+) -> Result<(Address, Vec<ProducerState>), String> {
     let at = leader(&admin.metadata(Some(&[part.topic.to_string()])).await?, part)?;
-    let topics = vec![TopicRequest { name: part.topic.to_string(), partition_indexes: vec![part.partition] }];
+    let topics = vec![TopicRequest {
+        name: part.topic.to_string(),
+        partition_indexes: vec![part.partition],
+    }];
     let response = admin.send_to(&at, DescribeProducersRequest { topics }.into(), 0).await?;
-    let Response::DescribeProducers(response) = response else { return Err(unexpected_response(&response)) };
+    let Response::DescribeProducers(response) = response else {
+        return Err(unexpected_response(&response));
+    };
     let mut producers = Vec::new();
     for answer in response.topics.into_iter().flat_map(|topic| topic.partitions) {
         accept(&part.to_string(), answer.error_code, answer.error_message.as_deref())?;
@@ -35,14 +50,28 @@ async fn producers(admin: &mut Admin, part: &TopicPartition) -> Result<(Address,
     Ok((at, producers))
 }
 
-pub(super) async fn describe(admin: &mut Admin, part: &TopicPartition, output: Output) -> Result<(), String> {
+pub(super) async fn describe(
+    admin: &mut Admin,
+    part: &TopicPartition,
+    output: Output,
+) -> Result<(), String> {
     let (_, producers) = producers(admin, part).await?;
     let known = |number: i64| Some(number).filter(|number| *number >= 0).into();
     let rows = producers.iter().map(|it| {
-        let (sequence, start) = (known(it.last_sequence.0.into()), known(it.current_txn_start_offset.0));
-        [it.producer_id.0.into(), it.producer_epoch.into(), sequence, time::format(it.last_timestamp).into(), start]
+        let (sequence, start) =
+            (known(it.last_sequence.0.into()), known(it.current_txn_start_offset.0));
+        [
+            it.producer_id.0.into(),
+            it.producer_epoch.into(),
+            sequence,
+            time::format(it.last_timestamp).into(),
+            start,
+        ]
     });
-    let table = Table::new(["PRODUCER ID", "EPOCH", "LAST SEQUENCE", "LAST WRITE", "TRANSACTION START OFFSET"], rows);
+    let table = Table::new(
+        ["PRODUCER ID", "EPOCH", "LAST SEQUENCE", "LAST WRITE", "TRANSACTION START OFFSET"],
+        rows,
+    );
     output.list(&table, &format!("{part} has no idempotent or transactional producers"));
     Ok(())
 }
@@ -56,43 +85,75 @@ pub(super) async fn abort(
     confirm: Confirm,
 ) -> Result<(), String> {
     let (at, producers) = producers(admin, part).await?;
-    let Some(producer) = producers.iter().find(|producer| producer.current_txn_start_offset == start) else {
+    let Some(producer) =
+        producers.iter().find(|producer| producer.current_txn_start_offset == start)
+    else {
         let command = format!("klamm transaction producers {}:{}", part.topic, part.partition);
-        return Err(format!("{part}: no open transaction starts at offset {start}; run `{command}` to see the open ones"));
+        return Err(format!(
+            "{part}: no open transaction starts at offset {start}; run `{command}` to see the \
+             open ones"
+        ));
     };
     if !is_forced && let Some(id) = owner(admin, part, producer.producer_id).await? {
         let id = printable(&id);
         return Err(format!(
-            "{part}: the transaction at offset {start} does not hang: it belongs to `{id}`; abort that transactional id to end it in all partitions"
+            "{part}: the transaction at offset {start} does not hang: it belongs to `{id}`; abort \
+             that transactional id to end it in all partitions"
         ));
     }
     let ends = offsets::ends(admin, std::slice::from_ref(part), false).await.unwrap_or_default();
-    if !confirm.approve(&[format!("{part}: this aborts {}", records(ends.get(part).map(|end| end.since(start))))])? {
+    if !confirm.approve(&[format!(
+        "{part}: this aborts {}",
+        records(ends.get(part).map(|end| end.since(start)))
+    )])? {
         return Ok(());
     }
-    let epoch = i16::try_from(producer.producer_epoch).map_err(|_| format!("{part}: the broker returned an invalid producer epoch"))?;
+    let epoch = i16::try_from(producer.producer_epoch)
+        .map_err(|_| format!("{part}: the broker returned an invalid producer epoch"))?;
     let marker = WritableTxnMarker {
         producer_id: producer.producer_id,
         producer_epoch: ProducerEpoch(epoch),
         transaction_result: false,
-        topics: vec![WritableTxnMarkerTopic { name: part.topic.to_string(), partition_indexes: vec![part.partition] }],
+        topics: vec![WritableTxnMarkerTopic {
+            name: part.topic.to_string(),
+            partition_indexes: vec![part.partition],
+        }],
         // It is -1 until the producer's first marker.
         coordinator_epoch: producer.coordinator_epoch.max(0),
         ..Default::default()
     };
-    let response = admin.send_to(&at, WriteTxnMarkersRequest { markers: vec![marker] }.into(), 1).await?;
-    let Response::WriteTxnMarkers(response) = response else { return Err(unexpected_response(&response)) };
-    for answer in response.markers.iter().flat_map(|marker| &marker.topics).flat_map(|topic| &topic.partitions) {
+    let response =
+        admin.send_to(&at, WriteTxnMarkersRequest { markers: vec![marker] }.into(), 1).await?;
+    let Response::WriteTxnMarkers(response) = response else {
+        return Err(unexpected_response(&response));
+    };
+    for answer in response
+        .markers
+        .iter()
+        .flat_map(|marker| &marker.topics)
+        .flat_map(|topic| &topic.partitions)
+    {
         accept(&format!("{part}: cannot write the abort marker"), answer.error_code, None)?;
     }
-    outln!("{part}: aborted the transaction of producer {} at offset {start}", producer.producer_id.0);
+    outln!(
+        "{part}: aborted the transaction of producer {} at offset {start}",
+        producer.producer_id.0
+    );
     Ok(())
 }
 
-/// The transactional id whose coordinator is going to end this producer's transaction in the partition.
-async fn owner(admin: &mut Admin, part: &TopicPartition, producer: ProducerId) -> Result<Option<String>, String> {
-    let (found, problems) =
-        super::find(admin, ListTransactionsRequest { producer_id_filters: vec![producer], ..Default::default() }).await?;
+/// The transactional id whose coordinator is going to end this producer's transaction in the
+/// partition.
+async fn owner(
+    admin: &mut Admin,
+    part: &TopicPartition,
+    producer: ProducerId,
+) -> Result<Option<String>, String> {
+    let (found, problems) = super::find(
+        admin,
+        ListTransactionsRequest { producer_id_filters: vec![producer], ..Default::default() },
+    )
+    .await?;
     // The coordinator may be among the brokers that did not respond.
     if !problems.is_empty() {
         return Err(problems.join("\n"));

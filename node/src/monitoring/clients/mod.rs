@@ -16,9 +16,12 @@ use series::{Series, Unusable};
 /// What one page may decompress and format together. The clients after that are left out.
 const PAGE_BYTES_MAX: usize = 64 << 20;
 
-const CLIENT: Family = Family::gauge("klamm_client_instance_info", "A client whose metrics are on this page");
-const LEFT_OUT: Family =
-    Family::gauge("klamm_client_instances_left_out", "Clients whose latest push is not on this page, because it is invalid or too large");
+const CLIENT: Family =
+    Family::gauge("klamm_client_instance_info", "A client whose metrics are on this page");
+const LEFT_OUT: Family = Family::gauge(
+    "klamm_client_instances_left_out",
+    "Clients whose latest push is not on this page, because it is invalid or too large",
+);
 
 /// It can take seconds, so it must not run on an executor's thread.
 pub(super) fn render(clients: &[PushedMetrics]) -> String {
@@ -26,7 +29,8 @@ pub(super) fn render(clients: &[PushedMetrics]) -> String {
     let (mut work, mut invalid, mut too_large) = (0, 0, 0);
     for client in clients {
         let instance = client.instance.to_string();
-        let identity = [("client_id", client.client_id.as_str()), ("client_instance_id", &instance)];
+        let identity =
+            [("client_id", client.client_id.as_str()), ("client_instance_id", &instance)];
         match read(client, &identity, &mut work) {
             Ok(series) => {
                 for Series { name, is_counter, line } in series {
@@ -51,7 +55,11 @@ pub(super) fn render(clients: &[PushedMetrics]) -> String {
     std::iter::once(page.answer(&Access::Unrestricted).body).chain(families.into_values()).collect()
 }
 
-fn read(client: &PushedMetrics, identity: Labels<'_>, work: &mut usize) -> Result<Vec<Series>, Unusable> {
+fn read(
+    client: &PushedMetrics,
+    identity: Labels<'_>,
+    work: &mut usize,
+) -> Result<Vec<Series>, Unusable> {
     if *work >= PAGE_BYTES_MAX {
         return Err(Unusable::TooLarge);
     }
@@ -59,7 +67,11 @@ fn read(client: &PushedMetrics, identity: Labels<'_>, work: &mut usize) -> Resul
         Ok(payload) => series::translate(payload, identity, work),
         Err(error) => {
             *work += client.max_bytes();
-            Err(if error == BadCompression::Corrupt { Unusable::Invalid } else { Unusable::TooLarge })
+            Err(if error == BadCompression::Corrupt {
+                Unusable::Invalid
+            } else {
+                Unusable::TooLarge
+            })
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The part of OpenTelemetry's metrics schema that Kafka's clients use. Decoding skips all other fields.
+//! The part of OpenTelemetry's metrics schema that Kafka's clients use. Decoding skips all other
+//! fields.
 
 use bytes::Bytes;
 use prost::{Message, Oneof};
@@ -28,7 +29,8 @@ pub(super) struct Resource {
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct ScopeMetrics {
-    /// Each is a `Metric`. They are decoded one at a time, because an empty one is 40 times larger in memory.
+    /// Each is a `Metric`. They are decoded one at a time, because an empty one is 40 times larger
+    /// in memory.
     #[prost(bytes = "bytes", repeated, tag = "2")]
     pub(super) metrics: Vec<Bytes>,
 }

@@ -18,7 +18,8 @@ impl AsRef<[u8]> for Shared {
 }
 
 impl Pages {
-    /// Renders a page, or returns the newest one again if too many are held. The older ones get no new readers, so that ends.
+    /// Renders a page, or returns the newest one again if too many are held. The older ones get no
+    /// new readers, so that ends.
     pub(in crate::monitoring) fn get(&mut self, render: impl FnOnce() -> String) -> Bytes {
         self.0.retain(|page| page.strong_count() > 0);
         let page = self.0.get(HELD_MAX - 1).and_then(Weak::upgrade).unwrap_or_else(|| {

@@ -1,4 +1,5 @@
-//! Translates one client's push into Prometheus series. Whatever the client sends, the text is valid and has only names with `PREFIX`.
+//! Translates one client's push into Prometheus series. Whatever the client sends, the text is
+//! valid and has only names with `PREFIX`.
 
 use super::otlp::{CUMULATIVE, KeyValue, Metric, MetricsData, Number, Scalar};
 use crate::monitoring::http::metrics::{Labels, line};
@@ -32,8 +33,13 @@ impl From<DecodeError> for Unusable {
     }
 }
 
-/// `identity` is added to each series, and overrides attributes of the same name. All bytes that are read or formatted are added to `work`.
-pub(super) fn translate(payload: Bytes, identity: Labels<'_>, work: &mut usize) -> Result<Vec<Series>, Unusable> {
+/// `identity` is added to each series, and overrides attributes of the same name. All bytes that
+/// are read or formatted are added to `work`.
+pub(super) fn translate(
+    payload: Bytes,
+    identity: Labels<'_>,
+    work: &mut usize,
+) -> Result<Vec<Series>, Unusable> {
     *work += payload.len();
     let (mut all, mut seen, limit) = (Vec::new(), SortedSet::new(), *work + CLIENT_BYTES_MAX);
     for resource in MetricsData::decode(payload)?.resource_metrics {
@@ -41,7 +47,10 @@ pub(super) fn translate(payload: Bytes, identity: Labels<'_>, work: &mut usize) 
         for metric in resource.scope_metrics.into_iter().flat_map(|scope| scope.metrics) {
             let Metric { name, gauge, sum } = Metric::decode(metric)?;
             let Some(points) = sum.or(gauge) else { continue };
-            let name = format!("{PREFIX}{}", sanitize(name.strip_prefix("org.apache.kafka.").unwrap_or(&name)));
+            let name = format!(
+                "{PREFIX}{}",
+                sanitize(name.strip_prefix("org.apache.kafka.").unwrap_or(&name))
+            );
             let is_counter = points.is_monotonic && points.aggregation_temporality == CUMULATIVE;
             for point in points.data_points {
                 let value = match point.value {
@@ -50,9 +59,14 @@ pub(super) fn translate(payload: Bytes, identity: Labels<'_>, work: &mut usize) 
                     None => continue,
                 };
                 let own = labels(point.attributes);
-                let attributes = shared.iter().chain(&own).map(|(name, value)| (name.as_str(), value.as_str()));
+                let attributes =
+                    shared.iter().chain(&own).map(|(name, value)| (name.as_str(), value.as_str()));
                 let mut merged = SortedMap::new();
-                merged.extend(attributes.chain(identity.iter().copied()).filter(|(_, value)| !value.is_empty()));
+                merged.extend(
+                    attributes
+                        .chain(identity.iter().copied())
+                        .filter(|(_, value)| !value.is_empty()),
+                );
                 let mut text = String::new();
                 line(&mut text, &name, "", &merged.into_iter().collect::<Vec<_>>(), &value);
                 *work += text.len();
@@ -76,9 +90,17 @@ fn labels(attributes: Vec<KeyValue>) -> Vec<(String, String)> {
             Scalar::Int(number) => number.to_string(),
             Scalar::Double(number) => format!("{number:?}"),
         };
-        // Prometheus reserves names that begin with two underscores, and allows none that begin with a digit.
+        // Prometheus reserves names that begin with two underscores, and allows none that begin
+        // with a digit.
         let name = sanitize(&key);
-        Some((if name.starts_with(|c: char| c.is_ascii_alphabetic()) { name } else { format!("key_{name}") }, value))
+        Some((
+            if name.starts_with(|c: char| c.is_ascii_alphabetic()) {
+                name
+            } else {
+                format!("key_{name}")
+            },
+            value,
+        ))
     };
     attributes.into_iter().take(ATTRIBUTES_MAX).filter_map(label).collect()
 }
@@ -89,40 +111,93 @@ fn sanitize(name: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::otlp::{AnyValue, NumberDataPoint, Points, Resource, ResourceMetrics, ScopeMetrics};
+    use super::super::otlp::{
+        AnyValue, NumberDataPoint, Points, Resource, ResourceMetrics, ScopeMetrics,
+    };
     use super::*;
 
     fn attributes(pairs: &[(&str, &str)]) -> Vec<KeyValue> {
         let value = |text: &str| Some(AnyValue { value: Some(Scalar::Text(text.to_owned())) });
-        pairs.iter().map(|(key, text)| KeyValue { key: (*key).to_owned(), value: value(text) }).collect()
+        pairs
+            .iter()
+            .map(|(key, text)| KeyValue { key: (*key).to_owned(), value: value(text) })
+            .collect()
     }
 
-    fn lines(name: &str, shared: &[(&str, &str)], points: &[(&[(&str, &str)], Number)]) -> Result<Vec<String>, Unusable> {
-        let data_points = points.iter().map(|(own, value)| NumberDataPoint { value: Some(*value), attributes: attributes(own) }).collect();
-        let metric = Metric { name: name.to_owned(), gauge: Some(Points { data_points, ..Points::default() }), sum: None };
+    fn lines(
+        name: &str,
+        shared: &[(&str, &str)],
+        points: &[(&[(&str, &str)], Number)],
+    ) -> Result<Vec<String>, Unusable> {
+        let data_points = points
+            .iter()
+            .map(|(own, value)| NumberDataPoint {
+                value: Some(*value),
+                attributes: attributes(own),
+            })
+            .collect();
+        let metric = Metric {
+            name: name.to_owned(),
+            gauge: Some(Points { data_points, ..Points::default() }),
+            sum: None,
+        };
         let scope_metrics = vec![ScopeMetrics { metrics: vec![metric.encode_to_vec().into()] }];
-        let resource_metrics = vec![ResourceMetrics { resource: Some(Resource { attributes: attributes(shared) }), scope_metrics }];
-        let series = translate(MetricsData { resource_metrics }.encode_to_vec().into(), &[("client_id", "c")], &mut 0)?;
+        let resource_metrics = vec![ResourceMetrics {
+            resource: Some(Resource { attributes: attributes(shared) }),
+            scope_metrics,
+        }];
+        let series = translate(
+            MetricsData { resource_metrics }.encode_to_vec().into(),
+            &[("client_id", "c")],
+            &mut 0,
+        )?;
         Ok(series.into_iter().map(|series| series.line).collect())
     }
 
     #[test]
     fn a_series_has_the_attributes_of_its_resource_and_its_point() {
-        let found = lines("org.apache.kafka.consumer.lag.max", &[("group_id", "g")], &[(&[("topic", "t")], Number::Double(1.5))]);
-        assert_eq!(found.unwrap(), ["kafka_client_consumer_lag_max{client_id=\"c\",group_id=\"g\",topic=\"t\"} 1.5\n"]);
+        let found = lines(
+            "org.apache.kafka.consumer.lag.max",
+            &[("group_id", "g")],
+            &[(&[("topic", "t")], Number::Double(1.5))],
+        );
+        assert_eq!(
+            found.unwrap(),
+            ["kafka_client_consumer_lag_max{client_id=\"c\",group_id=\"g\",topic=\"t\"} 1.5\n"]
+        );
     }
 
     #[test]
     fn a_client_cannot_break_the_page_repeat_a_series_or_pass_for_another() {
-        let own = [("client.id", "other"), ("__name__", "up"), ("1", "a\"\n\\"), ("a.b", "1"), ("a-b", "2"), ("empty", "")];
-        let found = lines("x} 1\nup", &[], &[(&own, Number::Int(1)), (&own, Number::Int(22))]).unwrap();
-        assert_eq!(found, [concat!(r#"kafka_client_x__1_up{a_b="2",client_id="c",key_1="a\"\n\\",key___name__="up"} 1"#, "\n")]);
+        let own = [
+            ("client.id", "other"),
+            ("__name__", "up"),
+            ("1", "a\"\n\\"),
+            ("a.b", "1"),
+            ("a-b", "2"),
+            ("empty", ""),
+        ];
+        let found =
+            lines("x} 1\nup", &[], &[(&own, Number::Int(1)), (&own, Number::Int(22))]).unwrap();
+        assert_eq!(
+            found,
+            [concat!(
+                r#"kafka_client_x__1_up{a_b="2",client_id="c",key_1="a\"\n\\",key___name__="up"} 1"#,
+                "\n"
+            )]
+        );
     }
 
     #[test]
     fn a_push_that_is_invalid_or_expands_too_much_is_not_exported() {
-        assert_eq!(translate(Bytes::from_static(&[0xff; 9]), &[], &mut 0).err(), Some(Unusable::Invalid));
+        assert_eq!(
+            translate(Bytes::from_static(&[0xff; 9]), &[], &mut 0).err(),
+            Some(Unusable::Invalid)
+        );
         let long = "x".repeat(CHARS_MAX);
-        assert_eq!(lines(&long, &[(&long, &long)], &vec![(&[][..], Number::Int(1)); 10_000]).err(), Some(Unusable::TooLarge));
+        assert_eq!(
+            lines(&long, &[(&long, &long)], &vec![(&[][..], Number::Int(1)); 10_000]).err(),
+            Some(Unusable::TooLarge)
+        );
     }
 }

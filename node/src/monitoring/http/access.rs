@@ -34,7 +34,9 @@ impl Access {
     pub(crate) fn allows(&self, operation: Operation, resource: ResourceType, name: &str) -> bool {
         match self {
             Self::Unrestricted => true,
-            Self::Acls { authorizer, acls, identity } => authorizer.allows(acls, identity, operation, resource, name),
+            Self::Acls { authorizer, acls, identity } => {
+                authorizer.allows(acls, identity, operation, resource, name)
+            }
             Self::Nothing | Self::Unknown(_) => false,
         }
     }
@@ -61,12 +63,23 @@ impl Access {
     }
 
     /// Like `allows`, and audits a denial.
-    pub(crate) fn require(&self, operation: Operation, resource: ResourceType, name: &str) -> Result<(), Answer> {
+    pub(crate) fn require(
+        &self,
+        operation: Operation,
+        resource: ResourceType,
+        name: &str,
+    ) -> Result<(), Answer> {
         if self.allows(operation, resource, name) {
             return Ok(());
         }
         if let Self::Acls { identity, .. } = self {
-            DENIALS.denied(&SecurityEvent::Denied { identity: identity.clone(), api: "HTTP", operation, resource, name: name.to_owned() });
+            DENIALS.denied(&SecurityEvent::Denied {
+                identity: identity.clone(),
+                api: "HTTP",
+                operation,
+                resource,
+                name: name.to_owned(),
+            });
         }
         Err(self.refusal())
     }
@@ -75,11 +88,18 @@ impl Access {
         self.require(operation, ResourceType::CLUSTER, CLUSTER_NAME)
     }
 
-    /// For a listing, which leaves out what is denied. Asks for a login instead of showing an anonymous sender an empty one.
+    /// For a listing, which leaves out what is denied. Asks for a login instead of showing an
+    /// anonymous sender an empty one.
     pub(crate) fn require_anything(&self) -> Result<(), Answer> {
         match self {
-            Self::Acls { authorizer, acls, identity } if authorizer.allows_anything(acls, identity) => Ok(()),
-            Self::Unrestricted | Self::Acls { .. } | Self::Nothing | Self::Unknown(_) => self.require_login(),
+            Self::Acls { authorizer, acls, identity }
+                if authorizer.allows_anything(acls, identity) =>
+            {
+                Ok(())
+            }
+            Self::Unrestricted | Self::Acls { .. } | Self::Nothing | Self::Unknown(_) => {
+                self.require_login()
+            }
         }
     }
 

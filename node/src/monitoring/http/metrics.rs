@@ -1,7 +1,7 @@
 //! Writes metrics in the Prometheus text format.
 //!
-//! No client library is used: values are collected for each scrape, and many established metric names have suffixes that OpenMetrics, which
-//! those libraries write, does not allow.
+//! No client library is used: values are collected for each scrape, and many established metric
+//! names have suffixes that OpenMetrics, which those libraries write, does not allow.
 
 use super::{Access, Answer, StatusCode};
 use klamm_protocol::collections::SortedMap;
@@ -34,7 +34,8 @@ pub struct Family {
     hidden: Hidden,
 }
 
-/// What a reader gets in place of the series whose topic, group or certificate it may not describe: one series without those labels.
+/// What a reader gets in place of the series whose topic, group or certificate it may not describe:
+/// one series without those labels.
 #[derive(Clone, Copy, Debug)]
 pub enum Hidden {
     /// Their sum. This is the default.
@@ -104,7 +105,8 @@ impl Page {
     pub fn add(&mut self, family: &Family, labels: &[(&'static str, &str)], value: impl Display) {
         let section = self.section(family);
         if labels.iter().any(|(label, _)| NAME_LABELS.contains(label)) {
-            let labels = labels.iter().map(|(label, value)| (*label, (*value).to_owned())).collect();
+            let labels =
+                labels.iter().map(|(label, value)| (*label, (*value).to_owned())).collect();
             section.named.push(Named { labels, value: value.to_string() });
         } else {
             line(&mut section.open, family.name, "", labels, value);
@@ -114,7 +116,8 @@ impl Page {
     /// Adds times.
     pub fn times(&mut self, family: &Family, labels: Labels<'_>, counted: &Counted) {
         let lines = &mut self.section(family).open;
-        let bounds = BOUNDS_US.iter().map(|bound| seconds(Duration::from_micros(*bound)).to_string());
+        let bounds =
+            BOUNDS_US.iter().map(|bound| seconds(Duration::from_micros(*bound)).to_string());
         let counts = counted.below.iter().chain([&counted.count]);
         for (bound, count) in bounds.chain(["+Inf".to_owned()]).zip(counts) {
             let labels: Vec<_> = labels.iter().copied().chain([("le", bound.as_str())]).collect();
@@ -133,7 +136,11 @@ impl Page {
     }
 
     fn section(&mut self, family: &Family) -> &mut Section {
-        self.0.entry(family.name).or_insert_with(|| Section { family: *family, open: String::new(), named: Vec::new() })
+        self.0.entry(family.name).or_insert_with(|| Section {
+            family: *family,
+            open: String::new(),
+            named: Vec::new(),
+        })
     }
 }
 
@@ -145,10 +152,12 @@ impl Section {
             Kind::Counter => "counter",
             Kind::Histogram => "histogram",
         };
-        write!(to, "# HELP {name} {help}\n# TYPE {name} {kind}\n{}", self.open).expect("a string takes all");
+        write!(to, "# HELP {name} {help}\n# TYPE {name} {kind}\n{}", self.open)
+            .expect("a string takes all");
         let mut combined = SortedMap::<Vec<(&str, &str)>, f64>::new();
         for Named { labels, value } in &self.named {
-            let mut labels: Vec<(&str, &str)> = labels.iter().map(|(label, value)| (*label, value.as_str())).collect();
+            let mut labels: Vec<(&str, &str)> =
+                labels.iter().map(|(label, value)| (*label, value.as_str())).collect();
             if labels.iter().all(|(label, value)| is_visible(label, value, access)) {
                 line(to, name, "", &labels, value);
                 continue;
@@ -161,7 +170,10 @@ impl Section {
             };
             let value = value.parse().expect("every value is a number");
             labels.retain(|(label, _)| !NAME_LABELS.contains(label) && *label != "partition");
-            combined.entry(labels).and_modify(|known| *known = combine(*known, value)).or_insert(value);
+            combined
+                .entry(labels)
+                .and_modify(|known| *known = combine(*known, value))
+                .or_insert(value);
         }
         combined.iter().for_each(|(labels, value)| line(to, name, "", labels, value));
     }
@@ -183,7 +195,13 @@ pub fn seconds(duration: Duration) -> f64 {
     duration.as_secs_f64()
 }
 
-pub(crate) fn line(to: &mut String, name: &str, part: &str, labels: Labels<'_>, value: impl Display) {
+pub(crate) fn line(
+    to: &mut String,
+    name: &str,
+    part: &str,
+    labels: Labels<'_>,
+    value: impl Display,
+) {
     to.push_str(name);
     to.push_str(part);
     for (at, (label, value)) in labels.iter().enumerate() {
@@ -222,7 +240,8 @@ mod tests {
         page.add(&LAG, &[], 8);
         assert_eq!(
             page.answer(&Access::Unrestricted).body,
-            "# HELP lag How far\n# TYPE lag gauge\nlag{cluster=\"a\\\"b\\\\c\\nd\",x=\"\"} 7\nlag 8\n"
+            "# HELP lag How far\n# TYPE lag gauge\nlag{cluster=\"a\\\"b\\\\c\\nd\",x=\"\"} 7\nlag \
+             8\n"
         );
     }
 
@@ -255,7 +274,11 @@ mod tests {
         );
         assert_eq!(
             lines[15..],
-            ["took_bucket{api=\"Fetch\",le=\"+Inf\"} 2", "took_sum{api=\"Fetch\"} 9.0002", "took_count{api=\"Fetch\"} 2"]
+            [
+                "took_bucket{api=\"Fetch\",le=\"+Inf\"} 2",
+                "took_sum{api=\"Fetch\"} 9.0002",
+                "took_count{api=\"Fetch\"} 2"
+            ]
         );
     }
 }

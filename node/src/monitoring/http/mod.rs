@@ -84,9 +84,13 @@ impl Answer {
 
 impl IntoResponse for Answer {
     fn into_response(self) -> Response {
-        let mut response = (self.status, [(CONTENT_TYPE, self.content_type)], self.body).into_response();
+        let mut response =
+            (self.status, [(CONTENT_TYPE, self.content_type)], self.body).into_response();
         if self.status == StatusCode::UNAUTHORIZED {
-            response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static(r#"Basic realm="klamm", charset="UTF-8""#));
+            response.headers_mut().insert(
+                WWW_AUTHENTICATE,
+                HeaderValue::from_static(r#"Basic realm="klamm", charset="UTF-8""#),
+            );
         }
         response.extensions_mut().insert(MediaType(self.content_type));
         response
@@ -113,7 +117,8 @@ pub trait Site: Send + Sync + 'static {
     /// Answers.
     fn answer(&self, request: &Request) -> impl Future<Output = Answer> + Send;
 
-    /// Decides what a sender may do who is not among the port's own users. Handlers get the [`Access`] as an extension of the request.
+    /// Decides what a sender may do who is not among the port's own users. Handlers get the
+    /// [`Access`] as an extension of the request.
     fn admit(&self, _: &Sender) -> impl Future<Output = Admission> + Send {
         async { Admission::Anonymous(Access::Unrestricted) }
     }
@@ -129,7 +134,9 @@ pub trait Site: Send + Sync + 'static {
         Self: Sized,
     {
         Router::new().fallback(move |method: Method, uri: Uri, body: Body| async move {
-            let Some(parts) = parts(uri.path()) else { return Answer::text(StatusCode::BAD_REQUEST, "the path is not valid UTF-8\n") };
+            let Some(parts) = parts(uri.path()) else {
+                return Answer::text(StatusCode::BAD_REQUEST, "the path is not valid UTF-8\n");
+            };
             let method = if method == Method::HEAD { Method::GET } else { method };
             let body = to_bytes(body, BODY_BYTES_MAX).await.unwrap_or_default();
             self.answer(&Request { method, path: uri.path().to_owned(), parts, body }).await
@@ -137,7 +144,8 @@ pub trait Site: Send + Sync + 'static {
     }
 }
 
-/// Serves `site` for ever. Unlike `axum::serve`, this limits the number of connections and how long each may stay open.
+/// Serves `site` for ever. Unlike `axum::serve`, this limits the number of connections and how long
+/// each may stay open.
 pub async fn serve(listener: TcpListener, site: Arc<impl Site>) {
     serve_protected(listener, site, Protection::default()).await;
 }
@@ -146,11 +154,17 @@ pub async fn serve(listener: TcpListener, site: Arc<impl Site>) {
 pub async fn serve_protected(listener: TcpListener, site: Arc<impl Site>, protection: Protection) {
     let origin = site.allowed_origin().and_then(|origin| HeaderValue::try_from(origin).ok());
     let allow_origin = map_response(move |mut response: Response| {
-        response.headers_mut().extend(origin.clone().map(|origin| (ACCESS_CONTROL_ALLOW_ORIGIN, origin)));
+        response
+            .headers_mut()
+            .extend(origin.clone().map(|origin| (ACCESS_CONTROL_ALLOW_ORIGIN, origin)));
         async { response }
     });
     let admission = from_fn_with_state((Arc::clone(&site), protection.clone()), admit);
-    let router = site.router().layer(DefaultBodyLimit::max(BODY_BYTES_MAX)).layer(admission).layer(allow_origin);
+    let router = site
+        .router()
+        .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
+        .layer(admission)
+        .layer(allow_origin);
     let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
         let slot = slots.clone().acquire_owned().await.expect("it is never closed");
@@ -201,7 +215,10 @@ async fn connection(stream: impl AsyncRead + AsyncWrite + Unpin, ip: IpAddr, rou
     });
     let mut http = http1::Builder::new();
     // Without `writev`, a connection with TLS copies each response body.
-    http.timer(TokioTimer::new()).header_read_timeout(HEAD_MAX).max_buf_size(HEAD_BYTES_MAX).writev(true);
+    http.timer(TokioTimer::new())
+        .header_read_timeout(HEAD_MAX)
+        .max_buf_size(HEAD_BYTES_MAX)
+        .writev(true);
     let mut connection = pin!(http.serve_connection(TokioIo::new(stream), service));
     let mut ended = timeout(LIFE_MAX, connection.as_mut()).await;
     if ended.is_err() {
@@ -220,22 +237,33 @@ pub(crate) async fn forward(router: Router, request: axum::extract::Request) -> 
     response
 }
 
-/// Implements [`Site::answer`] for a site that has its own router. The caller is in this process, so no ACL applies.
+/// Implements [`Site::answer`] for a site that has its own router. The caller is in this process,
+/// so no ACL applies.
 pub(crate) async fn answer_with(router: Router, request: &Request) -> Answer {
-    let builder = axum::http::Request::builder().method(&request.method).uri(&request.path).extension(Access::Unrestricted);
+    let builder = axum::http::Request::builder()
+        .method(&request.method)
+        .uri(&request.path)
+        .extension(Access::Unrestricted);
     let Ok(request) = builder.body(Body::from(request.body.clone())) else {
         return Answer::text(StatusCode::BAD_REQUEST, "invalid path\n");
     };
     let (head, body) = forward(router, request).await.into_parts();
-    let body = String::from_utf8_lossy(&to_bytes(body, usize::MAX).await.unwrap_or_default()).into_owned();
-    Answer { status: head.status, content_type: head.extensions.get().map_or(TEXT, |MediaType(name)| name), body }
+    let body =
+        String::from_utf8_lossy(&to_bytes(body, usize::MAX).await.unwrap_or_default()).into_owned();
+    Answer {
+        status: head.status,
+        content_type: head.extensions.get().map_or(TEXT, |MediaType(name)| name),
+        body,
+    }
 }
 
-/// The decoded parts of a path; a slash at its end makes no difference. `None` where they are no text.
+/// The decoded parts of a path; a slash at its end makes no difference. `None` where they are no
+/// text.
 fn parts(path: &str) -> Option<Vec<String>> {
     let path = path.strip_prefix('/').unwrap_or(path);
     let path = path.strip_suffix('/').unwrap_or(path);
-    let decode = |part| percent_encoding::percent_decode_str(part).decode_utf8().ok().map(String::from);
+    let decode =
+        |part| percent_encoding::percent_decode_str(part).decode_utf8().ok().map(String::from);
     path.split('/').map(decode).collect()
 }
 

@@ -20,8 +20,10 @@ use tokio::net::TcpStream;
 
 /// The name of the HTTP port in settings, logs and metrics.
 pub(crate) const LISTENER: &str = "HTTP";
-/// The health checks. Load balancers have no credentials. `/safe-to-stop` is not among them: it visits every replica.
-const OPEN_PATHS: [&str; 5] = ["/healthz", "/readyz", "/serving", "/burrow/admin", "/burrow/admin/ready"];
+/// The health checks. Load balancers have no credentials. `/safe-to-stop` is not among them: it
+/// visits every replica.
+const OPEN_PATHS: [&str; 5] =
+    ["/healthz", "/readyz", "/serving", "/burrow/admin", "/burrow/admin/ready"];
 /// Slows down the guessing of passwords.
 const FAILURE_DELAY: Duration = Duration::from_millis(100);
 
@@ -45,15 +47,29 @@ impl Protection {
     /// # Errors
     /// One line, with the setting and the cause.
     pub fn of_node(config: &Config) -> Result<Self, String> {
-        let (global, scope) = (Scope::global(&config.given), Scope::listener(&config.given, LISTENER));
+        let (global, scope) =
+            (Scope::global(&config.given), Scope::listener(&config.given, LISTENER));
         let usage = Usage { name: LISTENER.to_owned(), ..Usage::default() };
         // As on a SASL_SSL listener, only the port's own `ssl.client.auth` applies.
-        let tls = global.text("http.ssl.enable").eq_ignore_ascii_case("true").then(|| Tls::of_listener(&scope, Protocol::SaslSsl, usage));
+        let tls = global
+            .text("http.ssl.enable")
+            .eq_ignore_ascii_case("true")
+            .then(|| Tls::of_listener(&scope, Protocol::SaslSsl, usage));
         let logins = klamm_net::config::http_logins(&config.given)?;
         let tls = tls.transpose().map_err(|why| format!("`http.ssl.enable`: {why}"))?;
-        let advertised = config.listeners.advertised.iter().chain(&config.listeners.advertised_controllers).map(|it| it.host.clone());
-        let listen = config.http.iter().filter_map(|address| Some(address.rsplit_once(':')?.0.to_owned()));
-        Ok(Self::with_hosts(tls, &logins, advertised.chain(listen).chain([kernel_host_name()]).collect()))
+        let advertised = config
+            .listeners
+            .advertised
+            .iter()
+            .chain(&config.listeners.advertised_controllers)
+            .map(|it| it.host.clone());
+        let listen =
+            config.http.iter().filter_map(|address| Some(address.rsplit_once(':')?.0.to_owned()));
+        Ok(Self::with_hosts(
+            tls,
+            &logins,
+            advertised.chain(listen).chain([kernel_host_name()]).collect(),
+        ))
     }
 
     /// Each login is `name:password`.
@@ -63,7 +79,12 @@ impl Protection {
 
     fn with_hosts(tls: Option<Tls>, logins: &[&str], hosts: Vec<String>) -> Self {
         let logins = logins.iter().map(|login| Secret::new(*login).digest()).collect();
-        Self(Arc::new(AssertUnwindSafe(Guards { tls, logins, hosts, refusals: Refusals::default() })))
+        Self(Arc::new(AssertUnwindSafe(Guards {
+            tls,
+            logins,
+            hosts,
+            refusals: Refusals::default(),
+        })))
     }
 
     /// `http` or `https`.
@@ -82,18 +103,33 @@ impl Protection {
         self.0.tls.as_ref()
     }
 
-    pub(super) async fn handshake(&self, tls: &Tls, stream: TcpStream, ip: IpAddr) -> Option<(Stream, Distrust)> {
-        tls.handshake(Socket::new(stream)).await.inspect_err(|error| self.0.refusals.handshake_failed(LISTENER, ip, error)).ok()
+    pub(super) async fn handshake(
+        &self,
+        tls: &Tls,
+        stream: TcpStream,
+        ip: IpAddr,
+    ) -> Option<(Stream, Distrust)> {
+        tls.handshake(Socket::new(stream))
+            .await
+            .inspect_err(|error| self.0.refusals.handshake_failed(LISTENER, ip, error))
+            .ok()
     }
 
     /// The permissions of a request, or the response if it may not pass.
-    pub(super) async fn admit(&self, site: &impl Site, head: &Parts, ip: IpAddr) -> Result<Access, Answer> {
+    pub(super) async fn admit(
+        &self,
+        site: &impl Site,
+        head: &Parts,
+        ip: IpAddr,
+    ) -> Result<Access, Answer> {
         if OPEN_PATHS.contains(&head.uri.path()) {
             return Ok(Access::Nothing);
         }
         let sender = Sender::of(&head.headers, ip, &self.0.hosts);
         if let Some(Login::Password { user, password }) = &sender.login
-            && self.0.logins.contains(&Secret::new([user.as_bytes(), b":", password.expose()].concat()).digest())
+            && self.0.logins.contains(
+                &Secret::new([user.as_bytes(), b":", password.expose()].concat()).digest(),
+            )
         {
             return Ok(Access::Unrestricted);
         }

@@ -35,7 +35,9 @@ pub(crate) enum Login {
 impl Sender {
     /// `own_hosts` are the names of this node.
     pub(super) fn of(headers: &HeaderMap, ip: IpAddr, own_hosts: &[String]) -> Self {
-        let login = headers.get(AUTHORIZATION).map(|header| header.to_str().ok().and_then(Login::parse).unwrap_or(Login::Malformed));
+        let login = headers
+            .get(AUTHORIZATION)
+            .map(|header| header.to_str().ok().and_then(Login::parse).unwrap_or(Login::Malformed));
         Self { ip, login, is_foreign: is_foreign(headers, own_hosts) }
     }
 }
@@ -46,20 +48,31 @@ impl Login {
         if scheme.eq_ignore_ascii_case("bearer") {
             return Some(Self::Token(Secret::new(value.trim())));
         }
-        let decoded = STANDARD.decode(value.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
+        let decoded =
+            STANDARD.decode(value.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
         let (user, password) = std::str::from_utf8(&decoded).ok()?.split_once(':')?;
         Some(Self::Password { user: user.to_owned(), password: Secret::new(password) })
     }
 }
 
-/// A page that has rebound its DNS name to this node's address sends that name as `Host`. Any other page sends its `Origin`.
+/// A page that has rebound its DNS name to this node's address sends that name as `Host`. Any other
+/// page sends its `Origin`.
 fn is_foreign(headers: &HeaderMap, own_hosts: &[String]) -> bool {
     let (host, origin) = (headers.get(HOST), headers.get(ORIGIN));
-    let origin_host = origin.map(|origin| origin.to_str().ok().and_then(|origin| origin.split_once("://")).map_or("", |(_, host)| host));
+    let origin_host = origin.map(|origin| {
+        origin
+            .to_str()
+            .ok()
+            .and_then(|origin| origin.split_once("://"))
+            .map_or("", |(_, host)| host)
+    });
     if origin_host.is_some_and(|origin| host.is_none_or(|host| host != origin)) {
         return true;
     }
-    host.is_some_and(|host| !Authority::try_from(host.as_bytes()).is_ok_and(|authority| is_own(authority.host(), own_hosts)))
+    host.is_some_and(|host| {
+        !Authority::try_from(host.as_bytes())
+            .is_ok_and(|authority| is_own(authority.host(), own_hosts))
+    })
 }
 
 fn is_own(host: &str, own_hosts: &[String]) -> bool {
@@ -77,14 +90,27 @@ mod tests {
     #[test]
     fn only_a_name_that_a_stranger_could_own_is_foreign() {
         let check = |host: &str, origin: Option<&str>| {
-            let headers = [(HOST, Some(host)), (ORIGIN, origin)].into_iter().filter_map(|(name, value)| Some((name, value?.parse().ok()?)));
+            let headers = [(HOST, Some(host)), (ORIGIN, origin)]
+                .into_iter()
+                .filter_map(|(name, value)| Some((name, value?.parse().ok()?)));
             is_foreign(&headers.collect(), &["a.example.org".to_owned()])
         };
-        for host in ["127.0.0.1:9644", "[::1]:9644", "klamm-1:9644", "A.example.org.", "klamm-0.klamm.default.svc.cluster.local"] {
+        for host in [
+            "127.0.0.1:9644",
+            "[::1]:9644",
+            "klamm-1:9644",
+            "A.example.org.",
+            "klamm-0.klamm.default.svc.cluster.local",
+        ] {
             assert!(!check(host, None) && !check(host, Some(&format!("http://{host}"))), "{host}");
-            assert!(check(host, Some("https://page.example")) && check(host, Some("null")), "{host}");
+            assert!(
+                check(host, Some("https://page.example")) && check(host, Some("null")),
+                "{host}"
+            );
         }
-        for host in ["page.example:9644", "127.0.0.1.page.example", "a.example.org.page.example", "a b"] {
+        for host in
+            ["page.example:9644", "127.0.0.1.page.example", "a.example.org.page.example", "a b"]
+        {
             assert!(check(host, None), "{host}");
         }
     }

@@ -1,6 +1,9 @@
-//! The JSON response types: Burrow's (`core/internal/httpserver/structs.go`, `core/protocol`) and klamm's additions.
+//! The JSON response types: Burrow's (`core/internal/httpserver/structs.go`, `core/protocol`) and
+//! klamm's additions.
 
-use klamm_client::lag::{Cluster, Commit, GroupReport, Owner, PartitionReport, Point, Status, TimeLag};
+use klamm_client::lag::{
+    Cluster, Commit, GroupReport, Owner, PartitionReport, Point, Status, TimeLag,
+};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
@@ -277,8 +280,15 @@ struct ShownTimeLag {
 
 impl<'a> GroupStatus<'a> {
     /// A group's report; only of partitions that are not well, or of all.
-    pub(super) fn new(cluster: &'a str, group: &'a str, report: &'a GroupReport, logs: &Cluster, all: bool) -> Self {
-        let shown = report.partitions.iter().filter(|partition| all || partition.status > Status::Ok);
+    pub(super) fn new(
+        cluster: &'a str,
+        group: &'a str,
+        report: &'a GroupReport,
+        logs: &Cluster,
+        all: bool,
+    ) -> Self {
+        let shown =
+            report.partitions.iter().filter(|partition| all || partition.status > Status::Ok);
         Self {
             cluster,
             group,
@@ -325,12 +335,23 @@ impl<'a> PartitionStatus<'a> {
 
 impl ShownCommit {
     pub(super) fn new(commit: Commit) -> Self {
-        Self { offset: commit.offset.0, timestamp: commit.at.0, observed_at: commit.seen.0, lag: commit.lag }
+        Self {
+            offset: commit.offset.0,
+            timestamp: commit.at.0,
+            observed_at: commit.seen.0,
+            lag: commit.lag,
+        }
     }
 }
 
 impl GroupSeen {
-    pub(super) fn new(cluster: &str, group: &str, report: GroupReport, logs: &Cluster, has_committed: bool) -> Self {
+    pub(super) fn new(
+        cluster: &str,
+        group: &str,
+        report: GroupReport,
+        logs: &Cluster,
+        has_committed: bool,
+    ) -> Self {
         Self {
             cluster: cluster.to_owned(),
             group: group.to_owned(),
@@ -340,13 +361,23 @@ impl GroupSeen {
             total_lag: report.total_lag,
             deleted_unread: deleted_unread(&report, logs),
             max_time_lag: report.max_time_lag().map(ShownTimeLag::new),
-            partitions: report.partitions.into_iter().map(|partition| PartitionSeen::new(partition, logs)).collect(),
+            partitions: report
+                .partitions
+                .into_iter()
+                .map(|partition| PartitionSeen::new(partition, logs))
+                .collect(),
         }
     }
 }
 
 impl GroupSummary {
-    pub(super) fn new(cluster: &str, group: &str, report: GroupReport, logs: &Cluster, has_committed: bool) -> Self {
+    pub(super) fn new(
+        cluster: &str,
+        group: &str,
+        report: GroupReport,
+        logs: &Cluster,
+        has_committed: bool,
+    ) -> Self {
         Self {
             cluster: cluster.to_owned(),
             group: group.to_owned(),
@@ -364,7 +395,11 @@ impl GroupSummary {
 
 impl GroupCurve {
     pub(super) fn new(cluster: &str, group: &str, points: &[Point]) -> Self {
-        Self { cluster: cluster.to_owned(), group: group.to_owned(), points: points.iter().map(|(at, lag)| (at.0, *lag)).collect() }
+        Self {
+            cluster: cluster.to_owned(),
+            group: group.to_owned(),
+            points: points.iter().map(|(at, lag)| (at.0, *lag)).collect(),
+        }
     }
 
     /// How far it is behind now.
@@ -393,7 +428,10 @@ impl PartitionSeen {
 }
 
 fn deleted_unread(report: &GroupReport, logs: &Cluster) -> u64 {
-    report.partitions.iter().fold(0, |sum, partition| sum.saturating_add(logs.deleted_unread(partition)))
+    report
+        .partitions
+        .iter()
+        .fold(0, |sum, partition| sum.saturating_add(logs.deleted_unread(partition)))
 }
 
 impl ShownTimeLag {

@@ -1,9 +1,10 @@
 //! The handlers of the monitor's HTTP routes.
 
 use super::answers::{
-    Asked, Body, ClusterModule, ClusterSeen, Clusters, Consumers, Curves, Detail, EvaluatorModule, Everything, General, GroupCurve,
-    GroupSeen, GroupStatus, GroupSummary, HttpServer, Judged, LogLevel, Logging, Main, Module, Modules, Nothing, Offsets, PartitionDetail,
-    ShownCommit, StorageModule, Topics, Zookeeper,
+    Asked, Body, ClusterModule, ClusterSeen, Clusters, Consumers, Curves, Detail, EvaluatorModule,
+    Everything, General, GroupCurve, GroupSeen, GroupStatus, GroupSummary, HttpServer, Judged,
+    LogLevel, Logging, Main, Module, Modules, Nothing, Offsets, PartitionDetail, ShownCommit,
+    StorageModule, Topics, Zookeeper,
 };
 use super::metrics;
 use super::routes::Call;
@@ -32,7 +33,11 @@ const MODULE: &str = "default";
 impl Monitor {
     pub(super) fn page(&self, request: &Call) -> Answer {
         let link = if request.access.is_anonymous() { r#"<a href="login">Log in</a>"# } else { "" };
-        Answer { status: StatusCode::OK, content_type: HTML, body: PAGE.replace("<!--login-->", link) }
+        Answer {
+            status: StatusCode::OK,
+            content_type: HTML,
+            body: PAGE.replace("<!--login-->", link),
+        }
     }
 
     pub(super) fn metrics(&self, request: &Call) -> Answer {
@@ -44,7 +49,11 @@ impl Monitor {
     }
 
     pub(super) fn readiness(&self, _: &Call) -> Answer {
-        if self.is_ready() { Answer::text(StatusCode::OK, "READY") } else { Answer::text(StatusCode::SERVICE_UNAVAILABLE, "STARTING") }
+        if self.is_ready() {
+            Answer::text(StatusCode::OK, "READY")
+        } else {
+            Answer::text(StatusCode::SERVICE_UNAVAILABLE, "STARTING")
+        }
     }
 
     pub(super) fn all_groups(&self, request: &Call) -> Answer {
@@ -74,7 +83,13 @@ impl Monitor {
     /// Logs another level from now on.
     pub(super) fn set_log_level(&self, request: &Call) -> Answer {
         let Ok(LogLevel { level }) = serde_json::from_slice(&request.body) else {
-            return self.json(request, StatusCode::BAD_REQUEST, true, "could not decode message body", Nothing {});
+            return self.json(
+                request,
+                StatusCode::BAD_REQUEST,
+                true,
+                "could not decode message body",
+                Nothing {},
+            );
         };
         let wanted = match level.to_lowercase().as_str() {
             "trace" | "debug" => Some(Level::DEBUG),
@@ -92,16 +107,26 @@ impl Monitor {
     pub(super) fn main(&self, request: &Call) -> Answer {
         let server = |address| HttpServer { address, tls: "", timeout: LIFE_MAX.as_secs() };
         let main = Main {
-            general: General { access_control_allow_origin: self.allowed_origin().unwrap_or_default(), ..General::default() },
+            general: General {
+                access_control_allow_origin: self.allowed_origin().unwrap_or_default(),
+                ..General::default()
+            },
             logging: Logging { level: log_level(), ..Logging::default() },
             zookeeper: Zookeeper::default(),
-            httpserver: self.config.listen.iter().map(|(name, address)| (&**name, server(&**address))).collect(),
+            httpserver: self
+                .config
+                .listen
+                .iter()
+                .map(|(name, address)| (&**name, server(&**address)))
+                .collect(),
         };
         self.ok(request, "main config returned", main)
     }
 
     pub(super) fn cluster(&self, request @ Call { cluster, .. }: &Call) -> Answer {
-        let Some(watched) = self.config.clusters.get(cluster) else { return self.not_found(request, "cluster module not found") };
+        let Some(watched) = self.config.clusters.get(cluster) else {
+            return self.not_found(request, "cluster module not found");
+        };
         let module = ClusterModule {
             class_name: "kafka",
             servers: watched.servers.iter().map(ToString::to_string).collect(),
@@ -111,9 +136,13 @@ impl Monitor {
     }
 
     pub(super) fn topics(&self, request @ Call { cluster, access, .. }: &Call) -> Answer {
-        let topics = self
-            .seen(cluster)
-            .map(|seen| seen.cluster.topics().filter(|topic| access.sees_topic(topic)).map(ToString::to_string).collect());
+        let topics = self.seen(cluster).map(|seen| {
+            seen.cluster
+                .topics()
+                .filter(|topic| access.sees_topic(topic))
+                .map(ToString::to_string)
+                .collect()
+        });
         match topics {
             Some(topics) => self.ok(request, "topic list returned", Topics { topics }),
             None => self.not_found(request, "cluster not found"),
@@ -123,24 +152,40 @@ impl Monitor {
     pub(super) fn topic(&self, request @ Call { cluster, topic, .. }: &Call) -> Answer {
         let ends = self.seen(cluster).and_then(|seen| seen.cluster.ends(topic));
         match ends {
-            Some(ends) => self.ok(request, "topic offsets returned", Offsets { offsets: ends.into_iter().map(|(_, end)| end.0).collect() }),
+            Some(ends) => self.ok(
+                request,
+                "topic offsets returned",
+                Offsets { offsets: ends.into_iter().map(|(_, end)| end.0).collect() },
+            ),
             None => self.not_found(request, "cluster or topic not found"),
         }
     }
 
     pub(super) fn consumers_of(&self, request @ Call { cluster, topic, .. }: &Call) -> Answer {
         let is_visible = |group: &&str| request.access.sees_group(group);
-        let consumers = self.seen(cluster).map(|seen| seen.cluster.groups_of(topic).filter(is_visible).map(str::to_owned).collect());
+        let consumers = self.seen(cluster).map(|seen| {
+            seen.cluster.groups_of(topic).filter(is_visible).map(str::to_owned).collect()
+        });
         match consumers {
-            Some(consumers) => self.ok(request, "consumers of topic returned", Consumers { consumers }),
+            Some(consumers) => {
+                self.ok(request, "consumers of topic returned", Consumers { consumers })
+            }
             None => self.not_found(request, "cluster not found"),
         }
     }
 
     pub(super) fn consumers(&self, request @ Call { cluster, .. }: &Call) -> Answer {
         let consumers = self.seen(cluster).map(|seen| {
-            let overdue = seen.cluster.silent_groups().filter(|group| seen.cluster.established_report(group, self.now()).is_some());
-            seen.cluster.groups().chain(overdue).filter(|group| request.access.sees_group(group)).map(str::to_owned).collect()
+            let overdue = seen
+                .cluster
+                .silent_groups()
+                .filter(|group| seen.cluster.established_report(group, self.now()).is_some());
+            seen.cluster
+                .groups()
+                .chain(overdue)
+                .filter(|group| request.access.sees_group(group))
+                .map(str::to_owned)
+                .collect()
         });
         match consumers {
             Some(consumers) => self.ok(request, "consumer list returned", Consumers { consumers }),
@@ -149,7 +194,9 @@ impl Monitor {
     }
 
     pub(super) fn detail(&self, request @ Call { cluster, group, .. }: &Call) -> Answer {
-        let Some(report) = self.seen(cluster).and_then(|seen| seen.cluster.established_report(group, self.now())) else {
+        let Some(report) =
+            self.seen(cluster).and_then(|seen| seen.cluster.established_report(group, self.now()))
+        else {
             return self.not_found(request, "cluster or consumer not found");
         };
         let mut partitions = visible(report, &request.access).partitions;
@@ -166,17 +213,24 @@ impl Monitor {
 
     /// A window with its free places, which come first; without any commit there is no window.
     fn window(&self, commits: &[Commit]) -> Vec<Option<ShownCommit>> {
-        let free = if commits.is_empty() { 0 } else { self.config.settings.intervals.saturating_sub(commits.len()) };
+        let free = if commits.is_empty() {
+            0
+        } else {
+            self.config.settings.intervals.saturating_sub(commits.len())
+        };
         let commits = commits.iter().map(|commit| Some(ShownCommit::new(*commit)));
         std::iter::repeat_with(|| None).take(free).chain(commits).collect()
     }
 
     pub(super) fn status(&self, request @ Call { cluster, group, .. }: &Call, all: bool) -> Answer {
         let seen = self.seen(cluster);
-        let report = seen.as_ref().and_then(|seen| seen.cluster.established_report(group, self.now()));
+        let report =
+            seen.as_ref().and_then(|seen| seen.cluster.established_report(group, self.now()));
         let report = report.map(|report| visible(report, &request.access));
         let (status, judged) = match report.as_ref().zip(seen) {
-            Some((report, seen)) => (StatusCode::OK, GroupStatus::new(cluster, group, report, &seen.cluster, all)),
+            Some((report, seen)) => {
+                (StatusCode::OK, GroupStatus::new(cluster, group, report, &seen.cluster, all))
+            }
             None => (StatusCode::NOT_FOUND, GroupStatus::not_found(cluster, group)),
         };
         self.json(request, status, false, "consumer status returned", Judged { status: judged })
@@ -193,7 +247,9 @@ impl Monitor {
     }
 
     pub(super) fn consumer(&self, request: &Call) -> Answer {
-        let Some(module) = self.details.consumers.get(&request.module) else { return self.not_found(request, "consumer module not found") };
+        let Some(module) = self.details.consumers.get(&request.module) else {
+            return self.not_found(request, "consumer module not found");
+        };
         self.ok(request, "consumer module detail returned", Module { module })
     }
 
@@ -201,7 +257,8 @@ impl Monitor {
         let Some(hook) = self.config.hooks.iter().find(|hook| hook.name == request.module) else {
             return self.not_found(request, "notifier module not found");
         };
-        let module = hook.shown(&self.details.notifiers.get(&hook.name).cloned().unwrap_or_default());
+        let module =
+            hook.shown(&self.details.notifiers.get(&hook.name).cloned().unwrap_or_default());
         self.ok(request, "notifier module detail returned", Module { module })
     }
 
@@ -224,13 +281,20 @@ impl Monitor {
             return self.not_found(request, "evaluator module not found");
         }
         let settings = &self.config.settings;
-        let module =
-            EvaluatorModule { class_name: "caching", allowed_lag: settings.allowed_lag, minimum_complete: settings.minimum_complete };
+        let module = EvaluatorModule {
+            class_name: "caching",
+            allowed_lag: settings.allowed_lag,
+            minimum_complete: settings.minimum_complete,
+        };
         self.ok(request, "evaluator module detail returned", Module { module })
     }
 
     /// All groups, those that never committed too, the worst first, each as `show` makes it.
-    fn everything<G>(&self, access: &Access, show: impl Fn(&str, &str, GroupReport, &Cluster, bool) -> G) -> Everything<G> {
+    fn everything<G>(
+        &self,
+        access: &Access,
+        show: impl Fn(&str, &str, GroupReport, &Cluster, bool) -> G,
+    ) -> Everything<G> {
         let now = self.now();
         let (mut clusters, mut groups) = (Vec::new(), Vec::new());
         for name in self.names() {
@@ -238,11 +302,20 @@ impl Monitor {
             clusters.push(ClusterSeen {
                 cluster: name.to_owned(),
                 seen_ms_ago: seen.looked.map(|looked| now.0.saturating_sub(looked.0).max(0)),
-                failure: seen.failed.clone().map(|why| if access.sees_cluster() { why } else { HIDDEN_FAILURE.to_owned() }),
+                failure: seen
+                    .failed
+                    .clone()
+                    .map(|why| if access.sees_cluster() { why } else { HIDDEN_FAILURE.to_owned() }),
             });
             for group in seen.cluster.all_groups().filter(|group| access.sees_group(group)) {
-                let Some((report, has_committed)) = any_report(&seen.cluster, group, now, access) else { continue };
-                groups.push((Reverse((report.worst(), report.total_lag)), show(name, group, report, &seen.cluster, has_committed)));
+                let Some((report, has_committed)) = any_report(&seen.cluster, group, now, access)
+                else {
+                    continue;
+                };
+                groups.push((
+                    Reverse((report.worst(), report.total_lag)),
+                    show(name, group, report, &seen.cluster, has_committed),
+                ));
             }
         }
         groups.shared_sort_by_key(|(rank, _)| *rank);
@@ -267,7 +340,9 @@ impl Monitor {
         for cluster in self.names() {
             let seen = self.seen(cluster).expect("it is one of its names");
             let names = seen.cluster.all_groups().filter(|group| request.access.sees_group(group));
-            groups.extend(names.map(|group| GroupCurve::new(cluster, group, seen.cluster.curve(group))));
+            groups.extend(
+                names.map(|group| GroupCurve::new(cluster, group, seen.cluster.curve(group))),
+            );
         }
         groups.shared_sort_by_key(|curve| Reverse(curve.newest()));
         groups.truncate(CURVES_MAX);
@@ -282,17 +357,31 @@ impl Monitor {
         self.json(request, StatusCode::NOT_FOUND, true, message, Nothing {})
     }
 
-    fn json(&self, request: &Call, status: StatusCode, error: bool, message: &str, content: impl Serialize) -> Answer {
+    fn json(
+        &self,
+        request: &Call,
+        status: StatusCode,
+        error: bool,
+        message: &str,
+        content: impl Serialize,
+    ) -> Answer {
         let request = Asked { url: &request.path, host: &self.host };
-        let body = serde_json::to_string(&Body { error, message, content, request }).expect("names and numbers can be written");
+        let body = serde_json::to_string(&Body { error, message, content, request })
+            .expect("names and numbers can be written");
         Answer { status, content_type: JSON, body }
     }
 }
 
 /// A group as the sender may see it, and whether it has committed.
-fn any_report(cluster: &Cluster, group: &str, now: Timestamp, access: &Access) -> Option<(GroupReport, bool)> {
+fn any_report(
+    cluster: &Cluster,
+    group: &str,
+    now: Timestamp,
+    access: &Access,
+) -> Option<(GroupReport, bool)> {
     let committed = cluster.report(group, now).map(|report| (report, true));
-    let (report, has_committed) = committed.or_else(|| Some((cluster.silent_report(group, now)?, false)))?;
+    let (report, has_committed) =
+        committed.or_else(|| Some((cluster.silent_report(group, now)?, false)))?;
     Some((visible(report, access), has_committed))
 }
 

@@ -16,7 +16,8 @@ use std::collections::BTreeSet;
 
 /// Records taken at once.
 const RECORDS_AT_ONCE: usize = 5000;
-/// How long a topic is left alone after a fetch was denied. Each attempt adds to the broker's audit log.
+/// How long a topic is left alone after a fetch was denied. Each attempt adds to the broker's audit
+/// log.
 pub(super) const DENIED_PAUSE: std::time::Duration = std::time::Duration::from_mins(10);
 
 /// An offset that a group has committed.
@@ -37,17 +38,35 @@ pub(super) struct Commits {
 }
 
 impl Commits {
-    /// Reads all `partitions` of the topic from their beginning, which the cleaner keeps small: who commits rarely is there with the time at which he did.
-    pub(super) fn new(servers: Vec<Address>, connector: Connector, partitions: usize, clock: Clock) -> Self {
+    /// Reads all `partitions` of the topic from their beginning, which the cleaner keeps small: who
+    /// commits rarely is there with the time at which he did.
+    pub(super) fn new(
+        servers: Vec<Address>,
+        connector: Connector,
+        partitions: usize,
+        clock: Clock,
+    ) -> Self {
         let mut seed = [0; 8];
         getrandom::fill(&mut seed).expect("the system gives random bytes");
         let common = Common { client_id: "klamm-lag".to_owned(), ..Common::new(servers) };
         // The offsets of an aborted transaction were never the group's.
-        let config = Config { reset: Reset::Earliest, isolation: Isolation::ReadCommitted, ..Config::new(common) };
-        let mut client = Client::with_connector(Consumer::new(config, u64::from_le_bytes(seed)), clock, "klamm-lag", connector);
-        let parts: BTreeSet<_> = (0_i32..).take(partitions).map(|n| TopicPartition::new(OFFSETS_TOPIC, n)).collect();
+        let config = Config {
+            reset: Reset::Earliest,
+            isolation: Isolation::ReadCommitted,
+            ..Config::new(common)
+        };
+        let mut client = Client::with_connector(
+            Consumer::new(config, u64::from_le_bytes(seed)),
+            clock,
+            "klamm-lag",
+            connector,
+        );
+        let parts: BTreeSet<_> =
+            (0_i32..).take(partitions).map(|n| TopicPartition::new(OFFSETS_TOPIC, n)).collect();
         client.tell(Command::Assign { parts: parts.clone() });
-        parts.into_iter().for_each(|part| client.tell(Command::Seek { part, to: Target::Earliest }));
+        parts
+            .into_iter()
+            .for_each(|part| client.tell(Command::Seek { part, to: Target::Earliest }));
         client.tell(Command::Poll { max_records: RECORDS_AT_ONCE });
         Self { client, paused_until: None }
     }
@@ -74,7 +93,8 @@ impl Commits {
             }
             Event::Refused { error } => {
                 tracing::warn!(
-                    "cannot read `{OFFSETS_TOPIC}` ({}); allow Read on it, or commits between two polls are missed",
+                    "cannot read `{OFFSETS_TOPIC}` ({}); allow Read on it, or commits between two \
+                     polls are missed",
                     error.name()
                 );
                 self.paused_until = Some(tokio::time::Instant::now() + DENIED_PAUSE);
@@ -93,11 +113,14 @@ impl Commits {
     pub(super) fn is_at_end(&self) -> bool {
         let machine = self.client.machine();
         self.paused_until.is_some()
-            || machine.positions().all(|(part, position)| position.zip(machine.high(part)).is_some_and(|(at, high)| at >= high))
+            || machine.positions().all(|(part, position)| {
+                position.zip(machine.high(part)).is_some_and(|(at, high)| at >= high)
+            })
     }
 }
 
-/// What a record says of an offset. One that was deleted is told by its coordinator, and of other records nothing is needed.
+/// What a record says of an offset. One that was deleted is told by its coordinator, and of other
+/// records nothing is needed.
 fn committed(record: Record) -> Option<Committed> {
     let record = CoordinatorRecord::decode(record.payload.key?, record.payload.value).ok()??;
     let CoordinatorRecord::OffsetCommit(key, Some(value)) = record else { return None };
@@ -113,17 +136,42 @@ mod tests {
     use klamm_protocol::wire::records::coordinator::{OffsetCommitKey, OffsetCommitValue};
 
     fn record((key, value): (bytes::Bytes, Option<bytes::Bytes>)) -> Record {
-        Record { offset: Offset(1), timestamp: Timestamp(1), payload: Payload { key: Some(key), value, ..Payload::default() } }
+        Record {
+            offset: Offset(1),
+            timestamp: Timestamp(1),
+            payload: Payload { key: Some(key), value, ..Payload::default() },
+        }
     }
 
     #[test]
     fn only_commits_are_read() {
-        let key = OffsetCommitKey { group: "g".to_owned(), topic: "t".to_owned(), partition: PartitionIndex(3) };
-        let value = OffsetCommitValue { offset: Offset(7), commit_timestamp: Timestamp(99), ..OffsetCommitValue::default() };
+        let key = OffsetCommitKey {
+            group: "g".to_owned(),
+            topic: "t".to_owned(),
+            partition: PartitionIndex(3),
+        };
+        let value = OffsetCommitValue {
+            offset: Offset(7),
+            commit_timestamp: Timestamp(99),
+            ..OffsetCommitValue::default()
+        };
         let made = CoordinatorRecord::OffsetCommit(key.clone(), Some(value)).encode();
-        let expected = Committed { group: "g".to_owned(), part: TopicPartition::new("t", 3), offset: Offset(7), at: Timestamp(99) };
+        let expected = Committed {
+            group: "g".to_owned(),
+            part: TopicPartition::new("t", 3),
+            offset: Offset(7),
+            at: Timestamp(99),
+        };
         assert_eq!(committed(record(made)), Some(expected));
-        assert_eq!(committed(record(CoordinatorRecord::OffsetCommit(key, None).encode())), None, "it was deleted");
-        assert_eq!(committed(record((bytes::Bytes::from_static(b"\x7f\0"), None))), None, "of a kind that nobody knows");
+        assert_eq!(
+            committed(record(CoordinatorRecord::OffsetCommit(key, None).encode())),
+            None,
+            "it was deleted"
+        );
+        assert_eq!(
+            committed(record((bytes::Bytes::from_static(b"\x7f\0"), None))),
+            None,
+            "of a kind that nobody knows"
+        );
     }
 }

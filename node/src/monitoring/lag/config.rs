@@ -43,7 +43,8 @@ pub struct Watched {
     pub groups: Groups,
 }
 
-/// A filter for groups: those pass that match every `allow` and no `deny`, and pass one of the alternatives if there are any.
+/// A filter for groups: those pass that match every `allow` and no `deny`, and pass one of the
+/// alternatives if there are any.
 #[derive(Clone, Debug, Default)]
 pub struct Groups {
     allow: Vec<Regex>,
@@ -58,19 +59,31 @@ impl Groups {
     pub fn has(&self, group: &str) -> bool {
         self.allow.iter().all(|pattern| pattern.is_match(group))
             && !self.deny.iter().any(|pattern| pattern.is_match(group))
-            && (self.alternatives.is_empty() || self.alternatives.iter().any(|groups| groups.has(group)))
+            && (self.alternatives.is_empty()
+                || self.alternatives.iter().any(|groups| groups.has(group)))
     }
 
     /// Takes a section's `group-allowlist` and `group-denylist`.
     pub(super) fn read(section: &mut Section<'_>) -> Result<Self, String> {
         let mut patterns = |key, old_key| -> Result<Vec<Regex>, String> {
             if section.text(old_key)?.is_some() {
-                return Err(section.error(format!("`{old_key}` is no longer read; rename it to `{key}`")));
+                return Err(
+                    section.error(format!("`{old_key}` is no longer read; rename it to `{key}`"))
+                );
             }
-            let compile = |pattern: String| Regex::new(&pattern).map_err(|e| format!("`{key}`: {e}"));
-            section.text(key)?.into_iter().map(compile).collect::<Result<_, _>>().map_err(|why| section.error(why))
+            let compile =
+                |pattern: String| Regex::new(&pattern).map_err(|e| format!("`{key}`: {e}"));
+            section
+                .text(key)?
+                .into_iter()
+                .map(compile)
+                .collect::<Result<_, _>>()
+                .map_err(|why| section.error(why))
         };
-        let (allow, deny) = (patterns("group-allowlist", "group-whitelist")?, patterns("group-denylist", "group-blacklist")?);
+        let (allow, deny) = (
+            patterns("group-allowlist", "group-whitelist")?,
+            patterns("group-denylist", "group-blacklist")?,
+        );
         Ok(Self { allow, deny, alternatives: Vec::new() })
     }
 
@@ -94,7 +107,11 @@ impl Config {
     /// One cluster, with everything else at its default; listens nowhere.
     #[must_use]
     pub fn of(cluster: &str, server: Address) -> Self {
-        let watched = Watched { servers: vec![server], offset_refresh: OFFSET_REFRESH, groups: Groups::default() };
+        let watched = Watched {
+            servers: vec![server],
+            offset_refresh: OFFSET_REFRESH,
+            groups: Groups::default(),
+        };
         Self {
             clusters: [(cluster.to_owned(), watched)].into(),
             settings: Settings::default(),
@@ -106,7 +123,8 @@ impl Config {
         }
     }
 
-    /// Parses the text of a file. [`ConfigFile`] also keeps its warnings and the notifiers' `extra-ca`, `noverify` and `auth-type`.
+    /// Parses the text of a file. [`ConfigFile`] also keeps its warnings and the notifiers'
+    /// `extra-ca`, `noverify` and `auth-type`.
     ///
     /// # Errors
     /// One or more lines: what is wrong, and where.
@@ -130,8 +148,14 @@ mod tests {
         let config = Config::parse(LEAST).expect("enough");
         assert_eq!(config.settings, Settings::default());
         assert_eq!(config.clusters["local"].offset_refresh, Duration::from_secs(10));
-        assert_eq!(config.clusters["local"].servers, [Address { host: "127.0.0.1".into(), port: 9092 }]);
-        assert_eq!(config.listen, BTreeMap::from([("default".to_owned(), "127.0.0.1:8000".to_owned())]));
+        assert_eq!(
+            config.clusters["local"].servers,
+            [Address { host: "127.0.0.1".into(), port: 9092 }]
+        );
+        assert_eq!(
+            config.listen,
+            BTreeMap::from([("default".to_owned(), "127.0.0.1:8000".to_owned())])
+        );
         assert!(config.ignored.is_empty());
     }
 
@@ -174,45 +198,79 @@ mod tests {
             minimum-complete = 0.5
         "#;
         let config = Config::parse(text).expect("it is Burrow's");
-        assert_eq!((config.settings.intervals, config.settings.min_distance), (15, Duration::from_secs(1)));
+        assert_eq!(
+            (config.settings.intervals, config.settings.min_distance),
+            (15, Duration::from_secs(1))
+        );
         assert_eq!((config.settings.allowed_lag, config.settings.minimum_complete), (2, 0.5));
         assert_eq!(config.listen.into_values().collect::<Vec<_>>(), ["0.0.0.0:8000"]);
         assert_eq!(config.allowed_origin.as_deref(), Some("pages.example.org"));
         let local = &config.clusters["local"];
         assert_eq!((local.servers.len(), local.offset_refresh), (2, Duration::from_secs(30)));
         assert!(local.groups.has("billing") && !local.groups.has("console-consumer-7"));
-        let ignored =
-            ["general.pidfile", "logging", "zookeeper", "client-profile", "cluster.topic-refresh", "consumer.servers", "storage.workers"];
+        let ignored = [
+            "general.pidfile",
+            "logging",
+            "zookeeper",
+            "client-profile",
+            "cluster.topic-refresh",
+            "consumer.servers",
+            "storage.workers",
+        ];
         assert_eq!(config.ignored, ignored);
     }
 
     #[test]
     fn a_group_must_match_the_allowed_and_not_the_denied() {
-        let more =
-            "[consumer.x]\ncluster = 'local'\ngroup-allowlist = '^team-'\ngroup-denylist = 'test$'\n[storage.x]\ngroup-denylist = 'old'";
+        let more = "[consumer.x]\ncluster = 'local'\ngroup-allowlist = '^team-'\ngroup-denylist = \
+                    'test$'\n[storage.x]\ngroup-denylist = 'old'";
         let config = Config::parse(&format!("{LEAST}{more}")).expect("good");
-        let seen = ["team-a", "team-a-test", "a", "team-old"].map(|group| config.clusters["local"].groups.has(group));
+        let seen = ["team-a", "team-a-test", "a", "team-old"]
+            .map(|group| config.clusters["local"].groups.has(group));
         assert_eq!(seen, [true, false, false, false]);
     }
 
     #[test]
     fn what_would_be_missed_is_refused() {
-        assert!(refused("client-profile = 'x'\n[client-profile.x]\ntls = 'y'").contains("there is no `[tls.y]`"));
-        assert!(refused("[httpserver.x]\naddress = ':1'\ntls = 'y'").contains("there is no `[tls.y]`"));
-        assert!(refused("[httpserver.x]\nuser = 'me'\npass = 'y'").contains("`username` and `password`"));
+        assert!(
+            refused("client-profile = 'x'\n[client-profile.x]\ntls = 'y'")
+                .contains("there is no `[tls.y]`")
+        );
+        assert!(
+            refused("[httpserver.x]\naddress = ':1'\ntls = 'y'").contains("there is no `[tls.y]`")
+        );
+        assert!(
+            refused("[httpserver.x]\nuser = 'me'\npass = 'y'")
+                .contains("`username` and `password`")
+        );
         assert!(refused("[notifier.x]\nclass-name = 'email'").contains("`server` is missing"));
-        assert!(refused("[notifier.x]\nurl-open = 'http://example.org'\nusername = 'me'").contains("without TLS"));
-        assert!(refused("[notifier.x]\nurl-open = 'http://me:pw@example.org'").contains("without TLS"));
+        assert!(
+            refused("[notifier.x]\nurl-open = 'http://example.org'\nusername = 'me'")
+                .contains("without TLS")
+        );
+        assert!(
+            refused("[notifier.x]\nurl-open = 'http://me:pw@example.org'").contains("without TLS")
+        );
     }
 
     #[test]
     fn mistakes_are_named() {
         assert!(refused("[storage.x]\nintervals = 0").contains("expected 1 to"));
         assert!(refused("[consumer.x]\ncluster = 'lcoal'").contains("no cluster `lcoal`"));
-        assert!(refused("[consumer.x]\ncluster = 'local'\nclient-profile = 'y'").contains("no client-profile `y`"));
-        assert!(refused("[consumer.x]\ncluster = 'local'\ngroup-denylist = '('").contains("consumer.x: `group-denylist`"));
+        assert!(
+            refused("[consumer.x]\ncluster = 'local'\nclient-profile = 'y'")
+                .contains("no client-profile `y`")
+        );
+        assert!(
+            refused("[consumer.x]\ncluster = 'local'\ngroup-denylist = '('")
+                .contains("consumer.x: `group-denylist`")
+        );
         assert!(refused("[storage.a]\n[storage.b]").contains("one `[storage.NAME]`"));
         assert!(Config::parse("").expect_err("nothing to do").contains("no cluster"));
-        assert!(Config::parse("[cluster.x]\nservers = ['localhost']").expect_err("no port").contains("expected HOST:PORT"));
+        assert!(
+            Config::parse("[cluster.x]\nservers = ['localhost']")
+                .expect_err("no port")
+                .contains("expected HOST:PORT")
+        );
     }
 }

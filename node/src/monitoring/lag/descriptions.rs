@@ -1,4 +1,5 @@
-//! Asks a coordinator for the owners of partitions, with the API of each group's type, and for the start offsets of share groups.
+//! Asks a coordinator for the owners of partitions, with the API of each group's type, and for the
+//! start offsets of share groups.
 
 use super::look::{Offsets, committed};
 use super::owners;
@@ -8,7 +9,9 @@ use klamm_protocol::address::Address;
 use klamm_protocol::topic::TopicPartition;
 use klamm_protocol::wire::api::consumer_group_describe::ConsumerGroupDescribeRequest;
 use klamm_protocol::wire::api::describe_groups::DescribeGroupsRequest;
-use klamm_protocol::wire::api::describe_share_group_offsets::{DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup};
+use klamm_protocol::wire::api::describe_share_group_offsets::{
+    DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup,
+};
 use klamm_protocol::wire::api::share_group_describe::ShareGroupDescribeRequest;
 use klamm_protocol::wire::api::streams_group_describe::StreamsGroupDescribeRequest;
 use klamm_protocol::{Request, Response};
@@ -23,17 +26,38 @@ pub(super) async fn owners(
     group_ids: Vec<String>,
 ) -> Result<Vec<(String, BTreeMap<TopicPartition, Owner>)>, String> {
     let (request, version): (Request, _) = match kind {
-        "consumer" => (ConsumerGroupDescribeRequest { group_ids, include_authorized_operations: false }.into(), 1),
-        "share" => (ShareGroupDescribeRequest { group_ids, include_authorized_operations: false }.into(), 1),
-        "streams" => (StreamsGroupDescribeRequest { group_ids, include_authorized_operations: false }.into(), 0),
-        _ => (DescribeGroupsRequest { groups: group_ids, include_authorized_operations: false }.into(), 6),
+        "consumer" => (
+            ConsumerGroupDescribeRequest { group_ids, include_authorized_operations: false }.into(),
+            1,
+        ),
+        "share" => (
+            ShareGroupDescribeRequest { group_ids, include_authorized_operations: false }.into(),
+            1,
+        ),
+        "streams" => (
+            StreamsGroupDescribeRequest { group_ids, include_authorized_operations: false }.into(),
+            0,
+        ),
+        _ => (
+            DescribeGroupsRequest { groups: group_ids, include_authorized_operations: false }
+                .into(),
+            6,
+        ),
     };
     macro_rules! each {
         ($response:ident, $owners:path) => {{
             let described = $response.groups.iter().filter(|group| group.error_code.is_none());
-            let owner = |host: &str, client_id: &str| Owner { host: host.to_owned(), client_id: client_id.to_owned() };
+            let owner = |host: &str, client_id: &str| Owner {
+                host: host.to_owned(),
+                client_id: client_id.to_owned(),
+            };
             described
-                .map(|group| (group.group_id.clone(), $owners(group, |member| owner(&member.client_host, &member.client_id))))
+                .map(|group| {
+                    (
+                        group.group_id.clone(),
+                        $owners(group, |member| owner(&member.client_host, &member.client_id)),
+                    )
+                })
                 .collect()
         }};
     }
@@ -46,14 +70,31 @@ pub(super) async fn owners(
     })
 }
 
-/// A share group's start offset takes the place of a committed offset: the delivery of every record below it is complete.
-pub(super) async fn start_offsets(admin: &mut Admin, at: &Address, groups: &[String]) -> Result<Vec<(String, Offsets)>, String> {
-    let groups = groups.iter().map(|group| DescribeShareGroupOffsetsRequestGroup { group_id: group.clone(), topics: None }).collect();
+/// A share group's start offset takes the place of a committed offset: the delivery of every record
+/// below it is complete.
+pub(super) async fn start_offsets(
+    admin: &mut Admin,
+    at: &Address,
+    groups: &[String],
+) -> Result<Vec<(String, Offsets)>, String> {
+    let groups = groups
+        .iter()
+        .map(|group| DescribeShareGroupOffsetsRequestGroup {
+            group_id: group.clone(),
+            topics: None,
+        })
+        .collect();
     let response = admin.send_to(at, DescribeShareGroupOffsetsRequest { groups }.into(), 0).await?;
-    let Response::DescribeShareGroupOffsets(response) = response else { return Err(unexpected_response(&response)) };
+    let Response::DescribeShareGroupOffsets(response) = response else {
+        return Err(unexpected_response(&response));
+    };
     let found = response.groups.iter().filter_map(|group| {
-        let partitions = group.topics.iter().flat_map(|topic| topic.partitions.iter().map(|it| (topic.topic_name.as_str(), it)));
-        let offsets = partitions.map(|(topic, it)| (topic, it.partition_index, it.start_offset, it.error_code));
+        let partitions = group
+            .topics
+            .iter()
+            .flat_map(|topic| topic.partitions.iter().map(|it| (topic.topic_name.as_str(), it)));
+        let offsets = partitions
+            .map(|(topic, it)| (topic, it.partition_index, it.start_offset, it.error_code));
         Some((group.group_id.clone(), committed(group.error_code, offsets)?))
     });
     Ok(found.collect())

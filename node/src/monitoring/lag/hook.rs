@@ -1,4 +1,5 @@
-//! Sends notifications about unhealthy groups by HTTP or email. [`klamm_client::lag::notify`] decides when.
+//! Sends notifications about unhealthy groups by HTTP or email. [`klamm_client::lag::notify`]
+//! decides when.
 
 use super::answers::GroupStatus;
 use super::mail::Relay;
@@ -24,10 +25,12 @@ use tracing::{debug, warn};
 /// The default template for mail.
 const MAIL_TEMPLATE: &str = "Subject: {{ group }} in {{ cluster }}: {{ result.status }}
 
-The consumer group {{ group }} in {{ cluster }} is {{ result.status }}, {{ result.totallag }} messages behind.
+The consumer group {{ group }} in {{ cluster }} is {{ result.status }}, {{ result.totallag }} \
+                             messages behind.
 {% for part in result.partitions %}
-{{ part.topic }} {{ part.partition }}: {{ part.status }}, {{ part.current_lag }} behind\
-{% if part.deleted_unread %}, {{ part.deleted_unread }} deleted before they were consumed{% endif %}{% endfor %}
+{{ part.topic }} {{ part.partition }}: {{ part.status }}, {{ part.current_lag }} behind{% if \
+                             part.deleted_unread %}, {{ part.deleted_unread }} deleted before \
+                             they were consumed{% endif %}{% endfor %}
 ";
 
 /// One receiver, and what it was told.
@@ -85,11 +88,13 @@ impl Bell {
     pub fn new(hook: Hook, monitor: Arc<Monitor>) -> Result<Self, String> {
         let cannot = |why| format!("notifier.{}: {why}", hook.name);
         let open = load(hook.template_open.as_ref(), &hook.way).map_err(cannot)?;
-        let close = load(hook.template_close.as_ref().filter(|_| hook.rules.send_close), &hook.way).map_err(cannot)?;
+        let close = load(hook.template_close.as_ref().filter(|_| hook.rules.send_close), &hook.way)
+            .map_err(cannot)?;
         let sender = AssertUnwindSafe(Sender::new(&hook, &monitor).map_err(cannot)?);
         let mut first = [0; 8];
         getrandom::fill(&mut first).expect("the system gives random bytes");
-        let notifier = |name: &str| (name.to_owned(), Notifier::new(hook.rules, u64::from_le_bytes(first)));
+        let notifier =
+            |name: &str| (name.to_owned(), Notifier::new(hook.rules, u64::from_le_bytes(first)));
         let told = monitor.names().map(notifier).collect();
         Ok(Self { hook, open, close, sender, monitor, told, turns: Turns::default() })
     }
@@ -111,17 +116,28 @@ impl Bell {
             self.turns.on_sent(&due.group, &due.notice, outcome.is_ok());
             let (name, (cluster, group)) = (&self.hook.name, &due.group);
             match outcome {
-                Ok(()) => debug!("notifier.{name}: sent a notification for group {group:?} in cluster {cluster:?}"),
+                Ok(()) => debug!(
+                    "notifier.{name}: sent a notification for group {group:?} in cluster \
+                     {cluster:?}"
+                ),
                 Err(Failure::Other(why)) => {
-                    warn!("notifier.{name}: cannot send a notification for group {group:?} in cluster {cluster:?}: {why}");
+                    warn!(
+                        "notifier.{name}: cannot send a notification for group {group:?} in \
+                         cluster {cluster:?}: {why}"
+                    );
                     self.postpone(&due);
                 }
                 Err(Failure::RateLimited(pause)) => {
                     queue.push_back(due);
                     tokio::time::sleep(pause).await;
-                    // The groups are evaluated again, so that the rest is current and new incidents do not wait for it.
+                    // The groups are evaluated again, so that the rest is current and new incidents
+                    // do not wait for it.
                     if began.elapsed() >= self.hook.interval {
-                        warn!("notifier.{name}: the receiver limits its rate; postponing {} notification(s)", queue.len());
+                        warn!(
+                            "notifier.{name}: the receiver limits its rate; postponing {} \
+                             notification(s)",
+                            queue.len()
+                        );
                         return queue.iter().for_each(|due| self.postpone(due));
                     }
                 }
@@ -167,7 +183,9 @@ impl Bell {
         match &self.sender.0 {
             Sender::Mail(relay) => {
                 let (relay, text) = (relay.clone(), text.expect("mail has a default template"));
-                Ok(tokio::task::spawn_blocking(move || relay.send(&text)).await.map_err(|e| e.to_string())??)
+                Ok(tokio::task::spawn_blocking(move || relay.send(&text))
+                    .await
+                    .map_err(|e| e.to_string())??)
             }
             Sender::Http(webhook) => {
                 let (method, url) = if notice.is_close { &webhook.close } else { &webhook.open };
@@ -178,7 +196,9 @@ impl Bell {
                 match requested_pause(response.status(), response.headers(), self.monitor.now()) {
                     Some(pause) => Err(Failure::RateLimited(pause)),
                     None if response.status().is_success() => Ok(()),
-                    None => Err(format!("{} responded with {}", origin(&url), response.status()).into()),
+                    None => {
+                        Err(format!("{} responded with {}", origin(&url), response.status()).into())
+                    }
                 }
             }
         }
@@ -189,11 +209,17 @@ impl Sender {
     fn new(hook: &Hook, monitor: &Monitor) -> Result<Self, String> {
         let security = monitor.details.notifiers.get(&hook.name).cloned().unwrap_or_default();
         match &hook.way {
-            Way::Email(mail) => Ok(Self::Mail(Arc::new(Relay::new(mail.clone(), &security, hook.timeout)?))),
+            Way::Email(mail) => {
+                Ok(Self::Mail(Arc::new(Relay::new(mail.clone(), &security, hook.timeout)?)))
+            }
             Way::Http { open, close, headers } => {
-                let client = Client::new(Trust::new(security.extra_ca.as_deref(), security.noverify)?)?;
-                let target =
-                    |call: &Call| Template::new(&call.url).map(|url| (call.method.clone(), url)).map_err(|why| format!("URL: {why}"));
+                let client =
+                    Client::new(Trust::new(security.extra_ca.as_deref(), security.noverify)?)?;
+                let target = |call: &Call| {
+                    Template::new(&call.url)
+                        .map(|url| (call.method.clone(), url))
+                        .map_err(|why| format!("URL: {why}"))
+                };
                 let (open, close) = (target(open)?, target(close.as_ref().unwrap_or(open))?);
                 Ok(Self::Http(Box::new(Webhook { client, open, close, headers: headers.clone() })))
             }
@@ -204,7 +230,8 @@ impl Sender {
 impl Webhook {
     /// The body, with values escaped for its content type.
     fn body(&self, text: &Rendered) -> String {
-        let content_type = self.headers.iter().find(|(name, _)| name.eq_ignore_ascii_case("content-type"));
+        let content_type =
+            self.headers.iter().find(|(name, _)| name.eq_ignore_ascii_case("content-type"));
         match content_type.map_or_else(|| "json".to_owned(), |(_, value)| value.to_lowercase()) {
             name if name.contains("json") => text.json(),
             name if name.contains("x-www-form-urlencoded") => text.form(),
@@ -223,7 +250,10 @@ impl std::fmt::Debug for Webhook {
 
 /// The template in a file, or the default one if the notifier's class has any.
 fn load(path: Option<&PathBuf>, way: &Way) -> Result<Option<Template>, String> {
-    let Some(path) = path else { return matches!(way, Way::Email(_)).then(|| Template::new(MAIL_TEMPLATE)).transpose() };
-    let text = std::fs::read_to_string(path).map_err(|e| format!("cannot read {}: {e}", path.display()))?;
+    let Some(path) = path else {
+        return matches!(way, Way::Email(_)).then(|| Template::new(MAIL_TEMPLATE)).transpose();
+    };
+    let text = std::fs::read_to_string(path)
+        .map_err(|e| format!("cannot read {}: {e}", path.display()))?;
     Template::new(&text).map(Some).map_err(|why| format!("{}: {why}", path.display()))
 }

@@ -27,7 +27,9 @@ struct KeptCluster {
 
 impl From<Past> for KeptCluster {
     fn from(past: Past) -> Self {
-        let lags = past.lags.into_iter().map(|(group, points)| (group, points.into_iter().map(|(at, lag)| (at.0, lag)).collect()));
+        let lags = past.lags.into_iter().map(|(group, points)| {
+            (group, points.into_iter().map(|(at, lag)| (at.0, lag)).collect())
+        });
         let mut kept = Self { lags: lags.collect(), ends: BTreeMap::new() };
         for (part, points) in past.ends {
             let points = points.into_iter().map(|(at, end)| (at.0, end.0)).collect();
@@ -39,11 +41,16 @@ impl From<Past> for KeptCluster {
 
 impl From<KeptCluster> for Past {
     fn from(kept: KeptCluster) -> Self {
-        let lags = kept.lags.into_iter().map(|(group, points)| (group, points.into_iter().map(|(at, lag)| (Timestamp(at), lag)).collect()));
+        let lags = kept.lags.into_iter().map(|(group, points)| {
+            (group, points.into_iter().map(|(at, lag)| (Timestamp(at), lag)).collect())
+        });
         let ends = kept.ends.into_iter().flat_map(|(topic, partitions)| {
             let part = move |partition| TopicPartition::new(topic.as_str(), partition);
             partitions.into_iter().map(move |(partition, points)| {
-                (part(partition), points.into_iter().map(|(at, end)| (Timestamp(at), Offset(end))).collect())
+                (
+                    part(partition),
+                    points.into_iter().map(|(at, end)| (Timestamp(at), Offset(end))).collect(),
+                )
             })
         });
         Self { lags: lags.collect(), ends: ends.collect() }
@@ -56,10 +63,15 @@ impl Monitor {
     /// # Errors
     /// One line: the folder cannot be used, or the file is none of ours.
     pub fn recall(&self, folder: &Path) -> Result<(), String> {
-        fs::create_dir_all(folder).map_err(|e| format!("cannot create {}: {e}", folder.display()))?;
+        fs::create_dir_all(folder)
+            .map_err(|e| format!("cannot create {}: {e}", folder.display()))?;
         let path = folder.join(FILE);
-        let cannot =
-            |why: &dyn std::fmt::Display| format!("cannot use {}: {why}; move it away to start with an empty history", path.display());
+        let cannot = |why: &dyn std::fmt::Display| {
+            format!(
+                "cannot use {}: {why}; move it away to start with an empty history",
+                path.display()
+            )
+        };
         let text = match fs::read(&path) {
             Ok(text) => text,
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(()),

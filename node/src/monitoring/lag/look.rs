@@ -1,6 +1,8 @@
-//! One poll of a cluster: gets log end offsets from the leaders, then members and committed offsets from the coordinators.
+//! One poll of a cluster: gets log end offsets from the leaders, then members and committed offsets
+//! from the coordinators.
 //!
-//! End offsets are read first, so that a commit made during the poll shows as zero lag instead of as false lag.
+//! End offsets are read first, so that a commit made during the poll shows as zero lag instead of
+//! as false lag.
 
 use super::config::{Groups, Watched};
 use super::descriptions;
@@ -15,7 +17,9 @@ use klamm_protocol::time::Timestamp;
 use klamm_protocol::topic::name;
 use klamm_protocol::topic::{Topic, TopicPartition};
 use klamm_protocol::wire::api::list_groups::{ListGroupsRequest, ListedGroup};
-use klamm_protocol::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
+use klamm_protocol::wire::api::list_offsets::{
+    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
+};
 use klamm_protocol::wire::api::metadata::{MetadataResponse, MetadataResponseBroker};
 use klamm_protocol::wire::api::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestGroup};
 use klamm_protocol::{ApiKey, Request, Response};
@@ -69,7 +73,8 @@ impl Looker {
         }
     }
 
-    /// Looks at the topics and where their logs end. Whom it cannot ask hides what is there, not what is elsewhere.
+    /// Looks at the topics and where their logs end. Whom it cannot ask hides what is there, not
+    /// what is elsewhere.
     pub(super) async fn look_at_topics(&mut self) -> Looked {
         let mut looked = Looked::default();
         let metadata = match self.admin.metadata(None).await {
@@ -83,8 +88,12 @@ impl Looker {
         self.brokers = metadata.brokers.iter().map(address).collect();
         let topics = looked.look.topics.insert(topics(&metadata));
         self.tails.retain(|part| topics.contains_key(&part.topic));
-        let offsets = metadata.topics.iter().filter(|topic| topic.name.as_deref() == Some(name::OFFSETS_TOPIC));
-        self.hides_groups = offsets.flat_map(|topic| &topic.partitions).any(|partition| partition.leader_id.0 < 0);
+        let offsets = metadata
+            .topics
+            .iter()
+            .filter(|topic| topic.name.as_deref() == Some(name::OFFSETS_TOPIC));
+        self.hides_groups =
+            offsets.flat_map(|topic| &topic.partitions).any(|partition| partition.leader_id.0 < 0);
         for (leader, parts) in parts_by_leader(&metadata) {
             for parts in parts.chunks(PARTITIONS_AT_ONCE) {
                 if let Err(why) = self.bounds(&leader, parts, &mut looked).await {
@@ -95,7 +104,8 @@ impl Looker {
         looked
     }
 
-    /// Looks at the groups that the brokers coordinate which were there when it looked at the topics.
+    /// Looks at the groups that the brokers coordinate which were there when it looked at the
+    /// topics.
     pub(super) async fn look_at_groups(&mut self) -> Looked {
         let mut looked = Looked::default();
         for broker in self.brokers.clone() {
@@ -103,11 +113,17 @@ impl Looker {
                 looked.failures.push(why);
             }
         }
-        looked.look.has_all_groups = looked.failures.is_empty() && !self.brokers.is_empty() && !self.hides_groups;
+        looked.look.has_all_groups =
+            looked.failures.is_empty() && !self.brokers.is_empty() && !self.hides_groups;
         looked
     }
 
-    async fn bounds(&mut self, leader: &Address, parts: &[TopicPartition], looked: &mut Looked) -> Result<(), String> {
+    async fn bounds(
+        &mut self,
+        leader: &Address,
+        parts: &[TopicPartition],
+        looked: &mut Looked,
+    ) -> Result<(), String> {
         let log_ends = self.list_offsets(leader, parts, LATEST).await?;
         looked.look.ends.extend(self.tails.record_ends(&mut self.admin, leader, &log_ends).await);
         looked.log_ends.extend(log_ends);
@@ -123,18 +139,33 @@ impl Looker {
     ) -> Result<Vec<(TopicPartition, Offset)>, String> {
         let mut topics = BTreeMap::<&Topic, Vec<ListOffsetsPartition>>::new();
         for part in parts {
-            let partition = ListOffsetsPartition { partition_index: part.partition, timestamp, ..ListOffsetsPartition::default() };
+            let partition = ListOffsetsPartition {
+                partition_index: part.partition,
+                timestamp,
+                ..ListOffsetsPartition::default()
+            };
             topics.entry(&part.topic).or_default().push(partition);
         }
-        let topics = topics.into_iter().map(|(name, partitions)| ListOffsetsTopic { name: name.to_string(), partitions }).collect();
-        let request = ListOffsetsRequest { replica_id: BrokerId(-1), topics, ..ListOffsetsRequest::default() };
+        let topics = topics
+            .into_iter()
+            .map(|(name, partitions)| ListOffsetsTopic { name: name.to_string(), partitions })
+            .collect();
+        let request = ListOffsetsRequest {
+            replica_id: BrokerId(-1),
+            topics,
+            ..ListOffsetsRequest::default()
+        };
         let response = self.admin.send_to(leader, Request::ListOffsets(request), 7).await?;
-        let Response::ListOffsets(response) = response else { return Err(unexpected_response(&response)) };
+        let Response::ListOffsets(response) = response else {
+            return Err(unexpected_response(&response));
+        };
         let mut ends = Vec::new();
         for topic in &response.topics {
             // What has an error has just moved, or is not for our eyes.
             let told = topic.partitions.iter().filter(|answer| answer.error_code.is_none());
-            ends.extend(told.map(|answer| (part(&topic.name, answer.partition_index), answer.offset)));
+            ends.extend(
+                told.map(|answer| (part(&topic.name, answer.partition_index), answer.offset)),
+            );
         }
         Ok(ends)
     }
@@ -146,14 +177,23 @@ impl Looker {
             look.groups.entry(group.group_id.clone()).or_default();
         }
         let mut by_type = BTreeMap::<String, Vec<String>>::new();
-        listed.into_iter().for_each(|group| by_type.entry(group.group_type.to_lowercase()).or_default().push(group.group_id));
-        let chunks = by_type.iter().flat_map(|(kind, names)| names.chunks(GROUPS_AT_ONCE).map(move |names| (kind, names)));
+        listed.into_iter().for_each(|group| {
+            by_type.entry(group.group_type.to_lowercase()).or_default().push(group.group_id)
+        });
+        let chunks = by_type
+            .iter()
+            .flat_map(|(kind, names)| names.chunks(GROUPS_AT_ONCE).map(move |names| (kind, names)));
         for (kind, names) in chunks.collect::<Vec<_>>() {
-            for (name, owners) in descriptions::owners(&mut self.admin, at, kind, names.to_vec()).await? {
+            for (name, owners) in
+                descriptions::owners(&mut self.admin, at, kind, names.to_vec()).await?
+            {
                 look.groups.entry(name).or_default().owners = Some(owners);
             }
-            let offsets =
-                if kind == "share" { descriptions::start_offsets(&mut self.admin, at, names).await } else { self.offsets(at, names).await };
+            let offsets = if kind == "share" {
+                descriptions::start_offsets(&mut self.admin, at, names).await
+            } else {
+                self.offsets(at, names).await
+            };
             for (name, offsets) in offsets? {
                 look.groups.entry(name).or_default().offsets = Some(offsets);
             }
@@ -162,24 +202,35 @@ impl Looker {
     }
 
     async fn list(&mut self, at: &Address) -> Result<Vec<ListedGroup>, String> {
-        let response = self.admin.send_to(at, Request::ListGroups(ListGroupsRequest::default()), 5).await?;
-        let Response::ListGroups(response) = response else { return Err(unexpected_response(&response)) };
+        let response =
+            self.admin.send_to(at, Request::ListGroups(ListGroupsRequest::default()), 5).await?;
+        let Response::ListGroups(response) = response else {
+            return Err(unexpected_response(&response));
+        };
         if !response.error_code.is_none() {
             return Err(format!("{at}: cannot list groups: {}", response.error_code.name()));
         }
         // Groups of other protocols (Connect's workers, say) commit no offsets.
         let is_ours = |group: &ListedGroup| {
-            matches!(group.protocol_type.as_str(), "" | "consumer" | "share" | "streams") && self.groups.has(&group.group_id)
+            matches!(group.protocol_type.as_str(), "" | "consumer" | "share" | "streams")
+                && self.groups.has(&group.group_id)
         };
         Ok(response.groups.into_iter().filter(is_ours).collect())
     }
 
-    async fn offsets(&mut self, at: &Address, groups: &[String]) -> Result<Vec<(String, Offsets)>, String> {
+    async fn offsets(
+        &mut self,
+        at: &Address,
+        groups: &[String],
+    ) -> Result<Vec<(String, Offsets)>, String> {
         let many = self.admin.negotiate(at, ApiKey::OffsetFetch, 9).await? >= MANY_GROUPS;
         let mut found = Vec::new();
         for groups in groups.chunks(if many { GROUPS_AT_ONCE } else { 1 }) {
-            let of =
-                |group: &String| OffsetFetchRequestGroup { group_id: group.clone(), topics: None, ..OffsetFetchRequestGroup::default() };
+            let of = |group: &String| OffsetFetchRequestGroup {
+                group_id: group.clone(),
+                topics: None,
+                ..OffsetFetchRequestGroup::default()
+            };
             // Each version reads its own of the two forms.
             let request = OffsetFetchRequest {
                 group_id: groups[0].clone(),
@@ -188,16 +239,32 @@ impl Looker {
                 ..OffsetFetchRequest::default()
             };
             let response = self.admin.send_to(at, Request::OffsetFetch(request), 9).await?;
-            let Response::OffsetFetch(response) = response else { return Err(unexpected_response(&response)) };
+            let Response::OffsetFetch(response) = response else {
+                return Err(unexpected_response(&response));
+            };
             for group in &response.groups {
-                let told = group.topics.iter().flat_map(|topic| topic.partitions.iter().map(|p| (topic.name.as_str(), p)));
-                let offsets = told.map(|(topic, p)| (topic, p.partition_index, p.committed_offset, p.error_code));
-                found.extend(committed(group.error_code, offsets).map(|offsets| (group.group_id.clone(), offsets)));
+                let told = group
+                    .topics
+                    .iter()
+                    .flat_map(|topic| topic.partitions.iter().map(|p| (topic.name.as_str(), p)));
+                let offsets = told
+                    .map(|(topic, p)| (topic, p.partition_index, p.committed_offset, p.error_code));
+                found.extend(
+                    committed(group.error_code, offsets)
+                        .map(|offsets| (group.group_id.clone(), offsets)),
+                );
             }
             if !many {
-                let told = response.topics.iter().flat_map(|topic| topic.partitions.iter().map(|p| (topic.name.as_str(), p)));
-                let offsets = told.map(|(topic, p)| (topic, p.partition_index, p.committed_offset, p.error_code));
-                found.extend(committed(response.error_code, offsets).map(|offsets| (groups[0].clone(), offsets)));
+                let told = response
+                    .topics
+                    .iter()
+                    .flat_map(|topic| topic.partitions.iter().map(|p| (topic.name.as_str(), p)));
+                let offsets = told
+                    .map(|(topic, p)| (topic, p.partition_index, p.committed_offset, p.error_code));
+                found.extend(
+                    committed(response.error_code, offsets)
+                        .map(|offsets| (groups[0].clone(), offsets)),
+                );
             }
         }
         Ok(found)
@@ -212,9 +279,13 @@ pub(super) fn committed<'a>(
     error: ErrorCode,
     offsets: impl Iterator<Item = (&'a str, PartitionIndex, Offset, ErrorCode)>,
 ) -> Option<Offsets> {
-    let offsets = offsets.map(|(topic, partition, offset, error)| error.is_none().then(|| (part(topic, partition), offset)));
+    let offsets = offsets.map(|(topic, partition, offset, error)| {
+        error.is_none().then(|| (part(topic, partition), offset))
+    });
     let offsets = offsets.collect::<Option<Offsets>>()?;
-    error.is_none().then(|| offsets.into_iter().filter(|(_, offset)| *offset >= Offset::ZERO).collect())
+    error
+        .is_none()
+        .then(|| offsets.into_iter().filter(|(_, offset)| *offset >= Offset::ZERO).collect())
 }
 
 fn part(topic: &str, partition: PartitionIndex) -> TopicPartition {
@@ -228,19 +299,29 @@ fn address(broker: &MetadataResponseBroker) -> Address {
 /// The topics, and how many partitions each has; `None` for one of which nothing is told now.
 fn topics(metadata: &MetadataResponse) -> BTreeMap<Topic, Option<usize>> {
     let topic = |topic: &klamm_protocol::wire::api::metadata::MetadataResponseTopic| {
-        Some((topic.name.as_deref()?.into(), topic.error_code.is_none().then_some(topic.partitions.len())))
+        Some((
+            topic.name.as_deref()?.into(),
+            topic.error_code.is_none().then_some(topic.partitions.len()),
+        ))
     };
     metadata.topics.iter().filter_map(topic).collect()
 }
 
 fn parts_by_leader(metadata: &MetadataResponse) -> BTreeMap<Address, Vec<TopicPartition>> {
-    let brokers = metadata.brokers.iter().map(|broker| (broker.node_id, address(broker))).collect::<BTreeMap<_, _>>();
+    let brokers = metadata
+        .brokers
+        .iter()
+        .map(|broker| (broker.node_id, address(broker)))
+        .collect::<BTreeMap<_, _>>();
     let mut by_leader = BTreeMap::<Address, Vec<TopicPartition>>::new();
     for topic in &metadata.topics {
         let Some(name) = topic.name.as_deref() else { continue };
         for partition in &topic.partitions {
             if let Some(leader) = brokers.get(&partition.leader_id) {
-                by_leader.entry(leader.clone()).or_default().push(part(name, partition.partition_index));
+                by_leader
+                    .entry(leader.clone())
+                    .or_default()
+                    .push(part(name, partition.partition_index));
             }
         }
     }
@@ -253,10 +334,25 @@ mod tests {
 
     #[test]
     fn offsets_are_told_whole_or_not_at_all() {
-        let told = |error, second| committed(error, [("a", PartitionIndex(0), Offset(5), ErrorCode::NONE), second].into_iter());
+        let told = |error, second| {
+            committed(
+                error,
+                [("a", PartitionIndex(0), Offset(5), ErrorCode::NONE), second].into_iter(),
+            )
+        };
         let good = ("a", PartitionIndex(1), Offset(-1), ErrorCode::NONE);
-        assert_eq!(told(ErrorCode::NONE, good), Some([(TopicPartition::new("a", 0), Offset(5))].into()), "-1 is none");
+        assert_eq!(
+            told(ErrorCode::NONE, good),
+            Some([(TopicPartition::new("a", 0), Offset(5))].into()),
+            "-1 is none"
+        );
         assert_eq!(told(ErrorCode::NOT_COORDINATOR, good), None);
-        assert_eq!(told(ErrorCode::NONE, ("a", PartitionIndex(1), Offset(-1), ErrorCode::UNSTABLE_OFFSET_COMMIT)), None);
+        assert_eq!(
+            told(
+                ErrorCode::NONE,
+                ("a", PartitionIndex(1), Offset(-1), ErrorCode::UNSTABLE_OFFSET_COMMIT)
+            ),
+            None
+        );
     }
 }

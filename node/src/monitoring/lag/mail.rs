@@ -1,4 +1,5 @@
-//! Sends notifications by SMTP. A login is sent only over TLS, and only to a server whose certificate has been accepted.
+//! Sends notifications by SMTP. A login is sent only over TLS, and only to a server whose
+//! certificate has been accepted.
 
 use super::notifier::{AuthType, Mail, Security};
 use super::template::Rendered;
@@ -31,9 +32,12 @@ pub(super) struct Relay {
 
 impl Relay {
     pub(super) fn new(mail: Mail, security: &Security, timeout: Duration) -> Result<Self, String> {
-        // Without a login, mail also goes to a relay that has no STARTTLS, so refusing an unverified one would protect nothing (RFC 7435).
-        let is_opportunistic = mail.login.is_none() && security.extra_ca.is_none() && mail.port != IMPLICIT_TLS_PORT;
-        let trust = Trust::new(security.extra_ca.as_deref(), security.noverify || is_opportunistic)?;
+        // Without a login, mail also goes to a relay that has no STARTTLS, so refusing an
+        // unverified one would protect nothing (RFC 7435).
+        let is_opportunistic =
+            mail.login.is_none() && security.extra_ca.is_none() && mail.port != IMPLICIT_TLS_PORT;
+        let trust =
+            Trust::new(security.extra_ca.as_deref(), security.noverify || is_opportunistic)?;
         Ok(Self { mail, auth_type: security.auth_type, trust, timeout })
     }
 
@@ -41,15 +45,31 @@ impl Relay {
     pub(super) fn send(&self, text: &Rendered) -> Result<(), String> {
         let message = compose(&self.mail, text)?;
         // A reply of several lines must not split the log line.
-        self.deliver(&message).map_err(|e| format!("{}:{}: {}", self.mail.server, self.mail.port, e.to_string().replace(['\r', '\n'], " ")))
+        self.deliver(&message).map_err(|e| {
+            format!(
+                "{}:{}: {}",
+                self.mail.server,
+                self.mail.port,
+                e.to_string().replace(['\r', '\n'], " ")
+            )
+        })
     }
 
     fn deliver(&self, message: &Message) -> Result<(), Box<dyn Error>> {
         let (server, hello) = (self.mail.server.trim_matches(['[', ']']), ClientId::default());
-        // lettre takes no verifier of ours. It checks the handshake's signature; the chain is checked below, before anything but EHLO is sent.
-        let tls = TlsParameters::builder(server.to_owned()).dangerous_accept_invalid_certs(true).build_rustls()?;
+        // lettre takes no verifier of ours. It checks the handshake's signature; the chain is
+        // checked below, before anything but EHLO is sent.
+        let tls = TlsParameters::builder(server.to_owned())
+            .dangerous_accept_invalid_certs(true)
+            .build_rustls()?;
         let implicit = (self.mail.port == IMPLICIT_TLS_PORT).then_some(&tls);
-        let mut connection = SmtpConnection::connect((server, self.mail.port), Some(self.timeout), &hello, implicit, None)?;
+        let mut connection = SmtpConnection::connect(
+            (server, self.mail.port),
+            Some(self.timeout),
+            &hello,
+            implicit,
+            None,
+        )?;
         if connection.can_starttls() {
             connection.starttls(&tls, &hello)?;
         }
@@ -58,7 +78,9 @@ impl Relay {
         }
         if let Some((username, password)) = &self.mail.login {
             if !connection.is_encrypted() {
-                return Err("the server does not offer STARTTLS; refusing to send the login without TLS".into());
+                return Err("the server does not offer STARTTLS; refusing to send the login \
+                            without TLS"
+                    .into());
             }
             self.log_in(&mut connection, username, password)?;
         }
@@ -68,7 +90,12 @@ impl Relay {
         Ok(())
     }
 
-    fn log_in(&self, connection: &mut SmtpConnection, username: &str, password: &str) -> Result<(), Box<dyn Error>> {
+    fn log_in(
+        &self,
+        connection: &mut SmtpConnection,
+        username: &str,
+        password: &str,
+    ) -> Result<(), Box<dyn Error>> {
         let mechanisms: &[Mechanism] = match self.auth_type {
             None => &[Mechanism::Plain, Mechanism::Login],
             Some(AuthType::Plain) => &[Mechanism::Plain],
@@ -76,7 +103,10 @@ impl Relay {
             Some(AuthType::CramMd5) => {
                 let challenge = connection.command("AUTH CRAM-MD5\r\n")?;
                 let challenge = BASE64.decode(challenge.first_word().unwrap_or_default())?;
-                connection.command(format!("{}\r\n", BASE64.encode(cram_md5(username, password, &challenge)?)))?;
+                connection.command(format!(
+                    "{}\r\n",
+                    BASE64.encode(cram_md5(username, password, &challenge)?)
+                ))?;
                 return Ok(());
             }
         };
@@ -92,11 +122,14 @@ fn cram_md5(username: &str, password: &str, challenge: &[u8]) -> Result<String, 
     Ok(format!("{username} {}", hmac.iter().map(|byte| format!("{byte:02x}")).collect::<String>()))
 }
 
-/// Builds the message. As in Burrow, the first line is `Subject: …`, and a `Content-Type: …` line sets the type of the body. Only the template's
-/// own text can start such a line, never a value.
+/// Builds the message. As in Burrow, the first line is `Subject: …`, and a `Content-Type: …` line
+/// sets the type of the body. Only the template's own text can start such a line, never a value.
 fn compose(mail: &Mail, text: &Rendered) -> Result<Message, String> {
     let mut lines = text.lines().into_iter();
-    let subject = lines.next().and_then(|line| line.header("Subject")).ok_or("the template must begin with `Subject: `")?;
+    let subject = lines
+        .next()
+        .and_then(|line| line.header("Subject"))
+        .ok_or("the template must begin with `Subject: `")?;
     let (mut media_type, mut body) = ("text/plain".to_owned(), Vec::new());
     for line in lines {
         if let Some(value) = line.header("Content-Type") {
@@ -105,11 +138,23 @@ fn compose(mail: &Mail, text: &Rendered) -> Result<Message, String> {
             body.push(line);
         }
     }
-    let body: Vec<_> = body.iter().map(|line| if media_type == "text/html" { line.html() } else { line.plain() }).collect();
-    let content_type = ContentType::parse(&format!("{media_type}; charset=utf-8")).map_err(|e| format!("invalid Content-Type: {e}"))?;
-    let message = mail.to.iter().fold(Message::builder().from(mail.from.clone()), |message, to| message.to(to.clone()));
-    let message = message.subject(subject).header(lettre::message::header::MIME_VERSION_1_0).header(content_type);
-    message.body(body.join("\n").trim_start_matches(['\r', '\n']).to_owned()).map_err(|e| e.to_string())
+    let body: Vec<_> = body
+        .iter()
+        .map(|line| if media_type == "text/html" { line.html() } else { line.plain() })
+        .collect();
+    let content_type = ContentType::parse(&format!("{media_type}; charset=utf-8"))
+        .map_err(|e| format!("invalid Content-Type: {e}"))?;
+    let message = mail
+        .to
+        .iter()
+        .fold(Message::builder().from(mail.from.clone()), |message, to| message.to(to.clone()));
+    let message = message
+        .subject(subject)
+        .header(lettre::message::header::MIME_VERSION_1_0)
+        .header(content_type);
+    message
+        .body(body.join("\n").trim_start_matches(['\r', '\n']).to_owned())
+        .map_err(|e| e.to_string())
 }
 
 #[cfg(test)]
@@ -118,7 +163,9 @@ mod tests {
 
     #[test]
     fn cram_md5_matches_the_example_of_rfc_2195() {
-        let response = cram_md5("tim", "tanstaaftanstaaf", b"<1896.697170952@postoffice.reston.mci.net>").unwrap();
+        let response =
+            cram_md5("tim", "tanstaaftanstaaf", b"<1896.697170952@postoffice.reston.mci.net>")
+                .unwrap();
         assert_eq!(response, "tim b913a602c7eda7a495b4e6e7334d3890");
     }
 }

@@ -6,32 +6,56 @@ use klamm_client::lag::{Cluster, GroupReport, Status};
 use klamm_protocol::time::Timestamp;
 use std::time::Duration;
 
-const LAG_TOTAL: Family = Family::gauge("burrow_kafka_consumer_lag_total", "The sum of all partition current lag values for the group");
-const GROUP_STATUS: Family =
-    Family::gauge("burrow_kafka_consumer_status", "The status of the consumer group: NOTFOUND 0, OK 1, WARN 2 or ERR 3")
-        .if_hidden(Hidden::Max);
-const PARTITION_STATUS: Family =
-    Family::gauge("burrow_kafka_topic_partition_status", "The status of the partition: OK 1, WARN 2, STOP 4, STALL 5 or REWIND 6")
-        .if_hidden(Hidden::Max);
-const CURRENT_OFFSET: Family =
-    Family::gauge("burrow_kafka_consumer_current_offset", "The latest offset committed by the group").if_hidden(Hidden::Omit);
-const PARTITION_LAG: Family =
-    Family::gauge("burrow_kafka_consumer_partition_lag", "Consumer lag of the group in the partition, in messages");
-const TOPIC_OFFSET: Family =
-    Family::gauge("burrow_kafka_topic_partition_offset", "The latest log end offset of the partition").if_hidden(Hidden::Omit);
+const LAG_TOTAL: Family = Family::gauge(
+    "burrow_kafka_consumer_lag_total",
+    "The sum of all partition current lag values for the group",
+);
+const GROUP_STATUS: Family = Family::gauge(
+    "burrow_kafka_consumer_status",
+    "The status of the consumer group: NOTFOUND 0, OK 1, WARN 2 or ERR 3",
+)
+.if_hidden(Hidden::Max);
+const PARTITION_STATUS: Family = Family::gauge(
+    "burrow_kafka_topic_partition_status",
+    "The status of the partition: OK 1, WARN 2, STOP 4, STALL 5 or REWIND 6",
+)
+.if_hidden(Hidden::Max);
+const CURRENT_OFFSET: Family = Family::gauge(
+    "burrow_kafka_consumer_current_offset",
+    "The latest offset committed by the group",
+)
+.if_hidden(Hidden::Omit);
+const PARTITION_LAG: Family = Family::gauge(
+    "burrow_kafka_consumer_partition_lag",
+    "Consumer lag of the group in the partition, in messages",
+);
+const TOPIC_OFFSET: Family = Family::gauge(
+    "burrow_kafka_topic_partition_offset",
+    "The latest log end offset of the partition",
+)
+.if_hidden(Hidden::Omit);
 const TIME_LAG: Family = Family::gauge(
     "klamm_lag_consumer_partition_seconds",
-    "Age of the next record that the group will consume; a lower bound if the record predates monitoring",
+    "Age of the next record that the group will consume; a lower bound if the record predates \
+     monitoring",
 )
 .if_hidden(Hidden::Max);
 const DELETED_UNREAD: Family = Family::gauge(
     "klamm_lag_consumer_partition_deleted_unread",
-    "Records between the committed offset and the log start offset, deleted before the group consumed them; absent if there are none",
+    "Records between the committed offset and the log start offset, deleted before the group \
+     consumed them; absent if there are none",
 );
-const NEVER_COMMITTED: Family =
-    Family::gauge("klamm_lag_consumer_never_committed", "1 for a group that exists and has never committed").if_hidden(Hidden::Omit);
-const CLUSTER_UP: Family = Family::gauge("klamm_lag_cluster_up", "1 if the last poll of the cluster was complete");
-const SEEN_AGO: Family = Family::gauge("klamm_lag_cluster_seen_seconds_ago", "Time since the last complete poll of the cluster");
+const NEVER_COMMITTED: Family = Family::gauge(
+    "klamm_lag_consumer_never_committed",
+    "1 for a group that exists and has never committed",
+)
+.if_hidden(Hidden::Omit);
+const CLUSTER_UP: Family =
+    Family::gauge("klamm_lag_cluster_up", "1 if the last poll of the cluster was complete");
+const SEEN_AGO: Family = Family::gauge(
+    "klamm_lag_cluster_seen_seconds_ago",
+    "Time since the last complete poll of the cluster",
+);
 
 /// All metrics of all clusters.
 pub(super) fn page(monitor: &Monitor) -> Page {
@@ -64,7 +88,11 @@ fn add_cluster(page: &mut Page, name: &str, seen: &Seen, now: Timestamp) {
     }
     for topic in seen.cluster.topics() {
         for (partition, end) in seen.cluster.ends(topic).unwrap_or_default() {
-            page.add(&TOPIC_OFFSET, &[cluster, ("topic", topic), ("partition", &partition.to_string())], end);
+            page.add(
+                &TOPIC_OFFSET,
+                &[cluster, ("topic", topic), ("partition", &partition.to_string())],
+                end,
+            );
         }
     }
 }
@@ -75,7 +103,8 @@ fn add_group(page: &mut Page, cluster: &str, group: &str, report: &GroupReport, 
     page.add(&GROUP_STATUS, &of_group, report.status.number());
     for partition in &report.partitions {
         let number = partition.part.partition.to_string();
-        let labels = [of_group[0], of_group[1], ("topic", &*partition.part.topic), ("partition", &number)];
+        let labels =
+            [of_group[0], of_group[1], ("topic", &*partition.part.topic), ("partition", &number)];
         page.add(&PARTITION_LAG, &labels, partition.current_lag);
         if let deleted @ 1.. = logs.deleted_unread(partition) {
             page.add(&DELETED_UNREAD, &labels, deleted);

@@ -1,4 +1,5 @@
-//! The lag monitor: polls clusters periodically and serves Burrow's HTTP API. [`klamm_client::lag`] evaluates consumer status.
+//! The lag monitor: polls clusters periodically and serves Burrow's HTTP API. [`klamm_client::lag`]
+//! evaluates consumer status.
 
 mod answers;
 mod api;

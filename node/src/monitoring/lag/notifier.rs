@@ -33,7 +33,8 @@ pub struct Hook {
     pub groups: Groups,
     /// How it is reached.
     pub way: Way,
-    /// `template-open`: the file of what it is told of a group that is not well; without one, something usual.
+    /// `template-open`: the file of what it is told of a group that is not well; without one,
+    /// something usual.
     pub template_open: Option<PathBuf>,
     /// `template-close`: the same when it is well again.
     pub template_close: Option<PathBuf>,
@@ -111,20 +112,32 @@ impl AuthType {
 
     fn read(section: &mut Section<'_>) -> Result<Option<Self>, String> {
         let Some(name) = section.text("auth-type")? else { return Ok(None) };
-        let known = [Self::Plain, Self::Login, Self::CramMd5].into_iter().find(|known| known.name().eq_ignore_ascii_case(&name));
-        known.map(Some).ok_or_else(|| section.error("`auth-type` must be \"plain\", \"login\" or \"crammd5\""))
+        let known = [Self::Plain, Self::Login, Self::CramMd5]
+            .into_iter()
+            .find(|known| known.name().eq_ignore_ascii_case(&name));
+        known
+            .map(Some)
+            .ok_or_else(|| section.error("`auth-type` must be \"plain\", \"login\" or \"crammd5\""))
     }
 }
 
 /// Reads one section; `None` for the class that sends nothing.
-pub(super) fn read(name: &str, mut section: Section<'_>) -> Result<Option<(Hook, Security)>, String> {
-    let interval = section.seconds("interval")?.unwrap_or(Duration::from_secs(60)).max(Duration::from_secs(1));
+pub(super) fn read(
+    name: &str,
+    mut section: Section<'_>,
+) -> Result<Option<(Hook, Security)>, String> {
+    let interval =
+        section.seconds("interval")?.unwrap_or(Duration::from_secs(60)).max(Duration::from_secs(1));
     let rules = read_rules(&mut section, interval)?;
     let way = match section.text("class-name")?.as_deref() {
         None | Some("http") => read_http(&mut section, rules.send_close)?,
         Some("email") => Way::Email(read_mail(&mut section)?),
         Some("null") => return Ok(None),
-        Some(other) => return Err(section.error(format!("`class-name = {other:?}`: expected \"http\" or \"email\""))),
+        Some(other) => {
+            return Err(
+                section.error(format!("`class-name = {other:?}`: expected \"http\" or \"email\""))
+            );
+        }
     };
     let hook = Hook {
         name: name.to_owned(),
@@ -135,66 +148,112 @@ pub(super) fn read(name: &str, mut section: Section<'_>) -> Result<Option<(Hook,
         template_open: section.text("template-open")?.map(PathBuf::from),
         template_close: section.text("template-close")?.map(PathBuf::from),
         extras: section.map("extras")?,
-        timeout: section.seconds("timeout")?.filter(|timeout| !timeout.is_zero()).unwrap_or(Duration::from_secs(5)),
+        timeout: section
+            .seconds("timeout")?
+            .filter(|timeout| !timeout.is_zero())
+            .unwrap_or(Duration::from_secs(5)),
     };
     let extra_ca = section.text("extra-ca")?.map(PathBuf::from);
-    let security = Security { extra_ca, noverify: section.flag("noverify")?, auth_type: AuthType::read(&mut section)? };
+    let security = Security {
+        extra_ca,
+        noverify: section.flag("noverify")?,
+        auth_type: AuthType::read(&mut section)?,
+    };
     section.ignore(&["keepalive", "disable-http-keepalive"]);
     section.finish()?;
     Ok(Some((hook, security)))
 }
 
 fn read_rules(section: &mut Section<'_>, interval: Duration) -> Result<Rules, String> {
-    let threshold = match section.number::<u8>("threshold", "1 (OK), 2 (WARN) or 3 (ERR)")?.unwrap_or(2) {
-        0 | 1 => Status::Ok,
-        2 => Status::Warn,
-        3 => Status::Err,
-        higher => {
-            section.warn(format!("no group's status reaches `threshold = {higher}`; using 3 (ERR)"));
-            Status::Err
-        }
-    };
+    let threshold =
+        match section.number::<u8>("threshold", "1 (OK), 2 (WARN) or 3 (ERR)")?.unwrap_or(2) {
+            0 | 1 => Status::Ok,
+            2 => Status::Warn,
+            3 => Status::Err,
+            higher => {
+                section.warn(format!(
+                    "no group's status reaches `threshold = {higher}`; using 3 (ERR)"
+                ));
+                Status::Err
+            }
+        };
     let send_interval = section.seconds("send-interval")?.unwrap_or(interval);
-    Ok(Rules { threshold, send_interval, send_close: section.flag("send-close")?, send_once: section.flag("send-once")? })
+    Ok(Rules {
+        threshold,
+        send_interval,
+        send_close: section.flag("send-close")?,
+        send_once: section.flag("send-once")?,
+    })
 }
 
 fn read_http(section: &mut Section<'_>, send_close: bool) -> Result<Way, String> {
-    let url_open = section.text("url-open")?.ok_or_else(|| section.error("`url-open` is missing"))?;
+    let url_open =
+        section.text("url-open")?.ok_or_else(|| section.error("`url-open` is missing"))?;
     let url_close = section.text("url-close")?.unwrap_or_else(|| url_open.clone());
     let (method_open, method_close) = (section.text("method-open")?, section.text("method-close")?);
     let login = read_login(section)?;
     let mut headers = section.map("headers")?;
-    let has_authorization = header_map(&headers).map_err(|why| section.error(why))?.contains_key("authorization");
+    let has_authorization =
+        header_map(&headers).map_err(|why| section.error(why))?.contains_key("authorization");
     let call = |which: &str, url: String, method: Option<String>| {
-        if !url.split_once("://").is_some_and(|(scheme, _)| matches!(scheme.to_lowercase().as_str(), "http" | "https")) {
+        if !url
+            .split_once("://")
+            .is_some_and(|(scheme, _)| matches!(scheme.to_lowercase().as_str(), "http" | "https"))
+        {
             return Err(section.error(format!("`url-{which}` must begin with http:// or https://")));
         }
         if is_exposed(&url) && (login.is_some() || has_login(&url)) {
-            return Err(section.error(format!("`url-{which}`: refusing to send a login without TLS; use https://")));
+            return Err(section.error(format!(
+                "`url-{which}`: refusing to send a login without TLS; use https://"
+            )));
         }
         if is_exposed(&url) && has_authorization {
-            section.warn(format!("`url-{which}`: the Authorization header is sent without TLS; use https://"));
+            section.warn(format!(
+                "`url-{which}`: the Authorization header is sent without TLS; use https://"
+            ));
         }
         let method = method.as_deref().unwrap_or("POST").parse();
-        Ok(Call { method: method.map_err(|_| section.error(format!("`method-{which}` is not an HTTP method")))?, url })
+        Ok(Call {
+            method: method
+                .map_err(|_| section.error(format!("`method-{which}` is not an HTTP method")))?,
+            url,
+        })
     };
     let open = call("open", url_open, method_open)?;
     let close = send_close.then(|| call("close", url_close, method_close)).transpose()?;
     if let Some((username, password)) = login.filter(|_| !has_authorization) {
-        headers.insert("Authorization".to_owned(), format!("Basic {}", BASE64.encode(format!("{username}:{password}"))));
+        headers.insert(
+            "Authorization".to_owned(),
+            format!("Basic {}", BASE64.encode(format!("{username}:{password}"))),
+        );
     }
     Ok(Way::Http { open, close, headers })
 }
 
 fn read_mail(section: &mut Section<'_>) -> Result<Mail, String> {
-    let server = section.text("server")?.ok_or_else(|| section.error("`server` is missing; set it to the host name of an SMTP relay"))?;
-    let (from, to) = (section.text("from")?.unwrap_or_default(), section.text("to")?.unwrap_or_default());
-    let from =
-        from.parse().map_err(|e| section.error(format!("`from = {from:?}`: {e}; expected an address such as someone@example.org")))?;
+    let server = section.text("server")?.ok_or_else(|| {
+        section.error("`server` is missing; set it to the host name of an SMTP relay")
+    })?;
+    let (from, to) =
+        (section.text("from")?.unwrap_or_default(), section.text("to")?.unwrap_or_default());
+    let from = from.parse().map_err(|e| {
+        section.error(format!(
+            "`from = {from:?}`: {e}; expected an address such as someone@example.org"
+        ))
+    })?;
     let receivers = to.parse().ok().filter(|to: &Mailboxes| to.iter().next().is_some());
-    let to =
-        receivers.ok_or_else(|| section.error(format!("`to = {to:?}`: expected comma-separated addresses such as someone@example.org")))?;
-    Ok(Mail { server, port: section.number("port", "a port number")?.unwrap_or(SMTP_PORT), login: read_login(section)?, from, to })
+    let to = receivers.ok_or_else(|| {
+        section.error(format!(
+            "`to = {to:?}`: expected comma-separated addresses such as someone@example.org"
+        ))
+    })?;
+    Ok(Mail {
+        server,
+        port: section.number("port", "a port number")?.unwrap_or(SMTP_PORT),
+        login: read_login(section)?,
+        from,
+        to,
+    })
 }
 
 fn read_login(section: &mut Section<'_>) -> Result<Option<(String, String)>, String> {
@@ -203,9 +262,12 @@ fn read_login(section: &mut Section<'_>) -> Result<Option<(String, String)>, Str
 }
 
 impl Hook {
-    /// The notifier as `/v3/config/notifier/NAME` shows it: in Burrow's names, but without URL paths or the values of `extras`, which often are keys.
+    /// The notifier as `/v3/config/notifier/NAME` shows it: in Burrow's names, but without URL
+    /// paths or the values of `extras`, which often are keys.
     pub(super) fn shown(&self, security: &Security) -> Value {
-        let path = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string()).unwrap_or_default();
+        let path = |path: &Option<PathBuf>| {
+            path.as_ref().map(|path| path.display().to_string()).unwrap_or_default()
+        };
         let mut shown = match &self.way {
             Way::Http { open, close, .. } => json!({
                 "class-name": "http",
@@ -242,20 +304,32 @@ impl Hook {
 impl Call {
     fn shown_url(&self) -> String {
         let origin = origin(&self.url);
-        if self.url.trim_end_matches('/') == origin { self.url.clone() } else { format!("{origin}/{HIDDEN}") }
+        if self.url.trim_end_matches('/') == origin {
+            self.url.clone()
+        } else {
+            format!("{origin}/{HIDDEN}")
+        }
     }
 }
 
 impl fmt::Debug for Hook {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Hook").field("name", &self.name).field("rules", &self.rules).field("way", &self.way).finish_non_exhaustive()
+        f.debug_struct("Hook")
+            .field("name", &self.name)
+            .field("rules", &self.rules)
+            .field("way", &self.way)
+            .finish_non_exhaustive()
     }
 }
 
 impl fmt::Debug for Way {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Http { open, close, .. } => f.debug_struct("Http").field("open", open).field("close", close).finish_non_exhaustive(),
+            Self::Http { open, close, .. } => f
+                .debug_struct("Http")
+                .field("open", open)
+                .field("close", close)
+                .finish_non_exhaustive(),
             Self::Email(mail) => f.debug_tuple("Email").field(mail).finish(),
         }
     }
@@ -263,13 +337,20 @@ impl fmt::Debug for Way {
 
 impl fmt::Debug for Call {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Call").field("method", &self.method).field("url", &self.shown_url()).finish()
+        f.debug_struct("Call")
+            .field("method", &self.method)
+            .field("url", &self.shown_url())
+            .finish()
     }
 }
 
 impl fmt::Debug for Mail {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Mail").field("server", &self.server).field("port", &self.port).field("to", &self.to).finish_non_exhaustive()
+        f.debug_struct("Mail")
+            .field("server", &self.server)
+            .field("port", &self.port)
+            .field("to", &self.to)
+            .finish_non_exhaustive()
     }
 }
 
@@ -281,12 +362,16 @@ mod tests {
     #[test]
     fn notifiers_are_burrows() {
         let hook = |more: &str| {
-            let text = format!("[cluster.local]\nservers = ['127.0.0.1:9092']\n[notifier.x]\nurl-open = 'http://a/'\n{more}");
+            let text = format!(
+                "[cluster.local]\nservers = ['127.0.0.1:9092']\n[notifier.x]\nurl-open = 'http://a/'\n{more}"
+            );
             Config::parse(&text).map(|mut config| config.hooks.remove(0))
         };
         let least = hook("").expect("enough");
         let methods = |way: &Way| match way {
-            Way::Http { open, close, .. } => (Some(open.method.clone()), close.as_ref().map(|close| close.method.clone())),
+            Way::Http { open, close, .. } => {
+                (Some(open.method.clone()), close.as_ref().map(|close| close.method.clone()))
+            }
             Way::Email(_) => (None, None),
         };
         assert_eq!(
@@ -295,16 +380,33 @@ mod tests {
         );
         let more = "class-name = 'http'\ninterval = 30\nthreshold = 3\nsend-close = true\nurl-close = 'http://b'\nmethod-close = 'DELETE'\ngroup-denylist = 'test'";
         let full = hook(more).expect("good");
-        let rules = Rules { threshold: Status::Err, send_interval: Duration::from_secs(30), send_close: true, send_once: false };
-        assert_eq!((full.rules, methods(&full.way).1, full.groups.has("test")), (rules, Some(Method::DELETE), false));
-        let closing = hook("send-close = true\nmethod-close = 'DELETE'\nthreshold = 1").expect("like Burrow's sample");
-        assert!(matches!(&closing.way, Way::Http { close: Some(close), .. } if close.url == "http://a/" && close.method == Method::DELETE));
+        let rules = Rules {
+            threshold: Status::Err,
+            send_interval: Duration::from_secs(30),
+            send_close: true,
+            send_once: false,
+        };
+        assert_eq!(
+            (full.rules, methods(&full.way).1, full.groups.has("test")),
+            (rules, Some(Method::DELETE), false)
+        );
+        let closing = hook("send-close = true\nmethod-close = 'DELETE'\nthreshold = 1")
+            .expect("like Burrow's sample");
+        assert!(
+            matches!(&closing.way, Way::Http { close: Some(close), .. } if close.url == "http://a/" && close.method == Method::DELETE)
+        );
         assert_eq!(closing.rules.threshold, Status::Ok);
         let letter = "class-name = 'email'\nserver = 'relay'\nfrom = 'klamm@example.org'\n";
-        let Way::Email(mail) = hook(&format!("{letter}to = 'a@example.org, b@example.org'")).expect("good").way else {
+        let Way::Email(mail) =
+            hook(&format!("{letter}to = 'a@example.org, b@example.org'")).expect("good").way
+        else {
             panic!("not by mail")
         };
         assert_eq!((mail.port, mail.to.iter().count(), mail.login), (25, 2, None));
-        assert!(hook(&format!("{letter}to = 'nobody'")).expect_err("no address").contains("such as someone@example.org"));
+        assert!(
+            hook(&format!("{letter}to = 'nobody'"))
+                .expect_err("no address")
+                .contains("such as someone@example.org")
+        );
     }
 }

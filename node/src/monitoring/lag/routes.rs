@@ -46,9 +46,12 @@ type Guard = fn(&Call) -> Result<(), Answer>;
 
 const OPEN: Guard = |_| Ok(());
 const LISTING: Guard = |call| call.access.require_anything();
-const TOPIC: Guard = |call| call.access.require(Operation::DESCRIBE, ResourceType::TOPIC, &call.topic);
-const GROUP: Guard = |call| call.access.require(Operation::DESCRIBE, ResourceType::GROUP, &call.group);
-const DELETE_GROUP: Guard = |call| call.access.require(Operation::DELETE, ResourceType::GROUP, &call.group);
+const TOPIC: Guard =
+    |call| call.access.require(Operation::DESCRIBE, ResourceType::TOPIC, &call.topic);
+const GROUP: Guard =
+    |call| call.access.require(Operation::DESCRIBE, ResourceType::GROUP, &call.group);
+const DELETE_GROUP: Guard =
+    |call| call.access.require(Operation::DELETE, ResourceType::GROUP, &call.group);
 const CONFIGS: Guard = |call| call.access.require_cluster(Operation::DESCRIBE_CONFIGS);
 const ALTER_CONFIGS: Guard = |call| call.access.require_cluster(Operation::ALTER_CONFIGS);
 
@@ -71,10 +74,21 @@ const ROUTES: &[(MethodFilter, &str, Guard, Handler)] = &[
     (GET, "/v3/kafka/{cluster}/topic/{topic}/consumers", TOPIC, Monitor::consumers_of),
     (GET, "/v3/kafka/{cluster}/consumer", LISTING, Monitor::consumers),
     (GET, "/v3/kafka/{cluster}/consumer/{group}", GROUP, Monitor::detail),
-    (GET, "/v3/kafka/{cluster}/consumer/{group}/status", GROUP, |monitor, call| monitor.status(call, false)),
-    (GET, "/v3/kafka/{cluster}/consumer/{group}/lag", GROUP, |monitor, call| monitor.status(call, true)),
-    (DELETE, "/v3/kafka/{cluster}/consumer/{group}", DELETE_GROUP, |monitor, call| monitor.delete(call, None)),
-    (DELETE, "/v3/kafka/{cluster}/consumer/{group}/topic/{topic}", DELETE_GROUP, |monitor, call| monitor.delete(call, Some(&call.topic))),
+    (GET, "/v3/kafka/{cluster}/consumer/{group}/status", GROUP, |monitor, call| {
+        monitor.status(call, false)
+    }),
+    (GET, "/v3/kafka/{cluster}/consumer/{group}/lag", GROUP, |monitor, call| {
+        monitor.status(call, true)
+    }),
+    (DELETE, "/v3/kafka/{cluster}/consumer/{group}", DELETE_GROUP, |monitor, call| {
+        monitor.delete(call, None)
+    }),
+    (
+        DELETE,
+        "/v3/kafka/{cluster}/consumer/{group}/topic/{topic}",
+        DELETE_GROUP,
+        |monitor, call| monitor.delete(call, Some(&call.topic)),
+    ),
     (GET, "/v3/admin/loglevel", CONFIGS, Monitor::log_level),
     (POST, "/v3/admin/loglevel", ALTER_CONFIGS, Monitor::set_log_level),
     (GET, "/v3/config", CONFIGS, Monitor::main),
@@ -102,29 +116,50 @@ impl Site for Monitor {
     fn router(self: Arc<Self>) -> Router {
         let mut router = Router::new();
         for &(method, path, guard, handler) in ROUTES {
-            let handle = move |State(monitor): State<Arc<Self>>,
-                               Path(Parameters { cluster, group, topic, module }): Path<Parameters>,
-                               Extension(access): Extension<Access>,
-                               head: Parts,
-                               body: Bytes| async move {
-                if is_change_from_web_page(&head, monitor.allowed_origin()) {
-                    return Err(Answer::text(StatusCode::FORBIDDEN, "changes from web pages are refused; send no Origin header\n"));
-                }
-                let cluster = cluster_named(&monitor.config.clusters, &cluster).unwrap_or(&cluster).to_owned();
-                let call = Call { cluster, group, topic, module, path: head.uri.path().to_owned(), body, access };
-                guard(&call).map(|()| handler(&monitor, &call))
-            };
+            let handle =
+                move |State(monitor): State<Arc<Self>>,
+                      Path(Parameters { cluster, group, topic, module }): Path<Parameters>,
+                      Extension(access): Extension<Access>,
+                      head: Parts,
+                      body: Bytes| async move {
+                    if is_change_from_web_page(&head, monitor.allowed_origin()) {
+                        return Err(Answer::text(
+                            StatusCode::FORBIDDEN,
+                            "changes from web pages are refused; send no Origin header\n",
+                        ));
+                    }
+                    let cluster = cluster_named(&monitor.config.clusters, &cluster)
+                        .unwrap_or(&cluster)
+                        .to_owned();
+                    let call = Call {
+                        cluster,
+                        group,
+                        topic,
+                        module,
+                        path: head.uri.path().to_owned(),
+                        body,
+                        access,
+                    };
+                    guard(&call).map(|()| handler(&monitor, &call))
+                };
             router = router.route(path, on(method, handle));
             if path != "/" {
                 router = router.route(&format!("{path}/"), on(method, handle));
             }
         }
-        router.fallback(|| async { unknown() }).method_not_allowed_fallback(|| async { unknown() }).with_state(self)
+        router
+            .fallback(|| async { unknown() })
+            .method_not_allowed_fallback(|| async { unknown() })
+            .with_state(self)
     }
 }
 
-/// Browsers send `Origin` with every POST and DELETE, even if the page has rebound its DNS name to this address. Only an origin that is
-/// allowed by name may make changes.
+/// Browsers send `Origin` with every POST and DELETE, even if the page has rebound its DNS name to
+/// this address. Only an origin that is allowed by name may make changes.
 fn is_change_from_web_page(head: &Parts, allowed: Option<&str>) -> bool {
-    !head.method.is_safe() && head.headers.get(ORIGIN).is_some_and(|origin| allowed.is_none_or(|allowed| origin != allowed))
+    !head.method.is_safe()
+        && head
+            .headers
+            .get(ORIGIN)
+            .is_some_and(|origin| allowed.is_none_or(|allowed| origin != allowed))
 }

@@ -1,5 +1,6 @@
-//! Reads sections of a TOML file the way Burrow does: keys in any case, numbers and booleans also in quotes, and environment variables such as
-//! `BURROW_NOTIFIER_MAIL_PASSWORD` taking precedence. Errors name keys, never values, which may be secrets.
+//! Reads sections of a TOML file the way Burrow does: keys in any case, numbers and booleans also
+//! in quotes, and environment variables such as `BURROW_NOTIFIER_MAIL_PASSWORD` taking precedence.
+//! Errors name keys, never values, which may be secrets.
 
 use klamm_protocol::collections::SortedMap;
 use std::cell::RefCell;
@@ -32,10 +33,15 @@ pub(super) struct Section<'a> {
 }
 
 impl Context {
-    pub(super) fn new(prefix: &str, environment: impl IntoIterator<Item = (String, String)>) -> Self {
+    pub(super) fn new(
+        prefix: &str,
+        environment: impl IntoIterator<Item = (String, String)>,
+    ) -> Self {
         let prefix = format!("{}_", prefix.to_uppercase());
         let set = environment.into_iter().filter(|(_, value)| !value.is_empty());
-        let overrides = set.filter_map(|(name, value)| Some((name.strip_prefix(&prefix)?.to_owned(), value))).collect();
+        let overrides = set
+            .filter_map(|(name, value)| Some((name.strip_prefix(&prefix)?.to_owned(), value)))
+            .collect();
         Self { overrides, ..Self::default() }
     }
 
@@ -53,10 +59,16 @@ impl<'a> Section<'a> {
             // `[Cluster.a]` and `[cluster.b]` are one table.
             let merged = match (section.values.remove(&key), value) {
                 (None, value) => value,
-                (Some(Value::Table(first)), Value::Table(second)) if second.keys().all(|key| !first.contains_key(key)) => {
+                (Some(Value::Table(first)), Value::Table(second))
+                    if second.keys().all(|key| !first.contains_key(key)) =>
+                {
                     Value::Table(first.into_iter().chain(second).collect())
                 }
-                (Some(_), _) => return Err(section.error(format!("{key:?} is given twice; keys are case-insensitive"))),
+                (Some(_), _) => {
+                    return Err(
+                        section.error(format!("{key:?} is given twice; keys are case-insensitive"))
+                    );
+                }
             };
             section.values.insert(key, merged);
         }
@@ -72,7 +84,9 @@ impl<'a> Section<'a> {
     pub(super) fn modules(&mut self, key: &'static str) -> Result<Vec<(String, Self)>, String> {
         let table = self.table(key)?;
         let module = |(name, value): (String, Value)| {
-            let Value::Table(table) = value else { return Err(format!("{key}: {name:?} must be inside a section `[{key}.NAME]`")) };
+            let Value::Table(table) = value else {
+                return Err(format!("{key}: {name:?} must be inside a section `[{key}.NAME]`"));
+            };
             let section = Self::new(format!("{key}.{}", name.escape_debug()), table, self.context)?;
             Ok((name, section))
         };
@@ -81,12 +95,18 @@ impl<'a> Section<'a> {
 
     /// A string; `None` if it is missing or empty.
     pub(super) fn text(&mut self, key: &'static str) -> Result<Option<String>, String> {
-        let text = self.take(key).map(|value| scalar(value).ok_or_else(|| self.error(format!("`{key}` must be a string"))));
+        let text = self.take(key).map(|value| {
+            scalar(value).ok_or_else(|| self.error(format!("`{key}` must be a string")))
+        });
         Ok(text.transpose()?.filter(|text| !text.is_empty()))
     }
 
     /// A number; `what` describes the valid ones.
-    pub(super) fn number<T: FromStr>(&mut self, key: &'static str, what: &str) -> Result<Option<T>, String> {
+    pub(super) fn number<T: FromStr>(
+        &mut self,
+        key: &'static str,
+        what: &str,
+    ) -> Result<Option<T>, String> {
         let invalid = self.error(format!("`{key}` must be {what}"));
         let text = self.text(key).map_err(|_| invalid.clone())?;
         text.map(|text| text.trim().parse().map_err(|_| invalid)).transpose()
@@ -107,15 +127,26 @@ impl<'a> Section<'a> {
 
     /// A list of strings, or one string with spaces or commas between the items.
     pub(super) fn list(&mut self, key: &'static str) -> Result<Vec<String>, String> {
-        let items = self.take(key).map_or_else(Vec::new, |value| if let Value::Array(items) = value { items } else { vec![value] });
+        let items = self.take(key).map_or_else(Vec::new, |value| {
+            if let Value::Array(items) = value { items } else { vec![value] }
+        });
         let texts: Option<Vec<_>> = items.into_iter().map(scalar).collect();
-        let texts = texts.ok_or_else(|| self.error(format!("`{key}` must be a list of strings")))?;
-        Ok(texts.iter().flat_map(|text| text.split([' ', ','])).filter(|item| !item.is_empty()).map(str::to_owned).collect())
+        let texts =
+            texts.ok_or_else(|| self.error(format!("`{key}` must be a list of strings")))?;
+        Ok(texts
+            .iter()
+            .flat_map(|text| text.split([' ', ',']))
+            .filter(|item| !item.is_empty())
+            .map(str::to_owned)
+            .collect())
     }
 
     pub(super) fn map(&mut self, key: &'static str) -> Result<BTreeMap<String, String>, String> {
-        let entries = self.table(key)?.into_iter().map(|(name, value)| Some((name, scalar(value)?)));
-        entries.collect::<Option<_>>().ok_or_else(|| self.error(format!("the values of `{key}` must be strings")))
+        let entries =
+            self.table(key)?.into_iter().map(|(name, value)| Some((name, scalar(value)?)));
+        entries
+            .collect::<Option<_>>()
+            .ok_or_else(|| self.error(format!("the values of `{key}` must be strings")))
     }
 
     /// Accepts keys that Burrow knows and that have no effect here.
@@ -130,7 +161,8 @@ impl<'a> Section<'a> {
     /// Records that `key` has no effect, once per kind of section.
     pub(super) fn note_ignored(&self, key: &str) {
         let kind = self.path.split('.').next().unwrap_or_default();
-        let name = [kind, key].into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(".");
+        let name =
+            [kind, key].into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(".");
         let mut ignored = self.context.ignored.borrow_mut();
         if !ignored.contains(&name) {
             ignored.push(name);
@@ -143,23 +175,39 @@ impl<'a> Section<'a> {
 
     /// `message`, prefixed with the name of this section.
     pub(super) fn error(&self, message: impl AsRef<str>) -> String {
-        if self.path.is_empty() { message.as_ref().to_owned() } else { format!("{}: {}", self.path, message.as_ref()) }
+        if self.path.is_empty() {
+            message.as_ref().to_owned()
+        } else {
+            format!("{}: {}", self.path, message.as_ref())
+        }
     }
 
     /// Warns about each key that was not taken.
     pub(super) fn finish(self) -> Result<(), String> {
         for key in self.values.keys() {
-            let nearest = self.known.iter().map(|known| (strsim::damerau_levenshtein(key, known), known)).min();
-            let nearest = nearest.filter(|(distance, known)| *distance <= (known.len() / 3).clamp(1, 2)).map(|(_, known)| known);
+            let nearest = self
+                .known
+                .iter()
+                .map(|known| (strsim::damerau_levenshtein(key, known), known))
+                .min();
+            let nearest = nearest
+                .filter(|(distance, known)| *distance <= (known.len() / 3).clamp(1, 2))
+                .map(|(_, known)| known);
             match nearest {
                 Some(known) if SECURITY_KEYS.contains(known) && !self.path.is_empty() => {
                     return Err(self.error(format!("unknown key {key:?}; did you mean `{known}`?")));
                 }
                 // An open port must not result from `user` or `pass`.
-                _ if self.path.starts_with("httpserver") && (key.starts_with("user") || key.starts_with("pass")) => {
-                    return Err(self.error(format!("unknown key {key:?}; a login needs `username` and `password`")));
+                _ if self.path.starts_with("httpserver")
+                    && (key.starts_with("user") || key.starts_with("pass")) =>
+                {
+                    return Err(self.error(format!(
+                        "unknown key {key:?}; a login needs `username` and `password`"
+                    )));
                 }
-                Some(known) => self.warn(format!("ignoring unknown key {key:?}; did you mean `{known}`?")),
+                Some(known) => {
+                    self.warn(format!("ignoring unknown key {key:?}; did you mean `{known}`?"))
+                }
                 None => self.warn(format!("ignoring unknown key {key:?}")),
             }
         }
@@ -176,7 +224,11 @@ impl<'a> Section<'a> {
     fn table(&mut self, key: &'static str) -> Result<Table, String> {
         self.known.push(key);
         let value = self.values.remove(key).unwrap_or_else(|| Value::Table(Table::new()));
-        if let Value::Table(table) = value { Ok(table) } else { Err(self.error(format!("`{key}` must be a table"))) }
+        if let Value::Table(table) = value {
+            Ok(table)
+        } else {
+            Err(self.error(format!("`{key}` must be a table")))
+        }
     }
 }
 

@@ -1,4 +1,5 @@
-//! The order in which a notifier sends what is due, so that a receiver that takes only some messages hears of every group.
+//! The order in which a notifier sends what is due, so that a receiver that takes only some
+//! messages hears of every group.
 
 use klamm_client::lag::notify::Notice;
 use klamm_protocol::collections::SortedMap;
@@ -27,7 +28,8 @@ impl Turns {
         self.groups.get(group).map_or((false, 0), |turn| (turn.is_reminder(notice), turn.last))
     }
 
-    /// News that failed goes behind other news, because the receiver may always reject it. A reminder that failed keeps its place.
+    /// News that failed goes behind other news, because the receiver may always reject it. A
+    /// reminder that failed keeps its place.
     pub(super) fn on_sent(&mut self, group: &Group, notice: &Notice, is_delivered: bool) {
         let turn = self.groups.entry(group.clone()).or_default();
         if is_delivered || !turn.is_reminder(notice) {
@@ -58,12 +60,15 @@ mod tests {
 
     #[test]
     fn a_receiver_that_takes_two_messages_a_round_hears_of_every_group_in_turn() {
-        let (mut turns, notice) = (Turns::default(), Notice { id: 1, start: Timestamp(0), is_close: false });
+        let (mut turns, notice) =
+            (Turns::default(), Notice { id: 1, start: Timestamp(0), is_close: false });
         let mut heard = String::new();
         for _ in 0..5 {
             let mut due = ["a", "b", "c", "d", "e"].map(|name| (String::new(), name.to_owned()));
             due.sort_by_key(|group| turns.rank(group, &notice));
-            due.iter().enumerate().for_each(|(sent, group)| turns.on_sent(group, &notice, sent < 2));
+            due.iter()
+                .enumerate()
+                .for_each(|(sent, group)| turns.on_sent(group, &notice, sent < 2));
             heard.extend(due[..2].iter().map(|(_, name)| name.as_str()));
         }
         assert_eq!(heard, "abcdeabcde");

@@ -16,7 +16,8 @@ use tracing::{info, warn};
 
 /// How long a first look at the groups waits for what is read of the log of commits.
 const COMMITS_WAIT: Duration = Duration::from_secs(20);
-/// After so long what coordinators tell is taken as committed, though that log has not been read to its end.
+/// After so long what coordinators tell is taken as committed, though that log has not been read to
+/// its end.
 const UNREAD_MAX: Duration = Duration::from_secs(300);
 
 /// What has been seen of all clusters.
@@ -48,7 +49,8 @@ pub struct Watcher {
     looker: Looker,
     /// None while the cluster has no log of commits.
     commits: Option<Commits>,
-    /// Until when offsets that are asked for wait for those that are read: of the latter it is known when they were committed.
+    /// Until when offsets that are asked for wait for those that are read: of the latter it is
+    /// known when they were committed.
     reads_until: Option<Instant>,
 }
 
@@ -60,20 +62,44 @@ pub fn monitor(config: Config, clock: Clock) -> (Arc<Monitor>, Vec<Watcher>) {
 
 /// Like [`monitor`], with TLS or SASL towards all clusters.
 #[must_use]
-pub fn secured_monitor(config: Config, connector: &Connector, clock: Clock) -> (Arc<Monitor>, Vec<Watcher>) {
+pub fn secured_monitor(
+    config: Config,
+    connector: &Connector,
+    clock: Clock,
+) -> (Arc<Monitor>, Vec<Watcher>) {
     let connectors = config.clusters.keys().map(|name| (name.clone(), connector.clone())).collect();
     monitor_with(config, Details { connectors, ..Details::default() }, clock)
 }
 
-pub(super) fn monitor_with(config: Config, details: Details, clock: Clock) -> (Arc<Monitor>, Vec<Watcher>) {
-    let unseen = || Mutex::new(Seen { cluster: Cluster::new(config.settings.clone()), looked: None, failed: None });
+pub(super) fn monitor_with(
+    config: Config,
+    details: Details,
+    clock: Clock,
+) -> (Arc<Monitor>, Vec<Watcher>) {
+    let unseen = || {
+        Mutex::new(Seen {
+            cluster: Cluster::new(config.settings.clone()),
+            looked: None,
+            failed: None,
+        })
+    };
     let clusters = config.clusters.keys().map(|name| (name.clone(), unseen())).collect();
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
-    let monitor = Arc::new_cyclic(|this| Monitor { config, details, host, this: this.clone(), clock, clusters });
+    let monitor = Arc::new_cyclic(|this| Monitor {
+        config,
+        details,
+        host,
+        this: this.clone(),
+        clock,
+        clusters,
+    });
     let watcher = |(name, watched): (&String, &Watched)| Watcher {
         name: name.clone(),
         monitor: monitor.clone(),
-        looker: Looker::new(watched, monitor.details.connectors.get(name).cloned().unwrap_or_default()),
+        looker: Looker::new(
+            watched,
+            monitor.details.connectors.get(name).cloned().unwrap_or_default(),
+        ),
         commits: None,
         reads_until: None,
     };
@@ -110,14 +136,21 @@ impl Monitor {
         }
         let (now, groups) = (self.now(), &self.config.clusters[cluster].groups);
         let mut seen = self.seen(cluster).expect("it is watched");
-        for Committed { group, part, offset, at } in commits.iter().filter(|commit| groups.has(&commit.group)) {
+        for Committed { group, part, offset, at } in
+            commits.iter().filter(|commit| groups.has(&commit.group))
+        {
             seen.cluster.read_commit(now, group, part, *offset, *at);
         }
     }
 }
 
 /// Waits for a look, and reads commits meanwhile.
-async fn reading<T>(commits: &mut Option<Commits>, monitor: &Monitor, cluster: &str, look: impl Future<Output = T>) -> T {
+async fn reading<T>(
+    commits: &mut Option<Commits>,
+    monitor: &Monitor,
+    cluster: &str,
+    look: impl Future<Output = T>,
+) -> T {
     let mut look = std::pin::pin!(look);
     loop {
         let Some(commits) = commits else { return look.await };
@@ -130,31 +163,42 @@ async fn reading<T>(commits: &mut Option<Commits>, monitor: &Monitor, cluster: &
 }
 
 impl Watcher {
-    /// Looks for ever, at the interval that is configured, and reads what is committed all the time: a broker that hangs must not hide what others tell.
+    /// Looks for ever, at the interval that is configured, and reads what is committed all the
+    /// time: a broker that hangs must not hide what others tell.
     pub async fn run(mut self) {
         let every = self.monitor.config.clusters[&self.name].offset_refresh;
         loop {
             let began = self.monitor.clock.at();
             self.look().await;
-            self.read_for(every.saturating_sub(self.monitor.clock.at().since(began)), |_| false).await;
+            self.read_for(every.saturating_sub(self.monitor.clock.at().since(began)), |_| false)
+                .await;
         }
     }
 
-    /// Looks once. Ends come first: what is committed meanwhile is then ahead of them, which is no lag.
+    /// Looks once. Ends come first: what is committed meanwhile is then ahead of them, which is no
+    /// lag.
     pub async fn look(&mut self) {
-        let topics = reading(&mut self.commits, &self.monitor, &self.name, self.looker.look_at_topics()).await;
+        let topics =
+            reading(&mut self.commits, &self.monitor, &self.name, self.looker.look_at_topics())
+                .await;
         self.saw(&topics);
         if self.commits.is_none() {
             self.find_commits(&topics.look).await;
         }
-        let mut groups = reading(&mut self.commits, &self.monitor, &self.name, self.looker.look_at_groups()).await;
-        if self.reads_until.is_some_and(|until| self.monitor.clock.at() < until) && !self.has_read_all() {
+        let mut groups =
+            reading(&mut self.commits, &self.monitor, &self.name, self.looker.look_at_groups())
+                .await;
+        if self.reads_until.is_some_and(|until| self.monitor.clock.at() < until)
+            && !self.has_read_all()
+        {
             groups.look.groups.values_mut().for_each(|group| group.offsets = None);
         } else {
             self.reads_until = None;
         }
         self.saw(&groups);
-        self.looked(topics.failures.into_iter().chain(groups.failures).collect::<Vec<_>>().join("; "));
+        self.looked(
+            topics.failures.into_iter().chain(groups.failures).collect::<Vec<_>>().join("; "),
+        );
     }
 
     /// Reads commits for so long, or until `is_done`.
@@ -177,13 +221,23 @@ impl Watcher {
         self.commits.as_ref().is_none_or(Commits::is_at_end)
     }
 
-    /// Begins to read the log of commits, if there is one. Nobody is judged by his last commit alone, so what is there is read first.
+    /// Begins to read the log of commits, if there is one. Nobody is judged by his last commit
+    /// alone, so what is there is read first.
     async fn find_commits(&mut self, look: &Look) {
-        let Some(partitions) = look.topics.as_ref().and_then(|topics| *topics.get(OFFSETS_TOPIC)?) else { return };
+        let Some(partitions) =
+            look.topics.as_ref().and_then(|topics| *topics.get(OFFSETS_TOPIC)?)
+        else {
+            return;
+        };
         let servers = self.monitor.config.clusters[&self.name].servers.clone();
         let Details { connectors, commit_connectors, .. } = &self.monitor.details;
-        let connector = commit_connectors.get(&self.name).or(connectors.get(&self.name)).cloned().unwrap_or_default();
-        self.commits = Some(Commits::new(servers, connector, partitions, self.monitor.clock.clone()));
+        let connector = commit_connectors
+            .get(&self.name)
+            .or(connectors.get(&self.name))
+            .cloned()
+            .unwrap_or_default();
+        self.commits =
+            Some(Commits::new(servers, connector, partitions, self.monitor.clock.clone()));
         self.reads_until = Some(self.monitor.clock.at().after(UNREAD_MAX));
         self.read_for(COMMITS_WAIT, Self::has_read_all).await;
     }

@@ -5,7 +5,8 @@ use klamm_core::broker::Alert;
 
 const ALERT: Family = Family::gauge(
     "klamm_node_alert",
-    "1 while the node has the alert in the label; `klamm cluster health` and the node's log have its message",
+    "1 while the node has the alert in the label; `klamm cluster health` and the node's log have \
+     its message",
 );
 
 pub(super) fn add(page: &mut Page, raised: &[Alert]) {

@@ -1,4 +1,5 @@
-//! Admits HTTP requests with the node's ACLs and with the logins of its SASL listeners (docs/adr/0032).
+//! Admits HTTP requests with the node's ACLs and with the logins of its SASL listeners
+//! (docs/adr/0032).
 
 use crate::monitoring::http::sender::Login;
 use crate::monitoring::http::{Access, Admission, Sender};
@@ -43,34 +44,73 @@ impl Logins {
         if !view.authorizer().is_enabled() {
             return Policy::Open;
         }
-        let (security, mut cached) = (view.image().security(), self.acls.lock().expect("nobody panics while holding it"));
+        let (security, mut cached) =
+            (view.image().security(), self.acls.lock().expect("nobody panics while holding it"));
         cached.take_if(|(offset, _)| *offset != view.applied());
-        let (_, acls) = cached.get_or_insert_with(|| (view.applied(), Arc::new(security.acls().clone())));
-        let credentials = Scram::ALL.into_iter().filter_map(|scram| security.credential(user?, scram)).cloned().collect();
-        Policy::Acls { authorizer: view.authorizer().clone(), acls: Arc::clone(acls), credentials, now: view.time_for_tokens() }
+        let (_, acls) =
+            cached.get_or_insert_with(|| (view.applied(), Arc::new(security.acls().clone())));
+        let credentials = Scram::ALL
+            .into_iter()
+            .filter_map(|scram| security.credential(user?, scram))
+            .cloned()
+            .collect();
+        Policy::Acls {
+            authorizer: view.authorizer().clone(),
+            acls: Arc::clone(acls),
+            credentials,
+            now: view.time_for_tokens(),
+        }
     }
 
-    pub(super) async fn admit(&self, sender: &Sender, policy: Policy, security: &Security, is_broker: bool) -> Admission {
+    pub(super) async fn admit(
+        &self,
+        sender: &Sender,
+        policy: Policy,
+        security: &Security,
+        is_broker: bool,
+    ) -> Admission {
         let (authorizer, acls, mut credentials, now) = match policy {
             Policy::Open => return Admission::Anonymous(Access::Unrestricted),
-            Policy::NotLoaded => return Admission::Anonymous(Access::Unknown("the node has not loaded the ACLs yet")),
-            Policy::Acls { authorizer, acls, credentials, now } => (authorizer, acls, credentials, now),
+            Policy::NotLoaded => {
+                return Admission::Anonymous(Access::Unknown(
+                    "the node has not loaded the ACLs yet",
+                ));
+            }
+            Policy::Acls { authorizer, acls, credentials, now } => {
+                (authorizer, acls, credentials, now)
+            }
         };
-        let listeners = || security.listeners().iter().filter_map(|listener| listener.sasl.as_ref());
+        let listeners =
+            || security.listeners().iter().filter_map(|listener| listener.sasl.as_ref());
         let user = match &sender.login {
             None if sender.is_foreign => return Admission::Anonymous(Access::Nothing),
-            None => return Admission::Anonymous(Access::Acls { authorizer, acls, identity: Identity::anonymous(sender.ip) }),
+            None => {
+                return Admission::Anonymous(Access::Acls {
+                    authorizer,
+                    acls,
+                    identity: Identity::anonymous(sender.ip),
+                });
+            }
             Some(Login::Password { user, password }) => {
                 // A controller's listeners rarely have SCRAM, although the cluster uses it.
-                credentials.retain(|it| !is_broker || listeners().any(|sasl| sasl.mechanisms.contains(&Mechanism::Scram(it.scram()))));
-                let is_plain = !password.expose().is_empty() && listeners().any(|sasl| sasl.core.has_plain_user(user, password));
+                credentials.retain(|it| {
+                    !is_broker
+                        || listeners()
+                            .any(|sasl| sasl.mechanisms.contains(&Mechanism::Scram(it.scram())))
+                });
+                let is_plain = !password.expose().is_empty()
+                    && listeners().any(|sasl| sasl.core.has_plain_user(user, password));
                 (is_plain || self.has_password(credentials, password).await).then(|| user.clone())
             }
             Some(Login::Token(token)) => subject(security, token, now).await,
             Some(Login::Malformed) => None,
         };
         let Some(user) = user else { return Admission::WrongLogin };
-        Admission::LoggedIn(Access::Acls { authorizer, acls, identity: Identity::user(&user, sender.ip) })
+        Admission::LoggedIn(Access::Acls {
+            authorizer,
+            acls,
+            identity: Identity::user(&user, sender.ip),
+        })
     }
 
     async fn has_password(&self, credentials: Vec<Credential>, password: &Secret) -> bool {

@@ -1,8 +1,12 @@
-//! A node's metrics. They use the names of the usual Kafka exporter where one exists, so that existing dashboards and alerts work. The
-//! others begin with `klamm_`. All are listed in `docs/reference/metrics.md`.
+//! A node's metrics. They use the names of the usual Kafka exporter where one exists, so that
+//! existing dashboards and alerts work. The others begin with `klamm_`. All are listed in
+//! `docs/reference/metrics.md`.
 
 use crate::monitoring::http::metrics::{Family, Hidden, Page};
-use klamm_core::broker::{ClusterGauges, DirGauges, Gauges, LeaderGauges, QuorumGauges, ReplicaGauges, Traffic, TransactionGauges};
+use klamm_core::broker::{
+    ClusterGauges, DirGauges, Gauges, LeaderGauges, QuorumGauges, ReplicaGauges, Traffic,
+    TransactionGauges,
+};
 use klamm_sys::latency::{Counted, Meter};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,74 +14,128 @@ use std::sync::Arc;
 /// Replicas that are shown one by one: more of them would make an answer of many megabytes.
 const REPLICAS_MAX: usize = 5000;
 
-const INFO: Family = Family::gauge("klamm_info", "Always 1; the labels identify the version and the node");
-const READY: Family = Family::gauge("klamm_ready", "1 if the node is ready, as reported by /readyz");
+const INFO: Family =
+    Family::gauge("klamm_info", "Always 1; the labels identify the version and the node");
+const READY: Family =
+    Family::gauge("klamm_ready", "1 if the node is ready, as reported by /readyz");
 
-const PARTITIONS: Family = Family::gauge("kafka_server_replicamanager_partitioncount", "Number of replicas on this broker");
-const LEADERS: Family = Family::gauge("kafka_server_replicamanager_leadercount", "Number of partitions that this broker leads");
+const PARTITIONS: Family = Family::gauge(
+    "kafka_server_replicamanager_partitioncount",
+    "Number of replicas on this broker",
+);
+const LEADERS: Family = Family::gauge(
+    "kafka_server_replicamanager_leadercount",
+    "Number of partitions that this broker leads",
+);
 const UNDER_REPLICATED: Family = Family::gauge(
     "kafka_server_replicamanager_underreplicatedpartitions",
     "Number of partitions led by this broker whose ISR is smaller than the replica set",
 );
 const UNDER_MIN: Family = Family::gauge(
     "kafka_server_replicamanager_underminisrpartitioncount",
-    "Number of partitions led by this broker whose ISR is smaller than min.insync.replicas; they reject acks=all",
+    "Number of partitions led by this broker whose ISR is smaller than min.insync.replicas; they \
+     reject acks=all",
 );
-const OFFLINE: Family = Family::gauge("kafka_server_replicamanager_offlinereplicacount", "Number of offline replicas on this broker");
-const SHRINKS: Family = Family::counter("kafka_server_replicamanager_isrshrinks_total", "Number of ISR shrinks");
-const EXPANDS: Family = Family::counter("kafka_server_replicamanager_isrexpands_total", "Number of ISR expansions");
+const OFFLINE: Family = Family::gauge(
+    "kafka_server_replicamanager_offlinereplicacount",
+    "Number of offline replicas on this broker",
+);
+const SHRINKS: Family =
+    Family::counter("kafka_server_replicamanager_isrshrinks_total", "Number of ISR shrinks");
+const EXPANDS: Family =
+    Family::counter("kafka_server_replicamanager_isrexpands_total", "Number of ISR expansions");
 const IS_UNDER_REPLICATED: Family = Family::gauge(
     "kafka_cluster_partition_underreplicated",
     "1 for each under-replicated partition that this broker leads; absent for other partitions",
 );
 const IS_UNDER_MIN: Family = Family::gauge(
     "kafka_cluster_partition_underminisr",
-    "1 for each partition led by this broker that is below min.insync.replicas; absent for other partitions",
+    "1 for each partition led by this broker that is below min.insync.replicas; absent for other \
+     partitions",
 );
 
-const START: Family = Family::gauge("kafka_log_log_logstartoffset", "Log start offset of the replica").if_hidden(Hidden::Omit);
-const END: Family = Family::gauge("kafka_log_log_logendoffset", "Log end offset of the replica").if_hidden(Hidden::Omit);
-const HIGH: Family = Family::gauge("klamm_log_high_watermark", "High watermark of the replica").if_hidden(Hidden::Omit);
-const SIZE: Family = Family::gauge("kafka_log_log_size", "Size of the replica's log segments in bytes");
-const SEGMENTS: Family = Family::gauge("kafka_log_log_numlogsegments", "Number of log segments of the replica");
-const UNCLEANED: Family =
-    Family::gauge("klamm_log_uncleaned_bytes", "Bytes of a compacted replica that are eligible for compaction and not yet compacted");
+const START: Family =
+    Family::gauge("kafka_log_log_logstartoffset", "Log start offset of the replica")
+        .if_hidden(Hidden::Omit);
+const END: Family = Family::gauge("kafka_log_log_logendoffset", "Log end offset of the replica")
+    .if_hidden(Hidden::Omit);
+const HIGH: Family = Family::gauge("klamm_log_high_watermark", "High watermark of the replica")
+    .if_hidden(Hidden::Omit);
+const SIZE: Family =
+    Family::gauge("kafka_log_log_size", "Size of the replica's log segments in bytes");
+const SEGMENTS: Family =
+    Family::gauge("kafka_log_log_numlogsegments", "Number of log segments of the replica");
+const UNCLEANED: Family = Family::gauge(
+    "klamm_log_uncleaned_bytes",
+    "Bytes of a compacted replica that are eligible for compaction and not yet compacted",
+);
 const LEFT_OUT: Family = Family::gauge(
     "klamm_log_replicas_left_out",
-    "Number of replicas left out of the per-replica metrics because there are too many (the last ones by name)",
+    "Number of replicas left out of the per-replica metrics because there are too many (the last \
+     ones by name)",
 );
 
-const BYTES_IN: Family = Family::counter("kafka_server_brokertopicmetrics_bytesin_total", "Bytes received from producers");
-const RECORDS_IN: Family = Family::counter("kafka_server_brokertopicmetrics_messagesin_total", "Records received from producers");
-const BYTES_OUT: Family = Family::counter("kafka_server_brokertopicmetrics_bytesout_total", "Bytes sent to consumers");
-const REPLICATED_IN: Family =
-    Family::counter("kafka_server_brokertopicmetrics_replicationbytesin_total", "Replication bytes received from leaders");
-const REPLICATED_OUT: Family =
-    Family::counter("kafka_server_brokertopicmetrics_replicationbytesout_total", "Replication bytes sent to followers");
+const BYTES_IN: Family = Family::counter(
+    "kafka_server_brokertopicmetrics_bytesin_total",
+    "Bytes received from producers",
+);
+const RECORDS_IN: Family = Family::counter(
+    "kafka_server_brokertopicmetrics_messagesin_total",
+    "Records received from producers",
+);
+const BYTES_OUT: Family =
+    Family::counter("kafka_server_brokertopicmetrics_bytesout_total", "Bytes sent to consumers");
+const REPLICATED_IN: Family = Family::counter(
+    "kafka_server_brokertopicmetrics_replicationbytesin_total",
+    "Replication bytes received from leaders",
+);
+const REPLICATED_OUT: Family = Family::counter(
+    "kafka_server_brokertopicmetrics_replicationbytesout_total",
+    "Replication bytes sent to followers",
+);
 
-const TRANSACTIONAL_IDS: Family = Family::gauge("klamm_transactional_ids", "Number of transactional ids that this broker coordinates");
-const OPEN: Family =
-    Family::gauge("klamm_transactions_open", "Number of transactions coordinated by this broker that have begun and are not complete");
+const TRANSACTIONAL_IDS: Family = Family::gauge(
+    "klamm_transactional_ids",
+    "Number of transactional ids that this broker coordinates",
+);
+const OPEN: Family = Family::gauge(
+    "klamm_transactions_open",
+    "Number of transactions coordinated by this broker that have begun and are not complete",
+);
 const OLDEST_OPEN: Family = Family::gauge(
     "klamm_transaction_oldest_open_seconds",
     "Age of the oldest open transaction that this broker coordinates; 0 if there is none",
 );
-const ABORTED: Family = Family::gauge("klamm_log_aborted_transactions", "Number of aborted transactions in the logs of this broker");
+const ABORTED: Family = Family::gauge(
+    "klamm_log_aborted_transactions",
+    "Number of aborted transactions in the logs of this broker",
+);
 const STABLE_LAG: Family = Family::gauge(
     "kafka_cluster_partition_laststableoffsetlag",
-    "High watermark minus last stable offset of a partition that this broker leads; absent if that is 0",
+    "High watermark minus last stable offset of a partition that this broker leads; absent if \
+     that is 0",
 )
 .if_hidden(Hidden::Max);
 
-const REQUESTS: Family = Family::counter("kafka_network_requestmetrics_requests_total", "Number of completed requests");
-const ERRORS: Family =
-    Family::counter("kafka_network_requestmetrics_errors_total", "Number of error codes in responses, counted per partition");
-const TOOK: Family =
-    Family::histogram("klamm_request_seconds", "Time from receiving a complete request to sending its response, including all waiting");
-const CONNECTIONS: Family = Family::gauge("kafka_server_socket_server_metrics_connection_count", "Number of open connections");
+const REQUESTS: Family =
+    Family::counter("kafka_network_requestmetrics_requests_total", "Number of completed requests");
+const ERRORS: Family = Family::counter(
+    "kafka_network_requestmetrics_errors_total",
+    "Number of error codes in responses, counted per partition",
+);
+const TOOK: Family = Family::histogram(
+    "klamm_request_seconds",
+    "Time from receiving a complete request to sending its response, including all waiting",
+);
+const CONNECTIONS: Family = Family::gauge(
+    "kafka_server_socket_server_metrics_connection_count",
+    "Number of open connections",
+);
 
-const IS_ACTIVE: Family =
-    Family::gauge("kafka_controller_kafkacontroller_activecontrollercount", "1 if this node is the active controller");
+const IS_ACTIVE: Family = Family::gauge(
+    "kafka_controller_kafkacontroller_activecontrollercount",
+    "1 if this node is the active controller",
+);
 const LEADERLESS: Family = Family::gauge(
     "kafka_controller_kafkacontroller_offlinepartitionscount",
     "Number of partitions without a leader; reported only by the active controller",
@@ -92,47 +150,80 @@ const ALL_PARTITIONS: Family = Family::gauge(
 );
 const IMBALANCED: Family = Family::gauge(
     "kafka_controller_kafkacontroller_preferredreplicaimbalancecount",
-    "Number of partitions not led by their preferred replica; reported only by the active controller",
+    "Number of partitions not led by their preferred replica; reported only by the active \
+     controller",
 );
-const ACTIVE_BROKERS: Family =
-    Family::gauge("kafka_controller_kafkacontroller_activebrokercount", "Number of active brokers; reported only by the active controller");
-const FENCED_BROKERS: Family =
-    Family::gauge("kafka_controller_kafkacontroller_fencedbrokercount", "Number of fenced brokers; reported only by the active controller");
+const ACTIVE_BROKERS: Family = Family::gauge(
+    "kafka_controller_kafkacontroller_activebrokercount",
+    "Number of active brokers; reported only by the active controller",
+);
+const FENCED_BROKERS: Family = Family::gauge(
+    "kafka_controller_kafkacontroller_fencedbrokercount",
+    "Number of fenced brokers; reported only by the active controller",
+);
 
-const QUORUM_LEADER: Family =
-    Family::gauge("kafka_server_raftmetrics_current_leader", "Node id of the metadata quorum leader, or -1 if unknown");
-const QUORUM_EPOCH: Family =
-    Family::gauge("kafka_server_raftmetrics_current_epoch", "Current epoch of the metadata quorum; increases with each election");
-const QUORUM_HIGH: Family = Family::gauge("kafka_server_raftmetrics_high_watermark", "High watermark of the metadata log");
-const QUORUM_END: Family = Family::gauge("kafka_server_raftmetrics_log_end_offset", "End offset of the local metadata log");
-const VOTER_LAG: Family =
-    Family::gauge("klamm_quorum_voter_lag", "Number of metadata records that a voter is behind; reported only by the quorum leader");
+const QUORUM_LEADER: Family = Family::gauge(
+    "kafka_server_raftmetrics_current_leader",
+    "Node id of the metadata quorum leader, or -1 if unknown",
+);
+const QUORUM_EPOCH: Family = Family::gauge(
+    "kafka_server_raftmetrics_current_epoch",
+    "Current epoch of the metadata quorum; increases with each election",
+);
+const QUORUM_HIGH: Family =
+    Family::gauge("kafka_server_raftmetrics_high_watermark", "High watermark of the metadata log");
+const QUORUM_END: Family = Family::gauge(
+    "kafka_server_raftmetrics_log_end_offset",
+    "End offset of the local metadata log",
+);
+const VOTER_LAG: Family = Family::gauge(
+    "klamm_quorum_voter_lag",
+    "Number of metadata records that a voter is behind; reported only by the quorum leader",
+);
 
-const DIRS_OFFLINE: Family = Family::gauge("kafka_log_logmanager_offlinelogdirectorycount", "Number of offline log directories");
-const DIR_FREE: Family = Family::gauge("klamm_log_dir_free_bytes", "Free bytes on the log directory's file system");
-const DIR_SIZE: Family = Family::gauge("klamm_log_dir_size_bytes", "Total bytes on the log directory's file system");
-const DIR_FULL: Family =
-    Family::gauge("klamm_log_dir_full", "1 if the log directory is so low on space that produce requests are rejected");
-const SYNCS: Family = Family::histogram("klamm_log_sync_seconds", "Time taken to sync appended records to disk");
+const DIRS_OFFLINE: Family = Family::gauge(
+    "kafka_log_logmanager_offlinelogdirectorycount",
+    "Number of offline log directories",
+);
+const DIR_FREE: Family =
+    Family::gauge("klamm_log_dir_free_bytes", "Free bytes on the log directory's file system");
+const DIR_SIZE: Family =
+    Family::gauge("klamm_log_dir_size_bytes", "Total bytes on the log directory's file system");
+const DIR_FULL: Family = Family::gauge(
+    "klamm_log_dir_full",
+    "1 if the log directory is so low on space that produce requests are rejected",
+);
+const SYNCS: Family =
+    Family::histogram("klamm_log_sync_seconds", "Time taken to sync appended records to disk");
 
 const LACKING_REPLICAS: Family = Family::gauge(
     "klamm_internal_partitions_lacking_replicas",
-    "Number of partitions of the offsets or transaction topic with fewer replicas than configured, although there are enough brokers",
+    "Number of partitions of the offsets or transaction topic with fewer replicas than \
+     configured, although there are enough brokers",
 );
 
 pub(super) fn add_internal_topics(page: &mut Page, lacking: &[(&str, usize)]) {
-    lacking.iter().for_each(|(topic, partitions)| page.add(&LACKING_REPLICAS, &[("topic", topic)], partitions));
+    lacking.iter().for_each(|(topic, partitions)| {
+        page.add(&LACKING_REPLICAS, &[("topic", topic)], partitions)
+    });
 }
 
 /// Adds a node as its core shows it.
 pub(super) fn add(page: &mut Page, gauges: &Gauges) {
-    page.add(&INFO, &[("version", env!("CARGO_PKG_VERSION")), ("node", &gauges.node.to_string())], 1);
+    page.add(
+        &INFO,
+        &[("version", env!("CARGO_PKG_VERSION")), ("node", &gauges.node.to_string())],
+        1,
+    );
     page.add(&READY, &[], u8::from(gauges.unready.is_none()));
     add_replicas(page, gauges);
     gauges.replicas.iter().take(REPLICAS_MAX).for_each(|replica| add_log(page, replica));
     page.add(&LEFT_OUT, &[], gauges.replicas.len().saturating_sub(REPLICAS_MAX));
     add_traffic(page, &gauges.traffic);
-    gauges.connections.iter().for_each(|(listener, open)| page.add(&CONNECTIONS, &[("listener", listener)], open));
+    gauges
+        .connections
+        .iter()
+        .for_each(|(listener, open)| page.add(&CONNECTIONS, &[("listener", listener)], open));
     add_quorum(page, &gauges.quorum);
     page.add(&IS_ACTIVE, &[], u8::from(gauges.cluster.is_some()));
     if let Some(cluster) = &gauges.cluster {
@@ -154,10 +245,20 @@ fn add_replicas(page: &mut Page, gauges: &Gauges) {
     page.add(&SHRINKS, &[], gauges.isr_shrinks);
     page.add(&EXPANDS, &[], gauges.isr_expands);
     let named = |page: &mut Page, family, (replica, _): (&ReplicaGauges, _)| {
-        page.add(family, &[("topic", &replica.topic), ("partition", &replica.partition.to_string())], 1);
+        page.add(
+            family,
+            &[("topic", &replica.topic), ("partition", &replica.partition.to_string())],
+            1,
+        );
     };
-    led().filter(lacks).take(REPLICAS_MAX).for_each(|replica| named(page, &IS_UNDER_REPLICATED, replica));
-    led().filter(is_under_min).take(REPLICAS_MAX).for_each(|replica| named(page, &IS_UNDER_MIN, replica));
+    led()
+        .filter(lacks)
+        .take(REPLICAS_MAX)
+        .for_each(|replica| named(page, &IS_UNDER_REPLICATED, replica));
+    led()
+        .filter(is_under_min)
+        .take(REPLICAS_MAX)
+        .for_each(|replica| named(page, &IS_UNDER_MIN, replica));
 }
 
 fn add_log(page: &mut Page, replica: &ReplicaGauges) {
@@ -180,8 +281,16 @@ fn add_traffic(page: &mut Page, traffic: &BTreeMap<Arc<str>, Traffic>) {
         page.add(&RECORDS_IN, &labels, traffic.records_in);
         page.add(&BYTES_OUT, &labels, traffic.bytes_out);
     }
-    page.add(&REPLICATED_IN, &[], traffic.values().map(|traffic| traffic.replicated_in).sum::<u64>());
-    page.add(&REPLICATED_OUT, &[], traffic.values().map(|traffic| traffic.replicated_out).sum::<u64>());
+    page.add(
+        &REPLICATED_IN,
+        &[],
+        traffic.values().map(|traffic| traffic.replicated_in).sum::<u64>(),
+    );
+    page.add(
+        &REPLICATED_OUT,
+        &[],
+        traffic.values().map(|traffic| traffic.replicated_out).sum::<u64>(),
+    );
 }
 
 fn add_quorum(page: &mut Page, quorum: &QuorumGauges) {
@@ -191,7 +300,10 @@ fn add_quorum(page: &mut Page, quorum: &QuorumGauges) {
     if let Some(high) = quorum.high {
         page.add(&QUORUM_HIGH, &[], high);
     }
-    quorum.lags.iter().for_each(|(voter, lag)| page.add(&VOTER_LAG, &[("voter", &voter.to_string())], lag));
+    quorum
+        .lags
+        .iter()
+        .for_each(|(voter, lag)| page.add(&VOTER_LAG, &[("voter", &voter.to_string())], lag));
 }
 
 fn add_cluster(page: &mut Page, cluster: &ClusterGauges) {
@@ -227,7 +339,9 @@ pub(super) fn add_requests(page: &mut Page, meter: &Meter) {
     for (api, took, errors) in meter.counted_by_name() {
         page.add(&REQUESTS, &[("request", api)], took.count);
         page.times(&TOOK, &[("request", api)], &took);
-        errors.iter().for_each(|(code, count)| page.add(&ERRORS, &[("request", api), ("error", code.name())], count));
+        errors.iter().for_each(|(code, count)| {
+            page.add(&ERRORS, &[("request", api), ("error", code.name())], count)
+        });
     }
 }
 
@@ -259,13 +373,25 @@ mod tests {
             is_offline: false,
             leader,
         };
-        let dir = DirGauges { path: "/data".to_owned(), is_offline: false, is_full: true, free: Some(1), total: Some(2) };
+        let dir = DirGauges {
+            path: "/data".to_owned(),
+            is_offline: false,
+            is_full: true,
+            free: Some(1),
+            total: Some(2),
+        };
         let lags = vec![(BrokerId(1), 0), (BrokerId(2), 7)];
         Gauges {
             node: BrokerId(1),
             unready: None,
             cluster: Some(ClusterGauges::default()),
-            quorum: QuorumGauges { leader: Some(BrokerId(1)), epoch: LeaderEpoch(3), high: Some(Offset(5)), end: Offset(6), lags },
+            quorum: QuorumGauges {
+                leader: Some(BrokerId(1)),
+                epoch: LeaderEpoch(3),
+                high: Some(Offset(5)),
+                end: Offset(6),
+                lags,
+            },
             replicas: vec![replica(0, Some(leader)), replica(1, None)],
             traffic: [("words".into(), Traffic { records_in: 3, ..Traffic::default() })].into(),
             dirs: vec![dir],
@@ -291,9 +417,13 @@ mod tests {
     fn every_exported_metric_is_documented() {
         let docs = include_str!("../../../../docs/reference/metrics.md");
         let shown = shown();
-        let names: Vec<&str> = shown.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()).collect();
+        let names: Vec<&str> = shown
+            .lines()
+            .filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next())
+            .collect();
         assert!(names.len() > 40, "{names:?}");
-        let undocumented: Vec<_> = names.into_iter().filter(|name| !docs.contains(&format!("`{name}`"))).collect();
+        let undocumented: Vec<_> =
+            names.into_iter().filter(|name| !docs.contains(&format!("`{name}`"))).collect();
         assert_eq!(undocumented, [""; 0], "docs/reference/metrics.md does not list these metrics");
     }
 
@@ -305,7 +435,8 @@ mod tests {
             "kafka_server_replicamanager_leadercount 1",
             "kafka_server_replicamanager_underreplicatedpartitions 1",
             "kafka_cluster_partition_underminisr{topic=\"words\",partition=\"0\"} 1",
-            "kafka_network_requestmetrics_errors_total{request=\"Fetch\",error=\"OFFSET_OUT_OF_RANGE\"} 1",
+            "kafka_network_requestmetrics_errors_total{request=\"Fetch\",error=\"\
+             OFFSET_OUT_OF_RANGE\"} 1",
             "klamm_quorum_voter_lag{voter=\"2\"} 7",
             "klamm_log_dir_full{dir=\"/data\"} 1",
         ] {

@@ -16,7 +16,9 @@ mod tiering;
 use crate::monitoring::clients;
 use crate::monitoring::http::metrics::{PROMETHEUS, Page};
 use crate::monitoring::http::sender::Login;
-use crate::monitoring::http::{self, Access, Admission, Answer, Method, Protection, Request, Sender, Site, StatusCode};
+use crate::monitoring::http::{
+    self, Access, Admission, Answer, Method, Protection, Request, Sender, Site, StatusCode,
+};
 use crate::monitoring::lag::{self, Watcher};
 use axum::Router;
 use axum::extract::{Extension, State};
@@ -51,8 +53,9 @@ const READY: Probe = ("ready", |view| view.unready());
 const SERVING: Probe = ("serving", |view| view.not_serving().map(str::to_owned));
 const SAFE_TO_STOP: Probe = ("safe to stop", |view| view.unsafe_to_stop());
 /// For a sender who may not see the reason, which can name a topic.
-const SAFE_TO_STOP_WITHOUT_REASON: Probe =
-    ("safe to stop", |view| view.unready().or_else(|| view.unsafe_to_stop().map(|_| HIDDEN_REASON.to_owned())));
+const SAFE_TO_STOP_WITHOUT_REASON: Probe = ("safe to stop", |view| {
+    view.unready().or_else(|| view.unsafe_to_stop().map(|_| HIDDEN_REASON.to_owned()))
+});
 const HIDDEN_REASON: &str = "not safe to stop; the reason needs Describe on the cluster";
 
 /// What a node shows.
@@ -87,7 +90,8 @@ impl Status {
     /// Of a node that has these log directories and is about to start.
     #[must_use]
     pub fn new<'a>(disks: impl IntoIterator<Item = &'a (PathBuf, Disk)>) -> Self {
-        let syncs = disks.into_iter().map(|(path, disk)| (klamm_net::config::absolute(path), disk.syncs()));
+        let syncs =
+            disks.into_iter().map(|(path, disk)| (klamm_net::config::absolute(path), disk.syncs()));
         Self { syncs: syncs.collect(), ..Self::default() }
     }
 
@@ -97,7 +101,8 @@ impl Status {
         Self { protection, ..self }
     }
 
-    /// If the node's metadata has ACLs, nothing protected is shown until it is current, even without an authorizer.
+    /// If the node's metadata has ACLs, nothing protected is shown until it is current, even
+    /// without an authorizer.
     #[must_use]
     pub fn with_stored_acls(self, has_acls: bool) -> Self {
         Self { logins: Arc::new(Logins::new(has_acls)), ..self }
@@ -106,18 +111,26 @@ impl Status {
     /// The node runs. If it is a broker, `broker` is its inter-broker listener.
     pub fn started(&self, viewer: Viewer, broker: Option<Address>) {
         let lag = broker.map(|address| {
-            let (monitor, mut watchers) =
-                lag::secured_monitor(lag::Config::of(OWN_CLUSTER, address), viewer.security().to_brokers(), Clock::new());
+            let (monitor, mut watchers) = lag::secured_monitor(
+                lag::Config::of(OWN_CLUSTER, address),
+                viewer.security().to_brokers(),
+                Clock::new(),
+            );
             Lag { routes: AssertUnwindSafe(monitor.router()), idle: Mutex::new(watchers.pop()) }
         });
         drop(self.running.set(Running { viewer, lag }));
     }
 
     /// What `look` takes of the node's core; words if it does not run, or hangs.
-    async fn look<T: Send + 'static>(&self, look: impl FnOnce(View<'_>) -> T + Send + 'static) -> Result<T, &'static str> {
+    async fn look<T: Send + 'static>(
+        &self,
+        look: impl FnOnce(View<'_>) -> T + Send + 'static,
+    ) -> Result<T, &'static str> {
         let running = self.running.get().ok_or("the node is opening its logs")?;
         let taken = timeout(TURN_MAX, running.viewer.look(look)).await;
-        taken.map_err(|_| "the node has not responded for 10 s; it is stuck or overloaded")?.ok_or("the node has stopped")
+        taken
+            .map_err(|_| "the node has not responded for 10 s; it is stuck or overloaded")?
+            .ok_or("the node has stopped")
     }
 
     async fn health(&self) -> Answer {
@@ -147,13 +160,18 @@ impl Status {
     async fn gather(&self) -> Page {
         let mut page = Page::default();
         process::add(&mut page);
-        self.syncs.iter().for_each(|(dir, syncs)| metrics::add_syncs(&mut page, dir, &syncs.counted()));
+        self.syncs
+            .iter()
+            .for_each(|(dir, syncs)| metrics::add_syncs(&mut page, dir, &syncs.counted()));
         if let Some(running) = self.running.get() {
             metrics::add_requests(&mut page, running.viewer.meter());
             journal::add(&mut page, &running.viewer);
             security::add_listeners(&mut page, running.viewer.security());
         }
-        self.protection.tls().into_iter().for_each(|tls| security::add_stores(&mut page, http::protection::LISTENER, tls));
+        self.protection
+            .tls()
+            .into_iter()
+            .for_each(|tls| security::add_stores(&mut page, http::protection::LISTENER, tls));
         let all = |view: View<'_>| {
             let usage = (view.limits(), view.limit_usage());
             (
@@ -168,7 +186,9 @@ impl Status {
                 view.alerts(),
             )
         };
-        if let Ok((gauges, transactions, counts, lacking, usage, scrub, dirs, remote, raised)) = self.look(all).await {
+        if let Ok((gauges, transactions, counts, lacking, usage, scrub, dirs, remote, raised)) =
+            self.look(all).await
+        {
             alerts::add(&mut page, &raised);
             limits::add(&mut page, &usage);
             metrics::add_internal_topics(&mut page, &lacking);
@@ -194,11 +214,14 @@ impl Status {
 
     /// The lag monitor's routes. The first call starts its watcher.
     fn lag(&self) -> Result<Router, Answer> {
-        let running = self.running.get().ok_or_else(|| unavailable("the node is opening its logs"))?;
-        let lag = running
-            .lag
-            .as_ref()
-            .ok_or_else(|| Answer::text(StatusCode::NOT_FOUND, "this node is not a broker; send the request to a broker\n"))?;
+        let running =
+            self.running.get().ok_or_else(|| unavailable("the node is opening its logs"))?;
+        let lag = running.lag.as_ref().ok_or_else(|| {
+            Answer::text(
+                StatusCode::NOT_FOUND,
+                "this node is not a broker; send the request to a broker\n",
+            )
+        })?;
         if let Some(watcher) = lag.idle.lock().expect("nobody panics while holding it").take() {
             tokio::spawn(watcher.run());
         }
@@ -218,10 +241,16 @@ impl Site for Status {
             (&Method::GET, "/serving") => self.probe(SERVING).await,
             (&Method::GET, "/safe-to-stop") => self.probe(SAFE_TO_STOP).await,
             (&Method::GET, "/metrics") => self.metrics(&Access::Unrestricted).await,
-            (&Method::GET, "/metrics/clients") => match self.client_metrics(&Access::Unrestricted).await {
-                Ok(page) => Answer { status: StatusCode::OK, content_type: PROMETHEUS, body: String::from_utf8_lossy(&page).into_owned() },
-                Err(answer) => answer,
-            },
+            (&Method::GET, "/metrics/clients") => {
+                match self.client_metrics(&Access::Unrestricted).await {
+                    Ok(page) => Answer {
+                        status: StatusCode::OK,
+                        content_type: PROMETHEUS,
+                        body: String::from_utf8_lossy(&page).into_owned(),
+                    },
+                    Err(answer) => answer,
+                }
+            }
             _ => match self.lag() {
                 Ok(routes) => http::answer_with(routes, request).await,
                 Err(answer) => answer,
@@ -230,7 +259,11 @@ impl Site for Status {
     }
 
     async fn admit(&self, sender: &Sender) -> Admission {
-        let user = if let Some(Login::Password { user, .. }) = &sender.login { Some(user.clone()) } else { None };
+        let user = if let Some(Login::Password { user, .. }) = &sender.login {
+            Some(user.clone())
+        } else {
+            None
+        };
         let logins = Arc::clone(&self.logins);
         match self.look(move |view| logins.policy(view, user.as_deref())).await {
             Ok(policy) => {
@@ -248,18 +281,34 @@ impl Site for Status {
                 Err(answer) => answer.into_response(),
             }
         };
-        let metrics = |State(status): State<Arc<Self>>, Extension(access): Extension<Access>| async move { status.metrics(&access).await };
+        let metrics = |State(status): State<Arc<Self>>, Extension(access): Extension<Access>| async move {
+            status.metrics(&access).await
+        };
         let clients = |State(status): State<Arc<Self>>, Extension(access): Extension<Access>| async move {
             status.client_metrics(&access).await.map(|page| ([(CONTENT_TYPE, PROMETHEUS)], page))
         };
-        let safe_to_stop = |State(status): State<Arc<Self>>, Extension(access): Extension<Access>| async move {
-            status.probe(if access.sees_cluster() { SAFE_TO_STOP } else { SAFE_TO_STOP_WITHOUT_REASON }).await
+        let safe_to_stop = |State(status): State<Arc<Self>>,
+                            Extension(access): Extension<Access>| async move {
+            status
+                .probe(if access.sees_cluster() {
+                    SAFE_TO_STOP
+                } else {
+                    SAFE_TO_STOP_WITHOUT_REASON
+                })
+                .await
         };
         // A browser asks for a password only after a refusal.
-        let login = |Extension(access): Extension<Access>| async move { access.require_login().map(|()| Redirect::to("./")) };
-        let probe = |probe: Probe| get(move |State(status): State<Arc<Self>>| async move { status.probe(probe).await });
+        let login = |Extension(access): Extension<Access>| async move {
+            access.require_login().map(|()| Redirect::to("./"))
+        };
+        let probe = |probe: Probe| {
+            get(move |State(status): State<Arc<Self>>| async move { status.probe(probe).await })
+        };
         Router::new()
-            .route("/healthz", get(|State(status): State<Arc<Self>>| async move { status.health().await }))
+            .route(
+                "/healthz",
+                get(|State(status): State<Arc<Self>>| async move { status.health().await }),
+            )
             .route("/readyz", probe(READY))
             .route("/serving", probe(SERVING))
             .route("/safe-to-stop", get(safe_to_stop))

@@ -5,9 +5,14 @@ use rustix::process::{Resource, getrlimit};
 use rustix::time::{ClockId, clock_gettime};
 
 const CPU: Family = Family::counter("process_cpu_seconds_total", "CPU time of all threads");
-const MEMORY: Family = Family::gauge("process_resident_memory_bytes", "Resident memory, including mapped files");
-const FDS: Family = Family::gauge("process_open_fds", "Number of open file descriptors, including log files and connections");
-const FDS_MAX: Family = Family::gauge("process_max_fds", "Maximum number of open file descriptors (`ulimit -n`)");
+const MEMORY: Family =
+    Family::gauge("process_resident_memory_bytes", "Resident memory, including mapped files");
+const FDS: Family = Family::gauge(
+    "process_open_fds",
+    "Number of open file descriptors, including log files and connections",
+);
+const FDS_MAX: Family =
+    Family::gauge("process_max_fds", "Maximum number of open file descriptors (`ulimit -n`)");
 
 /// Adds what the system tells of this process; what it does not tell is left out.
 pub(super) fn add(page: &mut Page) {

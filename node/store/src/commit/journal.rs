@@ -1,9 +1,12 @@
-//! The write-ahead journal of a log directory: one sync makes small appends to any number of logs durable (docs/adr/0014).
+//! The write-ahead journal of a log directory: one sync makes small appends to any number of logs
+//! durable (docs/adr/0014).
 //!
-//! Appends go to their segments at once, and a copy goes to the journal when they are synced. The journal has two files, which successive *generations*
-//! use in turn. A *checkpoint* syncs the segments that the previous generation has entries for, and then invalidates its file.
+//! Appends go to their segments at once, and a copy goes to the journal when they are synced. The
+//! journal has two files, which successive *generations* use in turn. A *checkpoint* syncs the
+//! segments that the previous generation has entries for, and then invalidates its file.
 //!
-//! Invariant: every valid entry on disk matches its segment, so that replaying it is harmless. [`Committer::release`] upholds this for truncation and deletion.
+//! Invariant: every valid entry on disk matches its segment, so that replaying it is harmless.
+//! [`Committer::release`] upholds this for truncation and deletion.
 
 use super::{Committer, acknowledge};
 use crate::format::io::sync_file;
@@ -22,13 +25,17 @@ use klamm_sys::fs::{AnyFile, Open, is_full};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-/// A write that begins a page fills it with zeros. Otherwise the kernel would first read the page, if it has left the cache since the file's last use.
+/// A write that begins a page fills it with zeros. Otherwise the kernel would first read the page,
+/// if it has left the cache since the file's last use.
 static PAGE: [u8; 4 << 10] = [0; 4 << 10];
-/// A generation ends at this age at the latest. The kernel may forget a write error of a file that stays closed and unsynced for long.
+/// A generation ends at this age at the latest. The kernel may forget a write error of a file that
+/// stays closed and unsynced for long.
 const AGE_SECONDS_MAX: u32 = 60;
-/// The most segments that a checkpoint syncs at once. It takes fewer while commits are slow, unless an operation waits for it.
+/// The most segments that a checkpoint syncs at once. It takes fewer while commits are slow, unless
+/// an operation waits for it.
 const FLUSHES_AT_ONCE: usize = 8;
-/// A file grows by this many zeros at a time, so that the commits in between change no file system metadata.
+/// A file grows by this many zeros at a time, so that the commits in between change no file system
+/// metadata.
 const PREWRITE_BYTES: u64 = 256 << 10;
 
 pub(super) struct Journal {
@@ -40,20 +47,23 @@ pub(super) struct Journal {
 struct State {
     /// The size limit of each file. 0 turns the journal off.
     file_bytes: u64,
-    /// Added to a generation's number on disk. It is secret, so that no record's content can pass for a frame when a file is reused.
+    /// Added to a generation's number on disk. It is secret, so that no record's content can pass
+    /// for a frame when a file is reused.
     salt: u64,
     /// The files that exist.
     files: [Option<AnyFile>; 2],
     /// How far each file has been written.
     lengths: [u64; 2],
-    /// Whether the directory is below its reserve of free space. A checkpoint then empties its file.
+    /// Whether the directory is below its reserve of free space. A checkpoint then empties its
+    /// file.
     is_space_low: bool,
     generation: u64,
     /// Where the next frame goes.
     position: u64,
     /// The logs with entries in this generation.
     logs: SortedMap<LogId, Arc<Log>>,
-    /// The oldest generation whose file is valid. While it is below `generation`, a checkpoint is running.
+    /// The oldest generation whose file is valid. While it is below `generation`, a checkpoint is
+    /// running.
     oldest: u64,
     is_checkpoint_wanted: bool,
     /// Operations wait for the checkpoints of the generations below this one.
@@ -164,10 +174,13 @@ impl Committer {
             let room = state.file_bytes.saturating_sub(state.position + frame::HEADER_BYTES as u64);
             (state.generation, state.salt.wrapping_add(state.generation), room)
         };
-        let (mut entries, mut syncs) = (Vec::with_capacity(logs.len()), Vec::with_capacity(logs.len()));
+        let (mut entries, mut syncs) =
+            (Vec::with_capacity(logs.len()), Vec::with_capacity(logs.len()));
         for log in logs {
             let staged = log.staging().staged_bytes();
-            let Some(left) = staged.and_then(|bytes| room.checked_sub(Entry::encoded_len(&log.folder, bytes))) else {
+            let Some(left) =
+                staged.and_then(|bytes| room.checked_sub(Entry::encoded_len(&log.folder, bytes)))
+            else {
                 probe!("a log that waited for the journal syncs its own files");
                 self.journal.counters.overflows.add(1);
                 self.request_round(&log);
@@ -176,7 +189,8 @@ impl Committer {
             room = left;
             entries.push(log.staging().take(&log.folder, generation));
             self.journal().logs.entry(log.id).or_insert_with(|| Arc::clone(&log));
-            let round = log.state().segments().expect("a log with staged appends is open").journal_round();
+            let round =
+                log.state().segments().expect("a log with staged appends is open").journal_round();
             log.syncs().begin_round();
             let requests = log.syncs().take_requests();
             syncs.push((log, requests, round));
@@ -189,11 +203,23 @@ impl Committer {
             self.journal.counters.commits.add(1);
             self.journal.counters.entries.add(syncs.len() as u64);
         }
-        syncs.into_iter().for_each(|(log, requests, round)| self.on_committed(log, requests, round, outcome.clone()));
+        syncs.into_iter().for_each(|(log, requests, round)| {
+            self.on_committed(log, requests, round, outcome.clone())
+        });
     }
 
-    fn on_committed(self: &Arc<Self>, log: Arc<Log>, requests: SyncRequests, round: Round, outcome: Result<(), StoreFault>) {
-        let outcome = if mutant!(JournalFullAcked) && outcome == Err(StoreFault::Full) { Ok(()) } else { outcome };
+    fn on_committed(
+        self: &Arc<Self>,
+        log: Arc<Log>,
+        requests: SyncRequests,
+        round: Round,
+        outcome: Result<(), StoreFault>,
+    ) {
+        let outcome = if mutant!(JournalFullAcked) && outcome == Err(StoreFault::Full) {
+            Ok(())
+        } else {
+            outcome
+        };
         if outcome == Err(StoreFault::Full) {
             probe!("a commit of the journal does not fit the disk");
             self.journal.counters.overflows.add(1);
@@ -220,8 +246,14 @@ impl Committer {
         let file = match file {
             Some(file) => file,
             None => {
-                let file = dir.fs.open(name, Open::Empty).await.map_err(|error| dir.fault("creating", name, &error))?;
-                dir.sync_names().await.map_err(|error| dir.take_offline(format!("creating {name}: {error}")))?;
+                let file = dir
+                    .fs
+                    .open(name, Open::Empty)
+                    .await
+                    .map_err(|error| dir.fault("creating", name, &error))?;
+                dir.sync_names()
+                    .await
+                    .map_err(|error| dir.take_offline(format!("creating {name}: {error}")))?;
                 self.journal().files[slot].insert(file).clone()
             }
         };
@@ -230,44 +262,63 @@ impl Committer {
         if page_end - position >= PAGE.len() as u64 {
             frame.push(Bytes::from_static(&PAGE[..(page_end.min(file_bytes) - end) as usize]));
         }
-        file.write_at(position, &frame).await.map_err(|error| dir.fault("writing", name, &error))?;
-        let zeros = self.prewrite(&file, slot, end).await.map_err(|error| dir.fault("writing", name, &error))?;
+        file.write_at(position, &frame)
+            .await
+            .map_err(|error| dir.fault("writing", name, &error))?;
+        let zeros = self
+            .prewrite(&file, slot, end)
+            .await
+            .map_err(|error| dir.fault("writing", name, &error))?;
         let began = self.cx.pacer().now();
         if !mutant!(JournalNotSynced) {
-            sync_file(&file).await.map_err(|error| dir.take_offline(format!("syncing {name}: {error}")))?;
+            sync_file(&file)
+                .await
+                .map_err(|error| dir.take_offline(format!("syncing {name}: {error}")))?;
         }
         self.cx.pacer().on_committed(began);
         if zeros > 0 {
-            // The page cache holds them in large folios, of which each commit would write a whole one.
+            // The page cache holds them in large folios, of which each commit would write a whole
+            // one.
             file.evict(page_end, zeros);
         }
         self.journal.counters.bytes.add(end - position);
         let state = &mut *self.journal();
-        (state.position, state.lengths[slot]) = (end, state.lengths[slot].max(if zeros > 0 { page_end + zeros } else { end }));
+        (state.position, state.lengths[slot]) =
+            (end, state.lengths[slot].max(if zeros > 0 { page_end + zeros } else { end }));
         Ok(())
     }
 
-    /// If the frame that ends at `end` has made its file longer, adds zeros from the next page on. Returns how many, though they may not have fit.
+    /// If the frame that ends at `end` has made its file longer, adds zeros from the next page on.
+    /// Returns how many, though they may not have fit.
     async fn prewrite(&self, file: &AnyFile, slot: usize, end: u64) -> io::Result<u64> {
         let (page, from) = (PAGE.len() as u64, end.next_multiple_of(PAGE.len() as u64));
         let pages = {
             let state = self.journal();
             let is_due = end > state.lengths[slot] && !state.is_space_low;
-            if is_due { PREWRITE_BYTES.min(state.file_bytes / 8).min(state.file_bytes.saturating_sub(from)) / page } else { 0 }
+            if is_due {
+                PREWRITE_BYTES.min(state.file_bytes / 8).min(state.file_bytes.saturating_sub(from))
+                    / page
+            } else {
+                0
+            }
         };
         if pages > 0 {
             probe!("the journal is prewritten");
-            let written = file.write_at(from, &vec![Bytes::from_static(&PAGE); pages as usize]).await;
+            let written =
+                file.write_at(from, &vec![Bytes::from_static(&PAGE); pages as usize]).await;
             written.or_else(|error| if is_full(&error) { Ok(()) } else { Err(error) })?;
         }
         Ok(pages * page)
     }
 
-    /// A generation ends when its file is three quarters full. The rest is for commits while the previous checkpoint is still running.
+    /// A generation ends when its file is three quarters full. The rest is for commits while the
+    /// previous checkpoint is still running.
     fn begin_checkpoint_if_due(self: &Arc<Self>) {
         let (generation, logs) = {
             let state = &mut *self.journal();
-            let is_due = state.is_checkpoint_wanted || state.age_seconds >= AGE_SECONDS_MAX || state.position > state.file_bytes / 4 * 3;
+            let is_due = state.is_checkpoint_wanted
+                || state.age_seconds >= AGE_SECONDS_MAX
+                || state.position > state.file_bytes / 4 * 3;
             if !is_due || state.oldest < state.generation {
                 return;
             }
@@ -277,10 +328,19 @@ impl Committer {
         };
         let this = Arc::clone(self);
         self.cx.spawner.spawn(async move {
-            let mut logs = logs.into_values().filter(|_| !mutant!(JournalCheckpointEarly)).peekable();
+            let mut logs =
+                logs.into_values().filter(|_| !mutant!(JournalCheckpointEarly)).peekable();
             while logs.peek().is_some() {
-                let count = if this.is_checkpoint_urgent(generation) { usize::MAX } else { this.cx.pacer().operations() };
-                let flushes: Vec<_> = logs.by_ref().take(count).map(|log| this.flush_for_checkpoint(log, generation)).collect();
+                let count = if this.is_checkpoint_urgent(generation) {
+                    usize::MAX
+                } else {
+                    this.cx.pacer().operations()
+                };
+                let flushes: Vec<_> = logs
+                    .by_ref()
+                    .take(count)
+                    .map(|log| this.flush_for_checkpoint(log, generation))
+                    .collect();
                 at_most(FLUSHES_AT_ONCE, flushes).await;
             }
             if this.cx.dir.offline().is_none()
@@ -295,14 +355,18 @@ impl Committer {
         });
     }
 
-    /// Whether an operation waits for the checkpoint of `generation`, or the next generation's file is filling up.
+    /// Whether an operation waits for the checkpoint of `generation`, or the next generation's file
+    /// is filling up.
     fn is_checkpoint_urgent(&self, generation: u64) -> bool {
         let state = self.journal();
         generation < state.awaited_below || state.position > state.file_bytes / 4
     }
 
     async fn flush_for_checkpoint(self: &Arc<Self>, log: Arc<Log>, generation: u64) {
-        let is_done = || log.staging().unflushed().is_none_or(|(oldest, _)| oldest > generation) || log.dir.offline().is_some();
+        let is_done = || {
+            log.staging().unflushed().is_none_or(|(oldest, _)| oldest > generation)
+                || log.dir.offline().is_some()
+        };
         if !is_done() {
             // Like any sync, it must not begin during a truncation.
             let this = Arc::clone(self);
@@ -313,11 +377,15 @@ impl Committer {
 
     /// Durably erases the first frame's header, without which no frame of the file counts.
     ///
-    /// It begins at the version, because a write that failed after erasing only the checksum would look like corruption.
+    /// It begins at the version, because a write that failed after erasing only the checksum would
+    /// look like corruption.
     async fn invalidate(&self, generation: u64) -> io::Result<()> {
         let (slot, _) = file_of(generation);
         let Some(file) = self.journal().files[slot].clone() else { return Ok(()) };
-        match file.write_at(frame::VERSION_AT, &[Bytes::from_static(&PAGE[..frame::HEADER_BYTES])]).await {
+        match file
+            .write_at(frame::VERSION_AT, &[Bytes::from_static(&PAGE[..frame::HEADER_BYTES])])
+            .await
+        {
             Err(error) if is_full(&error) => {
                 probe!("a journal file is emptied on a full disk");
                 file.set_len(0).await?;
@@ -328,7 +396,8 @@ impl Committer {
         if self.journal().is_space_low {
             match file.set_len(0).await {
                 Ok(()) => self.journal().lengths[slot] = 0,
-                // A full copy-on-write file system can refuse a truncation. A later checkpoint tries again.
+                // A full copy-on-write file system can refuse a truncation. A later checkpoint
+                // tries again.
                 Err(error) if is_full(&error) => {}
                 Err(error) => return Err(error),
             }
@@ -336,7 +405,8 @@ impl Committer {
         Ok(())
     }
 
-    /// Starts a sync of the log's files, if it depends on the journal. Only the log's writer may call it.
+    /// Starts a sync of the log's files, if it depends on the journal. Only the log's writer may
+    /// call it.
     fn begin_flush(self: &Arc<Self>, log: &Arc<Log>) {
         if log.staging().unflushed().is_some() {
             log.staging().bypass();
@@ -344,17 +414,22 @@ impl Committer {
         }
     }
 
-    /// Waits until no segment below `offset` depends on the journal. Only the log's writer may call it.
+    /// Waits until no segment below `offset` depends on the journal. Only the log's writer may call
+    /// it.
     pub(crate) async fn flush_below(self: &Arc<Self>, log: &Arc<Log>, offset: Offset) {
-        let is_done = || log.staging().unflushed().is_none_or(|(_, oldest)| oldest >= offset) || log.dir.offline().is_some();
+        let is_done = || {
+            log.staging().unflushed().is_none_or(|(_, oldest)| oldest >= offset)
+                || log.dir.offline().is_some()
+        };
         if !is_done() {
             self.begin_flush(log);
             log.idle.until(is_done).await;
         }
     }
 
-    /// Waits until nothing but the caller works on the log's files, and the journal has no entry for them, or the directory is offline. Only the log's
-    /// writer may call it, and must before bytes or names of segments can be reused.
+    /// Waits until nothing but the caller works on the log's files, and the journal has no entry
+    /// for them, or the directory is offline. Only the log's writer may call it, and must before
+    /// bytes or names of segments can be reused.
     pub(crate) async fn release(self: &Arc<Self>, log: &Arc<Log>) {
         log.quiesce().await;
         // The checkpoint's own flush would be queued behind the caller.
@@ -366,7 +441,10 @@ impl Committer {
         }
         let pending = self.journal().pending.take(&log.folder);
         if let Err(error) = pending.remove(&log.dir.fs).await {
-            log.dir.take_offline(format!("removing the pending journal entries of {}: {error}", log.folder));
+            log.dir.take_offline(format!(
+                "removing the pending journal entries of {}: {error}",
+                log.folder
+            ));
         }
         log.staging().bypass();
     }
@@ -383,7 +461,8 @@ impl Committer {
         self.journal.checkpointed.until(|| self.journal().oldest > generation).await;
     }
 
-    /// At a clean shutdown, after the last operation: syncs all segments that depend on the journal, and removes it.
+    /// At a clean shutdown, after the last operation: syncs all segments that depend on the
+    /// journal, and removes it.
     pub(crate) async fn close_journal(self: &Arc<Self>) -> Result<(), StoreFault> {
         let generation = {
             let state = self.journal();
@@ -395,7 +474,9 @@ impl Committer {
         self.checkpoint(generation).await;
         let dir = &self.cx.dir;
         dir.check_online()?;
-        journal::remove(&dir.fs).await.map_err(|error| dir.take_offline(format!("removing the journal: {error}")))
+        journal::remove(&dir.fs)
+            .await
+            .map_err(|error| dir.take_offline(format!("removing the journal: {error}")))
     }
 }
 
@@ -422,20 +503,36 @@ mod tests {
         let root = std::env::temp_dir().join(format!("klamm-journal-{}", std::process::id()));
         let (disk, dir, log) = (Disk::new(&root).unwrap(), DirId(0), LogId(0));
         let owner = Identity { cluster: "cluster".to_owned(), node: BrokerId(1) };
-        format(&disk, &MetaProperties { owner: owner.clone(), directory: Uuid([1; 16]) }).await.unwrap();
+        format(&disk, &MetaProperties { owner: owner.clone(), directory: Uuid([1; 16]) })
+            .await
+            .unwrap();
         let mut store = open(vec![(dir, disk)], &owner, Options::default()).await.store;
         store.use_journal(64 << 10, 7);
-        run(&mut store, StoreOp::Create { log, dir, name: "t-0".to_owned(), topic: Uuid([2; 16]) }).await;
+        run(&mut store, StoreOp::Create { log, dir, name: "t-0".to_owned(), topic: Uuid([2; 16]) })
+            .await;
         for at in 0..12 {
-            run(&mut store, StoreOp::Append { log, at: Offset(at), batches: vec![contract::batch(at, 1, 1, 1000, 4000)] }).await;
+            run(
+                &mut store,
+                StoreOp::Append {
+                    log,
+                    at: Offset(at),
+                    batches: vec![contract::batch(at, 1, 1, 1000, 4000)],
+                },
+            )
+            .await;
             run(&mut store, StoreOp::Sync { log }).await;
             run(&mut store, StoreOp::Space { dir }).await;
         }
-        let lengths = || JOURNAL_FILES.map(|name| std::fs::metadata(root.join(name)).unwrap().len());
+        let lengths =
+            || JOURNAL_FILES.map(|name| std::fs::metadata(root.join(name)).unwrap().len());
         assert!(!lengths().contains(&0), "{:?}", lengths());
         let (_, counters) = store.journal_counters().remove(0);
-        let (commits, entries, bytes) = (counters.commits.get(), counters.entries.get(), counters.bytes.get());
-        assert!(commits == entries && (commits * 4000..commits * 4300).contains(&bytes), "{counters:?}");
+        let (commits, entries, bytes) =
+            (counters.commits.get(), counters.entries.get(), counters.bytes.get());
+        assert!(
+            commits == entries && (commits * 4000..commits * 4300).contains(&bytes),
+            "{counters:?}"
+        );
         assert!((7..=12).contains(&(commits + counters.overflows.get())), "{counters:?}");
 
         store.set_space_policy(SpacePolicy::new(u64::MAX, 0));

@@ -1,6 +1,8 @@
-//! Makes appends durable. Small ones share a commit of the journal. For the others, each round syncs the files of all logs that wait (group commit).
+//! Makes appends durable. Small ones share a commit of the journal. For the others, each round
+//! syncs the files of all logs that wait (group commit).
 //!
-//! A log has at most one sync in progress, of either kind. Sealed segments are synced in the background, which advances the recovery point.
+//! A log has at most one sync in progress, of either kind. Sealed segments are synced in the
+//! background, which advances the recovery point.
 
 mod journal;
 mod recovery_point;
@@ -37,7 +39,12 @@ pub(crate) struct Committer {
 impl Committer {
     /// `pending` has the journal entries from before the start whose logs have not opened.
     pub(crate) fn new(cx: &Arc<DirContext>, pending: Leftovers) -> Arc<Self> {
-        Arc::new(Self { cx: Arc::clone(cx), journal: Journal::new(pending), next_round: WaitingLogs::new(), sealed: WaitingLogs::new() })
+        Arc::new(Self {
+            cx: Arc::clone(cx),
+            journal: Journal::new(pending),
+            next_round: WaitingLogs::new(),
+            sealed: WaitingLogs::new(),
+        })
     }
 
     /// Drops the logs, whose queued jobs may refer to the committer.
@@ -47,7 +54,8 @@ impl Committer {
         self.journal.clear();
     }
 
-    /// Makes everything written to `log` so far durable, and then completes `op`. Only the log's writer may call it.
+    /// Makes everything written to `log` so far durable, and then completes `op`. Only the log's
+    /// writer may call it.
     pub(crate) fn sync(self: &Arc<Self>, log: &Arc<Log>, op: Operation) {
         let refusal = log.state().for_change().err();
         match refusal {
@@ -75,7 +83,8 @@ impl Committer {
         }
     }
 
-    /// Adds a log whose sync is scheduled to the next round. Rounds follow each other, and each syncs all logs that asked before it began.
+    /// Adds a log whose sync is scheduled to the next round. Rounds follow each other, and each
+    /// syncs all logs that asked before it began.
     fn request_round(self: &Arc<Self>, log: &Arc<Log>) {
         self.next_round.insert(log.id, Arc::clone(log));
         if self.next_round.start() {
@@ -88,7 +97,8 @@ impl Committer {
         }
     }
 
-    /// Syncs the sealed segments of `log` in the background and advances its recovery point, so that no acknowledgement waits for a whole segment.
+    /// Syncs the sealed segments of `log` in the background and advances its recovery point, so
+    /// that no acknowledgement waits for a whole segment.
     pub(crate) fn request_sealed(self: &Arc<Self>, log: &Arc<Log>) {
         if self.sealed.insert(log.id, Arc::clone(log)) {
             log.syncs().on_background_queued();
@@ -119,7 +129,8 @@ impl Committer {
         self.complete(&log, requests, outcome);
     }
 
-    /// Answers the requests that a sync has covered, and schedules the next one if more have arrived.
+    /// Answers the requests that a sync has covered, and schedules the next one if more have
+    /// arrived.
     fn complete(self: &Arc<Self>, log: &Arc<Log>, requests: SyncRequests, outcome: Outcome) {
         let has_more = log.syncs().complete(&requests);
         requests.into_iter().flatten().for_each(|op| log.finish(op, outcome.clone()));
@@ -130,10 +141,11 @@ impl Committer {
     }
 }
 
-/// The result of a sync, given the outcome of its I/O. It first advances the durable bound and the recovery point, because above both, recovery takes
-/// corruption for a torn tail.
+/// The result of a sync, given the outcome of its I/O. It first advances the durable bound and the
+/// recovery point, because above both, recovery takes corruption for a torn tail.
 async fn acknowledge(log: &Arc<Log>, round: &Round, outcome: Result<(), StoreFault>) -> Outcome {
-    // The records may be in segments that were sealed meanwhile and are being synced in the background.
+    // The records may be in segments that were sealed meanwhile and are being synced in the
+    // background.
     log.idle.until(|| !log.syncs().is_syncing_sealed()).await;
     outcome.and(log.dir.check_online())?;
     log.dir.advance_bound(&log.folder, round.end, round.epoch).await?;

@@ -7,7 +7,8 @@ use klamm_protocol::id::Offset;
 use klamm_protocol::probe;
 use std::sync::Arc;
 
-/// How many segments may follow one with acknowledged records before the saved recovery point has passed those records.
+/// How many segments may follow one with acknowledged records before the saved recovery point has
+/// passed those records.
 const SEGMENTS_AHEAD: usize = 2;
 
 /// Before a roll, waits for the recovery point to catch up. A full disk does not block the roll.
@@ -22,9 +23,13 @@ pub(crate) async fn keep_point_up(log: &Arc<Log>) -> Result<(), StoreFault> {
     Ok(())
 }
 
-/// Whether recovery would treat corruption just below `synced` as a torn tail, although the log has rolled [`SEGMENTS_AHEAD`] times since.
+/// Whether recovery would treat corruption just below `synced` as a torn tail, although the log has
+/// rolled [`SEGMENTS_AHEAD`] times since.
 pub(super) fn is_point_behind(log: &Log, synced: Offset) -> bool {
-    let has_rolled = log.state().segments().is_some_and(|segments| segments.has_at_least(SEGMENTS_AHEAD, synced));
+    let has_rolled = log
+        .state()
+        .segments()
+        .is_some_and(|segments| segments.has_at_least(SEGMENTS_AHEAD, synced));
     has_rolled && log.dir.saved_point(&log.folder) < synced
 }
 
@@ -34,9 +39,12 @@ pub(super) async fn sync_sealed_when_free(log: &Arc<Log>) {
     sync_sealed(log).await;
 }
 
-/// Syncs the sealed segments of a log, and moves its recovery point past them. No other sync of its files may be running.
+/// Syncs the sealed segments of a log, and moves its recovery point past them. No other sync of its
+/// files may be running.
 pub(super) async fn sync_sealed(log: &Arc<Log>) {
-    let Some(round) = log.state().segments_mut().and_then(Segments::begin_sealed_round) else { return };
+    let Some(round) = log.state().segments_mut().and_then(Segments::begin_sealed_round) else {
+        return;
+    };
     log.syncs().set_syncing_sealed(true);
     if log.flush(&round).await.is_ok() {
         advance_point(log, &round);

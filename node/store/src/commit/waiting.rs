@@ -1,4 +1,5 @@
-//! The logs that wait for one task, in the order of their ids. The task exists only while there are any.
+//! The logs that wait for one task, in the order of their ids. The task exists only while there are
+//! any.
 
 use crate::tasks::lock;
 use klamm_protocol::collections::SortedMap;

@@ -26,10 +26,16 @@ impl Group {
 }
 
 /// Joins neighbours as long as they fit into one segment, by bytes and by offsets.
-pub(super) fn groups(segments: impl IntoIterator<Item = (Segment, Offset)>, segment_bytes: u64) -> Vec<Group> {
+pub(super) fn groups(
+    segments: impl IntoIterator<Item = (Segment, Offset)>,
+    segment_bytes: u64,
+) -> Vec<Group> {
     let mut groups: Vec<Group> = Vec::new();
     for (segment, end) in segments {
-        let joins = |group: &&mut Group| group.bytes() + segment.bytes <= segment_bytes && end.since(group.base()) <= i64::from(i32::MAX);
+        let joins = |group: &&mut Group| {
+            group.bytes() + segment.bytes <= segment_bytes
+                && end.since(group.base()) <= i64::from(i32::MAX)
+        };
         match groups.last_mut().filter(joins) {
             Some(group) => {
                 group.segments.push(segment);
@@ -58,7 +64,10 @@ mod tests {
             (segment(50, 1), Offset(60)),
             (segment(60, 1), Offset(51 + far)),
         ];
-        let bases: Vec<Vec<i64>> = groups(segments, 100).iter().map(|group| group.bases().iter().map(|base| base.0).collect()).collect();
+        let bases: Vec<Vec<i64>> = groups(segments, 100)
+            .iter()
+            .map(|group| group.bases().iter().map(|base| base.0).collect())
+            .collect();
         assert_eq!(bases, [vec![0, 10, 20], vec![30], vec![40], vec![50], vec![60]]);
     }
 }

@@ -1,8 +1,9 @@
-//! Compacts a log concurrently with its writes: collects the keys of the dirty section, copies the retained records of each group of sealed
-//! segments, and swaps the copy in.
+//! Compacts a log concurrently with its writes: collects the keys of the dirty section, copies the
+//! retained records of each group of sealed segments, and swaps the copy in.
 //!
-//! Sealed segments are immutable, so only the swap is ordered with other writes. Truncating or closing the log, or deleting segments,
-//! aborts the compaction. `klamm_log::log::clean` decides which records are retained.
+//! Sealed segments are immutable, so only the swap is ordered with other writes. Truncating or
+//! closing the log, or deleting segments, aborts the compaction. `klamm_log::log::clean` decides
+//! which records are retained.
 
 mod aborted;
 mod group;
@@ -53,7 +54,14 @@ pub(crate) fn begin(log: &Arc<Log>, op: Operation, order: Order) {
     }
     let (spawner, log) = (&log.cx.spawner, Arc::clone(log));
     spawner.spawn(async move {
-        let outcome = Cleaner { log: &log, order: &order, bytes: 0, decoder: Decoder::for_cleaning(&log.cx.decoding) }.run().await;
+        let outcome = Cleaner {
+            log: &log,
+            order: &order,
+            bytes: 0,
+            decoder: Decoder::for_cleaning(&log.cx.decoding),
+        }
+        .run()
+        .await;
         log.state().end_compaction();
         log.idle.notify();
         log.finish(op, outcome);
@@ -76,10 +84,22 @@ impl Cleaner<'_> {
         let done = self.clean(segments).await;
         let state = self.log.state();
         let log = state.segments().ok_or(StoreFault::Gone)?;
-        let (dirty, fault) = done.map_or_else(|fault| (self.order.dirty, Some(fault)), |dirty| (dirty, None));
-        let segments = log.sealed().map(|(segment, _)| segment).take_while(|segment| segment.base < until).collect();
+        let (dirty, fault) =
+            done.map_or_else(|fault| (self.order.dirty, Some(fault)), |dirty| (dirty, None));
+        let segments = log
+            .sealed()
+            .map(|(segment, _)| segment)
+            .take_while(|segment| segment.base < until)
+            .collect();
         let has_gaps = log.compacted().is_some();
-        Ok(Stored::Cleaned(Box::new(Cleaned { dirty, until, segments, has_gaps, bytes: self.bytes, fault })))
+        Ok(Stored::Cleaned(Box::new(Cleaned {
+            dirty,
+            until,
+            segments,
+            has_gaps,
+            bytes: self.bytes,
+            fault,
+        })))
     }
 
     /// Compacts as far as there is memory for keys, and returns that offset.
@@ -88,7 +108,8 @@ impl Cleaner<'_> {
         newest.set_peers_cleaned(self.order.peers_cleaned);
         let dirty = self.read_keys(&segments, &mut newest).await?;
         let newest = Arc::new(newest);
-        let segments: Vec<_> = segments.into_iter().filter(|(segment, _)| segment.base < dirty).collect();
+        let segments: Vec<_> =
+            segments.into_iter().filter(|(segment, _)| segment.base < dirty).collect();
         let end = segments.last().map_or(Offset::ZERO, |(_, end)| *end);
         for group in groups(segments, u64::from(self.order.terms.segment_bytes)) {
             self.replace(group, &newest, end).await?;
@@ -102,13 +123,24 @@ impl Cleaner<'_> {
 
     /// The sealed segments below `until` that are known to be durable, and where each ends.
     fn durable(&self) -> Vec<(Segment, Offset)> {
-        let limit = self.order.until.min(self.log.dir.point(&self.log.folder).unwrap_or(Offset::ZERO));
+        let limit =
+            self.order.until.min(self.log.dir.point(&self.log.folder).unwrap_or(Offset::ZERO));
         let state = self.log.state();
-        state.segments().into_iter().flat_map(Segments::sealed).take_while(|(_, end)| *end <= limit).collect()
+        state
+            .segments()
+            .into_iter()
+            .flat_map(Segments::sealed)
+            .take_while(|(_, end)| *end <= limit)
+            .collect()
     }
 
-    /// Collects the producers of the clean section, and the keys of the dirty one as far as there is memory. Returns that offset.
-    async fn read_keys(&mut self, segments: &[(Segment, Offset)], newest: &mut Newest) -> Result<Offset, StoreFault> {
+    /// Collects the producers of the clean section, and the keys of the dirty one as far as there
+    /// is memory. Returns that offset.
+    async fn read_keys(
+        &mut self,
+        segments: &[(Segment, Offset)],
+        newest: &mut Newest,
+    ) -> Result<Offset, StoreFault> {
         let (mut reached, mut has_outcomes) = (self.order.dirty, false);
         for (segment, end) in segments {
             let mut source = self.source(segment, *end).await?;
@@ -122,7 +154,8 @@ impl Cleaner<'_> {
                     probe!("a cleaning has no memory for all that is dirty");
                     return Ok(reached);
                 }
-                if !newest.is_decided(batch.header()) && !std::mem::replace(&mut has_outcomes, true) {
+                if !newest.is_decided(batch.header()) && !std::mem::replace(&mut has_outcomes, true)
+                {
                     let until = segments.last().map_or(*end, |(_, end)| *end);
                     newest.set_outcomes(self.read_outcomes(segment.base, until).await?);
                 }
@@ -137,10 +170,17 @@ impl Cleaner<'_> {
         Ok(reached)
     }
 
-    /// Reads from the segment at `base` on, until every transaction with a batch below `until` has ended. That may be in the active segment.
+    /// Reads from the segment at `base` on, until every transaction with a batch below `until` has
+    /// ended. That may be in the active segment.
     async fn read_outcomes(&mut self, base: Offset, until: Offset) -> Result<Outcomes, StoreFault> {
-        let segments: Vec<_> =
-            self.log.state().segments().ok_or(StoreFault::Gone)?.all().filter(|(segment, _)| segment.base >= base).collect();
+        let segments: Vec<_> = self
+            .log
+            .state()
+            .segments()
+            .ok_or(StoreFault::Gone)?
+            .all()
+            .filter(|(segment, _)| segment.base >= base)
+            .collect();
         let mut outcomes = Outcomes::new(until);
         for (segment, end) in segments {
             let mut source = self.source(&segment, end).await?;
@@ -157,7 +197,12 @@ impl Cleaner<'_> {
     }
 
     /// Copies what is left of a group, and puts it in the group's place.
-    async fn replace(&mut self, group: Group, newest: &Arc<Newest>, end: Offset) -> Result<(), StoreFault> {
+    async fn replace(
+        &mut self,
+        group: Group,
+        newest: &Arc<Newest>,
+        end: Offset,
+    ) -> Result<(), StoreFault> {
         let Some(unchanged_below) = self.first_change(&group, newest).await? else { return Ok(()) };
         // The segments that earlier groups replaced may still be open.
         space::make_room(&self.log.cx.files, &self.log.dir, group.bytes()).await;
@@ -169,17 +214,27 @@ impl Cleaner<'_> {
         let Err(fault) = outcome else { return Ok(()) };
         for kind in Kind::ALL {
             let path = cleaned_path(kind, &self.log.folder, group.base());
-            remove_if_there(&self.log.dir.fs, &path).await.map_err(|error| self.failed("removing", &path, &error))?;
+            remove_if_there(&self.log.dir.fs, &path)
+                .await
+                .map_err(|error| self.failed("removing", &path, &error))?;
         }
         fault.map_or(Ok(()), Err)
     }
 
     /// The offset below which all batches of a group stay as they are; `None` if it needs no copy.
-    async fn first_change(&mut self, group: &Group, newest: &Arc<Newest>) -> Result<Option<Offset>, StoreFault> {
+    async fn first_change(
+        &mut self,
+        group: &Group,
+        newest: &Arc<Newest>,
+    ) -> Result<Option<Offset>, StoreFault> {
         let [segment] = &group.segments[..] else { return Ok(Some(group.base())) };
-        let (mut source, mut end, mut has_gaps) = (self.source(segment, group.end).await?, segment.base, false);
+        let (mut source, mut end, mut has_gaps) =
+            (self.source(segment, group.end).await?, segment.base, false);
         while let Some(batch) = self.next(&mut source).await? {
-            if !matches!(self.decoder.left_of(&batch, newest, &self.order.terms).await?, Left::Whole) {
+            if !matches!(
+                self.decoder.left_of(&batch, newest, &self.order.terms).await?,
+                Left::Whole
+            ) {
                 return Ok(Some(end));
             }
             has_gaps |= batch.header().base_offset > end;
@@ -190,14 +245,23 @@ impl Cleaner<'_> {
     }
 
     /// Writes and syncs the `.cleaned` files.
-    async fn copy(&mut self, group: &Group, unchanged_below: Offset, newest: &Arc<Newest>) -> Result<Segment, StoreFault> {
+    async fn copy(
+        &mut self,
+        group: &Group,
+        unchanged_below: Offset,
+        newest: &Arc<Newest>,
+    ) -> Result<Segment, StoreFault> {
         let mut output = Output::begin(self.log, group.base()).await?;
         let ends = group.segments.iter().skip(1).map(|segment| segment.base).chain([group.end]);
         for (segment, end) in group.segments.iter().zip(ends) {
             let mut source = self.source(segment, end).await?;
             while let Some(batch) = self.next(&mut source).await? {
                 let is_unchanged = batch.header().base_offset < unchanged_below;
-                match if is_unchanged { Left::Whole } else { self.decoder.left_of(&batch, newest, &self.order.terms).await? } {
+                match if is_unchanged {
+                    Left::Whole
+                } else {
+                    self.decoder.left_of(&batch, newest, &self.order.terms).await?
+                } {
                     Left::Whole => self.push(&mut output, batch).await?,
                     Left::Nothing => {}
                     Left::Some(reduced) => self.push(&mut output, reduced).await?,
@@ -214,14 +278,24 @@ impl Cleaner<'_> {
     }
 
     /// Replaces the group with the copy.
-    async fn swap_in(&self, group: &Group, made: Segment, end: Offset) -> Result<(), Option<StoreFault>> {
+    async fn swap_in(
+        &self,
+        group: &Group,
+        made: Segment,
+        end: Offset,
+    ) -> Result<(), Option<StoreFault>> {
         if !mutant!(GapsNotedLate) {
             self.note_gaps(end).await?;
         }
-        self.log.dir.relax_bound(&self.log.folder, |bound| bound.cleaned = CleanedSize::default()).await?;
+        self.log
+            .dir
+            .relax_bound(&self.log.folder, |bound| bound.cleaned = CleanedSize::default())
+            .await?;
         let (fs, folder) = (&self.log.dir.fs, &self.log.folder);
         let failed = |error| self.failed("updating the transaction indexes of", folder, &error);
-        let indexes = aborted::remove_below(fs, folder, &group.bases(), self.order.dirty).await.map_err(failed)?;
+        let indexes = aborted::remove_below(fs, folder, &group.bases(), self.order.dirty)
+            .await
+            .map_err(failed)?;
         let outcome = swap::swap_in(self.log, group.clone(), made).await;
         if mutant!(GapsNotedLate) {
             self.note_gaps(end).await?;
@@ -243,7 +317,8 @@ impl Cleaner<'_> {
     async fn source(&self, segment: &Segment, end: Offset) -> Result<Cursor, StoreFault> {
         let (base, folder) = (segment.base, &self.log.folder);
         let layout = Layout::open(&self.log.dir.fs, folder, base).await;
-        let layout = layout.map_err(|error| self.failed("opening", &Kind::Layout.path(folder, base), &error))?;
+        let layout = layout
+            .map_err(|error| self.failed("opening", &Kind::Layout.path(folder, base), &error))?;
         let span = self.log.state().segments().ok_or(StoreFault::Gone)?.span(segment, end);
         let mut cursor = Cursor::new(self.open(base).await?, layout, span, CHUNK_BYTES);
         cursor.window().set_pacer(self.log.permits().pacer());

@@ -31,7 +31,12 @@ pub(super) struct Output<'a> {
 impl<'a> Output<'a> {
     pub(super) async fn begin(log: &'a Log, base: Offset) -> Result<Self, StoreFault> {
         let path = cleaned_path(Kind::Log, &log.folder, base);
-        let file = log.dir.fs.open(&path, Open::Empty).await.map_err(|error| log.dir.fault("creating", &path, &error))?;
+        let file = log
+            .dir
+            .fs
+            .open(&path, Open::Empty)
+            .await
+            .map_err(|error| log.dir.fault("creating", &path, &error))?;
         Ok(Self {
             log,
             base,
@@ -50,7 +55,12 @@ impl<'a> Output<'a> {
         let position = self.segment.bytes;
         self.layout.note_batch(self.base, position, self.end, batch.header().base_offset);
         self.end = batch.header().next_offset();
-        self.tail.note(&mut self.segment, batch.header(), position, self.log.cx.options.index_interval_bytes);
+        self.tail.note(
+            &mut self.segment,
+            batch.header(),
+            position,
+            self.log.cx.options.index_interval_bytes,
+        );
         self.pieces.extend(batch.pieces().cloned());
         let (from, pacer) = (self.written, self.log.permits().pacer());
         let (len, step) = (self.segment.bytes - from, pacer.step_bytes());
@@ -69,14 +79,22 @@ impl<'a> Output<'a> {
 
     async fn sync(&self, kind: Kind, file: &AnyFile) -> Result<(), StoreFault> {
         let path = cleaned_path(kind, &self.log.folder, self.base);
-        sync_file(file).await.map_err(|error| self.log.dir.take_offline(format!("syncing {path}: {error}")))
+        sync_file(file)
+            .await
+            .map_err(|error| self.log.dir.take_offline(format!("syncing {path}: {error}")))
     }
 
     async fn flush(&mut self) -> Result<(), StoreFault> {
         let pieces = std::mem::take(&mut self.pieces);
         if !pieces.is_empty() {
             let written = self.file.write_at(self.written, &pieces).await;
-            written.map_err(|error| self.log.dir.fault("writing", &cleaned_path(Kind::Log, &self.log.folder, self.base), &error))?;
+            written.map_err(|error| {
+                self.log.dir.fault(
+                    "writing",
+                    &cleaned_path(Kind::Log, &self.log.folder, self.base),
+                    &error,
+                )
+            })?;
             self.written = self.segment.bytes;
         }
         if self.layout.is_empty() {
@@ -102,14 +120,20 @@ impl<'a> Output<'a> {
         self.tail.note_time(&self.segment);
         let mut files = vec![(Kind::Log, self.file.clone())];
         files.extend(self.layout_file.take().map(|file| (Kind::Layout, file)));
-        for (kind, bytes) in [(Kind::Times, self.tail.unwritten_times().1), (Kind::Offsets, self.tail.unwritten_offsets().1)] {
+        for (kind, bytes) in [
+            (Kind::Times, self.tail.unwritten_times().1),
+            (Kind::Offsets, self.tail.unwritten_offsets().1),
+        ] {
             let path = cleaned_path(kind, &self.log.folder, self.base);
             let made = async {
                 let file = self.log.dir.fs.open(&path, Open::Empty).await?;
                 file.write_at(0, &[bytes]).await?;
                 Ok(file)
             };
-            files.push((kind, made.await.map_err(|error| self.log.dir.fault("writing", &path, &error))?));
+            files.push((
+                kind,
+                made.await.map_err(|error| self.log.dir.fault("writing", &path, &error))?,
+            ));
         }
         for (kind, file) in files {
             self.sync(kind, &file).await?;

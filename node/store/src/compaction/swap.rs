@@ -1,4 +1,5 @@
-//! Replaces a group of segments with its compacted copy. This is the only step of a compaction that the log's writer executes.
+//! Replaces a group of segments with its compacted copy. This is the only step of a compaction that
+//! the log's writer executes.
 
 use super::group::Group;
 use crate::format::names::Kind;
@@ -22,7 +23,8 @@ enum Progress {
     Done(Result<(), StoreFault>),
 }
 
-/// Fails with `Gone` if a segment of the group has changed, or the compaction is aborted before the writer gets to it.
+/// Fails with `Gone` if a segment of the group has changed, or the compaction is aborted before the
+/// writer gets to it.
 pub(super) async fn swap_in(log: &Arc<Log>, group: Group, copy: Segment) -> Result<(), StoreFault> {
     let progress = Arc::new(Mutex::new(Progress::Queued));
     let shared = Arc::clone(&progress);
@@ -43,12 +45,17 @@ pub(super) async fn swap_in(log: &Arc<Log>, group: Group, copy: Segment) -> Resu
         matches!(progress, Progress::Withdrawn | Progress::Done(_))
     };
     log.idle.until(has_ended).await;
-    if let Progress::Done(outcome) = &*lock(&progress) { outcome.clone() } else { Err(StoreFault::Gone) }
+    if let Progress::Done(outcome) = &*lock(&progress) {
+        outcome.clone()
+    } else {
+        Err(StoreFault::Gone)
+    }
 }
 
 async fn replace_group(log: &Log, group: &Group, copy: Segment) -> Result<(), StoreFault> {
     log.dir.check_online()?;
-    let is_unchanged = |segments: &Segments| group.segments.iter().all(|segment| segments.has_sealed(segment));
+    let is_unchanged =
+        |segments: &Segments| group.segments.iter().all(|segment| segments.has_sealed(segment));
     if !is_unchanged(log.state().segments().ok_or(StoreFault::Gone)?) {
         probe!("a segment goes before a cleaning has replaced it");
         return Err(StoreFault::Gone);
@@ -58,7 +65,8 @@ async fn replace_group(log: &Log, group: &Group, copy: Segment) -> Result<(), St
     let (fs, folder, files) = (&log.dir.fs, &log.folder, &log.cx.files);
     probe!("a cleaned segment takes the place of others");
     let decided = async {
-        // Thousands of small segments may be joined, so only as many are opened as stay open. The first is among them, because its name is reused.
+        // Thousands of small segments may be joined, so only as many are opened as stay open. The
+        // first is among them, because its name is reused.
         let mut former = Vec::new();
         for base in bases.iter().take(RETIRED_FILES) {
             former.push((*base, files.get(log.id, *base, Kind::Log).await?));
@@ -70,7 +78,8 @@ async fn replace_group(log: &Log, group: &Group, copy: Segment) -> Result<(), St
         io::Result::Ok(())
     };
     // The next recovery finds out how far it got.
-    let failed = |error: io::Error| log.dir.take_offline(format!("replacing segments of {folder}: {error}"));
+    let failed =
+        |error: io::Error| log.dir.take_offline(format!("replacing segments of {folder}: {error}"));
     let outcome = match decided.await {
         // Nothing has changed.
         Err(error) if is_full(&error) => Err(StoreFault::Full),

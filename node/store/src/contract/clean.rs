@@ -17,7 +17,10 @@ fn keyed(base: i64) -> Batch {
     let mut builder = BatchBuilder::new(Compression::None, None);
     for at in [base, base + 1] {
         let key = Some(Bytes::from(format!("{}", at % 10 / 2)));
-        builder.push(Timestamp(1000 + at), &Payload { key, value: Some(Bytes::from(vec![0; 30])), headers: Vec::new() });
+        builder.push(
+            Timestamp(1000 + at),
+            &Payload { key, value: Some(Bytes::from(vec![0; 30])), headers: Vec::new() },
+        );
     }
     builder.finish(Producer::NONE).stamp(Offset(base), LeaderEpoch(0))
 }
@@ -31,11 +34,18 @@ fn clean(dirty: i64, until: i64, segment_bytes: u32) -> StoreOp {
         segment_bytes,
         key_bytes: 1 << 20,
     };
-    StoreOp::Clean { log: LOG, dirty: Offset(dirty), until: Offset(until), terms: Box::new(terms), peers_cleaned: Offset(until) }
+    StoreOp::Clean {
+        log: LOG,
+        dirty: Offset(dirty),
+        until: Offset(until),
+        terms: Box::new(terms),
+        peers_cleaned: Offset(until),
+    }
 }
 
 impl<F: Fs + Clone> Subject<F> {
-    /// Three sealed segments of ten records each, and one of four that is active; all of it durable.
+    /// Three sealed segments of ten records each, and one of four that is active; all of it
+    /// durable.
     async fn compactable(fs: &F) -> Self {
         Self::compactable_with(fs, OPTIONS).await
     }
@@ -46,7 +56,9 @@ impl<F: Fs + Clone> Subject<F> {
             if base > 0 && base % 10 == 0 {
                 s.done(StoreOp::Roll { log: LOG, at: Offset(base) }).await;
             }
-            s.ask(StoreOp::Append { log: LOG, at: Offset(base), batches: vec![keyed(base)] }).await.expect("there is room");
+            s.ask(StoreOp::Append { log: LOG, at: Offset(base), batches: vec![keyed(base)] })
+                .await
+                .expect("there is room");
         }
         s.sync(LOG).await;
         s
@@ -62,13 +74,19 @@ impl<F: Fs + Clone> Subject<F> {
     async fn offsets(&mut self, log: klamm_protocol::id::LogId) -> Vec<i64> {
         let (mut from, mut offsets) = (Offset::ZERO, Vec::new());
         loop {
-            let Ok(Stored::Loaded(batches)) = self.ask(StoreOp::Load { log, from, until: ALL, max_bytes: 200 }).await else {
+            let Ok(Stored::Loaded(batches)) =
+                self.ask(StoreOp::Load { log, from, until: ALL, max_bytes: 200 }).await
+            else {
                 panic!("damage")
             };
             let Some(last) = batches.last() else { return offsets };
             from = last.header().next_offset();
             for batch in &batches {
-                offsets.extend(Records::of(batch, 1 << 20).expect("readable").map(|record| record.expect("readable").offset.0));
+                offsets.extend(
+                    Records::of(batch, 1 << 20)
+                        .expect("readable")
+                        .map(|record| record.expect("readable").offset.0),
+                );
             }
         }
     }
@@ -93,8 +111,12 @@ pub(super) async fn what_was_located_before_a_cleaning_is_read_there<F: Fs + Clo
     }
 }
 
-/// Seed 207075 of four nodes: a log was filled anew, and whoever fetched was sent bytes of a segment that a cleaning had joined to another before.
-pub(super) async fn a_segment_is_not_taken_for_a_former_one_of_its_name<F: Fs + Clone>(fs: &F, empty: StoreOp) {
+/// Seed 207075 of four nodes: a log was filled anew, and whoever fetched was sent bytes of a
+/// segment that a cleaning had joined to another before.
+pub(super) async fn a_segment_is_not_taken_for_a_former_one_of_its_name<F: Fs + Clone>(
+    fs: &F,
+    empty: StoreOp,
+) {
     let mut s = Subject::compactable(fs).await;
     let joined = s.locate(LOG, 10, ALL, u32::MAX).await.expect("there");
     let dropped = s.locate(LOG, 30, ALL, u32::MAX).await.expect("there");
@@ -107,7 +129,10 @@ pub(super) async fn a_segment_is_not_taken_for_a_former_one_of_its_name<F: Fs + 
         assert_eq!(s.bases(&located).await, [base, base + 5]);
     }
     assert_eq!(s.bases(&joined).await, [10, 12, 14, 16, 18], "nor the former one for it");
-    assert!(s.store.files().resolve(&dropped.region).await.is_err(), "what is no more is not read elsewhere");
+    assert!(
+        s.store.files().resolve(&dropped.region).await.is_err(),
+        "what is no more is not read elsewhere"
+    );
 }
 
 /// What is left: of the sealed segments the last record of each key.
@@ -118,15 +143,23 @@ pub(super) async fn the_newest_of_each_key_stays<F: Fs + Clone>(fs: &F) {
     let located = s.locate(LOG, 12, ALL, u32::MAX).await.expect("there");
     let before = bytes_of(&s, &located).await;
     let cleaned = s.cleaned(clean(0, 30, 1 << 20)).await;
-    assert_eq!((cleaned.dirty, cleaned.until, cleaned.has_gaps, &cleaned.fault), (Offset(30), Offset(30), true, &None));
+    assert_eq!(
+        (cleaned.dirty, cleaned.until, cleaned.has_gaps, &cleaned.fault),
+        (Offset(30), Offset(30), true, &None)
+    );
     assert_eq!(cleaned.segments.iter().map(|segment| segment.base.0).collect::<Vec<_>>(), [0]);
     assert_eq!(bytes_of(&s, &located).await, before, "who fetches what it was told of gets it");
     assert_eq!(s.offsets(LOG).await, LEFT);
     let again = s.locate(LOG, 3, ALL, u32::MAX).await.expect("what follows");
     assert_eq!((again.first, again.next), (Offset(20), Offset(30)));
     assert_eq!(s.bases(&again).await, [20, 22, 24, 26, 28]);
-    let found = s.ask(StoreOp::FindTime { log: LOG, time: Timestamp(1022), from: Offset::ZERO, until: ALL }).await;
-    assert!(matches!(&found, Ok(Stored::Found(Some(found))) if found.offset == Offset(23)), "{found:?}");
+    let found = s
+        .ask(StoreOp::FindTime { log: LOG, time: Timestamp(1022), from: Offset::ZERO, until: ALL })
+        .await;
+    assert!(
+        matches!(&found, Ok(Stored::Found(Some(found))) if found.offset == Offset(23)),
+        "{found:?}"
+    );
     let same = s.cleaned(clean(30, 30, 1 << 20)).await;
     assert_eq!(same.segments, cleaned.segments, "nothing is dirty");
     drop(s);
@@ -143,31 +176,61 @@ pub(super) async fn a_cut_goes_into_what_was_cleaned<F: Fs + Clone>(fs: &F) {
     s.cleaned(clean(0, 30, 1)).await;
     assert_eq!(s.offsets(LOG).await, LEFT);
     let cut = s.reopened(StoreOp::Truncate { log: LOG, to: Offset(27) }).await;
-    assert_eq!((cut.end, cut.cleaned), (Offset(26), Offset(20)), "what is appended now was not cleaned");
-    s.ask(StoreOp::Append { log: LOG, at: Offset(26), batches: vec![keyed(26)] }).await.expect("there is room");
+    assert_eq!(
+        (cut.end, cut.cleaned),
+        (Offset(26), Offset(20)),
+        "what is appended now was not cleaned"
+    );
+    s.ask(StoreOp::Append { log: LOG, at: Offset(26), batches: vec![keyed(26)] })
+        .await
+        .expect("there is room");
     s.done(StoreOp::Roll { log: LOG, at: Offset(28) }).await;
-    s.ask(StoreOp::Append { log: LOG, at: Offset(28), batches: vec![keyed(28)] }).await.expect("there is room");
+    s.ask(StoreOp::Append { log: LOG, at: Offset(28), batches: vec![keyed(28)] })
+        .await
+        .expect("there is room");
     drop(s);
     let (mut s, found) = Subject::again(fs).await;
     let (log, state) = (found.logs[0].log, found.logs[0].state.as_ref().expect("whole"));
-    assert_eq!(state.segments.iter().map(|segment| segment.base.0).collect::<Vec<_>>(), [0, 10, 20, 28]);
+    assert_eq!(
+        state.segments.iter().map(|segment| segment.base.0).collect::<Vec<_>>(),
+        [0, 10, 20, 28]
+    );
     assert_eq!(s.offsets(log).await, [21, 23, 25, 26, 27, 28, 29]);
-    assert_eq!(s.reopened(StoreOp::Truncate { log, to: Offset(15) }).await.end, Offset(10), "nothing is left there");
+    assert_eq!(
+        s.reopened(StoreOp::Truncate { log, to: Offset(15) }).await.end,
+        Offset(10),
+        "nothing is left there"
+    );
     assert_eq!(s.reopened(StoreOp::Restart { log, at: Offset(7) }).await.cleaned, Offset::ZERO);
 }
 
 pub(super) async fn whoever_cuts_or_deletes_waits_for_no_cleaning<F: Fs + Clone>(fs: &F) {
     for delete in [false, true] {
-        let mut s = if delete { Subject::again(fs).await.0 } else { Subject::compactable(fs).await };
+        let mut s =
+            if delete { Subject::again(fs).await.0 } else { Subject::compactable(fs).await };
         let log = if delete { klamm_protocol::id::LogId(0) } else { LOG };
         let StoreOp::Clean { terms, .. } = clean(0, 30, 1) else { unreachable!("just made") };
-        let cleaning = s.issue(StoreOp::Clean { log, dirty: Offset(0), until: Offset(30), terms, peers_cleaned: Offset(30) });
-        let other = s.issue(if delete { StoreOp::Delete { log, aside: false } } else { StoreOp::Truncate { log, to: Offset(32) } });
+        let cleaning = s.issue(StoreOp::Clean {
+            log,
+            dirty: Offset(0),
+            until: Offset(30),
+            terms,
+            peers_cleaned: Offset(30),
+        });
+        let other = s.issue(if delete {
+            StoreOp::Delete { log, aside: false }
+        } else {
+            StoreOp::Truncate { log, to: Offset(32) }
+        });
         for _ in 0..2 {
             match s.store.completion().await {
-                (ticket, Ok(Stored::Cleaned(cleaned))) if ticket == cleaning => assert!(cleaned.dirty <= Offset(30)),
+                (ticket, Ok(Stored::Cleaned(cleaned))) if ticket == cleaning => {
+                    assert!(cleaned.dirty <= Offset(30))
+                }
                 (ticket, Err(StoreFault::Gone)) if ticket == cleaning => {}
-                (ticket, Ok(Stored::Reopened(found))) if ticket == other => assert_eq!(found.end, Offset(32)),
+                (ticket, Ok(Stored::Reopened(found))) if ticket == other => {
+                    assert_eq!(found.end, Offset(32))
+                }
                 (ticket, Ok(Stored::Done)) if ticket == other => assert!(delete),
                 wrong => panic!("{wrong:?}"),
             }
@@ -212,18 +275,29 @@ pub(super) async fn a_run_of_raised_base_offsets_is_not_a_gap<F: Fs + Clone>(fs:
     let mut s = Subject::first(fs).await;
     let batches: Vec<Batch> = (20..60).step_by(2).map(keyed).collect();
     let size = u64::from(batches[0].header().bytes);
-    assert_eq!(s.ask(StoreOp::Append { log: LOG, at: Offset(0), batches }).await, Ok(Stored::Appended { end: Offset(60) }));
+    assert_eq!(
+        s.ask(StoreOp::Append { log: LOG, at: Offset(0), batches }).await,
+        Ok(Stored::Appended { end: Offset(60) })
+    );
     s.sync(LOG).await;
-    let segment = fs.open("t-0/00000000000000000000.log", Open::Existing).await.expect("it was made");
+    let segment =
+        fs.open("t-0/00000000000000000000.log", Open::Existing).await.expect("it was made");
     for index in 1..20 {
-        segment.write_at(u64::from(index) * size + 7, &[Bytes::from(vec![21 + 2 * index])]).await.expect("written");
-        let read = s.ask(StoreOp::Load { log: LOG, from: Offset(22), until: ALL, max_bytes: 1 }).await;
-        assert!(matches!(read, Err(StoreFault::Damaged { .. })), "with {index} raised base offsets: {read:?}");
+        segment
+            .write_at(u64::from(index) * size + 7, &[Bytes::from(vec![21 + 2 * index])])
+            .await
+            .expect("written");
+        let read =
+            s.ask(StoreOp::Load { log: LOG, from: Offset(22), until: ALL, max_bytes: 1 }).await;
+        assert!(
+            matches!(read, Err(StoreFault::Damaged { .. })),
+            "with {index} raised base offsets: {read:?}"
+        );
     }
 }
 
-/// Seed 209945 of four nodes: a leader told that an epoch had lasted until the first batch that was left of the next, and a follower kept a record
-/// that was never committed.
+/// Seed 209945 of four nodes: a leader told that an epoch had lasted until the first batch that was
+/// left of the next, and a follower kept a record that was never committed.
 pub(super) async fn no_epoch_is_taken_to_reach_across_a_gap<F: Fs + Clone>(fs: &F) {
     let mut s = Subject::first(fs).await;
     let batches = vec![keyed(0), keyed(20).stamp(Offset(20), LeaderEpoch(3))];
@@ -235,11 +309,20 @@ pub(super) async fn no_epoch_is_taken_to_reach_across_a_gap<F: Fs + Clone>(fs: &
         // Of a log that was cut since: nobody knows whether epoch 2 came before this epoch 3.
         ("0\n2\n0 0\n2 7\n", &[(0, 0), (3, 2)]),
     ] {
-        s.done(StoreOp::Save { dir: DIR, name: "t-0/leader-epoch-checkpoint".into(), bytes: file.into() }).await;
+        s.done(StoreOp::Save {
+            dir: DIR,
+            name: "t-0/leader-epoch-checkpoint".into(),
+            bytes: file.into(),
+        })
+        .await;
         drop(s);
         let (again, dir) = Subject::again(fs).await;
         let epochs = &dir.logs[0].state.as_ref().expect("whole").epochs;
-        assert_eq!(epochs.entries().iter().map(|(epoch, start)| (epoch.0, start.0)).collect::<Vec<_>>(), found, "{file}");
+        assert_eq!(
+            epochs.entries().iter().map(|(epoch, start)| (epoch.0, start.0)).collect::<Vec<_>>(),
+            found,
+            "{file}"
+        );
         s = again;
     }
 }

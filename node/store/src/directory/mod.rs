@@ -1,4 +1,5 @@
-//! What the logs of one log directory share on disk: its lock and online state, the durable bounds, the recovery points and free space.
+//! What the logs of one log directory share on disk: its lock and online state, the durable bounds,
+//! the recovery points and free space.
 
 mod names;
 mod points;
@@ -37,9 +38,17 @@ pub(crate) struct Dir {
 }
 
 impl Dir {
-    pub(crate) fn new(id: DirId, fs: AnyFs, lock_file: Option<AnyFile>, points: BTreeMap<String, Offset>, bounds: Bounds) -> Self {
-        let (offline, lock_file, has_moved_logs) = (OnceLock::new(), Mutex::new(lock_file), AtomicBool::new(false));
-        let (points, names, busy_folders) = (RecoveryPoints::new(points), NameSyncs::default(), Mutex::default());
+    pub(crate) fn new(
+        id: DirId,
+        fs: AnyFs,
+        lock_file: Option<AnyFile>,
+        points: BTreeMap<String, Offset>,
+        bounds: Bounds,
+    ) -> Self {
+        let (offline, lock_file, has_moved_logs) =
+            (OnceLock::new(), Mutex::new(lock_file), AtomicBool::new(false));
+        let (points, names, busy_folders) =
+            (RecoveryPoints::new(points), NameSyncs::default(), Mutex::default());
         Self { id, fs, bounds, offline, lock_file, has_moved_logs, points, names, busy_folders }
     }
 
@@ -79,7 +88,8 @@ impl Dir {
         self.take_offline(format!("{doing} {path}: {error}"))
     }
 
-    /// Removes the folder of a deleted log. If it is busy, each check of the free space tries again.
+    /// Removes the folder of a deleted log. If it is busy, each check of the free space tries
+    /// again.
     pub(crate) async fn remove_deleted_folder(&self, folder: String) {
         match remove_folder(&self.fs, &folder).await {
             Ok(Removal::Done) => {}
@@ -95,15 +105,26 @@ impl Dir {
         }
     }
 
-    /// Records that a log is synced up to `end`. For the metadata log the record is durable at once, because votes depend on it.
-    pub(crate) async fn advance_bound(&self, folder: &str, end: Offset, epoch: LeaderEpoch) -> Result<(), StoreFault> {
-        let advanced = self.bounds.update(folder, |bound| (bound.end, bound.epoch) = (end, epoch)).await;
+    /// Records that a log is synced up to `end`. For the metadata log the record is durable at
+    /// once, because votes depend on it.
+    pub(crate) async fn advance_bound(
+        &self,
+        folder: &str,
+        end: Offset,
+        epoch: LeaderEpoch,
+    ) -> Result<(), StoreFault> {
+        let advanced =
+            self.bounds.update(folder, |bound| (bound.end, bound.epoch) = (end, epoch)).await;
         advanced.map_err(|error| self.bounds_failed(&error))?;
         if folder == METADATA_FOLDER { self.flush_bounds().await } else { Ok(()) }
     }
 
     /// Durably changes the bound of a log, before its files stop covering the old one.
-    pub(crate) async fn relax_bound(&self, folder: &str, change: impl FnOnce(&mut Bound)) -> Result<(), StoreFault> {
+    pub(crate) async fn relax_bound(
+        &self,
+        folder: &str,
+        change: impl FnOnce(&mut Bound),
+    ) -> Result<(), StoreFault> {
         self.bounds.update(folder, change).await.map_err(|error| self.bounds_failed(&error))?;
         self.flush_bounds().await
     }
@@ -123,7 +144,10 @@ impl Dir {
     pub(crate) async fn temporary(name: &str) -> (Self, std::path::PathBuf) {
         let root = std::env::temp_dir().join(format!("klamm-{name}-{}", std::process::id()));
         let fs = AnyFs::new(klamm_sys::fs::Disk::new(&root).unwrap());
-        (Self::new(DirId(0), fs.clone(), None, BTreeMap::new(), Bounds::read(fs).await.unwrap()), root)
+        (
+            Self::new(DirId(0), fs.clone(), None, BTreeMap::new(), Bounds::read(fs).await.unwrap()),
+            root,
+        )
     }
 }
 
@@ -137,7 +161,10 @@ mod tests {
         assert_eq!(dir.fault("writing", "a", &io::ErrorKind::StorageFull.into()), StoreFault::Full);
         assert_eq!(dir.check_online(), Ok(()));
         let first = dir.fault("writing", "a", &io::Error::other("bad sector"));
-        assert_eq!(first, StoreFault::Offline { dir: dir.id, why: "writing a: bad sector".to_owned() });
+        assert_eq!(
+            first,
+            StoreFault::Offline { dir: dir.id, why: "writing a: bad sector".to_owned() }
+        );
         assert_eq!(dir.take_offline("a later error".to_owned()), first);
         std::fs::remove_dir_all(root).unwrap();
     }

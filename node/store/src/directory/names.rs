@@ -1,4 +1,5 @@
-//! Group commit for the names in a log directory. A topic of a thousand partitions adds as many folders, whose creators share a few syncs.
+//! Group commit for the names in a log directory. A topic of a thousand partitions adds as many
+//! folders, whose creators share a few syncs.
 
 use super::Dir;
 use crate::format::io::sync_dir;
@@ -18,15 +19,18 @@ struct Rounds {
     requested: u64,
     durable: u64,
     is_running: bool,
-    /// The error of the last round that failed, for the requests after the first number and up to the second. They all see it before another round
-    /// ends, because tasks are polled in the order in which they were woken.
+    /// The error of the last round that failed, for the requests after the first number and up to
+    /// the second. They all see it before another round ends, because tasks are polled in the order
+    /// in which they were woken.
     failed: Option<(u64, u64, io::ErrorKind, String)>,
 }
 
 impl Rounds {
     fn outcome_of(&self, number: u64) -> Option<io::Result<()>> {
         match &self.failed {
-            Some((after, until, kind, why)) if *after < number && number <= *until => Some(Err(io::Error::new(*kind, why.clone()))),
+            Some((after, until, kind, why)) if *after < number && number <= *until => {
+                Some(Err(io::Error::new(*kind, why.clone())))
+            }
             _ => (number <= self.durable).then_some(Ok(())),
         }
     }
@@ -36,7 +40,9 @@ impl Rounds {
         self.is_running = false;
         match outcome {
             Ok(()) => self.durable = until,
-            Err(error) => self.failed = Some((self.durable, until, error.kind(), error.to_string())),
+            Err(error) => {
+                self.failed = Some((self.durable, until, error.kind(), error.to_string()))
+            }
         }
     }
 }
@@ -78,7 +84,8 @@ mod tests {
         rounds.end(1, &Ok(()));
         rounds.end(3, &Err(io::Error::other("bad sector")));
         rounds.end(4, &Ok(()));
-        let outcomes = [1, 2, 3, 4, 5].map(|number| rounds.outcome_of(number).map(|outcome| outcome.is_ok()));
+        let outcomes =
+            [1, 2, 3, 4, 5].map(|number| rounds.outcome_of(number).map(|outcome| outcome.is_ok()));
         assert_eq!(outcomes, [Some(true), Some(false), Some(false), Some(true), None]);
     }
 }

@@ -1,4 +1,5 @@
-//! The recovery points of a directory's logs, and their checkpoint. Below its recovery point a log is durable and intact.
+//! The recovery points of a directory's logs, and their checkpoint. Below its recovery point a log
+//! is durable and intact.
 
 use super::Dir;
 use crate::format::names::POINTS_FILE;
@@ -23,13 +24,15 @@ struct State {
     /// What the last one contains.
     saved: BTreeMap<String, Offset>,
     is_saving: bool,
-    /// Deleted logs that the checkpoint may still list. It can be written late, or not at all on a full disk.
+    /// Deleted logs that the checkpoint may still list. It can be written late, or not at all on a
+    /// full disk.
     forgotten: BTreeSet<String>,
 }
 
 impl RecoveryPoints {
     pub(super) fn new(saved: BTreeMap<String, Offset>) -> Self {
-        let state = State { current: saved.clone(), saved, is_saving: false, forgotten: BTreeSet::new() };
+        let state =
+            State { current: saved.clone(), saved, is_saving: false, forgotten: BTreeSet::new() };
         Self { state: Mutex::new(state), saved: Signal::default() }
     }
 }
@@ -63,10 +66,16 @@ impl Dir {
     pub(crate) fn keep_points(&self, folders: &[String]) {
         let folders: SortedSet<&String> = folders.iter().collect();
         let state = &mut *self.points();
-        state.forgotten.extend(state.current.extract_if(.., |folder, _| !folders.contains(folder)).map(|(folder, _)| folder));
+        state.forgotten.extend(
+            state
+                .current
+                .extract_if(.., |folder, _| !folders.contains(folder))
+                .map(|(folder, _)| folder),
+        );
     }
 
-    /// Removes a deleted log from the checkpoint before its folder is reused. The new log would count as corrupt while it ends below that point.
+    /// Removes a deleted log from the checkpoint before its folder is reused. The new log would
+    /// count as corrupt while it ends below that point.
     pub(crate) async fn free_point(&self, folder: &str) -> Result<(), StoreFault> {
         if self.points().forgotten.contains(folder) {
             self.save_points().await?;
@@ -74,8 +83,13 @@ impl Dir {
         Ok(())
     }
 
-    /// Durably lowers a recovery point. If that fails the point stays, so that the next attempt saves it again.
-    pub(crate) async fn lower_point(&self, folder: &str, point: Option<Offset>) -> Result<(), StoreFault> {
+    /// Durably lowers a recovery point. If that fails the point stays, so that the next attempt
+    /// saves it again.
+    pub(crate) async fn lower_point(
+        &self,
+        folder: &str,
+        point: Option<Offset>,
+    ) -> Result<(), StoreFault> {
         let Some(former) = self.point(folder) else { return Ok(()) };
         match point {
             Some(point) => self.set_point(folder, point),
@@ -122,7 +136,12 @@ mod tests {
     #[tokio::test]
     async fn the_point_of_a_deleted_log_leaves_the_checkpoint_before_its_folder_is_reused() {
         let (dir, root) = Dir::temporary("points").await;
-        let on_disk = || checkpoint::decode(&std::fs::read_to_string(root.join(POINTS_FILE)).unwrap()).unwrap().get("t-0").copied();
+        let on_disk = || {
+            checkpoint::decode(&std::fs::read_to_string(root.join(POINTS_FILE)).unwrap())
+                .unwrap()
+                .get("t-0")
+                .copied()
+        };
         dir.set_point("t-0", Offset(9));
         assert_eq!(dir.saved_point("t-0"), Offset::ZERO);
         dir.save_point("t-0").await;

@@ -5,14 +5,22 @@ use crate::segment::cache::OpenFiles;
 use klamm_log::store::op::{Outcome, Stored};
 use klamm_sys::fs::Space;
 
-/// Executes `StoreOp::Space`. A file system that discards freed blocks stalls the disk for each deleted segment, so once that
-/// `has_delayed_commits`, the others wait for the next check.
-pub(crate) async fn check(files: &OpenFiles, dir: &Dir, has_delayed_commits: impl Fn() -> bool) -> Outcome {
+/// Executes `StoreOp::Space`. A file system that discards freed blocks stalls the disk for each
+/// deleted segment, so once that `has_delayed_commits`, the others wait for the next check.
+pub(crate) async fn check(
+    files: &OpenFiles,
+    dir: &Dir,
+    has_delayed_commits: impl Fn() -> bool,
+) -> Outcome {
     let policy = files.policy();
     files.count_check(&dir.fs);
     close_expired(files, dir, policy.delay_checks(), has_delayed_commits).await;
     dir.remove_busy_folders().await;
-    let Space { total, free } = dir.fs.space().await.map_err(|error| dir.take_offline(format!("querying free space: {error}")))?;
+    let Space { total, free } = dir
+        .fs
+        .space()
+        .await
+        .map_err(|error| dir.take_offline(format!("querying free space: {error}")))?;
     if policy.is_low(free) {
         close_expired(files, dir, 0, || false).await;
     }
@@ -20,16 +28,26 @@ pub(crate) async fn check(files: &OpenFiles, dir: &Dir, has_delayed_commits: imp
     Ok(Stored::Space { total, free })
 }
 
-/// Closes the directory's deleted segments if writing `bytes` would otherwise reach into the reserve.
+/// Closes the directory's deleted segments if writing `bytes` would otherwise reach into the
+/// reserve.
 pub(crate) async fn make_room(files: &OpenFiles, dir: &Dir, bytes: u64) {
     let reserve = files.policy().reserve_bytes();
-    if reserve > 0 && files.has_retired(&dir.fs) && dir.fs.space().await.is_ok_and(|space| space.free < reserve.saturating_add(bytes)) {
+    if reserve > 0
+        && files.has_retired(&dir.fs)
+        && dir.fs.space().await.is_ok_and(|space| space.free < reserve.saturating_add(bytes))
+    {
         close_expired(files, dir, 0, || false).await;
     }
 }
 
-/// The last close of a deleted file frees its blocks, which can take long: it must not run on the store's thread.
-async fn close_expired(files: &OpenFiles, dir: &Dir, max_checks: u64, must_pause: impl Fn() -> bool) {
+/// The last close of a deleted file frees its blocks, which can take long: it must not run on the
+/// store's thread.
+async fn close_expired(
+    files: &OpenFiles,
+    dir: &Dir,
+    max_checks: u64,
+    must_pause: impl Fn() -> bool,
+) {
     while let Some(file) = files.take_expired(&dir.fs, max_checks) {
         let closing = dir.fs.together(|_| async move {
             drop(file);
@@ -55,8 +73,17 @@ mod tests {
     /// How many checks it takes until a deleted segment is closed.
     async fn checks_until_closed(policy: SpacePolicy, is_awaited: bool) -> u32 {
         let (dir, root) = Dir::temporary("retired").await;
-        let (files, region) =
-            (OpenFiles::new(8), Region { log: LogId(0), segment: Offset::ZERO, version: 0, position: 0, len: 0, checksum: 0 });
+        let (files, region) = (
+            OpenFiles::new(8),
+            Region {
+                log: LogId(0),
+                segment: Offset::ZERO,
+                version: 0,
+                position: 0,
+                len: 0,
+                checksum: 0,
+            },
+        );
         dir.fs.create_dir("t-0").await.unwrap();
         files.set_policy(policy);
         files.place(region.log, &dir.fs, &Permits::new(8), "t-0");
@@ -77,7 +104,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_close_that_delays_commits_leaves_the_other_segments_to_later_checks_unless_space_is_short() {
+    async fn a_close_that_delays_commits_leaves_the_other_segments_to_later_checks_unless_space_is_short()
+     {
         for (reserve, is_slow, expected) in [(0, false, 1), (0, true, 4), (u64::MAX, true, 1)] {
             let (dir, root) = Dir::temporary("paced").await;
             let (files, log) = (OpenFiles::new(8), LogId(0));

@@ -1,8 +1,10 @@
-//! The bounds file of a log directory: one [`Bound`] for each log, which tells corruption from a torn write (docs/adr/0008).
+//! The bounds file of a log directory: one [`Bound`] for each log, which tells corruption from a
+//! torn write (docs/adr/0008).
 //!
-//! Invariant: every valid record on disk is true of its log. An end offset is raised after the log's sync and before its acknowledgement, without a sync
-//! of its own, so it survives a killed process at once and a power loss after the next [`Bounds::flush`]. A bound is relaxed, and flushed, before the
-//! log's files are truncated or deleted.
+//! Invariant: every valid record on disk is true of its log. An end offset is raised after the
+//! log's sync and before its acknowledgement, without a sync of its own, so it survives a killed
+//! process at once and a power loss after the next [`Bounds::flush`]. A bound is relaxed, and
+//! flushed, before the log's files are truncated or deleted.
 
 use super::bound::{Bound, SLOT_BYTES};
 use super::io::{LARGE_BYTES, read_at_most, sync_dir, sync_file};
@@ -18,7 +20,8 @@ use std::sync::Mutex;
 use tokio::sync::Semaphore;
 use tracing::warn;
 
-/// The file with the synced range of each log. A release that does not maintain it removes `.tmp` files at start, so a downgrade leaves no stale bounds.
+/// The file with the synced range of each log. A release that does not maintain it removes `.tmp`
+/// files at start, so a downgrade leaves no stale bounds.
 pub const BOUNDS_FILE: &str = "durable-bounds.tmp";
 
 static FREE_SLOT: [u8; SLOT_BYTES] = [0; SLOT_BYTES];
@@ -26,14 +29,18 @@ static FREE_SLOT: [u8; SLOT_BYTES] = [0; SLOT_BYTES];
 /// The synced end offset of each log, by folder, from the content of a [`BOUNDS_FILE`].
 #[must_use]
 pub fn synced_ends(file: &[u8]) -> BTreeMap<String, Offset> {
-    file.chunks(SLOT_BYTES).filter_map(Bound::decode).map(|(folder, bound)| (folder, bound.end)).collect()
+    file.chunks(SLOT_BYTES)
+        .filter_map(Bound::decode)
+        .map(|(folder, bound)| (folder, bound.end))
+        .collect()
 }
 
 /// The bounds of all logs in one directory.
 pub(crate) struct Bounds {
     fs: AnyFs,
     state: Mutex<State>,
-    /// Held while the file is changed, so that writes reach it in the order in which they were encoded.
+    /// Held while the file is changed, so that writes reach it in the order in which they were
+    /// encoded.
     writing: Semaphore,
     /// Held while the file is synced; callers that wait meanwhile share the next sync.
     flushing: Semaphore,
@@ -61,7 +68,17 @@ impl Bounds {
     pub(crate) async fn read(fs: AnyFs) -> io::Result<Self> {
         let content = read_at_most(&fs, BOUNDS_FILE, LARGE_BYTES).await?.unwrap_or_default();
         let (bounds, slots, free, corrupt) = Default::default();
-        let mut state = State { file: None, bounds, slots, free, corrupt, length: 0, writes: 0, flushed: 0, is_reset: false };
+        let mut state = State {
+            file: None,
+            bounds,
+            slots,
+            free,
+            corrupt,
+            length: 0,
+            writes: 0,
+            flushed: 0,
+            is_reset: false,
+        };
         for slot in content.as_chunks::<SLOT_BYTES>().0 {
             if let Some((folder, bound)) = Bound::decode(slot) {
                 state.slots.insert(folder.clone(), state.length);
@@ -69,12 +86,21 @@ impl Bounds {
             } else if *slot == FREE_SLOT {
                 state.free.insert(state.length);
             } else {
-                warn!("{BOUNDS_FILE}: record {} is corrupt; a log without a valid record will not be truncated", state.length);
+                warn!(
+                    "{BOUNDS_FILE}: record {} is corrupt; a log without a valid record will not \
+                     be truncated",
+                    state.length
+                );
                 state.corrupt.push(state.length);
             }
             state.length += 1;
         }
-        Ok(Self { fs, state: Mutex::new(state), writing: Semaphore::new(1), flushing: Semaphore::new(1) })
+        Ok(Self {
+            fs,
+            state: Mutex::new(state),
+            writing: Semaphore::new(1),
+            flushing: Semaphore::new(1),
+        })
     }
 
     pub(crate) fn get(&self, folder: &str) -> Option<Bound> {
@@ -96,9 +122,20 @@ impl Bounds {
     }
 
     /// Records that a log was synced at least up to `end`, without a sync.
-    pub(crate) async fn raise(&self, folder: &str, end: Offset, epoch: LeaderEpoch) -> io::Result<()> {
-        lock(&self.state).bounds.entry(folder.to_owned()).or_insert(Bound::up_to(Uuid::ZERO, Offset::ZERO));
-        self.update(folder, |bound| (bound.end, bound.epoch) = (bound.end, bound.epoch).max((end, epoch))).await
+    pub(crate) async fn raise(
+        &self,
+        folder: &str,
+        end: Offset,
+        epoch: LeaderEpoch,
+    ) -> io::Result<()> {
+        lock(&self.state)
+            .bounds
+            .entry(folder.to_owned())
+            .or_insert(Bound::up_to(Uuid::ZERO, Offset::ZERO));
+        self.update(folder, |bound| {
+            (bound.end, bound.epoch) = (bound.end, bound.epoch).max((end, epoch))
+        })
+        .await
     }
 
     /// Starts to track a log that has no record. Nothing is written until its bound changes.
@@ -114,7 +151,11 @@ impl Bounds {
     }
 
     /// Changes the bound of a log and writes it, without a sync.
-    pub(crate) async fn update(&self, folder: &str, change: impl FnOnce(&mut Bound)) -> io::Result<()> {
+    pub(crate) async fn update(
+        &self,
+        folder: &str,
+        change: impl FnOnce(&mut Bound),
+    ) -> io::Result<()> {
         let _turn = self.writing.acquire().await;
         let is_reset = lock(&self.state).is_reset;
         let changed = lock(&self.state).bounds.get_mut(folder).and_then(|bound| {
@@ -123,7 +164,8 @@ impl Bounds {
             (*bound != before || !is_reset).then_some(*bound)
         });
         match changed {
-            // The same change from another caller would find nothing to write, so its flush must fail.
+            // The same change from another caller would find nothing to write, so its flush must
+            // fail.
             Some(bound) => self.write(folder, bound).await.inspect_err(|_| self.flushing.close()),
             None => Ok(()),
         }
@@ -144,15 +186,30 @@ impl Bounds {
         state.slots.remove(folder).inspect(|slot| _ = state.free.insert(*slot))
     }
 
-    /// Durably replaces all bounds, at a start. Existing records are rewritten even if unchanged: the previous process may have failed to sync them.
+    /// Durably replaces all bounds, at a start. Existing records are rewritten even if unchanged:
+    /// the previous process may have failed to sync them.
     pub(crate) async fn reset(&self, bounds: SortedMap<String, Bound>) -> io::Result<()> {
         let turn = self.writing.acquire().await;
-        self.all().keys().filter(|folder| !bounds.contains_key(*folder)).for_each(|folder| _ = self.release(folder));
+        self.all()
+            .keys()
+            .filter(|folder| !bounds.contains_key(*folder))
+            .for_each(|folder| _ = self.release(folder));
         let (content, without_slot) = {
             let state = &mut *lock(&self.state);
-            let by_slot: SortedMap<u64, Bytes> = state.slots.iter().map(|(folder, slot)| (*slot, bounds[folder].encode(folder))).collect();
-            let content: Vec<u8> = (0..state.length).flat_map(|slot| by_slot.get(&slot).map_or(&FREE_SLOT[..], |it| it)).copied().collect();
-            let without_slot: Vec<_> = bounds.clone().into_iter().filter(|(folder, _)| !state.slots.contains_key(folder)).collect();
+            let by_slot: SortedMap<u64, Bytes> = state
+                .slots
+                .iter()
+                .map(|(folder, slot)| (*slot, bounds[folder].encode(folder)))
+                .collect();
+            let content: Vec<u8> = (0..state.length)
+                .flat_map(|slot| by_slot.get(&slot).map_or(&FREE_SLOT[..], |it| it))
+                .copied()
+                .collect();
+            let without_slot: Vec<_> = bounds
+                .clone()
+                .into_iter()
+                .filter(|(folder, _)| !state.slots.contains_key(folder))
+                .collect();
             state.free.extend(state.corrupt.drain(..));
             (state.bounds, state.is_reset) = (bounds, true);
             (content, without_slot)
@@ -170,13 +227,18 @@ impl Bounds {
     /// Makes everything written so far durable.
     pub(crate) async fn flush(&self) -> io::Result<()> {
         let wanted = lock(&self.state).writes;
-        let _turn = self.flushing.acquire().await.map_err(|_| io::Error::other("an earlier write or sync failed"))?;
+        let _turn = self
+            .flushing
+            .acquire()
+            .await
+            .map_err(|_| io::Error::other("an earlier write or sync failed"))?;
         let (file, writes) = {
             let state = lock(&self.state);
             (state.file.clone().filter(|_| state.flushed < wanted), state.writes)
         };
         if let Some(file) = file {
-            // A second sync after a failed one would report success for pages that the kernel has dropped.
+            // A second sync after a failed one would report success for pages that the kernel has
+            // dropped.
             sync_file(&file).await.inspect_err(|_| self.flushing.close())?;
             lock(&self.state).flushed = writes;
         }
@@ -187,7 +249,15 @@ impl Bounds {
         let (slot, length) = {
             let state = &mut *lock(&self.state);
             let own = state.slots.get(folder).copied();
-            (own.or_else(|| state.free.pop_first().inspect(|slot| _ = state.slots.insert(folder.to_owned(), *slot))), state.length)
+            (
+                own.or_else(|| {
+                    state
+                        .free
+                        .pop_first()
+                        .inspect(|slot| _ = state.slots.insert(folder.to_owned(), *slot))
+                }),
+                state.length,
+            )
         };
         match slot {
             Some(slot) => self.overwrite(slot, bound.encode(folder)).await,
@@ -195,7 +265,8 @@ impl Bounds {
         }
     }
 
-    /// Adds a record at the end. On a full disk the log goes without one until its bound changes again.
+    /// Adds a record at the end. On a full disk the log goes without one until its bound changes
+    /// again.
     async fn append(&self, folder: &str, slot: u64, record: Bytes) -> io::Result<()> {
         let position = slot * SLOT_BYTES as u64;
         let appended = async { self.file().await?.write_at(position, &[record]).await };
@@ -218,7 +289,8 @@ impl Bounds {
         Ok(())
     }
 
-    /// Writes over existing records. A full copy-on-write file system refuses even that; then all records are dropped, which keeps the invariant.
+    /// Writes over existing records. A full copy-on-write file system refuses even that; then all
+    /// records are dropped, which keeps the invariant.
     async fn overwrite(&self, slot: u64, records: Bytes) -> io::Result<()> {
         let file = self.file().await?;
         let outcome = file.write_at(slot * SLOT_BYTES as u64, &[records]).await;
@@ -240,7 +312,9 @@ impl Bounds {
             return Ok(file);
         }
         let file = match self.fs.open(BOUNDS_FILE, Open::Existing).await {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => self.fs.open(BOUNDS_FILE, Open::New).await?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                self.fs.open(BOUNDS_FILE, Open::New).await?
+            }
             outcome => outcome?,
         };
         sync_dir(&self.fs, "").await?;

@@ -1,7 +1,8 @@
 //! Checksums for small files whose formats have no room for one (docs/INTEGRITY.md).
 //!
-//! The checksum of `NAME` is the name of an empty file, `NAME.CRC.crc.tmp`. It is created before the new content gets its name, and the old one is
-//! removed afterwards, so the directory sync of the replacement covers both. Releases that do not maintain these files delete them at startup.
+//! The checksum of `NAME` is the name of an empty file, `NAME.CRC.crc.tmp`. It is created before
+//! the new content gets its name, and the old one is removed afterwards, so the directory sync of
+//! the replacement covers both. Releases that do not maintain these files delete them at startup.
 
 use super::io::{read_small, remove_if_there};
 use super::names::parent;
@@ -26,9 +27,11 @@ const REPLACEABLE: [&str; 8] = [
     DIR_IDS_FILE,
 ];
 /// Files that are the only source of their content.
-const ESSENTIAL: [&str; 4] = [MetaProperties::FILE, "quorum-state", "recovery-floor", STALE_LOGS_FILE];
+const ESSENTIAL: [&str; 4] =
+    [MetaProperties::FILE, "quorum-state", "recovery-floor", STALE_LOGS_FILE];
 const SUFFIX: &str = ".crc.tmp";
-/// A Kafka controller can rewrite `quorum-state` without leaving any other trace. It deletes files with this suffix, as older releases do.
+/// A Kafka controller can rewrite `quorum-state` without leaving any other trace. It deletes files
+/// with this suffix, as older releases do.
 const METADATA_SUFFIX: &str = ".crc.deleted";
 
 /// How a file compares with its checksum.
@@ -56,9 +59,15 @@ pub(crate) fn subject(path: &str) -> Option<&str> {
 
 fn path_for(path: &str, content: &[u8]) -> String {
     // Operators edit the other properties, which startup compares with the configuration.
-    let properties = (path == MetaProperties::FILE).then(|| MetaProperties::decode(&String::from_utf8_lossy(content)).ok()).flatten();
-    let crc = crc32c::crc32c(properties.as_ref().map_or(content, |properties| &properties.directory.0));
-    format!("{path}.{crc:08x}{}", if parent(path) == METADATA_FOLDER { METADATA_SUFFIX } else { SUFFIX })
+    let properties = (path == MetaProperties::FILE)
+        .then(|| MetaProperties::decode(&String::from_utf8_lossy(content)).ok())
+        .flatten();
+    let crc =
+        crc32c::crc32c(properties.as_ref().map_or(content, |properties| &properties.directory.0));
+    format!(
+        "{path}.{crc:08x}{}",
+        if parent(path) == METADATA_FOLDER { METADATA_SUFFIX } else { SUFFIX }
+    )
 }
 
 /// Checksum files of one folder, by name.
@@ -67,7 +76,13 @@ pub(crate) struct Checksums(Vec<String>);
 
 impl Checksums {
     pub(crate) fn among(entries: &[Entry]) -> Self {
-        Self(entries.iter().filter(|entry| subject(&entry.name).is_some()).map(|entry| entry.name.clone()).collect())
+        Self(
+            entries
+                .iter()
+                .filter(|entry| subject(&entry.name).is_some())
+                .map(|entry| entry.name.clone())
+                .collect(),
+        )
     }
 
     /// Finds those of one file. The folder is listed only if `content` has no matching checksum.
@@ -88,30 +103,42 @@ impl Checksums {
 
     /// The same checksums in hexadecimal, separated by spaces.
     pub(crate) fn digits_of(&self, path: &str) -> String {
-        self.of(path).iter().filter_map(|own| own[path.len()..].split('.').nth(1)).collect::<Vec<_>>().join(" ")
+        self.of(path)
+            .iter()
+            .filter_map(|own| own[path.len()..].split('.').nth(1))
+            .collect::<Vec<_>>()
+            .join(" ")
     }
 
     pub(crate) fn compare(&self, path: &str, content: &[u8]) -> Verdict {
         match self.of(path) {
             all if all.is_empty() => Verdict::Unchecked,
-            all if all.contains(&path_for(path, content)) || mutant!(FileChecksumIgnored) => Verdict::Valid,
+            all if all.contains(&path_for(path, content)) || mutant!(FileChecksumIgnored) => {
+                Verdict::Valid
+            }
             _ => Verdict::Corrupt,
         }
     }
 
-    /// Compares a file with its checksum, and removes the checksums that an interrupted replacement has left.
+    /// Compares a file with its checksum, and removes the checksums that an interrupted replacement
+    /// has left.
     ///
     /// # Errors
     /// As the disk reports, or an essential file is corrupt.
-    pub(crate) async fn verify(&self, fs: &AnyFs, path: &str, content: &[u8]) -> io::Result<Verdict> {
+    pub(crate) async fn verify(
+        &self,
+        fs: &AnyFs,
+        path: &str,
+        content: &[u8],
+    ) -> io::Result<Verdict> {
         let verdict = self.compare(path, content);
         match verdict {
             Verdict::Valid => self.remove_outdated(fs, path, content).await?,
             Verdict::Unchecked => {}
             Verdict::Corrupt if ESSENTIAL.contains(&name_of(path)) => {
                 return Err(io::Error::other(format!(
-                    "{path} does not match its checksum. Restore the file, or replace the directory as after a lost disk. If you changed \
-                     the file on purpose, delete {}",
+                    "{path} does not match its checksum. Restore the file, or replace the \
+                     directory as after a lost disk. If you changed the file on purpose, delete {}",
                     self.of(path).join(" and ")
                 )));
             }
@@ -126,10 +153,12 @@ impl Checksums {
     /// Before a replacement: makes `content` valid too. Returns the earlier checksums.
     pub(crate) async fn add(fs: &AnyFs, path: &str, content: &[u8]) -> io::Result<Self> {
         let old = read_small(fs, path).await;
-        let mut earlier = Self::find(fs, path, old.as_ref().ok().and_then(Option::as_deref)).await?;
+        let mut earlier =
+            Self::find(fs, path, old.as_ref().ok().and_then(Option::as_deref)).await?;
         earlier.0.retain(|name| subject(name) == Some(name_of(path)));
-        // Unchecked content must stay so until it is replaced: it may be wrong, and the new checksum alone would make it corrupt.
-        // The first catch-up checkpoint gets its checksum afterwards too: after a crash, the checksum alone would mean that the file was lost.
+        // Unchecked content must stay so until it is replaced: it may be wrong, and the new
+        // checksum alone would make it corrupt. The first catch-up checkpoint gets its checksum
+        // afterwards too: after a crash, the checksum alone would mean that the file was lost.
         if !earlier.0.is_empty() || (matches!(old, Ok(None)) && path != CATCH_UP_FILE) {
             fs.open(&path_for(path, content), Open::Empty).await?;
         }
@@ -138,7 +167,11 @@ impl Checksums {
 
     /// After a replacement: leaves only the checksum of `content`.
     pub(crate) async fn commit(&self, fs: &AnyFs, path: &str, content: &[u8]) -> io::Result<()> {
-        if self.0.is_empty() { adopt(fs, path, content).await } else { self.remove_outdated(fs, path, content).await }
+        if self.0.is_empty() {
+            adopt(fs, path, content).await
+        } else {
+            self.remove_outdated(fs, path, content).await
+        }
     }
 
     /// Undoes `add` after a failed write.
@@ -178,7 +211,10 @@ mod tests {
         let earlier = Checksums::add(&disk, CATCH_UP_FILE, b"0\n").await.unwrap();
         assert_eq!(disk.list("").await.unwrap().len(), 0);
         earlier.commit(&disk, CATCH_UP_FILE, b"0\n").await.unwrap();
-        assert_eq!(Checksums::among(&disk.list("").await.unwrap()).compare(CATCH_UP_FILE, b"0\n"), Verdict::Valid);
+        assert_eq!(
+            Checksums::among(&disk.list("").await.unwrap()).compare(CATCH_UP_FILE, b"0\n"),
+            Verdict::Valid
+        );
         std::fs::remove_dir_all(root).unwrap();
     }
 }

@@ -13,14 +13,23 @@ use std::io::{self, ErrorKind};
 const LISTED_MAX: usize = 50;
 
 /// Logs that the segments with these base offsets are about to be deleted.
-pub(crate) fn log_deletion(folder: &str, bases: impl IntoIterator<Item = Offset>, reason: impl Display) {
+pub(crate) fn log_deletion(
+    folder: &str,
+    bases: impl IntoIterator<Item = Offset>,
+    reason: impl Display,
+) {
     let bases: Vec<String> = bases.into_iter().map(|base| base.to_string()).collect();
     for bases in bases.chunks(LISTED_MAX) {
-        tracing::info!("{folder}: deleting segment{} {}: {reason}", if bases.len() == 1 { "" } else { "s" }, bases.join(", "));
+        tracing::info!(
+            "{folder}: deleting segment{} {}: {reason}",
+            if bases.len() == 1 { "" } else { "s" },
+            bases.join(", ")
+        );
     }
 }
 
-/// Removes segments one by one, each durably before the next: a crash leaves no hole in the middle of a log.
+/// Removes segments one by one, each durably before the next: a crash leaves no hole in the middle
+/// of a log.
 pub(crate) async fn unlink(fs: &AnyFs, folder: &str, bases: &[Offset]) -> io::Result<()> {
     for base in bases {
         for kind in Kind::ALL {
@@ -33,7 +42,8 @@ pub(crate) async fn unlink(fs: &AnyFs, folder: &str, bases: &[Offset]) -> io::Re
     Ok(())
 }
 
-/// Renames a segment to an unused name that ends in [`CORRUPT`], removes its indexes, and returns the new path.
+/// Renames a segment to an unused name that ends in [`CORRUPT`], removes its indexes, and returns
+/// the new path.
 pub(crate) async fn set_aside(fs: &AnyFs, folder: &str, base: Offset) -> io::Result<String> {
     let aside = prepare_aside(fs, folder, base).await?;
     fs.rename(&Kind::Log.path(folder, base), &aside).await.map(|()| aside)
@@ -41,9 +51,17 @@ pub(crate) async fn set_aside(fs: &AnyFs, folder: &str, base: Offset) -> io::Res
 
 /// The same without the rename.
 pub(crate) async fn prepare_aside(fs: &AnyFs, folder: &str, base: Offset) -> io::Result<String> {
-    let taken: BTreeSet<String> = fs.list(folder).await?.into_iter().map(|entry| format!("{folder}/{}", entry.name)).collect();
+    let taken: BTreeSet<String> = fs
+        .list(folder)
+        .await?
+        .into_iter()
+        .map(|entry| format!("{folder}/{}", entry.name))
+        .collect();
     let segment = Kind::Log.path(folder, base);
-    let aside = (1_u32..).map(|n| format!("{segment}.{n}{CORRUPT}")).find(|path| !taken.contains(path)).expect("some number is free");
+    let aside = (1_u32..)
+        .map(|n| format!("{segment}.{n}{CORRUPT}"))
+        .find(|path| !taken.contains(path))
+        .expect("some number is free");
     for kind in [Kind::Offsets, Kind::Times, Kind::Layout] {
         remove_if_there(fs, &kind.path(folder, base)).await?;
     }
@@ -54,18 +72,22 @@ pub(crate) async fn prepare_aside(fs: &AnyFs, folder: &str, base: Offset) -> io:
 pub(crate) async fn unused_stray_name(fs: &AnyFs, folder: &str) -> String {
     let entries = fs.list("").await.unwrap_or_default();
     let mut names = (0..=entries.len() as u64).map(|number| stray_name(folder, number));
-    names.find(|name| !entries.iter().any(|entry| entry.name == *name)).expect("some number is free")
+    names
+        .find(|name| !entries.iter().any(|entry| entry.name == *name))
+        .expect("some number is free")
 }
 
 /// How far the removal of a folder got.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Removal {
     Done,
-    /// NFS renames a deleted file that is still open, and refuses to unlink that name. It disappears when the file is closed.
+    /// NFS renames a deleted file that is still open, and refuses to unlink that name. It
+    /// disappears when the file is closed.
     Busy,
 }
 
-/// Removes a folder of files. Subfolders, such as `lost+found`, are not ours: they stay, and the folder with them.
+/// Removes a folder of files. Subfolders, such as `lost+found`, are not ours: they stay, and the
+/// folder with them.
 pub(crate) async fn remove_folder(fs: &AnyFs, folder: &str) -> io::Result<Removal> {
     let folder = folder.to_owned();
     fs.together(|fs| async move { empty_folder(&fs, &folder).await }).await
@@ -86,7 +108,9 @@ async fn empty_folder(fs: &AnyFs, folder: &str) -> io::Result<Removal> {
     let Err(error) = fs.remove_dir(folder).await else { return Ok(Removal::Done) };
     if error.kind() == ErrorKind::NotFound {
         Ok(Removal::Done)
-    } else if [ErrorKind::DirectoryNotEmpty, ErrorKind::AlreadyExists, ErrorKind::ResourceBusy].contains(&error.kind()) {
+    } else if [ErrorKind::DirectoryNotEmpty, ErrorKind::AlreadyExists, ErrorKind::ResourceBusy]
+        .contains(&error.kind())
+    {
         Ok(if entries.iter().any(|entry| entry.is_dir) { Removal::Done } else { Removal::Busy })
     } else {
         Err(error)

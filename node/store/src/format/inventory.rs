@@ -37,11 +37,18 @@ pub(crate) struct Inventory {
 impl Inventory {
     /// Sorts the names of a folder.
     pub(crate) fn of(entries: Vec<Entry>) -> Self {
-        let mut inventory = Self { checksums: Checksums::among(&entries), replaced: ReplacedSegment::among(&entries), ..Self::default() };
+        let mut inventory = Self {
+            checksums: Checksums::among(&entries),
+            replaced: ReplacedSegment::among(&entries),
+            ..Self::default()
+        };
         for Entry { name, is_dir, len } in entries {
             inventory.has_compacted_file |= name == COMPACTED_FILE;
             inventory.has_epochs_file |= name == EPOCHS_FILE;
-            if is_dir || checksum::subject(&name).is_some() || ReplacedSegment::parse(&name).is_some() {
+            if is_dir
+                || checksum::subject(&name).is_some()
+                || ReplacedSegment::parse(&name).is_some()
+            {
                 continue;
             }
             let Some((stem, suffix)) = name.split_once('.') else { continue };
@@ -58,7 +65,9 @@ impl Inventory {
                 (Some(base), _) if name.ends_with(RESTART) => inventory.restart = Some(base),
                 (Some(base), "txnindex") => drop(inventory.transaction_indexes.insert(base)),
                 (Some(base), "snapshot") => drop(inventory.snapshots.insert(base)),
-                _ if [".tmp", ".deleted", ".cleaned"].iter().any(|end| name.ends_with(end)) && is_log_file(&name) => {
+                _ if [".tmp", ".deleted", ".cleaned"].iter().any(|end| name.ends_with(end))
+                    && is_log_file(&name) =>
+                {
                     inventory.junk.push(name)
                 }
                 _ => {}

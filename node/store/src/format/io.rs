@@ -7,7 +7,8 @@ use std::io;
 
 /// A larger file is none of the small ones.
 pub(crate) const SMALL_BYTES: u64 = 16 << 20;
-/// Some files are read whole though they may be large: snapshots of a cluster's whole metadata, or of all producers of a log.
+/// Some files are read whole though they may be large: snapshots of a cluster's whole metadata, or
+/// of all producers of a log.
 pub(crate) const LARGE_BYTES: u64 = 1 << 30;
 
 /// Makes a folder's names durable.
@@ -18,11 +19,13 @@ pub(crate) async fn sync_dir(fs: &AnyFs, folder: &str) -> io::Result<()> {
     fs.sync_dir(folder).await
 }
 
-/// Makes a file durable. A failure is final: the kernel may have dropped the dirty pages, so that another try would lie.
+/// Makes a file durable. A failure is final: the kernel may have dropped the dirty pages, so that
+/// another try would lie.
 pub(crate) async fn sync_file(file: &AnyFile) -> io::Result<()> {
     match file.sync().await {
         Err(_) if mutant!(FsyncErrorIgnored) => Ok(()),
-        // Its kind is hidden: a sync that finds the disk full has lost data, which a write that finds it full has not.
+        // Its kind is hidden: a sync that finds the disk full has lost data, which a write that
+        // finds it full has not.
         outcome => outcome.map_err(|error| io::Error::other(format!("sync: {error}"))),
     }
 }
@@ -41,7 +44,10 @@ pub(crate) async fn read_at_most(fs: &AnyFs, path: &str, most: u64) -> io::Resul
     };
     let size = file.size().await?;
     if size > most {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, format!("{path} is too large ({size} bytes)")));
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            format!("{path} is too large ({size} bytes)"),
+        ));
     }
     Ok(Some(file.read_at(0, usize::try_from(size).expect("judged above")).await?))
 }

@@ -1,4 +1,5 @@
-//! The files of a log directory other than segments and the journal: their names, formats and crash-safe changes.
+//! The files of a log directory other than segments and the journal: their names, formats and
+//! crash-safe changes.
 
 pub(super) mod bound;
 pub(super) mod bounds;

@@ -68,7 +68,10 @@ pub(crate) fn offset_of(stem: &str) -> Option<Offset> {
 /// Whether a folder's name is `topic-partition`.
 pub(crate) fn is_log_folder(name: &str) -> bool {
     name.rsplit_once('-').is_some_and(|(topic, partition)| {
-        !topic.is_empty() && !partition.is_empty() && partition.len() <= 10 && partition.bytes().all(|c| c.is_ascii_digit())
+        !topic.is_empty()
+            && !partition.is_empty()
+            && partition.len() <= 10
+            && partition.bytes().all(|c| c.is_ascii_digit())
     })
 }
 
@@ -77,7 +80,8 @@ pub(crate) fn parent(path: &str) -> &str {
     path.rsplit_once('/').map_or("", |(folder, _)| folder)
 }
 
-/// The name of a log's folder while it is created or deleted. Kafka also removes such a folder at startup.
+/// The name of a log's folder while it is created or deleted. Kafka also removes such a folder at
+/// startup.
 pub(crate) fn deleted_name(folder: &str, id: u64) -> String {
     suffixed(folder, &format!(".{id:032x}-delete"))
 }
@@ -108,7 +112,9 @@ pub(crate) fn is_stray_folder(name: &str) -> bool {
 
 /// Kafka's ids have 32 hexadecimal digits too.
 fn is_log_folder_with_id(name: &str) -> bool {
-    name.rsplit_once('.').is_some_and(|(folder, id)| is_log_folder(folder) && id.len() == 32 && id.bytes().all(|c| c.is_ascii_hexdigit()))
+    name.rsplit_once('.').is_some_and(|(folder, id)| {
+        is_log_folder(folder) && id.len() == 32 && id.bytes().all(|c| c.is_ascii_hexdigit())
+    })
 }
 
 #[cfg(test)]
@@ -117,7 +123,14 @@ mod tests {
 
     #[test]
     fn only_topic_partition_is_a_log() {
-        for (name, is) in [("t-0", true), ("a-b-12", true), ("t-0.1f-delete", false), ("-0", false), ("t-", false), ("lost+found", false)] {
+        for (name, is) in [
+            ("t-0", true),
+            ("a-b-12", true),
+            ("t-0.1f-delete", false),
+            ("-0", false),
+            ("t-", false),
+            ("lost+found", false),
+        ] {
             assert_eq!(is_log_folder(name), is, "{name}");
         }
     }

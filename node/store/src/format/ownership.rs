@@ -1,4 +1,5 @@
-//! Tells the node's own files and folders from those of other programs, which it never deletes, adopts or formats over.
+//! Tells the node's own files and folders from those of other programs, which it never deletes,
+//! adopts or formats over.
 
 use super::bounds::BOUNDS_FILE;
 use super::checksum;
@@ -14,11 +15,19 @@ use klamm_sys::fs::{AnyFs, Entry};
 use std::io;
 
 /// Small files of a log directory, besides `FILES` and those that have a checksum.
-const ROOT_FILES: [&str; 7] =
-    [BOOTSTRAP_FILE, BOUNDS_FILE, CLEAN_FILE, LOCK_FILE, "cleaner-offset-checkpoint", "pending-moves", "scrub-position"];
+const ROOT_FILES: [&str; 7] = [
+    BOOTSTRAP_FILE,
+    BOUNDS_FILE,
+    CLEAN_FILE,
+    LOCK_FILE,
+    "cleaner-offset-checkpoint",
+    "pending-moves",
+    "scrub-position",
+];
 /// The same in the folder of a log.
 const LOG_FILES: [&str; 3] = ["incomplete-after-repair", "partition.metadata", "repaired"];
-/// What file systems, storage servers and file managers put into a new volume, and what keeps an empty folder in Git.
+/// What file systems, storage servers and file managers put into a new volume, and what keeps an
+/// empty folder in Git.
 const VOLUME_ENTRIES: [&str; 22] = [
     "#recycle",
     "#snapshot",
@@ -61,7 +70,9 @@ fn subject(name: &str) -> &str {
 
 /// Whether this is a small file of a log directory, its checksum or its temporary file.
 pub(crate) fn is_root_file(name: &str) -> bool {
-    [name, subject(name)].iter().any(|name| ROOT_FILES.contains(name) || FILES.contains(name) || checksum::covers(name))
+    [name, subject(name)]
+        .iter()
+        .any(|name| ROOT_FILES.contains(name) || FILES.contains(name) || checksum::covers(name))
 }
 
 /// The same in the folder of a log, where most files are named after an offset.
@@ -70,19 +81,27 @@ pub(crate) fn is_log_file(name: &str) -> bool {
     is_named_after_offset || LOG_FILES.contains(&subject(name)) || checksum::covers(subject(name))
 }
 
-/// Whether a folder that is named like a partition, as `photos-2024` is, has no file of a log. One that cannot be listed may have some.
+/// Whether a folder that is named like a partition, as `photos-2024` is, has no file of a log. One
+/// that cannot be listed may have some.
 pub(crate) async fn holds_no_log(fs: &AnyFs, folder: &str) -> bool {
-    folder != METADATA_FOLDER && fs.list(folder).await.is_ok_and(|entries| !entries.iter().any(|entry| is_log_file(&entry.name)))
+    folder != METADATA_FOLDER
+        && fs
+            .list(folder)
+            .await
+            .is_ok_and(|entries| !entries.iter().any(|entry| is_log_file(&entry.name)))
 }
 
-/// The entries that keep a directory without `meta.properties` from being formatted. What an interrupted format has left does not.
+/// The entries that keep a directory without `meta.properties` from being formatted. What an
+/// interrupted format has left does not.
 pub async fn obstacles_to_format(fs: &AnyFs) -> io::Result<Vec<String>> {
     let mut obstacles = Vec::new();
     for Entry { name, is_dir, .. } in fs.list("").await? {
         let is_left_over = if is_dir && name == METADATA_FOLDER {
             fs.list(&name).await?.iter().all(|entry| subject(&entry.name) == FIRST_CHECKPOINT)
         } else {
-            !is_dir && name != MetaProperties::FILE && [LOCK_FILE, BOOTSTRAP_FILE, MetaProperties::FILE].contains(&subject(&name))
+            !is_dir
+                && name != MetaProperties::FILE
+                && [LOCK_FILE, BOOTSTRAP_FILE, MetaProperties::FILE].contains(&subject(&name))
         };
         if !is_left_over && !is_volume_entry(&name) {
             obstacles.push(name);
@@ -91,7 +110,8 @@ pub async fn obstacles_to_format(fs: &AnyFs) -> io::Result<Vec<String>> {
     Ok(obstacles)
 }
 
-/// Removes the voters and users of an interrupted format, which may have had other options. The directory must have no obstacles.
+/// Removes the voters and users of an interrupted format, which may have had other options. The
+/// directory must have no obstacles.
 pub async fn undo_interrupted_format(fs: &AnyFs) -> io::Result<()> {
     if fs.list("").await?.iter().any(|entry| entry.name == METADATA_FOLDER) {
         remove_folder(fs, METADATA_FOLDER).await?;

@@ -36,7 +36,10 @@ impl MetaProperties {
     #[must_use]
     pub fn encode(&self) -> String {
         let Identity { cluster, node } = &self.owner;
-        format!("#\nversion=1\ncluster.id={cluster}\nnode.id={node}\ndirectory.id={}\n", self.directory)
+        format!(
+            "#\nversion=1\ncluster.id={cluster}\nnode.id={node}\ndirectory.id={}\n",
+            self.directory
+        )
     }
 
     /// Reads the file's text.
@@ -50,13 +53,25 @@ impl MetaProperties {
             .filter_map(|line| line.split_once('='))
             .map(|(key, value)| (key.trim(), value.trim()))
             .collect();
-        let get = |key: &str| pairs.get(key).copied().ok_or_else(|| format!("{} has no {key}", Self::FILE));
+        let get = |key: &str| {
+            pairs.get(key).copied().ok_or_else(|| format!("{} has no {key}", Self::FILE))
+        };
         if get("version")? != "1" {
-            return Err(format!("{} has unsupported version {}; expected 1", Self::FILE, get("version")?));
+            return Err(format!(
+                "{} has unsupported version {}; expected 1",
+                Self::FILE,
+                get("version")?
+            ));
         }
-        let node = get("node.id")?.parse().map_err(|_| format!("{}: node.id is not a number", Self::FILE))?;
-        let directory = Uuid::parse(get("directory.id")?).ok_or_else(|| format!("{}: directory.id is not a valid UUID", Self::FILE))?;
-        Ok(Self { owner: Identity { cluster: get("cluster.id")?.to_owned(), node: BrokerId(node) }, directory })
+        let node = get("node.id")?
+            .parse()
+            .map_err(|_| format!("{}: node.id is not a number", Self::FILE))?;
+        let directory = Uuid::parse(get("directory.id")?)
+            .ok_or_else(|| format!("{}: directory.id is not a valid UUID", Self::FILE))?;
+        Ok(Self {
+            owner: Identity { cluster: get("cluster.id")?.to_owned(), node: BrokerId(node) },
+            directory,
+        })
     }
 }
 
@@ -76,7 +91,10 @@ mod tests {
 
     #[test]
     fn properties_read_back_and_name_what_is_missing() {
-        let meta = MetaProperties { owner: Identity { cluster: "abc".into(), node: BrokerId(3) }, directory: Uuid([9; 16]) };
+        let meta = MetaProperties {
+            owner: Identity { cluster: "abc".into(), node: BrokerId(3) },
+            directory: Uuid([9; 16]),
+        };
         assert_eq!(MetaProperties::decode(&meta.encode()), Ok(meta.clone()));
         let cut = meta.encode().replace("node.id=3\n", "");
         assert_eq!(MetaProperties::decode(&cut), Err("meta.properties has no node.id".to_owned()));

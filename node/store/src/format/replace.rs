@@ -8,7 +8,8 @@ use klamm_protocol::{mutant, probe};
 use klamm_sys::fs::{AnyFs, Open};
 use std::io;
 
-/// Replaces a small file, and its checksum if it has one, atomically and durably. What a failure leaves behind is a `.tmp`, which the next recovery removes.
+/// Replaces a small file, and its checksum if it has one, atomically and durably. What a failure
+/// leaves behind is a `.tmp`, which the next recovery removes.
 pub async fn replace(fs: &AnyFs, path: &str, bytes: Bytes) -> io::Result<()> {
     let path = path.to_owned();
     fs.together(|fs| async move { put(&fs, &path, bytes).await }).await
@@ -16,7 +17,8 @@ pub async fn replace(fs: &AnyFs, path: &str, bytes: Bytes) -> io::Result<()> {
 
 async fn put(fs: &AnyFs, path: &str, bytes: Bytes) -> io::Result<()> {
     let temporary = format!("{path}.tmp");
-    let checksums = if checksum::covers(path) { Some(Checksums::add(fs, path, &bytes).await?) } else { None };
+    let checksums =
+        if checksum::covers(path) { Some(Checksums::add(fs, path, &bytes).await?) } else { None };
     let write = async {
         let file = fs.open(&temporary, Open::Empty).await?;
         file.write_at(0, std::slice::from_ref(&bytes)).await.map(|()| file)

@@ -1,4 +1,5 @@
-//! The files of replaced segments (`klamm_log::log::replaced`), named `BASE.END.N.replaced.deleted`. Kafka and older releases delete them at startup.
+//! The files of replaced segments (`klamm_log::log::replaced`), named
+//! `BASE.END.N.replaced.deleted`. Kafka and older releases delete them at startup.
 
 use super::deletion::log_deletion;
 use super::io::{remove_if_there, sync_dir};
@@ -22,12 +23,17 @@ pub(crate) struct ReplacedSegment {
 impl ReplacedSegment {
     pub(crate) fn parse(name: &str) -> Option<Self> {
         let mut parts = name.strip_suffix(SUFFIX)?.split('.');
-        Some(Self { base: offset_of(parts.next()?)?, end: Offset(parts.next()?.parse().ok()?), number: parts.next()?.parse().ok()? })
+        Some(Self {
+            base: offset_of(parts.next()?)?,
+            end: Offset(parts.next()?.parse().ok()?),
+            number: parts.next()?.parse().ok()?,
+        })
     }
 
     /// Those in a folder, by number and base offset.
     pub(crate) fn among(entries: &[Entry]) -> Vec<Self> {
-        let mut all: Vec<Self> = entries.iter().filter_map(|entry| Self::parse(&entry.name)).collect();
+        let mut all: Vec<Self> =
+            entries.iter().filter_map(|entry| Self::parse(&entry.name)).collect();
         all.sort_unstable();
         all
     }
@@ -37,8 +43,14 @@ impl ReplacedSegment {
     }
 }
 
-/// Renames the segments with these offsets. `earlier` are the replaced segments that the folder has already.
-pub(crate) async fn keep(fs: &AnyFs, folder: &str, segments: &[Range<Offset>], earlier: &[ReplacedSegment]) -> io::Result<()> {
+/// Renames the segments with these offsets. `earlier` are the replaced segments that the folder has
+/// already.
+pub(crate) async fn keep(
+    fs: &AnyFs,
+    folder: &str,
+    segments: &[Range<Offset>],
+    earlier: &[ReplacedSegment],
+) -> io::Result<()> {
     let number = earlier.iter().map(|segment| segment.number).max().unwrap_or(0) + 1;
     for offsets in segments {
         let replaced = ReplacedSegment { base: offsets.start, end: offsets.end, number };

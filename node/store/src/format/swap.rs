@@ -5,13 +5,15 @@
 //!   ─► delete the old segments from X up to END, except X.log ─► rename X.END.swap to X.log, and rename the indexes
 //! ```
 //!
-//! Each arrow is a directory sync. If recovery finds X.END.swap, it completes the remaining steps; otherwise it deletes the `.cleaned`
-//! files. The name gives the range to replace, because the new segment may end earlier than the old ones or be empty. Kafka's `.swap` name
-//! has no end offset, so Kafka leaves such segments behind.
+//! Each arrow is a directory sync. If recovery finds X.END.swap, it completes the remaining steps;
+//! otherwise it deletes the `.cleaned` files. The name gives the range to replace, because the new
+//! segment may end earlier than the old ones or be empty. Kafka's `.swap` name has no end offset,
+//! so Kafka leaves such segments behind.
 //!
-//! A separate file in the log's directory records that the log is compacted. It is durable before the first gap is; without it, a gap means
-//! a crash or corruption. It also holds the offset up to which the log is compacted (Kafka's `cleaner-offset-checkpoint`), which is lowered
-//! before a truncation.
+//! A separate file in the log's directory records that the log is compacted. It is durable before
+//! the first gap is; without it, a gap means a crash or corruption. It also holds the offset up to
+//! which the log is compacted (Kafka's `cleaner-offset-checkpoint`), which is lowered before a
+//! truncation.
 
 use super::checksum::{Checksums, Verdict};
 use super::deletion::log_deletion;
@@ -32,7 +34,8 @@ fn swap_path(folder: &str, base: Offset, end: Offset) -> String {
     format!("{folder}/{:020}.{:020}{SWAP}", base.0, end.0)
 }
 
-/// Decides that the cleaned segment at `base`, whose files are durable, takes the place of all up to `end`.
+/// Decides that the cleaned segment at `base`, whose files are durable, takes the place of all up
+/// to `end`.
 pub(crate) async fn decide(fs: &AnyFs, folder: &str, base: Offset, end: Offset) -> io::Result<()> {
     if mutant!(SwapUnsure) {
         return Ok(());
@@ -42,9 +45,20 @@ pub(crate) async fn decide(fs: &AnyFs, folder: &str, base: Offset, end: Offset) 
     sync_dir(fs, folder).await.map_err(|error| io::Error::other(format!("sync: {error}")))
 }
 
-/// Carries out what was decided, or what is left of it. `sources` are the segments from `base` up to `end`, as far as they are there.
-pub(crate) async fn carry_out(fs: &AnyFs, folder: &str, base: Offset, end: Offset, sources: &[Offset]) -> io::Result<()> {
-    log_deletion(folder, sources.iter().copied(), format_args!("compaction has copied the retained records to a new segment {base}"));
+/// Carries out what was decided, or what is left of it. `sources` are the segments from `base` up
+/// to `end`, as far as they are there.
+pub(crate) async fn carry_out(
+    fs: &AnyFs,
+    folder: &str,
+    base: Offset,
+    end: Offset,
+    sources: &[Offset],
+) -> io::Result<()> {
+    log_deletion(
+        folder,
+        sources.iter().copied(),
+        format_args!("compaction has copied the retained records to a new segment {base}"),
+    );
     for source in sources.iter().rev() {
         for kind in Kind::ALL {
             // Until the new one has its name, the swap stands for it.
@@ -61,7 +75,11 @@ pub(crate) async fn carry_out(fs: &AnyFs, folder: &str, base: Offset, end: Offse
             outcome => outcome?,
         }
     }
-    let swap = if mutant!(SwapUnsure) { cleaned_path(Kind::Log, folder, base) } else { swap_path(folder, base, end) };
+    let swap = if mutant!(SwapUnsure) {
+        cleaned_path(Kind::Log, folder, base)
+    } else {
+        swap_path(folder, base, end)
+    };
     fs.rename(&swap, &Kind::Log.path(folder, base)).await?;
     sync_dir(fs, folder).await
 }
@@ -78,14 +96,19 @@ pub(crate) async fn read_compacted(fs: &AnyFs, folder: &str) -> io::Result<Optio
 }
 
 /// Says that durably.
-pub(crate) async fn save_compacted(fs: &AnyFs, folder: &str, compacted: Compacted) -> io::Result<()> {
+pub(crate) async fn save_compacted(
+    fs: &AnyFs,
+    folder: &str,
+    compacted: Compacted,
+) -> io::Result<()> {
     replace(fs, &format!("{folder}/{COMPACTED_FILE}"), compacted.encode().into()).await
 }
 
 /// What compaction has done to a log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Compacted {
-    /// Segments that end at or below may end before the next one begins. (Within a segment there may be gaps anywhere: a follower's log has its leader's.)
+    /// Segments that end at or below may end before the next one begins. (Within a segment there
+    /// may be gaps anywhere: a follower's log has its leader's.)
     pub(crate) gaps_below: Offset,
     /// Below here it was cleaned.
     pub(crate) clean_below: Offset,
@@ -97,7 +120,8 @@ impl Compacted {
         compacted.is_some_and(|compacted| base <= compacted.gaps_below)
     }
 
-    /// Of what is left when the log is cut so that the segment that begins at `base` is the last one.
+    /// Of what is left when the log is cut so that the segment that begins at `base` is the last
+    /// one.
     pub(crate) fn cut(self, base: Offset) -> Self {
         Self { gaps_below: self.gaps_below.min(base), clean_below: self.clean_below.min(base) }
     }
@@ -106,9 +130,11 @@ impl Compacted {
         format!("0\n{} {}\n", self.gaps_below, self.clean_below)
     }
 
-    /// The cleaned offset decides which aborted transactions are forgotten, so it counts only with a valid checksum.
+    /// The cleaned offset decides which aborted transactions are forgotten, so it counts only with
+    /// a valid checksum.
     pub(crate) fn decode(bytes: &[u8], verdict: Verdict) -> Option<Self> {
-        let (gaps, clean) = str::from_utf8(bytes).ok()?.strip_prefix("0\n")?.strip_suffix('\n')?.split_once(' ')?;
+        let (gaps, clean) =
+            str::from_utf8(bytes).ok()?.strip_prefix("0\n")?.strip_suffix('\n')?.split_once(' ')?;
         let (gaps_below, clean_below) = (Offset(gaps.parse().ok()?), Offset(clean.parse().ok()?));
         match verdict {
             Verdict::Valid => Some(Self { gaps_below, clean_below }),

@@ -1,4 +1,5 @@
-//! The journal's files: a sequence of frames, one for each commit, with the appends that it made durable (docs/adr/0014).
+//! The journal's files: a sequence of frames, one for each commit, with the appends that it made
+//! durable (docs/adr/0014).
 
 use crate::format::names::is_log_folder;
 use bytes::{Buf as _, BufMut as _, Bytes};
@@ -31,9 +32,13 @@ impl Entry {
     }
 
     fn decode(body: &mut Bytes) -> Option<Self> {
-        let (folder_len, segment) = (usize::from(body.try_get_u16().ok()?), Offset(body.try_get_i64().ok()?));
+        let (folder_len, segment) =
+            (usize::from(body.try_get_u16().ok()?), Offset(body.try_get_i64().ok()?));
         let (position, data_len) = (body.try_get_u64().ok()?, body.try_get_u32().ok()? as usize);
-        let folder = str::from_utf8(body.get(..folder_len)?).ok().filter(|name| is_log_folder(name) && !name.contains('/'))?.to_owned();
+        let folder = str::from_utf8(body.get(..folder_len)?)
+            .ok()
+            .filter(|name| is_log_folder(name) && !name.contains('/'))?
+            .to_owned();
         body.advance(folder_len);
         (data_len <= body.len() && position <= u64::from(u32::MAX)).then(|| Self {
             folder,
@@ -46,7 +51,8 @@ impl Entry {
 
 /// A frame, in pieces that share the data of the entries.
 pub(crate) fn encode(generation: u64, entries: Vec<Entry>) -> Vec<Bytes> {
-    let len: u64 = entries.iter().map(|entry| Entry::encoded_len(&entry.folder, entry.data.len())).sum();
+    let len: u64 =
+        entries.iter().map(|entry| Entry::encoded_len(&entry.folder, entry.data.len())).sum();
     let mut pieces = Vec::with_capacity(2 * entries.len() + 2);
     let mut header = Vec::with_capacity(HEADER_BYTES);
     header.put_u32(0);
@@ -63,21 +69,27 @@ pub(crate) fn encode(generation: u64, entries: Vec<Entry>) -> Vec<Bytes> {
         fields.put_slice(folder.as_bytes());
         pieces.extend([fields.into(), data]);
     }
-    let crc = pieces.iter().fold(crc32c::crc32c(&header[CRC_BYTES..]), |crc, piece| crc32c::crc32c_append(crc, piece));
+    let crc = pieces
+        .iter()
+        .fold(crc32c::crc32c(&header[CRC_BYTES..]), |crc, piece| crc32c::crc32c_append(crc, piece));
     header[..CRC_BYTES].copy_from_slice(&crc.to_be_bytes());
     pieces[0] = header.into();
     pieces
 }
 
-/// The generation id and the total length of the frame that begins with `bytes`, if it looks like one.
+/// The generation id and the total length of the frame that begins with `bytes`, if it looks like
+/// one.
 pub(crate) fn peek(bytes: &[u8]) -> Option<(u64, usize)> {
     let mut header = bytes.get(CRC_BYTES..HEADER_BYTES)?;
-    (header.get_u8() == VERSION).then(|| (header.get_u64(), HEADER_BYTES + header.get_u32() as usize))
+    (header.get_u8() == VERSION)
+        .then(|| (header.get_u64(), HEADER_BYTES + header.get_u32() as usize))
 }
 
 /// The entries of a whole frame. `None` if it is torn or corrupt.
 pub(crate) fn decode(mut frame: Bytes) -> Option<Vec<Entry>> {
-    if peek(&frame)?.1 != frame.len() || (frame.get_u32() != crc32c::crc32c(&frame) && !mutant!(JournalChecksumIgnored)) {
+    if peek(&frame)?.1 != frame.len()
+        || (frame.get_u32() != crc32c::crc32c(&frame) && !mutant!(JournalChecksumIgnored))
+    {
         return None;
     }
     frame.advance(HEADER_BYTES - CRC_BYTES);
@@ -89,18 +101,30 @@ mod tests {
     use super::*;
 
     fn entry(folder: &str) -> Entry {
-        Entry { folder: folder.to_owned(), segment: Offset(1 << 40), position: 77, data: Bytes::from_static(b"batch") }
+        Entry {
+            folder: folder.to_owned(),
+            segment: Offset(1 << 40),
+            position: 77,
+            data: Bytes::from_static(b"batch"),
+        }
     }
 
     #[test]
     fn a_frame_reads_back_and_any_flipped_or_missing_byte_invalidates_it() {
         let entries = vec![entry("t-0"), entry("other-12")];
         let frame = encode(9, entries.clone()).concat();
-        assert_eq!((peek(&frame), decode(frame.clone().into())), (Some((9, frame.len())), Some(entries)));
+        assert_eq!(
+            (peek(&frame), decode(frame.clone().into())),
+            (Some((9, frame.len())), Some(entries))
+        );
         for at in 0..frame.len() {
             let mut flipped = frame.clone();
             flipped[at] ^= 1;
-            assert_eq!((decode(flipped.into()), decode(frame[..at].to_vec().into())), (None, None), "byte {at}");
+            assert_eq!(
+                (decode(flipped.into()), decode(frame[..at].to_vec().into())),
+                (None, None),
+                "byte {at}"
+            );
         }
         assert_eq!(peek(&[0; HEADER_BYTES]), None);
     }

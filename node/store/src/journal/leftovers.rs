@@ -1,4 +1,5 @@
-//! The files in which a replay leaves what it could not use, until recovery has shown whether a log needs it (docs/adr/0014).
+//! The files in which a replay leaves what it could not use, until recovery has shown whether a log
+//! needs it (docs/adr/0014).
 //!
 //! | File | Holds | Until |
 //! |---|---|---|
@@ -22,21 +23,34 @@ pub(super) const UNREAD: &str = ".unread.wal";
 
 /// Whether a file in a log directory is part of the journal.
 pub(crate) fn is_journal_file(name: &str) -> bool {
-    let stem = name.strip_prefix("journal-").and_then(|rest| rest.strip_suffix(SUFFIX).or(rest.strip_suffix(OLD_SUFFIX)));
+    let stem = name
+        .strip_prefix("journal-")
+        .and_then(|rest| rest.strip_suffix(SUFFIX).or(rest.strip_suffix(OLD_SUFFIX)));
     stem.is_some_and(|stem| match stem.split_once('.') {
         None => matches!(stem, "0" | "1"),
-        Some((number, kind)) => number.parse::<u32>().is_ok() && matches!(kind, "pending" | "unread"),
+        Some((number, kind)) => {
+            number.parse::<u32>().is_ok() && matches!(kind, "pending" | "unread")
+        }
     })
 }
 
 /// The names of all such files.
 pub(crate) async fn journal_files(fs: &AnyFs) -> io::Result<Vec<String>> {
-    Ok(fs.list("").await?.into_iter().map(|entry| entry.name).filter(|name| is_journal_file(name)).collect())
+    Ok(fs
+        .list("")
+        .await?
+        .into_iter()
+        .map(|entry| entry.name)
+        .filter(|name| is_journal_file(name))
+        .collect())
 }
 
 pub(super) async fn unused_name(fs: &AnyFs, suffix: &str) -> io::Result<String> {
     let taken: BTreeSet<String> = fs.list("").await?.into_iter().map(|entry| entry.name).collect();
-    Ok((0_u32..).map(|n| format!("journal-{n}{suffix}")).find(|name| !taken.contains(name)).expect("some number is free"))
+    Ok((0_u32..)
+        .map(|n| format!("journal-{n}{suffix}"))
+        .find(|name| !taken.contains(name))
+        .expect("some number is free"))
 }
 
 /// Durably gives a file a name under which it is neither replayed nor deleted, and returns that.
@@ -44,7 +58,10 @@ pub(super) async fn set_aside(fs: &AnyFs, name: &str) -> io::Result<String> {
     let aside = unused_name(fs, ".corrupt").await?;
     fs.rename(name, &aside).await?;
     sync_dir(fs, "").await?;
-    warn!("keeping {name} as {aside}: it may hold records that could not be restored; delete it when no log lacks any");
+    warn!(
+        "keeping {name} as {aside}: it may hold records that could not be restored; delete it \
+         when no log lacks any"
+    );
     Ok(aside)
 }
 
@@ -57,7 +74,8 @@ impl Leftovers {
         self.0.push((name, folder));
     }
 
-    /// After recovery, and before any log is written to. Returns the files that wait for a log that has not opened.
+    /// After recovery, and before any log is written to. Returns the files that wait for a log that
+    /// has not opened.
     pub(crate) async fn settle(self, fs: &AnyFs, logs: &[FoundLog]) -> io::Result<Self> {
         let is_any_corrupt =
             logs.iter().any(|log| matches!(&log.state, Err(fault @ StoreFault::Damaged { .. }) if !fault.is_loss_of_snapshots()));
@@ -65,7 +83,11 @@ impl Leftovers {
         for (name, folder) in self.0 {
             match logs.iter().find(|log| Some(&log.name) == folder.as_ref()) {
                 Some(log) if log.state.is_err() => {
-                    warn!("{}: keeping its journal entries in {name}; if its disk is not mounted, mount it and restart the node", log.name);
+                    warn!(
+                        "{}: keeping its journal entries in {name}; if its disk is not mounted, \
+                         mount it and restart the node",
+                        log.name
+                    );
                     waiting.add(name, folder);
                 }
                 None if folder.is_some() || is_any_corrupt => drop(set_aside(fs, &name).await?),

@@ -19,7 +19,8 @@ pub(super) enum Rest {
     Zeros,
     /// A torn write, frames from an earlier use of the file, or corruption.
     Unknown,
-    /// An invalid frame before a valid one. It cannot be torn, since each frame is synced before the next is written.
+    /// An invalid frame before a valid one. It cannot be torn, since each frame is synced before
+    /// the next is written.
     Corrupt,
 }
 
@@ -27,7 +28,8 @@ pub(super) struct Reader {
     file: AnyFile,
     size: u64,
     position: u64,
-    /// The id in the first frame, once a checksum has confirmed it. Frames with another are left from an earlier use of the file.
+    /// The id in the first frame, once a checksum has confirmed it. Frames with another are left
+    /// from an earlier use of the file.
     generation: Option<u64>,
     rest: Rest,
 }
@@ -39,7 +41,13 @@ impl Reader {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             file => file?,
         };
-        Ok(Some(Self { size: file.size().await?, file, position: 0, generation: None, rest: Rest::Zeros }))
+        Ok(Some(Self {
+            size: file.size().await?,
+            file,
+            position: 0,
+            generation: None,
+            rest: Rest::Zeros,
+        }))
     }
 
     pub(super) fn generation(&self) -> Option<u64> {
@@ -66,20 +74,27 @@ impl Reader {
 
     async fn read_frames(&mut self, mut expected: Option<u64>) -> io::Result<Entries> {
         let mut part = Entries::new();
-        let Some((_, len)) = frame::peek(&self.file.read_at(self.position, HEADER_BYTES).await?) else { return Ok(part) };
-        let mut bytes = self.file.read_at(self.position, len.max(PART_BYTES).min(self.remaining())).await?;
+        let Some((_, len)) = frame::peek(&self.file.read_at(self.position, HEADER_BYTES).await?)
+        else {
+            return Ok(part);
+        };
+        let mut bytes =
+            self.file.read_at(self.position, len.max(PART_BYTES).min(self.remaining())).await?;
         while let Some((generation, len)) = frame::peek(&bytes)
             && *expected.get_or_insert(generation) == generation
             && len <= bytes.len()
             && let Some(entries) = frame::decode(bytes.split_to(len))
         {
             (self.position, self.generation) = (self.position + len as u64, expected);
-            entries.into_iter().for_each(|entry| part.entry((entry.folder.clone(), entry.segment)).or_default().push(entry));
+            entries.into_iter().for_each(|entry| {
+                part.entry((entry.folder.clone(), entry.segment)).or_default().push(entry)
+            });
         }
         Ok(part)
     }
 
-    /// Moves to the next place where a frame may begin, and returns the generation id that it must have.
+    /// Moves to the next place where a frame may begin, and returns the generation id that it must
+    /// have.
     async fn skip_invalid(&mut self) -> io::Result<Option<u64>> {
         while self.remaining() > HEADER_BYTES {
             let bytes = self.file.read_at(self.position, PART_BYTES.min(self.remaining())).await?;
@@ -87,12 +102,16 @@ impl Reader {
                 self.rest = self.rest.max(Rest::Unknown);
             }
             let next = match self.generation {
-                Some(id) => (1..bytes.len()).find(|at| frame::peek(&bytes[*at..]).is_some_and(|it| it.0 == id)).map(|at| (id, at)),
-                // An unconfirmed id may be that of an old generation, so only the frame that directly follows the first can confirm it.
+                Some(id) => (1..bytes.len())
+                    .find(|at| frame::peek(&bytes[*at..]).is_some_and(|it| it.0 == id))
+                    .map(|at| (id, at)),
+                // An unconfirmed id may be that of an old generation, so only the frame that
+                // directly follows the first can confirm it.
                 None if self.position == 0 => frame::peek(&bytes),
                 None => break,
             };
-            self.position += next.map_or(PART_BYTES - HEADER_BYTES, |(_, distance)| distance) as u64;
+            self.position +=
+                next.map_or(PART_BYTES - HEADER_BYTES, |(_, distance)| distance) as u64;
             if let Some((generation, _)) = next {
                 return Ok(Some(generation));
             }
@@ -106,13 +125,18 @@ impl Reader {
 }
 
 /// The entries in these files that `is_wanted` selects.
-pub(super) async fn read_all(fs: &AnyFs, names: &[String], is_wanted: impl Fn(&SegmentName) -> bool) -> io::Result<Entries> {
+pub(super) async fn read_all(
+    fs: &AnyFs,
+    names: &[String],
+    is_wanted: impl Fn(&SegmentName) -> bool,
+) -> io::Result<Entries> {
     let mut all = Entries::new();
     for name in names {
         let Some(mut reader) = Reader::open(fs, name).await? else { continue };
         while let Some(mut part) = reader.next_part().await? {
             part.retain(|segment, _| is_wanted(segment));
-            part.into_iter().for_each(|(segment, entries)| all.entry(segment).or_default().extend(entries));
+            part.into_iter()
+                .for_each(|(segment, entries)| all.entry(segment).or_default().extend(entries));
         }
     }
     Ok(all)

@@ -1,4 +1,5 @@
-//! The journal and other releases. Before format version 10, the names of its files ended in `.tmp`.
+//! The journal and other releases. Before format version 10, the names of its files ended in
+//! `.tmp`.
 
 use super::leftovers::{OLD_SUFFIX, SUFFIX, journal_files};
 use crate::format::io::sync_dir;
@@ -6,11 +7,13 @@ use crate::format::names::CLEAN_FILE;
 use klamm_sys::fs::{AnyFs, is_full};
 use std::io;
 
-/// Empty folders that stop an older release, which would overlook the journal. Each release reads the second as a file before it changes anything.
-/// The first shows the reason in a listing, and keeps Kafka from taking the second for a clean shutdown.
+/// Empty folders that stop an older release, which would overlook the journal. Each release reads
+/// the second as a file before it changes anything. The first shows the reason in a listing, and
+/// keeps Kafka from taking the second for a clean shutdown.
 const GUARDS: [&str; 2] = ["journal-needs-a-newer-release.pending.tmp", CLEAN_FILE];
 
-/// Keeps older releases from starting on the directory, and renames the journal files that they have left.
+/// Keeps older releases from starting on the directory, and renames the journal files that they
+/// have left.
 pub(super) async fn claim(fs: &AnyFs) -> io::Result<()> {
     for guard in GUARDS {
         match fs.create_dir(guard).await {
@@ -29,7 +32,8 @@ pub(super) async fn claim(fs: &AnyFs) -> io::Result<()> {
     Ok(())
 }
 
-/// Lets older releases start on the directory, unless it still has a journal file. Returns whether it did.
+/// Lets older releases start on the directory, unless it still has a journal file. Returns whether
+/// it did.
 pub(crate) async fn admit_older_releases(fs: &AnyFs) -> io::Result<bool> {
     if !journal_files(fs).await?.is_empty() {
         return Ok(false);

@@ -1,4 +1,5 @@
-//! One log's part in the journal: the appends that wait for a commit, and the generations that hold its entries.
+//! One log's part in the journal: the appends that wait for a commit, and the generations that hold
+//! its entries.
 
 use super::frame::Entry;
 use bytes::Bytes;
@@ -6,7 +7,8 @@ use klamm_protocol::id::Offset;
 use klamm_sys::limiter::{Charge, Limiter};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A log with more unsynced bytes than this syncs its own segment, which then costs less than writing them twice.
+/// A log with more unsynced bytes than this syncs its own segment, which then costs less than
+/// writing them twice.
 const LOG_BYTES_MAX: u64 = 64 << 10;
 /// The memory for appends that wait for a commit, in one directory.
 const STAGED_BYTES_MAX: usize = 8 << 20;
@@ -49,14 +51,25 @@ enum Pending {
 
 impl Staging {
     /// Records an append. The journal is bypassed if it exceeds the limits.
-    pub(crate) fn push(&mut self, (segment, position): (Offset, u64), pieces: &[Bytes], limits: &StagingLimits) {
-        let (bytes_max, memory) = (limits.log_bytes.load(Ordering::Relaxed) as usize, &limits.memory);
+    pub(crate) fn push(
+        &mut self,
+        (segment, position): (Offset, u64),
+        pieces: &[Bytes],
+        limits: &StagingLimits,
+    ) {
+        let (bytes_max, memory) =
+            (limits.log_bytes.load(Ordering::Relaxed) as usize, &limits.memory);
         let len: usize = pieces.iter().map(Bytes::len).sum();
         if self.staged_bytes().unwrap_or(0) + len > bytes_max || memory.is_exceeded() {
             return self.bypass();
         }
         if matches!(self.pending, Pending::Nothing) {
-            self.pending = Pending::Appended { segment, position, data: Vec::with_capacity(len), memory: memory.charge() };
+            self.pending = Pending::Appended {
+                segment,
+                position,
+                data: Vec::with_capacity(len),
+                memory: memory.charge(),
+            };
         }
         if let Pending::Appended { data, memory, .. } = &mut self.pending {
             pieces.iter().for_each(|piece| data.extend_from_slice(piece));
@@ -79,7 +92,8 @@ impl Staging {
 
     /// Takes the pending appends, to be written in `generation`.
     pub(crate) fn take(&mut self, folder: &str, generation: u64) -> Entry {
-        let Pending::Appended { segment, position, data, .. } = std::mem::take(&mut self.pending) else {
+        let Pending::Appended { segment, position, data, .. } = std::mem::take(&mut self.pending)
+        else {
             unreachable!("only a log with staged bytes joins a commit")
         };
         self.newest = Some(generation);

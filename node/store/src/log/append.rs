@@ -1,4 +1,5 @@
-//! Writes to the active segment: batches, index entries and layout entries. Only the log's writer calls these.
+//! Writes to the active segment: batches, index entries and layout entries. Only the log's writer
+//! calls these.
 
 use super::Log;
 use super::writer::Append;
@@ -23,12 +24,18 @@ impl Log {
     /// Writes a run of appends, with one call if possible.
     pub(super) async fn append(&self, run: Vec<Append>) {
         match self.write_run(&run).await {
-            Ok(ends) => run.into_iter().zip(ends).for_each(|(append, end)| self.finish(append.op, Ok(Stored::Appended { end }))),
+            Ok(ends) => run
+                .into_iter()
+                .zip(ends)
+                .for_each(|(append, end)| self.finish(append.op, Ok(Stored::Appended { end }))),
             Err(StoreFault::Full) if run.len() > 1 => {
                 // Together they do not fit; some of them may.
                 probe!("a run of appends did not fit the disk");
                 for append in run {
-                    let outcome = self.write_run(std::slice::from_ref(&append)).await.map_err(|fault| self.state().fail(fault));
+                    let outcome = self
+                        .write_run(std::slice::from_ref(&append))
+                        .await
+                        .map_err(|fault| self.state().fail(fault));
                     self.finish(append.op, outcome.map(|ends| Stored::Appended { end: ends[0] }));
                 }
             }
@@ -37,7 +44,11 @@ impl Log {
                 run.into_iter().for_each(|append| self.finish(append.op, Err(fault.clone())));
             }
         }
-        if self.state().segments().is_some_and(|segments| segments.tail().unwritten() >= self.cx.options.index_run) {
+        if self
+            .state()
+            .segments()
+            .is_some_and(|segments| segments.tail().unwritten() >= self.cx.options.index_run)
+        {
             // A full disk only delays it.
             let _ = self.write_indexes().await;
         }
@@ -60,8 +71,17 @@ impl Log {
             }
         }
         let path = || Kind::Log.path(&self.folder, base);
-        let file = self.cx.files.get(self.id, base, Kind::Log).await.map_err(|error| self.dir.fault("opening", &path(), &error))?;
-        let pieces: Vec<Bytes> = run.iter().flat_map(|append| &append.batches).flat_map(|batch| batch.pieces().cloned()).collect();
+        let file = self
+            .cx
+            .files
+            .get(self.id, base, Kind::Log)
+            .await
+            .map_err(|error| self.dir.fault("opening", &path(), &error))?;
+        let pieces: Vec<Bytes> = run
+            .iter()
+            .flat_map(|append| &append.batches)
+            .flat_map(|batch| batch.pieces().cloned())
+            .collect();
         let mut gaps = gaps(base, position, run);
         let written = async {
             if !gaps.is_empty() {
@@ -73,7 +93,9 @@ impl Log {
             let fault = self.dir.fault("writing", &path(), &error);
             if fault == StoreFault::Full {
                 probe!("a half written append was cut back");
-                file.set_len(position).await.map_err(|error| self.dir.take_offline(format!("truncating {}: {error}", path())))?;
+                file.set_len(position).await.map_err(|error| {
+                    self.dir.take_offline(format!("truncating {}: {error}", path()))
+                })?;
                 self.update(|segments| segments.mark_dirty(Kind::Log));
                 self.staging().bypass();
             }
@@ -82,15 +104,19 @@ impl Log {
         self.stage((base, position), &pieces);
         let headers = run.iter().flat_map(|append| &append.batches).map(Batch::header);
         self.update(|segments| segments.append(headers, self.cx.options.index_interval_bytes));
-        self.on_written(&file, position..position + run.iter().map(|append| append.op.bytes()).sum::<u64>());
+        self.on_written(
+            &file,
+            position..position + run.iter().map(|append| append.op.bytes()).sum::<u64>(),
+        );
         Ok(ends)
     }
 
-    /// Starts the writeback of appends that the journal commits. Otherwise a checkpoint would write a minute of them at once, while the log's
-    /// commits wait for it.
+    /// Starts the writeback of appends that the journal commits. Otherwise a checkpoint would write
+    /// a minute of them at once, while the log's commits wait for it.
     fn on_written(&self, file: &AnyFile, bytes: Range<u64>) {
         self.cx.pacer().on_appended(bytes.end - bytes.start);
-        let [from, until] = [bytes.start, bytes.end].map(|position| position - position % WRITEBACK_BYTES);
+        let [from, until] =
+            [bytes.start, bytes.end].map(|position| position - position % WRITEBACK_BYTES);
         if from < until && self.staging().staged_bytes().is_some() {
             file.start_writeback(from, until - from);
         }
@@ -112,7 +138,8 @@ impl Log {
         self.staging().push(at, pieces, &self.cx.staging);
     }
 
-    /// Adds entries to the active segment's layout file. The next sync covers them; the journal does not record them.
+    /// Adds entries to the active segment's layout file. The next sync covers them; the journal
+    /// does not record them.
     async fn extend_layout(&self, base: Offset, entries: &mut Entries) -> io::Result<()> {
         entries.append_to(&self.open_or_create(base, Kind::Layout).await?).await?;
         self.update(|segments| segments.mark_dirty(Kind::Layout));
@@ -120,7 +147,8 @@ impl Log {
         Ok(())
     }
 
-    /// Completes the active segment's index files, and leaves all its files to the next sync. The next segment begins at `next_base`.
+    /// Completes the active segment's index files, and leaves all its files to the next sync. The
+    /// next segment begins at `next_base`.
     pub(crate) async fn seal(&self, next_base: Option<Offset>) -> Result<(), StoreFault> {
         let (base, mut last) = {
             let mut state = self.state();
@@ -130,33 +158,47 @@ impl Log {
         self.write_indexes().await?;
         if !last.is_empty() {
             let written = self.extend_layout(base, &mut last).await;
-            written.map_err(|error| self.dir.fault("writing", &Kind::Layout.path(&self.folder, base), &error))?;
+            written.map_err(|error| {
+                self.dir.fault("writing", &Kind::Layout.path(&self.folder, base), &error)
+            })?;
         }
         for kind in [Kind::Log, Kind::Offsets, Kind::Times] {
-            self.open_or_create(base, kind).await.map_err(|error| self.dir.fault("opening", &kind.path(&self.folder, base), &error))?;
+            self.open_or_create(base, kind).await.map_err(|error| {
+                self.dir.fault("opening", &kind.path(&self.folder, base), &error)
+            })?;
             self.update(|segments| segments.mark_dirty(kind));
         }
         Ok(())
     }
 
-    /// Writes the index entries that are not yet in the files. Times first, so that a scan from the last offset entry misses none of them.
+    /// Writes the index entries that are not yet in the files. Times first, so that a scan from the
+    /// last offset entry misses none of them.
     async fn write_indexes(&self) -> Result<(), StoreFault> {
         let (base, times, offsets) = {
             let state = self.state();
             let segments = state.segments().ok_or(StoreFault::Gone)?;
-            (segments.active().base, segments.tail().unwritten_times(), segments.tail().unwritten_offsets())
+            (
+                segments.active().base,
+                segments.tail().unwritten_times(),
+                segments.tail().unwritten_offsets(),
+            )
         };
         for (kind, (at, bytes)) in [(Kind::Times, times), (Kind::Offsets, offsets)] {
             let path = kind.path(&self.folder, base);
             // An empty index is created too, because Kafka's tools need both.
-            let file = self.open_or_create(base, kind).await.map_err(|error| self.dir.fault("opening", &path, &error))?;
+            let file = self
+                .open_or_create(base, kind)
+                .await
+                .map_err(|error| self.dir.fault("opening", &path, &error))?;
             if bytes.is_empty() {
                 continue;
             }
             if let Err(error) = file.write_at(at, &[bytes]).await {
                 if is_full(&error) {
                     probe!("an index did not fit the disk");
-                    file.set_len(at).await.map_err(|error| self.dir.take_offline(format!("truncating {path}: {error}")))?;
+                    file.set_len(at).await.map_err(|error| {
+                        self.dir.take_offline(format!("truncating {path}: {error}"))
+                    })?;
                 }
                 return Err(self.dir.fault("writing", &path, &error));
             }
@@ -179,7 +221,8 @@ impl Log {
     }
 }
 
-/// Where each append of the run ends, and whether a batch leaves a gap; `Gone` if an append does not begin where the previous one ends.
+/// Where each append of the run ends, and whether a batch leaves a gap; `Gone` if an append does
+/// not begin where the previous one ends.
 fn ends(mut end: Offset, run: &[Append]) -> Result<(Vec<Offset>, bool), StoreFault> {
     let mut ends = Vec::with_capacity(run.len());
     let mut has_gap = false;

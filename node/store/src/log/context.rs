@@ -1,4 +1,5 @@
-//! The resources that the logs of one directory share. Only the file cache is shared with other directories, and it never waits for a disk.
+//! The resources that the logs of one directory share. Only the file cache is shared with other
+//! directories, and it never waits for a disk.
 
 use crate::completions::{Completions, Operation};
 use crate::directory::Dir;
@@ -26,10 +27,29 @@ pub(crate) struct DirContext {
 }
 
 impl DirContext {
-    pub(crate) fn new(dir: Arc<Dir>, options: Options, files: OpenFiles, permits: Permits, spawner: Spawner) -> Arc<Self> {
-        let (decoding, staging, completions) = (Decoding::new(&dir.fs), StagingLimits::new(), Completions::default());
-        let (permits, metadata_permits, salt) = (permits.paced(&dir.fs), Permits::new(0), OnceLock::new());
-        Arc::new(Self { dir, options, files, permits, metadata_permits, spawner, decoding, staging, completions, salt })
+    pub(crate) fn new(
+        dir: Arc<Dir>,
+        options: Options,
+        files: OpenFiles,
+        permits: Permits,
+        spawner: Spawner,
+    ) -> Arc<Self> {
+        let (decoding, staging, completions) =
+            (Decoding::new(&dir.fs), StagingLimits::new(), Completions::default());
+        let (permits, metadata_permits, salt) =
+            (permits.paced(&dir.fs), Permits::new(0), OnceLock::new());
+        Arc::new(Self {
+            dir,
+            options,
+            files,
+            permits,
+            metadata_permits,
+            spawner,
+            decoding,
+            staging,
+            completions,
+            salt,
+        })
     }
 
     pub(crate) fn set_salt(&self, salt: u64) {
@@ -60,8 +80,20 @@ impl DirContext {
 #[cfg(test)]
 impl DirContext {
     /// Of an empty directory, with its executor and path.
-    pub(crate) async fn temporary(name: &str) -> (Arc<Self>, crate::tasks::Tasks, std::path::PathBuf) {
+    pub(crate) async fn temporary(
+        name: &str,
+    ) -> (Arc<Self>, crate::tasks::Tasks, std::path::PathBuf) {
         let ((dir, root), tasks) = (Dir::temporary(name).await, crate::tasks::Tasks::default());
-        (Self::new(Arc::new(dir), Options::default(), OpenFiles::new(8), Permits::new(8), tasks.spawner()), tasks, root)
+        (
+            Self::new(
+                Arc::new(dir),
+                Options::default(),
+                OpenFiles::new(8),
+                Permits::new(8),
+                tasks.spawner(),
+            ),
+            tasks,
+            root,
+        )
     }
 }

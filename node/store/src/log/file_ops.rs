@@ -1,5 +1,5 @@
-//! Background file operations: saving and removing small files, and deleting segments. They are ordered per log or directory, and run
-//! concurrently with writes.
+//! Background file operations: saving and removing small files, and deleting segments. They are
+//! ordered per log or directory, and run concurrently with writes.
 
 use super::Log;
 use super::context::DirContext;
@@ -123,15 +123,27 @@ impl Log {
             }
             Change::Remove { path } => {
                 if let Some((folder, offset)) = klamm_log::log::replaced::parse(path) {
-                    return outcome(&self.dir, "deleting segments of", folder, replaced::delete(&self.dir.fs, folder, offset).await);
+                    return outcome(
+                        &self.dir,
+                        "deleting segments of",
+                        folder,
+                        replaced::delete(&self.dir.fs, folder, offset).await,
+                    );
                 }
                 let snapshot = snapshot_at(path);
                 let removed = apply(&self.dir, change).await?;
-                snapshot.zip(self.state().segments_mut()).into_iter().for_each(|(at, segments)| segments.remove_snapshot(at));
+                snapshot
+                    .zip(self.state().segments_mut())
+                    .into_iter()
+                    .for_each(|(at, segments)| segments.remove_snapshot(at));
                 Ok(removed)
             }
             Change::DeleteSegments { bases, first_kept } => {
-                let snapshots = self.state().segments_mut().map(|segments| segments.take_snapshots_below(*first_kept)).unwrap_or_default();
+                let snapshots = self
+                    .state()
+                    .segments_mut()
+                    .map(|segments| segments.take_snapshots_below(*first_kept))
+                    .unwrap_or_default();
                 first_snapshot::require(&self.dir, &self.folder, *first_kept).await?;
                 raise_starts(&self.dir, [(self.folder.clone(), *first_kept)].into()).await?;
                 outcome(
@@ -144,7 +156,8 @@ impl Log {
         }
     }
 
-    /// The outcome for a producer snapshot that is not to be written. Any other is registered with the segments.
+    /// The outcome for a producer snapshot that is not to be written. Any other is registered with
+    /// the segments.
     fn skip_snapshot(&self, at: Offset) -> Option<Outcome> {
         let state = &mut *self.state();
         // Recovery trusts the leader epoch checkpoint up to the last snapshot.
@@ -152,8 +165,13 @@ impl Log {
             probe!("a snapshot shares the fate of the epochs before it");
             return Some(Err(StoreFault::Full));
         }
-        // A snapshot takes two syncs, and a roll may take none. Deletions would wait ever longer, behind snapshots of what they delete.
-        if self.file_ops.find_map(FileOp::snapshot_at).is_some_and(|next| state.has_segment(next) && at < next && next <= state.start()) {
+        // A snapshot takes two syncs, and a roll may take none. Deletions would wait ever longer,
+        // behind snapshots of what they delete.
+        if self
+            .file_ops
+            .find_map(FileOp::snapshot_at)
+            .is_some_and(|next| state.has_segment(next) && at < next && next <= state.start())
+        {
             probe!("a snapshot below the log's start is passed over");
             return Some(Ok(Stored::Superseded));
         }
@@ -167,7 +185,11 @@ async fn apply(dir: &Dir, change: Change) -> Outcome {
     match change {
         Change::Save { path, bytes } => {
             if path == STARTS_FILE {
-                raise_starts(dir, checkpoint::decode(&String::from_utf8_lossy(&bytes)).unwrap_or_default()).await?;
+                raise_starts(
+                    dir,
+                    checkpoint::decode(&String::from_utf8_lossy(&bytes)).unwrap_or_default(),
+                )
+                .await?;
             }
             outcome(dir, "replacing", &path, replace(&dir.fs, &path, bytes).await)
         }
@@ -176,10 +198,14 @@ async fn apply(dir: &Dir, change: Change) -> Outcome {
     }
 }
 
-/// Durably records that these logs may start at these offsets, before a checkpoint or a deleted segment says so.
+/// Durably records that these logs may start at these offsets, before a checkpoint or a deleted
+/// segment says so.
 async fn raise_starts(dir: &Dir, starts: BTreeMap<String, Offset>) -> Result<(), StoreFault> {
     for (folder, start) in starts {
-        dir.bounds.update(&folder, |bound| bound.start = bound.start.max(start)).await.map_err(|error| dir.bounds_failed(&error))?;
+        dir.bounds
+            .update(&folder, |bound| bound.start = bound.start.max(start))
+            .await
+            .map_err(|error| dir.bounds_failed(&error))?;
     }
     dir.flush_bounds().await
 }
@@ -201,11 +227,19 @@ pub(crate) async fn read_part(dir: &Dir, path: &str, from: u64, max_bytes: u32) 
         let file = dir.fs.open(path, Open::Existing).await?;
         let size = file.size().await?;
         let len = size.saturating_sub(from).min(max_bytes.into());
-        let bytes = if len == 0 { Bytes::new() } else { file.read_at(from, usize::try_from(len).expect("32 bits")).await? };
+        let bytes = if len == 0 {
+            Bytes::new()
+        } else {
+            file.read_at(from, usize::try_from(len).expect("32 bits")).await?
+        };
         Ok(Stored::Read { size, bytes })
     };
     read.await.map_err(|error: io::Error| {
-        if error.kind() == io::ErrorKind::NotFound { StoreFault::Gone } else { dir.take_offline(format!("reading {path}: {error}")) }
+        if error.kind() == io::ErrorKind::NotFound {
+            StoreFault::Gone
+        } else {
+            dir.take_offline(format!("reading {path}: {error}"))
+        }
     })
 }
 
@@ -214,10 +248,16 @@ async fn remove(fs: &AnyFs, path: &str) -> io::Result<()> {
     sync_dir(fs, parent(path)).await
 }
 
-async fn delete_segments(fs: &AnyFs, folder: &str, bases: &[Offset], snapshots: SortedSet<Offset>) -> io::Result<()> {
+async fn delete_segments(
+    fs: &AnyFs,
+    folder: &str,
+    bases: &[Offset],
+    snapshots: SortedSet<Offset>,
+) -> io::Result<()> {
     unlink(fs, folder, bases).await?;
     // A snapshot of a clean shutdown is not at the base of a segment.
-    for snapshot in snapshots.into_iter().filter(|snapshot| bases.binary_search(snapshot).is_err()) {
+    for snapshot in snapshots.into_iter().filter(|snapshot| bases.binary_search(snapshot).is_err())
+    {
         remove_if_there(fs, &snapshot_path(folder, snapshot)).await?;
     }
     Ok(())

@@ -12,7 +12,8 @@ use klamm_protocol::probe;
 use std::io;
 use std::sync::Arc;
 
-/// The number of files of one log that are synced concurrently. With page-cache durability, a clean shutdown may find thousands unsynced.
+/// The number of files of one log that are synced concurrently. With page-cache durability, a clean
+/// shutdown may find thousands unsynced.
 const FILES_AT_ONCE: usize = 8;
 
 impl Log {
@@ -26,12 +27,21 @@ impl Log {
 
     pub(crate) async fn flush(self: &Arc<Self>, round: &Round) -> Result<(), StoreFault> {
         self.dir.check_online()?;
-        let syncing = round.files.clone().into_iter().map(|(base, kind)| Arc::clone(self).flush_file(base, kind));
-        at_most(FILES_AT_ONCE, syncing).await.into_iter().collect::<Result<Vec<()>, StoreFault>>()?;
+        let syncing = round
+            .files
+            .clone()
+            .into_iter()
+            .map(|(base, kind)| Arc::clone(self).flush_file(base, kind));
+        at_most(FILES_AT_ONCE, syncing)
+            .await
+            .into_iter()
+            .collect::<Result<Vec<()>, StoreFault>>()?;
         if round.names
             && let Err(error) = sync_dir(&self.dir.fs, &self.folder).await
         {
-            return Err(self.dir.take_offline(format!("syncing directory {}: {error}", self.folder)));
+            return Err(self
+                .dir
+                .take_offline(format!("syncing directory {}: {error}", self.folder)));
         }
         Ok(())
     }
@@ -45,18 +55,26 @@ impl Log {
             Err(error) => Err(error),
         };
         match synced {
-            Err(error) if error.kind() == io::ErrorKind::NotFound && !self.state().has_segment(base) => {
+            Err(error)
+                if error.kind() == io::ErrorKind::NotFound && !self.state().has_segment(base) =>
+            {
                 probe!("a segment was deleted before its sync");
                 Ok(())
             }
-            // A recovered segment counts as durable, so it may be compacted before it is synced here. Its replacement is durable.
-            Err(error) if error.kind() == io::ErrorKind::NotFound && self.state().is_rewritten_since(version) => {
+            // A recovered segment counts as durable, so it may be compacted before it is synced
+            // here. Its replacement is durable.
+            Err(error)
+                if error.kind() == io::ErrorKind::NotFound
+                    && self.state().is_rewritten_since(version) =>
+            {
                 probe!("a segment was replaced before its sync");
                 Ok(())
             }
             Err(error) => {
                 probe!("a sync failed");
-                Err(self.dir.take_offline(format!("syncing {}: {error}", kind.path(&self.folder, base))))
+                Err(self
+                    .dir
+                    .take_offline(format!("syncing {}: {error}", kind.path(&self.folder, base))))
             }
             Ok(()) => Ok(()),
         }

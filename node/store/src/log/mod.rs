@@ -1,6 +1,8 @@
-//! One log in memory, and what needs no other log: its queue of writes, appends, reads, small files, and syncing its own files.
+//! One log in memory, and what needs no other log: its queue of writes, appends, reads, small
+//! files, and syncing its own files.
 //!
-//! Three watermarks: accepted (the end of the queue) ≥ written (`Segments::end`, readable) ≥ synced.
+//! Three watermarks: accepted (the end of the queue) ≥ written (`Segments::end`, readable) ≥
+//! synced.
 
 mod append;
 mod context;
@@ -51,7 +53,12 @@ pub(crate) struct Log {
 }
 
 impl Log {
-    pub(crate) fn new(id: LogId, folder: String, cx: &Arc<DirContext>, state: LogState) -> Arc<Self> {
+    pub(crate) fn new(
+        id: LogId,
+        folder: String,
+        cx: &Arc<DirContext>,
+        state: LogState,
+    ) -> Arc<Self> {
         Arc::new(Self {
             id,
             folder,
@@ -99,7 +106,13 @@ impl Log {
     /// Aborts a compaction, and waits until nothing but the caller works on the files.
     pub(crate) async fn quiesce(&self) {
         self.abort_compaction();
-        self.idle.until(|| self.syncs().is_idle() && !self.file_ops.is_running() && !self.state().is_compacting()).await;
+        self.idle
+            .until(|| {
+                self.syncs().is_idle()
+                    && !self.file_ops.is_running()
+                    && !self.state().is_compacting()
+            })
+            .await;
     }
 
     pub(crate) fn abort_compaction(&self) {
@@ -115,7 +128,9 @@ impl Log {
     /// Durably records what compaction has done, or is about to do.
     pub(crate) async fn save_compacted(&self, compacted: Compacted) -> Result<(), StoreFault> {
         let saved = save_compacted(&self.dir.fs, &self.folder, compacted).await;
-        saved.map_err(|error| self.dir.fault("recording the compaction gaps of", &self.folder, &error))?;
+        saved.map_err(|error| {
+            self.dir.fault("recording the compaction gaps of", &self.folder, &error)
+        })?;
         if let Some(segments) = self.state().segments_mut() {
             segments.set_compacted(compacted);
         }
@@ -125,6 +140,10 @@ impl Log {
     /// Records the size of the compacted segments in the log's durable bound.
     pub(crate) async fn record_cleaned_size(&self) -> Result<(), StoreFault> {
         let cleaned = self.state().segments().map(Segments::cleaned_size).unwrap_or_default();
-        self.dir.bounds.update(&self.folder, |bound| bound.cleaned = cleaned).await.map_err(|error| self.dir.bounds_failed(&error))
+        self.dir
+            .bounds
+            .update(&self.folder, |bound| bound.cleaned = cleaned)
+            .await
+            .map_err(|error| self.dir.bounds_failed(&error))
     }
 }

@@ -1,6 +1,8 @@
-//! Reads. They overtake writes and locate batches by index and header; only a search by timestamp decodes records.
+//! Reads. They overtake writes and locate batches by index and header; only a search by timestamp
+//! decodes records.
 //!
-//! Every batch of a result is verified, and a region ends before the first one that is corrupt (docs/adr/0030). A read that overlaps a truncation is retried.
+//! Every batch of a result is verified, and a region ends before the first one that is corrupt
+//! (docs/adr/0030). A read that overlaps a truncation is retried.
 
 use super::Log;
 use super::table::LogTable;
@@ -33,7 +35,8 @@ const VERIFIED_BYTES: usize = 256 << 10;
 enum Failed {
     /// It is not retried.
     Fault(StoreFault),
-    /// The bytes at some offset are not what they should be, unless the log was rewritten meanwhile.
+    /// The bytes at some offset are not what they should be, unless the log was rewritten
+    /// meanwhile.
     Unreadable { at: Offset, why: Unreadable },
 }
 
@@ -54,7 +57,8 @@ struct View {
 
 /// What is verified of the batches in a region.
 enum Check<'a> {
-    /// Only their headers, because they are loaded afterwards. It collects the fields that no checksum covers.
+    /// Only their headers, because they are loaded afterwards. It collects the fields that no
+    /// checksum covers.
     Headers(&'a mut Vec<(Offset, LeaderEpoch)>),
     /// All their bytes, whose checksum it collects.
     Batches(&'a mut Checksum),
@@ -104,14 +108,17 @@ pub(crate) async fn read(table: &LogTable, log: &Log, query: Query) -> Outcome {
 
 /// Whether the log, or the segment that held `offset`, was deleted during a read.
 fn is_deleted(table: &LogTable, log: &Log, offset: Offset) -> bool {
-    !table.is_listed(log) || log.state().segments().is_some_and(|segments| segments.floor(offset).is_none())
+    !table.is_listed(log)
+        || log.state().segments().is_some_and(|segments| segments.floor(offset).is_none())
 }
 
 async fn read_once(log: &Log, query: Query) -> Result<Stored, Failed> {
     match query {
         Query::Locate { from, until, max_bytes } => {
             let mut checksum = Checksum::default();
-            Ok(Stored::Located(locate(log, from, until, max_bytes, Check::Batches(&mut checksum)).await?))
+            Ok(Stored::Located(
+                locate(log, from, until, max_bytes, Check::Batches(&mut checksum)).await?,
+            ))
         }
         Query::Load { from, until, max_bytes } => {
             let mut verified = Vec::new();
@@ -120,13 +127,21 @@ async fn read_once(log: &Log, query: Query) -> Result<Stored, Failed> {
                 None => Ok(Stored::Loaded(Vec::new())),
             }
         }
-        Query::FindTime { time, from, until } => Ok(Stored::Found(find_time(log, time, from, until).await?)),
+        Query::FindTime { time, from, until } => {
+            Ok(Stored::Found(find_time(log, time, from, until).await?))
+        }
     }
 }
 
-async fn find_time(log: &Log, time: Timestamp, from: Offset, until: Offset) -> Result<Option<FoundTime>, Failed> {
+async fn find_time(
+    log: &Log,
+    time: Timestamp,
+    from: Offset,
+    until: Offset,
+) -> Result<Option<FoundTime>, Failed> {
     for view in views(log)? {
-        if view.span.end <= from || view.segment.base >= until || view.segment.max_timestamp < time {
+        if view.span.end <= from || view.segment.base >= until || view.segment.max_timestamp < time
+        {
             continue;
         }
         let from = if mutant!(TimeLookupBelowStart) { from.min(view.segment.base) } else { from };
@@ -151,7 +166,13 @@ fn view_of(log: &Log, segments: &Segments, offset: Offset) -> Option<View> {
     Some(View { segment, version, span: segments.span(&segment, end), active })
 }
 
-async fn locate(log: &Log, from: Offset, until: Offset, max_bytes: u32, mut check: Check<'_>) -> Result<Option<Located>, Failed> {
+async fn locate(
+    log: &Log,
+    from: Offset,
+    until: Offset,
+    max_bytes: u32,
+    mut check: Check<'_>,
+) -> Result<Option<Located>, Failed> {
     let mut want = from;
     loop {
         let view = {
@@ -179,10 +200,20 @@ async fn locate(log: &Log, from: Offset, until: Offset, max_bytes: u32, mut chec
             return Ok(None);
         }
         let position = cursor.position();
-        let next = extend(log, &mut cursor, &view, header, until, max_bytes, &mut check).await.map_err(failed)?;
-        let len = u32::try_from(cursor.position() - position).expect("bounded by u32, or by one batch");
+        let next = extend(log, &mut cursor, &view, header, until, max_bytes, &mut check)
+            .await
+            .map_err(failed)?;
+        let len =
+            u32::try_from(cursor.position() - position).expect("bounded by u32, or by one batch");
         let checksum = if let Check::Batches(checksum) = check { checksum.value() } else { 0 };
-        let region = Region { log: log.id, segment: view.segment.base, version: view.version, position, len, checksum };
+        let region = Region {
+            log: log.id,
+            segment: view.segment.base,
+            version: view.version,
+            position,
+            len,
+            checksum,
+        };
         return Ok(Some(Located { region, first: header.base_offset, next }));
     }
 }
@@ -193,7 +224,9 @@ async fn open(log: &Log, view: &View, offset: Offset) -> Result<Cursor, Unreadab
     let file = log.cx.files.get(log.id, base, Kind::Log).await.map_err(Unreadable::Io)?;
     let layout = if view.span.has_gaps { open_index(log, view, Kind::Layout).await? } else { None };
     let mut cursor = Cursor::new(file, Layout::new(base, layout), view.span.clone(), WALK_BYTES);
-    if let Some(entries) = in_tail(log, view, |tail| tail.has_floors(offset).then(|| tail.floors(offset))) {
+    if let Some(entries) =
+        in_tail(log, view, |tail| tail.has_floors(offset).then(|| tail.floors(offset)))
+    {
         for entry in entries {
             if cursor.jump(entry).await?.is_some() {
                 break;
@@ -212,9 +245,14 @@ async fn open_index(log: &Log, view: &View, kind: Kind) -> Result<Option<AnyFile
     if_found(log.cx.files.get(log.id, view.segment.base, kind).await).map_err(Unreadable::Io)
 }
 
-/// The byte position and the offset at which the segment that holds `offset` ends after a truncation there. Only the writer may call it.
+/// The byte position and the offset at which the segment that holds `offset` ends after a
+/// truncation there. Only the writer may call it.
 pub(crate) async fn boundary_below(log: &Log, offset: Offset) -> Result<(u64, Offset), StoreFault> {
-    let view = log.state().segments().and_then(|segments| view_of(log, segments, offset)).ok_or(StoreFault::Gone)?;
+    let view = log
+        .state()
+        .segments()
+        .and_then(|segments| view_of(log, segments, offset))
+        .ok_or(StoreFault::Gone)?;
     let find = async {
         let mut cursor = open(log, &view, offset).await?;
         match cursor.find(offset).await {
@@ -235,7 +273,8 @@ pub(crate) async fn boundary_below(log: &Log, offset: Offset) -> Result<(u64, Of
     find.await.map_err(|why| StoreFault::Damaged { at: offset, why: why.to_string() })
 }
 
-/// Moves the cursor past `header` and the batches that fit into the same region. Returns the offset at which the next read continues.
+/// Moves the cursor past `header` and the batches that fit into the same region. Returns the offset
+/// at which the next read continues.
 async fn extend(
     log: &Log,
     cursor: &mut Cursor,
@@ -247,7 +286,8 @@ async fn extend(
 ) -> Result<Offset, Unreadable> {
     let start = cursor.position();
     let limit = (start + u64::from(max_bytes.max(header.bytes))).min(view.segment.bytes);
-    let (file, len) = (cursor.window().file(), usize::try_from(limit - start).expect("at most 32 bits"));
+    let (file, len) =
+        (cursor.window().file(), usize::try_from(limit - start).expect("at most 32 bits"));
     // One read from the disk, instead of one for each header.
     if len > WALK_BYTES {
         log.permits().pacer().warm(file, start, len).await.map_err(Unreadable::Io)?;
@@ -261,36 +301,60 @@ async fn extend(
             Err(_) => return Ok(cursor.offset()),
         }
         header = match cursor.peek().await {
-            Ok(Some(next)) if cursor.position() + u64::from(next.bytes) <= limit && next.next_offset() <= until => next,
+            Ok(Some(next))
+                if cursor.position() + u64::from(next.bytes) <= limit
+                    && next.next_offset() <= until =>
+            {
+                next
+            }
             Ok(Some(next)) => return Ok(next.base_offset),
-            Ok(None) if view.span.end <= until && cursor.finish().await.is_ok() => return Ok(view.span.end),
+            Ok(None) if view.span.end <= until && cursor.finish().await.is_ok() => {
+                return Ok(view.span.end);
+            }
             Ok(None) => return Ok(cursor.offset()),
-            // The batches so far may have no other copy, so the next read reports the corruption. It may also be the length of the last one.
+            // The batches so far may have no other copy, so the next read reports the corruption.
+            // It may also be the length of the last one.
             Err(_) => return cursor.check_previous().await.map(|()| cursor.offset()),
         };
     }
 }
 
 impl Check<'_> {
-    /// Moves the cursor past the next batch of a region of up to `len` bytes, unless that batch is corrupt.
-    async fn pass(&mut self, log: &Log, cursor: &mut Cursor, header: &BatchHeader, len: usize) -> Result<(), Unreadable> {
+    /// Moves the cursor past the next batch of a region of up to `len` bytes, unless that batch is
+    /// corrupt.
+    async fn pass(
+        &mut self,
+        log: &Log,
+        cursor: &mut Cursor,
+        header: &BatchHeader,
+        len: usize,
+    ) -> Result<(), Unreadable> {
         let (position, window) = (cursor.position(), cursor.window());
         match self {
             Self::Headers(verified) => {
                 verified.push((header.base_offset, header.leader_epoch));
-                window.set_chunk(if header.bytes as usize >= WALK_BYTES { HEADER_BYTES } else { REGION_BYTES.min(len) });
+                window.set_chunk(if header.bytes as usize >= WALK_BYTES {
+                    HEADER_BYTES
+                } else {
+                    REGION_BYTES.min(len)
+                });
             }
             Self::Batches(checksum) => {
                 // With equal chunks, the last one does not reach far beyond the region.
                 window.set_chunk(len.div_ceil(len.div_ceil(VERIFIED_BYTES)));
                 let mut extended = **checksum;
-                let is_trusted = if log.is_metadata() { mutant!(CorruptMetadataSent) } else { mutant!(CorruptBatchSent) };
+                let is_trusted = if log.is_metadata() {
+                    mutant!(CorruptMetadataSent)
+                } else {
+                    mutant!(CorruptBatchSent)
+                };
                 match window.verify(position, header, &mut extended).await {
                     Err(Unreadable::Bad(BadBatch::Crc { .. })) if is_trusted => {}
                     verified => verified?,
                 }
                 **checksum = extended;
-                // The next batch may be outside the region, so only its header is read, unless small batches make that wasteful.
+                // The next batch may be outside the region, so only its header is read, unless
+                // small batches make that wasteful.
                 if header.bytes as usize >= WALK_BYTES {
                     window.set_chunk(HEADER_BYTES);
                 }
@@ -308,23 +372,33 @@ fn in_tail<T>(log: &Log, view: &View, ask: impl FnOnce(&Tail) -> Option<T>) -> O
     (segments.active().base == view.segment.base).then(|| ask(segments.tail()))?
 }
 
-/// Reads the region again, so the fields that no checksum covers are compared with those that were `verified` when it was located.
-async fn load_region(log: &Log, located: &Located, verified: &[(Offset, LeaderEpoch)]) -> Result<Vec<Batch>, Failed> {
+/// Reads the region again, so the fields that no checksum covers are compared with those that were
+/// `verified` when it was located.
+async fn load_region(
+    log: &Log,
+    located: &Located,
+    verified: &[(Offset, LeaderEpoch)],
+) -> Result<Vec<Batch>, Failed> {
     let at = located.first;
     let io = |error| Failed::Unreadable { at, why: Unreadable::Io(error) };
     let file = log.cx.files.resolve(&located.region).await.map_err(io)?;
-    let bytes = file.read_at(located.region.position, located.region.len as usize).await.map_err(io)?;
+    let bytes =
+        file.read_at(located.region.position, located.region.len as usize).await.map_err(io)?;
     if bytes.len() < located.region.len as usize {
         return Err(Failed::Unreadable { at, why: Unreadable::Cut });
     }
-    let batches = Batch::all(&bytes).map_err(|bad| Failed::Unreadable { at, why: Unreadable::Bad(bad) })?;
+    let batches =
+        Batch::all(&bytes).map_err(|bad| Failed::Unreadable { at, why: Unreadable::Bad(bad) })?;
     let read: u64 = batches.iter().map(|batch| u64::from(batch.header().bytes)).sum();
     if read != u64::from(located.region.len) {
         return Err(Failed::Unreadable { at, why: Unreadable::Cut });
     }
     for (header, &(at, epoch)) in batches.iter().map(Batch::header).zip(verified) {
         if header.base_offset != at {
-            return Err(Failed::Unreadable { at, why: Unreadable::Astray { base: header.base_offset, after: at } });
+            return Err(Failed::Unreadable {
+                at,
+                why: Unreadable::Astray { base: header.base_offset, after: at },
+            });
         } else if header.leader_epoch != epoch {
             return Err(Failed::Unreadable { at, why: Unreadable::Epoch(header.leader_epoch) });
         }
@@ -332,7 +406,13 @@ async fn load_region(log: &Log, located: &Located, verified: &[(Offset, LeaderEp
     Ok(batches)
 }
 
-async fn find_time_in(log: &Log, view: &View, time: Timestamp, from: Offset, until: Offset) -> Result<Option<FoundTime>, Failed> {
+async fn find_time_in(
+    log: &Log,
+    view: &View,
+    time: Timestamp,
+    from: Offset,
+    until: Offset,
+) -> Result<Option<FoundTime>, Failed> {
     let failed = |why| Failed::Unreadable { at: view.segment.base.max(from), why };
     let offset = floor_time(log, view, time).await.map_err(failed)?.max(from);
     let failed = |why| Failed::Unreadable { at: offset, why };
@@ -346,35 +426,57 @@ async fn find_time_in(log: &Log, view: &View, time: Timestamp, from: Offset, unt
         // A batch is skipped for its timestamp only if its checksum matches.
         let batch = cursor.next_batch().await.map_err(failed)?.ok_or(StoreFault::Gone)?;
         if header.max_timestamp >= time
-            && let Some((offset, time)) = decoder.find_time(&batch, time, from).await?.map_err(|why| unreadable(&header, why))?
+            && let Some((offset, time)) = decoder
+                .find_time(&batch, time, from)
+                .await?
+                .map_err(|why| unreadable(&header, why))?
         {
-            return Ok((offset < until).then_some(FoundTime { offset, time, epoch: header.leader_epoch }));
+            return Ok((offset < until).then_some(FoundTime {
+                offset,
+                time,
+                epoch: header.leader_epoch,
+            }));
         }
         cursor.window().release();
     }
     cursor.finish().await.map(|()| None).map_err(failed)
 }
 
-/// An offset below which every record of the segment is older than `time`. It comes from the time index if the batch there and the
-/// next entry confirm it.
+/// An offset below which every record of the segment is older than `time`. It comes from the time
+/// index if the batch there and the next entry confirm it.
 async fn floor_time(log: &Log, view: &View, time: Timestamp) -> Result<Offset, Unreadable> {
     let base = view.segment.base;
-    let entry = match in_tail(log, view, |tail| tail.has_floor_time(time).then(|| tail.floor_time(time))) {
+    let entry = match in_tail(log, view, |tail| {
+        tail.has_floor_time(time).then(|| tail.floor_time(time))
+    }) {
         Some(entry) => entry,
         None => {
             let Some(index) = open_index(log, view, Kind::Times).await? else { return Ok(base) };
-            let (count, last) = search(&index, TIME_ENTRY, |entry| TimeEntry::decode(entry).time < time).await.map_err(Unreadable::Io)?;
-            let next = index.read_at(count * TIME_ENTRY as u64, TIME_ENTRY).await.map_err(Unreadable::Io)?;
-            last.map(|last| TimeEntry::decode(&last))
-                .filter(|last| next.len() < TIME_ENTRY || last.relative < TimeEntry::decode(&next).relative)
+            let (count, last) =
+                search(&index, TIME_ENTRY, |entry| TimeEntry::decode(entry).time < time)
+                    .await
+                    .map_err(Unreadable::Io)?;
+            let next = index
+                .read_at(count * TIME_ENTRY as u64, TIME_ENTRY)
+                .await
+                .map_err(Unreadable::Io)?;
+            last.map(|last| TimeEntry::decode(&last)).filter(|last| {
+                next.len() < TIME_ENTRY || last.relative < TimeEntry::decode(&next).relative
+            })
         }
     };
     let Some(entry) = entry else { return Ok(base) };
     let offset = base.plus(entry.relative.into());
     let named = open(log, view, offset).await?.find(offset).await?;
-    Ok(named.filter(|header| header.max_timestamp == entry.time).map_or(base, |header| header.base_offset))
+    Ok(named
+        .filter(|header| header.max_timestamp == entry.time)
+        .map_or(base, |header| header.base_offset))
 }
 
 fn unreadable(header: &BatchHeader, why: BadRecords) -> Failed {
-    StoreFault::Damaged { at: header.base_offset, why: format!("its records cannot be decoded: {why}") }.into()
+    StoreFault::Damaged {
+        at: header.base_offset,
+        why: format!("its records cannot be decoded: {why}"),
+    }
+    .into()
 }

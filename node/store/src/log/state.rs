@@ -71,7 +71,9 @@ impl LogState {
     pub(crate) fn recovered(start: Offset, segments: Result<Segments, StoreFault>) -> Self {
         match segments {
             Ok(segments) => Self { phase: Phase::Open(segments), start, ..Self::creating() },
-            Err(fault) => Self { phase: Phase::Unloaded, fault: Some(fault), start, ..Self::creating() },
+            Err(fault) => {
+                Self { phase: Phase::Unloaded, fault: Some(fault), start, ..Self::creating() }
+            }
         }
     }
 
@@ -99,7 +101,8 @@ impl LogState {
 
     /// For a sync, roll or truncation, whose caller assumes that all earlier appends were written.
     pub(crate) fn for_change(&self) -> Result<&Segments, StoreFault> {
-        self.for_append().map_err(|fault| if fault == StoreFault::Full { StoreFault::Closed } else { fault })
+        self.for_append()
+            .map_err(|fault| if fault == StoreFault::Full { StoreFault::Closed } else { fault })
     }
 
     /// A restart needs none of the records.
@@ -147,7 +150,9 @@ impl LogState {
 
     /// The base offset of the segment that holds `offset`, or would.
     pub(crate) fn base_of(&self, offset: Offset) -> Offset {
-        self.segments().map_or(Offset::ZERO, |segments| segments.floor(offset).map_or(offset, |(segment, _)| segment.base))
+        self.segments().map_or(Offset::ZERO, |segments| {
+            segments.floor(offset).map_or(offset, |(segment, _)| segment.base)
+        })
     }
 
     pub(crate) fn has_segment(&self, base: Offset) -> bool {
@@ -191,7 +196,8 @@ impl LogState {
         self.version.rewrites += 1;
     }
 
-    /// Ends a rewrite after which the log was recovered. Recovery has saved the leader epochs, or reports that it could not.
+    /// Ends a rewrite after which the log was recovered. Recovery has saved the leader epochs, or
+    /// reports that it could not.
     pub(crate) fn end_reload(&mut self, fault: Option<StoreFault>) {
         self.end_rewrite();
         self.are_epochs_unsaved = false;
@@ -241,7 +247,9 @@ impl LogState {
 
     /// Whether a full disk has refused a file that Kafka would not rebuild after a clean shutdown.
     pub(crate) fn lacks_files(&self) -> bool {
-        self.are_epochs_unsaved || self.is_snapshot_unsaved || self.unsaved_indexes.iter().any(|base| self.has_segment(*base))
+        self.are_epochs_unsaved
+            || self.is_snapshot_unsaved
+            || self.unsaved_indexes.iter().any(|base| self.has_segment(*base))
     }
 }
 
@@ -251,7 +259,12 @@ mod tests {
 
     /// The faults of a read, an append, a sync and a restart.
     fn faults(state: &LogState) -> [Option<StoreFault>; 4] {
-        [state.for_read().err(), state.for_append().err(), state.for_change().err(), state.check_restart().err()]
+        [
+            state.for_read().err(),
+            state.for_append().err(),
+            state.for_change().err(),
+            state.check_restart().err(),
+        ]
     }
 
     fn open() -> LogState {
@@ -261,7 +274,10 @@ mod tests {
     #[test]
     fn after_a_full_disk_a_log_is_readable_but_not_synced_until_it_is_reopened() {
         let mut state = open();
-        assert_eq!([state.fail(StoreFault::Full), state.fail(StoreFault::Gone)], [StoreFault::Full, StoreFault::Full]);
+        assert_eq!(
+            [state.fail(StoreFault::Full), state.fail(StoreFault::Gone)],
+            [StoreFault::Full, StoreFault::Full]
+        );
         assert_eq!(faults(&state), [None, Some(StoreFault::Full), Some(StoreFault::Closed), None]);
         state.open(Segments::empty());
         assert_eq!(faults(&state), [None, None, None, None]);
@@ -271,7 +287,10 @@ mod tests {
     fn a_corrupt_log_allows_only_a_restart_and_one_without_a_folder_nothing() {
         let damaged = StoreFault::Damaged { at: Offset(3), why: String::new() };
         let state = LogState::recovered(Offset::ZERO, Err(damaged.clone()));
-        assert_eq!(faults(&state), [Some(damaged.clone()), Some(damaged.clone()), Some(damaged), None]);
+        assert_eq!(
+            faults(&state),
+            [Some(damaged.clone()), Some(damaged.clone()), Some(damaged), None]
+        );
         assert!(state.has_folder());
         assert_eq!(faults(&LogState::creating()), [const { Some(StoreFault::Gone) }; 4]);
     }
@@ -283,7 +302,11 @@ mod tests {
         state.begin_rewrite();
         let during = state.version();
         state.end_reload(None);
-        assert!(state.is_rewritten_since(before) && state.is_rewritten_since(during) && !state.is_swapped_since(before));
+        assert!(
+            state.is_rewritten_since(before)
+                && state.is_rewritten_since(during)
+                && !state.is_swapped_since(before)
+        );
         assert!(!state.is_rewritten_since(state.version()));
         state.begin_rewrite();
         state.end_swap();

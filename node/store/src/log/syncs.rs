@@ -1,4 +1,5 @@
-//! The syncs of one log that are requested or running. At most one round runs at a time, and one sync of sealed segments.
+//! The syncs of one log that are requested or running. At most one round runs at a time, and one
+//! sync of sealed segments.
 
 use crate::completions::Operation;
 

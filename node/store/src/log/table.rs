@@ -24,7 +24,11 @@ impl LogTable {
     pub(crate) fn insert(&self, log: &Arc<Log>) -> Option<Arc<Log>> {
         let mut state = lock(&self.0);
         state.by_id.insert(log.id, Arc::clone(log));
-        assert!(state.by_name.insert(log.folder.clone(), log.id).is_none(), "folder {} is created twice", log.folder);
+        assert!(
+            state.by_name.insert(log.folder.clone(), log.id).is_none(),
+            "folder {} is created twice",
+            log.folder
+        );
         state.deleting.get(&log.folder).cloned()
     }
 
@@ -90,13 +94,19 @@ mod tests {
     #[tokio::test]
     async fn a_name_is_reused_while_its_former_log_is_being_deleted() {
         let (cx, _, root) = DirContext::temporary("table").await;
-        let (table, [old, new]) = (LogTable::default(), [0, 1].map(|id| Log::new(LogId(id), "t-0".to_owned(), &cx, LogState::creating())));
+        let (table, [old, new]) = (
+            LogTable::default(),
+            [0, 1].map(|id| Log::new(LogId(id), "t-0".to_owned(), &cx, LogState::creating())),
+        );
         assert!(table.insert(&old).is_none());
         table.begin_deletion(&old);
         assert_eq!(table.insert(&new).map(|log| log.id), Some(old.id));
         assert!(table.get(old.id).is_some() && !table.is_listed(&old));
         table.end_deletion(&old);
-        assert_eq!((table.get_by_name("t-0").map(|log| log.id), table.take_removed()), (Some(new.id), vec![old.id]));
+        assert_eq!(
+            (table.get_by_name("t-0").map(|log| log.id), table.take_removed()),
+            (Some(new.id), vec![old.id])
+        );
         std::fs::remove_dir_all(root).unwrap();
     }
 }

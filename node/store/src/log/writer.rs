@@ -1,4 +1,5 @@
-//! The writer of a log: it executes the log's jobs in order, and writes adjacent appends with one call.
+//! The writer of a log: it executes the log's jobs in order, and writes adjacent appends with one
+//! call.
 
 use super::Log;
 use crate::completions::Operation;
@@ -92,13 +93,18 @@ mod tests {
     async fn a_run_ends_at_its_size_limit_and_before_any_other_job() {
         let (cx, mut tasks, root) = DirContext::temporary("writer").await;
         let log = Log::new(LogId(0), "t-0".to_owned(), &cx, LogState::creating());
-        let append =
-            |bytes| log.enqueue_append(Append { op: cx.completions.begin(Ticket(0), bytes), at: Offset::ZERO, batches: Vec::new() });
+        let append = |bytes| {
+            log.enqueue_append(Append {
+                op: cx.completions.begin(Ticket(0), bytes),
+                at: Offset::ZERO,
+                batches: Vec::new(),
+            })
+        };
         [1, RUN_BYTES - 1, 1, 1].into_iter().for_each(append);
         log.enqueue_call(|_| {});
         append(1);
-        let runs =
-            std::iter::from_fn(|| log.writes.pop()).map(|job| if let Job::Append(first) = job { log.take_run(first).len() } else { 0 });
+        let runs = std::iter::from_fn(|| log.writes.pop())
+            .map(|job| if let Job::Append(first) = job { log.take_run(first).len() } else { 0 });
         assert_eq!(runs.collect::<Vec<_>>(), [2, 2, 0, 1]);
         tasks.clear();
         std::fs::remove_dir_all(root).unwrap();

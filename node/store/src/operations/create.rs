@@ -33,8 +33,13 @@ pub(crate) async fn create(log: &Log, topic: Uuid, predecessor: Option<Arc<Log>>
         let _ = remove_folder(&log.dir.fs, &hidden).await;
     }
     made?;
-    // The bound has the only checked copy of the topic id, so it must be durable before any record is.
-    log.dir.bounds.add(&log.folder, Bound::empty(topic, Offset::ZERO)).await.map_err(|error| log.dir.bounds_failed(&error))?;
+    // The bound has the only checked copy of the topic id, so it must be durable before any record
+    // is.
+    log.dir
+        .bounds
+        .add(&log.folder, Bound::empty(topic, Offset::ZERO))
+        .await
+        .map_err(|error| log.dir.bounds_failed(&error))?;
     log.dir.flush_bounds().await?;
     log.register_files();
     log.state().open(Segments::empty());
@@ -47,7 +52,8 @@ async fn make_folder(dir: &Dir, folder: &str, hidden: &str, topic: Uuid) -> Resu
     dir.check_online()?;
     dir.free_point(folder).await?;
     let (name, hidden) = (folder.to_owned(), hidden.to_owned());
-    let made = dir.fs.together(move |fs| async move { fill_folder(&fs, &name, &hidden, topic).await });
+    let made =
+        dir.fs.together(move |fs| async move { fill_folder(&fs, &name, &hidden, topic).await });
     made.await.map_err(|error| dir.fault("creating", folder, &error))?;
     // The folder exists now, so the creation cannot be retried.
     dir.sync_names().await.map_err(|error| dir.take_offline(format!("creating {folder}: {error}")))

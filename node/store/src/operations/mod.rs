@@ -1,4 +1,5 @@
-//! The operations that change which segments a log has. Its writer executes them, and they coordinate with syncs and the journal.
+//! The operations that change which segments a log has. Its writer executes them, and they
+//! coordinate with syncs and the journal.
 
 mod create;
 mod delete;

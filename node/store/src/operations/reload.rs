@@ -36,7 +36,8 @@ pub(crate) async fn restart(committer: &Arc<Committer>, log: &Arc<Log>, at: Offs
     .await
 }
 
-/// Makes reads wait while `work` changes the files and loads the log. After a failure, writes are refused.
+/// Makes reads wait while `work` changes the files and loads the log. After a failure, writes are
+/// refused.
 pub(super) async fn rewrite(log: &Log, work: impl Future<Output = Outcome> + Send) -> Outcome {
     let _permit = log.permits().acquire(Activity::Recover).await;
     log.state().begin_rewrite();
@@ -54,11 +55,26 @@ pub(super) async fn load(log: &Log, how: How) -> Outcome {
     log.cx.files.forget_files(log.id);
     let start = log.state().start();
     let loaded = async {
-        let loaded = recovery::load(&log.dir, &log.folder, how, InvalidTail::Truncate, start, &log.cx.options).await?;
+        let loaded = recovery::load(
+            &log.dir,
+            &log.folder,
+            how,
+            InvalidTail::Truncate,
+            start,
+            &log.cx.options,
+        )
+        .await?;
         if reconcile::needs_snapshot(&log.folder, &loaded.recovered) {
-            log.dir.bounds.update(&log.folder, |bound| bound.needs_snapshot = true).await.map_err(|error| log.dir.bounds_failed(&error))?;
+            log.dir
+                .bounds
+                .update(&log.folder, |bound| bound.needs_snapshot = true)
+                .await
+                .map_err(|error| log.dir.bounds_failed(&error))?;
         }
-        log.dir.advance_bound(&log.folder, loaded.segments.end(), loaded.segments.epoch()).await.map(|()| loaded)
+        log.dir
+            .advance_bound(&log.folder, loaded.segments.end(), loaded.segments.epoch())
+            .await
+            .map(|()| loaded)
     };
     let Loaded { segments, recovered } = loaded.await.inspect_err(|_| log.state().unload())?;
     // Its last segment may be truncated or new, and later ones may get the names of deleted ones.

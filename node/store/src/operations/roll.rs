@@ -12,11 +12,19 @@ use std::sync::Arc;
 
 /// After a failure, writes are refused.
 pub(crate) async fn roll(committer: &Arc<Committer>, log: &Arc<Log>, at: Offset) -> Outcome {
-    begin_segment(committer, log, at).await.map(|()| Stored::Done).inspect_err(|fault| drop(log.state().fail(fault.clone())))
+    begin_segment(committer, log, at)
+        .await
+        .map(|()| Stored::Done)
+        .inspect_err(|fault| drop(log.state().fail(fault.clone())))
 }
 
-async fn begin_segment(committer: &Arc<Committer>, log: &Arc<Log>, at: Offset) -> Result<(), StoreFault> {
-    let (base, end) = log.state().for_change().map(|segments| (segments.active().base, segments.end()))?;
+async fn begin_segment(
+    committer: &Arc<Committer>,
+    log: &Arc<Log>,
+    at: Offset,
+) -> Result<(), StoreFault> {
+    let (base, end) =
+        log.state().for_change().map(|segments| (segments.active().base, segments.end()))?;
     if end > at {
         return Err(StoreFault::Gone);
     }
@@ -29,7 +37,11 @@ async fn begin_segment(committer: &Arc<Committer>, log: &Arc<Log>, at: Offset) -
     keep_point_up(log).await?;
     log.seal(Some(at)).await?;
     let path = Kind::Log.path(&log.folder, at);
-    log.cx.files.create(log.id, at, Kind::Log).await.map_err(|error| log.dir.fault("creating", &path, &error))?;
+    log.cx
+        .files
+        .create(log.id, at, Kind::Log)
+        .await
+        .map_err(|error| log.dir.fault("creating", &path, &error))?;
     log.update(|segments| segments.roll(at));
     // The journal records neither the new file's name nor the end of the old segment.
     log.staging().bypass();
@@ -37,7 +49,8 @@ async fn begin_segment(committer: &Arc<Committer>, log: &Arc<Log>, at: Offset) -
     Ok(())
 }
 
-/// Records that offsets below `at` may be missing. The log is synced first, because records lost in a crash would pass for a gap.
+/// Records that offsets below `at` may be missing. The log is synced first, because records lost in
+/// a crash would pass for a gap.
 async fn record_gap(log: &Arc<Log>, at: Offset) -> Result<(), StoreFault> {
     log.quiesce().await;
     log.seal(Some(at)).await?;

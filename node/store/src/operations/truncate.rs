@@ -30,18 +30,27 @@ pub(crate) async fn truncate(committer: &Arc<Committer>, log: &Arc<Log>, to: Off
     .await
 }
 
-/// Newest first, each durably before the next: a crash leaves a log that is too long, never one with a hole.
+/// Newest first, each durably before the next: a crash leaves a log that is too long, never one
+/// with a hole.
 async fn truncate_files(log: &Log, to: Offset) -> Result<(), StoreFault> {
     let start = log.state().start().min(to);
     log.state().set_start(start);
-    let (segments, dirty, end): (Vec<Segment>, _, _) =
-        log.update(|segments| (segments.all().map(|(segment, _)| segment).collect(), segments.take_dirty(), segments.end()));
+    let (segments, dirty, end): (Vec<Segment>, _, _) = log.update(|segments| {
+        (
+            segments.all().map(|(segment, _)| segment).collect(),
+            segments.take_dirty(),
+            segments.end(),
+        )
+    });
     let fs = &log.dir.fs;
-    let failed = |doing: &str, error: &io::Error| log.dir.take_offline(format!("{doing} {}: {error}", log.folder));
+    let failed = |doing: &str, error: &io::Error| {
+        log.dir.take_offline(format!("{doing} {}: {error}", log.folder))
+    };
     let mut kept = segments[0].base;
     if to < end {
         let keep = segments.iter().rev().find(|segment| segment.base <= to);
-        let (position, new_end) = if keep.is_some() { boundary_below(log, to).await? } else { (0, Offset::ZERO) };
+        let (position, new_end) =
+            if keep.is_some() { boundary_below(log, to).await? } else { (0, Offset::ZERO) };
         first_snapshot::ensure(&log.dir, &log.folder, segments[0].base, to).await?;
         lower_point(log, to).await?;
         lower_compacted(log, to).await?;
@@ -52,7 +61,9 @@ async fn truncate_files(log: &Log, to: Offset) -> Result<(), StoreFault> {
         log_deletion(&log.folder, removed, format_args!("the log is truncated to offset {to}"));
         for segment in segments.iter().rev().take_while(|segment| segment.base > to) {
             probe!("a truncation removed a segment");
-            unlink(fs, &log.folder, &[segment.base]).await.map_err(|error| failed("deleting segments of", &error))?;
+            unlink(fs, &log.folder, &[segment.base])
+                .await
+                .map_err(|error| failed("deleting segments of", &error))?;
         }
         match keep {
             Some(segment) => {
@@ -72,7 +83,9 @@ async fn truncate_files(log: &Log, to: Offset) -> Result<(), StoreFault> {
     }
     for (base, kind) in dirty {
         if base <= kept {
-            let failed = |error: io::Error| failed(&format!("syncing {} of", kind.path(&log.folder, base)), &error);
+            let failed = |error: io::Error| {
+                failed(&format!("syncing {} of", kind.path(&log.folder, base)), &error)
+            };
             let file = log.cx.files.get(log.id, base, kind).await.map_err(failed)?;
             sync_file(&file).await.map_err(failed)?;
         }
@@ -94,12 +107,19 @@ async fn lower_point(log: &Log, to: Offset) -> Result<(), StoreFault> {
 /// Precedes the truncation, because later appends at these offsets are not compacted.
 async fn lower_compacted(log: &Log, to: Offset) -> Result<(), StoreFault> {
     let base = log.state().base_of(to);
-    let Some(before) = log.compacted().filter(|before| before.cut(base) != *before) else { return Ok(()) };
+    let Some(before) = log.compacted().filter(|before| before.cut(base) != *before) else {
+        return Ok(());
+    };
     probe!("a truncation went below what was cleaned");
     log.save_compacted(before.cut(base)).await
 }
 
-async fn truncate_segment(log: &Log, segment: &Segment, position: u64, to: Offset) -> Result<(), StoreFault> {
+async fn truncate_segment(
+    log: &Log,
+    segment: &Segment,
+    position: u64,
+    to: Offset,
+) -> Result<(), StoreFault> {
     let path = Kind::Log.path(&log.folder, segment.base);
     let failed = |error: io::Error| log.dir.take_offline(format!("truncating {path}: {error}"));
     for (kind, size) in [(Kind::Times, TIME_ENTRY), (Kind::Offsets, OFFSET_ENTRY)] {
@@ -112,13 +132,16 @@ async fn truncate_segment(log: &Log, segment: &Segment, position: u64, to: Offse
         };
         let (entries, _) = search(&file, size, |entry| match kind {
             Kind::Times => segment.base.plus(TimeEntry::decode(entry).relative.into()) < to,
-            Kind::Offsets | Kind::Log | Kind::Layout => u64::from(OffsetEntry::decode(entry).position) < position,
+            Kind::Offsets | Kind::Log | Kind::Layout => {
+                u64::from(OffsetEntry::decode(entry).position) < position
+            }
         })
         .await
         .map_err(failed)?;
         if file.size().await.map_err(failed)? > entries * size as u64 {
             file.set_len(entries * size as u64).await.map_err(failed)?;
-            // Recovery relies on the entries below the synced end, which will pass these offsets again.
+            // Recovery relies on the entries below the synced end, which will pass these offsets
+            // again.
             sync_file(&file).await.map_err(failed)?;
         }
     }

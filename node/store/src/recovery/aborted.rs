@@ -1,4 +1,5 @@
-//! Recovers a log's aborted transactions, from the `.txnindex` files that the producer snapshot lists or else from the log.
+//! Recovers a log's aborted transactions, from the `.txnindex` files that the producer snapshot
+//! lists or else from the log.
 
 use super::Loader;
 use super::replay::Replay;
@@ -15,7 +16,8 @@ use klamm_sys::fs::is_full;
 use tracing::info;
 
 impl Loader<'_> {
-    /// Adds the entries of sealed segments to those that the replay has found, and removes the index files that nothing refers to.
+    /// Adds the entries of sealed segments to those that the replay has found, and removes the
+    /// index files that nothing refers to.
     pub(super) async fn complete_aborted(
         &mut self,
         inventory: &Inventory,
@@ -29,25 +31,44 @@ impl Loader<'_> {
         aborted.forget_below(floor);
         let mut contents = Vec::new();
         for path in aborted.files().map(|base| index_path(self.folder, base)) {
-            contents.extend(read_at_most(&self.dir.fs, &path, LARGE_BYTES).await.map_err(|error| self.offline("reading", &path, &error))?);
+            contents.extend(
+                read_at_most(&self.dir.fs, &path, LARGE_BYTES)
+                    .await
+                    .map_err(|error| self.offline("reading", &path, &error))?,
+            );
         }
-        // A compaction was interrupted before it joined the indexes of the segments that it had merged. Kafka would delete this one.
-        let has_orphan = aborted.files().any(|base| walks.binary_search_by_key(&base, |walk| walk.segment.base).is_err());
-        if (has_orphan || self.may_lack_aborts(aborted).await? || !aborted.load(&contents)) && !mutant!(AbortIndexTrusted) {
+        // A compaction was interrupted before it joined the indexes of the segments that it had
+        // merged. Kafka would delete this one.
+        let has_orphan = aborted
+            .files()
+            .any(|base| walks.binary_search_by_key(&base, |walk| walk.segment.base).is_err());
+        if (has_orphan || self.may_lack_aborts(aborted).await? || !aborted.load(&contents))
+            && !mutant!(AbortIndexTrusted)
+        {
             probe!("the transaction index of a log is rebuilt");
-            info!("{}: rebuilding the index of aborted transactions: a .txnindex file is missing or outdated", self.folder);
-            let segments: Vec<(Offset, u64)> = walks.iter().map(|walk| (walk.segment.base, walk.segment.bytes)).collect();
+            info!(
+                "{}: rebuilding the index of aborted transactions: a .txnindex file is missing or \
+                 outdated",
+                self.folder
+            );
+            let segments: Vec<(Offset, u64)> =
+                walks.iter().map(|walk| (walk.segment.base, walk.segment.bytes)).collect();
             let mut replay = Replay { next: first, ..Replay::default() };
             self.replay_headers(inventory, &mut replay, &segments, first, end).await?;
             *aborted = std::mem::take(replay.producers.aborted_mut());
         }
         aborted.forget_below(floor);
         let mut needed: SortedSet<Offset> = aborted.files().collect();
-        // The next roll writes these too, but Kafka may take over before that, and it trusts the indexes of sealed segments.
-        for (base, bytes) in aborted.unlisted_files(walks.windows(2).map(|pair| (pair[0].segment.base, pair[1].segment.base))) {
+        // The next roll writes these too, but Kafka may take over before that, and it trusts the
+        // indexes of sealed segments.
+        for (base, bytes) in aborted.unlisted_files(
+            walks.windows(2).map(|pair| (pair[0].segment.base, pair[1].segment.base)),
+        ) {
             let path = index_path(self.folder, base);
             match replace(&self.dir.fs, &path, bytes).await {
-                Err(error) if !is_full(&error) => return Err(self.offline("replacing", &path, &error)),
+                Err(error) if !is_full(&error) => {
+                    return Err(self.offline("replacing", &path, &error));
+                }
                 outcome => needed.extend(outcome.is_ok().then_some(base)),
             }
         }

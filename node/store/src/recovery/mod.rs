@@ -1,8 +1,9 @@
-//! Recovers one log: scans the unsynced part, truncates a torn tail, rebuilds indexes, leader epochs and producer state, and syncs the
-//! result.
+//! Recovers one log: scans the unsynced part, truncates a torn tail, rebuilds indexes, leader
+//! epochs and producer state, and syncs the result.
 //!
-//! Everything below the recovery point or the durable bound was synced. An invalid batch there is corruption: it is never truncated, and
-//! the log is reported as `Damaged`. So is one above them that no torn write explains (`torn.rs`).
+//! Everything below the recovery point or the durable bound was synced. An invalid batch there is
+//! corruption: it is never truncated, and the log is reported as `Damaged`. So is one above them
+//! that no torn write explains (`torn.rs`).
 
 mod aborted;
 mod checkpoints;
@@ -53,7 +54,8 @@ use walk::{Rules, Walk, walk};
 const SCAN_BYTES: usize = 1 << 20;
 /// A walk over headers reads so much at a time.
 const WALK_BYTES: usize = 64 << 10;
-/// A log may have thousands of segments to scan: their files are synced and closed in groups of about this many.
+/// A log may have thousands of segments to scan: their files are synced and closed in groups of
+/// about this many.
 const UNSYNCED_FILES_MAX: usize = 8;
 
 /// How far the files are believed.
@@ -103,7 +105,8 @@ pub(crate) struct Loaded {
 /// Reads a log from its folder. `start` is the log start offset, as far as it is known.
 ///
 /// # Errors
-/// `Damaged`; `Offline` where the directory cannot be worked with; `Full` where the log has no segment, and there is no room for one.
+/// `Damaged`; `Offline` where the directory cannot be worked with; `Full` where the log has no
+/// segment, and there is no room for one.
 pub(crate) async fn load(
     dir: &Dir,
     folder: &str,
@@ -115,7 +118,9 @@ pub(crate) async fn load(
     let mut loader = Loader::new(dir, folder, how, tail, options);
     match loader.run(start).await {
         // An index may have misled it.
-        Err(StoreFault::Damaged { .. }) if loader.skip == Skip::Done => scan_whole(dir, folder, how.point(), tail, start, options).await,
+        Err(StoreFault::Damaged { .. }) if loader.skip == Skip::Done => {
+            scan_whole(dir, folder, how.point(), tail, start, options).await
+        }
         loaded => loaded,
     }
 }
@@ -129,7 +134,9 @@ async fn scan_whole(
     start: Offset,
     options: &Options,
 ) -> Result<Loaded, StoreFault> {
-    Loader { skip: Skip::Forbidden, ..Loader::new(dir, folder, How::Scan { point }, tail, options) }.run(start).await
+    Loader { skip: Skip::Forbidden, ..Loader::new(dir, folder, How::Scan { point }, tail, options) }
+        .run(start)
+        .await
 }
 
 /// Whether a scan skips the synced part of the last segment.
@@ -164,7 +171,8 @@ impl<'a> Loader<'a> {
             How::Scan { .. } if mutant!(TornTailKept) => How::Trust { point: Offset::ZERO },
             how @ (How::Scan { .. } | How::Trust { .. } | How::Truncated) => how,
         };
-        let (interval, index_run, skip) = (options.index_interval_bytes, options.index_run, Skip::Allowed);
+        let (interval, index_run, skip) =
+            (options.index_interval_bytes, options.index_run, Skip::Allowed);
         Self {
             dir,
             folder,
@@ -190,14 +198,22 @@ impl<'a> Loader<'a> {
             self.saved_epochs = Some(self.read_epochs(&inventory, start).await?);
         }
         let first = inventory.logs.keys().next().copied();
-        if let Some((first, bound)) = first.zip(self.bound()).filter(|(first, bound)| *first > bound.start) {
-            return Err(damaged(bound.start, format!("the segments below offset {first} are missing")));
+        if let Some((first, bound)) =
+            first.zip(self.bound()).filter(|(first, bound)| *first > bound.start)
+        {
+            return Err(damaged(
+                bound.start,
+                format!("the segments below offset {first} are missing"),
+            ));
         }
         let cleaned = self.bound().map(|bound| bound.cleaned).unwrap_or_default();
         if let missing @ 1.. = cleaned.missing_from(&inventory.logs) {
             return Err(damaged(
                 cleaned.from,
-                format!("{missing} bytes of the compacted segments below offset {} are missing", cleaned.until),
+                format!(
+                    "{missing} bytes of the compacted segments below offset {} are missing",
+                    cleaned.until
+                ),
             ));
         }
         if inventory.logs.is_empty() {
@@ -216,11 +232,18 @@ impl<'a> Loader<'a> {
         let mut end = walks.last().expect("a log has a segment").next;
         if end < synced {
             probe!("a log ended below its recovery point");
-            return Err(damaged(end, format!("the log ends there, but was synced up to offset {synced}")));
+            return Err(damaged(
+                end,
+                format!("the log ends there, but was synced up to offset {synced}"),
+            ));
         }
         if end < start {
             probe!("a log ended below its start");
-            warn!("{}: truncating the whole log: it ends at offset {end}, below its log start offset {start}", self.folder);
+            warn!(
+                "{}: truncating the whole log: it ends at offset {end}, below its log start \
+                 offset {start}",
+                self.folder
+            );
             (walks, replay) = (self.restart(&mut inventory, start).await?, None);
             end = start;
         }
@@ -229,12 +252,18 @@ impl<'a> Loader<'a> {
             None => self.replay_all(&inventory, &walks, end).await?,
         };
         if let Some(at) = replay.falls_back.filter(|_| !mutant!(RottenEpochTaken)) {
-            return Err(damaged(at, "the leader epoch of the batch there is inconsistent with the adjacent batches"));
+            return Err(damaged(
+                at,
+                "the leader epoch of the batch there is inconsistent with the adjacent batches",
+            ));
         }
         self.complete_producers(&mut inventory, &walks, &mut replay, end).await?;
         self.complete_aborted(&inventory, &walks, replay.producers.aborted_mut(), end).await?;
         let loaded = self.finish(&inventory, walks, replay, start, end).await?;
-        if loaded.recovered.snapshot.is_none() && self.bound().is_some_and(|bound| bound.needs_snapshot) && !mutant!(LostProducersIgnored) {
+        if loaded.recovered.snapshot.is_none()
+            && self.bound().is_some_and(|bound| bound.needs_snapshot)
+            && !mutant!(LostProducersIgnored)
+        {
             probe!("a log has lost the producers of its deleted segments");
             return Err(damaged(loaded.recovered.start, SNAPSHOTS_LOST));
         }
@@ -263,9 +292,12 @@ impl<'a> Loader<'a> {
             restart::restart_at(self.dir, self.folder, at).await?;
             (inventory, self.how) = (self.list().await?, How::Trust { point: Offset::ZERO });
         }
-        let orphans = inventory.indexes.iter().filter(|(base, _)| !inventory.logs.contains_key(base));
-        let orphans: Vec<String> = orphans.map(|(base, kind)| kind.path(self.folder, *base)).collect();
-        let junk: Vec<String> = inventory.junk.drain(..).map(|name| format!("{}/{name}", self.folder)).collect();
+        let orphans =
+            inventory.indexes.iter().filter(|(base, _)| !inventory.logs.contains_key(base));
+        let orphans: Vec<String> =
+            orphans.map(|(base, kind)| kind.path(self.folder, *base)).collect();
+        let junk: Vec<String> =
+            inventory.junk.drain(..).map(|name| format!("{}/{name}", self.folder)).collect();
         for path in orphans.into_iter().chain(junk) {
             probe!("recovery removed what an interrupted operation had left");
             self.remove(&path).await?;
@@ -283,7 +315,10 @@ impl<'a> Loader<'a> {
         for (base, end) in &inventory.swaps {
             probe!("recovery finished the swap of a cleaned segment");
             let logs = inventory.logs.range(*base..*end).map(|(base, _)| *base);
-            let indexes = inventory.indexes.range((*base, Kind::Log)..(*end, Kind::Log)).map(|(base, _)| *base);
+            let indexes = inventory
+                .indexes
+                .range((*base, Kind::Log)..(*end, Kind::Log))
+                .map(|(base, _)| *base);
             let sources: SortedSet<Offset> = logs.chain(indexes).collect();
             let sources: Vec<Offset> = sources.into_iter().collect();
             let done = swap::carry_out(&self.dir.fs, self.folder, *base, *end, &sources).await;
@@ -300,7 +335,12 @@ impl<'a> Loader<'a> {
     /// An empty segment at `base`.
     async fn begin(&mut self, inventory: &mut Inventory, base: Offset) -> Result<(), StoreFault> {
         let path = Kind::Log.path(self.folder, base);
-        let file = self.dir.fs.open(&path, Open::New).await.map_err(|error| self.dir.fault("creating", &path, &error))?;
+        let file = self
+            .dir
+            .fs
+            .open(&path, Open::New)
+            .await
+            .map_err(|error| self.dir.fault("creating", &path, &error))?;
         self.unsynced.push(file);
         self.changed = true;
         inventory.logs.insert(base, 0);
@@ -308,10 +348,22 @@ impl<'a> Loader<'a> {
     }
 
     /// Begins the log anew at `start`: everything in it lies below.
-    async fn restart(&mut self, inventory: &mut Inventory, start: Offset) -> Result<Vec<Walk>, StoreFault> {
-        self.dir.relax_bound(self.folder, |bound| *bound = Bound { end: Offset::ZERO, ..Bound::empty(bound.topic, start) }).await?;
+    async fn restart(
+        &mut self,
+        inventory: &mut Inventory,
+        start: Offset,
+    ) -> Result<Vec<Walk>, StoreFault> {
+        self.dir
+            .relax_bound(self.folder, |bound| {
+                *bound = Bound { end: Offset::ZERO, ..Bound::empty(bound.topic, start) }
+            })
+            .await?;
         let bases: Vec<Offset> = inventory.logs.keys().rev().copied().collect();
-        log_deletion(self.folder, bases.iter().copied(), format_args!("the log start offset is {start}"));
+        log_deletion(
+            self.folder,
+            bases.iter().copied(),
+            format_args!("the log start offset is {start}"),
+        );
         for base in bases {
             self.unlink(inventory, base).await?;
         }
@@ -319,14 +371,20 @@ impl<'a> Loader<'a> {
         Ok(vec![Walk::empty(start)])
     }
 
-    /// Believes the files: sealed segments by their indexes, the active one by a walk from its last index entry.
+    /// Believes the files: sealed segments by their indexes, the active one by a walk from its last
+    /// index entry.
     async fn trust(&mut self, inventory: &Inventory) -> Result<Vec<Walk>, StoreFault> {
         let (active, bytes) = inventory.logs.last_key_value().expect("a log has a segment");
         let mut walks = self.sealed(inventory, ..*active).await?;
         let mut walk = self.open_active(inventory, *active, *bytes).await?;
         if let Some(stop) = &walk.stopped {
-            // If the first batch does not fit, the file's name may be wrong, and with it `walk.next`.
-            if stop.verified < self.synced() || stop.unreadable || walk.segment.bytes == 0 || matches!(self.how, How::Truncated) {
+            // If the first batch does not fit, the file's name may be wrong, and with it
+            // `walk.next`.
+            if stop.verified < self.synced()
+                || stop.unreadable
+                || walk.segment.bytes == 0
+                || matches!(self.how, How::Truncated)
+            {
                 return Err(damaged(stop.verified, &stop.why));
             }
             if mutant!(TornTailKept) {
@@ -342,7 +400,11 @@ impl<'a> Loader<'a> {
         Ok(walks)
     }
 
-    async fn sealed(&mut self, inventory: &Inventory, range: impl std::ops::RangeBounds<Offset>) -> Result<Vec<Walk>, StoreFault> {
+    async fn sealed(
+        &mut self,
+        inventory: &Inventory,
+        range: impl std::ops::RangeBounds<Offset>,
+    ) -> Result<Vec<Walk>, StoreFault> {
         let mut walks = Vec::new();
         for (base, bytes) in inventory.logs.range(range) {
             walks.push(self.open_sealed(inventory, *base, *bytes).await?);
@@ -350,16 +412,23 @@ impl<'a> Loader<'a> {
         Ok(walks)
     }
 
-    /// Checks every batch from the segment that holds `point` on, and cuts the log before the first bad one. If that is the last segment, it may
-    /// begin near a synced producer snapshot instead, and then leaves the replay to the caller.
-    async fn scan(&mut self, inventory: &mut Inventory, point: Offset) -> Result<(Vec<Walk>, Option<Replay>), StoreFault> {
+    /// Checks every batch from the segment that holds `point` on, and cuts the log before the first
+    /// bad one. If that is the last segment, it may begin near a synced producer snapshot instead,
+    /// and then leaves the replay to the caller.
+    async fn scan(
+        &mut self,
+        inventory: &mut Inventory,
+        point: Offset,
+    ) -> Result<(Vec<Walk>, Option<Replay>), StoreFault> {
         let first = *inventory.logs.keys().next().expect("a log has a segment");
         let from = inventory.logs.range(..=point).next_back().map_or(first, |(base, _)| *base);
         let mut walks = self.sealed(inventory, ..from).await?;
         let mut resumed = self.skip_synced(inventory, from).await?;
-        let mut replay = if resumed.is_some() { None } else { Some(self.replay_below(inventory, from).await?) };
+        let mut replay =
+            if resumed.is_some() { None } else { Some(self.replay_below(inventory, from).await?) };
         let (mut next, synced) = (from, self.synced());
-        let scanned: Vec<(Offset, u64)> = inventory.logs.range(from..).map(|(base, bytes)| (*base, *bytes)).collect();
+        let scanned: Vec<(Offset, u64)> =
+            inventory.logs.range(from..).map(|(base, bytes)| (*base, *bytes)).collect();
         for (at, (base, bytes)) in scanned.iter().copied().enumerate() {
             let (mut cursor, begun) = match resumed.take() {
                 Some(resumed) => resumed,
@@ -377,10 +446,14 @@ impl<'a> Loader<'a> {
             // A crash may take a sealed segment's end at the border of a batch.
             let following = scanned.get(at + 1).map_or(next, |(following, _)| *following);
             let is_compacted = Compacted::allows_gap_before(self.compacted, following);
-            let broken = walk.stopped.is_some() || following < next || (following > next && !is_compacted);
+            let broken =
+                walk.stopped.is_some() || following < next || (following > next && !is_compacted);
             if broken && next < synced {
                 probe!("a segment ended below the recovery point");
-                return Err(damaged(next, format!("a segment ends there, but the log was synced up to offset {synced}")));
+                return Err(damaged(
+                    next,
+                    format!("a segment ends there, but the log was synced up to offset {synced}"),
+                ));
             }
             if broken {
                 self.require_bound(inventory, next).await?;
@@ -398,11 +471,14 @@ impl<'a> Loader<'a> {
                 next = following;
             }
             // As while appending, a short active segment needs no index files yet.
-            let has_files = [Kind::Offsets, Kind::Times].iter().any(|kind| inventory.indexes.contains(&(base, *kind)));
+            let has_files = [Kind::Offsets, Kind::Times]
+                .iter()
+                .any(|kind| inventory.indexes.contains(&(base, *kind)));
             if at + 1 < scanned.len() || has_files || walk.tail.unwritten() >= self.index_run {
                 self.write_indexes(&mut walk).await?;
             }
-            self.save_layout(inventory, &mut walk, inventory.base_after(base).filter(|_| !broken)).await?;
+            self.save_layout(inventory, &mut walk, inventory.base_after(base).filter(|_| !broken))
+                .await?;
             walks.push(walk);
             if broken {
                 self.drop_above(inventory, base).await?;
@@ -413,53 +489,97 @@ impl<'a> Loader<'a> {
         Ok((walks, replay))
     }
 
-    /// Before a truncation to `end`. If the log's bound is corrupt, what follows may have been synced.
+    /// Before a truncation to `end`. If the log's bound is corrupt, what follows may have been
+    /// synced.
     async fn require_bound(&self, inventory: &Inventory, end: Offset) -> Result<(), StoreFault> {
         if !self.dir.bounds.may_be_lost(self.folder) {
             return Ok(());
         }
         self.extend_bound(inventory, end).await?;
-        Err(damaged(end, format!("the batch there is invalid or missing, and may have been synced: {BOUNDS_FILE} has a corrupt record")))
+        Err(damaged(
+            end,
+            format!(
+                "the batch there is invalid or missing, and may have been synced: {BOUNDS_FILE} \
+                 has a corrupt record"
+            ),
+        ))
     }
 
-    /// Before a truncation to the end of `walk`. The bound of the metadata log is durable before each acknowledgement.
+    /// Before a truncation to the end of `walk`. The bound of the metadata log is durable before
+    /// each acknowledgement.
     async fn require_torn(&self, inventory: &Inventory, walk: &Walk) -> Result<(), StoreFault> {
-        let may_be_acknowledged =
-            self.tail == InvalidTail::Inspect && self.folder != METADATA_FOLDER && !mutant!(RecentCorruptionTruncated);
-        let Some(stop) = walk.stopped.as_ref().filter(|_| may_be_acknowledged) else { return Ok(()) };
+        let may_be_acknowledged = self.tail == InvalidTail::Inspect
+            && self.folder != METADATA_FOLDER
+            && !mutant!(RecentCorruptionTruncated);
+        let Some(stop) = walk.stopped.as_ref().filter(|_| may_be_acknowledged) else {
+            return Ok(());
+        };
         let Segment { base, bytes: position, .. } = walk.segment;
-        let rest = self.open(Kind::Log, base).await?.read_at(position, (inventory.logs[&base] - position) as usize).await;
-        if !torn::is_corrupt(&rest.map_err(|error| self.offline("reading a segment of", self.folder, &error))?, position, walk.next) {
+        let rest = self
+            .open(Kind::Log, base)
+            .await?
+            .read_at(position, (inventory.logs[&base] - position) as usize)
+            .await;
+        if !torn::is_corrupt(
+            &rest.map_err(|error| self.offline("reading a segment of", self.folder, &error))?,
+            position,
+            walk.next,
+        ) {
             return Ok(());
         }
         probe!("recovery found corruption above the durable bound");
         self.extend_bound(inventory, walk.next).await?;
-        Err(damaged(walk.next, format!("the batch there is complete but invalid, and may have been acknowledged ({})", stop.why)))
+        Err(damaged(
+            walk.next,
+            format!(
+                "the batch there is complete but invalid, and may have been acknowledged ({})",
+                stop.why
+            ),
+        ))
     }
 
-    /// Makes the bound cover the invalid batch at `end` and all intact ones. That keeps the log corrupt at later starts, and lets a repair salvage them.
+    /// Makes the bound cover the invalid batch at `end` and all intact ones. That keeps the log
+    /// corrupt at later starts, and lets a repair salvage them.
     async fn extend_bound(&self, inventory: &Inventory, end: Offset) -> Result<(), StoreFault> {
         let (base, bytes) = inventory.logs.last_key_value().expect("a log has a segment");
         let file = self.open(Kind::Log, *base).await?;
         let found = async {
             let content = file.read_at(0, *bytes as usize).await?;
-            salvage(&content, *base..base.plus(1 << 31), LeaderEpoch(0), Layout::new(*base, None)).await
+            salvage(&content, *base..base.plus(1 << 31), LeaderEpoch(0), Layout::new(*base, None))
+                .await
         };
-        let found = found.await.map_err(|error| self.offline("reading a segment of", self.folder, &error))?;
+        let found = found
+            .await
+            .map_err(|error| self.offline("reading a segment of", self.folder, &error))?;
         let last = found.batches.last().map_or(*base, |(_, batch)| batch.header().next_offset());
-        self.dir.bounds.raise(self.folder, last.max(end.plus(1)), LeaderEpoch(-1)).await.map_err(|error| self.dir.bounds_failed(&error))?;
+        self.dir
+            .bounds
+            .raise(self.folder, last.max(end.plus(1)), LeaderEpoch(-1))
+            .await
+            .map_err(|error| self.dir.bounds_failed(&error))?;
         self.dir.flush_bounds().await
     }
 
-    /// Writes the valid batches above the synced offset again, and the file's length. After a failed sync the page cache has changes that the disk
-    /// lacks, and another sync would skip them. The batches are verified again, because their pages may have been evicted since the walk.
-    async fn rewrite_unsynced(&self, cursor: &mut Cursor, walk: &Walk, file_bytes: u64) -> Result<(), StoreFault> {
-        let (synced, end, file) = (self.synced(), walk.segment.bytes, cursor.window().file().clone());
+    /// Writes the valid batches above the synced offset again, and the file's length. After a
+    /// failed sync the page cache has changes that the disk lacks, and another sync would skip
+    /// them. The batches are verified again, because their pages may have been evicted since the
+    /// walk.
+    async fn rewrite_unsynced(
+        &self,
+        cursor: &mut Cursor,
+        walk: &Walk,
+        file_bytes: u64,
+    ) -> Result<(), StoreFault> {
+        let (synced, end, file) =
+            (self.synced(), walk.segment.bytes, cursor.window().file().clone());
         let check = |outcome: io::Result<()>| match outcome {
-            // A full copy-on-write file system refuses even this. The log must open, or no records could be deleted to free space.
-            Err(error) if !klamm_sys::fs::is_full(&error) => {
-                Err(self.offline("rewriting", &Kind::Log.path(self.folder, walk.segment.base), &error))
-            }
+            // A full copy-on-write file system refuses even this. The log must open, or no records
+            // could be deleted to free space.
+            Err(error) if !klamm_sys::fs::is_full(&error) => Err(self.offline(
+                "rewriting",
+                &Kind::Log.path(self.folder, walk.segment.base),
+                &error,
+            )),
             Ok(()) | Err(_) => Ok(()),
         };
         if walk.next > synced && end > 0 {
@@ -472,7 +592,11 @@ impl<'a> Loader<'a> {
             while cursor.position() < end {
                 let (position, mut bytes) = (cursor.position(), Vec::new());
                 while cursor.position() < end && bytes.len() < SCAN_BYTES {
-                    let batch = cursor.next_batch().await.map_err(unreadable)?.expect("the file does not end before the walk");
+                    let batch = cursor
+                        .next_batch()
+                        .await
+                        .map_err(unreadable)?
+                        .expect("the file does not end before the walk");
                     batch.pieces().for_each(|piece| bytes.extend_from_slice(piece));
                 }
                 check(file.write_at(position, &[bytes.into()]).await)?;
@@ -482,11 +606,20 @@ impl<'a> Loader<'a> {
     }
 
     /// Removes the segments behind `base`, newest first.
-    async fn drop_above(&mut self, inventory: &mut Inventory, base: Offset) -> Result<(), StoreFault> {
-        let above: Vec<Offset> = inventory.logs.range(base.plus(1)..).rev().map(|(base, _)| *base).collect();
+    async fn drop_above(
+        &mut self,
+        inventory: &mut Inventory,
+        base: Offset,
+    ) -> Result<(), StoreFault> {
+        let above: Vec<Offset> =
+            inventory.logs.range(base.plus(1)..).rev().map(|(base, _)| *base).collect();
         for base in above {
             probe!("recovery removed a segment behind a torn one");
-            warn!("{}: truncating the log: deleting unsynced segment {base}, which follows an incomplete one", self.folder);
+            warn!(
+                "{}: truncating the log: deleting unsynced segment {base}, which follows an \
+                 incomplete one",
+                self.folder
+            );
             self.unlink(inventory, base).await?;
         }
         Ok(())
@@ -495,14 +628,21 @@ impl<'a> Loader<'a> {
     async fn cut(&mut self, walk: &Walk) -> Result<(), StoreFault> {
         let path = Kind::Log.path(self.folder, walk.segment.base);
         let why = walk.stopped.as_ref().map_or("", |stop| &stop.why);
-        warn!("{}: truncating the log to offset {}: the write after the last sync is incomplete ({why})", self.folder, walk.next);
+        warn!(
+            "{}: truncating the log to offset {}: the write after the last sync is incomplete \
+             ({why})",
+            self.folder, walk.next
+        );
         let file = self.open(Kind::Log, walk.segment.base).await?;
-        file.set_len(walk.segment.bytes).await.map_err(|error| self.offline("truncating", &path, &error))?;
+        file.set_len(walk.segment.bytes)
+            .await
+            .map_err(|error| self.offline("truncating", &path, &error))?;
         self.unsynced.push(file);
         Ok(())
     }
 
-    /// Writes both index files of a segment whole. What does not fit a full disk is left out: that makes reads slow, not wrong.
+    /// Writes both index files of a segment whole. What does not fit a full disk is left out: that
+    /// makes reads slow, not wrong.
     async fn write_indexes(&mut self, walk: &mut Walk) -> Result<(), StoreFault> {
         if self.unsynced.len() >= UNSYNCED_FILES_MAX {
             self.sync_files().await?;
@@ -512,7 +652,10 @@ impl<'a> Loader<'a> {
             self.keep_stale_times(walk).await;
         }
         walk.tail.mark_unwritten();
-        for (kind, bytes) in [(Kind::Times, walk.tail.unwritten_times().1), (Kind::Offsets, walk.tail.unwritten_offsets().1)] {
+        for (kind, bytes) in [
+            (Kind::Times, walk.tail.unwritten_times().1),
+            (Kind::Offsets, walk.tail.unwritten_offsets().1),
+        ] {
             let path = kind.path(self.folder, walk.segment.base);
             let made = async {
                 let file = self.dir.fs.open(&path, Open::Empty).await?;
@@ -545,37 +688,56 @@ impl<'a> Loader<'a> {
             file.read_at(0, bytes).await
         };
         let old = read.await.unwrap_or_default();
-        let entries: Vec<TimeEntry> = old.as_chunks::<TIME_ENTRY>().0.iter().map(|entry| TimeEntry::decode(entry)).collect();
+        let entries: Vec<TimeEntry> =
+            old.as_chunks::<TIME_ENTRY>().0.iter().map(|entry| TimeEntry::decode(entry)).collect();
         if entries.len() > walk.tail.times.len() {
             walk.tail.times = entries;
         }
     }
 
     /// The replay up to where a scan begins.
-    async fn replay_below(&mut self, inventory: &mut Inventory, from: Offset) -> Result<Replay, StoreFault> {
+    async fn replay_below(
+        &mut self,
+        inventory: &mut Inventory,
+        from: Offset,
+    ) -> Result<Replay, StoreFault> {
         let first = *inventory.logs.keys().next().expect("a log has a segment");
         let (mut replay, begin) = self.prepare(inventory, from, first).await?;
-        let segments: Vec<(Offset, u64)> = inventory.logs.range(..from).map(|(base, bytes)| (*base, *bytes)).collect();
+        let segments: Vec<(Offset, u64)> =
+            inventory.logs.range(..from).map(|(base, bytes)| (*base, *bytes)).collect();
         self.replay_headers(inventory, &mut replay, &segments, begin, from).await?;
         Ok(replay)
     }
 
     /// The replay of a log that was not scanned.
-    async fn replay_all(&mut self, inventory: &Inventory, walks: &[Walk], end: Offset) -> Result<Replay, StoreFault> {
+    async fn replay_all(
+        &mut self,
+        inventory: &Inventory,
+        walks: &[Walk],
+        end: Offset,
+    ) -> Result<Replay, StoreFault> {
         let first = walks[0].segment.base;
         let (mut replay, begin) = self.prepare(inventory, end, first).await?;
-        let segments: Vec<(Offset, u64)> = walks.iter().map(|walk| (walk.segment.base, walk.segment.bytes)).collect();
+        let segments: Vec<(Offset, u64)> =
+            walks.iter().map(|walk| (walk.segment.base, walk.segment.bytes)).collect();
         self.replay_headers(inventory, &mut replay, &segments, begin, end).await?;
         replay.reach(end);
         Ok(replay)
     }
 
     /// What checkpoint and snapshots say, and where a replay up to `until` must begin.
-    async fn prepare(&mut self, inventory: &Inventory, until: Offset, first: Offset) -> Result<(Replay, Offset), StoreFault> {
-        let mut epochs =
-            self.saved_epochs.as_ref().and_then(|text| Epochs::decode(text).or_else(|| mutant!(SpoiltEpochsNone).then(Epochs::default)));
+    async fn prepare(
+        &mut self,
+        inventory: &Inventory,
+        until: Offset,
+        first: Offset,
+    ) -> Result<(Replay, Offset), StoreFault> {
+        let mut epochs = self.saved_epochs.as_ref().and_then(|text| {
+            Epochs::decode(text).or_else(|| mutant!(SpoiltEpochsNone).then(Epochs::default))
+        });
         let noted = epochs.clone().unwrap_or_default();
-        // What the checkpoint says of batches that are scanned anyway may be newer, or older, than what is there.
+        // What the checkpoint says of batches that are scanned anyway may be newer, or older, than
+        // what is there.
         if !mutant!(EpochCacheNotCut) {
             epochs.iter_mut().for_each(|epochs| self.cut_epochs(epochs, first, until));
         }
@@ -597,23 +759,39 @@ impl<'a> Loader<'a> {
                 first
             }
         };
-        // The same holds for all that is replayed: a full disk may have kept a truncation from reaching the checkpoint.
+        // The same holds for all that is replayed: a full disk may have kept a truncation from
+        // reaching the checkpoint.
         if begin < until && !mutant!(EpochCacheNotCut) {
             epochs.iter_mut().for_each(|epochs| epochs.cut_end(begin));
         }
-        let synced = self.bound().filter(|bound| bound.epoch.0 >= 0).map(|bound| (bound.end, bound.epoch));
-        Ok((Replay { epochs: epochs.unwrap_or_default(), noted, synced, next: begin, snapshots, ..Replay::default() }, begin))
+        let synced =
+            self.bound().filter(|bound| bound.epoch.0 >= 0).map(|bound| (bound.end, bound.epoch));
+        Ok((
+            Replay {
+                epochs: epochs.unwrap_or_default(),
+                noted,
+                synced,
+                next: begin,
+                snapshots,
+                ..Replay::default()
+            },
+            begin,
+        ))
     }
 
-    /// The snapshots of the metadata log tell of which epoch it is when it is empty: whatever else its file says is of records that are no more.
+    /// The snapshots of the metadata log tell of which epoch it is when it is empty: whatever else
+    /// its file says is of records that are no more.
     fn cut_epochs(&self, epochs: &mut Epochs, start: Offset, end: Offset) {
         if self.folder == METADATA_FOLDER { epochs.cut_end(end) } else { epochs.cut_to(start, end) }
     }
 
     async fn read_snapshot(&mut self, offset: Offset) -> Result<Option<Producers>, StoreFault> {
         let path = snapshot_path(self.folder, offset);
-        // As large as its log has producers; and it may be all that remembers them, so that none is too large.
-        let bytes = read_at_most(&self.dir.fs, &path, LARGE_BYTES).await.map_err(|error| self.offline("reading", &path, &error))?;
+        // As large as its log has producers; and it may be all that remembers them, so that none is
+        // too large.
+        let bytes = read_at_most(&self.dir.fs, &path, LARGE_BYTES)
+            .await
+            .map_err(|error| self.offline("reading", &path, &error))?;
         if let Some(Ok(producers)) = bytes.map(Producers::decode) {
             return Ok(Some(producers));
         }
@@ -636,15 +814,19 @@ impl<'a> Loader<'a> {
         until: Offset,
     ) -> Result<(), StoreFault> {
         let skip = segments.partition_point(|(base, _)| *base <= begin).saturating_sub(1);
-        for (base, bytes) in segments[skip..].iter().copied().filter(|(base, _)| *base < until && begin < until) {
+        for (base, bytes) in
+            segments[skip..].iter().copied().filter(|(base, _)| *base < until && begin < until)
+        {
             let mut cursor = self.cursor(inventory, base, bytes, WALK_BYTES).await?;
-            let index = if base < begin { self.open_index(Kind::Offsets, base).await? } else { None };
+            let index =
+                if base < begin { self.open_index(Kind::Offsets, base).await? } else { None };
             let replayed = async {
                 if let Some(index) = index {
                     cursor.seek(&index, |entry| entry.is_below(base, begin)).await?;
                 }
                 while let Some(header) = cursor.peek().await? {
-                    let (position, is_replayed) = (cursor.position(), (begin..until).contains(&header.base_offset));
+                    let (position, is_replayed) =
+                        (cursor.position(), (begin..until).contains(&header.base_offset));
                     // These headers decide which records count as duplicates or as aborted.
                     if is_replayed && (header.is_idempotent() || header.is_transactional()) {
                         cursor.skip_checked().await?;
@@ -674,13 +856,20 @@ impl<'a> Loader<'a> {
         start: Offset,
         end: Offset,
     ) -> Result<Loaded, StoreFault> {
-        let start = if mutant!(StartForgotten) { walks[0].segment.base } else { start.max(walks[0].segment.base) };
+        let start = if mutant!(StartForgotten) {
+            walks[0].segment.base
+        } else {
+            start.max(walks[0].segment.base)
+        };
         for offset in inventory.snapshots.iter().filter(|offset| **offset > end) {
             probe!("a producer snapshot lay beyond the log's end");
             self.remove(&snapshot_path(self.folder, *offset)).await?;
         }
         // Each clean stop leaves one. Those at the beginning of a segment make a later cut quick.
-        let is_old = |offset: &&Offset| replay.taken.is_some_and(|taken| **offset < taken) && !inventory.logs.contains_key(offset);
+        let is_old = |offset: &&Offset| {
+            replay.taken.is_some_and(|taken| **offset < taken)
+                && !inventory.logs.contains_key(offset)
+        };
         for offset in inventory.snapshots.iter().filter(is_old) {
             probe!("an old producer snapshot was removed");
             self.remove(&snapshot_path(self.folder, *offset)).await?;
@@ -689,19 +878,34 @@ impl<'a> Loader<'a> {
         if !mutant!(EpochCacheNotCut) {
             self.cut_epochs(&mut epochs, start, end);
         }
-        // The file covers all segments that are there: until its checkpoint is saved, the log start may still go back.
+        // The file covers all segments that are there: until its checkpoint is saved, the log start
+        // may still go back.
         epochs.cut_start(walks[0].segment.base);
         let epochs_saved = self.save_epochs(&epochs).await?;
         self.sync_files().await?;
         if self.changed {
-            sync_dir(&self.dir.fs, self.folder).await.map_err(|error| self.offline("syncing directory", self.folder, &error))?;
+            sync_dir(&self.dir.fs, self.folder)
+                .await
+                .map_err(|error| self.offline("syncing directory", self.folder, &error))?;
         }
         let segments: Vec<Segment> = walks.iter().map(|walk| walk.segment).collect();
         let tail = walks.into_iter().next_back().expect("a log has a segment").tail;
         let Replay { producers, taken: snapshot, .. } = replay;
-        let (has_gaps, cleaned) = self.compacted.map_or((false, Offset::ZERO), |compacted| (true, compacted.clean_below));
-        let recovered = Recovered { start, end, segments, epochs, epochs_saved, producers, has_gaps, cleaned, snapshot };
-        let mut segments = Segments::recovered(&recovered, tail, inventory.snapshots.clone(), self.compacted);
+        let (has_gaps, cleaned) =
+            self.compacted.map_or((false, Offset::ZERO), |compacted| (true, compacted.clean_below));
+        let recovered = Recovered {
+            start,
+            end,
+            segments,
+            epochs,
+            epochs_saved,
+            producers,
+            has_gaps,
+            cleaned,
+            snapshot,
+        };
+        let mut segments =
+            Segments::recovered(&recovered, tail, inventory.snapshots.clone(), self.compacted);
         segments.trim_indexes(self.index_run);
         Ok(Loaded { segments, recovered })
     }
@@ -709,7 +913,9 @@ impl<'a> Loader<'a> {
     /// Syncs and closes the files that were scanned or written so far.
     async fn sync_files(&mut self) -> Result<(), StoreFault> {
         for file in std::mem::take(&mut self.unsynced) {
-            sync_file(&file).await.map_err(|error| self.offline("syncing a file of", self.folder, &error))?;
+            sync_file(&file)
+                .await
+                .map_err(|error| self.offline("syncing a file of", self.folder, &error))?;
         }
         Ok(())
     }
@@ -727,24 +933,34 @@ impl<'a> Loader<'a> {
                 probe!("the epochs could not be saved on a full disk");
                 Ok(false)
             }
-            outcome => outcome.map(|_| true).map_err(|error| self.offline("replacing", &path, &error)),
+            outcome => {
+                outcome.map(|_| true).map_err(|error| self.offline("replacing", &path, &error))
+            }
         }
     }
 
     async fn open(&self, kind: Kind, base: Offset) -> Result<AnyFile, StoreFault> {
         let path = kind.path(self.folder, base);
-        self.dir.fs.open(&path, Open::Existing).await.map_err(|error| self.offline("opening", &path, &error))
+        self.dir
+            .fs
+            .open(&path, Open::Existing)
+            .await
+            .map_err(|error| self.offline("opening", &path, &error))
     }
 
     async fn remove(&mut self, path: &str) -> Result<(), StoreFault> {
         self.changed = true;
-        remove_if_there(&self.dir.fs, path).await.map_err(|error| self.offline("removing", path, &error))
+        remove_if_there(&self.dir.fs, path)
+            .await
+            .map_err(|error| self.offline("removing", path, &error))
     }
 
     async fn unlink(&mut self, inventory: &mut Inventory, base: Offset) -> Result<(), StoreFault> {
         inventory.logs.remove(&base);
         inventory.snapshots.remove(&base);
-        unlink(&self.dir.fs, self.folder, &[base]).await.map_err(|error| self.offline("deleting segments of", self.folder, &error))
+        unlink(&self.dir.fs, self.folder, &[base])
+            .await
+            .map_err(|error| self.offline("deleting segments of", self.folder, &error))
     }
 
     fn offline(&self, doing: &str, path: &str, error: &io::Error) -> StoreFault {

@@ -1,4 +1,5 @@
-//! Rebuilds leader epochs and producer state from the checkpoint, the snapshots and the batch headers after them.
+//! Rebuilds leader epochs and producer state from the checkpoint, the snapshots and the batch
+//! headers after them.
 
 use crate::segment::window::{Unreadable, Window};
 use klamm_log::log::epochs::Epochs;
@@ -19,22 +20,35 @@ pub(crate) struct Replay {
     pub(crate) noted: Epochs,
     /// Behind the last batch, or where the replay begins.
     pub(crate) next: Offset,
-    /// Valid snapshots ahead: each takes over where it was made, since it also knows producers of segments that were discarded.
+    /// Valid snapshots ahead: each takes over where it was made, since it also knows producers of
+    /// segments that were discarded.
     pub(crate) snapshots: BTreeMap<Offset, Producers>,
     /// The last one that took over.
     pub(crate) taken: Option<Offset>,
     /// The epoch of the last batch.
     pub(crate) last: Option<LeaderEpoch>,
-    /// The first batch whose epoch contradicts the previous batch, the durable bound or the checkpoint.
+    /// The first batch whose epoch contradicts the previous batch, the durable bound or the
+    /// checkpoint.
     pub(crate) falls_back: Option<Offset>,
-    /// The synced end of the log and the epoch of the batch that ends there, which no later batch may exist to check.
+    /// The synced end of the log and the epoch of the batch that ends there, which no later batch
+    /// may exist to check.
     pub(crate) synced: Option<(Offset, LeaderEpoch)>,
 }
 
 impl Replay {
-    /// Takes in the next batch, which is at `position`. Only a transaction marker is read beyond its header.
-    pub(crate) async fn visit(&mut self, window: &mut Window, position: u64, header: &BatchHeader) -> Result<(), Unreadable> {
-        let marker = if header.is_control() && header.is_transactional() { Some(window.batch(position).await?) } else { None };
+    /// Takes in the next batch, which is at `position`. Only a transaction marker is read beyond
+    /// its header.
+    pub(crate) async fn visit(
+        &mut self,
+        window: &mut Window,
+        position: u64,
+        header: &BatchHeader,
+    ) -> Result<(), Unreadable> {
+        let marker = if header.is_control() && header.is_transactional() {
+            Some(window.batch(position).await?)
+        } else {
+            None
+        };
         self.visit_header(header);
         marker.iter().for_each(|marker| self.producers.replay_batch(marker));
         Ok(())
@@ -42,8 +56,13 @@ impl Replay {
 
     fn visit_header(&mut self, header: &BatchHeader) {
         self.reach(header.base_offset);
-        let is_too_new = self.synced.is_some_and(|(end, epoch)| header.next_offset() == end && header.leader_epoch > epoch);
-        if self.last.replace(header.leader_epoch) > Some(header.leader_epoch) || is_too_new || self.contradicts_checkpoint(header) {
+        let is_too_new = self
+            .synced
+            .is_some_and(|(end, epoch)| header.next_offset() == end && header.leader_epoch > epoch);
+        if self.last.replace(header.leader_epoch) > Some(header.leader_epoch)
+            || is_too_new
+            || self.contradicts_checkpoint(header)
+        {
             self.falls_back.get_or_insert(header.base_offset);
         }
         if self.epochs.latest() < Some(header.leader_epoch) {
@@ -55,17 +74,23 @@ impl Replay {
         }
     }
 
-    /// An epoch has one past, so a checkpoint that has the epoch of the last synced batch is true of all synced batches.
+    /// An epoch has one past, so a checkpoint that has the epoch of the last synced batch is true
+    /// of all synced batches.
     fn contradicts_checkpoint(&self, header: &BatchHeader) -> bool {
-        let Some((end, epoch)) = self.synced.filter(|(end, _)| header.base_offset < *end && !self.noted.explain(header)) else {
+        let Some((end, epoch)) =
+            self.synced.filter(|(end, _)| header.base_offset < *end && !self.noted.explain(header))
+        else {
             return false;
         };
-        self.noted.at(end.plus(-1)) <= Some(epoch) && self.noted.entries().iter().any(|(noted, _)| *noted == epoch)
+        self.noted.at(end.plus(-1)) <= Some(epoch)
+            && self.noted.entries().iter().any(|(noted, _)| *noted == epoch)
     }
 
-    /// Takes in the epoch of the first batch that is left of it. Behind a gap it may have begun anywhere in that, and others before it. A checkpoint that
-    /// knows it knows those too, since an epoch has one past. Else it is taken to begin with the gap: a follower that is told too early an end fetches
-    /// something again, one that is told too late an end keeps what was never committed.
+    /// Takes in the epoch of the first batch that is left of it. Behind a gap it may have begun
+    /// anywhere in that, and others before it. A checkpoint that knows it knows those too, since an
+    /// epoch has one past. Else it is taken to begin with the gap: a follower that is told too
+    /// early an end fetches something again, one that is told too late an end keeps what was never
+    /// committed.
     fn begin_epoch(&mut self, header: &BatchHeader) {
         let (gap, noted) = (self.next.min(header.base_offset), self.noted.entries());
         let Some(known) = noted.iter().position(|(epoch, _)| *epoch == header.leader_epoch) else {

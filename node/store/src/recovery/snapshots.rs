@@ -26,37 +26,55 @@ impl Loader<'_> {
         end: Offset,
     ) -> Result<(), StoreFault> {
         let first = walks[0].segment.base;
-        if replay.taken.is_none() && first_snapshot::ensure(self.dir, self.folder, first, end).await? {
+        if replay.taken.is_none()
+            && first_snapshot::ensure(self.dir, self.folder, first, end).await?
+        {
             inventory.snapshots.insert(first);
-            Replay { producers: replay.producers, taken: replay.taken, .. } = self.replay_all(inventory, walks, end).await?;
+            Replay { producers: replay.producers, taken: replay.taken, .. } =
+                self.replay_all(inventory, walks, end).await?;
         }
         Ok(())
     }
 
-    /// Before format version 6, a log that was compacted while it moved lost aborted transactions from its snapshots.
+    /// Before format version 6, a log that was compacted while it moved lost aborted transactions
+    /// from its snapshots.
     pub(super) async fn may_lack_aborts(&self, aborted: &Aborted) -> Result<bool, StoreFault> {
-        Ok(aborted.is_legacy() && (self.has_file(STALE_LOGS_FILE).await? || !self.has_file(EPOCH_FILE).await?))
+        Ok(aborted.is_legacy()
+            && (self.has_file(STALE_LOGS_FILE).await? || !self.has_file(EPOCH_FILE).await?))
     }
 
-    /// A snapshot without transaction state has no version, so `may_lack_aborts` cannot tell that it is old. This marks those that follow a
-    /// transaction. It runs once after an older release, and must finish before the epoch checkpoint gets its checksum.
-    pub(super) async fn mark_legacy_snapshots(&mut self, inventory: &Inventory) -> Result<(), StoreFault> {
+    /// A snapshot without transaction state has no version, so `may_lack_aborts` cannot tell that
+    /// it is old. This marks those that follow a transaction. It runs once after an older release,
+    /// and must finish before the epoch checkpoint gets its checksum.
+    pub(super) async fn mark_legacy_snapshots(
+        &mut self,
+        inventory: &Inventory,
+    ) -> Result<(), StoreFault> {
         if !self.dir.has_moved_logs() || !inventory.checksums.of(EPOCHS_FILE).is_empty() {
             return Ok(());
         }
         let Some(first) = self.first_transactional(inventory).await? else { return Ok(()) };
         for at in inventory.snapshots.range(first.plus(1)..) {
-            let Some(mut producers) = self.read_snapshot(*at).await?.filter(|it| *it.transactions() == Transactions::default()) else {
+            let Some(mut producers) = self
+                .read_snapshot(*at)
+                .await?
+                .filter(|it| *it.transactions() == Transactions::default())
+            else {
                 continue;
             };
             producers.aborted_mut().mark_legacy();
             let path = snapshot_path(self.folder, *at);
-            replace(&self.dir.fs, &path, producers.encode()).await.map_err(|error| self.dir.fault("replacing", &path, &error))?;
+            replace(&self.dir.fs, &path, producers.encode())
+                .await
+                .map_err(|error| self.dir.fault("replacing", &path, &error))?;
         }
         Ok(())
     }
 
-    async fn first_transactional(&self, inventory: &Inventory) -> Result<Option<Offset>, StoreFault> {
+    async fn first_transactional(
+        &self,
+        inventory: &Inventory,
+    ) -> Result<Option<Offset>, StoreFault> {
         for (base, bytes) in &inventory.logs {
             let mut cursor = self.cursor(inventory, *base, *bytes, WALK_BYTES).await?;
             while let Ok(Some(header)) = cursor.peek().await {

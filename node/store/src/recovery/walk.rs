@@ -26,15 +26,23 @@ pub(crate) struct Walk {
 impl Walk {
     /// At the start of the segment at `base`.
     pub(crate) fn empty(base: Offset) -> Self {
-        Self { segment: Segment::empty(base), tail: Tail::new(base), layout: Entries::default(), next: base, stopped: None }
+        Self {
+            segment: Segment::empty(base),
+            tail: Tail::new(base),
+            layout: Entries::default(),
+            next: base,
+            stopped: None,
+        }
     }
 }
 
 /// Why a walk ended early.
 pub(crate) struct Stop {
-    /// The disk could not read, or the previous batch is corrupt and may end elsewhere. Nothing is known of such a tail, so it is never cut.
+    /// The disk could not read, or the previous batch is corrupt and may end elsewhere. Nothing is
+    /// known of such a tail, so it is never cut.
     pub(crate) unreadable: bool,
-    /// The end of the walk, or the first gap that the layout file does not record. A misdirected read looks like such a gap and an early end.
+    /// The end of the walk, or the first gap that the layout file does not record. A misdirected
+    /// read looks like such a gap and an early end.
     pub(crate) verified: Offset,
     /// What is wrong, and where.
     pub(crate) why: String,
@@ -49,14 +57,23 @@ pub(crate) struct Rules {
     pub(crate) check: bool,
 }
 
-/// Continues a walk to the end of the segment, taking each batch into its indexes. The cursor is where the walk has got to.
-pub(crate) async fn walk(mut walk: Walk, cursor: &mut Cursor, rules: Rules, mut replay: Option<&mut Replay>) -> Walk {
+/// Continues a walk to the end of the segment, taking each batch into its indexes. The cursor is
+/// where the walk has got to.
+pub(crate) async fn walk(
+    mut walk: Walk,
+    cursor: &mut Cursor,
+    rules: Rules,
+    mut replay: Option<&mut Replay>,
+) -> Walk {
     let mut unrecorded_gap = None;
     loop {
         let (base, position) = (walk.segment.base, walk.segment.bytes);
         match step(cursor, rules, replay.as_deref_mut()).await {
             Ok(Some(header)) => {
-                if header.base_offset > walk.next && unrecorded_gap.is_none() && !matches!(cursor.recorded(position).await, Ok(Some(_))) {
+                if header.base_offset > walk.next
+                    && unrecorded_gap.is_none()
+                    && !matches!(cursor.recorded(position).await, Ok(Some(_)))
+                {
                     unrecorded_gap = Some(walk.next);
                 }
                 walk.layout.note_batch(base, position, walk.next, header.base_offset);
@@ -65,17 +82,28 @@ pub(crate) async fn walk(mut walk: Walk, cursor: &mut Cursor, rules: Rules, mut 
             }
             Ok(None) => return walk,
             Err(why) => {
-                let unreadable = matches!(why, Unreadable::Io(_)) || cursor.check_previous().await.is_err();
+                let unreadable =
+                    matches!(why, Unreadable::Io(_)) || cursor.check_previous().await.is_err();
                 let verified = unrecorded_gap.unwrap_or(walk.next);
-                let stop = Stop { unreadable, verified, why: format!("byte {position} of segment {base}: {why}") };
+                let stop = Stop {
+                    unreadable,
+                    verified,
+                    why: format!("byte {position} of segment {base}: {why}"),
+                };
                 return Walk { stopped: Some(stop), ..walk };
             }
         }
     }
 }
 
-async fn step(cursor: &mut Cursor, rules: Rules, replay: Option<&mut Replay>) -> Result<Option<BatchHeader>, Unreadable> {
-    let (position, Some(header)) = (cursor.position(), cursor.peek().await?) else { return Ok(None) };
+async fn step(
+    cursor: &mut Cursor,
+    rules: Rules,
+    replay: Option<&mut Replay>,
+) -> Result<Option<BatchHeader>, Unreadable> {
+    let (position, Some(header)) = (cursor.position(), cursor.peek().await?) else {
+        return Ok(None);
+    };
     if rules.check {
         cursor.skip_checked().await?;
     } else {

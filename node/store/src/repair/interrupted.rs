@@ -1,7 +1,8 @@
 //! The transactions that were open where a log has lost offsets.
 //!
-//! Their markers may be among what is lost. A replay would then join such a transaction to its producer's next one, and serve aborted records if that one
-//! commits. So a repair drops their earlier batches too.
+//! Their markers may be among what is lost. A replay would then join such a transaction to its
+//! producer's next one, and serve aborted records if that one commits. So a repair drops their
+//! earlier batches too.
 
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{Offset, ProducerId};
@@ -25,7 +26,10 @@ impl Interrupted {
         if header.is_control() {
             self.open.remove(&header.producer_id);
         } else if header.is_transactional() {
-            self.open.entry(header.producer_id).or_default().push(header.base_offset..header.next_offset());
+            self.open
+                .entry(header.producer_id)
+                .or_default()
+                .push(header.base_offset..header.next_offset());
         }
     }
 

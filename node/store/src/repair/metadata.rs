@@ -1,5 +1,6 @@
-//! Repair of the metadata log, which cannot have gaps. It is reduced to the newest valid snapshot and the unbroken run of batches after it.
-//! Both may come from other nodes, or from segments that were set aside.
+//! Repair of the metadata log, which cannot have gaps. It is reduced to the newest valid snapshot
+//! and the unbroken run of batches after it. Both may come from other nodes, or from segments that
+//! were set aside.
 
 use super::{CORRUPT, Damage, Directory, SEGMENT_BYTES_MAX};
 use crate::format::bound::Bound;
@@ -39,22 +40,35 @@ pub(super) struct Usable {
 }
 
 impl Parts {
-    /// Of the runs of batches that follow the snapshot, the one that ends in the latest epoch, and among those the longest.
+    /// Of the runs of batches that follow the snapshot, the one that ends in the latest epoch, and
+    /// among those the longest.
     pub(super) fn usable(&self) -> io::Result<Usable> {
-        let first = self.snapshot.as_ref().map_or((Offset::ZERO, LeaderEpoch(0)), |(id, _)| (id.end, id.epoch));
+        let first = self
+            .snapshot
+            .as_ref()
+            .map_or((Offset::ZERO, LeaderEpoch(0)), |(id, _)| (id.end, id.epoch));
         // For the end offset and epoch of each run, its last batch and the run before that.
         let mut runs = SortedMap::from([(first, None)]);
         for (&(base, epoch), batch) in &self.batches {
-            // Each epoch begins with a control batch. Without it, the batches before may be ones that its leader has truncated.
-            let earliest = if batch.header().is_control() || base == Offset::ZERO { LeaderEpoch(0).min(epoch) } else { epoch };
-            if let Some(before) = runs.range((base, earliest)..=(base, epoch)).next_back().map(|(tail, _)| *tail) {
+            // Each epoch begins with a control batch. Without it, the batches before may be ones
+            // that its leader has truncated.
+            let earliest = if batch.header().is_control() || base == Offset::ZERO {
+                LeaderEpoch(0).min(epoch)
+            } else {
+                epoch
+            };
+            if let Some(before) =
+                runs.range((base, earliest)..=(base, epoch)).next_back().map(|(tail, _)| *tail)
+            {
                 runs.insert((batch.header().next_offset(), epoch), Some((batch, before)));
             }
         }
-        let (end, epoch) = runs.keys().copied().max_by_key(|(end, epoch)| (*epoch, *end)).unwrap_or(first);
+        let (end, epoch) =
+            runs.keys().copied().max_by_key(|(end, epoch)| (*epoch, *end)).unwrap_or(first);
         if end == Offset::ZERO {
             return Err(io::Error::other(
-                "no valid snapshot or batch has the start of the metadata log; restore it from a backup or another node",
+                "no valid snapshot or batch has the start of the metadata log; restore it from a \
+                 backup or another node",
             ));
         }
         let steps = std::iter::successors(runs[&(end, epoch)], |(_, before)| runs[before]);
@@ -65,7 +79,8 @@ impl Parts {
 }
 
 impl<F: Fs> Directory<F> {
-    /// Adds what the segments do not show: records that no valid snapshot covers, and those that the node has set aside at a start.
+    /// Adds what the segments do not show: records that no valid snapshot covers, and those that
+    /// the node has set aside at a start.
     pub(super) async fn check_metadata(&self, damage: &mut Damage) -> io::Result<()> {
         let covered = self.newest_snapshot().await?.map_or(Offset::ZERO, |(id, _)| id.end);
         if covered < damage.offsets.start {
@@ -79,14 +94,19 @@ impl<F: Fs> Directory<F> {
     }
 
     async fn recovery_floor(&self) -> io::Result<Option<(LeaderEpoch, Offset)>> {
-        Ok(read_text(&self.fs, RECOVERY_FLOOR_FILE).await?.and_then(|text| decode_tail(text.as_bytes())))
+        Ok(read_text(&self.fs, RECOVERY_FLOOR_FILE)
+            .await?
+            .and_then(|text| decode_tail(text.as_bytes())))
     }
 
     pub(super) async fn restart_metadata(&self, damage: &Damage) -> io::Result<Vec<String>> {
         let (fs, folder, parts) = (&self.fs, METADATA_FOLDER, self.metadata_parts(damage).await?);
         let Usable { offsets, batches, .. } = parts.usable()?;
         if self.recovery_floor().await?.is_some_and(|(_, end)| offsets.end < end) {
-            return Err(io::Error::other("the metadata log is being re-replicated; start the node, or run `klamm repair` with --from"));
+            return Err(io::Error::other(
+                "the metadata log is being re-replicated; start the node, or run `klamm repair` \
+                 with --from",
+            ));
         }
         if let Some((id, bytes)) = parts.snapshot {
             replace(fs, &id.file(), bytes).await?;
@@ -106,19 +126,43 @@ impl<F: Fs> Directory<F> {
     /// This directory's parts, and those that `damage` has from other nodes.
     pub(super) async fn metadata_parts(&self, damage: &Damage) -> io::Result<Parts> {
         let mut parts = damage.copies.clone();
-        parts.snapshot = parts.snapshot.into_iter().chain(self.newest_snapshot().await?).max_by_key(|(id, _)| *id);
+        parts.snapshot = parts
+            .snapshot
+            .into_iter()
+            .chain(self.newest_snapshot().await?)
+            .max_by_key(|(id, _)| *id);
         for entry in self.entries(METADATA_FOLDER).await? {
-            let Some((Some(base), suffix)) = entry.name.split_once('.').map(|(stem, suffix)| (offset_of(stem), suffix)) else { continue };
+            let Some((Some(base), suffix)) =
+                entry.name.split_once('.').map(|(stem, suffix)| (offset_of(stem), suffix))
+            else {
+                continue;
+            };
             let offsets = base..Offset(i64::MAX);
             let found = if suffix == "log" {
                 self.salvage(METADATA_FOLDER, offsets, LeaderEpoch(0)).await?
             } else if suffix.starts_with("log.") && suffix.ends_with(CORRUPT) {
-                let bytes = read_at_most(&self.fs, &format!("{METADATA_FOLDER}/{}", entry.name), SEGMENT_BYTES_MAX).await?;
-                salvage(&bytes.unwrap_or_default(), offsets, LeaderEpoch(0), Layout::new(base, None)).await?
+                let bytes = read_at_most(
+                    &self.fs,
+                    &format!("{METADATA_FOLDER}/{}", entry.name),
+                    SEGMENT_BYTES_MAX,
+                )
+                .await?;
+                salvage(
+                    &bytes.unwrap_or_default(),
+                    offsets,
+                    LeaderEpoch(0),
+                    Layout::new(base, None),
+                )
+                .await?
             } else {
                 continue;
             };
-            parts.batches.extend(found.batches.into_iter().map(|(_, it)| ((it.header().base_offset, it.header().leader_epoch), it)));
+            parts.batches.extend(
+                found
+                    .batches
+                    .into_iter()
+                    .map(|(_, it)| ((it.header().base_offset, it.header().leader_epoch), it)),
+            );
         }
         Ok(parts)
     }
@@ -128,9 +172,15 @@ impl<F: Fs> Directory<F> {
         let mut newest: Option<(SnapshotId, Bytes)> = None;
         for entry in self.entries(METADATA_FOLDER).await? {
             let id = SnapshotId::of_file(&format!("{METADATA_FOLDER}/{}", entry.name));
-            let Some(id) = id.filter(|id| newest.as_ref().is_none_or(|(other, _)| other < id)) else { continue };
+            let Some(id) = id.filter(|id| newest.as_ref().is_none_or(|(other, _)| other < id))
+            else {
+                continue;
+            };
             let bytes = read_at_most(&self.fs, &id.file(), SEGMENT_BYTES_MAX).await?;
-            newest = bytes.filter(|bytes| snapshot::decode(bytes).is_ok()).map(|bytes| (id, bytes)).or(newest);
+            newest = bytes
+                .filter(|bytes| snapshot::decode(bytes).is_ok())
+                .map(|bytes| (id, bytes))
+                .or(newest);
         }
         Ok(newest)
     }
@@ -143,24 +193,46 @@ mod tests {
     use klamm_protocol::time::Timestamp;
     use klamm_protocol::wire::records::marker::Marker;
 
-    /// Of batches with one record, each given by its offset, its epoch, and whether it is a control batch.
+    /// Of batches with one record, each given by its offset, its epoch, and whether it is a control
+    /// batch.
     fn usable(batches: &[(i64, i32, bool)]) -> Vec<(i64, i32)> {
         let batch = |&(base, epoch, is_control): &(i64, i32, bool)| {
             let (base, epoch) = (Offset(base), LeaderEpoch(epoch));
-            let control = Marker { producer: ProducerId(0), epoch: ProducerEpoch(0), is_commit: true, coordinator_epoch: 0 };
+            let control = Marker {
+                producer: ProducerId(0),
+                epoch: ProducerEpoch(0),
+                is_commit: true,
+                coordinator_epoch: 0,
+            };
             (
                 (base, epoch),
-                if is_control { control.batch(Timestamp(0)).stamp(base, epoch) } else { super::super::empty_batch(base, epoch) },
+                if is_control {
+                    control.batch(Timestamp(0)).stamp(base, epoch)
+                } else {
+                    super::super::empty_batch(base, epoch)
+                },
             )
         };
-        let usable = Parts { snapshot: None, batches: batches.iter().map(batch).collect() }.usable().unwrap();
-        usable.batches.iter().map(|it| (it.header().base_offset.0, it.header().leader_epoch.0)).collect()
+        let usable = Parts { snapshot: None, batches: batches.iter().map(batch).collect() }
+            .usable()
+            .unwrap();
+        usable
+            .batches
+            .iter()
+            .map(|it| (it.header().base_offset.0, it.header().leader_epoch.0))
+            .collect()
     }
 
     #[test]
     fn the_run_that_reaches_the_latest_epoch_is_kept() {
-        assert_eq!(usable(&[(0, 5, true), (1, 5, false), (1, 6, true), (2, 5, false), (3, 7, true)]), [(0, 5), (1, 5), (2, 5), (3, 7)]);
-        assert_eq!(usable(&[(0, 5, true), (1, 5, false), (2, 5, false), (1, 6, true)]), [(0, 5), (1, 6)]);
+        assert_eq!(
+            usable(&[(0, 5, true), (1, 5, false), (1, 6, true), (2, 5, false), (3, 7, true)]),
+            [(0, 5), (1, 5), (2, 5), (3, 7)]
+        );
+        assert_eq!(
+            usable(&[(0, 5, true), (1, 5, false), (2, 5, false), (1, 6, true)]),
+            [(0, 5), (1, 6)]
+        );
     }
 
     #[test]

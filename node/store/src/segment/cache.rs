@@ -1,4 +1,5 @@
-//! A bounded cache of open files, so that thousands of partitions do not need thousands of descriptors.
+//! A bounded cache of open files, so that thousands of partitions do not need thousands of
+//! descriptors.
 
 use super::retired::{Retired, SegmentId, SpacePolicy, segment_of};
 use crate::format::names::Kind;
@@ -23,7 +24,8 @@ struct Place {
     fs: AnyFs,
     permits: Permits,
     folder: String,
-    /// Segments below are being deleted. They are not cached, since that would keep their disk space in use.
+    /// Segments below are being deleted. They are not cached, since that would keep their disk
+    /// space in use.
     first: Offset,
 }
 
@@ -33,7 +35,8 @@ struct Inner {
     by_use: SortedMap<u64, Key>,
     uses: u64,
     limit: usize,
-    /// The version of all segments of a log from that offset on, up to the next entry; zero before the first. A name that comes again has another.
+    /// The version of all segments of a log from that offset on, up to the next entry; zero before
+    /// the first. A name that comes again has another.
     versions: SortedMap<(LogId, Offset), u32>,
     /// The last version that was given.
     newest: u32,
@@ -41,7 +44,8 @@ struct Inner {
     policy: SpacePolicy,
 }
 
-/// Marks segments as awaited by a slow reader, until it is dropped: if one is deleted, it stays open for the whole delete delay.
+/// Marks segments as awaited by a slow reader, until it is dropped: if one is deleted, it stays
+/// open for the whole delete delay.
 pub struct Awaited {
     files: OpenFiles,
     segments: Vec<SegmentId>,
@@ -55,9 +59,10 @@ impl Drop for Awaited {
     }
 }
 
-/// Resolves segments to open files; the least recently used are closed beyond the limit. A file that is closed before its sync is reopened
-/// for it: Linux reports a write-back error that nobody has seen yet on a new descriptor too, as long as the inode stays cached.
-/// Handles are cheap clones of one cache; connections hold one to send regions.
+/// Resolves segments to open files; the least recently used are closed beyond the limit. A file
+/// that is closed before its sync is reopened for it: Linux reports a write-back error that nobody
+/// has seen yet on a new descriptor too, as long as the inode stays cached. Handles are cheap
+/// clones of one cache; connections hold one to send regions.
 pub struct Files<F: Fs>(OpenFiles, PhantomData<fn() -> F>);
 
 impl<F: Fs> Clone for Files<F> {
@@ -71,7 +76,8 @@ impl<F: Fs> Files<F> {
         Self(files, PhantomData)
     }
 
-    /// The file that holds a region. Stays readable while the handle lives, even when the segment is removed.
+    /// The file that holds a region. Stays readable while the handle lives, even when the segment
+    /// is removed.
     ///
     /// # Errors
     /// `NotFound` where log or segment is gone; what the disk says.
@@ -143,7 +149,8 @@ impl OpenFiles {
         Awaited { files: self.clone(), segments }
     }
 
-    /// Waits until one more operation of that kind may run in the log's directory. A deleted log has no permits.
+    /// Waits until one more operation of that kind may run in the log's directory. A deleted log
+    /// has no permits.
     async fn permit(&self, log: LogId, activity: Activity) -> Option<OwnedSemaphorePermit> {
         let permit = lock(&self.0.inner).places.get(&log)?.permits.acquire(activity);
         Some(permit.await)
@@ -176,10 +183,15 @@ impl OpenFiles {
         lock(&self.0.inner).version(log, base)
     }
 
-    /// The names of the segments that begin within `bases` stand, or may stand, for other bytes from now on.
+    /// The names of the segments that begin within `bases` stand, or may stand, for other bytes
+    /// from now on.
     pub(crate) fn renamed(&self, log: LogId, bases: Range<Offset>) {
         let inner = &mut *lock(&self.0.inner);
-        inner.keys_of(log).into_iter().filter(|key| bases.contains(&key.1)).for_each(|key| inner.remove(key));
+        inner
+            .keys_of(log)
+            .into_iter()
+            .filter(|key| bases.contains(&key.1))
+            .for_each(|key| inner.remove(key));
         let behind = inner.version(log, bases.end);
         inner.versions.extract_if((log, bases.start)..(log, bases.end), |_, _| true).for_each(drop);
         inner.newest = inner.newest.wrapping_add(1);
@@ -193,9 +205,15 @@ impl OpenFiles {
     }
 
     pub(crate) fn place(&self, log: LogId, fs: &AnyFs, permits: &Permits, folder: &str) {
-        lock(&self.0.inner)
-            .places
-            .insert(log, Place { fs: fs.clone(), permits: permits.clone(), folder: folder.to_owned(), first: Offset::ZERO });
+        lock(&self.0.inner).places.insert(
+            log,
+            Place {
+                fs: fs.clone(),
+                permits: permits.clone(),
+                folder: folder.to_owned(),
+                first: Offset::ZERO,
+            },
+        );
     }
 
     /// Notes the base offset of a log's first segment.
@@ -240,7 +258,8 @@ impl OpenFiles {
         Ok(file)
     }
 
-    /// Closes the files of a segment that is being unlinked; its batches stay readable for a while, for regions that were located before.
+    /// Closes the files of a segment that is being unlinked; its batches stay readable for a while,
+    /// for regions that were located before.
     pub(crate) fn retire(&self, log: LogId, base: Offset) {
         let file = lock(&self.0.inner).touch((log, base, Kind::Log));
         match file {
@@ -272,7 +291,12 @@ impl OpenFiles {
 
     /// Forgets a log that is being deleted.
     pub(crate) fn forget_log(&self, log: LogId) {
-        let bases: Vec<Offset> = lock(&self.0.inner).keys_of(log).into_iter().filter(|key| key.2 == Kind::Log).map(|key| key.1).collect();
+        let bases: Vec<Offset> = lock(&self.0.inner)
+            .keys_of(log)
+            .into_iter()
+            .filter(|key| key.2 == Kind::Log)
+            .map(|key| key.1)
+            .collect();
         for base in bases {
             self.retire(log, base);
         }
@@ -298,18 +322,27 @@ impl FileCache for Shared {
     }
 
     fn shrink(&self) {
-        // In a simulation, the caches of other runs are registered too. Without a descriptor limit this changes none of them.
+        // In a simulation, the caches of other runs are registered too. Without a descriptor limit
+        // this changes none of them.
         self.inner.lock().iter_mut().for_each(|inner| inner.evict());
     }
 }
 
 impl Inner {
     fn keys_of(&self, log: LogId) -> Vec<Key> {
-        self.open.range((log, Offset(i64::MIN), Kind::Log)..).map(|(key, _)| *key).take_while(|key| key.0 == log).collect()
+        self.open
+            .range((log, Offset(i64::MIN), Kind::Log)..)
+            .map(|(key, _)| *key)
+            .take_while(|key| key.0 == log)
+            .collect()
     }
 
     fn version(&self, log: LogId, base: Offset) -> u32 {
-        self.versions.range(..=(log, base)).next_back().filter(|((of, _), _)| *of == log).map_or(0, |(_, version)| *version)
+        self.versions
+            .range(..=(log, base))
+            .next_back()
+            .filter(|((of, _), _)| *of == log)
+            .map_or(0, |(_, version)| *version)
     }
 
     fn touch(&mut self, key: Key) -> Option<AnyFile> {

@@ -1,8 +1,9 @@
-//! Iterates over the batches of a segment, and verifies the header fields that no checksum covers. Reads, truncation, compaction and recovery
-//! all find their batches here (docs/INTEGRITY.md).
+//! Iterates over the batches of a segment, and verifies the header fields that no checksum covers.
+//! Reads, truncation, compaction and recovery all find their batches here (docs/INTEGRITY.md).
 //!
-//! A batch begins where the previous one ends, or where the layout file says. A gap that is not recorded there, as in a segment that Kafka
-//! compacted, is accepted only if the batch also fits before its successors.
+//! A batch begins where the previous one ends, or where the layout file says. A gap that is not
+//! recorded there, as in a segment that Kafka compacted, is accepted only if the batch also fits
+//! before its successors.
 
 use super::index::{FLOORS, OFFSET_ENTRY, OffsetEntry, search};
 use super::layout::{Boundary, Layout};
@@ -14,9 +15,11 @@ use klamm_protocol::{mutant, probe};
 use klamm_sys::fs::AnyFile;
 use std::sync::Arc;
 
-/// How many batches after an unrecorded gap must be in order. The base offsets of the first ones may be corrupt too.
+/// How many batches after an unrecorded gap must be in order. The base offsets of the first ones
+/// may be corrupt too.
 const SUCCESSORS: usize = 32;
-/// The comparison ends earlier, at this many further gaps, so that a sparse segment is not read many times over.
+/// The comparison ends earlier, at this many further gaps, so that a sparse segment is not read
+/// many times over.
 const FURTHER_GAPS: usize = 4;
 
 /// What is known about a segment without reading it.
@@ -32,7 +35,8 @@ pub(crate) struct Span {
     pub(crate) may_end_early: bool,
     /// A crash may have left an incomplete batch.
     pub(crate) may_be_torn: bool,
-    /// An offset at which a batch ended when the log was synced. It takes the place of `end` while that is unknown.
+    /// An offset at which a batch ended when the log was synced. It takes the place of `end` while
+    /// that is unknown.
     pub(crate) synced: Option<Offset>,
     /// Empty while they are unknown.
     pub(crate) epochs: Arc<Epochs>,
@@ -52,7 +56,14 @@ pub(crate) struct Cursor {
 impl Cursor {
     /// At the start of the segment. It reads `chunk` bytes at a time.
     pub(crate) fn new(file: AnyFile, layout: Layout, span: Span, chunk: usize) -> Self {
-        Self { window: Window::new(file, span.bytes, chunk), layout, position: 0, offset: span.base, span, unchecked: None }
+        Self {
+            window: Window::new(file, span.bytes, chunk),
+            layout,
+            position: 0,
+            offset: span.base,
+            span,
+            unchecked: None,
+        }
     }
 
     pub(crate) fn position(&self) -> u64 {
@@ -76,11 +87,18 @@ impl Cursor {
         (self.position, self.offset, self.unchecked) = (0, self.span.base, None);
     }
 
-    /// Moves past the batch that an index entry names, and returns its header. Stays in place if the batches contradict the entry.
-    pub(crate) async fn jump(&mut self, entry: OffsetEntry) -> Result<Option<BatchHeader>, Unreadable> {
-        let (mut position, last) = (u64::from(entry.position), self.span.base.plus(entry.relative.into()));
+    /// Moves past the batch that an index entry names, and returns its header. Stays in place if
+    /// the batches contradict the entry.
+    pub(crate) async fn jump(
+        &mut self,
+        entry: OffsetEntry,
+    ) -> Result<Option<BatchHeader>, Unreadable> {
+        let (mut position, last) =
+            (u64::from(entry.position), self.span.base.plus(entry.relative.into()));
         // Kafka may index the last offset of several batches with the position of the first.
-        while let Some(header) = self.header_if_valid(position).await?.filter(|header| header.last_offset() <= last) {
+        while let Some(header) =
+            self.header_if_valid(position).await?.filter(|header| header.last_offset() <= last)
+        {
             if header.last_offset() == last {
                 self.position = position;
                 self.skip(&header);
@@ -93,11 +111,21 @@ impl Cursor {
     }
 
     /// Jumps to the last usable entry of an offset index that `holds`.
-    pub(crate) async fn seek(&mut self, index: &AnyFile, holds: impl Fn(OffsetEntry) -> bool) -> Result<Option<BatchHeader>, Unreadable> {
+    pub(crate) async fn seek(
+        &mut self,
+        index: &AnyFile,
+        holds: impl Fn(OffsetEntry) -> bool,
+    ) -> Result<Option<BatchHeader>, Unreadable> {
         let mut below = u32::MAX;
         for _ in 0..FLOORS {
-            let is_candidate = |entry: &[u8]| Some(OffsetEntry::decode(entry)).is_some_and(|it| it.relative < below && holds(it));
-            let (_, Some(entry)) = search(index, OFFSET_ENTRY, is_candidate).await.map_err(Unreadable::Io)? else { break };
+            let is_candidate = |entry: &[u8]| {
+                Some(OffsetEntry::decode(entry)).is_some_and(|it| it.relative < below && holds(it))
+            };
+            let (_, Some(entry)) =
+                search(index, OFFSET_ENTRY, is_candidate).await.map_err(Unreadable::Io)?
+            else {
+                break;
+            };
             let entry = OffsetEntry::decode(&entry);
             if let Some(header) = self.jump(entry).await? {
                 return Ok(Some(header));
@@ -118,7 +146,8 @@ impl Cursor {
         Ok(None)
     }
 
-    /// The header of the next batch, with its base offset and leader epoch verified; `None` at the end of the segment.
+    /// The header of the next batch, with its base offset and leader epoch verified; `None` at the
+    /// end of the segment.
     pub(crate) async fn peek(&mut self) -> Result<Option<BatchHeader>, Unreadable> {
         if self.position >= self.span.bytes {
             return Ok(None);
@@ -131,8 +160,14 @@ impl Cursor {
             && self.position + u64::from(header.bytes) <= u64::from(u32::MAX)
             && match self.recorded(self.position).await? {
                 _ if is_gap_trusted => true,
-                Some(gap) => self.span.has_gaps && (gap.before, gap.offset) == (self.offset, header.base_offset),
-                None => header.base_offset == self.offset || (self.span.has_gaps && self.fits_after_gap(&header).await?),
+                Some(gap) => {
+                    self.span.has_gaps
+                        && (gap.before, gap.offset) == (self.offset, header.base_offset)
+                }
+                None => {
+                    header.base_offset == self.offset
+                        || (self.span.has_gaps && self.fits_after_gap(&header).await?)
+                }
             };
         if !is_in_place {
             return Err(Unreadable::Astray { base: header.base_offset, after: self.offset });
@@ -162,7 +197,10 @@ impl Cursor {
         let Some(header) = self.peek().await? else { return Ok(None) };
         let batch = self.window.batch(self.position).await?;
         if *batch.header() != header {
-            return Err(Unreadable::Astray { base: batch.header().base_offset, after: self.offset });
+            return Err(Unreadable::Astray {
+                base: batch.header().base_offset,
+                after: self.offset,
+            });
         }
         self.skip(&header);
         self.unchecked = None;
@@ -183,28 +221,39 @@ impl Cursor {
         self.layout.at(position).await.map_err(Unreadable::Io)
     }
 
-    /// Whether the successors leave room for the batch where it claims to be. Raised base offsets end in an overlap, of at most the
-    /// offsets that they have skipped.
+    /// Whether the successors leave room for the batch where it claims to be. Raised base offsets
+    /// end in an overlap, of at most the offsets that they have skipped.
     async fn fits_after_gap(&mut self, header: &BatchHeader) -> Result<bool, Unreadable> {
         self.check_previous().await?;
-        let (mut position, mut end) = (self.position + u64::from(header.bytes), header.next_offset());
+        let (mut position, mut end) =
+            (self.position + u64::from(header.bytes), header.next_offset());
         if self.span.synced.is_some_and(|synced| self.offset < synced && synced < end) {
             return Ok(false);
         }
-        // Once two successors adjoin, only an overlap that the gaps so far could explain counts against this batch.
-        let (mut skipped, mut gaps, mut is_plausible) = (header.base_offset.since(self.offset), 0, false);
+        // Once two successors adjoin, only an overlap that the gaps so far could explain counts
+        // against this batch.
+        let (mut skipped, mut gaps, mut is_plausible) =
+            (header.base_offset.since(self.offset), 0, false);
         for checked in 0..SUCCESSORS {
-            let (next, recorded) = (self.header_if_valid(position).await?, self.recorded(position).await?.map(|gap| gap.before));
-            let limit = recorded.or(next.map(|next| next.base_offset)).map_or(self.span.end, |limit| limit.min(self.span.end));
+            let (next, recorded) = (
+                self.header_if_valid(position).await?,
+                self.recorded(position).await?.map(|gap| gap.before),
+            );
+            let limit = recorded
+                .or(next.map(|next| next.base_offset))
+                .map_or(self.span.end, |limit| limit.min(self.span.end));
             if end > limit {
                 return Ok(is_plausible && end.0.saturating_sub(limit.0) > skipped);
             }
             if let Some(before) = recorded {
                 return Ok(before == end || is_plausible);
             }
-            let Some(next) = next else { return Ok(is_plausible || position >= self.span.bytes || self.span.may_be_torn) };
+            let Some(next) = next else {
+                return Ok(is_plausible || position >= self.span.bytes || self.span.may_be_torn);
+            };
             is_plausible |= checked > 0 && next.base_offset == end;
-            (skipped, gaps) = (skipped + limit.since(end), gaps + usize::from(next.base_offset > end));
+            (skipped, gaps) =
+                (skipped + limit.since(end), gaps + usize::from(next.base_offset > end));
             if gaps == FURTHER_GAPS {
                 break;
             }
@@ -213,7 +262,8 @@ impl Cursor {
         Ok(true)
     }
 
-    /// Compares the checksum of the previous batch. If its length or offset delta is corrupt, it can seem to be followed by a gap.
+    /// Compares the checksum of the previous batch. If its length or offset delta is corrupt, it
+    /// can seem to be followed by a gap.
     pub(crate) async fn check_previous(&mut self) -> Result<(), Unreadable> {
         if let Some(position) = self.unchecked {
             self.window.checked(position).await?;

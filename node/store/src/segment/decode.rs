@@ -1,5 +1,5 @@
-//! Reads records for the store, in the cleaner and in searches by time, without holding up its thread: that thread does a bounded amount of the
-//! work itself and offloads the rest.
+//! Reads records for the store, in the cleaner and in searches by time, without holding up its
+//! thread: that thread does a bounded amount of the work itself and offloads the rest.
 
 use klamm_log::log::clean::{Left, Newest, Terms, left_of_within};
 use klamm_log::store::StoreFault;
@@ -18,7 +18,8 @@ use std::sync::Arc;
 const SEARCHED_BYTES_MAX: usize = 16 << 20;
 /// What one search may spend on the store's thread. Clients can start many at once.
 const SEARCH_WORK: u64 = 64 << 10;
-/// Bytes of batches that the cleaner may decode on the store's thread between two hand-overs. `Work` does not count hashing keys or copying records.
+/// Bytes of batches that the cleaner may decode on the store's thread between two hand-overs.
+/// `Work` does not count hashing keys or copying records.
 const CLEANER_INLINE_BYTES: u64 = 128 << 10;
 
 /// What all decoding in a log directory shares.
@@ -41,7 +42,8 @@ impl Decoding {
 /// Decodes batches of one log, one after the other.
 pub(crate) struct Decoder<'a> {
     offload: &'a Offload,
-    /// What the store's thread may still spend. Renewed by each hand-over, during which that thread does other work.
+    /// What the store's thread may still spend. Renewed by each hand-over, during which that thread
+    /// does other work.
     inline: Work,
     units: u64,
     /// The size of the cleaner's batches since the last hand-over.
@@ -68,23 +70,39 @@ impl<'a> Decoder<'a> {
     }
 
     /// [`Newest::take_in`].
-    pub(crate) async fn take_in(&mut self, newest: &mut Newest, batch: Batch) -> Result<(), StoreFault> {
+    pub(crate) async fn take_in(
+        &mut self,
+        newest: &mut Newest,
+        batch: Batch,
+    ) -> Result<(), StoreFault> {
         if !self.admit_inline(&batch) || newest.take_in_within(&batch, &mut self.inline).is_err() {
             let state = (std::mem::replace(newest, Newest::new(0)), batch);
-            ((*newest, _), ()) = self.hand_over(state, |(newest, batch), work| newest.take_in_within(batch, work)).await?;
+            ((*newest, _), ()) = self
+                .hand_over(state, |(newest, batch), work| newest.take_in_within(batch, work))
+                .await?;
         }
         Ok(())
     }
 
     /// [`left_of`](klamm_log::log::clean::left_of).
-    pub(crate) async fn left_of(&mut self, batch: &Batch, newest: &Arc<Newest>, terms: &Arc<Terms>) -> Result<Left, StoreFault> {
+    pub(crate) async fn left_of(
+        &mut self,
+        batch: &Batch,
+        newest: &Arc<Newest>,
+        terms: &Arc<Terms>,
+    ) -> Result<Left, StoreFault> {
         if self.admit_inline(batch)
             && let Ok(left) = left_of_within(batch, newest, terms, &mut self.inline)
         {
             return Ok(left);
         }
         let state = (batch.clone(), Arc::clone(newest), Arc::clone(terms));
-        Ok(self.hand_over(state, |(batch, newest, terms), work| left_of_within(batch, newest, terms, work)).await?.1)
+        Ok(self
+            .hand_over(state, |(batch, newest, terms), work| {
+                left_of_within(batch, newest, terms, work)
+            })
+            .await?
+            .1)
     }
 
     /// [`find_time`].
@@ -97,12 +115,22 @@ impl<'a> Decoder<'a> {
         if let Ok(found) = find_time(batch, time, from, &mut self.inline) {
             return Ok(found);
         }
-        Ok(self.hand_over((batch.clone(), time, from), |(batch, time, from), work| find_time(batch, *time, *from, work)).await?.1)
+        Ok(self
+            .hand_over((batch.clone(), time, from), |(batch, time, from), work| {
+                find_time(batch, *time, *from, work)
+            })
+            .await?
+            .1)
     }
 
-    async fn hand_over<S: Send + 'static, T: Send + 'static>(&mut self, state: S, step: Step<S, T>) -> Result<(S, T), StoreFault> {
+    async fn hand_over<S: Send + 'static, T: Send + 'static>(
+        &mut self,
+        state: S,
+        step: Step<S, T>,
+    ) -> Result<(S, T), StoreFault> {
         (self.inline, self.bytes) = (Work::new(self.units), 0);
-        let (state, outcome, _) = self.offload.complete(Lane::Short, state, step).await.map_err(|_| StoreFault::Gone)?;
+        let (state, outcome, _) =
+            self.offload.complete(Lane::Short, state, step).await.map_err(|_| StoreFault::Gone)?;
         Ok((state, outcome))
     }
 }
@@ -117,15 +145,20 @@ mod tests {
     use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload};
     use std::pin::pin;
 
-    /// Four of these, with their headers, exceed what the cleaner may decode inline. All have the same key.
+    /// Four of these, with their headers, exceed what the cleaner may decode inline. All have the
+    /// same key.
     fn batch(offset: i64) -> Batch {
         let value = Bytes::from(vec![0; CLEANER_INLINE_BYTES as usize / 4]);
         let mut builder = BatchBuilder::new(Compression::None, None);
-        builder.push(Timestamp(0), &Payload { key: Some(Bytes::from("key")), value: Some(value), headers: Vec::new() });
+        builder.push(
+            Timestamp(0),
+            &Payload { key: Some(Bytes::from("key")), value: Some(value), headers: Vec::new() },
+        );
         builder.finish(Identity::NONE).stamp(Offset(offset), LeaderEpoch(0))
     }
 
-    /// Also returns whether `work` was handed over. The pool's only thread is busy during its first poll.
+    /// Also returns whether `work` was handed over. The pool's only thread is busy during its first
+    /// poll.
     async fn observe<T>(work: impl Future<Output = Result<T, StoreFault>>) -> (T, bool) {
         let (release, released) = std::sync::mpsc::channel::<()>();
         tokio::task::spawn_blocking(move || released.recv());
@@ -140,20 +173,39 @@ mod tests {
 
     #[test]
     fn the_cleaner_hands_over_cheap_batches_at_regular_intervals() {
-        let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).build().expect("it needs no resources");
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .max_blocking_threads(1)
+            .build()
+            .expect("it needs no resources");
         runtime.block_on(async {
             let decoding = Decoding { offload: Offload::new(None), searched: Limiter::new(0) };
-            let (mut decoder, mut newest) = (Decoder::for_cleaning(&decoding), Newest::new(1 << 20));
+            let (mut decoder, mut newest) =
+                (Decoder::for_cleaning(&decoding), Newest::new(1 << 20));
             for offset in 0..8 {
-                assert_eq!(observe(decoder.take_in(&mut newest, batch(offset))).await, ((), offset % 4 == 3), "offset {offset}");
+                assert_eq!(
+                    observe(decoder.take_in(&mut newest, batch(offset))).await,
+                    ((), offset % 4 == 3),
+                    "offset {offset}"
+                );
             }
-            let (wall, producers, newest) = (Timestamp(0), std::collections::BTreeSet::new(), Arc::new(newest));
-            let terms =
-                Terms { wall, delete_retention_ms: 0, keeps_tombstones: false, producers, segment_bytes: 1 << 20, key_bytes: 1 << 20 };
+            let (wall, producers, newest) =
+                (Timestamp(0), std::collections::BTreeSet::new(), Arc::new(newest));
+            let terms = Terms {
+                wall,
+                delete_retention_ms: 0,
+                keeps_tombstones: false,
+                producers,
+                segment_bytes: 1 << 20,
+                key_bytes: 1 << 20,
+            };
             let terms = Arc::new(terms);
             for offset in 0..8 {
                 let left = if offset == 7 { Left::Whole } else { Left::Nothing };
-                assert_eq!(observe(decoder.left_of(&batch(offset), &newest, &terms)).await, (left, offset % 4 == 3), "offset {offset}");
+                assert_eq!(
+                    observe(decoder.left_of(&batch(offset), &newest, &terms)).await,
+                    (left, offset % 4 == 3),
+                    "offset {offset}"
+                );
             }
         });
     }

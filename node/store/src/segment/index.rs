@@ -1,7 +1,9 @@
-//! The offset index and the time index of a segment, in Kafka's formats: sparse, rising, one entry about every `index.interval.bytes`.
+//! The offset index and the time index of a segment, in Kafka's formats: sparse, rising, one entry
+//! about every `index.interval.bytes`.
 //!
-//! An offset entry is (last offset of a batch, position where that batch begins); a time entry is (largest time so far, last offset of the batch that brought it).
-//! The active segment's indexes are written in steps, and their ends stay in memory. Everything else is searched in the files.
+//! An offset entry is (last offset of a batch, position where that batch begins); a time entry is
+//! (largest time so far, last offset of the batch that brought it). The active segment's indexes
+//! are written in steps, and their ends stay in memory. Everything else is searched in the files.
 
 use crate::format::names::Kind;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -64,7 +66,10 @@ impl TimeEntry {
 /// The offset as an index writes it. The core rolls before it would not fit (as Kafka does).
 pub(crate) fn relative(base: Offset, offset: Offset) -> u32 {
     let relative = offset.since(base);
-    assert!((0..=i64::from(i32::MAX)).contains(&relative), "offset {offset} does not fit the index of segment {base}");
+    assert!(
+        (0..=i64::from(i32::MAX)).contains(&relative),
+        "offset {offset} does not fit the index of segment {base}"
+    );
     u32::try_from(relative).expect("checked above")
 }
 
@@ -86,19 +91,36 @@ pub(crate) struct Tail {
 impl Tail {
     /// Of an empty segment.
     pub(crate) fn new(base: Offset) -> Self {
-        Self { base, offsets: Vec::new(), times: Vec::new(), offsets_written: 0, times_written: 0, trimmed: [0, 0], bytes_since_entry: 0 }
+        Self {
+            base,
+            offsets: Vec::new(),
+            times: Vec::new(),
+            offsets_written: 0,
+            times_written: 0,
+            trimmed: [0, 0],
+            bytes_since_entry: 0,
+        }
     }
 
     /// As the files have it. `None` where they contradict themselves or a segment of `bytes` bytes.
-    pub(crate) fn decode(base: Offset, mut offsets: Bytes, mut times: Bytes, bytes: u64) -> Option<Self> {
-        if !offsets.len().is_multiple_of(OFFSET_ENTRY) || !times.len().is_multiple_of(TIME_ENTRY) || offsets.is_empty() != times.is_empty()
+    pub(crate) fn decode(
+        base: Offset,
+        mut offsets: Bytes,
+        mut times: Bytes,
+        bytes: u64,
+    ) -> Option<Self> {
+        if !offsets.len().is_multiple_of(OFFSET_ENTRY)
+            || !times.len().is_multiple_of(TIME_ENTRY)
+            || offsets.is_empty() != times.is_empty()
         {
             return None;
         }
         let mut tail = Self::new(base);
         while !offsets.is_empty() {
             let entry = OffsetEntry::decode(&offsets.split_to(OFFSET_ENTRY));
-            let rises = tail.offsets.last().is_none_or(|last| last.relative < entry.relative && last.position < entry.position);
+            let rises = tail.offsets.last().is_none_or(|last| {
+                last.relative < entry.relative && last.position < entry.position
+            });
             if !rises || u64::from(entry.position) >= bytes {
                 return None;
             }
@@ -106,7 +128,11 @@ impl Tail {
         }
         while !times.is_empty() {
             let entry = TimeEntry::decode(&times.split_to(TIME_ENTRY));
-            if tail.times.last().is_some_and(|last| last.time >= entry.time || last.relative >= entry.relative) {
+            if tail
+                .times
+                .last()
+                .is_some_and(|last| last.time >= entry.time || last.relative >= entry.relative)
+            {
                 return None;
             }
             tail.times.push(entry);
@@ -115,22 +141,33 @@ impl Tail {
         Some(tail)
     }
 
-    /// What index files that a crash may have torn say for certain about the offsets below `limit`: their rising beginnings, up to the last time
-    /// entry there. The batch that it names may be followed by later timestamps, whose entries were lost.
+    /// What index files that a crash may have torn say for certain about the offsets below `limit`:
+    /// their rising beginnings, up to the last time entry there. The batch that it names may be
+    /// followed by later timestamps, whose entries were lost.
     pub(crate) fn decode_below(base: Offset, offsets: &[u8], times: &[u8], limit: Offset) -> Self {
         let mut tail = Self::new(base);
         // A lost write reads as zeros, also at the start of a file.
-        for entry in times.as_chunks::<TIME_ENTRY>().0.iter().map(|entry| TimeEntry::decode(entry)) {
-            let rises = tail.times.last().map_or(entry.time.0 > 0, |last| last.time < entry.time && last.relative < entry.relative);
+        for entry in times.as_chunks::<TIME_ENTRY>().0.iter().map(|entry| TimeEntry::decode(entry))
+        {
+            let rises = tail.times.last().map_or(entry.time.0 > 0, |last| {
+                last.time < entry.time && last.relative < entry.relative
+            });
             if !rises || base.plus(entry.relative.into()) >= limit {
                 break;
             }
             tail.times.push(entry);
         }
-        for entry in offsets.as_chunks::<OFFSET_ENTRY>().0.iter().map(|entry| OffsetEntry::decode(entry)) {
-            let rises =
-                tail.offsets.last().map_or(entry.position > 0, |last| last.relative < entry.relative && last.position < entry.position);
-            if !rises || tail.times.last().is_none_or(|newest| entry.relative > newest.relative && !mutant!(TornTimeIndexTrusted)) {
+        for entry in
+            offsets.as_chunks::<OFFSET_ENTRY>().0.iter().map(|entry| OffsetEntry::decode(entry))
+        {
+            let rises = tail.offsets.last().map_or(entry.position > 0, |last| {
+                last.relative < entry.relative && last.position < entry.position
+            });
+            if !rises
+                || tail.times.last().is_none_or(|newest| {
+                    entry.relative > newest.relative && !mutant!(TornTimeIndexTrusted)
+                })
+            {
                 break;
             }
             tail.offsets.push(entry);
@@ -140,17 +177,28 @@ impl Tail {
 
     /// Frees the written entries, except for the last few runs of `run` entries.
     pub(crate) fn trim(&mut self, run: usize) {
-        self.trimmed[0] += trim(&mut self.offsets, &mut self.offsets_written, RUNS_KEPT * run.max(1));
+        self.trimmed[0] +=
+            trim(&mut self.offsets, &mut self.offsets_written, RUNS_KEPT * run.max(1));
         self.trimmed[1] += trim(&mut self.times, &mut self.times_written, RUNS_KEPT * run.max(1));
     }
 
-    /// Takes in the batch at `position`: its segment's times and size, and an entry when one is due.
-    pub(crate) fn note(&mut self, segment: &mut Segment, header: &BatchHeader, position: u64, interval: u64) {
+    /// Takes in the batch at `position`: its segment's times and size, and an entry when one is
+    /// due.
+    pub(crate) fn note(
+        &mut self,
+        segment: &mut Segment,
+        header: &BatchHeader,
+        position: u64,
+        interval: u64,
+    ) {
         assert_eq!(segment.bytes, position, "a batch is noted where the segment ends");
         note_times(segment, header, position);
         if self.bytes_since_entry > interval {
             let position = u32::try_from(position).expect("a segment is below 4 GiB");
-            self.offsets.push(OffsetEntry { relative: relative(self.base, header.last_offset()), position });
+            self.offsets.push(OffsetEntry {
+                relative: relative(self.base, header.last_offset()),
+                position,
+            });
             self.note_time(segment);
             self.bytes_since_entry = 0;
         }
@@ -163,11 +211,15 @@ impl Tail {
         self.bytes_since_entry = u64::from(header.bytes);
     }
 
-    /// Adds the largest time, if no entry has it yet. A sealed segment ends with it, so that its largest time need not be searched.
+    /// Adds the largest time, if no entry has it yet. A sealed segment ends with it, so that its
+    /// largest time need not be searched.
     pub(crate) fn note_time(&mut self, segment: &Segment) {
         let newest = self.times.last().map_or(Timestamp::NONE, |last| last.time);
         if segment.max_timestamp > newest {
-            self.times.push(TimeEntry { time: segment.max_timestamp, relative: relative(self.base, segment.max_timestamp_offset) });
+            self.times.push(TimeEntry {
+                time: segment.max_timestamp,
+                relative: relative(self.base, segment.max_timestamp_offset),
+            });
         }
     }
 
@@ -233,7 +285,8 @@ impl Tail {
     }
 }
 
-/// Removes all but `kept` of the `written` entries at the front, once there are twice as many. Returns how many it has removed.
+/// Removes all but `kept` of the `written` entries at the front, once there are twice as many.
+/// Returns how many it has removed.
 fn trim<T>(entries: &mut Vec<T>, written: &mut usize, kept: usize) -> usize {
     if *written < 2 * kept {
         return 0;
@@ -255,8 +308,13 @@ fn note_times(segment: &mut Segment, header: &BatchHeader, position: u64) {
     }
 }
 
-/// How many entries of `size` bytes at the beginning of an index file satisfy `holds`, which holds up to some entry and not behind it; and the last that does.
-pub(crate) async fn search(file: &AnyFile, size: usize, holds: impl Fn(&[u8]) -> bool) -> io::Result<(u64, Option<Bytes>)> {
+/// How many entries of `size` bytes at the beginning of an index file satisfy `holds`, which holds
+/// up to some entry and not behind it; and the last that does.
+pub(crate) async fn search(
+    file: &AnyFile,
+    size: usize,
+    holds: impl Fn(&[u8]) -> bool,
+) -> io::Result<(u64, Option<Bytes>)> {
     let (mut low, mut high) = (0, file.size().await? / size as u64);
     let mut last = None;
     while high - low > BLOCK_ENTRIES {
@@ -268,7 +326,9 @@ pub(crate) async fn search(file: &AnyFile, size: usize, holds: impl Fn(&[u8]) ->
             high = middle;
         }
     }
-    let block = file.read_at(low * size as u64, usize::try_from(high - low).expect("a block") * size).await?;
+    let block = file
+        .read_at(low * size as u64, usize::try_from(high - low).expect("a block") * size)
+        .await?;
     for entry in block.chunks_exact(size) {
         if !holds(entry) {
             break;
@@ -283,13 +343,17 @@ mod tests {
     use super::*;
     use crate::contract::batch;
 
-    /// Indexes `count` batches of one record, whose timestamps are 1000 plus their offsets. Returns the files too.
+    /// Indexes `count` batches of one record, whose timestamps are 1000 plus their offsets. Returns
+    /// the files too.
     fn indexed(count: i64, run: Option<usize>) -> (Tail, Vec<u8>, Vec<u8>) {
-        let (mut tail, mut segment, mut files) = (Tail::new(Offset::ZERO), Segment::empty(Offset::ZERO), [Vec::new(), Vec::new()]);
+        let (mut tail, mut segment, mut files) =
+            (Tail::new(Offset::ZERO), Segment::empty(Offset::ZERO), [Vec::new(), Vec::new()]);
         for at in 0..count {
             let position = segment.bytes;
             tail.note(&mut segment, batch(at, 1, 1, 1000 + at, 1).header(), position, 0);
-            for (file, (position, bytes)) in files.iter_mut().zip([tail.unwritten_offsets(), tail.unwritten_times()]) {
+            for (file, (position, bytes)) in
+                files.iter_mut().zip([tail.unwritten_offsets(), tail.unwritten_times()])
+            {
                 assert_eq!(position, file.len() as u64);
                 file.extend_from_slice(&bytes);
             }
@@ -305,7 +369,12 @@ mod tests {
         let ((whole, offsets, times), trimmed) = (indexed(500, None), indexed(500, Some(2)));
         assert!((trimmed.1, trimmed.2) == (offsets, times));
         let tail = trimmed.0;
-        assert!(tail.offsets.len() < 16 && tail.times.len() < 16 && tail.has_floors(Offset(499)) && tail.has_floor_time(Timestamp(1499)));
+        assert!(
+            tail.offsets.len() < 16
+                && tail.times.len() < 16
+                && tail.has_floors(Offset(499))
+                && tail.has_floor_time(Timestamp(1499))
+        );
         for (offset, time) in (0..510).map(|at| (Offset(at), Timestamp(1000 + at))) {
             assert!(!tail.has_floors(offset) || tail.floors(offset) == whole.floors(offset));
             assert!(!tail.has_floor_time(time) || tail.floor_time(time) == whole.floor_time(time));
@@ -325,7 +394,13 @@ mod tests {
         assert_eq!(ends(&offsets, &with_hole(&times, 20 * TIME_ENTRY)), (Some(20), Some(20)));
         assert_eq!(ends(&with_hole(&offsets, 30 * OFFSET_ENTRY), &times), (Some(30), Some(79)));
         assert_eq!(ends(&offsets, &[]), (None, None));
-        assert_eq!(ends(&offsets, &[&[0; TIME_ENTRY], &times[TIME_ENTRY..]].concat()), (None, None));
-        assert_eq!(ends(&[&[0; OFFSET_ENTRY], &offsets[OFFSET_ENTRY..]].concat(), &times), (None, Some(79)));
+        assert_eq!(
+            ends(&offsets, &[&[0; TIME_ENTRY], &times[TIME_ENTRY..]].concat()),
+            (None, None)
+        );
+        assert_eq!(
+            ends(&[&[0; OFFSET_ENTRY], &offsets[OFFSET_ENTRY..]].concat(), &times),
+            (None, Some(79))
+        );
     }
 }

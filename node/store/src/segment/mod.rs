@@ -1,4 +1,5 @@
-//! Segments: their indexes, reading their batches, the cache of open files, and the segments of one log.
+//! Segments: their indexes, reading their batches, the cache of open files, and the segments of one
+//! log.
 
 pub(super) mod cache;
 pub(super) mod cursor;

@@ -1,6 +1,8 @@
-//! Deleted and replaced segments that stay open briefly, for fetch responses that refer to them. Their disk space is freed when they are closed.
+//! Deleted and replaced segments that stay open briefly, for fetch responses that refer to them.
+//! Their disk space is freed when they are closed.
 //!
-//! The store has no clock: age is counted in free-space checks, which the core requests once a second.
+//! The store has no clock: age is counted in free-space checks, which the core requests once a
+//! second.
 
 use klamm_log::store::Region;
 use klamm_protocol::collections::SortedMap;
@@ -32,7 +34,8 @@ struct Entry {
 /// The files, oldest first.
 pub(super) struct Retired {
     entries: VecDeque<Entry>,
-    /// How many regions of each segment, retired or not, are in responses that wait for a slow reader.
+    /// How many regions of each segment, retired or not, are in responses that wait for a slow
+    /// reader.
     awaited: SortedMap<SegmentId, usize>,
 }
 
@@ -44,13 +47,18 @@ impl Retired {
     pub(super) fn push(&mut self, segment: SegmentId, file: AnyFile, fs: AnyFs) {
         self.entries.push_back(Entry { segment, file, fs, checks: 0 });
         if self.entries.len() > RETIRED_FILES {
-            let unused = self.entries.iter().position(|entry| !self.awaited.contains_key(&entry.segment));
+            let unused =
+                self.entries.iter().position(|entry| !self.awaited.contains_key(&entry.segment));
             self.entries.remove(unused.unwrap_or(0));
         }
     }
 
     pub(super) fn get(&self, segment: SegmentId) -> Option<AnyFile> {
-        self.entries.iter().rev().find(|entry| entry.segment == segment).map(|entry| entry.file.clone())
+        self.entries
+            .iter()
+            .rev()
+            .find(|entry| entry.segment == segment)
+            .map(|entry| entry.file.clone())
     }
 
     pub(super) fn has_any_in(&self, fs: &AnyFs) -> bool {
@@ -59,13 +67,20 @@ impl Retired {
 
     /// Counts one free-space check of a directory.
     pub(super) fn count_check(&mut self, fs: &AnyFs) {
-        self.entries.iter_mut().filter(|entry| entry.fs.is_same(fs)).for_each(|entry| entry.checks += 1);
+        self.entries
+            .iter_mut()
+            .filter(|entry| entry.fs.is_same(fs))
+            .for_each(|entry| entry.checks += 1);
     }
 
     /// Takes out the directory's oldest file that is unused or has reached `max_checks`.
     pub(super) fn take_expired(&mut self, fs: &AnyFs, max_checks: u64) -> Option<AnyFile> {
         let at = self.entries.iter().position(|entry| {
-            let max = if self.awaited.contains_key(&entry.segment) { max_checks } else { max_checks.min(UNUSED_CHECKS) };
+            let max = if self.awaited.contains_key(&entry.segment) {
+                max_checks
+            } else {
+                max_checks.min(UNUSED_CHECKS)
+            };
             entry.fs.is_same(fs) && entry.checks >= max && !mutant!(DeletedFilesStayOpen)
         })?;
         self.entries.remove(at).map(|entry| entry.file)

@@ -73,7 +73,12 @@ impl Segments {
     }
 
     /// Of a log that recovery has made durable.
-    pub(crate) fn recovered(log: &Recovered, tail: Tail, snapshots: SortedSet<Offset>, compacted: Option<Compacted>) -> Self {
+    pub(crate) fn recovered(
+        log: &Recovered,
+        tail: Tail,
+        snapshots: SortedSet<Offset>,
+        compacted: Option<Compacted>,
+    ) -> Self {
         let (active, sealed) = log.segments.split_last().expect("a log has a segment");
         Self {
             sealed: sealed.iter().map(|segment| (segment.base, *segment)).collect(),
@@ -120,7 +125,10 @@ impl Segments {
 
     /// The sealed segments, and where each ends.
     pub(crate) fn sealed(&self) -> impl Iterator<Item = (Segment, Offset)> {
-        self.sealed.values().copied().zip(self.sealed.keys().skip(1).copied().chain([self.active.base]))
+        self.sealed
+            .values()
+            .copied()
+            .zip(self.sealed.keys().skip(1).copied().chain([self.active.base]))
     }
 
     /// All segments, and where each ends.
@@ -134,7 +142,10 @@ impl Segments {
             return Some((self.active, self.end));
         }
         let (_, segment) = self.sealed.range(..=offset).next_back()?;
-        Some((*segment, self.sealed.range(offset.plus(1)..).next().map_or(self.active.base, |(base, _)| *base)))
+        Some((
+            *segment,
+            self.sealed.range(offset.plus(1)..).next().map_or(self.active.base, |(base, _)| *base),
+        ))
     }
 
     pub(crate) fn contains(&self, base: Offset) -> bool {
@@ -148,12 +159,14 @@ impl Segments {
 
     /// Whether at least `count` segments begin at `offset` or above.
     pub(crate) fn has_at_least(&self, count: usize, offset: Offset) -> bool {
-        self.sealed.range(offset..).take(count).count() + usize::from(self.active.base >= offset) >= count
+        self.sealed.range(offset..).take(count).count() + usize::from(self.active.base >= offset)
+            >= count
     }
 
     /// What a cursor needs to know about one of the segments, which ends at `end`.
     pub(crate) fn span(&self, segment: &Segment, end: Offset) -> Span {
-        let (has_gaps, may_end_early) = (self.compacted.is_some(), Compacted::allows_gap_before(self.compacted, end));
+        let (has_gaps, may_end_early) =
+            (self.compacted.is_some(), Compacted::allows_gap_before(self.compacted, end));
         Span {
             base: segment.base,
             bytes: segment.bytes,
@@ -167,13 +180,23 @@ impl Segments {
     }
 
     pub(crate) fn cleaned_size(&self) -> CleanedSize {
-        let Some((compacted, from)) = self.compacted.zip(self.sealed.keys().next().copied()) else { return CleanedSize::default() };
+        let Some((compacted, from)) = self.compacted.zip(self.sealed.keys().next().copied()) else {
+            return CleanedSize::default();
+        };
         let until = compacted.gaps_below.min(self.active.base);
-        CleanedSize { from, until, bytes: self.sealed.range(..until).map(|(_, segment)| segment.bytes).sum() }
+        CleanedSize {
+            from,
+            until,
+            bytes: self.sealed.range(..until).map(|(_, segment)| segment.bytes).sum(),
+        }
     }
 
     /// Makes batches readable that were written to the active segment.
-    pub(crate) fn append<'a>(&mut self, headers: impl Iterator<Item = &'a BatchHeader>, index_interval: u64) {
+    pub(crate) fn append<'a>(
+        &mut self,
+        headers: impl Iterator<Item = &'a BatchHeader>,
+        index_interval: u64,
+    ) {
         for header in headers {
             let position = self.active.bytes;
             self.tail.note(&mut self.active, header, position, index_interval);
@@ -186,7 +209,8 @@ impl Segments {
     fn note_epoch(&mut self, epoch: LeaderEpoch, offset: Offset) {
         self.epoch = epoch;
         if self.epochs.latest() > Some(epoch) {
-            // A log whose records are all deleted can continue in an older epoch, after an unclean election.
+            // A log whose records are all deleted can continue in an older epoch, after an unclean
+            // election.
             self.epochs = Arc::default();
         }
         if self.epochs.latest() != Some(epoch) {
@@ -197,7 +221,8 @@ impl Segments {
         }
     }
 
-    /// Completes the active segment's time index. Returns the last entries of its layout file, if the next segment begins at `next_base`.
+    /// Completes the active segment's time index. Returns the last entries of its layout file, if
+    /// the next segment begins at `next_base`.
     pub(crate) fn finish_indexes(&mut self, next_base: Option<Offset>) -> Entries {
         let mut last = Entries::default();
         self.tail.note_time(&self.active);
@@ -215,7 +240,8 @@ impl Segments {
 
     /// Seals the active segment. The file of the next one has been created.
     pub(crate) fn roll(&mut self, at: Offset) {
-        // A round may have taken its files meanwhile, as those of the active segment. That round does not move the recovery point past it.
+        // A round may have taken its files meanwhile, as those of the active segment. That round
+        // does not move the recovery point past it.
         self.mark_dirty(Kind::Log);
         let sealed = replace(&mut self.active, Segment::empty(at));
         self.sealed.insert(sealed.base, sealed);
@@ -225,7 +251,11 @@ impl Segments {
 
     /// Removes the sealed segments that end at or below `offset`, and returns their base offsets.
     pub(crate) fn remove_below(&mut self, offset: Offset) -> Vec<Offset> {
-        let bases: Vec<Offset> = self.sealed().take_while(|(_, end)| *end <= offset).map(|(segment, _)| segment.base).collect();
+        let bases: Vec<Offset> = self
+            .sealed()
+            .take_while(|(_, end)| *end <= offset)
+            .map(|(segment, _)| segment.base)
+            .collect();
         self.dirty.retain(|(base, _)| bases.binary_search(base).is_err());
         for base in &bases {
             self.sealed.remove(base);
@@ -272,22 +302,43 @@ impl Segments {
 
     /// A round that covers all appends through the journal, and so syncs no file of the log.
     pub(crate) fn journal_round(&self) -> Round {
-        Round { end: self.end, epoch: self.epoch, active: self.active.base, sealed: false, files: SortedSet::new(), names: false }
+        Round {
+            end: self.end,
+            epoch: self.epoch,
+            active: self.active.base,
+            sealed: false,
+            files: SortedSet::new(),
+            names: false,
+        }
     }
 
     /// Begins a round that syncs everything.
     pub(crate) fn begin_round(&mut self) -> Round {
         let sealed = self.dirty.iter().any(|(base, _)| *base != self.active.base);
-        Round { sealed, files: self.take_dirty(), names: take(&mut self.names_dirty), ..self.journal_round() }
+        Round {
+            sealed,
+            files: self.take_dirty(),
+            names: take(&mut self.names_dirty),
+            ..self.journal_round()
+        }
     }
 
-    /// Begins a round that lets the recovery point move to the active segment; `None` if no sealed segment is dirty.
+    /// Begins a round that lets the recovery point move to the active segment; `None` if no sealed
+    /// segment is dirty.
     pub(crate) fn begin_sealed_round(&mut self) -> Option<Round> {
         let active = self.active.base;
-        // No file is synced twice at once: if the first sync fails, the second one finds nothing left to write, and succeeds.
+        // No file is synced twice at once: if the first sync fails, the second one finds nothing
+        // left to write, and succeeds.
         let files: SortedSet<_>;
         (files, self.dirty) = self.take_dirty().into_iter().partition(|(base, _)| *base != active);
-        (!files.is_empty()).then_some(Round { end: active, epoch: self.epoch, active, sealed: true, files, names: self.names_dirty })
+        (!files.is_empty()).then_some(Round {
+            end: active,
+            epoch: self.epoch,
+            active,
+            sealed: true,
+            files,
+            names: self.names_dirty,
+        })
     }
 
     pub(crate) fn set_synced(&mut self, end: Offset) {
@@ -319,7 +370,10 @@ mod tests {
     #[test]
     fn only_whole_sealed_segments_are_removed() {
         let mut segments = three_segments();
-        assert_eq!(segments.floor(Offset(19)).map(|(segment, end)| (segment.base.0, end.0)), Some((10, 20)));
+        assert_eq!(
+            segments.floor(Offset(19)).map(|(segment, end)| (segment.base.0, end.0)),
+            Some((10, 20))
+        );
         assert_eq!(segments.remove_below(Offset(19)), [Offset(0)]);
         assert_eq!(segments.floor(Offset(9)), None);
         assert_eq!(segments.remove_below(Offset(99)), [Offset(10)]);
@@ -333,7 +387,10 @@ mod tests {
         assert_eq!((bases(&sealed), sealed.end), (vec![0, 10], Offset(20)));
         assert!(segments.begin_sealed_round().is_none());
         let rest = segments.begin_round();
-        assert_eq!((bases(&rest), rest.end, rest.sealed, rest.names), (vec![20], Offset(30), false, true));
+        assert_eq!(
+            (bases(&rest), rest.end, rest.sealed, rest.names),
+            (vec![20], Offset(30), false, true)
+        );
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! Iterates over the batch headers of a segment file, reading in chunks. Records are read only to verify a checksum.
+//! Iterates over the batch headers of a segment file, reading in chunks. Records are read only to
+//! verify a checksum.
 
 use crate::pacer::Pacer;
 use bytes::Bytes;
@@ -22,7 +23,8 @@ pub(crate) enum Unreadable {
     Bad(BadBatch),
     /// The file ends before the batch does.
     Cut,
-    /// The segment ends although the next one starts later: it was shortened, or a segment is missing.
+    /// The segment ends although the next one starts later: it was shortened, or a segment is
+    /// missing.
     Missing { until: Offset },
     /// The offsets of a batch do not fit its position. The previous batch ends at `after`.
     Astray { base: Offset, after: Offset },
@@ -38,7 +40,11 @@ impl fmt::Display for Unreadable {
             Self::Cut => write!(f, "the file ends in the middle of a batch"),
             Self::Missing { until } => write!(f, "the batches up to offset {until} are missing"),
             Self::Astray { base, after } => {
-                write!(f, "a batch has base offset {base}, which does not fit its position after offset {after}")
+                write!(
+                    f,
+                    "a batch has base offset {base}, which does not fit its position after offset \
+                     {after}"
+                )
             }
             Self::Epoch(epoch) => write!(f, "the batch there has the wrong leader epoch, {epoch}"),
         }
@@ -82,7 +88,8 @@ impl Window {
         self.chunk = chunk;
     }
 
-    /// The header of the batch at `position`, which ends within the limit. Its checksum is not looked at.
+    /// The header of the batch at `position`, which ends within the limit. Its checksum is not
+    /// looked at.
     pub(crate) async fn header(&mut self, position: u64) -> Result<BatchHeader, Unreadable> {
         if position + HEADER_BYTES as u64 > self.limit {
             return Err(Unreadable::Cut);
@@ -105,8 +112,14 @@ impl Window {
         Ok(header)
     }
 
-    /// Verifies the batch at `position`, which must still have `header`, and adds its bytes to `region`. It holds one chunk at a time.
-    pub(crate) async fn verify(&mut self, position: u64, header: &BatchHeader, region: &mut Checksum) -> Result<(), Unreadable> {
+    /// Verifies the batch at `position`, which must still have `header`, and adds its bytes to
+    /// `region`. It holds one chunk at a time.
+    pub(crate) async fn verify(
+        &mut self,
+        position: u64,
+        header: &BatchHeader,
+        region: &mut Checksum,
+    ) -> Result<(), Unreadable> {
         let head = self.bytes(position, HEADER_BYTES).await?;
         let again = BatchHeader::read(&head).map_err(Unreadable::Bad)?;
         if again != *header {
@@ -129,7 +142,8 @@ impl Window {
         let (mut at, mut checksum) = (position + CRC_FROM as u64, Checksum::default());
         while at < end {
             let buffered = self.at..self.at + self.bytes.len() as u64;
-            let piece_end = if buffered.contains(&at) { buffered.end } else { at + piece_bytes as u64 };
+            let piece_end =
+                if buffered.contains(&at) { buffered.end } else { at + piece_bytes as u64 };
             let len = usize::try_from(piece_end.min(end) - at).expect("a batch is below 4 GiB");
             let piece = self.bytes(at, len).await?;
             checksum.update(&piece);

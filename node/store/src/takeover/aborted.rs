@@ -1,4 +1,5 @@
-//! Checks the entries of Kafka's transaction indexes, which have no checksum, against the batches that they name.
+//! Checks the entries of Kafka's transaction indexes, which have no checksum, against the batches
+//! that they name.
 
 use crate::format::inventory::Inventory;
 use crate::format::names::Kind;
@@ -15,14 +16,25 @@ use std::sync::Arc;
 const READ_BYTES: usize = 8 << 10;
 
 /// Whether the log confirms every entry.
-pub(super) async fn is_confirmed(fs: &AnyFs, folder: &str, inventory: &Inventory, aborted: &Aborted) -> io::Result<bool> {
+pub(super) async fn is_confirmed(
+    fs: &AnyFs,
+    folder: &str,
+    inventory: &Inventory,
+    aborted: &Aborted,
+) -> io::Result<bool> {
     let mut stable = Offset::ZERO;
     for entry in aborted.iter() {
-        let marker = batch_at(fs, folder, inventory, entry.last).await?.as_ref().and_then(Marker::of);
+        let marker =
+            batch_at(fs, folder, inventory, entry.last).await?.as_ref().and_then(Marker::of);
         // Retention or compaction may have removed it.
-        let first = batch_at(fs, folder, inventory, entry.first).await?.map(|batch| *batch.header());
-        let is_confirmed = marker.is_some_and(|marker| marker.producer == entry.producer && !marker.is_commit)
-            && first.is_none_or(|it| (it.base_offset, it.producer_id) == (entry.first, entry.producer) && !it.is_control())
+        let first =
+            batch_at(fs, folder, inventory, entry.first).await?.map(|batch| *batch.header());
+        let is_confirmed = marker
+            .is_some_and(|marker| marker.producer == entry.producer && !marker.is_commit)
+            && first.is_none_or(|it| {
+                (it.base_offset, it.producer_id) == (entry.first, entry.producer)
+                    && !it.is_control()
+            })
             && stable <= entry.first;
         if !is_confirmed {
             return Ok(false);
@@ -33,8 +45,15 @@ pub(super) async fn is_confirmed(fs: &AnyFs, folder: &str, inventory: &Inventory
 }
 
 /// The batch that holds `offset`, if it is there and intact.
-async fn batch_at(fs: &AnyFs, folder: &str, inventory: &Inventory, offset: Offset) -> io::Result<Option<Batch>> {
-    let Some((&base, &bytes)) = inventory.logs.range(..=offset).next_back() else { return Ok(None) };
+async fn batch_at(
+    fs: &AnyFs,
+    folder: &str,
+    inventory: &Inventory,
+    offset: Offset,
+) -> io::Result<Option<Batch>> {
+    let Some((&base, &bytes)) = inventory.logs.range(..=offset).next_back() else {
+        return Ok(None);
+    };
     let span = Span {
         base,
         bytes,
@@ -45,7 +64,12 @@ async fn batch_at(fs: &AnyFs, folder: &str, inventory: &Inventory, offset: Offse
         synced: None,
         epochs: Arc::default(),
     };
-    let mut cursor = Cursor::new(fs.open(&Kind::Log.path(folder, base), Open::Existing).await?, Layout::new(base, None), span, READ_BYTES);
+    let mut cursor = Cursor::new(
+        fs.open(&Kind::Log.path(folder, base), Open::Existing).await?,
+        Layout::new(base, None),
+        span,
+        READ_BYTES,
+    );
     let index = if_found(fs.open(&Kind::Offsets.path(folder, base), Open::Existing).await)?;
     let read = async {
         if let Some(index) = index {

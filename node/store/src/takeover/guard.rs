@@ -1,6 +1,8 @@
-//! An empty file that keeps Apache Kafka from starting on klamm's directories until they are prepared for it (docs/adr/0013).
+//! An empty file that keeps Apache Kafka from starting on klamm's directories until they are
+//! prepared for it (docs/adr/0013).
 //!
-//! Kafka opens the metadata log first, and stops at a swap file whose name is not an offset. Its error message quotes the name.
+//! Kafka opens the metadata log first, and stops at a swap file whose name is not an offset. Its
+//! error message quotes the name.
 
 use crate::format::io::{remove_if_there, sync_dir};
 use klamm_config::quorum::METADATA_FOLDER;
@@ -11,12 +13,15 @@ use std::time::Duration;
 const FILE: &str = "first-run-klamm-prepare-for-kafka.swap";
 const RETRY: Duration = Duration::from_millis(500);
 
-/// Creates the file, as soon as a directory has the metadata log and space for it. The node must hold their locks.
+/// Creates the file, as soon as a directory has the metadata log and space for it. The node must
+/// hold their locks.
 pub async fn keep_kafka_out<F: Fs>(dirs: Vec<F>) {
     let dirs: Vec<AnyFs> = dirs.into_iter().map(AnyFs::new).collect();
     loop {
         for fs in &dirs {
-            if fs.open(&format!("{METADATA_FOLDER}/{FILE}"), Open::Empty).await.is_ok() && sync_dir(fs, METADATA_FOLDER).await.is_ok() {
+            if fs.open(&format!("{METADATA_FOLDER}/{FILE}"), Open::Empty).await.is_ok()
+                && sync_dir(fs, METADATA_FOLDER).await.is_ok()
+            {
                 return;
             }
         }

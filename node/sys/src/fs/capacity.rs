@@ -4,9 +4,11 @@ use super::Space;
 use std::io;
 use std::path::Path;
 
-/// With fewer free inodes a file system counts as full, so that the rest is left for the metadata log and the checkpoints.
+/// With fewer free inodes a file system counts as full, so that the rest is left for the metadata
+/// log and the checkpoints.
 const INODES_RESERVED: u64 = 64;
-/// Stands for the size of a file system that reports none, such as ramfs. Only a failed write shows that it is full.
+/// Stands for the size of a file system that reports none, such as ramfs. Only a failed write shows
+/// that it is full.
 const UNKNOWN_BYTES: u64 = 1 << 50;
 
 /// A total of zero means that the file system has no fixed limit.
@@ -32,7 +34,11 @@ impl Capacity {
 
     /// The bytes that can be used.
     pub(super) fn space(self) -> Space {
-        let space = if self.bytes.total == 0 { Space { total: UNKNOWN_BYTES, free: UNKNOWN_BYTES } } else { self.bytes };
+        let space = if self.bytes.total == 0 {
+            Space { total: UNKNOWN_BYTES, free: UNKNOWN_BYTES }
+        } else {
+            self.bytes
+        };
         if self.lacks_inodes() { Space { free: 0, ..space } } else { space }
     }
 }
@@ -42,7 +48,12 @@ mod tests {
     use super::*;
 
     fn free_bytes(bytes: (u64, u64), inodes: (u64, u64)) -> u64 {
-        Capacity { bytes: Space { total: bytes.0, free: bytes.1 }, inodes: Space { total: inodes.0, free: inodes.1 } }.space().free
+        Capacity {
+            bytes: Space { total: bytes.0, free: bytes.1 },
+            inodes: Space { total: inodes.0, free: inodes.1 },
+        }
+        .space()
+        .free
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! An [`Fs`] and its files behind trait objects, so that the store is compiled once and not for each implementation.
+//! An [`Fs`] and its files behind trait objects, so that the store is compiled once and not for
+//! each implementation.
 
 use super::{Entry, File, Fs, Open, Space};
 use bytes::Bytes;
@@ -40,12 +41,16 @@ impl AnyFs {
     }
 
     /// See [`Fs::together`].
-    pub async fn together<T, W>(&self, work: impl FnOnce(Self) -> W + Send + 'static) -> io::Result<T>
+    pub async fn together<T, W>(
+        &self,
+        work: impl FnOnce(Self) -> W + Send + 'static,
+    ) -> io::Result<T>
     where
         T: Send + 'static,
         W: Future<Output = io::Result<T>> + Send + 'static,
     {
-        let work: Work = Box::new(|fs| Box::pin(async { Ok(Box::new(work(fs).await?) as Box<dyn Any + Send>) }));
+        let work: Work =
+            Box::new(|fs| Box::pin(async { Ok(Box::new(work(fs).await?) as Box<dyn Any + Send>) }));
         Ok(*self.0.together(work).await?.downcast().expect("the work returned this type"))
     }
 }

@@ -1,5 +1,6 @@
-//! The lock on a log directory. It excludes both Kafka, which takes an `fcntl` record lock, and klamm, whose first release takes only `flock`.
-//! On a local Linux file system the two kinds do not conflict with each other, so both are taken.
+//! The lock on a log directory. It excludes both Kafka, which takes an `fcntl` record lock, and
+//! klamm, whose first release takes only `flock`. On a local Linux file system the two kinds do not
+//! conflict with each other, so both are taken.
 
 use klamm_protocol::collections::SortedSet;
 use rustix::fs::{FlockOperation, fcntl_lock};
@@ -10,8 +11,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Device and inode of the files that this process has locked. Closing any descriptor of a file releases the process's record lock on it, so
-/// such a file must not be opened a second time.
+/// Device and inode of the files that this process has locked. Closing any descriptor of a file
+/// releases the process's record lock on it, so such a file must not be opened a second time.
 static HELD: Mutex<SortedSet<(u64, u64)>> = Mutex::new(SortedSet::new());
 
 /// A held lock; dropping it unlocks.
@@ -37,7 +38,8 @@ impl Lock {
             outcome => outcome?,
         }
         match file.try_lock() {
-            // On NFS the two kinds do conflict, so the obstacle may be our own record lock. There `flock` alone excludes both.
+            // On NFS the two kinds do conflict, so the obstacle may be our own record lock. There
+            // `flock` alone excludes both.
             Err(TryLockError::WouldBlock) => {
                 fcntl_lock(&file, FlockOperation::NonBlockingUnlock)?;
                 file.try_lock()?;

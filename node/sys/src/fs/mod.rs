@@ -1,10 +1,13 @@
-//! The file system interface that the store uses, and its real implementation. The simulator provides an `Fs` that injects faults.
+//! The file system interface that the store uses, and its real implementation. The simulator
+//! provides an `Fs` that injects faults.
 //!
-//! Paths are relative to one log directory, use `/` as the separator, and never contain `..`. Nothing is durable until it is synced: a
-//! file's contents and length by `File::sync`, and directory entries (created, renamed, removed) by `Fs::sync_dir`.
+//! Paths are relative to one log directory, use `/` as the separator, and never contain `..`.
+//! Nothing is durable until it is synced: a file's contents and length by `File::sync`, and
+//! directory entries (created, renamed, removed) by `Fs::sync_dir`.
 //!
-//! The real implementation retries two errors that are not disk failures: running out of file descriptors (`shortage`), and a full disk if
-//! the write may use the spare space (`spare`). It keeps no error state. Other users get no access to what it creates (`private`).
+//! The real implementation retries two errors that are not disk failures: running out of file
+//! descriptors (`shortage`), and a full disk if the write may use the spare space (`spare`). It
+//! keeps no error state. Other users get no access to what it creates (`private`).
 
 #[cfg(not(madsim))]
 mod capacity;
@@ -63,14 +66,19 @@ pub struct Entry {
 
 /// The files below one log directory.
 ///
-/// A full disk is `ErrorKind::StorageFull` or `QuotaExceeded`. All futures may be dropped before their end only together with the whole store.
+/// A full disk is `ErrorKind::StorageFull` or `QuotaExceeded`. All futures may be dropped before
+/// their end only together with the whole store.
 pub trait Fs: Clone + Send + Sync + 'static {
     /// An open file.
     type File: File;
 
-    /// Does `work` at one go: where each of its steps would cost a hand-over to another thread, all of it costs one. It is given these files to work on,
-    /// must wait for nothing but them, and must not give any of them away.
-    fn together<T, W>(&self, work: impl FnOnce(Self) -> W + Send + 'static) -> impl Future<Output = io::Result<T>> + Send
+    /// Does `work` at one go: where each of its steps would cost a hand-over to another thread, all
+    /// of it costs one. It is given these files to work on, must wait for nothing but them, and
+    /// must not give any of them away.
+    fn together<T, W>(
+        &self,
+        work: impl FnOnce(Self) -> W + Send + 'static,
+    ) -> impl Future<Output = io::Result<T>> + Send
     where
         T: Send + 'static,
         W: Future<Output = io::Result<T>> + Send,
@@ -94,13 +102,15 @@ pub trait Fs: Clone + Send + Sync + 'static {
     fn sync_dir(&self, path: &str) -> impl Future<Output = io::Result<()>> + Send;
     /// How large the file system is.
     fn space(&self) -> impl Future<Output = io::Result<Space>> + Send;
-    /// Makes the file `path` if need be and locks it against other processes, until the last handle of it is dropped. `WouldBlock` if another holds it.
+    /// Makes the file `path` if need be and locks it against other processes, until the last handle
+    /// of it is dropped. `WouldBlock` if another holds it.
     fn lock(&self, path: &str) -> impl Future<Output = io::Result<Self::File>> + Send;
     /// When a file was last written, if that is known.
     fn modified(&self, _path: &str) -> impl Future<Output = Option<Timestamp>> + Send {
         async { None }
     }
-    /// Sets some space aside, if there is enough, for the writes that a node needs to recover from a full disk.
+    /// Sets some space aside, if there is enough, for the writes that a node needs to recover from
+    /// a full disk.
     fn keep_spare(&self) -> impl Future<Output = ()> + Send {
         async {}
     }
@@ -108,11 +118,13 @@ pub trait Fs: Clone + Send + Sync + 'static {
     fn make_private(&self, _names: Vec<String>) -> impl Future<Output = ()> + Send {
         async {}
     }
-    /// Opens an existing segment to restore acknowledged records. Unlike new records, these may use the space that was set aside.
+    /// Opens an existing segment to restore acknowledged records. Unlike new records, these may use
+    /// the space that was set aside.
     fn open_to_restore(&self, path: &str) -> impl Future<Output = io::Result<Self::File>> + Send {
         self.open(path, Open::Existing)
     }
-    /// A monotonic clock that times the disk's operations. While it stands still, bulk work does not yield to commits.
+    /// A monotonic clock that times the disk's operations. While it stands still, bulk work does
+    /// not yield to commits.
     fn clock(&self) -> Duration {
         Duration::ZERO
     }
@@ -120,9 +132,11 @@ pub trait Fs: Clone + Send + Sync + 'static {
 
 /// A handle of an open file; the file is closed with its last clone.
 pub trait File: Clone + Send + Sync + 'static {
-    /// Writes the pieces one behind the other from byte `at`. After an error any part of them may be there.
+    /// Writes the pieces one behind the other from byte `at`. After an error any part of them may
+    /// be there.
     fn write_at(&self, at: u64, pieces: &[Bytes]) -> impl Future<Output = io::Result<()>> + Send;
-    /// Like `write_at`, at the end of a file that keeps growing. It may allocate disk space beyond the new end.
+    /// Like `write_at`, at the end of a file that keeps growing. It may allocate disk space beyond
+    /// the new end.
     fn append_at(&self, at: u64, pieces: &[Bytes]) -> impl Future<Output = io::Result<()>> + Send {
         self.write_at(at, pieces)
     }
@@ -132,7 +146,8 @@ pub trait File: Clone + Send + Sync + 'static {
     fn set_len(&self, len: u64) -> impl Future<Output = io::Result<()>> + Send;
     /// Makes bytes and length durable (`fdatasync`).
     fn sync(&self) -> impl Future<Output = io::Result<()>> + Send;
-    /// Whether `len` bytes from byte `at` can be read without waiting for the disk, as far as that can be told at once.
+    /// Whether `len` bytes from byte `at` can be read without waiting for the disk, as far as that
+    /// can be told at once.
     fn is_warm(&self, _at: u64, _len: usize) -> bool {
         true
     }
@@ -140,7 +155,8 @@ pub trait File: Clone + Send + Sync + 'static {
     fn warm(&self, _at: u64, _len: usize) -> impl Future<Output = io::Result<()>> + Send {
         async { Ok(()) }
     }
-    /// A hint to begin writing these bytes to the disk. It makes nothing durable, and the next sync reports any error.
+    /// A hint to begin writing these bytes to the disk. It makes nothing durable, and the next sync
+    /// reports any error.
     fn start_writeback(&self, _at: u64, _len: u64) {}
     /// A hint to drop these bytes from the page cache, unless they are unsynced.
     fn evict(&self, _at: u64, _len: u64) {}
@@ -184,17 +200,20 @@ mod real {
     use std::time::{Duration, Instant, UNIX_EPOCH};
     use tracing::warn;
 
-    /// Reads up to this size are tried in place, if the page cache has them; larger ones go to a thread at once.
+    /// Reads up to this size are tried in place, if the page cache has them; larger ones go to a
+    /// thread at once.
     const READ_IN_PLACE_BYTES: usize = 64 << 10;
     /// Larger writes leave the directory's other operations to another thread.
     const WRITE_IN_PLACE_BYTES: usize = 64 << 10;
-    /// A range is taken for cached by a look at one byte in so many: the kernel reads ahead, and drops, in about such steps.
+    /// A range is taken for cached by a look at one byte in so many: the kernel reads ahead, and
+    /// drops, in about such steps.
     const PROBE_BYTES: usize = 128 << 10;
     /// How many pieces one `pwritev` takes (`IOV_MAX`).
     const PIECES_PER_WRITE: usize = 1024;
 
-    /// A folder of the real file system. What may wait for the disk runs on blocking threads that only its clones share. Small writes into the page cache
-    /// run in place, since each log directory has threads of its own.
+    /// A folder of the real file system. What may wait for the disk runs on blocking threads that
+    /// only its clones share. Small writes into the page cache run in place, since each log
+    /// directory has threads of its own.
     #[derive(Clone, Debug)]
     pub struct Disk {
         root: PathBuf,
@@ -250,8 +269,16 @@ mod real {
         #[must_use]
         pub fn as_is(root: impl Into<PathBuf>) -> Self {
             let root = root.into();
-            let (spare, from) = (Arc::new(Spare::new(&root)), Thread::Shared(Arc::new(Threads::new())));
-            Self { root, from, syncs: Arc::default(), spare, seems_full: Arc::default(), lacks_inodes: Arc::default() }
+            let (spare, from) =
+                (Arc::new(Spare::new(&root)), Thread::Shared(Arc::new(Threads::new())));
+            Self {
+                root,
+                from,
+                syncs: Arc::default(),
+                spare,
+                seems_full: Arc::default(),
+                lacks_inodes: Arc::default(),
+            }
         }
 
         /// How long the syncs of its files took.
@@ -260,7 +287,8 @@ mod real {
             Arc::clone(&self.syncs)
         }
 
-        /// For `klamm dev --chaos`: until the result is dropped, every operation that needs a blocking thread hangs. That includes all syncs.
+        /// For `klamm dev --chaos`: until the result is dropped, every operation that needs a
+        /// blocking thread hangs. That includes all syncs.
         pub fn stall(&self) -> impl Send + use<> {
             if let Thread::Shared(threads) = &self.from { Some(threads.occupy()) } else { None }
         }
@@ -277,11 +305,20 @@ mod real {
 
         fn handle(&self, file: Arc<fs::File>, claim: Claim, lock: Option<Lock>) -> DiskFile {
             let release = lock.map(Release::Unlock).or_else(|| match &self.from {
-                Thread::Shared(threads) => Some(Release::Close(Closer::new(Arc::clone(&file), Arc::clone(threads)))),
+                Thread::Shared(threads) => {
+                    Some(Release::Close(Closer::new(Arc::clone(&file), Arc::clone(threads))))
+                }
                 Thread::Waiting => None,
             });
             let (from, spare) = (self.from.clone(), Arc::clone(&self.spare));
-            DiskFile { file, from, syncs: self.syncs(), spare, claim, _release: release.map(Arc::new) }
+            DiskFile {
+                file,
+                from,
+                syncs: self.syncs(),
+                spare,
+                claim,
+                _release: release.map(Arc::new),
+            }
         }
     }
 
@@ -294,23 +331,34 @@ mod real {
 
     impl Thread {
         /// Runs `work` on a thread that may wait.
-        async fn wait<T: Send + 'static>(&self, work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+        async fn wait<T: Send + 'static>(
+            &self,
+            work: impl FnOnce() -> io::Result<T> + Send + 'static,
+        ) -> io::Result<T> {
             match self {
                 Self::Shared(threads) => threads.run(work).await,
                 Self::Waiting => work(),
             }
         }
 
-        /// Like `wait`, for work that a client may be waiting for: it avoids the hand-off to another thread where that is possible.
-        async fn wait_here<T: Send + 'static>(&self, work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+        /// Like `wait`, for work that a client may be waiting for: it avoids the hand-off to
+        /// another thread where that is possible.
+        async fn wait_here<T: Send + 'static>(
+            &self,
+            work: impl FnOnce() -> io::Result<T> + Send + 'static,
+        ) -> io::Result<T> {
             match self {
                 Self::Shared(threads) => threads.run_here(work).await,
                 Self::Waiting => work(),
             }
         }
 
-        /// Like `wait`, for work that opens a file: it is retried until a descriptor is available. The thread is released between attempts.
-        async fn wait_to_open<T: Send + 'static>(&self, mut work: impl Fn() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+        /// Like `wait`, for work that opens a file: it is retried until a descriptor is available.
+        /// The thread is released between attempts.
+        async fn wait_to_open<T: Send + 'static>(
+            &self,
+            mut work: impl Fn() -> io::Result<T> + Send + 'static,
+        ) -> io::Result<T> {
             loop {
                 let attempt = move || match work() {
                     Err(error) if shortage::relieve(&error) => Ok(ControlFlow::Continue(work)),
@@ -328,14 +376,19 @@ mod real {
     fn at_once<T>(work: impl Future<Output = T>) -> T {
         match pin!(work).poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(outcome) => outcome,
-            Poll::Pending => unreachable!("work on files alone, on a thread that may wait, is never pending"),
+            Poll::Pending => {
+                unreachable!("work on files alone, on a thread that may wait, is never pending")
+            }
         }
     }
 
     impl Fs for Disk {
         type File = DiskFile;
 
-        async fn together<T, W>(&self, work: impl FnOnce(Self) -> W + Send + 'static) -> io::Result<T>
+        async fn together<T, W>(
+            &self,
+            work: impl FnOnce(Self) -> W + Send + 'static,
+        ) -> io::Result<T>
         where
             T: Send + 'static,
             W: Future<Output = io::Result<T>> + Send,
@@ -355,10 +408,16 @@ mod real {
         async fn open(&self, path: &str, how: Open) -> io::Result<DiskFile> {
             let (claim, path, spare) = (Claim::of(path), self.path(path), Arc::clone(&self.spare));
             let mut options = private::file();
-            options.create_new(how == Open::New).create(how == Open::Empty).truncate(how == Open::Empty);
+            options
+                .create_new(how == Open::New)
+                .create(how == Open::Empty)
+                .truncate(how == Open::Empty);
             // Deleting the records of an active segment needs a new, empty one.
             let claim_to_create = if claim == Claim::Nothing { Claim::Half } else { claim };
-            let file = self.from.wait_to_open(move || spare.retry(claim_to_create, || options.open(&path))).await?;
+            let file = self
+                .from
+                .wait_to_open(move || spare.retry(claim_to_create, || options.open(&path)))
+                .await?;
             Ok(self.handle(Arc::new(file), claim, None))
         }
 
@@ -383,13 +442,25 @@ mod real {
 
         async fn remove_dir(&self, path: &str) -> io::Result<()> {
             let path = self.path(path);
-            self.from.wait(move || if path.is_symlink() { fs::remove_file(path) } else { fs::remove_dir(path) }).await
+            self.from
+                .wait(
+                    move || {
+                        if path.is_symlink() { fs::remove_file(path) } else { fs::remove_dir(path) }
+                    },
+                )
+                .await
         }
 
         async fn list(&self, folder: &str) -> io::Result<Vec<Entry>> {
             let (path, is_root) = (self.path(folder), folder.is_empty());
             let entries = self.from.wait_to_open(move || list(&path, is_root)).await;
-            entries.map_err(|error| if is_root { error } else { io::Error::new(error.kind(), format!("cannot list {folder}: {error}")) })
+            entries.map_err(|error| {
+                if is_root {
+                    error
+                } else {
+                    io::Error::new(error.kind(), format!("cannot list {folder}: {error}"))
+                }
+            })
         }
 
         async fn sync_dir(&self, path: &str) -> io::Result<()> {
@@ -400,16 +471,30 @@ mod real {
         async fn space(&self) -> io::Result<Space> {
             let root = self.root.clone();
             let capacity = self.from.wait(move || Capacity::of(&root)).await?;
-            let (space, lacked_inodes) = (capacity.space(), self.lacks_inodes.swap(capacity.lacks_inodes(), Ordering::Relaxed));
+            let (space, lacked_inodes) = (
+                capacity.space(),
+                self.lacks_inodes.swap(capacity.lacks_inodes(), Ordering::Relaxed),
+            );
             if capacity.lacks_inodes() && !lacked_inodes {
-                warn!("log directory {} is running out of inodes, so it counts as full; delete files or topics there", self.root.display());
+                warn!(
+                    "log directory {} is running out of inodes, so it counts as full; delete \
+                     files or topics there",
+                    self.root.display()
+                );
             }
-            Ok(if self.seems_full.load(Ordering::Relaxed) { Space { free: 0, ..space } } else { space })
+            Ok(if self.seems_full.load(Ordering::Relaxed) {
+                Space { free: 0, ..space }
+            } else {
+                space
+            })
         }
 
         async fn lock(&self, path: &str) -> io::Result<DiskFile> {
             let (path, spare) = (self.path(path), Arc::clone(&self.spare));
-            let lock = self.from.wait_to_open(move || spare.retry(Claim::All, || Lock::acquire(&path))).await?;
+            let lock = self
+                .from
+                .wait_to_open(move || spare.retry(Claim::All, || Lock::acquire(&path)))
+                .await?;
             Ok(self.handle(lock.file(), Claim::All, Some(lock)))
         }
 
@@ -429,14 +514,21 @@ mod real {
             if !self.spare.is_complete() {
                 let (root, spare) = (self.root.clone(), Arc::clone(&self.spare));
                 // The next call tries again; a failing disk is reported by the writes that matter.
-                let _ = self.from.wait(move || spare.replenish(Capacity::of(&root)?.space().free)).await;
+                let _ = self
+                    .from
+                    .wait(move || spare.replenish(Capacity::of(&root)?.space().free))
+                    .await;
             }
         }
 
         async fn make_private(&self, names: Vec<String>) {
             let root = self.root.clone();
             if let Err(error) = self.from.wait(move || make_private(&root, names)).await {
-                warn!("other users may be able to read {}: {error}; run `chmod -R o=` on it as its owner", self.root.display());
+                warn!(
+                    "other users may be able to read {}: {error}; run `chmod -R o=` on it as its \
+                     owner",
+                    self.root.display()
+                );
             }
         }
     }
@@ -447,7 +539,8 @@ mod real {
             if len <= WRITE_IN_PLACE_BYTES {
                 return self.spare.retry(self.claim, || write_all(&self.file, at, pieces));
             }
-            let (file, spare, claim, pieces) = (Arc::clone(&self.file), Arc::clone(&self.spare), self.claim, pieces.to_vec());
+            let (file, spare, claim, pieces) =
+                (Arc::clone(&self.file), Arc::clone(&self.spare), self.claim, pieces.to_vec());
             let write = move || {
                 if is_append {
                     preallocate::before_append(&file, at, len as u64);
@@ -481,7 +574,10 @@ mod real {
 
         fn is_warm(&self, at: u64, len: usize) -> bool {
             let end = at + len as u64;
-            (at..end).step_by(PROBE_BYTES).chain([end.saturating_sub(1)]).all(|at| syscalls::is_cached(self.file.as_fd(), at))
+            (at..end)
+                .step_by(PROBE_BYTES)
+                .chain([end.saturating_sub(1)])
+                .all(|at| syscalls::is_cached(self.file.as_fd(), at))
         }
 
         async fn warm(&self, at: u64, len: usize) -> io::Result<()> {
@@ -494,7 +590,10 @@ mod real {
             self.from.wait(move || file.set_len(len)).await
         }
 
-        #[expect(clippy::disallowed_methods, reason = "it is measured where it happens, and nothing is decided by it")]
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "it is measured where it happens, and nothing is decided by it"
+        )]
         async fn sync(&self) -> io::Result<()> {
             let (file, syncs) = (Arc::clone(&self.file), Arc::clone(&self.syncs));
             self.from
@@ -537,9 +636,12 @@ mod real {
             };
             match if meta.is_symlink() { fs::metadata(entry.path()) } else { Ok(meta) } {
                 Ok(meta) if meta.is_dir() => entries.push(Entry { name, is_dir: true, len: 0 }),
-                Ok(meta) if meta.is_file() && !is_spare_file(&name) => entries.push(Entry { name, is_dir: false, len: meta.len() }),
+                Ok(meta) if meta.is_file() && !is_spare_file(&name) => {
+                    entries.push(Entry { name, is_dir: false, len: meta.len() })
+                }
                 Ok(_) => {}
-                // A broken link may stand for a partition or a segment on a disk that is not mounted. It is listed as one, so that using it fails.
+                // A broken link may stand for a partition or a segment on a disk that is not
+                // mounted. It is listed as one, so that using it fails.
                 Err(_) => entries.push(Entry { name, is_dir: is_root, len: 0 }),
             }
         }
@@ -547,7 +649,8 @@ mod real {
         Ok(entries)
     }
 
-    /// Either a private root or private entries suffice. The root of a volume often belongs to another user.
+    /// Either a private root or private entries suffice. The root of a volume often belongs to
+    /// another user.
     fn make_private(root: &Path, names: Vec<String>) -> io::Result<()> {
         let mut entries = Ok(());
         for name in names.into_iter().chain(spare_files()) {
@@ -561,7 +664,8 @@ mod real {
 
     fn write_all(file: &fs::File, mut at: u64, pieces: &[Bytes]) -> io::Result<()> {
         for group in pieces.chunks(PIECES_PER_WRITE) {
-            let mut slices: Vec<IoSlice<'_>> = group.iter().map(|piece| IoSlice::new(piece)).collect();
+            let mut slices: Vec<IoSlice<'_>> =
+                group.iter().map(|piece| IoSlice::new(piece)).collect();
             let mut rest = &mut slices[..];
             IoSlice::advance_slices(&mut rest, 0);
             while !rest.is_empty() {
@@ -589,7 +693,8 @@ mod real {
         Some(buffer.into())
     }
 
-    /// Brings bytes into the page cache, by one large request to the disk where it takes one. Copying them costs less than a call for each page.
+    /// Brings bytes into the page cache, by one large request to the disk where it takes one.
+    /// Copying them costs less than a call for each page.
     fn read_through(file: &fs::File, mut at: u64, len: usize) -> io::Result<()> {
         syscalls::prefetch(file.as_fd(), at, len);
         let (end, mut buffer) = (at + len as u64, [MaybeUninit::uninit(); READ_IN_PLACE_BYTES]);

@@ -16,7 +16,8 @@ pub fn restrict_umask() {
     rustix::process::umask(inherited | Mode::RWXO);
 }
 
-/// Opens for reading and writing. The mode also holds under a default ACL, which overrides the umask, and in a program that embeds the node.
+/// Opens for reading and writing. The mode also holds under a default ACL, which overrides the
+/// umask, and in a program that embeds the node.
 pub(super) fn file() -> OpenOptions {
     let mut options = OpenOptions::new();
     options.read(true).write(true).mode(0o666 & !OTHERS);
@@ -29,7 +30,8 @@ pub(super) fn folder() -> DirBuilder {
     builder
 }
 
-/// Takes the access of others from one file or folder. A sticky folder, such as `/tmp`, is shared on purpose and stays so.
+/// Takes the access of others from one file or folder. A sticky folder, such as `/tmp`, is shared
+/// on purpose and stays so.
 pub fn revoke(path: &Path) -> io::Result<()> {
     let mode = fs::metadata(path)?.permissions().mode();
     if mode & OTHERS == 0 || mode & STICKY != 0 {
@@ -38,7 +40,8 @@ pub fn revoke(path: &Path) -> io::Result<()> {
     fs::set_permissions(path, Permissions::from_mode(mode & !OTHERS))
 }
 
-/// The same for a folder and the files in it. The folder comes last, so one that is private already need not be listed.
+/// The same for a folder and the files in it. The folder comes last, so one that is private already
+/// need not be listed.
 pub(super) fn revoke_with_files(path: &Path) -> io::Result<()> {
     let meta = fs::metadata(path)?;
     if meta.is_dir() && meta.permissions().mode() & OTHERS != 0 {

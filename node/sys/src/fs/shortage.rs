@@ -1,4 +1,5 @@
-//! What the real disk does when no file descriptor is available. That is a limit of the process or the system, not a failure of the disk.
+//! What the real disk does when no file descriptor is available. That is a limit of the process or
+//! the system, not a failure of the disk.
 
 use crate::descriptors;
 use rustix::io::Errno;
@@ -14,7 +15,8 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 static LAST_LOGGED: Mutex<Option<Instant>> = Mutex::new(None);
 
-/// If `error` is EMFILE or ENFILE, closes cached files or waits briefly, and returns `true`: the operation should be retried. Blocks.
+/// If `error` is EMFILE or ENFILE, closes cached files or waits briefly, and returns `true`: the
+/// operation should be retried. Blocks.
 pub(super) fn relieve(error: &io::Error) -> bool {
     let limit = match Errno::from_io_error(error) {
         Some(Errno::MFILE) => "ulimit -n",
@@ -22,7 +24,10 @@ pub(super) fn relieve(error: &io::Error) -> bool {
         Some(_) | None => return false,
     };
     if is_log_due() {
-        warn!("cannot open a file: {error}; closing cached log files and retrying. Raise the file descriptor limit ({limit})");
+        warn!(
+            "cannot open a file: {error}; closing cached log files and retrying. Raise the file \
+             descriptor limit ({limit})"
+        );
     }
     if descriptors::close_cached_files() == 0 {
         std::thread::sleep(BACKOFF);

@@ -1,5 +1,5 @@
-//! A file of zeros and some empty files in each log directory. They are given up when the disk runs out of space or inodes, so that the node can
-//! still start, vote and delete data.
+//! A file of zeros and some empty files in each log directory. They are given up when the disk runs
+//! out of space or inodes, so that the node can still start, vote and delete data.
 
 use super::{is_full, private};
 use klamm_config::quorum::METADATA_FOLDER;
@@ -14,7 +14,8 @@ use std::sync::{Mutex, PoisonError};
 const SPARE_FILE: &str = "spare-space.tmp";
 /// Its full size.
 const SPARE_BYTES: u64 = 4 << 20;
-/// It grows and shrinks by this much at a time, so that another process that keeps filling the disk does not get all of it at once.
+/// It grows and shrinks by this much at a time, so that another process that keeps filling the disk
+/// does not get all of it at once.
 const STEP_BYTES: u64 = 128 << 10;
 /// The number of empty files. Replacing a small file needs two inodes, and returns them.
 const SPARE_INODES: u64 = 16;
@@ -50,7 +51,13 @@ impl Claim {
             None if path.starts_with("journal-") => Self::Nothing,
             None => Self::All,
             Some((METADATA_FOLDER, name)) if !name.contains(".checkpoint") => Self::All,
-            Some((_, name)) if name.ends_with(".log") || name.ends_with(".cleaned") || name == "partition.metadata" => Self::Nothing,
+            Some((_, name))
+                if name.ends_with(".log")
+                    || name.ends_with(".cleaned")
+                    || name == "partition.metadata" =>
+            {
+                Self::Nothing
+            }
             Some(_) => Self::Half,
         }
     }
@@ -66,7 +73,11 @@ pub(super) struct Spare {
 
 impl Spare {
     pub(super) fn new(root: &Path) -> Self {
-        Self { root: root.to_owned(), is_complete: AtomicBool::new(false), resizing: Mutex::new(()) }
+        Self {
+            root: root.to_owned(),
+            is_complete: AtomicBool::new(false),
+            resizing: Mutex::new(()),
+        }
     }
 
     /// Whether all is known to be set aside.
@@ -88,14 +99,21 @@ impl Spare {
             len += STEP_BYTES;
         }
         for number in 0..SPARE_INODES {
-            private::file().create(true).truncate(false).open(self.root.join(inode_file(number)))?;
+            private::file()
+                .create(true)
+                .truncate(false)
+                .open(self.root.join(inode_file(number)))?;
         }
         self.is_complete.store(true, Relaxed);
         Ok(())
     }
 
     /// Runs `write`. While it fails on a full disk, releases spare space and runs it again.
-    pub(super) fn retry<T>(&self, claim: Claim, mut write: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    pub(super) fn retry<T>(
+        &self,
+        claim: Claim,
+        mut write: impl FnMut() -> io::Result<T>,
+    ) -> io::Result<T> {
         loop {
             match write() {
                 Err(error) if is_full(&error) && self.release(claim) => {}
@@ -104,7 +122,8 @@ impl Spare {
         }
     }
 
-    /// Releases one step of space and one inode, since the error does not say which is lacking. `false` if the claim is used up.
+    /// Releases one step of space and one inode, since the error does not say which is lacking.
+    /// `false` if the claim is used up.
     fn release(&self, claim: Claim) -> bool {
         let (bytes_kept, inodes_kept) = match claim {
             Claim::Nothing => return false,
@@ -113,7 +132,9 @@ impl Spare {
         };
         let _resizing = self.resizing.lock().unwrap_or_else(PoisonError::into_inner);
         self.is_complete.store(false, Relaxed);
-        let has_freed_inode = (inodes_kept..SPARE_INODES).rev().any(|number| fs::remove_file(self.root.join(inode_file(number))).is_ok());
+        let has_freed_inode = (inodes_kept..SPARE_INODES)
+            .rev()
+            .any(|number| fs::remove_file(self.root.join(inode_file(number))).is_ok());
         self.shrink(bytes_kept).unwrap_or(false) || has_freed_inode
     }
 
@@ -139,14 +160,26 @@ mod tests {
         let len = || fs::metadata(root.join(SPARE_FILE)).unwrap().len();
         // The disk has no other free space than what the spare file has released.
         let write = |path: &str, bytes: u64| {
-            let fits = || if SPARE_BYTES - len() >= bytes { Ok(()) } else { Err(io::ErrorKind::StorageFull.into()) };
+            let fits = || {
+                if SPARE_BYTES - len() >= bytes {
+                    Ok(())
+                } else {
+                    Err(io::ErrorKind::StorageFull.into())
+                }
+            };
             (spare.retry(Claim::of(path), fits).is_ok(), len())
         };
         spare.replenish(u64::MAX).unwrap();
         assert_eq!(write("t-0/00000000000000000000.log", 1), (false, SPARE_BYTES));
-        assert_eq!(klamm_store::JOURNAL_FILES.map(|name| write(name, 1)), [(false, SPARE_BYTES); 2]);
+        assert_eq!(
+            klamm_store::JOURNAL_FILES.map(|name| write(name, 1)),
+            [(false, SPARE_BYTES); 2]
+        );
         assert_eq!(write("t-0/00000000000000000000.index", 1), (true, SPARE_BYTES - STEP_BYTES));
-        assert_eq!(write("t-0/00000000000000000009.snapshot.tmp", 3 << 20), (false, SPARE_BYTES / 2));
+        assert_eq!(
+            write("t-0/00000000000000000009.snapshot.tmp", 3 << 20),
+            (false, SPARE_BYTES / 2)
+        );
         assert_eq!(write("__cluster_metadata-0/quorum-state.tmp", 3 << 20), (true, 1 << 20));
         assert_eq!(write("__cluster_metadata-0/00000000000000000000.log", 5 << 20), (false, 0));
         spare.replenish(SPARE_BYTES).unwrap();
@@ -163,7 +196,8 @@ mod tests {
         let spare = Spare::new(&root);
         let free = || SPARE_INODES + 1 - fs::read_dir(&root).unwrap().count() as u64;
         let create = |path: &str, inodes: u64| {
-            let fits = || if free() >= inodes { Ok(()) } else { Err(io::ErrorKind::StorageFull.into()) };
+            let fits =
+                || if free() >= inodes { Ok(()) } else { Err(io::ErrorKind::StorageFull.into()) };
             (spare.retry(Claim::of(path), fits).is_ok(), free())
         };
         spare.replenish(u64::MAX).unwrap();

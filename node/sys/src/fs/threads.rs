@@ -11,7 +11,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Enough to keep a disk busy. Threads start on demand, and end when they are idle.
 const THREADS_MAX: usize = 32;
-/// A call of `Fs::together` keeps its thread while it waits for a descriptor, and the operations that hold descriptors need a thread to finish.
+/// A call of `Fs::together` keeps its thread while it waits for a descriptor, and the operations
+/// that hold descriptors need a thread to finish.
 const TOGETHER_MAX: usize = 24;
 /// Hints in progress. Further ones are dropped.
 const HINTS_MAX: usize = 2;
@@ -37,9 +38,13 @@ impl RefUnwindSafe for Threads {}
 impl Threads {
     pub(super) fn new() -> Self {
         let mut builder = Builder::new_current_thread();
-        builder.max_blocking_threads(THREADS_MAX).thread_name("disk").on_thread_start(|| MAY_BLOCK.set(true));
+        builder
+            .max_blocking_threads(THREADS_MAX)
+            .thread_name("disk")
+            .on_thread_start(|| MAY_BLOCK.set(true));
         let runtime = builder.build().expect("a runtime without drivers takes no resources");
-        let [together, hints] = [TOGETHER_MAX, HINTS_MAX].map(|permits| Arc::new(Semaphore::new(permits)));
+        let [together, hints] =
+            [TOGETHER_MAX, HINTS_MAX].map(|permits| Arc::new(Semaphore::new(permits)));
         Self { runtime: Some(runtime), together, hints, occupants: Arc::default() }
     }
 
@@ -47,15 +52,28 @@ impl Threads {
         self.runtime.as_ref().expect("only `drop` takes it")
     }
 
-    /// Exempt from tokio's budget: the store polls many such futures in one turn, and a future that is pending only because the budget of that turn is
-    /// spent wakes itself at once, so that the turn would never end.
-    pub(super) async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
-        tokio::task::unconstrained(self.runtime().spawn_blocking(work)).await.unwrap_or_else(|lost| Err(io::Error::other(lost)))
+    /// Exempt from tokio's budget: the store polls many such futures in one turn, and a future that
+    /// is pending only because the budget of that turn is spent wakes itself at once, so that the
+    /// turn would never end.
+    pub(super) async fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        tokio::task::unconstrained(self.runtime().spawn_blocking(work))
+            .await
+            .unwrap_or_else(|lost| Err(io::Error::other(lost)))
     }
 
     /// Like `run`, on the caller's own group of threads if it has one with a thread to spare.
-    pub(super) async fn run_here<T: Send + 'static>(&self, work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
-        let here = if Arc::strong_count(&self.occupants) > 1 { Err(work) } else { thread_group::run_after_poll(work) };
+    pub(super) async fn run_here<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let here = if Arc::strong_count(&self.occupants) > 1 {
+            Err(work)
+        } else {
+            thread_group::run_after_poll(work)
+        };
         match here {
             Ok(result) => result.await.unwrap_or_else(|lost| Err(io::Error::other(lost))),
             Err(work) => self.run(work).await,
@@ -94,7 +112,8 @@ impl Drop for Threads {
     }
 }
 
-/// Holds the last reference to a file. `close` can block, and files are dropped by connections and under the lock of the file cache.
+/// Holds the last reference to a file. `close` can block, and files are dropped by connections and
+/// under the lock of the file cache.
 #[derive(Debug)]
 pub(super) struct Closer {
     file: Option<Arc<File>>,
@@ -121,7 +140,8 @@ mod tests {
 
     #[tokio::test]
     async fn the_blocked_threads_of_one_directory_hold_up_no_other() {
-        let (blocked, other, disk) = (Threads::new(), Threads::new(), Arc::new(std::sync::RwLock::new(())));
+        let (blocked, other, disk) =
+            (Threads::new(), Threads::new(), Arc::new(std::sync::RwLock::new(())));
         let frozen = disk.write().expect("it is new");
         for disk in std::iter::repeat_n(Arc::clone(&disk), 1_000) {
             blocked.runtime().spawn_blocking(move || drop(disk.read()));

@@ -1,7 +1,9 @@
-//! The network interface: bind, accept, connect, read, write, flush, and sending a file region. It has a real and a madsim implementation.
+//! The network interface: bind, accept, connect, read, write, flush, and sending a file region. It
+//! has a real and a madsim implementation.
 //!
-//! Real sockets are split without a lock, and use vectored writes and `sendfile`. Under `--cfg madsim`, bytes are sent only on a flush, and
-//! there is no `sendfile`: a region is read in pieces as the connection drains, which exposes truncation or deletion during a send.
+//! Real sockets are split without a lock, and use vectored writes and `sendfile`. Under
+//! `--cfg madsim`, bytes are sent only on a flush, and there is no `sendfile`: a region is read in
+//! pieces as the connection drains, which exposes truncation or deletion during a send.
 
 mod race;
 #[cfg(not(madsim))]
@@ -44,11 +46,13 @@ pub struct Listener {
 /// What an operator may set of sockets. The simulator has none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sockets {
-    /// What a connection's system may hold that is not sent (`socket.send.buffer.bytes`); `None`: as much as the system finds right.
+    /// What a connection's system may hold that is not sent (`socket.send.buffer.bytes`); `None`:
+    /// as much as the system finds right.
     pub send_bytes: Option<u32>,
     /// The same of what has come and is not read (`socket.receive.buffer.bytes`).
     pub receive_bytes: Option<u32>,
-    /// Connections that may wait to be accepted (`socket.listen.backlog.size`); the system may allow fewer.
+    /// Connections that may wait to be accepted (`socket.listen.backlog.size`); the system may
+    /// allow fewer.
     pub backlog: u32,
 }
 
@@ -91,7 +95,8 @@ impl Listener {
     /// The next connection and where it comes from.
     ///
     /// # Errors
-    /// A connection that broke before it was taken, or no descriptors left: wait a little and go on.
+    /// A connection that broke before it was taken, or no descriptors left: wait a little and go
+    /// on.
     pub async fn accept(&self) -> io::Result<(Reader, Writer, SocketAddr)> {
         let (stream, peer) = self.listener.accept().await?;
         stream.set_nodelay(true)?;

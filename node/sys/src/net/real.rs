@@ -56,8 +56,9 @@ impl Door {
     }
 }
 
-/// So many names are looked up at a time, and each of them by so many. A nameserver that is away holds a thread for long after whoever asked has given up, and the
-/// disk's work needs the same threads.
+/// So many names are looked up at a time, and each of them by so many. A nameserver that is away
+/// holds a thread for long after whoever asked has given up, and the disk's work needs the same
+/// threads.
 const LOOKUPS_MAX: usize = 8;
 const LOOKUPS_OF_ONE: usize = 2;
 /// How long to wait for a place.
@@ -72,7 +73,8 @@ struct Lookup(String);
 impl Lookup {
     fn begin(name: &str) -> Option<Self> {
         let mut all = LOOKUPS.lock().unwrap_or_else(PoisonError::into_inner);
-        let has_room = all.len() < LOOKUPS_MAX && all.iter().filter(|other| *other == name).count() < LOOKUPS_OF_ONE;
+        let has_room = all.len() < LOOKUPS_MAX
+            && all.iter().filter(|other| *other == name).count() < LOOKUPS_OF_ONE;
         has_room.then(|| {
             all.push(name.to_owned());
             Self(name.to_owned())
@@ -112,17 +114,24 @@ pub(super) async fn look_up(address: &str) -> io::Result<Vec<SocketAddr>> {
     found.await.map_err(io::Error::other)?
 }
 
-/// The fully qualified name of `host`, as Java's `getCanonicalHostName` finds it: a reverse lookup that a forward lookup confirms. Blocks.
+/// The fully qualified name of `host`, as Java's `getCanonicalHostName` finds it: a reverse lookup
+/// that a forward lookup confirms. Blocks.
 pub(crate) fn canonical_name(host: &str) -> Option<String> {
     dns_lookup::lookup_host(host).ok()?.find_map(|ip| {
-        let name = dns_lookup::lookup_addr(&ip).ok().filter(|name| name.contains('.') && !name.starts_with("localhost"))?;
+        let name = dns_lookup::lookup_addr(&ip)
+            .ok()
+            .filter(|name| name.contains('.') && !name.starts_with("localhost"))?;
         dns_lookup::lookup_host(&name).ok()?.any(|confirmed| confirmed == ip).then_some(name)
     })
 }
 
 #[expect(clippy::unused_async, reason = "the simulated one waits")]
 pub(super) async fn listen(addr: SocketAddr, sockets: Sockets) -> io::Result<TcpListener> {
-    listen_on(if addr.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?, addr, sockets)
+    listen_on(
+        if addr.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?,
+        addr,
+        sockets,
+    )
 }
 
 pub(super) async fn listen_all(port: u16, sockets: Sockets) -> io::Result<TcpListener> {
@@ -131,7 +140,9 @@ pub(super) async fn listen_all(port: u16, sockets: Sockets) -> io::Result<TcpLis
         listen_on(socket, (Ipv6Addr::UNSPECIFIED, port).into(), sockets)
     });
     match both_families {
-        Err(error) if error.kind() != io::ErrorKind::AddrInUse => listen((Ipv4Addr::UNSPECIFIED, port).into(), sockets).await,
+        Err(error) if error.kind() != io::ErrorKind::AddrInUse => {
+            listen((Ipv4Addr::UNSPECIFIED, port).into(), sockets).await
+        }
         outcome => outcome,
     }
 }
@@ -155,14 +166,16 @@ pub(super) async fn dial(addr: SocketAddr) -> io::Result<TcpStream> {
 }
 
 pub(super) fn split(stream: TcpStream) -> (Reader, Writer) {
-    // Detects a peer that vanished without closing. It can fail only on a connection that is broken already.
+    // Detects a peer that vanished without closing. It can fail only on a connection that is broken
+    // already.
     let _ = sockopt::set_socket_keepalive(&stream, true);
     let (reader, writer) = stream.into_split();
     (Reader(Reading::Plain(reader)), Writer(Writing::Plain(writer)))
 }
 
 impl Reader {
-    /// Reads what is there into the spare room of `buf`, which must have some, at least one byte; 0 at the end of the stream.
+    /// Reads what is there into the spare room of `buf`, which must have some, at least one byte; 0
+    /// at the end of the stream.
     ///
     /// # Errors
     /// The connection broke.
@@ -176,8 +189,8 @@ impl Reader {
 }
 
 impl Writer {
-    /// Writes some of `pieces`, as much as the socket takes; returns how many bytes. With `more` the system may wait for what follows
-    /// before it sends a packet.
+    /// Writes some of `pieces`, as much as the socket takes; returns how many bytes. With `more`
+    /// the system may wait for what follows before it sends a packet.
     ///
     /// # Errors
     /// The connection broke.
@@ -190,7 +203,14 @@ impl Writer {
         let flags = syscalls::send_flags(more);
         loop {
             // Most writes find room: only a full socket costs a wait.
-            let send = || Ok(rustix::net::sendmsg(socket.as_fd(), pieces, &mut SendAncillaryBuffer::default(), flags)?);
+            let send = || {
+                Ok(rustix::net::sendmsg(
+                    socket.as_fd(),
+                    pieces,
+                    &mut SendAncillaryBuffer::default(),
+                    flags,
+                )?)
+            };
             match socket.try_io(Interest::WRITABLE, send) {
                 Err(full) if full.kind() == io::ErrorKind::WouldBlock => socket.writable().await?,
                 done => return done,
@@ -215,21 +235,31 @@ impl Writer {
         match &mut self.0 {
             Writing::Plain(half) => unless_full(half.try_write(bytes)),
             #[cfg(feature = "http")]
-            Writing::Encrypted(half) => std::future::poll_fn(|cx| half.try_write(cx, bytes).into()).await,
+            Writing::Encrypted(half) => {
+                std::future::poll_fn(|cx| half.try_write(cx, bytes).into()).await
+            }
         }
     }
 
     /// Like `try_write`, for up to `len` bytes of a file, which are not copied through the process.
     ///
     /// # Errors
-    /// `Unsupported` if the connection or the system cannot do that; `UnexpectedEof` if the file ends at or before `position`.
-    pub fn try_send_file(&mut self, file: &impl Sendable, position: u64, len: usize) -> io::Result<Option<usize>> {
+    /// `Unsupported` if the connection or the system cannot do that; `UnexpectedEof` if the file
+    /// ends at or before `position`.
+    pub fn try_send_file(
+        &mut self,
+        file: &impl Sendable,
+        position: u64,
+        len: usize,
+    ) -> io::Result<Option<usize>> {
         let socket: &TcpStream = match &self.0 {
             Writing::Plain(half) => half.as_ref(),
             #[cfg(feature = "http")]
             Writing::Encrypted(_) => return Err(io::ErrorKind::Unsupported.into()),
         };
-        match socket.try_io(Interest::WRITABLE, || syscalls::send_file(socket.as_fd(), file.as_fd(), position, len)) {
+        match socket.try_io(Interest::WRITABLE, || {
+            syscalls::send_file(socket.as_fd(), file.as_fd(), position, len)
+        }) {
             Ok(0) => Err(io::ErrorKind::UnexpectedEof.into()),
             sent => unless_full(sent),
         }
@@ -264,7 +294,8 @@ mod tests {
     use std::time::Duration;
 
     async fn bound(sockets: Sockets) -> (super::super::Listener, SocketAddr) {
-        let listener = super::super::bind(([127, 0, 0, 1], 0).into(), sockets).await.expect("a free port");
+        let listener =
+            super::super::bind(([127, 0, 0, 1], 0).into(), sockets).await.expect("a free port");
         let at = listener.local_addr().expect("bound");
         (listener, at)
     }
@@ -275,18 +306,25 @@ mod tests {
             let (listener, at) = bound(Sockets { send_bytes, receive_bytes, backlog: 5 }).await;
             let _client = TcpStream::connect(at).await.expect("it listens");
             let (reader, _writer, _) = listener.accept().await.expect("a connection");
-            (socket_send_buffer_size(socket(&reader)).expect("a socket"), socket_recv_buffer_size(socket(&reader)).expect("a socket"))
+            (
+                socket_send_buffer_size(socket(&reader)).expect("a socket"),
+                socket_recv_buffer_size(socket(&reader)).expect("a socket"),
+            )
         };
         let (send, receive) = sizes(Some(20_000), Some(30_000)).await;
         // Linux doubles them, for its own use.
-        assert!([20_000, 40_000].contains(&send) && [30_000, 60_000].contains(&receive), "{send} {receive}");
+        assert!(
+            [20_000, 40_000].contains(&send) && [30_000, 60_000].contains(&receive),
+            "{send} {receive}"
+        );
         let (send, receive) = sizes(None, None).await;
         assert!(send > 40_000 && receive > 60_000, "{send} {receive}");
     }
 
     #[tokio::test]
     async fn both_ends_of_a_connection_use_keep_alive() {
-        let (listener, at) = bound(Sockets { send_bytes: None, receive_bytes: None, backlog: 5 }).await;
+        let (listener, at) =
+            bound(Sockets { send_bytes: None, receive_bytes: None, backlog: 5 }).await;
         let (dialled, _writer) = super::super::connect(at).await.expect("it listens");
         let (accepted, ..) = listener.accept().await.expect("a connection");
         for reader in [dialled, accepted] {
@@ -298,20 +336,29 @@ mod tests {
     #[tokio::test]
     async fn a_silent_first_address_does_not_hold_up_the_second() {
         // A listener whose backlog is full drops further connection requests.
-        let (_full, silent) = bound(Sockets { send_bytes: None, receive_bytes: None, backlog: 1 }).await;
+        let (_full, silent) =
+            bound(Sockets { send_bytes: None, receive_bytes: None, backlog: 1 }).await;
         let mut waiting = Vec::new();
-        while let Ok(stream) = tokio::time::timeout(Duration::from_millis(200), TcpStream::connect(silent)).await {
+        while let Ok(stream) =
+            tokio::time::timeout(Duration::from_millis(200), TcpStream::connect(silent)).await
+        {
             waiting.push(stream);
         }
-        let (_listener, working) = bound(Sockets { send_bytes: None, receive_bytes: None, backlog: 5 }).await;
-        let connected = tokio::time::timeout(Duration::from_secs(60), super::super::connect_any(&[silent, working])).await;
+        let (_listener, working) =
+            bound(Sockets { send_bytes: None, receive_bytes: None, backlog: 5 }).await;
+        let connected = tokio::time::timeout(
+            Duration::from_secs(60),
+            super::super::connect_any(&[silent, working]),
+        )
+        .await;
         let (reader, _) = connected.expect("the second address is tried").expect("it listens");
         assert_eq!(socket(&reader).peer_addr().expect("connected"), working);
     }
 
     #[tokio::test]
     async fn no_more_connections_wait_than_the_backlog_lets() {
-        let (_listener, at) = bound(Sockets { send_bytes: None, receive_bytes: None, backlog: 2 }).await;
+        let (_listener, at) =
+            bound(Sockets { send_bytes: None, receive_bytes: None, backlog: 2 }).await;
         let dial = || tokio::time::timeout(Duration::from_millis(200), TcpStream::connect(at));
         let mut waiting = Vec::new();
         while let Ok(stream) = dial().await {

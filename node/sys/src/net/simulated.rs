@@ -51,13 +51,15 @@ impl<F: fs::File> Sendable for F {}
 const PIECE_BYTES: usize = 16 << 10;
 /// One write in so many takes only a part, as a full socket does, and that part travels alone.
 const PARTIAL_ONE_IN: u32 = 8;
-/// A dial that nobody answers is sent again after this, then after twice as long, and so on: Linux's `tcp_syn_retries`.
+/// A dial that nobody answers is sent again after this, then after twice as long, and so on:
+/// Linux's `tcp_syn_retries`.
 const DIAL_AGAIN: Duration = Duration::from_secs(1);
 const DIALS_MAX: u32 = 7;
 /// How often one looks whether word can get through again.
 const LOOK: Duration = Duration::from_millis(200);
 
-/// A listener's place. madsim keeps a port for as long as a connection stands that came in there; a system refuses from the listener's end on.
+/// A listener's place. madsim keeps a port for as long as a connection stands that came in there; a
+/// system refuses from the listener's end on.
 #[derive(Debug)]
 pub(super) struct Door(SocketAddr);
 
@@ -81,7 +83,8 @@ struct Wire {
     here: NodeId,
     local: IpAddr,
     peer: SocketAddr,
-    /// Whether its first frame after a login was a fetch: nodes have connections of their own for those.
+    /// Whether its first frame after a login was a fetch: nodes have connections of their own for
+    /// those.
     fetches: OnceLock<bool>,
     /// How often the peer's machine had lost power when the connection was made.
     losses: u64,
@@ -97,7 +100,16 @@ impl Wire {
         let local = stream.local_addr().expect("it is connected");
         let (incoming, outgoing) = window::windows(local, peer);
         let (losses, owed) = (weather::losses(peer.ip()), AtomicBool::new(false));
-        Self { here: plugin::node(), local: local.ip(), peer, fetches: OnceLock::new(), losses, owed, incoming, outgoing }
+        Self {
+            here: plugin::node(),
+            local: local.ip(),
+            peer,
+            fetches: OnceLock::new(),
+            losses,
+            owed,
+            incoming,
+            outgoing,
+        }
     }
 
     /// No word of the peer's comes through.
@@ -110,7 +122,8 @@ impl Wire {
         weather::losses(self.peer.ip()) > self.losses
     }
 
-    /// The peer is gone. Returns when one would hear of it: never, if its machine lost power and nobody sends it anything.
+    /// The peer is gone. Returns when one would hear of it: never, if its machine lost power and
+    /// nobody sends it anything.
     async fn end(&self) -> io::Result<()> {
         loop {
             if !self.is_silent() {
@@ -125,7 +138,8 @@ impl Wire {
         }
     }
 
-    /// What was sent found nobody. The sender hears of it by itself only if there is somebody to tell it.
+    /// What was sent found nobody. The sender hears of it by itself only if there is somebody to
+    /// tell it.
     fn undelivered(&self, error: io::Error) -> io::Result<()> {
         self.owed.store(true, Ordering::Relaxed);
         if self.is_silent() { Ok(()) } else { Err(error) }
@@ -168,7 +182,13 @@ pub(super) fn split(stream: TcpStream) -> (Reader, Writer) {
     let (reader, writer) = tokio::io::split(stream);
     (
         Reader { half: reader, wire: Arc::clone(&wire), held_until: None },
-        Writer { half: writer, wire, frames: Frames::default(), was_partial: false, has_unflushed: false },
+        Writer {
+            half: writer,
+            wire,
+            frames: Frames::default(),
+            was_partial: false,
+            has_unflushed: false,
+        },
     )
 }
 
@@ -179,7 +199,8 @@ impl Drop for Reader {
 }
 
 impl Reader {
-    /// Reads what is there into the spare room of `buf`, which must have some, at least one byte; 0 at the end of the stream.
+    /// Reads what is there into the spare room of `buf`, which must have some, at least one byte; 0
+    /// at the end of the stream.
     ///
     /// # Errors
     /// The connection broke.
@@ -191,7 +212,12 @@ impl Reader {
         }
         let got = loop {
             let (mut read, incoming) = (pin!(self.half.read_buf(buf)), &self.wire.incoming);
-            match poll_fn(|cx| incoming.held_until().map_or_else(|| read.as_mut().poll(cx).map(Ok), |until| Poll::Ready(Err(until)))).await
+            match poll_fn(|cx| {
+                incoming
+                    .held_until()
+                    .map_or_else(|| read.as_mut().poll(cx).map(Ok), |until| Poll::Ready(Err(until)))
+            })
+            .await
             {
                 Ok(got) => break got?,
                 Err(until) => tokio::time::sleep_until(until).await,
@@ -200,7 +226,8 @@ impl Reader {
         self.wire.incoming.on_read(got);
         self.held_until = weather::held_until(self.wire.here, self.wire.peer.ip());
         if self.wire.fetches.get() == Some(&true) {
-            self.held_until = self.held_until.max(weather::fetches_held_until(self.wire.here, self.wire.peer));
+            self.held_until =
+                self.held_until.max(weather::fetches_held_until(self.wire.here, self.wire.peer));
         }
         if got == 0 {
             self.wire.end().await?;
@@ -216,12 +243,18 @@ impl Writer {
     /// The connection broke.
     pub async fn write(&mut self, pieces: &[IoSlice<'_>], _more: bool) -> io::Result<usize> {
         let api = pieces.first().and_then(|frame| frame.get(4..6));
-        let is_sasl = [ApiKey::SaslHandshake, ApiKey::SaslAuthenticate].iter().any(|key| api == Some(&key.number().to_be_bytes()));
+        let is_sasl = [ApiKey::SaslHandshake, ApiKey::SaslAuthenticate]
+            .iter()
+            .any(|key| api == Some(&key.number().to_be_bytes()));
         if !is_sasl && !self.was_partial {
             self.wire.fetches.get_or_init(|| api == Some(&(ApiKey::Fetch as i16).to_be_bytes()));
         }
         let all: usize = pieces.iter().map(|piece| piece.len()).sum();
-        let wanted = if all > 1 && thread_rng().gen_ratio(1, PARTIAL_ONE_IN) { thread_rng().gen_range(1..all) } else { all };
+        let wanted = if all > 1 && thread_rng().gen_ratio(1, PARTIAL_ONE_IN) {
+            thread_rng().gen_range(1..all)
+        } else {
+            all
+        };
         let taken = wanted.min(self.room().await?);
         let is_partial = taken < all;
         self.was_partial = is_partial;
@@ -258,8 +291,14 @@ impl Writer {
         Ok(Some(len))
     }
 
-    /// Always `Unsupported`: the simulated disk has no page cache that would keep the verified bytes.
-    pub(crate) fn try_send_file(&mut self, _: &impl Sendable, _: u64, _: usize) -> io::Result<Option<usize>> {
+    /// Always `Unsupported`: the simulated disk has no page cache that would keep the verified
+    /// bytes.
+    pub(crate) fn try_send_file(
+        &mut self,
+        _: &impl Sendable,
+        _: u64,
+        _: usize,
+    ) -> io::Result<Option<usize>> {
         Err(io::ErrorKind::Unsupported.into())
     }
 
@@ -275,7 +314,8 @@ impl Writer {
         Ok(self.wire.outgoing.wait_for_room().await)
     }
 
-    /// Writes the first `len` bytes of `pieces`, unless the connection breaks within them: then what is before the break still arrives.
+    /// Writes the first `len` bytes of `pieces`, unless the connection breaks within them: then
+    /// what is before the break still arrives.
     async fn send(&mut self, pieces: &[IoSlice<'_>], len: usize) -> io::Result<()> {
         let torn = weather::torn_within(len);
         let mut left = torn.unwrap_or(len);

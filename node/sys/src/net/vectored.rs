@@ -16,7 +16,9 @@ pub async fn write_memory(writer: &mut Writer, chunks: &mut VecDeque<Chunk>) -> 
     let count = pieces.map(|(bytes, slice)| *slice = IoSlice::new(bytes)).count();
     let mut sent = writer.write(&slices[..count], chunks.len() > count).await?;
     while sent > 0 {
-        let Some(Chunk::Bytes(bytes)) = chunks.front_mut() else { unreachable!("only memory was written") };
+        let Some(Chunk::Bytes(bytes)) = chunks.front_mut() else {
+            unreachable!("only memory was written")
+        };
         let taken = sent.min(bytes.len());
         bytes.advance(taken);
         sent -= taken;

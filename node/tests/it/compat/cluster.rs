@@ -10,7 +10,8 @@ use std::net::TcpListener;
 use std::process::Command;
 
 pub(super) const NODES: [u16; 3] = [1, 2, 3];
-/// Node n listens on the base port plus n for clients, and this much higher for the quorum and for HTTP.
+/// Node n listens on the base port plus n for clients, and this much higher for the quorum and for
+/// HTTP.
 const CONTROLLER: u16 = 3;
 const HTTP: u16 = 6;
 
@@ -43,11 +44,19 @@ impl Cluster {
         for node in NODES {
             eventually(async || {
                 let metadata = self.admin(node).metadata(None).await?;
-                // Until the nodes register again, the metadata has the ports and ISRs from before the crash.
-                let is_registered = |node: &u16| metadata.brokers.iter().any(|broker| broker.port == i32::from(self.base + node));
+                // Until the nodes register again, the metadata has the ports and ISRs from before
+                // the crash.
+                let is_registered = |node: &u16| {
+                    metadata.brokers.iter().any(|broker| broker.port == i32::from(self.base + node))
+                };
                 let mut partitions = metadata.topics.iter().flat_map(|topic| &topic.partitions);
-                let is_ready = NODES.iter().all(is_registered) && partitions.all(|partition| partition.isr_nodes.len() == NODES.len());
-                if is_ready { Ok(()) } else { Err(format!("not all replicas are in sync: {metadata:?}")) }
+                let is_ready = NODES.iter().all(is_registered)
+                    && partitions.all(|partition| partition.isr_nodes.len() == NODES.len());
+                if is_ready {
+                    Ok(())
+                } else {
+                    Err(format!("not all replicas are in sync: {metadata:?}"))
+                }
             })
             .await;
         }
@@ -63,8 +72,17 @@ impl Cluster {
     /// Returns the paths that `find` prints for these arguments, in the folders of all nodes.
     pub(super) fn find(&self, arguments: &str) -> String {
         // `Site::run` would share its output file with the running node.
-        let find = |site: &Site| Command::new("find").args(arguments.split(' ')).current_dir(site.path("")).output().expect("find runs");
-        self.sites.iter().map(|site| String::from_utf8_lossy(&find(site).stdout).into_owned()).collect()
+        let find = |site: &Site| {
+            Command::new("find")
+                .args(arguments.split(' '))
+                .current_dir(site.path(""))
+                .output()
+                .expect("find runs")
+        };
+        self.sites
+            .iter()
+            .map(|site| String::from_utf8_lossy(&find(site).stdout).into_owned())
+            .collect()
     }
 
     pub(super) fn kill(&mut self) {
@@ -97,15 +115,19 @@ impl Drop for Cluster {
     }
 }
 
-/// Voters need each other's ports in advance. Finds ten free ones below the ephemeral range; holding the first keeps other tests off them.
+/// Voters need each other's ports in advance. Finds ten free ones below the ephemeral range;
+/// holding the first keeps other tests off them.
 fn reserve_ports() -> (u16, TcpListener) {
     let bind = |port: u16| TcpListener::bind(("127.0.0.1", port)).ok();
     let mut blocks = (22400..22800).step_by(10).filter_map(|base| Some((base, bind(base)?)));
-    blocks.find(|(base, _)| (1..10).all(|index| bind(base + index).is_some())).expect("ten free ports")
+    blocks
+        .find(|(base, _)| (1..10).all(|index| bind(base + index).is_some()))
+        .expect("ten free ports")
 }
 
 fn properties(base: u16, node: u16) -> String {
-    let voters = NODES.map(|voter| format!("{voter}@127.0.0.1:{}", base + CONTROLLER + voter)).join(",");
+    let voters =
+        NODES.map(|voter| format!("{voter}@127.0.0.1:{}", base + CONTROLLER + voter)).join(",");
     let (broker, controller, http) = (base + node, base + CONTROLLER + node, base + HTTP + node);
     // The offsets must not expire as the fixture ages.
     format!(

@@ -1,4 +1,5 @@
-//! The JSON of commands, and the routes and metrics that need TLS, ACLs, an open transaction or deleted records.
+//! The JSON of commands, and the routes and metrics that need TLS, ACLs, an open transaction or
+//! deleted records.
 
 use super::http::{assert_metrics, assert_routes, json_fields, start_monitor};
 use super::{eventually, recorded};
@@ -10,7 +11,8 @@ use std::process::Command;
 #[tokio::test(flavor = "multi_thread")]
 async fn released_commands_routes_and_metrics_of_a_secured_node_work() {
     let site = Site::new("compat-commands", recorded("ad398ea/server.properties"));
-    let certificate = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout node.pem -out node.pem -subj /CN=localhost";
+    let certificate = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout \
+                       node.pem -out node.pem -subj /CN=localhost";
     site.run(Command::new("openssl").args(certificate.split(' '))).expect("openssl succeeds");
     site.format().expect("valid properties");
     let mut node = site.serve();
@@ -18,8 +20,10 @@ async fn released_commands_routes_and_metrics_of_a_secured_node_work() {
     let http = node.line_after(", http://").split(' ').next().expect("an address").to_owned();
 
     // The transaction stays open as long as the pipe does.
-    let (terminal, (input, mut pipe)) = (Site::new("compat-commands-writer", ""), std::io::pipe().expect("a pipe"));
-    let produce = format!("produce open --transactional-id writer --transaction-timeout 600000 -b {address}");
+    let (terminal, (input, mut pipe)) =
+        (Site::new("compat-commands-writer", ""), std::io::pipe().expect("a pipe"));
+    let produce =
+        format!("produce open --transactional-id writer --transaction-timeout 600000 -b {address}");
     let _writer = terminal.spawn(Command::new(KLAMM).args(produce.split(' ')).stdin(input));
     pipe.write_all(b"record\n").expect("the producer runs");
 
@@ -33,17 +37,24 @@ async fn released_commands_routes_and_metrics_of_a_secured_node_work() {
     assert_metrics(&[http], "ad398ea/metrics-node.txt").await;
     assert_metrics(&[monitor], "ad398ea/metrics-lag.txt").await;
     drop(node);
-    assert_prints(&site, "check --json server.properties", &recorded("ad398ea/check-fields.txt")).await;
+    assert_prints(&site, "check --json server.properties", &recorded("ad398ea/check-fields.txt"))
+        .await;
 }
 
 async fn assert_prints(site: &Site, command: &str, fields: &str) {
     eventually(async || {
         let output = klamm(site, command, "text\n")?;
         // Warnings may follow the JSON.
-        let value = serde_json::Deserializer::from_str(&output).into_iter().next().and_then(Result::ok);
+        let value =
+            serde_json::Deserializer::from_str(&output).into_iter().next().and_then(Result::ok);
         let found = json_fields(&value.unwrap_or_default(), "");
-        let missing: Vec<_> = fields.split_whitespace().filter(|field| !found.contains(*field)).collect();
-        if missing.is_empty() { Ok(()) } else { Err(format!("{command}: missing {missing:?} in {output}")) }
+        let missing: Vec<_> =
+            fields.split_whitespace().filter(|field| !found.contains(*field)).collect();
+        if missing.is_empty() {
+            Ok(())
+        } else {
+            Err(format!("{command}: missing {missing:?} in {output}"))
+        }
     })
     .await;
 }

@@ -1,4 +1,5 @@
-//! Data folders that a release left behind when it was killed. `cluster.txt` lists what its clients saw just before.
+//! Data folders that a release left behind when it was killed. `cluster.txt` lists what its clients
+//! saw just before.
 
 use super::cluster::{Cluster, NODES};
 use super::{eventually, path, recorded};
@@ -11,7 +12,9 @@ use klamm_client::io::Common;
 use klamm_net::client::Client;
 use klamm_net::client::admin::Admin;
 use klamm_protocol::topic::TopicPartition;
-use klamm_protocol::wire::api::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
+use klamm_protocol::wire::api::describe_configs::{
+    DescribeConfigsRequest, DescribeConfigsResource,
+};
 use klamm_protocol::wire::api::list_groups::ListGroupsRequest;
 use klamm_protocol::wire::api::offset_fetch::OffsetFetchRequest;
 use klamm_protocol::wire::record::Record;
@@ -39,10 +42,12 @@ async fn format_version_2_opens_whole() {
 fn format_version_3_opens_whole() {
     let site = Site::new("format-3", recorded("format-3/server.properties"));
     site.write("client.properties", recorded("format-3/client.properties"));
-    site.run(Command::new("tar").arg("-xzf").arg(path("format-3/data.tar.gz"))).expect("tar extracts the fixture");
+    site.run(Command::new("tar").arg("-xzf").arg(path("format-3/data.tar.gz")))
+        .expect("tar extracts the fixture");
     let mut node = site.serve();
     let address = node.address();
-    let list = |kind| klamm(&site, &format!("{kind} list -b {address} -F client.properties"), "").unwrap();
+    let list =
+        |kind| klamm(&site, &format!("{kind} list -b {address} -F client.properties"), "").unwrap();
     assert_eq!(["user", "acl", "quota"].map(list).concat(), recorded("format-3/listings.txt"));
 }
 
@@ -83,25 +88,38 @@ fn assert_bucket_opens_whole(fixture: &str) {
     for is_restored in [false, true] {
         let site = Site::new(&format!("{fixture}-bucket"), "");
         let url = format!("file://{}", site.path("bucket").display());
-        site.write("server.properties", format!("{}remote.log.storage.url={url}", recorded("format-7/server.properties")));
-        site.run(Command::new("tar").arg("-xzf").arg(path(&format!("{fixture}/data.tar.gz")))).expect("tar extracts the fixture");
+        site.write(
+            "server.properties",
+            format!("{}remote.log.storage.url={url}", recorded("format-7/server.properties")),
+        );
+        site.run(Command::new("tar").arg("-xzf").arg(path(&format!("{fixture}/data.tar.gz"))))
+            .expect("tar extracts the fixture");
         if is_restored {
             std::fs::remove_dir_all(site.path("data")).expect("the fixture has it");
             site.format().expect("the folder is empty");
         }
         let mut node = site.serve();
         let address = node.address();
-        let run = |line: &str| klamm(&site, &format!("{line} -b {address}"), "").expect("the command succeeds");
+        let run = |line: &str| {
+            klamm(&site, &format!("{line} -b {address}"), "").expect("the command succeeds")
+        };
         if is_restored {
             run("restore server.properties");
         }
-        assert_eq!(run("consume orders --from-beginning --read-committed -e -f json"), recorded(&format!("{fixture}/records.txt")));
+        assert_eq!(
+            run("consume orders --from-beginning --read-committed -e -f json"),
+            recorded(&format!("{fixture}/records.txt"))
+        );
         let group = run("group describe readers");
-        assert!(group.lines().any(|line| line.split_whitespace().take(3).eq(["orders", "0", "50"])), "{group}");
+        assert!(
+            group.lines().any(|line| line.split_whitespace().take(3).eq(["orders", "0", "50"])),
+            "{group}"
+        );
     }
 }
 
-/// Its provisional manifest ends before the local log starts. The uploaded records count as deleted only under the URL with which tiering was enabled.
+/// Its provisional manifest ends before the local log starts. The uploaded records count as deleted
+/// only under the URL with which tiering was enabled.
 #[test]
 fn format_version_8_opens_whole() {
     for is_moved in [false, true] {
@@ -109,19 +127,28 @@ fn format_version_8_opens_whole() {
         if is_moved {
             site.write(
                 "server.properties",
-                recorded("format-8/server.properties").replace("/proc/self/cwd/bucket", &site.path("bucket").to_string_lossy()),
+                recorded("format-8/server.properties")
+                    .replace("/proc/self/cwd/bucket", &site.path("bucket").to_string_lossy()),
             );
         }
-        site.run(Command::new("tar").arg("-xzf").arg(path("format-8/data.tar.gz"))).expect("tar extracts the fixture");
+        site.run(Command::new("tar").arg("-xzf").arg(path("format-8/data.tar.gz")))
+            .expect("tar extracts the fixture");
         let mut node = site.serve();
         let address = node.address();
-        let consume = |range: &str| klamm(&site, &format!("consume orders {range} -f %o=%v -b {address}"), "");
-        let records = |offsets: std::ops::Range<i64>| Ok(offsets.map(|offset| format!("{offset}=record-{offset:030}\n")).collect());
+        let consume = |range: &str| {
+            klamm(&site, &format!("consume orders {range} -f %o=%v -b {address}"), "")
+        };
+        let records = |offsets: std::ops::Range<i64>| {
+            Ok(offsets.map(|offset| format!("{offset}=record-{offset:030}\n")).collect())
+        };
         if is_moved {
             assert_eq!(consume("--from-beginning -n 18"), records(0..18));
             assert!(consume("--from 18 -e").unwrap_err().contains("offset 18 is invalid or lost"));
         }
-        assert_eq!(consume(if is_moved { "--from 1900 -e" } else { "--from-beginning -e" }), records(1900..2000));
+        assert_eq!(
+            consume(if is_moved { "--from 1900 -e" } else { "--from-beginning -e" }),
+            records(1900..2000)
+        );
     }
 }
 
@@ -143,9 +170,14 @@ async fn cleaning_up_temporary_files_deletes_no_record() {
     let mut cluster = Cluster::unpack("format-10");
     cluster.find(". -name *.tmp -delete");
     cluster.start().await;
-    assert_contents(&cluster, &recorded("format-10/cluster.txt").lines().map(str::to_owned).collect()).await;
+    assert_contents(
+        &cluster,
+        &recorded("format-10/cluster.txt").lines().map(str::to_owned).collect(),
+    )
+    .await;
 
-    let guards = |cluster: &Cluster| cluster.find(". -type d -name journal-*.pending.tmp").lines().count();
+    let guards =
+        |cluster: &Cluster| cluster.find(". -type d -name journal-*.pending.tmp").lines().count();
     assert_eq!(guards(&cluster), 3, "an older release could start without the journal");
     cluster.stop_last();
     assert_eq!(guards(&cluster), 2);
@@ -158,28 +190,43 @@ fn a_directory_of_kafka_3_9_is_taken_over() {
 
 fn assert_serves_kafkas_data(fixture: &str, reported: &str) {
     let keep = "log.retention.ms=-1\noffsets.retention.minutes=100000000";
-    let site = Site::new(fixture, format!("node.id=1\nlisteners=PLAINTEXT://127.0.0.1:0\nlog.dirs=data\n{keep}"));
-    site.run(Command::new("tar").arg("-xzf").arg(path(&format!("{fixture}/data.tar.gz")))).expect("tar extracts the fixture");
+    let site = Site::new(
+        fixture,
+        format!("node.id=1\nlisteners=PLAINTEXT://127.0.0.1:0\nlog.dirs=data\n{keep}"),
+    );
+    site.run(Command::new("tar").arg("-xzf").arg(path(&format!("{fixture}/data.tar.gz"))))
+        .expect("tar extracts the fixture");
     assert!(site.run(&mut site.command("check")).expect("nothing is refused").contains(reported));
     let terminal = Site::new(&format!("{fixture}-terminal"), "");
     // The second start follows a crash.
     for _ in 0..2 {
         let mut node = site.serve();
         let address = node.address();
-        let offsets =
-            |line: &str| klamm(&terminal, &format!("consume {line} -f %o -b {address}"), "").expect("it reads").replace('\n', " ");
+        let offsets = |line: &str| {
+            klamm(&terminal, &format!("consume {line} -f %o -b {address}"), "")
+                .expect("it reads")
+                .replace('\n', " ")
+        };
         // The last record follows an open transaction, which has timed out.
         assert_eq!(offsets("txn --from-beginning --read-committed -n 5"), "0 4 8 12 17 ");
-        assert_eq!(offsets("txn --from-beginning -e --read-uncommitted"), "0 2 4 6 8 10 12 14 16 17 ");
+        assert_eq!(
+            offsets("txn --from-beginning -e --read-uncommitted"),
+            "0 2 4 6 8 10 12 14 16 17 "
+        );
         assert_eq!(offsets("compacted --from-beginning -e"), "7 8 9 10 11 ");
         assert_eq!(offsets("plain -p 0 --from-beginning -e").split_whitespace().count(), 28);
-        let group = klamm(&terminal, &format!("group describe txn-group -b {address}"), "").expect("the group exists");
-        assert!(group.lines().any(|line| line.split_whitespace().take(3).eq(["plain", "0", "6"])), "{group}");
+        let group = klamm(&terminal, &format!("group describe txn-group -b {address}"), "")
+            .expect("the group exists");
+        assert!(
+            group.lines().any(|line| line.split_whitespace().take(3).eq(["plain", "0", "6"])),
+            "{group}"
+        );
     }
 }
 
 async fn assert_opens_whole(release: &str) {
-    let mut expected: BTreeSet<String> = recorded(&format!("{release}/cluster.txt")).lines().map(str::to_owned).collect();
+    let mut expected: BTreeSet<String> =
+        recorded(&format!("{release}/cluster.txt")).lines().map(str::to_owned).collect();
     let mut cluster = Cluster::unpack(release);
     cluster.start().await;
     assert_contents(&cluster, &expected).await;
@@ -200,7 +247,11 @@ async fn assert_contents(cluster: &Cluster, expected: &BTreeSet<String>) {
     // Coordinators may still be loading their groups.
     eventually(async || {
         let found = contents(cluster).await?;
-        if found == *expected { Ok(()) } else { Err(format!("missing: {:#?}\nunexpected: {:#?}", expected - &found, &found - expected)) }
+        if found == *expected {
+            Ok(())
+        } else {
+            Err(format!("missing: {:#?}\nunexpected: {:#?}", expected - &found, &found - expected))
+        }
     })
     .await;
     // Re-replication would hide a replica that was misread.
@@ -229,28 +280,51 @@ async fn contents(cluster: &Cluster) -> Result<BTreeSet<String>, String> {
 }
 
 async fn configs(admin: &mut Admin, topic: &str) -> Result<Vec<String>, String> {
-    let resource = DescribeConfigsResource { resource_type: TOPIC_RESOURCE, resource_name: topic.to_owned(), configuration_keys: None };
-    let request = DescribeConfigsRequest { resources: vec![resource], ..DescribeConfigsRequest::default() };
-    let Response::DescribeConfigs(response) = admin.send(Request::DescribeConfigs(request), 4).await? else {
+    let resource = DescribeConfigsResource {
+        resource_type: TOPIC_RESOURCE,
+        resource_name: topic.to_owned(),
+        configuration_keys: None,
+    };
+    let request =
+        DescribeConfigsRequest { resources: vec![resource], ..DescribeConfigsRequest::default() };
+    let Response::DescribeConfigs(response) =
+        admin.send(Request::DescribeConfigs(request), 4).await?
+    else {
         panic!("wrong response type")
     };
     let entries = response.results.into_iter().flat_map(|result| result.configs);
     let dynamic = entries.filter(|entry| DYNAMIC_SOURCES.contains(&entry.config_source));
-    Ok(dynamic.map(|entry| format!("config {topic} {}={}", entry.name, entry.value.unwrap_or_default())).collect())
+    Ok(dynamic
+        .map(|entry| format!("config {topic} {}={}", entry.name, entry.value.unwrap_or_default()))
+        .collect())
 }
 
 async fn groups(admin: &mut Admin) -> Result<Vec<String>, String> {
     let request = Request::ListGroups(ListGroupsRequest::default());
-    let Response::ListGroups(listed) = admin.send(request, 5).await? else { panic!("wrong response type") };
+    let Response::ListGroups(listed) = admin.send(request, 5).await? else {
+        panic!("wrong response type")
+    };
     let mut lines = Vec::new();
     for group in listed.groups {
         lines.push(format!("group {} {}", group.group_id, group.group_type));
-        let request = OffsetFetchRequest { group_id: group.group_id.clone(), topics: None, ..OffsetFetchRequest::default() };
-        let Response::OffsetFetch(offsets) = admin.send(Request::OffsetFetch(request), 7).await? else { panic!("wrong response type") };
+        let request = OffsetFetchRequest {
+            group_id: group.group_id.clone(),
+            topics: None,
+            ..OffsetFetchRequest::default()
+        };
+        let Response::OffsetFetch(offsets) = admin.send(Request::OffsetFetch(request), 7).await?
+        else {
+            panic!("wrong response type")
+        };
         for topic in offsets.topics {
             for partition in topic.partitions {
-                lines
-                    .push(format!("offset {} {}-{} {}", group.group_id, topic.name, partition.partition_index, partition.committed_offset));
+                lines.push(format!(
+                    "offset {} {}-{} {}",
+                    group.group_id,
+                    topic.name,
+                    partition.partition_index,
+                    partition.committed_offset
+                ));
             }
         }
     }
@@ -260,18 +334,31 @@ async fn groups(admin: &mut Admin) -> Result<Vec<String>, String> {
 /// Reads a partition that is not empty from its log start offset to its last stable offset.
 async fn records(cluster: &Cluster, part: &TopicPartition) -> Vec<String> {
     let defaults = consumer::Config::new(Common::new(vec![cluster.broker(1)]));
-    let config = consumer::Config { reset: Reset::Earliest, isolation: Isolation::ReadCommitted, ..defaults };
+    let config = consumer::Config {
+        reset: Reset::Earliest,
+        isolation: Isolation::ReadCommitted,
+        ..defaults
+    };
     let mut client = Client::new(Consumer::new(config, 1), Clock::new(), "test");
     client.tell(consumer::Command::Assign { parts: [part.clone()].into() });
     let mut read: Vec<Record> = Vec::new();
     let mut waits = 0;
     client.tell(consumer::Command::Poll { max_records: 1000 });
     // A poll does not return for markers and aborted records, but the position passes them.
-    while client.machine().high(part).is_none_or(|high| client.machine().positions().any(|(_, position)| position < Some(high))) {
+    while client
+        .machine()
+        .high(part)
+        .is_none_or(|high| client.machine().positions().any(|(_, position)| position < Some(high)))
+    {
         waits += 1;
         assert!(waits < 600, "{part} is not read to its end");
-        let Ok(event) = tokio::time::timeout(Duration::from_millis(100), client.event()).await else { continue };
-        let consumer::Event::Records { records } = event else { panic!("reading {part}: {event:?}") };
+        let Ok(event) = tokio::time::timeout(Duration::from_millis(100), client.event()).await
+        else {
+            continue;
+        };
+        let consumer::Event::Records { records } = event else {
+            panic!("reading {part}: {event:?}")
+        };
         read.extend(records.into_iter().flat_map(|(_, records)| records));
         client.tell(consumer::Command::Poll { max_records: 1000 });
     }
@@ -279,8 +366,19 @@ async fn records(cluster: &Cluster, part: &TopicPartition) -> Vec<String> {
 }
 
 fn record_line(part: &TopicPartition, Record { offset, timestamp, payload }: &Record) -> String {
-    let text = |bytes: Option<&Bytes>| bytes.map_or("null".to_owned(), |bytes| String::from_utf8_lossy(bytes).into_owned());
-    let headers: Vec<_> =
-        payload.headers.iter().map(|header| format!("{}={}", text(Some(&header.name)), text(header.value.as_ref()))).collect();
-    format!("record {part} {offset} {} {} {} {}", timestamp.0, text(payload.key.as_ref()), text(payload.value.as_ref()), headers.join(","))
+    let text = |bytes: Option<&Bytes>| {
+        bytes.map_or("null".to_owned(), |bytes| String::from_utf8_lossy(bytes).into_owned())
+    };
+    let headers: Vec<_> = payload
+        .headers
+        .iter()
+        .map(|header| format!("{}={}", text(Some(&header.name)), text(header.value.as_ref())))
+        .collect();
+    format!(
+        "record {part} {offset} {} {} {} {}",
+        timestamp.0,
+        text(payload.key.as_ref()),
+        text(payload.value.as_ref()),
+        headers.join(",")
+    )
 }

@@ -33,9 +33,11 @@ async fn released_routes_and_metrics_are_served() {
 /// A lag monitor and its address.
 pub(super) fn start_monitor(site: &Site, broker: &str) -> (Process, String) {
     // With a window of one commit, the first commit completes it.
-    let config = "httpserver.default.address = '127.0.0.1:0'\nstorage.default.intervals = 1\ncluster.local.offset-refresh = 1";
+    let config = "httpserver.default.address = '127.0.0.1:0'\nstorage.default.intervals = \
+                  1\ncluster.local.offset-refresh = 1";
     site.write("lag.toml", format!("{config}\ncluster.local.servers = ['{broker}']\n"));
-    let mut process = site.spawn(Command::new(KLAMM).args(["lag", "serve", "--config", "lag.toml"]));
+    let mut process =
+        site.spawn(Command::new(KLAMM).args(["lag", "serve", "--config", "lag.toml"]));
     let address = process.line_after("klamm lag is ready: http://");
     (process, address)
 }
@@ -44,7 +46,9 @@ pub(super) fn start_monitor(site: &Site, broker: &str) -> (Process, String) {
 pub(super) async fn assert_routes(node: &str, monitor: &str, file: &str) {
     for line in recorded(file).lines() {
         let words: Vec<&str> = line.split(' ').collect();
-        let [servers, method, path, fields @ ..] = &words[..] else { panic!("malformed route: {line}") };
+        let [servers, method, path, fields @ ..] = &words[..] else {
+            panic!("malformed route: {line}")
+        };
         assert_route(node, method, path, &[]).await;
         if *servers == "both" {
             assert_route(monitor, method, path, fields).await;
@@ -52,7 +56,8 @@ pub(super) async fn assert_routes(node: &str, monitor: &str, file: &str) {
     }
 }
 
-/// Each line of `file` is a name, a type and the label names. At least one of the servers must export it.
+/// Each line of `file` is a name, a type and the label names. At least one of the servers must
+/// export it.
 pub(super) async fn assert_metrics(servers: &[String], file: &str) {
     let mut missing: BTreeSet<String> = recorded(file).lines().map(str::to_owned).collect();
     eventually(async || {
@@ -60,7 +65,11 @@ pub(super) async fn assert_metrics(servers: &[String], file: &str) {
             let (_, page) = http_ask(server, "GET", "/metrics").await;
             missing.retain(|metric| !is_exported(metric, &page));
         }
-        if missing.is_empty() { Ok(()) } else { Err(format!("released metrics are missing: {missing:#?}")) }
+        if missing.is_empty() {
+            Ok(())
+        } else {
+            Err(format!("released metrics are missing: {missing:#?}"))
+        }
     })
     .await;
 }
@@ -72,7 +81,8 @@ fn is_exported(metric: &str, page: &str) -> bool {
     let is_sample = |line: &str| {
         let mut parts = line.split(['{', ',', ' ']);
         let is_named = parts.next() == Some(series.as_str());
-        let found: BTreeSet<&str> = parts.filter_map(|part| Some(part.split_once('=')?.0)).collect();
+        let found: BTreeSet<&str> =
+            parts.filter_map(|part| Some(part.split_once('=')?.0)).collect();
         is_named && labels.iter().all(|label| found.contains(label))
     };
     page.contains(&format!("# TYPE {name} {kind}\n")) && page.lines().any(is_sample)
@@ -80,30 +90,51 @@ fn is_exported(metric: &str, page: &str) -> bool {
 
 async fn assert_route(server: &str, method: &str, path: &str, fields: &[&str]) {
     eventually(async || {
-        let (status, body) = if method == "POST" { post_log_level(server, path).await } else { http_ask(server, method, path).await };
+        let (status, body) = if method == "POST" {
+            post_log_level(server, path).await
+        } else {
+            http_ask(server, method, path).await
+        };
         let found = json_fields(&serde_json::from_str(&body).unwrap_or_default(), "");
         let missing: Vec<_> = fields.iter().filter(|field| !found.contains(**field)).collect();
-        if status == 200 && missing.is_empty() { Ok(()) } else { Err(format!("{method} {path}: {status}, missing {missing:?} in {body}")) }
+        if status == 200 && missing.is_empty() {
+            Ok(())
+        } else {
+            Err(format!("{method} {path}: {status}, missing {missing:?} in {body}"))
+        }
     })
     .await;
 }
 
 async fn post_log_level(server: &str, path: &str) -> (u16, String) {
     let body = r#"{"level":"info"}"#;
-    let request = format!("POST {path} HTTP/1.1\r\nHost: lag\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}", body.len());
-    let (mut stream, mut response) = (TcpStream::connect(server).await.expect("a listener"), String::new());
+    let request = format!(
+        "POST {path} HTTP/1.1\r\nHost: lag\r\nConnection: close\r\nContent-Length: \
+         {}\r\n\r\n{body}",
+        body.len()
+    );
+    let (mut stream, mut response) =
+        (TcpStream::connect(server).await.expect("a listener"), String::new());
     stream.write_all(request.as_bytes()).await.expect("connected");
     stream.read_to_string(&mut response).await.expect("a response");
     let (head, body) = response.split_once("\r\n\r\n").expect("a head and a body");
-    (head.split(' ').nth(1).and_then(|status| status.parse().ok()).expect("a status"), body.to_owned())
+    (
+        head.split(' ').nth(1).and_then(|status| status.parse().ok()).expect("a status"),
+        body.to_owned(),
+    )
 }
 
-/// The path of every value, such as `.groups[].lag`, and for scalars also the path with the type, such as `.groups[].lag:number`.
+/// The path of every value, such as `.groups[].lag`, and for scalars also the path with the type,
+/// such as `.groups[].lag:number`.
 pub(super) fn json_fields(value: &Value, path: &str) -> BTreeSet<String> {
     let mut fields = BTreeSet::from([path.to_owned()]);
     match value {
-        Value::Object(members) => fields.extend(members.iter().flat_map(|(name, value)| json_fields(value, &format!("{path}.{name}")))),
-        Value::Array(items) => fields.extend(items.iter().flat_map(|item| json_fields(item, &format!("{path}[]")))),
+        Value::Object(members) => fields.extend(
+            members.iter().flat_map(|(name, value)| json_fields(value, &format!("{path}.{name}"))),
+        ),
+        Value::Array(items) => {
+            fields.extend(items.iter().flat_map(|item| json_fields(item, &format!("{path}[]"))))
+        }
         Value::Bool(_) => fields.extend([format!("{path}:boolean")]),
         Value::Number(_) => fields.extend([format!("{path}:number")]),
         Value::String(_) => fields.extend([format!("{path}:string")]),

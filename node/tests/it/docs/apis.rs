@@ -10,7 +10,10 @@ use klamm_protocol::wire::api::metadata::MetadataRequest;
 #[tokio::test(flavor = "multi_thread")]
 async fn reference_is_current() {
     let folder = Folder::new("docs-apis");
-    let options = ["listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0", "controller.listener.names=CONTROLLER"];
+    let options = [
+        "listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0",
+        "controller.listener.names=CONTROLLER",
+    ];
     let (node, address) = start(&folder, &options).await;
     // A broker answers this only once it has joined its cluster, and advertises more until then.
     ask(&address, 12, MetadataRequest::default().into()).await;
@@ -19,15 +22,23 @@ async fn reference_is_current() {
     stop(node).await;
 
     let served = |response: &ApiVersionsResponse, key: i16| {
-        if response.api_keys.iter().any(|listed| listed.api_key == key) { "yes" } else { "no" }.to_owned()
+        if response.api_keys.iter().any(|listed| listed.api_key == key) { "yes" } else { "no" }
+            .to_owned()
     };
     let apis = ApiKey::ALL.iter().map(|api| {
         let (key, name, versions) = (api.number(), api.name(), api.versions());
-        [key.to_string(), name.to_owned(), range(*versions.start(), *versions.end()), served(&broker, key), served(&controller, key)]
+        [
+            key.to_string(),
+            name.to_owned(),
+            range(*versions.start(), *versions.end()),
+            served(&broker, key),
+            served(&controller, key),
+        ]
     });
     let apis = table(["Key", "API", "Versions", "Broker listener", "Controller listener"], apis);
-    let features =
-        broker.supported_features.iter().map(|feature| [format!("`{}`", feature.name), range(feature.min_version, feature.max_version)]);
+    let features = broker.supported_features.iter().map(|feature| {
+        [format!("`{}`", feature.name), range(feature.min_version, feature.max_version)]
+    });
     let features = table(["Feature", "Supported levels"], features);
 
     let page = format!(
@@ -51,8 +62,14 @@ See also [the protocol](../PROTOCOL.md) and the [differences from Kafka](../KAFK
 }
 
 async fn api_versions(address: &str) -> ApiVersionsResponse {
-    let request = ApiVersionsRequest { client_software_name: "docs".into(), client_software_version: "1".into(), ..Default::default() };
-    let Response::ApiVersions(response) = ask(address, 4, request.into()).await else { panic!("not an ApiVersions response") };
+    let request = ApiVersionsRequest {
+        client_software_name: "docs".into(),
+        client_software_version: "1".into(),
+        ..Default::default()
+    };
+    let Response::ApiVersions(response) = ask(address, 4, request.into()).await else {
+        panic!("not an ApiVersions response")
+    };
     response
 }
 

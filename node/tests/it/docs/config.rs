@@ -6,24 +6,36 @@ use klamm_net::config::given::Given;
 
 #[test]
 fn reference_is_current() {
-    let broker_keys = broker::keys().iter().filter(|key| class(key.name) == Some(Class::Used)).map(|key| {
-        let is_dynamic = if dynamic::is_dynamic(key.name) { "yes" } else { "no" };
-        [code(key.name), node_default(key.name).unwrap_or_else(|| default(key)), is_dynamic.to_owned(), description(key)]
-    });
+    let broker_keys =
+        broker::keys().iter().filter(|key| class(key.name) == Some(Class::Used)).map(|key| {
+            let is_dynamic = if dynamic::is_dynamic(key.name) { "yes" } else { "no" };
+            [
+                code(key.name),
+                node_default(key.name).unwrap_or_else(|| default(key)),
+                is_dynamic.to_owned(),
+                description(key),
+            ]
+        });
     let broker_keys = table(["Key", "Default", "Dynamic", "Description"], broker_keys);
 
     let topic_keys = topic::keys().iter().filter(|topic| !topic.is_internal).map(|topic| {
-        let inherits = topic.server.iter().map(|(name, _)| code(name)).collect::<Vec<_>>().join(", ");
+        let inherits =
+            topic.server.iter().map(|(name, _)| code(name)).collect::<Vec<_>>().join(", ");
         [code(topic.key.name), default(&topic.key), inherits, description(&topic.key)]
     });
     let topic_keys = table(["Key", "Default", "Broker default", "Description"], topic_keys);
 
-    let group_keys = group::keys().iter().map(|key| [code(key.name), default(key), description(key)]);
+    let group_keys =
+        group::keys().iter().map(|key| [code(key.name), default(key), description(key)]);
     let group_keys = table(["Key", "Default", "Description"], group_keys);
 
     let of_class = |wanted| known::names().filter(move |name| class(name) == Some(wanted));
-    let undescribed: Vec<_> = of_class(Class::Used).filter(|name| broker::key(name).is_none()).collect();
-    assert!(undescribed.is_empty(), "klamm uses these keys, but has no description of them: {undescribed:?}");
+    let undescribed: Vec<_> =
+        of_class(Class::Used).filter(|name| broker::key(name).is_none()).collect();
+    assert!(
+        undescribed.is_empty(),
+        "klamm uses these keys, but has no description of them: {undescribed:?}"
+    );
     let ignored = list(of_class(Class::Ignored));
     let rejected = list(of_class(Class::Refused).filter(|name| prevents_startup(name)));
     let security = list(of_class(Class::Refused).filter(|name| !prevents_startup(name)));
@@ -97,12 +109,18 @@ fn default(key: &Key) -> String {
 
 /// The defaults that the node supplies in place of those in the table of keys, which are Kafka's.
 fn node_default(name: &str) -> Option<String> {
-    let config = klamm_net::config::read(Given::default()).expect("an empty configuration is valid").config;
+    let config =
+        klamm_net::config::read(Given::default()).expect("an empty configuration is valid").config;
     let roles = [("broker", config.roles.broker), ("controller", config.roles.controller)];
     let value = match name {
         "listeners" => klamm_net::config::listeners::DEFAULT.to_owned(),
         "node.id" => config.node.to_string(),
-        "process.roles" => roles.iter().filter(|(_, is_set)| *is_set).map(|(role, _)| *role).collect::<Vec<_>>().join(","),
+        "process.roles" => roles
+            .iter()
+            .filter(|(_, is_set)| *is_set)
+            .map(|(role, _)| *role)
+            .collect::<Vec<_>>()
+            .join(","),
         _ => return None,
     };
     Some(code(&value))
@@ -112,11 +130,15 @@ fn description(key: &Key) -> String {
     let mut text = key.doc.to_owned();
     let states_reason = key.doc.contains("no effect") || key.doc.starts_with("Only affects");
     // The reason is given for every value but the default.
-    if let Some(reason) = ineffective::reason(key.name, "another value").filter(|_| !states_reason) {
+    if let Some(reason) = ineffective::reason(key.name, "another value").filter(|_| !states_reason)
+    {
         text.push_str(&format!(" In klamm, {reason}."));
     }
     if let Valid::Words(words) = key.valid {
-        text.push_str(&format!(" Values: {}.", words.iter().map(|word| code(word)).collect::<Vec<_>>().join(", ")));
+        text.push_str(&format!(
+            " Values: {}.",
+            words.iter().map(|word| code(word)).collect::<Vec<_>>().join(", ")
+        ));
     }
     text
 }

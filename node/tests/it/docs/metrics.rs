@@ -1,6 +1,7 @@
 //! Generates `docs/reference/metrics.md` from the declarations of the metric families.
 //!
-//! It reads the source, because the declarations are private and a running node exports some metrics only during a failure.
+//! It reads the source, because the declarations are private and a running node exports some
+//! metrics only during a failure.
 
 use super::{assert_page_is_current, files_under, read, repository, table};
 use regex::Regex;
@@ -40,8 +41,13 @@ Served at `/metrics` by the [lag monitor](../LAG.md), and at `/lag/metrics` by a
 
 /// The metrics that are declared in this directory, sorted by name.
 fn metrics_table(directory: &str) -> String {
-    let declaration = Regex::new(r#"Family::(gauge|counter|histogram)\(\s*"(\w+)",\s*"([^"\\]*)",?\s*\)"#).expect("a valid expression");
-    let source: String = files_under(&repository().join(directory), "rs").iter().map(|path| read(path)).collect();
+    let declaration =
+        Regex::new(r#"Family::(gauge|counter|histogram)\(\s*"(\w+)",\s*"([^"\\]*)",?\s*\)"#)
+            .expect("a valid expression");
+    let source: String =
+        files_under(&repository().join(directory), "rs").iter().map(|path| read(path)).collect();
+    let continuation = Regex::new(r"\\\n\s*").expect("a valid expression");
+    let source = continuation.replace_all(&source, "");
     let mut rows: Vec<_> = declaration
         .captures_iter(&source)
         .map(|found| {
@@ -50,7 +56,11 @@ fn metrics_table(directory: &str) -> String {
         })
         .collect();
     assert!(!rows.is_empty(), "no metrics are declared in {directory}");
-    assert_eq!(rows.len(), source.matches("Family::").count(), "a metric in {directory} is not declared with two plain string literals");
+    assert_eq!(
+        rows.len(),
+        source.matches("Family::").count(),
+        "a metric in {directory} is not declared with two plain string literals"
+    );
     rows.sort();
     table(["Metric", "Type", "Description"], rows)
 }

@@ -17,7 +17,8 @@ fn repository() -> &'static Path {
 }
 
 fn read(path: &Path) -> String {
-    std::fs::read_to_string(path).unwrap_or_else(|error| panic!("cannot read {}: {error}", path.display()))
+    std::fs::read_to_string(path)
+        .unwrap_or_else(|error| panic!("cannot read {}: {error}", path.display()))
 }
 
 /// The files with this extension in `directory` and its subdirectories, sorted by path.
@@ -38,20 +39,27 @@ fn files_under(directory: &Path, extension: &str) -> Vec<PathBuf> {
 /// A Markdown table, without a final newline.
 fn table<const N: usize>(header: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
     let mut lines = vec![format!("| {} |", header.join(" | ")), format!("|{}", "---|".repeat(N))];
-    lines.extend(rows.into_iter().map(|cells| format!("| {} |", cells.map(|cell| cell.replace('|', "\\|")).join(" | "))));
+    lines
+        .extend(rows.into_iter().map(|cells| {
+            format!("| {} |", cells.map(|cell| cell.replace('|', "\\|")).join(" | "))
+        }));
     lines.join("\n")
 }
 
-/// Fails if `docs/reference/NAME` differs from `content`. With `UPDATE_EXPECT=1`, writes the page instead.
+/// Fails if `docs/reference/NAME` differs from `content`. With `UPDATE_EXPECT=1`, writes the page
+/// instead.
 fn assert_page_is_current(name: &str, content: &str) {
     let path = repository().join("docs/reference").join(name);
-    let expected = format!("<!-- Generated from the code. Do not edit; run `{REGENERATE}` -->\n\n{content}");
+    let expected =
+        format!("<!-- Generated from the code. Do not edit; run `{REGENERATE}` -->\n\n{content}");
     if std::env::var_os("UPDATE_EXPECT").is_some_and(|value| value == "1") {
         std::fs::write(&path, &expected).expect("a writable checkout");
     }
     let committed = read(&path);
-    let equal_lines = committed.lines().zip(expected.lines()).take_while(|(old, new)| old == new).count();
-    let line_of = |text: &str| text.lines().nth(equal_lines).unwrap_or("(end of the page)").to_owned();
+    let equal_lines =
+        committed.lines().zip(expected.lines()).take_while(|(old, new)| old == new).count();
+    let line_of =
+        |text: &str| text.lines().nth(equal_lines).unwrap_or("(end of the page)").to_owned();
     assert!(
         committed == expected,
         "docs/reference/{name} is out of date at line {}\n  page: {}\n  code: {}\nregenerate it with `{REGENERATE}`",

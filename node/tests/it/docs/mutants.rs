@@ -6,8 +6,10 @@ use klamm_protocol::probe::Mutation;
 #[test]
 fn reference_is_current() {
     let source = read(&repository().join("core/protocol/src/probe.rs"));
-    let mut rows: Vec<_> =
-        Mutation::ALL.iter().map(|&mutation| [format!("`{}`", mutation.name()), description(&source, mutation)]).collect();
+    let mut rows: Vec<_> = Mutation::ALL
+        .iter()
+        .map(|&mutation| [format!("`{}`", mutation.name()), description(&source, mutation)])
+        .collect();
     rows.sort();
     let count = rows.len();
     let mutants = table(["Mutant", "Bug"], rows);
@@ -32,8 +34,15 @@ cargo sim mutants                                # for each mutant, search for a
 /// The doc comment above the declaration of `mutation`, as one line.
 fn description(source: &str, mutation: Mutation) -> String {
     let declaration = format!("{mutation:?} = \"{}\"", mutation.name());
-    let (before, _) = source.split_once(&declaration).unwrap_or_else(|| panic!("`{declaration}` is not in core/protocol/src/probe.rs"));
-    let mut lines: Vec<&str> = before.trim_end().lines().rev().map_while(|line| line.trim().strip_prefix("/// ")).collect();
+    let (before, _) = source
+        .split_once(&declaration)
+        .unwrap_or_else(|| panic!("`{declaration}` is not in core/protocol/src/probe.rs"));
+    let mut lines: Vec<&str> = before
+        .trim_end()
+        .lines()
+        .rev()
+        .map_while(|line| line.trim().strip_prefix("/// "))
+        .collect();
     assert!(!lines.is_empty(), "mutant {} has no doc comment", mutation.name());
     lines.reverse();
     lines.join(" ")

@@ -21,22 +21,36 @@ pub(super) struct Server {
     transcripts: Receiver<String>,
 }
 
-/// Writes `NAME.pem`, a certificate for `subject`, and returns a server configuration with it. `issuer` names an earlier one.
-pub(super) fn certificate(folder: &Path, name: &str, subject: &str, issuer: Option<&str>) -> Arc<ServerConfig> {
+/// Writes `NAME.pem`, a certificate for `subject`, and returns a server configuration with it.
+/// `issuer` names an earlier one.
+pub(super) fn certificate(
+    folder: &Path,
+    name: &str,
+    subject: &str,
+    issuer: Option<&str>,
+) -> Arc<ServerConfig> {
     let mut arguments = format!(
-        "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj /CN={name} -addext subjectAltName={subject} \
-         -keyout {name}.key -out {name}.pem"
+        "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj /CN={name} \
+         -addext subjectAltName={subject} -keyout {name}.key -out {name}.pem"
     );
     if let Some(issuer) = issuer {
-        arguments += &format!(" -CA {issuer}.pem -CAkey {issuer}.key -addext basicConstraints=CA:FALSE");
+        arguments +=
+            &format!(" -CA {issuer}.pem -CAkey {issuer}.key -addext basicConstraints=CA:FALSE");
     }
-    let output = Command::new("openssl").args(arguments.split(' ')).current_dir(folder).output().expect("openssl is installed");
+    let output = Command::new("openssl")
+        .args(arguments.split(' '))
+        .current_dir(folder)
+        .output()
+        .expect("openssl is installed");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let certificate = CertificateDer::from_pem_file(folder.join(format!("{name}.pem"))).expect("a certificate");
+    let certificate =
+        CertificateDer::from_pem_file(folder.join(format!("{name}.pem"))).expect("a certificate");
     let key = PrivateKeyDer::from_pem_file(folder.join(format!("{name}.key"))).expect("a key");
     #[expect(deprecated, reason = "it picks ring, the only provider that is built")]
     let builder = ServerConfig::builder();
-    Arc::new(builder.with_no_client_auth().with_single_cert(vec![certificate], key).expect("they match"))
+    Arc::new(
+        builder.with_no_client_auth().with_single_cert(vec![certificate], key).expect("they match"),
+    )
 }
 
 impl Server {
@@ -48,7 +62,8 @@ impl Server {
         })
     }
 
-    /// Takes `burst` requests, and then none until it has had no request for a second. Only those that it takes have a transcript.
+    /// Takes `burst` requests, and then none until it has had no request for a second. Only those
+    /// that it takes have a transcript.
     pub(super) fn rate_limited(burst: u32) -> Self {
         let state = Mutex::new((Instant::now(), burst));
         Self::start(move |stream, transcript| {
@@ -87,7 +102,8 @@ impl Server {
 
     fn start(serve: impl Fn(TcpStream, &mut String) -> io::Result<()> + Send + 'static) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-        let (port, (sender, transcripts)) = (listener.local_addr().expect("it is bound").port(), channel());
+        let (port, (sender, transcripts)) =
+            (listener.local_addr().expect("it is bound").port(), channel());
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
                 let mut transcript = String::new();
@@ -109,9 +125,14 @@ fn encrypted(tls: &Arc<ServerConfig>, stream: TcpStream) -> impl Read + Write {
 fn http(stream: impl Read + Write, transcript: &mut String, status: &str) -> io::Result<()> {
     let mut stream = BufReader::new(stream);
     while !transcript.ends_with("\r\n\r\n") && stream.read_line(transcript)? > 0 {}
-    let length = transcript.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok()).unwrap_or(0);
+    let length = transcript
+        .lines()
+        .find_map(|line| line.strip_prefix("content-length: ")?.parse().ok())
+        .unwrap_or(0);
     stream.by_ref().take(length).read_to_string(transcript)?;
-    stream.get_mut().write_all(format!("HTTP/1.1 {status}\r\nConnection: close\r\nContent-Length: 0\r\n\r\n").as_bytes())?;
+    stream.get_mut().write_all(
+        format!("HTTP/1.1 {status}\r\nConnection: close\r\nContent-Length: 0\r\n\r\n").as_bytes(),
+    )?;
     stream.get_mut().flush()
 }
 
@@ -133,7 +154,9 @@ fn smtp(stream: impl Read + Write, offers_tls: bool, transcript: &mut String) ->
             // The challenge in the example of RFC 2195.
             "AUTH CRAM-MD5" => "334 PDE4OTYuNjk3MTcwOTUyQHBvc3RvZmZpY2UucmVzdG9uLm1jaS5uZXQ+",
             line if is_challenged || line.starts_with("AUTH") => "235 accepted",
-            line if line.starts_with("EHLO") && offers_tls => "250-mock\r\n250-STARTTLS\r\n250 AUTH PLAIN CRAM-MD5",
+            line if line.starts_with("EHLO") && offers_tls => {
+                "250-mock\r\n250-STARTTLS\r\n250 AUTH PLAIN CRAM-MD5"
+            }
             line if line.starts_with("EHLO") => "250-mock\r\n250 AUTH PLAIN CRAM-MD5",
             _ => "250 ok",
         };

@@ -32,7 +32,8 @@ const DENIED: [&str; 10] = [
     "POST /v3/admin/loglevel",
 ];
 
-/// A node with the super user `n` and the SCRAM user `ann`. Each of two groups lags on each of two topics.
+/// A node with the super user `n` and the SCRAM user `ann`. Each of two groups lags on each of two
+/// topics.
 struct Secured {
     site: Site,
     node: Process,
@@ -43,20 +44,30 @@ struct Secured {
 impl Secured {
     fn start(name: &str, properties: &str) -> Self {
         let sasl = format!(
-            "listener.security.protocol.map=L:SASL_PLAINTEXT\nsasl.enabled.mechanisms=PLAIN,SCRAM-SHA-512
-             sasl.mechanism.inter.broker.protocol=PLAIN\nsasl.jaas.config={PLAIN_MODULE} username=n password=p user_n=p;
-             listener.name.l.scram-sha-512.sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required;"
+            "listener.security.protocol.map=L:SASL_PLAINTEXT\nsasl.enabled.mechanisms=PLAIN,\
+             SCRAM-SHA-512
+             sasl.mechanism.inter.broker.protocol=PLAIN\nsasl.jaas.config={PLAIN_MODULE} \
+             username=n password=p user_n=p;
+             \
+             listener.name.l.scram-sha-512.sasl.jaas.config=org.apache.kafka.common.security.\
+             scram.ScramLoginModule required;"
         );
         let rest = "super.users=User:n\nhttp.listen=127.0.0.1:0\noffsets.topic.num.partitions=1";
         let site = Site::new(name, format!("{NODE}{sasl}\n{AUTHORIZER}\n{rest}\n{properties}"));
-        site.write("n", "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\nsasl.username=n\nsasl.password=p");
+        site.write(
+            "n",
+            "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\nsasl.username=n\nsasl.\
+             password=p",
+        );
         let (mut node, broker) = start(&site);
         let http = node.line_after(", http://").split(' ').next().expect("an address").to_owned();
         let secured = Self { site, node, broker, http };
         secured.admin("user set ann", "pass:word");
         for topic in ["open-t", "secret-t"] {
             secured.admin(&format!("produce {topic}"), "a\nb\n");
-            ["open-g", "secret-g"].iter().for_each(|group| secured.admin(&format!("group reset {group} {topic} --to 1"), ""));
+            ["open-g", "secret-g"].iter().for_each(|group| {
+                secured.admin(&format!("group reset {group} {topic} --to 1"), "")
+            });
         }
         let has_polled = |_| {
             std::thread::sleep(Duration::from_millis(100));
@@ -67,18 +78,29 @@ impl Secured {
     }
 
     fn admin(&self, line: &str, input: &str) {
-        klamm(&self.site, &format!("{line} -b {} -F n", self.broker), input).expect("n is a super user");
+        klamm(&self.site, &format!("{line} -b {} -F n", self.broker), input)
+            .expect("n is a super user");
     }
 
     fn allow(&self, user: &str) {
-        self.admin(&format!("acl add --allow {user} --operation describe --topic open-t --group open-g"), "");
+        self.admin(
+            &format!("acl add --allow {user} --operation describe --topic open-t --group open-g"),
+            "",
+        );
     }
 
     /// The status and the whole response. An empty `login` is not sent.
     fn send(&self, line: &str, login: &str, headers: &str) -> (u16, String) {
-        let login = if login.is_empty() { String::new() } else { format!("Authorization: Basic {}\r\n", STANDARD.encode(login)) };
-        let (mut stream, mut response) = (TcpStream::connect(&self.http).expect("it listens"), String::new());
-        stream.write_all(format!("{line} HTTP/1.0\r\n{login}{headers}\r\n").as_bytes()).expect("connected");
+        let login = if login.is_empty() {
+            String::new()
+        } else {
+            format!("Authorization: Basic {}\r\n", STANDARD.encode(login))
+        };
+        let (mut stream, mut response) =
+            (TcpStream::connect(&self.http).expect("it listens"), String::new());
+        stream
+            .write_all(format!("{line} HTTP/1.0\r\n{login}{headers}\r\n").as_bytes())
+            .expect("connected");
         stream.read_to_string(&mut response).expect("a response");
         (response[9..12].parse().expect("a status"), response)
     }
@@ -89,10 +111,19 @@ impl Secured {
 
     #[track_caller]
     fn assert_sees_only_open_names(&self, login: &str) {
-        let details = ["/v3/kafka/local/consumer/open-g", "/v3/kafka/local/consumer/open-g/lag", "/klamm/v1/lag/local/open-g"];
+        let details = [
+            "/v3/kafka/local/consumer/open-g",
+            "/v3/kafka/local/consumer/open-g/lag",
+            "/klamm/v1/lag/local/open-g",
+        ];
         for path in LISTINGS.iter().chain(&details).chain(&["/metrics", "/lag/metrics"]) {
             let (status, text) = self.get(path, login);
-            assert!(status == 200 && !text.contains("secret-") && (text.contains("open-") || *path == "/"), "{path}: {text}");
+            assert!(
+                status == 200
+                    && !text.contains("secret-")
+                    && (text.contains("open-") || *path == "/"),
+                "{path}: {text}"
+            );
         }
     }
 }
@@ -100,20 +131,47 @@ impl Secured {
 #[test]
 fn without_a_login_the_http_port_shows_no_names_and_changes_nothing() {
     let secured = Secured::start("http-anonymous", "");
-    for line in LISTINGS.map(|path| format!("GET {path}")).iter().map(String::as_str).chain(DENIED).chain(["GET /login"]) {
-        assert_contains(&secured.send(line, "", "").1, &["401 Unauthorized", "www-authenticate: Basic"]);
+    for line in LISTINGS
+        .map(|path| format!("GET {path}"))
+        .iter()
+        .map(String::as_str)
+        .chain(DENIED)
+        .chain(["GET /login"])
+    {
+        assert_contains(
+            &secured.send(line, "", "").1,
+            &["401 Unauthorized", "www-authenticate: Basic"],
+        );
     }
-    for path in ["/healthz", "/readyz", "/serving", "/safe-to-stop", "/burrow/admin", "/metrics", "/lag/metrics"] {
+    for path in [
+        "/healthz",
+        "/readyz",
+        "/serving",
+        "/safe-to-stop",
+        "/burrow/admin",
+        "/metrics",
+        "/lag/metrics",
+    ] {
         let (status, text) = secured.get(path, "");
-        assert!(status == 200 && !text.contains("open-") && !text.contains("secret-"), "{path}: {text}");
+        assert!(
+            status == 200 && !text.contains("open-") && !text.contains("secret-"),
+            "{path}: {text}"
+        );
     }
-    assert_contains(&secured.get("/metrics", "").1, &["\nklamm_ready 1\n", "\nkafka_server_brokertopicmetrics_messagesin_total "]);
-    assert_contains(&secured.get("/lag/metrics", "").1, &["burrow_kafka_consumer_status{cluster=\"local\"} 3\n"]);
+    assert_contains(
+        &secured.get("/metrics", "").1,
+        &["\nklamm_ready 1\n", "\nkafka_server_brokertopicmetrics_messagesin_total "],
+    );
+    assert_contains(
+        &secured.get("/lag/metrics", "").1,
+        &["burrow_kafka_consumer_status{cluster=\"local\"} 3\n"],
+    );
 
     secured.allow("ANONYMOUS");
     secured.assert_sees_only_open_names("");
     assert_contains(&secured.get("/", "").1, &[">Log in<"]);
-    for foreign in ["Host: page.example\r\n", "Host: localhost\r\nOrigin: http://page.example\r\n"] {
+    for foreign in ["Host: page.example\r\n", "Host: localhost\r\nOrigin: http://page.example\r\n"]
+    {
         assert_eq!(secured.send("GET /klamm/v1/lag", "", foreign).0, 401);
         assert!(!secured.send("GET /metrics", "", foreign).1.contains("open-"));
     }
@@ -128,7 +186,11 @@ fn a_login_on_the_http_port_has_the_permissions_of_its_user() {
         assert_eq!(secured.send(line, "ann:pass:word", "").0, 403, "{line}");
     }
     assert_contains(&secured.node.line_after("audit: operation denied"), &["User:ann", "HTTP"]);
-    assert_eq!(["ann:pass:word", "ann:wrong", "n:", "stranger:p"].map(|login| secured.get("/login", login).0), [303, 401, 401, 401]);
+    assert_eq!(
+        ["ann:pass:word", "ann:wrong", "n:", "stranger:p"]
+            .map(|login| secured.get("/login", login).0),
+        [303, 401, 401, 401]
+    );
     assert_contains(&secured.get("/metrics", "n:p").1, &["secret-t"]);
     assert_eq!(secured.send("DELETE /v3/kafka/local/consumer/secret-g", "n:p", "").0, 200);
     secured.admin("user delete ann", "");
@@ -138,6 +200,9 @@ fn a_login_on_the_http_port_has_the_permissions_of_its_user() {
 #[test]
 fn the_users_of_the_http_port_keep_full_access() {
     let secured = Secured::start("http-own-users", "http.basic.auth.users=prometheus:hunter2");
-    assert_contains(&secured.get("/lag/metrics", "prometheus:hunter2").1, &["secret-g", "secret-t"]);
+    assert_contains(
+        &secured.get("/lag/metrics", "prometheus:hunter2").1,
+        &["secret-g", "secret-t"],
+    );
     assert_eq!(["/metrics", "/healthz"].map(|path| secured.get(path, "").0), [401, 200]);
 }

@@ -1,4 +1,5 @@
-//! TLS, SASL, ACLs and quotas on real processes, with klamm's own clients. `.ci/checks/security_clients.py` has third-party clients and JKS.
+//! TLS, SASL, ACLs and quotas on real processes, with klamm's own clients.
+//! `.ci/checks/security_clients.py` has third-party clients and JKS.
 
 mod commands;
 mod dynamic;
@@ -14,16 +15,23 @@ use std::fs::File;
 use std::process::Command;
 
 const PLAIN_MODULE: &str = "org.apache.kafka.common.security.plain.PlainLoginModule required";
-const AUTHORIZER: &str = "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer";
+const AUTHORIZER: &str =
+    "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer";
 /// A node with a free port, whose only listener is `L`.
-const NODE: &str = "log.dirs=data\nlisteners=L://127.0.0.1:0\nadvertised.listeners=L://localhost:0\ngroup.initial.rebalance.delay.ms=0\n";
+const NODE: &str = "log.dirs=data\nlisteners=L://127.0.0.1:0\nadvertised.listeners=L://localhost:\
+                    0\ngroup.initial.rebalance.delay.ms=0\n";
 
 /// Runs a program in the site's folder. Returns its output, as `Err` if it failed.
 fn execute(site: &Site, program: &str, line: &str, input: &str) -> Result<String, String> {
     site.write("input", input);
     let input = File::open(site.path("input")).expect("it was just written");
     let mut command = Command::new(program);
-    let output = command.args(line.split(' ')).current_dir(site.path("")).stdin(input).output().expect("the program is installed");
+    let output = command
+        .args(line.split(' '))
+        .current_dir(site.path(""))
+        .stdin(input)
+        .output()
+        .expect("the program is installed");
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     if output.status.success() { Ok(text) } else { Err(text) }
 }
@@ -34,14 +42,19 @@ pub(crate) fn klamm(site: &Site, line: &str, input: &str) -> Result<String, Stri
 
 /// Runs `openssl` once for each line.
 fn openssl(site: &Site, lines: &str) {
-    lines.lines().for_each(|line| drop(execute(site, "openssl", line.trim(), "").expect("openssl succeeds")));
+    lines.lines().for_each(|line| {
+        drop(execute(site, "openssl", line.trim(), "").expect("openssl succeeds"))
+    });
 }
 
 /// Writes `NAME.key` and a self-signed `NAME.crt`.
 fn authority(site: &Site, name: &str) {
     openssl(
         site,
-        &format!("req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout {name}.key -out {name}.crt -subj /CN={name}"),
+        &format!(
+            "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout {name}.key -out \
+             {name}.crt -subj /CN={name}"
+        ),
     );
 }
 
@@ -51,11 +64,16 @@ fn certificate(site: &Site, name: &str, subject: &str, authority: &str, options:
     openssl(
         site,
         &format!(
-            "req -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout {name}.key -out {name}.csr -subj {subject}
-             x509 -req -in {name}.csr -CA {authority}.crt -CAkey {authority}.key -CAcreateserial -out {name}.crt {options}"
+            "req -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout {name}.key -out \
+             {name}.csr -subj {subject}
+             x509 -req -in {name}.csr -CA {authority}.crt -CAkey {authority}.key -CAcreateserial \
+             -out {name}.crt {options}"
         ),
     );
-    site.write(&format!("{name}.pem"), read(site, &format!("{name}.key")) + &read(site, &format!("{name}.crt")));
+    site.write(
+        &format!("{name}.pem"),
+        read(site, &format!("{name}.key")) + &read(site, &format!("{name}.crt")),
+    );
 }
 
 /// A site with the authority `ca` and the certificate `node` for localhost.

@@ -14,20 +14,34 @@ use serde_json::{Value, json};
 
 /// A broker for each store, with the access key `broker-ID`. Node 1 is the only controller.
 fn start<const N: usize>(name: &str, stores: [&Mock; N]) -> [Tiered; N] {
-    let port = std::net::TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr()).expect("a free port").port();
+    let port = std::net::TcpListener::bind("127.0.0.1:0")
+        .and_then(|listener| listener.local_addr())
+        .expect("a free port")
+        .port();
     let nodes: [Tiered; N] = std::array::from_fn(|at| {
         let (id, controller) = (at + 1, format!("127.0.0.1:{port}"));
-        let (role, listener) = if id == 1 { (",controller", format!(",CONTROLLER://{controller}")) } else { ("", String::new()) };
+        let (role, listener) = if id == 1 {
+            (",controller", format!(",CONTROLLER://{controller}"))
+        } else {
+            ("", String::new())
+        };
         let properties = format!(
-            "{FAST}node.id={id}\nprocess.roles=broker{role}\nlog.dirs=data\nlisteners=PLAINTEXT://127.0.0.1:0{listener}
+            "{FAST}node.id={id}\nprocess.roles=broker{role}\nlog.dirs=data\nlisteners=PLAINTEXT://\
+             127.0.0.1:0{listener}
              controller.listener.names=CONTROLLER\ncontroller.quorum.voters=1@{controller}
              broker.heartbeat.interval.ms=200\nbroker.session.timeout.ms=4000\n{}",
             stores[at].settings(&format!("broker-{id}"))
         );
         let site = Site::new(&format!("{name}-{id}"), properties);
-        site.run(site.command("format").args(["--cluster-id", "d5smHfTlRSeGUekGf7_DOg"])).expect("valid properties");
+        site.run(site.command("format").args(["--cluster-id", "d5smHfTlRSeGUekGf7_DOg"]))
+            .expect("valid properties");
         let mut node = site.serve();
-        Tiered { address: node.address(), node, site, terminal: Site::new(&format!("{name}-{id}-terminal"), "") }
+        Tiered {
+            address: node.address(),
+            node,
+            site,
+            terminal: Site::new(&format!("{name}-{id}-terminal"), ""),
+        }
     });
     nodes[0].await_brokers(N);
     nodes
@@ -35,21 +49,40 @@ fn start<const N: usize>(name: &str, stores: [&Mock; N]) -> [Tiered; N] {
 
 impl Tiered {
     fn await_brokers(&self, count: usize) {
-        let online = |cluster: Value| cluster["brokers"].as_array().expect("a list").iter().filter(|it| it["state"] == "online").count();
-        self.until(&format!("{count} broker(s) are online"), || online(parse(self.run("cluster describe --json"))) == count);
+        let online = |cluster: Value| {
+            cluster["brokers"]
+                .as_array()
+                .expect("a list")
+                .iter()
+                .filter(|it| it["state"] == "online")
+                .count()
+        };
+        self.until(&format!("{count} broker(s) are online"), || {
+            online(parse(self.run("cluster describe --json"))) == count
+        });
     }
 
     fn describe(&self, field: &str) -> Value {
-        self.run("topic describe t --json").map_or(Value::Null, |text| parse(Ok(text))[0]["partitions"][0][field].clone())
+        self.run("topic describe t --json")
+            .map_or(Value::Null, |text| parse(Ok(text))[0]["partitions"][0][field].clone())
     }
 
     /// Starts to move `t-0` to one broker.
     fn reassign(&self, to: i32) {
-        let partitions = vec![ReassignablePartition { partition_index: PartitionIndex(0), replicas: Some(vec![BrokerId(to)]) }];
+        let partitions = vec![ReassignablePartition {
+            partition_index: PartitionIndex(0),
+            replicas: Some(vec![BrokerId(to)]),
+        }];
         let topics = vec![ReassignableTopic { name: "t".to_owned(), partitions }];
-        let request = AlterPartitionReassignmentsRequest { timeout_ms: 30_000, allow_replication_factor_change: true, topics };
+        let request = AlterPartitionReassignmentsRequest {
+            timeout_ms: 30_000,
+            allow_replication_factor_change: true,
+            topics,
+        };
         block_on(ask(&self.address, 1, request.into()));
-        self.until("the replica is added", || self.describe("replicas").as_array().is_some_and(|ids| ids.contains(&json!(to))));
+        self.until("the replica is added", || {
+            self.describe("replicas").as_array().is_some_and(|ids| ids.contains(&json!(to)))
+        });
     }
 
     /// Creates `t` on one broker, and tiers it.
@@ -57,7 +90,10 @@ impl Tiered {
         self.run("topic create t -P 1 -R 1").expect("it is new");
         self.reassign(broker);
         self.until("it has moved", || self.describe("replicas") == json!([broker]));
-        self.run("topic configure t --set remote.storage.enable=true --set local.retention.bytes=0").expect("it can be tiered");
+        self.run(
+            "topic configure t --set remote.storage.enable=true --set local.retention.bytes=0",
+        )
+        .expect("it can be tiered");
     }
 
     fn kill(&mut self) {
@@ -72,13 +108,16 @@ fn a_broker_with_another_endpoint_uploads_nothing_and_keeps_its_records() {
     let [first, mut second] = start("tiered-endpoint", [&right, &wrong]);
     first.create_on(2);
     first.produce(0..40);
-    let is_reported = || first.run("cluster health").is_err_and(|report| report.contains("check its endpoint"));
+    let is_reported =
+        || first.run("cluster health").is_err_and(|report| report.contains("check its endpoint"));
     second.until("the mistake shows", || wrong.objects("/segments/") > 0 || is_reported());
     assert_eq!(wrong.keys(""), ["klamm-bucket"]);
     first.assert_reads("--from 0", 0..40);
 
     let settings = std::fs::read_to_string(second.site.path("server.properties")).unwrap();
-    second.while_stopped(Signal::TERM, |site| site.write("server.properties", settings.replace(&wrong.endpoint, &right.endpoint)));
+    second.while_stopped(Signal::TERM, |site| {
+        site.write("server.properties", settings.replace(&wrong.endpoint, &right.endpoint))
+    });
     second.await_only_remote(40);
     first.assert_reads("--from-beginning", 0..40);
 }
@@ -88,8 +127,12 @@ fn another_broker_writes_the_catalog_and_deletes_topics_while_the_lowest_cannot(
     let mock = Mock::start();
     let [first, second] = start("tiered-catalog", [&mock, &mock]);
     first.create_on(2);
-    first.until("the lowest broker writes the catalog", || mock.catalogs("remote.storage.enable") && mock.objects("/manifests/") > 0);
-    mock.inject(|call, _| call.header("authorization")?.contains("broker-1").then(|| error(403, "InvalidAccessKeyId")));
+    first.until("the lowest broker writes the catalog", || {
+        mock.catalogs("remote.storage.enable") && mock.objects("/manifests/") > 0
+    });
+    mock.inject(|call, _| {
+        call.header("authorization")?.contains("broker-1").then(|| error(403, "InvalidAccessKeyId"))
+    });
 
     first.run("topic create latecomer -P 1 -R 1").unwrap();
     second.until("the catalog has the new topic", || mock.catalogs("latecomer"));

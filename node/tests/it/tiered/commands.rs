@@ -20,17 +20,28 @@ fn in_both_tiers(name: &str) -> Tiered {
 }
 
 fn partitions(tiered: &Tiered, topic: &str) -> Vec<Value> {
-    parse(tiered.run(&format!("topic describe {topic} --json")))[0]["partitions"].as_array().expect("a list").clone()
+    parse(tiered.run(&format!("topic describe {topic} --json")))[0]["partitions"]
+        .as_array()
+        .expect("a list")
+        .clone()
 }
 
 #[test]
 fn describe_shows_both_tiers_of_tiered_topics_only() {
     let tiered = in_both_tiers("tiered-describe");
     let partition = &partitions(&tiered, "t")[0];
-    assert_eq!(["start", "local_start", "uploaded_to", "end"].map(|key| partition[key].clone()), [0, 50, 70, 80].map(|it| json!(it)));
+    assert_eq!(
+        ["start", "local_start", "uploaded_to", "end"].map(|key| partition[key].clone()),
+        [0, 50, 70, 80].map(|it| json!(it))
+    );
     assert_eq!(partition["remote_bytes"], tiered.metric("klamm_remote_size_bytes"));
     assert!(partition["bytes"].as_u64() > Some(0));
-    assert!(tiered.run("topic describe t").unwrap().contains("BYTES  LOCAL START  UPLOADED TO  REMOTE BYTES\n"));
+    assert!(
+        tiered
+            .run("topic describe t")
+            .unwrap()
+            .contains("BYTES  LOCAL START  UPLOADED TO  REMOTE BYTES\n")
+    );
 
     tiered.run("topic create plain -P 1").unwrap();
     assert_eq!(partitions(&tiered, "plain")[0].as_object().unwrap().len(), 7);
@@ -84,9 +95,15 @@ fn one_request_trims_many_partitions_and_their_starts_are_checkpointed() {
     let record = |n| format!("{}\n", json!({ "value": "v", "partition": n % 40 }));
     tiered.feed("produce t -f json", &(0..80).map(record).collect::<String>()).unwrap();
     tiered.run("topic configure t --unset local.retention.bytes").unwrap();
-    tiered.until("all is uploaded", || partitions(&tiered, "t").iter().all(|it| it["uploaded_to"] == 2));
-    assert_eq!(tiered.run("topic trim t --before latest").unwrap().matches("moved from 0 to 2").count(), 40);
+    tiered.until("all is uploaded", || {
+        partitions(&tiered, "t").iter().all(|it| it["uploaded_to"] == 2)
+    });
+    assert_eq!(
+        tiered.run("topic trim t --before latest").unwrap().matches("moved from 0 to 2").count(),
+        40
+    );
     assert_eq!(tiered.metric("klamm_request_seconds_count{request=\"DeleteRecords\"}"), 1);
-    let checkpoint = std::fs::read_to_string(tiered.site.path("data/log-start-offset-checkpoint")).unwrap();
+    let checkpoint =
+        std::fs::read_to_string(tiered.site.path("data/log-start-offset-checkpoint")).unwrap();
     assert!((0..40).all(|index| checkpoint.contains(&format!("\nt {index} 2\n"))), "{checkpoint}");
 }

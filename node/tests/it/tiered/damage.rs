@@ -17,7 +17,8 @@ fn remove(path: &Path) {
 
 impl Tiered {
     pub(super) fn restart_with(&mut self, property: &str) {
-        let settings = std::fs::read_to_string(self.site.path("server.properties")).expect("the test has written it");
+        let settings = std::fs::read_to_string(self.site.path("server.properties"))
+            .expect("the test has written it");
         self.site.write("server.properties", format!("{settings}{property}\n"));
         self.while_stopped(Signal::TERM, |_| {});
     }
@@ -28,7 +29,9 @@ fn a_corrupt_or_lost_manifest_is_rebuilt_from_the_segments() {
     let mut tiered = Tiered::start("tiered-rebuild");
     tiered.restart_with("remote.log.orphan.check.interval.ms=50");
     let (mut end, damages): (i64, [fn(&Path); 2]) = (0, [flip, remove]);
-    for (damage, is_base) in damages.into_iter().flat_map(|damage| [(damage, false), (damage, true)]) {
+    for (damage, is_base) in
+        damages.into_iter().flat_map(|damage| [(damage, false), (damage, true)])
+    {
         let mut has_base = false;
         while !has_base {
             tiered.produce(end..end + 100);
@@ -38,7 +41,10 @@ fn a_corrupt_or_lost_manifest_is_rebuilt_from_the_segments() {
             tiered.while_stopped(Signal::TERM, |_| {
                 let all = sorted_entries(&manifests);
                 has_base = all.len() == 2 && end > 300;
-                all.get(usize::from(!is_base)).filter(|_| has_base).into_iter().for_each(|path| damage(path));
+                all.get(usize::from(!is_base))
+                    .filter(|_| has_base)
+                    .into_iter()
+                    .for_each(|path| damage(path));
             });
         }
         tiered.assert_reads("--from-beginning", 0..end);
@@ -84,8 +90,14 @@ fn a_lost_segment_is_an_error_until_it_is_put_back() {
     tiered.await_only_remote(100);
     let segment = sorted_entries(&tiered.partition().join("segments")).remove(1);
     std::fs::rename(&segment, tiered.site.path("segment")).unwrap();
-    assert!(tiered.run("consume t --from-beginning -e").unwrap_err().contains("is invalid or lost"));
-    tiered.until("health reports it", || tiered.run("cluster health").is_err_and(|report| report.contains("nor intact in the bucket")));
+    assert!(
+        tiered.run("consume t --from-beginning -e").unwrap_err().contains("is invalid or lost")
+    );
+    tiered.until("health reports it", || {
+        tiered
+            .run("cluster health")
+            .is_err_and(|report| report.contains("nor intact in the bucket"))
+    });
 
     std::fs::rename(tiered.site.path("segment"), &segment).unwrap();
     tiered.until("the alert ends", || tiered.run("cluster health").is_ok());

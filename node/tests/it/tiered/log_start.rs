@@ -1,4 +1,5 @@
-//! The log start offset is in the metadata, so it needs no bucket and survives the loss of any object.
+//! The log start offset is in the metadata, so it needs no bucket and survives the loss of any
+//! object.
 
 use super::{EARLIEST, EARLIEST_LOCAL, Tiered};
 use rustix::process::Signal;
@@ -20,8 +21,12 @@ fn expired_local_records_go_during_an_outage_and_leave_no_gap() {
             tiered.crash_and_restart();
         }
         tiered.produce(20..50);
-        tiered.run("topic configure t --set retention.ms=100 --set message.timestamp.after.max.ms=0").unwrap();
-        tiered.until("all records expire", || [EARLIEST, EARLIEST_LOCAL].map(|time| tiered.offset(time)) == [Some(50); 2]);
+        tiered
+            .run("topic configure t --set retention.ms=100 --set message.timestamp.after.max.ms=0")
+            .unwrap();
+        tiered.until("all records expire", || {
+            [EARLIEST, EARLIEST_LOCAL].map(|time| tiered.offset(time)) == [Some(50); 2]
+        });
 
         tiered.run("topic configure t --set retention.ms=-1").unwrap();
         tiered.produce(50..60);
@@ -70,14 +75,24 @@ fn the_loss_of_the_oldest_or_all_objects_moves_no_log_start() {
         tiered.tier_later();
         tiered.produce(0..100);
         tiered.await_only_remote(100);
-        let (partition, segments) = (tiered.partition(), super::ownership::sorted_entries(&tiered.partition().join("segments")));
+        let (partition, segments) = (
+            tiered.partition(),
+            super::ownership::sorted_entries(&tiered.partition().join("segments")),
+        );
         tiered.while_stopped(Signal::TERM, |_| {
             std::fs::remove_dir_all(partition.join("manifests")).unwrap();
-            segments.iter().take(if loses_all { usize::MAX } else { 1 }).for_each(|path| std::fs::remove_file(path).unwrap());
+            segments
+                .iter()
+                .take(if loses_all { usize::MAX } else { 1 })
+                .for_each(|path| std::fs::remove_file(path).unwrap());
         });
-        tiered.until("health reports the gap", || tiered.run("cluster health").is_err_and(|report| report.contains("offsets 0 to")));
+        tiered.until("health reports the gap", || {
+            tiered.run("cluster health").is_err_and(|report| report.contains("offsets 0 to"))
+        });
         assert_eq!(tiered.offset(EARLIEST), Some(0));
-        assert!(tiered.run("consume t --from-beginning -e").unwrap_err().contains("is invalid or lost"));
+        assert!(
+            tiered.run("consume t --from-beginning -e").unwrap_err().contains("is invalid or lost")
+        );
 
         tiered.run("topic trim t --before 100").unwrap();
         tiered.until("the alert ends", || tiered.run("cluster health").is_ok());
@@ -90,9 +105,14 @@ fn a_leader_after_an_unclean_shutdown_serves_before_it_may_write_the_bucket() {
     tiered.restart_with("log.durability=page-cache");
     tiered.produce(0..20);
     tiered.await_only_remote(20);
-    let (settings, manifests) =
-        (std::fs::read_to_string(tiered.site.path("server.properties")).unwrap(), tiered.partition().join("manifests"));
-    tiered.site.write("server.properties", settings.replace("remote.log.manager.task.interval.ms=20\n", ""));
+    let (settings, manifests) = (
+        std::fs::read_to_string(tiered.site.path("server.properties")).unwrap(),
+        tiered.partition().join("manifests"),
+    );
+    tiered.site.write(
+        "server.properties",
+        settings.replace("remote.log.manager.task.interval.ms=20\n", ""),
+    );
     let mut before = Vec::new();
     tiered.while_stopped(Signal::KILL, |_| before = super::ownership::sorted_entries(&manifests));
     tiered.produce(20..30);

@@ -10,8 +10,11 @@ use std::time::Duration;
 
 /// Node 1 is the only controller.
 fn start(id: usize, controller_port: u16, bucket: &Site) -> (Site, Process) {
-    let (roles, listener) =
-        if id == 1 { ("broker,controller", format!(",CONTROLLER://127.0.0.1:{controller_port}")) } else { ("broker", String::new()) };
+    let (roles, listener) = if id == 1 {
+        ("broker,controller", format!(",CONTROLLER://127.0.0.1:{controller_port}"))
+    } else {
+        ("broker", String::new())
+    };
     let properties = format!(
         "{FAST}node.id={id}\nprocess.roles={roles}\nlog.dirs=data\nlisteners=PLAINTEXT://127.0.0.1:0{listener}
          controller.listener.names=CONTROLLER\ncontroller.quorum.voters=1@127.0.0.1:{controller_port}
@@ -19,7 +22,8 @@ fn start(id: usize, controller_port: u16, bucket: &Site) -> (Site, Process) {
         bucket.path("bucket").display()
     );
     let site = Site::new(&format!("tiered-lost-{id}"), properties);
-    site.run(site.command("format").args(["--cluster-id", "d5smHfTlRSeGUekGf7_DOg"])).expect("valid properties");
+    site.run(site.command("format").args(["--cluster-id", "d5smHfTlRSeGUekGf7_DOg"]))
+        .expect("valid properties");
     let mut node = site.serve();
     node.line_after("this broker is unfenced");
     (site, node)
@@ -43,15 +47,23 @@ fn a_partition_without_replicas_continues_from_the_bucket_and_a_former_one_may_r
     let address = nodes[0].1.address();
     let feed = |line: &str, input: &str| klamm(&terminal, &format!("{line} -b {address}"), input);
     let run = |line: &str| feed(line, "");
-    let lines = |prefix: &str, count: usize| (0..count).map(|n| format!("{prefix}-{n}\n")).collect::<String>();
+    let lines = |prefix: &str, count: usize| {
+        (0..count).map(|n| format!("{prefix}-{n}\n")).collect::<String>()
+    };
     let describe = || parse(run("topic describe t --json"))[0]["partitions"][0].clone();
     let holders = || {
-        let mut ids: Vec<u64> = describe()["replicas"].as_array().unwrap().iter().filter_map(|id| id.as_u64()).collect();
+        let mut ids: Vec<u64> = describe()["replicas"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .filter_map(|id| id.as_u64())
+            .collect();
         ids.sort_unstable();
         ids
     };
     until(|| parse(run("cluster describe --json"))["brokers"].as_array().unwrap().len() == 4);
-    let cordon = |id: usize, change: &str| run(&format!("cluster config --broker {id} {change}")).unwrap();
+    let cordon =
+        |id: usize, change: &str| run(&format!("cluster config --broker {id} {change}")).unwrap();
     [1, 2].into_iter().for_each(|id| drop(cordon(id, "--set cordoned.log.dirs=*")));
     until(|| {
         drop(run("topic delete t"));
@@ -63,7 +75,9 @@ fn a_partition_without_replicas_continues_from_the_bucket_and_a_former_one_may_r
     until(|| describe()["uploaded_to"] == 100);
     run("topic configure t --set remote.log.copy.disable=true").unwrap();
     run("cluster health --wait 60").unwrap();
-    assert!(run("cluster elect --from-bucket t").unwrap().contains("1 partition(s) needed no election"));
+    assert!(
+        run("cluster elect --from-bucket t").unwrap().contains("1 partition(s) needed no election")
+    );
     assert!(run("cluster elect --from-bucket plain").unwrap_err().contains("is not tiered"));
     run("topic delete plain").unwrap();
     feed("produce t", &lines("lost", 30)).unwrap();
@@ -72,13 +86,26 @@ fn a_partition_without_replicas_continues_from_the_bucket_and_a_former_one_may_r
         node.signal(Signal::KILL);
         node.wait();
     }
-    until(|| parse(run("cluster describe --json"))["brokers"].as_array().unwrap().iter().filter(|it| it["state"] == "online").count() == 2);
+    until(|| {
+        parse(run("cluster describe --json"))["brokers"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .filter(|it| it["state"] == "online")
+            .count()
+            == 2
+    });
     for refused in ["cluster elect --unclean t:0", "cluster decommission 3 4"] {
         let output = run(refused).unwrap_err();
         assert!(output.contains("`klamm cluster elect --from-bucket t`"), "{output}");
     }
     let plan = run("cluster elect --from-bucket t --dry-run").unwrap();
-    assert!(plan.contains("deletes the records that were not uploaded (remote.log.copy.disable is set)"), "{plan}");
+    assert!(
+        plan.contains(
+            "deletes the records that were not uploaded (remote.log.copy.disable is set)"
+        ),
+        "{plan}"
+    );
     assert_eq!(holders(), [3, 4]);
 
     let output = run("cluster elect --from-bucket t:0").unwrap();
@@ -93,5 +120,8 @@ fn a_partition_without_replicas_continues_from_the_bucket_and_a_former_one_may_r
     run("cluster health --wait 60").unwrap();
     until(|| describe()["uploaded_to"] == 110);
     assert_eq!(describe()["start"], json!(0));
-    assert_eq!(run("consume t --from-beginning -e").unwrap(), lines("uploaded", 100) + &lines("new", 10));
+    assert_eq!(
+        run("consume t --from-beginning -e").unwrap(),
+        lines("uploaded", 100) + &lines("new", 10)
+    );
 }

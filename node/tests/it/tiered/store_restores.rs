@@ -1,4 +1,5 @@
-//! `klamm restore` from an object store that has lost or corrupted an object, or does not finish a copy.
+//! `klamm restore` from an object store that has lost or corrupted an object, or does not finish a
+//! copy.
 
 use super::mock::{Mock, Op, flipped, reply};
 use super::stores::deny_missing;
@@ -6,16 +7,20 @@ use super::{EARLIEST, Tiered};
 use bytes::Bytes;
 use std::time::Duration;
 
-/// Leaves the bucket of a lost cluster, with 100 records of `t` and the group `readers` at offset 7. Returns a new cluster.
+/// Leaves the bucket of a lost cluster, with 100 records of `t` and the group `readers` at
+/// offset 7. Returns a new cluster.
 fn lose_cluster(mock: &Mock, name: &str) -> Tiered {
     let old = mock.tiered(&format!("{name}-old"), "");
     old.produce(0..100);
     old.await_only_remote(100);
     old.run("group reset readers t --to 7").expect("the group has no members");
     let has_group = |content: &Bytes| String::from_utf8_lossy(content).contains("readers");
-    old.until("the offset is uploaded", || mock.state().objects.values().any(has_group) && mock.catalogs("local.retention.bytes"));
+    old.until("the offset is uploaded", || {
+        mock.state().objects.values().any(has_group) && mock.catalogs("local.retention.bytes")
+    });
     // Until all copies of the catalog and the offsets are written.
-    let writes = || ["/catalog/", "/groups/"].map(|part| [Op::Put, Op::List].map(|op| mock.calls(op, part)));
+    let writes =
+        || ["/catalog/", "/groups/"].map(|part| [Op::Put, Op::List].map(|op| mock.calls(op, part)));
     old.until("the uploads end", || {
         let before = writes();
         std::thread::sleep(Duration::from_millis(500));
@@ -36,7 +41,11 @@ fn a_pending_copy_on_azure_fails_the_restore_until_it_has_finished() {
     // The brokers use the store as S3. Their folder shows that it is the same bucket.
     new.run("topic create newcomer -P 1 -c remote.storage.enable=true").unwrap();
     new.until("the cluster has its folder", || mock.catalogs("newcomer"));
-    let options = format!("-o rsm.config.endpoint={} -o rsm.config.account.name=account -o rsm.config.sas.token=sig=dummy", mock.endpoint);
+    let options = format!(
+        "-o rsm.config.endpoint={} -o rsm.config.account.name=account -o \
+         rsm.config.sas.token=sig=dummy",
+        mock.endpoint
+    );
     let line = format!("restore --url az://bucket {options}");
     mock.inject(|call, objects| {
         (call.op == Op::Copy).then(|| {
@@ -65,7 +74,12 @@ fn a_403_for_a_missing_segment_costs_only_that_segment() {
         mock.state().objects.remove(&lost);
         mock.inject(deny_missing);
         let report = restore(&new, options).unwrap_err();
-        assert!(report.contains("are not restored") && report.contains(&lost) && !report.contains("credentials"), "{report}");
+        assert!(
+            report.contains("are not restored")
+                && report.contains(&lost)
+                && !report.contains("credentials"),
+            "{report}"
+        );
         assert_eq!(new.offset(EARLIEST), Some(0));
         new.assert_reads("--from 99", 99..100);
     }
@@ -77,7 +91,8 @@ fn one_flipped_bit_in_a_group_file_the_catalog_or_a_manifest_costs_nothing() {
     let new = lose_cluster(&mock, "tiered-restore-bits");
     let mut failures = Vec::new();
     let intact = mock.state().objects.clone();
-    let keys = ["/groups/", "/catalog/", "/manifests/"].map(|part| mock.keys(part).pop().unwrap().trim_end_matches("-2").to_owned());
+    let keys = ["/groups/", "/catalog/", "/manifests/"]
+        .map(|part| mock.keys(part).pop().unwrap().trim_end_matches("-2").to_owned());
     for key in &keys {
         mock.state().objects.insert(key.clone(), flipped(&intact[key]));
         failures.extend(restore(&new, " --dry-run").err());

@@ -1,4 +1,5 @@
-//! Brokers with an object store that is slow, full or rolled back, or that responds in unusual ways.
+//! Brokers with an object store that is slow, full or rolled back, or that responds in unusual
+//! ways.
 
 use super::mock::{Call, Mock, Objects, Op, error, flipped, reply};
 use super::{EARLIEST, EARLIEST_LOCAL, LAST_TIERED, Tiered};
@@ -16,15 +17,22 @@ pub(super) fn deny_missing(call: &mut Call, objects: &mut Objects) -> Option<Res
     (!objects.contains_key(key)).then(|| error(403, "AccessDenied"))
 }
 
-/// Leaves `records` of 1 KiB to upload at once, through a link of `rate` bytes per second. Returns when they are committed.
+/// Leaves `records` of 1 KiB to upload at once, through a link of `rate` bytes per second. Returns
+/// when they are committed.
 fn upload_backlog(name: &str, settings: &str, records: usize, rate: u32) {
     let mock = Mock::start();
     let tiered = mock.tiered(name, settings);
-    tiered.run("topic configure t --set remote.log.copy.disable=true --unset local.retention.bytes").expect("it is valid");
-    tiered.feed("produce t --batch-size 8192", &format!("{}\n", "x".repeat(1024)).repeat(records)).expect("it is acknowledged");
+    tiered
+        .run("topic configure t --set remote.log.copy.disable=true --unset local.retention.bytes")
+        .expect("it is valid");
+    tiered
+        .feed("produce t --batch-size 8192", &format!("{}\n", "x".repeat(1024)).repeat(records))
+        .expect("it is acknowledged");
     mock.state().upload_rate = Some(rate);
     tiered.run("topic configure t --unset remote.log.copy.disable").expect("it is valid");
-    tiered.until("the backlog is uploaded", || tiered.offset(LAST_TIERED) == Some(records as i64 - 1));
+    tiered.until("the backlog is uploaded", || {
+        tiered.offset(LAST_TIERED) == Some(records as i64 - 1)
+    });
 }
 
 #[test]
@@ -36,7 +44,8 @@ fn an_upload_may_take_longer_than_the_30_s_of_other_requests() {
 #[test]
 fn a_broker_sends_less_at_once_after_a_timeout() {
     // One full segment takes 1.5 s.
-    let settings = "remote.log.segment.bytes=131072\nremote.log.upload.buffer.bytes=131072\nrsm.config.timeout=1s\n";
+    let settings = "remote.log.segment.bytes=131072\nremote.log.upload.buffer.bytes=131072\nrsm.\
+                    config.timeout=1s\n";
     upload_backlog("tiered-timeouts", settings, 150, 80 << 10);
 }
 
@@ -57,18 +66,27 @@ fn retention_trimming_deleting_and_disabling_each_free_a_full_bucket() {
         ("topic configure expired --set retention.ms=1", 3),
         ("topic trim trimmed --before latest", 2),
         ("topic delete deleted", 1),
-        ("topic configure disabled --set remote.storage.enable=false --set remote.log.delete.on.disable=true", 0),
+        (
+            "topic configure disabled --set remote.storage.enable=false --set \
+             remote.log.delete.on.disable=true",
+            0,
+        ),
     ] {
         // The trim does not end while the bucket is full.
-        let _command = tiered.terminal.spawn(Command::new(KLAMM).args(line.split(' ')).args(["-b", &tiered.address]));
+        let _command = tiered
+            .terminal
+            .spawn(Command::new(KLAMM).args(line.split(' ')).args(["-b", &tiered.address]));
         tiered.until(&format!("`{line}` frees space"), || mock.objects("/segments/") == left);
     }
     mock.heal();
     tiered.feed("produce trimmed", "next\n").unwrap();
-    tiered.until("uploads resume", || mock.objects("/segments/") == 1 && tiered.run("cluster health").is_ok());
+    tiered.until("uploads resume", || {
+        mock.objects("/segments/") == 1 && tiered.run("cluster health").is_ok()
+    });
 }
 
-/// Restarts the node after `change`, and checks that its log start stays at 0 while it lists the bucket again and again.
+/// Restarts the node after `change`, and checks that its log start stays at 0 while it lists the
+/// bucket again and again.
 fn assert_start_stays(tiered: &mut Tiered, mock: &Mock, change: impl FnOnce()) {
     tiered.while_stopped(Signal::TERM, |_| change());
     let listings = mock.calls(Op::List, "");
@@ -76,7 +94,12 @@ fn assert_start_stays(tiered: &mut Tiered, mock: &Mock, change: impl FnOnce()) {
     // A restarted node waits 3 s before it writes the bucket.
     for _ in 0..50 {
         std::thread::sleep(Duration::from_millis(100));
-        assert_eq!(tiered.offset(EARLIEST).unwrap_or(0), 0, "the log start has moved:\n{}", tiered.node.output());
+        assert_eq!(
+            tiered.offset(EARLIEST).unwrap_or(0),
+            0,
+            "the log start has moved:\n{}",
+            tiered.node.output()
+        );
     }
 }
 
@@ -87,7 +110,9 @@ fn empty_listings_do_not_move_the_log_start() {
     tiered.produce(0..40);
     tiered.await_only_remote(40);
     for part in ["", "/manifests/", "/topics/"] {
-        let fault = move |call: &mut Call, _: &mut Objects| call.is(Op::List, part).then(|| reply(200, "<html></html>"));
+        let fault = move |call: &mut Call, _: &mut Objects| {
+            call.is(Op::List, part).then(|| reply(200, "<html></html>"))
+        };
         assert_start_stays(&mut tiered, &mock, || mock.inject(fault));
         mock.heal();
         tiered.assert_reads("--from-beginning", 0..40);
@@ -104,10 +129,13 @@ fn put_back_first_upload(name: &str, part: &str) {
     let (sender, backups) = std::sync::mpsc::channel();
     mock.inject(move |call, objects| {
         // A manifest without segments is shorter.
-        let is_commit = call.is(Op::List, "/manifests/") && objects.iter().any(|(key, it)| key.contains("/manifests/") && it.len() > 100);
+        let is_commit = call.is(Op::List, "/manifests/")
+            && objects.iter().any(|(key, it)| key.contains("/manifests/") && it.len() > 100);
         is_commit.then(|| sender.send(objects.clone())).and(None)
     });
-    tiered.run("topic configure t --set remote.storage.enable=true --set local.retention.bytes=0").expect("it can be tiered");
+    tiered
+        .run("topic configure t --set remote.storage.enable=true --set local.retention.bytes=0")
+        .expect("it can be tiered");
     tiered.await_only_remote(400);
     let backup = backups.try_recv().expect("there was a commit");
     let saved = Vec::from_iter(backup.keys().filter(|key| key.contains("/segments/")).cloned());
@@ -118,7 +146,11 @@ fn put_back_first_upload(name: &str, part: &str) {
         objects.retain(|key, _| !key.contains(part));
         objects.extend(backup.into_iter().filter(|(key, _)| key.contains(part)));
     });
-    assert!(saved.iter().all(|key| mock.objects(key) == 1), "{saved:?} are not all in {:?}", mock.keys("/segments/"));
+    assert!(
+        saved.iter().all(|key| mock.objects(key) == 1),
+        "{saved:?} are not all in {:?}",
+        mock.keys("/segments/")
+    );
 }
 
 #[test]
@@ -143,7 +175,8 @@ fn a_segment_that_arrives_corrupt_is_uploaded_again() {
     });
     tiered.produce(0..40);
     tiered.await_only_remote(40);
-    let corrupt = mock.state().calls.iter().find(|call| call.is(Op::Put, "/segments/")).unwrap().key.clone();
+    let corrupt =
+        mock.state().calls.iter().find(|call| call.is(Op::Put, "/segments/")).unwrap().key.clone();
     tiered.until("the corrupt segment is replaced", || mock.objects(&corrupt) == 0);
     tiered.assert_reads("--from-beginning", 0..40);
 }
@@ -178,8 +211,13 @@ fn a_403_for_a_missing_segment_counts_as_its_loss_but_no_other_403_does() {
     let segments = mock.keys("/segments/");
     mock.inject(|call, _| call.is(Op::Get, "/segments/").then(|| error(403, "AccessDenied")));
     tiered.run("topic configure t --set local.retention.bytes=0").unwrap();
-    tiered.until("the segments are checked", || mock.calls(Op::Get, "/segments/") > 5 || tiered.offset(EARLIEST_LOCAL) > Some(0));
-    assert_eq!((tiered.offset(EARLIEST_LOCAL), mock.keys("/segments/")), (Some(0), segments.clone()));
+    tiered.until("the segments are checked", || {
+        mock.calls(Op::Get, "/segments/") > 5 || tiered.offset(EARLIEST_LOCAL) > Some(0)
+    });
+    assert_eq!(
+        (tiered.offset(EARLIEST_LOCAL), mock.keys("/segments/")),
+        (Some(0), segments.clone())
+    );
 
     mock.state().objects.remove(&segments[1]);
     mock.inject(deny_missing);
@@ -190,30 +228,57 @@ fn a_403_for_a_missing_segment_counts_as_its_loss_but_no_other_403_does() {
 #[test]
 fn credentials_in_the_file_are_never_mixed_with_those_in_the_environment() {
     let s3 = "remote.log.storage.url=s3://bucket\nrsm.config.endpoint=URL";
-    let s3_keys = format!("{s3}\nrsm.config.access.key.id=SECRET-file\nrsm.config.secret.access.key=SECRET-file-key");
-    let azure = "remote.log.storage.url=az://bucket\nrsm.config.endpoint=URL\nrsm.config.account.name=account";
+    let s3_keys = format!(
+        "{s3}\nrsm.config.access.key.id=SECRET-file\nrsm.config.secret.access.key=SECRET-file-key"
+    );
+    let azure = "remote.log.storage.url=az://bucket\nrsm.config.endpoint=URL\nrsm.config.account.\
+                 name=account";
     let google = "remote.log.storage.url=gs://bucket\nrsm.config.base.url=URL";
     let account = r#"{"private_key":"SECRET-file","private_key_id":"","client_email":"","disable_oauth":true}"#;
-    let variables = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN", "AZURE_STORAGE_TOKEN", "GOOGLE_BEARER_TOKEN"];
+    let variables = [
+        "AWS_ACCESS_KEY_ID",
+        "AWS_SECRET_ACCESS_KEY",
+        "AWS_SESSION_TOKEN",
+        "AZURE_STORAGE_TOKEN",
+        "GOOGLE_BEARER_TOKEN",
+    ];
     for (settings, sent) in [
         (s3.to_owned(), &["AWS_ACCESS_KEY_ID", "AWS_SESSION_TOKEN"][..]),
         (s3_keys.clone(), &["file"]),
         (format!("{s3_keys}\nrsm.config.session.token=SECRET-token"), &["file", "token"]),
-        (format!("{s3}\nrsm.config.web.identity.token.file=missing\nrsm.config.role.arn=role\nrsm.config.endpoint.url.sts=URL"), &[]),
+        (
+            format!(
+                "{s3}\nrsm.config.web.identity.token.file=missing\nrsm.config.role.arn=role\nrsm.\
+                 config.endpoint.url.sts=URL"
+            ),
+            &[],
+        ),
         (azure.to_owned(), &["AZURE_STORAGE_TOKEN"]),
         (format!("{azure}\nrsm.config.sas.token=sig=SECRET-file"), &["file"]),
         (google.to_owned(), &["GOOGLE_BEARER_TOKEN"]),
         (format!("{google}\nrsm.config.service.account.key={account}"), &[]),
     ] {
         let mock = Mock::start();
-        mock.inject(|call, _| Some(reply(403, format!("<Error><Code>InvalidToken</Code><Message>{call:?}</Message></Error>"))));
-        let site = Site::new("tiered-credentials", format!("{PLAIN}{}\n", settings.replace("URL", &mock.endpoint)));
+        mock.inject(|call, _| {
+            Some(reply(
+                403,
+                format!("<Error><Code>InvalidToken</Code><Message>{call:?}</Message></Error>"),
+            ))
+        });
+        let site = Site::new(
+            "tiered-credentials",
+            format!("{PLAIN}{}\n", settings.replace("URL", &mock.endpoint)),
+        );
         site.format().unwrap();
         let environment = variables.map(|name| (name, format!("SECRET-{name}")));
-        let mut node = site.spawn(site.command("serve").env_clear().env("RUST_LOG", "debug").envs(environment));
+        let mut node = site
+            .spawn(site.command("serve").env_clear().env("RUST_LOG", "debug").envs(environment));
         node.line_after("cannot use the bucket");
         let requests = format!("{:?}", mock.state().calls);
-        let found = variables.into_iter().chain(["file", "token"]).filter(|name| requests.contains(&format!("SECRET-{name}")));
+        let found = variables
+            .into_iter()
+            .chain(["file", "token"])
+            .filter(|name| requests.contains(&format!("SECRET-{name}")));
         assert_eq!(Vec::from_iter(found), sent, "{settings}");
         assert!(!node.output().contains("SECRET"), "{}", node.output());
     }
@@ -228,11 +293,16 @@ fn a_generation_that_reaches_another_bucket_does_not_identify_it() {
     let (sender, right) = std::sync::mpsc::channel();
     let mut sender = Some(sender);
     mock.inject(move |call, objects| {
-        sender.take_if(|_| call.is(Op::Put, "/generation-")).map(|it| it.send(std::mem::take(objects))).and(None)
+        sender
+            .take_if(|_| call.is(Op::Put, "/generation-"))
+            .map(|it| it.send(std::mem::take(objects)))
+            .and(None)
     });
     let right = right.recv().unwrap();
     tiered.produce(20..40);
-    tiered.until("health reports it", || tiered.run("cluster health").is_err_and(|report| report.contains("is missing or outdated")));
+    tiered.until("health reports it", || {
+        tiered.run("cluster health").is_err_and(|report| report.contains("is missing or outdated"))
+    });
     assert_eq!(mock.objects("/segments/"), 0);
 
     mock.state().objects = right;
@@ -251,7 +321,9 @@ fn a_store_that_corrupts_every_upload_fails_the_health_check_and_costs_no_record
         None
     });
     tiered.produce(0..10);
-    let reports_it = || tiered.run("cluster health").is_err_and(|report| report.contains("t-0: cannot read back"));
+    let reports_it = || {
+        tiered.run("cluster health").is_err_and(|report| report.contains("t-0: cannot read back"))
+    };
     tiered.until("the health check reports the partition", reports_it);
     assert_eq!(tiered.offset(EARLIEST_LOCAL), Some(0));
 

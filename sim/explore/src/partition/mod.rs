@@ -1,10 +1,12 @@
 //! One partition on three brokers, explored to the end, with a controller by a script.
 //!
-//! The step function is the whole of core's `Broker`: what replication does is decided in many of its files, and the seams between them are where it was
-//! wrong before. Its metadata comes from the script, a batch at a time, as the real controller's would. Of the store only the syncs of the partition's log take
-//! time; registrations and heartbeats are answered at once.
+//! The step function is the whole of core's `Broker`: what replication does is decided in many of
+//! its files, and the seams between them are where it was wrong before. Its metadata comes from the
+//! script, a batch at a time, as the real controller's would. Of the store only the syncs of the
+//! partition's log take time; registrations and heartbeats are answered at once.
 //!
-//! Time is each broker's own and passes only by choice, a timer at a time, but for tries to do again what failed.
+//! Time is each broker's own and passes only by choice, a timer at a time, but for tries to do
+//! again what failed.
 
 mod net;
 mod node;
@@ -47,7 +49,8 @@ pub struct Bounds {
     pub elections: u8,
     /// Followers that the controller takes out of the ISR.
     pub shrinks: u8,
-    /// Tries to do again at once what failed. Each lets time pass, and so leads to states that there were not before.
+    /// Tries to do again at once what failed. Each lets time pass, and so leads to states that
+    /// there were not before.
     pub retries: u8,
 }
 
@@ -55,13 +58,25 @@ impl fmt::Display for Bounds {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { flight, timers, crashes, losses, writes, elections, shrinks, retries } = self;
         write!(f, "--flight {flight} --timers {timers} --crashes {crashes} --losses {losses} ")?;
-        write!(f, "--writes {writes} --elections {elections} --shrinks {shrinks} --retries {retries}")
+        write!(
+            f,
+            "--writes {writes} --elections {elections} --shrinks {shrinks} --retries {retries}"
+        )
     }
 }
 
 impl Bounds {
     /// One that takes a second.
-    pub const USUAL: Self = Self { flight: 3, timers: 0, crashes: 0, losses: 0, writes: 1, elections: 0, shrinks: 1, retries: 2 };
+    pub const USUAL: Self = Self {
+        flight: 3,
+        timers: 0,
+        crashes: 0,
+        losses: 0,
+        writes: 1,
+        elections: 0,
+        shrinks: 1,
+        retries: 2,
+    };
 }
 
 /// What may still happen.
@@ -210,10 +225,13 @@ impl Model for PartitionModel {
     type State = State;
     type Choice = Choice;
 
-    /// All have the partition, with nothing in it, and the two followers wait for their leader to have something.
+    /// All have the partition, with nothing in it, and the two followers wait for their leader to
+    /// have something.
     fn start(&self) -> State {
-        let Bounds { timers, crashes, losses, writes, elections, shrinks, retries, .. } = self.bounds;
-        State::begin(Left { timers, crashes, losses, writes, elections, shrinks, retries }).expect("nothing goes wrong at the start")
+        let Bounds { timers, crashes, losses, writes, elections, shrinks, retries, .. } =
+            self.bounds;
+        State::begin(Left { timers, crashes, losses, writes, elections, shrinks, retries })
+            .expect("nothing goes wrong at the start")
     }
 
     fn choices(&self, state: &State) -> Vec<Choice> {
@@ -230,7 +248,12 @@ impl Model for PartitionModel {
             all.extend((left.timers > 0).then_some(Choice::Tick(i)));
             if let Some(log) = node.log().filter(|_| left.crashes > 0) {
                 let all_left = (log.synced < log.batches.len()).then_some(log.batches.len());
-                all.extend([log.synced].into_iter().chain(all_left).map(|kept| Choice::Crash { node: i, kept }));
+                all.extend(
+                    [log.synced]
+                        .into_iter()
+                        .chain(all_left)
+                        .map(|kept| Choice::Crash { node: i, kept }),
+                );
             }
         }
         for member in script.isr.iter().copied().filter(|member| *member != script.leader) {
@@ -258,7 +281,8 @@ impl Model for PartitionModel {
     fn key(&self, state: &State) -> u128 {
         let mut digest = Digest::default();
         state.nodes.iter().for_each(|node| digest.wide(node.form()));
-        let mut messages: Vec<u128> = state.net.iter().map(|message| message.key(&state.nodes)).collect();
+        let mut messages: Vec<u128> =
+            state.net.iter().map(|message| message.key(&state.nodes)).collect();
         messages.sort_unstable();
         messages.into_iter().for_each(|message| digest.wide(message));
         for batch in &state.script.log {
@@ -283,31 +307,54 @@ impl Model for PartitionModel {
                 )
             }
             Choice::Shrink(follower) => format!("shrink    node {follower} leaves the ISR"),
-            Choice::Tick(i) => format!("timer     node {}: {}", i + 1, state.nodes[i].broker.deadline().map_or("none", |(_, why)| why)),
-            Choice::Crash { node, kept } => format!("crash     node {}: {kept} batches survive", node + 1),
+            Choice::Tick(i) => format!(
+                "timer     node {}: {}",
+                i + 1,
+                state.nodes[i].broker.deadline().map_or("none", |(_, why)| why)
+            ),
+            Choice::Crash { node, kept } => {
+                format!("crash     node {}: {kept} batches survive", node + 1)
+            }
         }
     }
 
     fn show(&self, state: &State) -> String {
         let line = |(i, node): (usize, &Rc<Node>)| {
             let log = node.log();
-            let records =
-                log.map(|log| log.batches.iter().map(|batch| batch.header().leader_epoch.to_string()).collect::<Vec<_>>().join(" "));
+            let records = log.map(|log| {
+                log.batches
+                    .iter()
+                    .map(|batch| batch.header().leader_epoch.to_string())
+                    .collect::<Vec<_>>()
+                    .join(" ")
+            });
             let view = node.broker.view();
             let partition = view.partitions().find(|partition| partition.id.topic == script::TOPIC);
-            let role = partition.map_or("no replica".to_owned(), |partition| match (partition.leader(), partition.follower()) {
-                (Some(leader), _) => {
-                    let isr = leader.isr().map(|isr| show::list(isr.confirmed()));
-                    let proposed = leader.isr().and_then(|isr| isr.proposed()).map(show::list);
-                    format!("leader in epoch {}, ISR {}, proposed ISR {}", leader.epoch, show::or_none(isr), show::or_none(proposed))
+            let role = partition.map_or("no replica".to_owned(), |partition| {
+                match (partition.leader(), partition.follower()) {
+                    (Some(leader), _) => {
+                        let isr = leader.isr().map(|isr| show::list(isr.confirmed()));
+                        let proposed = leader.isr().and_then(|isr| isr.proposed()).map(show::list);
+                        format!(
+                            "leader in epoch {}, ISR {}, proposed ISR {}",
+                            leader.epoch,
+                            show::or_none(isr),
+                            show::or_none(proposed)
+                        )
+                    }
+                    (_, Some(follower)) => format!(
+                        "follower in epoch {}, leader {}",
+                        follower.epoch,
+                        show::or_none(follower.leader)
+                    ),
+                    _ => "opening its log".to_owned(),
                 }
-                (_, Some(follower)) => format!("follower in epoch {}, leader {}", follower.epoch, show::or_none(follower.leader)),
-                _ => "opening its log".to_owned(),
             });
             let synced = log.map_or(0, |log| log.synced);
             let high = partition.map_or(0, |partition| partition.high().0);
             format!(
-                "            node {}: batch epochs [{}], durable offset {synced}, high watermark {high}, {role}",
+                "            node {}: batch epochs [{}], durable offset {synced}, high watermark \
+                 {high}, {role}",
                 id(i),
                 records.unwrap_or_default()
             )

@@ -19,7 +19,8 @@ pub(super) enum Body {
 pub(super) struct Message {
     pub(super) from: usize,
     pub(super) to: usize,
-    /// The call, and the life of its node in which it was made; `None`: nobody waits for it any more.
+    /// The call, and the life of its node in which it was made; `None`: nobody waits for it any
+    /// more.
     pub(super) call: Option<(u64, CallId)>,
     pub(super) body: Body,
     digest: u128,
@@ -44,7 +45,10 @@ impl Message {
         let mut digest = Digest::default();
         digest.wide(self.digest);
         let node = &nodes[self.caller()];
-        self.call.filter(|(life, _)| *life == node.life).and_then(|(_, call)| node.rank(call)).hash(&mut digest);
+        self.call
+            .filter(|(life, _)| *life == node.life)
+            .and_then(|(_, call)| node.rank(call))
+            .hash(&mut digest);
         digest.end()
     }
 
@@ -62,17 +66,30 @@ impl Message {
                 format!("Fetch {}", of.unwrap_or_default())
             }
             Body::Ask { body: Request::AlterPartition(ask), .. } => {
-                let isr = ask.topics.iter().flat_map(|topic| &topic.partitions).flat_map(|it| &it.new_isr_with_epochs);
-                format!("AlterPartition, new ISR {}", show::list(isr.map(|member| member.broker_id)))
+                let isr = ask
+                    .topics
+                    .iter()
+                    .flat_map(|topic| &topic.partitions)
+                    .flat_map(|it| &it.new_isr_with_epochs);
+                format!(
+                    "AlterPartition, new ISR {}",
+                    show::list(isr.map(|member| member.broker_id))
+                )
             }
             Body::Ask { body, .. } => body.api().name().to_owned(),
             Body::Answer(Response::Fetch(fetch)) => {
                 let of = fetch.responses.iter().flat_map(|topic| &topic.partitions).next();
                 let of = of.map(|it| {
                     let bytes = it.records.as_ref().map_or(0, klamm_protocol::wire::Records::len);
-                    let diverging =
-                        (it.diverging_epoch.epoch.0 >= 0).then(|| format!(", diverging epoch ends at {}", it.diverging_epoch.end_offset));
-                    format!("{}, {bytes} bytes, high watermark {}{}", it.error_code, it.high_watermark, diverging.unwrap_or_default())
+                    let diverging = (it.diverging_epoch.epoch.0 >= 0).then(|| {
+                        format!(", diverging epoch ends at {}", it.diverging_epoch.end_offset)
+                    });
+                    format!(
+                        "{}, {bytes} bytes, high watermark {}{}",
+                        it.error_code,
+                        it.high_watermark,
+                        diverging.unwrap_or_default()
+                    )
                 });
                 format!("Fetch response: {}", of.unwrap_or_default())
             }

@@ -1,4 +1,5 @@
-//! One broker of the model, the whole of it, over a store in memory: of what it asks of the store, only the syncs of the partition's log take time.
+//! One broker of the model, the whole of it, over a store in memory: of what it asks of the store,
+//! only the syncs of the partition's log take time.
 
 use crate::canon::{Digest, Take, Word};
 use crate::memo::{Machine, Memo};
@@ -10,7 +11,9 @@ use klamm_log::log::{FoundDir, FoundLog, Recovered};
 use klamm_log::store::op::{StoreOp, Stored};
 use klamm_log::store::{Located, Region, StoreFault};
 use klamm_protocol::collections::{SortedMap, SortedSet};
-use klamm_protocol::id::{BrokerId, CallId, ConnId, CorrelationId, DirId, ListenerId, LogId, Offset, Ticket, Uuid};
+use klamm_protocol::id::{
+    BrokerId, CallId, ConnId, CorrelationId, DirId, ListenerId, LogId, Offset, Ticket, Uuid,
+};
 use klamm_protocol::rng::Rng;
 use klamm_protocol::time::Instant;
 use klamm_protocol::wire::batch::Batch;
@@ -59,7 +62,8 @@ impl Log {
     }
 
     fn recovered(&self) -> Recovered {
-        let mut found = Recovered { segments: vec![Segment::empty(Offset::ZERO)], ..Recovered::empty() };
+        let mut found =
+            Recovered { segments: vec![Segment::empty(Offset::ZERO)], ..Recovered::empty() };
         for batch in &self.batches {
             let header = batch.header();
             found.epochs.assign(header.leader_epoch, header.base_offset);
@@ -71,7 +75,9 @@ impl Log {
     }
 
     fn inside(&self, from: Offset, until: Offset) -> impl Iterator<Item = &Batch> {
-        self.batches.iter().filter(move |batch| batch.header().next_offset() > from && batch.header().next_offset() <= until)
+        self.batches.iter().filter(move |batch| {
+            batch.header().next_offset() > from && batch.header().next_offset() <= until
+        })
     }
 }
 
@@ -104,8 +110,14 @@ fn config(i: usize) -> BrokerConfig {
         // Sessions only save bytes here, and their numbers would make states differ.
         ("max.incremental.fetch.session.cache.slots", "0"),
     ];
-    let fixed: Properties = all.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-    let endpoint = Endpoint { name: "PLAINTEXT".to_owned(), host: format!("n{}", i + 1), port: 9092, security: 0 };
+    let fixed: Properties =
+        all.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+    let endpoint = Endpoint {
+        name: "PLAINTEXT".to_owned(),
+        host: format!("n{}", i + 1),
+        port: 9092,
+        security: 0,
+    };
     let dir = LogDir { path: "/data".to_owned(), id: directory(i) };
     BrokerConfig::new(id(i), "model", vec![endpoint], vec![dir], fixed).expect("valid")
 }
@@ -142,9 +154,16 @@ impl Node {
             }
             log.synced = log.batches.len();
         }
-        let logs =
-            self.logs.iter().map(|(id, log)| FoundLog { log: *id, name: log.name.clone(), topic: log.topic, state: Ok(log.recovered()) });
-        self.broker.replace(born(i, self.life, vec![found(i, logs.collect(), BTreeMap::clone(&self.saved))]), self.clock);
+        let logs = self.logs.iter().map(|(id, log)| FoundLog {
+            log: *id,
+            name: log.name.clone(),
+            topic: log.topic,
+            state: Ok(log.recovered()),
+        });
+        self.broker.replace(
+            born(i, self.life, vec![found(i, logs.collect(), BTreeMap::clone(&self.saved))]),
+            self.clock,
+        );
         (self.metadata, self.high) = (None, Offset::ZERO);
         self.syncs.clear();
         self.open.clear();
@@ -163,7 +182,11 @@ impl Node {
     }
 
     /// Does what the store is asked to; a sync of the partition's log ends later.
-    pub(super) fn execute(&mut self, ticket: Ticket, op: StoreOp) -> Option<Result<Stored, StoreFault>> {
+    pub(super) fn execute(
+        &mut self,
+        ticket: Ticket,
+        op: StoreOp,
+    ) -> Option<Result<Stored, StoreFault>> {
         if let StoreOp::Sync { log } = op
             && let Some(held) = self.logs.get(&log).filter(|held| is_timed(&held.name))
         {
@@ -178,7 +201,9 @@ impl Node {
         let (ticket, log, covered) = self.syncs.pop_front()?;
         let held = self.log_mut(log).ok()?;
         held.synced = held.synced.max(covered.min(held.batches.len()));
-        let end = held.batches[..held.synced].last().map_or(Offset::ZERO, |batch| batch.header().next_offset());
+        let end = held.batches[..held.synced]
+            .last()
+            .map_or(Offset::ZERO, |batch| batch.header().next_offset());
         Some(Input::Stored { ticket, outcome: Ok(Stored::Synced { end }) })
     }
 
@@ -214,11 +239,15 @@ impl Node {
                 Stored::Reopened(Box::new(log.recovered()))
             }
             StoreOp::Restart { .. } | StoreOp::Clean { .. } => return Err(StoreFault::Gone),
-            StoreOp::Reopen { log } => Stored::Reopened(Box::new(self.logs.get(&log).ok_or(StoreFault::Gone)?.recovered())),
-            StoreOp::Locate { log, from, until, .. } => Stored::Located(self.locate(log, from, until)),
-            StoreOp::Load { log, from, until, .. } => {
-                Stored::Loaded(self.logs.get(&log).ok_or(StoreFault::Gone)?.inside(from, until).cloned().collect())
+            StoreOp::Reopen { log } => {
+                Stored::Reopened(Box::new(self.logs.get(&log).ok_or(StoreFault::Gone)?.recovered()))
             }
+            StoreOp::Locate { log, from, until, .. } => {
+                Stored::Located(self.locate(log, from, until))
+            }
+            StoreOp::Load { log, from, until, .. } => Stored::Loaded(
+                self.logs.get(&log).ok_or(StoreFault::Gone)?.inside(from, until).cloned().collect(),
+            ),
             StoreOp::FindTime { .. } => Stored::Found(None),
             StoreOp::Save { name, bytes, .. } => {
                 Rc::make_mut(&mut self.saved).insert(name, bytes);
@@ -257,7 +286,11 @@ impl Node {
     pub(super) fn read(&self, region: &Region) -> Vec<Bytes> {
         let Some(log) = self.logs.get(&region.log) else { return Vec::new() };
         let first = Offset(i64::try_from(region.position).expect("small"));
-        log.inside(first, Offset(i64::MAX)).take(region.len as usize).flat_map(Batch::pieces).cloned().collect()
+        log.inside(first, Offset(i64::MAX))
+            .take(region.len as usize)
+            .flat_map(Batch::pieces)
+            .cloned()
+            .collect()
     }
 
     /// What matters of it.
@@ -317,14 +350,16 @@ impl Machine for Broker {
 
     fn take(word: &str) -> Take {
         match word {
-            // The images follow from the applied offset, and there are no groups. The rest only counts up or is the same on every node.
-            "config" | "rng" | "now" | "images" | "groups" | "next_ticket" | "next_call" | "correlation" | "next" | "caught_up_wall" => {
-                Take::Skip
-            }
+            // The images follow from the applied offset, and there are no groups. The rest only
+            // counts up or is the same on every node.
+            "config" | "rng" | "now" | "images" | "groups" | "next_ticket" | "next_call"
+            | "correlation" | "next" | "caught_up_wall" => Take::Skip,
             // Only compaction reads it.
             "metadata_confirmed" => Take::Skip,
             // Nothing expires in this model.
-            "cluster_time" | "clocks" | "klamm_clock" | "write_times" | "uncertainty_ms" => Take::Skip,
+            "cluster_time" | "clocks" | "klamm_clock" | "write_times" | "uncertainty_ms" => {
+                Take::Skip
+            }
             "Instant" => Take::Instant,
             "CallId" => Take::Open(0),
             "ConnId" => Take::Scope,

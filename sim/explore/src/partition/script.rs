@@ -1,5 +1,5 @@
-//! The controller by a script: it registers brokers, decides who leads and who is in sync, and writes that into a metadata log which each broker reads when
-//! it is its turn.
+//! The controller by a script: it registers brokers, decides who leads and who is in sync, and
+//! writes that into a metadata log which each broker reads when it is its turn.
 
 use klamm_metadata::controller::Record;
 use klamm_metadata::controller::record::batch;
@@ -12,7 +12,9 @@ use klamm_protocol::wire::api::alter_partition::{
 };
 use klamm_protocol::wire::api::broker_registration::BrokerRegistrationRequest;
 use klamm_protocol::wire::batch::Batch;
-use klamm_protocol::wire::records::metadata::{BrokerEndpoint, PartitionChangeRecord, PartitionRecord, RegisterBrokerRecord, TopicRecord};
+use klamm_protocol::wire::records::metadata::{
+    BrokerEndpoint, PartitionChangeRecord, PartitionRecord, RegisterBrokerRecord, TopicRecord,
+};
 use std::collections::BTreeSet;
 
 pub(super) const TOPIC: Uuid = Uuid([9; 16]);
@@ -75,7 +77,10 @@ impl Script {
             directories,
             ..Default::default()
         };
-        self.append(&[Record::Topic(TopicRecord { name: NAME.to_owned(), topic_id: TOPIC }), Record::Partition(partition)]);
+        self.append(&[
+            Record::Topic(TopicRecord { name: NAME.to_owned(), topic_id: TOPIC }),
+            Record::Partition(partition),
+        ]);
     }
 
     /// Each decision: a new leadership, or only another ISR.
@@ -89,17 +94,18 @@ impl Script {
         })
     }
 
-    /// A process registers; its epoch. Whatever the one before was for the partition has ended: it is in sync no more, unless nobody else is, and leads
-    /// anew if it does.
+    /// A process registers; its epoch. Whatever the one before was for the partition has ended: it
+    /// is in sync no more, unless nobody else is, and leads anew if it does.
     pub(super) fn register(&mut self, request: &BrokerRegistrationRequest) -> i64 {
         let (id, epoch) = (request.broker_id, self.end.0);
         self.brokers.insert(id, epoch);
-        let listener = |it: &klamm_protocol::wire::api::broker_registration::Listener| BrokerEndpoint {
-            name: it.name.clone(),
-            host: it.host.clone(),
-            port: it.port,
-            security_protocol: it.security_protocol,
-        };
+        let listener =
+            |it: &klamm_protocol::wire::api::broker_registration::Listener| BrokerEndpoint {
+                name: it.name.clone(),
+                host: it.host.clone(),
+                port: it.port,
+                security_protocol: it.security_protocol,
+            };
         let registered = Record::RegisterBroker(RegisterBrokerRecord {
             broker_id: id,
             incarnation_id: request.incarnation_id,
@@ -161,7 +167,11 @@ impl Script {
         AlterPartitionResponse { topics, ..Default::default() }
     }
 
-    fn alter_one(&mut self, request: &AlterPartitionRequest, ask: &PartitionData) -> PartitionResult {
+    fn alter_one(
+        &mut self,
+        request: &AlterPartitionRequest,
+        ask: &PartitionData,
+    ) -> PartitionResult {
         let code = self.judge(request, ask);
         if code.is_none() {
             self.isr = ask.new_isr_with_epochs.iter().map(|member| member.broker_id).collect();
@@ -182,7 +192,9 @@ impl Script {
 
     fn judge(&self, request: &AlterPartitionRequest, ask: &PartitionData) -> ErrorCode {
         let is_registered = |id: BrokerId, epoch: i64| self.brokers.get(&id) == Some(&epoch);
-        if !is_registered(request.broker_id, request.broker_epoch) || request.broker_id != self.leader {
+        if !is_registered(request.broker_id, request.broker_epoch)
+            || request.broker_id != self.leader
+        {
             return ErrorCode::INVALID_REQUEST;
         }
         if ask.leader_epoch != self.leader_epoch {
@@ -191,7 +203,11 @@ impl Script {
         if ask.partition_epoch != self.partition_epoch {
             return ErrorCode::INVALID_UPDATE_VERSION;
         }
-        if ask.new_isr_with_epochs.iter().all(|member| is_registered(member.broker_id, member.broker_epoch)) {
+        if ask
+            .new_isr_with_epochs
+            .iter()
+            .all(|member| is_registered(member.broker_id, member.broker_epoch))
+        {
             ErrorCode::NONE
         } else {
             ErrorCode::INELIGIBLE_REPLICA

@@ -13,7 +13,9 @@ use klamm_protocol::id::{BrokerId, CallId, ConnId, CorrelationId, Offset, Partit
 use klamm_protocol::time::{Now, Timestamp};
 use klamm_protocol::wire::api::broker_heartbeat::BrokerHeartbeatResponse;
 use klamm_protocol::wire::api::broker_registration::BrokerRegistrationResponse;
-use klamm_protocol::wire::api::fetch::{FetchResponse, FetchableTopicResponse, LeaderIdAndEpoch, NodeEndpoint, PartitionData};
+use klamm_protocol::wire::api::fetch::{
+    FetchResponse, FetchableTopicResponse, LeaderIdAndEpoch, NodeEndpoint, PartitionData,
+};
 use klamm_protocol::wire::api::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use klamm_protocol::wire::api::vote::VoteResponse;
 use klamm_protocol::wire::batch::{Batch, Compression};
@@ -23,7 +25,8 @@ use klamm_protocol::{Request, RequestHeader, Response};
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-/// These timers fire of themselves as soon as they are next, while the bound allows: somebody tries again, and it does not matter when.
+/// These timers fire of themselves as soon as they are next, while the bound allows: somebody tries
+/// again, and it does not matter when.
 const FREE: [&str; 2] = ["replica fetch backoff", "ISR change retry"];
 /// It repeats while a sync is outstanding, so it does not count towards the bound on timers.
 const HEALTH_CHECK: &str = "log directory health check";
@@ -50,7 +53,9 @@ impl State {
                     broker.handle_input(Now { at, wall: WALL }, input.clone());
                     broker.check();
                 });
-                step.effects.iter().try_for_each(|effect| self.carry_out(i, effect.clone(), &mut queue))?;
+                step.effects
+                    .iter()
+                    .try_for_each(|effect| self.carry_out(i, effect.clone(), &mut queue))?;
             }
             let Some((at, why)) = self.nodes[i].broker.deadline() else { return Ok(()) };
             if at > self.nodes[i].clock {
@@ -70,33 +75,66 @@ impl State {
                 let outcome = self.node(i).execute(ticket, op);
                 queue.extend(outcome.map(|outcome| (i, Input::Stored { ticket, outcome })));
             }
-            Effect::Call { call, to, version, body } => return self.call(i, call, to.id, version, body, queue),
-            Effect::Reply { conn: CLIENT, correlation, body, .. } => return self.acknowledged(correlation, &body),
+            Effect::Call { call, to, version, body } => {
+                return self.call(i, call, to.id, version, body, queue);
+            }
+            Effect::Reply { conn: CLIENT, correlation, body, .. } => {
+                return self.acknowledged(correlation, &body);
+            }
             Effect::Reply { conn, correlation, body, .. } => self.reply(i, conn, correlation, body),
             Effect::HangUp { call } => self.hang_up(i, call, queue),
-            Effect::Halt { why } => return Err(format!("node {} halted: {}", id(i), show::halt(&why))),
-            Effect::Close { why, .. } => return Err(format!("node {} closed a connection: {why}", id(i))),
-            Effect::Done { .. } | Effect::Mute { .. } | Effect::Unmute { .. } | Effect::Note { .. } => {}
+            Effect::Halt { why } => {
+                return Err(format!("node {} halted: {}", id(i), show::halt(&why)));
+            }
+            Effect::Close { why, .. } => {
+                return Err(format!("node {} closed a connection: {why}", id(i)));
+            }
+            Effect::Done { .. }
+            | Effect::Mute { .. }
+            | Effect::Unmute { .. }
+            | Effect::Note { .. } => {}
             Effect::Remote { .. } => unreachable!("the model has no bucket"),
         }
         Ok(())
     }
 
-    // --- calls ----------------------------------------------------------------------------------------------------------------------------
+    // --- calls
+    // ----------------------------------------------------------------------------------------------------------------------------
 
-    #[expect(clippy::wildcard_enum_match_arm, reason = "of all requests, those that a broker without clients has for its controller")]
-    fn call(&mut self, i: usize, call: CallId, to: BrokerId, version: i16, body: Request, queue: &mut Queue) -> Verdict {
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "of all requests, those that a broker without clients has for its controller"
+    )]
+    fn call(
+        &mut self,
+        i: usize,
+        call: CallId,
+        to: BrokerId,
+        version: i16,
+        body: Request,
+        queue: &mut Queue,
+    ) -> Verdict {
         let node = self.node(i);
         node.open.insert(call);
         let life = node.life;
         if to.0 > 0 && to.0 != 4 {
             let to = usize::try_from(to.0 - 1).expect("ids count from 1");
-            self.net.push(Rc::new(Message::new(i, to, Some((life, call)), Body::Ask { version, body })));
+            self.net.push(Rc::new(Message::new(
+                i,
+                to,
+                Some((life, call)),
+                Body::Ask { version, body },
+            )));
             return Ok(());
         }
         let answer = match body {
             Request::Fetch(fetch) => {
-                let asked = fetch.topics.iter().flat_map(|topic| &topic.partitions).next().ok_or("a Fetch request has no partitions")?;
+                let asked = fetch
+                    .topics
+                    .iter()
+                    .flat_map(|topic| &topic.partitions)
+                    .next()
+                    .ok_or("a Fetch request has no partitions")?;
                 if asked.current_leader_epoch == CONTROLLER_EPOCH {
                     self.node(i).metadata = Some((call, asked.fetch_offset));
                     return Ok(());
@@ -107,14 +145,31 @@ impl State {
                 let broker_epoch = Rc::make_mut(&mut self.script).register(&request);
                 BrokerRegistrationResponse { broker_epoch, ..Default::default() }.into()
             }
-            Request::BrokerHeartbeat(_) => BrokerHeartbeatResponse { is_caught_up: true, is_fenced: false, ..Default::default() }.into(),
-            // A health report. `Choice::Shrink` and `Choice::Elect` are what a controller may do about it.
+            Request::BrokerHeartbeat(_) => BrokerHeartbeatResponse {
+                is_caught_up: true,
+                is_fenced: false,
+                ..Default::default()
+            }
+            .into(),
+            // A health report. `Choice::Shrink` and `Choice::Elect` are what a controller may do
+            // about it.
             Request::Vote(_) => VoteResponse::default().into(),
             body @ Request::AlterPartition(_) => {
-                self.net.push(Rc::new(Message::new(i, CONTROLLER, Some((life, call)), Body::Ask { version, body })));
+                self.net.push(Rc::new(Message::new(
+                    i,
+                    CONTROLLER,
+                    Some((life, call)),
+                    Body::Ask { version, body },
+                )));
                 return Ok(());
             }
-            other => return Err(format!("node {} sent an unexpected {} request to the controller", id(i), other.api().name())),
+            other => {
+                return Err(format!(
+                    "node {} sent an unexpected {} request to the controller",
+                    id(i),
+                    other.api().name()
+                ));
+            }
         };
         self.node(i).open.remove(&call);
         queue.push_back((i, answer_of(call, answer)));
@@ -127,14 +182,21 @@ impl State {
         self.net.push(Rc::new(Message::new(i, to, Some((life, call)), Body::Answer(body))));
     }
 
-    /// Nobody waits for a call any more: the connection that it hangs on is closed. A question on its way may arrive all the same.
+    /// Nobody waits for a call any more: the connection that it hangs on is closed. A question on
+    /// its way may arrive all the same.
     fn hang_up(&mut self, i: usize, call: CallId, queue: &mut Queue) {
         let node = self.node(i);
         node.open.remove(&call);
         let which = (node.life, call);
         node.metadata.take_if(|(other, _)| *other == call);
-        self.net.retain(|message| !(message.to == i && message.call == Some(which) && matches!(message.body, Body::Answer(_))));
-        for message in self.net.iter_mut().filter(|message| message.from == i && message.call == Some(which)) {
+        self.net.retain(|message| {
+            !(message.to == i
+                && message.call == Some(which)
+                && matches!(message.body, Body::Answer(_)))
+        });
+        for message in
+            self.net.iter_mut().filter(|message| message.from == i && message.call == Some(which))
+        {
             *message = Rc::new(Message::new(i, message.to, None, message.body.clone()));
         }
         for j in (0..BROKERS).filter(|j| *j != i) {
@@ -154,21 +216,33 @@ impl State {
                 if let Some((life, _)) = message.call
                     && self.nodes[from].life == life
                 {
-                    self.net.push(Rc::new(Message::new(CONTROLLER, from, message.call, Body::Answer(answer.into()))));
+                    self.net.push(Rc::new(Message::new(
+                        CONTROLLER,
+                        from,
+                        message.call,
+                        Body::Answer(answer.into()),
+                    )));
                 }
                 Ok(())
             }
             Body::Ask { version, body } => {
                 let (conn, call) = match message.call {
-                    Some((life, call)) if self.nodes[from].life == life => (peer(from), Some((life, call))),
+                    Some((life, call)) if self.nodes[from].life == life => {
+                        (peer(from), Some((life, call)))
+                    }
                     Some(_) | None => (ghost(from), None),
                 };
-                let correlation = CorrelationId(call.map_or(0, |(_, call)| i32::try_from(call.0).expect("few calls")));
+                let correlation = CorrelationId(
+                    call.map_or(0, |(_, call)| i32::try_from(call.0).expect("few calls")),
+                );
                 if let Some((life, call)) = call {
                     self.node(to).owed.insert((conn, correlation), (from, life, call));
                 }
                 let header = RequestHeader::new(body.api(), *version, correlation, None);
-                self.feed(to, Input::Request { conn, header, body: body.clone(), batches: Vec::new() })?;
+                self.feed(
+                    to,
+                    Input::Request { conn, header, body: body.clone(), batches: Vec::new() },
+                )?;
                 if call.is_none() {
                     self.feed(to, Input::Closed { conn })?;
                     self.feed(to, opening(conn))?;
@@ -193,7 +267,8 @@ impl State {
         self.feed(i, Input::Answer { call, outcome: Err(Unreachable::Lost), batches: Vec::new() })
     }
 
-    // --- metadata -------------------------------------------------------------------------------------------------------------------------
+    // --- metadata
+    // -------------------------------------------------------------------------------------------------------------------------
 
     /// Whether a broker can be told more of the metadata.
     pub(super) fn lags(&self, i: usize) -> bool {
@@ -208,30 +283,55 @@ impl State {
         self.feed(i, answer_of(call, metadata(ErrorCode::NONE, Some((from, batch)))))
     }
 
-    // --- clients --------------------------------------------------------------------------------------------------------------------------
+    // --- clients
+    // --------------------------------------------------------------------------------------------------------------------------
 
     /// Whether a broker takes itself for the leader.
     pub(super) fn leads(&self, i: usize) -> bool {
-        self.nodes[i].broker.view().partitions().any(|partition| partition.id.topic == TOPIC && partition.leader().is_some())
+        self.nodes[i]
+            .broker
+            .view()
+            .partitions()
+            .any(|partition| partition.id.topic == TOPIC && partition.leader().is_some())
     }
 
     /// A client sends one record with acks=all.
     pub(super) fn produce(&mut self, i: usize, number: u8) -> Verdict {
         let mut builder = BatchBuilder::new(Compression::None, None);
         let value = Some(format!("{number}").into());
-        builder.push(Timestamp(i64::from(number)), &Payload { key: None, value, headers: Vec::new() });
+        builder
+            .push(Timestamp(i64::from(number)), &Payload { key: None, value, headers: Vec::new() });
         let batch = builder.finish(Identity::NONE);
         Rc::make_mut(&mut self.truth).sent(number, &batch);
         let data = PartitionProduceData { index: PartitionIndex(0), ..Default::default() };
-        let data = TopicProduceData { name: NAME.to_owned(), partition_data: vec![data], ..Default::default() };
-        let request: Request = ProduceRequest { acks: -1, timeout_ms: 30_000, topic_data: vec![data], ..Default::default() }.into();
+        let data = TopicProduceData {
+            name: NAME.to_owned(),
+            partition_data: vec![data],
+            ..Default::default()
+        };
+        let request: Request = ProduceRequest {
+            acks: -1,
+            timeout_ms: 30_000,
+            topic_data: vec![data],
+            ..Default::default()
+        }
+        .into();
         let header = RequestHeader::new(request.api(), 9, CorrelationId(number.into()), None);
-        self.feed(i, Input::Request { conn: CLIENT, header, body: request, batches: vec![Ok(batch)] })
+        self.feed(
+            i,
+            Input::Request { conn: CLIENT, header, body: request, batches: vec![Ok(batch)] },
+        )
     }
 
     fn acknowledged(&mut self, correlation: CorrelationId, body: &Response) -> Verdict {
-        let Response::Produce(body) = body else { return Err(format!("expected a Produce response, got {}", body.api().name())) };
-        let Some(answer) = body.responses.iter().flat_map(|topic| &topic.partition_responses).next() else { return Ok(()) };
+        let Response::Produce(body) = body else {
+            return Err(format!("expected a Produce response, got {}", body.api().name()));
+        };
+        let Some(answer) =
+            body.responses.iter().flat_map(|topic| &topic.partition_responses).next()
+        else {
+            return Ok(());
+        };
         if !answer.error_code.is_none() {
             return Ok(());
         }
@@ -240,7 +340,8 @@ impl State {
         Ok(())
     }
 
-    // --- processes ------------------------------------------------------------------------------------------------------------------------
+    // --- processes
+    // ------------------------------------------------------------------------------------------------------------------------
 
     /// A process starts: it registers, and reads all the metadata.
     pub(super) fn boot(&mut self, i: usize) -> Verdict {
@@ -282,14 +383,22 @@ impl State {
         let life = self.nodes[i].life;
         // Answers to it go nowhere; what it has asked may arrive.
         self.net.retain(|message| !(message.to == i && matches!(message.body, Body::Answer(_))));
-        for message in self.net.iter_mut().filter(|message| message.from == i && matches!(message.body, Body::Ask { .. })) {
+        for message in self
+            .net
+            .iter_mut()
+            .filter(|message| message.from == i && matches!(message.body, Body::Ask { .. }))
+        {
             *message = Rc::new(Message::new(i, message.to, None, message.body.clone()));
         }
         // Whoever waits for an answer of it hears that the connection is gone.
-        let lost: Vec<(usize, CallId)> = self.nodes[i].owed.values().map(|(from, _, call)| (*from, *call)).collect();
+        let lost: Vec<(usize, CallId)> =
+            self.nodes[i].owed.values().map(|(from, _, call)| (*from, *call)).collect();
         for (from, call) in lost {
             self.node(from).open.remove(&call);
-            heard.push((from, Input::Answer { call, outcome: Err(Unreachable::Lost), batches: Vec::new() }));
+            heard.push((
+                from,
+                Input::Answer { call, outcome: Err(Unreachable::Lost), batches: Vec::new() },
+            ));
         }
         for j in (0..BROKERS).filter(|j| *j != i) {
             self.node(j).owed.retain(|_, (from, of, _)| (*from, *of) != (i, life));
@@ -313,10 +422,16 @@ impl Node {
             for chunk in &records.0 {
                 match chunk {
                     Chunk::Bytes(piece) => bytes.extend_from_slice(piece),
-                    Chunk::Region(region) => self.read(region).iter().for_each(|piece| bytes.extend_from_slice(piece)),
+                    Chunk::Region(region) => {
+                        self.read(region).iter().for_each(|piece| bytes.extend_from_slice(piece))
+                    }
                 }
             }
-            *records = if bytes.is_empty() { Records::default() } else { bytes::Bytes::from(bytes).into() };
+            *records = if bytes.is_empty() {
+                Records::default()
+            } else {
+                bytes::Bytes::from(bytes).into()
+            };
         }
         body
     }
@@ -329,15 +444,30 @@ fn answer_of(call: CallId, body: Response) -> Input {
 
 /// The controller's answer to a fetch of the metadata log: one batch, all of which is committed.
 fn metadata(error_code: ErrorCode, batch: Option<(Offset, Option<Batch>)>) -> Response {
-    let mut answer =
-        PartitionData { partition_index: View::METADATA.index, error_code, log_start_offset: Offset::ZERO, ..Default::default() };
-    answer.current_leader = LeaderIdAndEpoch { leader_id: BrokerId(4), leader_epoch: CONTROLLER_EPOCH };
+    let mut answer = PartitionData {
+        partition_index: View::METADATA.index,
+        error_code,
+        log_start_offset: Offset::ZERO,
+        ..Default::default()
+    };
+    answer.current_leader =
+        LeaderIdAndEpoch { leader_id: BrokerId(4), leader_epoch: CONTROLLER_EPOCH };
     if let Some((from, batch)) = batch {
         answer.high_watermark = batch.as_ref().map_or(from, |batch| batch.header().next_offset());
-        let bytes: Vec<u8> = batch.iter().flat_map(Batch::pieces).flat_map(|piece| piece.to_vec()).collect();
-        answer.records = Some(if bytes.is_empty() { Records::default() } else { bytes::Bytes::from(bytes).into() });
+        let bytes: Vec<u8> =
+            batch.iter().flat_map(Batch::pieces).flat_map(|piece| piece.to_vec()).collect();
+        answer.records = Some(if bytes.is_empty() {
+            Records::default()
+        } else {
+            bytes::Bytes::from(bytes).into()
+        });
     }
-    let topic = FetchableTopicResponse { topic_id: View::METADATA.topic, partitions: vec![answer], ..Default::default() };
+    let topic = FetchableTopicResponse {
+        topic_id: View::METADATA.topic,
+        partitions: vec![answer],
+        ..Default::default()
+    };
     let node = NodeEndpoint { node_id: BrokerId(4), host: "n4".to_owned(), port: 9093, rack: None };
-    FetchResponse { responses: vec![topic], node_endpoints: vec![node], ..Default::default() }.into()
+    FetchResponse { responses: vec![topic], node_endpoints: vec![node], ..Default::default() }
+        .into()
 }

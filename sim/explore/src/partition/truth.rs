@@ -1,4 +1,5 @@
-//! What must hold of the partition, whoever looks: the rules of core's `invariant`, and what they need to know of the past.
+//! What must hold of the partition, whoever looks: the rules of core's `invariant`, and what they
+//! need to know of the past.
 
 use super::node::{Log, Node, id};
 use super::script::TOPIC;
@@ -46,7 +47,12 @@ fn offset(at: usize) -> Offset {
 
 impl Truth {
     pub(super) fn new() -> Self {
-        Self { committed: Vec::new(), batches: Given::new("the batch of"), sent: SortedMap::new(), acknowledged: SortedMap::new() }
+        Self {
+            committed: Vec::new(),
+            batches: Given::new("the batch of"),
+            sent: SortedMap::new(),
+            acknowledged: SortedMap::new(),
+        }
     }
 
     pub(super) fn sent(&mut self, number: u8, batch: &Batch) {
@@ -55,7 +61,12 @@ impl Truth {
 
     /// Up to where a log agrees with what is committed.
     fn agrees(&self, batches: &[Batch]) -> usize {
-        batches.iter().map(mark).zip(&self.committed).take_while(|(held, committed)| held == *committed).count()
+        batches
+            .iter()
+            .map(mark)
+            .zip(&self.committed)
+            .take_while(|(held, committed)| held == *committed)
+            .count()
     }
 
     /// Below `high`, a log holds what is committed.
@@ -96,10 +107,9 @@ impl State {
         log.batches[..log.synced].iter().try_for_each(|batch| {
             let (epoch, crc) = mark(batch);
             let offset = batch.header().base_offset;
-            truth
-                .batches
-                .give((epoch, offset), crc)
-                .map_err(|_| format!("two different batches are durable at offset {offset} in epoch {epoch}"))
+            truth.batches.give((epoch, offset), crc).map_err(|_| {
+                format!("two different batches are durable at offset {offset} in epoch {epoch}")
+            })
         })
     }
 
@@ -113,7 +123,11 @@ impl State {
         }
         if let Some(leader) = partition.leader() {
             if high < node.high {
-                return Err(format!("the high watermark of node {} went back from {} to {high}", id(i), node.high));
+                return Err(format!(
+                    "the high watermark of node {} went back from {} to {high}",
+                    id(i),
+                    node.high
+                ));
             }
             let (known, end) = (self.truth.committed.len(), place(high));
             if end > known && log.batches.len() >= end {
@@ -121,8 +135,12 @@ impl State {
                 std::rc::Rc::make_mut(&mut self.truth).committed.extend(new);
             }
             if leader.epoch == self.script.leader_epoch {
-                let counting: BTreeSet<BrokerId> = leader.isr().into_iter().flat_map(|isr| isr.counting()).copied().collect();
-                invariant::counts_for_leader(&self.script.isr.iter().copied().collect::<Vec<_>>(), &counting)?;
+                let counting: BTreeSet<BrokerId> =
+                    leader.isr().into_iter().flat_map(|isr| isr.counting()).copied().collect();
+                invariant::counts_for_leader(
+                    &self.script.isr.iter().copied().collect::<Vec<_>>(),
+                    &counting,
+                )?;
             }
             self.node(i).high = high;
         }

@@ -1,10 +1,13 @@
-//! A metadata quorum, explored to the end: three voters, what they say to each other, and their disks.
+//! A metadata quorum, explored to the end: three voters, what they say to each other, and their
+//! disks.
 //!
-//! The step function is core's `Quorum`, which the node's broker drives in the same way. The whole broker is not taken: of it only the log matters
-//! here, and a state must be small, for there are millions of them. So the log and the fetches are the model's, as small as can be.
+//! The step function is core's `Quorum`, which the node's broker drives in the same way. The whole
+//! broker is not taken: of it only the log matters here, and a state must be small, for there are
+//! millions of them. So the log and the fetches are the model's, as small as can be.
 //!
-//! Time is each node's own and passes only by choice, a timer at a time. So every order of time-outs and messages is walked, also those that
-//! no clock would show. Chance decides only how far apart a node's own timers are, and is the same in each step.
+//! Time is each node's own and passes only by choice, a timer at a time. So every order of
+//! time-outs and messages is walked, also those that no clock would show. Chance decides only how
+//! far apart a node's own timers are, and is the same in each step.
 
 mod net;
 mod node;
@@ -50,13 +53,27 @@ impl fmt::Display for Bounds {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { voters, observers, epochs, log, flight, timers, crashes, losses, writes } = self;
         write!(f, "--voters {voters} --observers {observers} --epochs {epochs} --log {log} ")?;
-        write!(f, "--flight {flight} --timers {timers} --crashes {crashes} --losses {losses} --writes {writes}")
+        write!(
+            f,
+            "--flight {flight} --timers {timers} --crashes {crashes} --losses {losses} --writes \
+             {writes}"
+        )
     }
 }
 
 impl Bounds {
     /// One that takes a second.
-    pub const USUAL: Self = Self { voters: 3, observers: 0, epochs: 1, log: 2, flight: 3, timers: 1, crashes: 1, losses: 0, writes: 0 };
+    pub const USUAL: Self = Self {
+        voters: 3,
+        observers: 0,
+        epochs: 1,
+        log: 2,
+        flight: 3,
+        timers: 1,
+        crashes: 1,
+        losses: 0,
+        writes: 0,
+    };
 }
 
 /// What may still happen.
@@ -133,7 +150,8 @@ impl State {
             Choice::Synced(i) => self.sync_ends(i)?,
             Choice::Write(i) => {
                 self.left.writes -= 1;
-                let (epoch, value) = (self.nodes[i].quorum.epoch(), Value::Data(u32::from(self.left.writes)));
+                let (epoch, value) =
+                    (self.nodes[i].quorum.epoch(), Value::Data(u32::from(self.left.writes)));
                 self.append(i, &[Entry { epoch, value }]);
                 self.drain(i)?;
             }
@@ -179,20 +197,29 @@ impl Model for QuorumModel {
             all.push(Choice::Deliver(at));
             all.extend((left.losses > 0).then_some(Choice::Lose(at)));
         }
-        // Voters are all alike before anything has happened, so that the first one's timer fires first.
+        // Voters are all alike before anything has happened, so that the first one's timer fires
+        // first.
         let is_fresh = left.timers == self.bounds.timers && left.crashes == self.bounds.crashes;
         for (i, node) in state.nodes.iter().enumerate() {
             let disk = &node.disk;
-            let may_tick = left.timers > 0 && node.quorum.deadline().is_some() && (!is_fresh || i == 0 || i >= state.voters);
+            let may_tick = left.timers > 0
+                && node.quorum.deadline().is_some()
+                && (!is_fresh || i == 0 || i >= state.voters);
             all.extend(may_tick.then_some(Choice::Tick(i)));
             all.extend((!disk.saving.is_empty()).then_some(Choice::Saved(i)));
             all.extend((disk.durable < disk.log.len()).then_some(Choice::Synced(i)));
             all.extend((left.writes > 0 && node.quorum.is_leader()).then_some(Choice::Write(i)));
             if left.crashes > 0 && !is_fresh {
                 // Of the log what was synced is left, or all.
-                let kept = if disk.durable < disk.log.len() { vec![disk.durable, disk.log.len()] } else { vec![disk.durable] };
+                let kept = if disk.durable < disk.log.len() {
+                    vec![disk.durable, disk.log.len()]
+                } else {
+                    vec![disk.durable]
+                };
                 let landed = 0..=disk.saving.len();
-                all.extend(kept.iter().flat_map(|kept| landed.clone().map(|landed| Choice::Crash { node: i, kept: *kept, landed })));
+                all.extend(kept.iter().flat_map(|kept| {
+                    landed.clone().map(|landed| Choice::Crash { node: i, kept: *kept, landed })
+                }));
             }
         }
         all
@@ -206,7 +233,8 @@ impl Model for QuorumModel {
             Err(panic) => return Taken::Broken(super::words_of(&*panic)),
         }
         let Bounds { epochs, log, flight, .. } = self.bounds;
-        let is_beyond = |node: &Rc<Node>| node.quorum.epoch().0 > epochs || node.disk.log.len() > log;
+        let is_beyond =
+            |node: &Rc<Node>| node.quorum.epoch().0 > epochs || node.disk.log.len() > log;
         if next.net.len() > flight || next.nodes.iter().any(is_beyond) {
             return Taken::Beyond;
         }
@@ -225,7 +253,8 @@ impl Model for QuorumModel {
                 Word::Open(_, number) => digest.word(number),
             }
         }
-        let mut messages: Vec<u128> = state.net.iter().map(|message| message.key(&state.nodes)).collect();
+        let mut messages: Vec<u128> =
+            state.net.iter().map(|message| message.key(&state.nodes)).collect();
         messages.sort_unstable();
         messages.into_iter().for_each(|message| digest.wide(message));
         (&*state.truth, state.left).hash(&mut digest);
@@ -238,14 +267,21 @@ impl Model for QuorumModel {
             Choice::Lose(at) => format!("drop      {}", state.net[at].tell()),
             Choice::Tick(i) => format!("timer     node {}", i + 1),
             Choice::Saved(i) => {
-                format!("save      node {}: {}", i + 1, show::or_none(state.nodes[i].disk.saving.front().map(show::election)))
+                format!(
+                    "save      node {}: {}",
+                    i + 1,
+                    show::or_none(state.nodes[i].disk.saving.front().map(show::election))
+                )
             }
-            Choice::Synced(i) => format!("flush     node {} up to offset {}", i + 1, state.nodes[i].disk.log.len()),
+            Choice::Synced(i) => {
+                format!("flush     node {} up to offset {}", i + 1, state.nodes[i].disk.log.len())
+            }
             Choice::Write(i) => format!("append    to node {}", i + 1),
             Choice::Crash { node, kept, landed } => {
                 let disk = &state.nodes[node].disk;
                 format!(
-                    "crash     node {}: {kept} of {} records and {landed} of {} quorum state writes survive",
+                    "crash     node {}: {kept} of {} records and {landed} of {} quorum state \
+                     writes survive",
                     node + 1,
                     disk.log.len(),
                     disk.saving.len()
@@ -256,9 +292,11 @@ impl Model for QuorumModel {
 
     fn show(&self, state: &State) -> String {
         let line = |node: &Rc<Node>| {
-            let records: Vec<String> = node.disk.log.iter().map(|entry| entry.epoch.to_string()).collect();
+            let records: Vec<String> =
+                node.disk.log.iter().map(|entry| entry.epoch.to_string()).collect();
             format!(
-                "            node {}: {:?} in epoch {}, record epochs [{}], durable offset {}, high watermark {}",
+                "            node {}: {:?} in epoch {}, record epochs [{}], durable offset {}, \
+                 high watermark {}",
                 node.replica.0,
                 node.quorum.role(),
                 node.quorum.epoch(),

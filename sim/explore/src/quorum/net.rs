@@ -1,4 +1,5 @@
-//! What is on its way between nodes. It arrives in any order; what is late and what is held up are the same.
+//! What is on its way between nodes. It arrives in any order; what is late and what is held up are
+//! the same.
 
 use super::node::{Asked, Entry, Node};
 use crate::canon::{self, Digest};
@@ -24,13 +25,19 @@ pub(super) struct Caller {
 impl Caller {
     /// As the name of the request, where it is dealt with.
     pub(super) fn token(self) -> Token {
-        let seq = (self.node as u64) << 56 | self.life << 40 | u64::from(self.votes) << 39 | self.call.0;
+        let seq =
+            (self.node as u64) << 56 | self.life << 40 | u64::from(self.votes) << 39 | self.call.0;
         Token { conn: ConnId(self.node as u64), seq }
     }
 
     pub(super) fn of(seq: u64) -> Self {
         let node = usize::try_from(seq >> 56).expect("few nodes");
-        Self { node, life: (seq >> 40) & 0xffff, call: CallId(seq & 0x7f_ffff_ffff), votes: seq >> 39 & 1 == 1 }
+        Self {
+            node,
+            life: (seq >> 40) & 0xffff,
+            call: CallId(seq & 0x7f_ffff_ffff),
+            votes: seq >> 39 & 1 == 1,
+        }
     }
 
     /// Which of the open calls of its node this is; none if nobody waits for it any more.
@@ -51,8 +58,15 @@ impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Refused => f.write_str("rejected"),
-            Self::Diverging { epoch, end } => write!(f, "diverging epoch {epoch} ends at offset {end}"),
-            Self::Records { entries, high } => write!(f, "records {}, high watermark {}", show::list(entries), show::or_none(*high)),
+            Self::Diverging { epoch, end } => {
+                write!(f, "diverging epoch {epoch} ends at offset {end}")
+            }
+            Self::Records { entries, high } => write!(
+                f,
+                "records {}, high watermark {}",
+                show::list(entries),
+                show::or_none(*high)
+            ),
         }
     }
 }
@@ -100,25 +114,34 @@ impl Message {
     /// In words.
     pub(super) fn tell(&self) -> String {
         let what = match &self.body {
-            Body::Ask(Request::Vote(body)) => body.topics.first().and_then(|topic| topic.partitions.first()).map(|ask| {
-                let what = if ask.pre_vote { "pre-vote" } else { "vote" };
-                format!(
-                    "{what} request for epoch {}, log end offset {}, last epoch {}",
-                    ask.replica_epoch, ask.last_offset, ask.last_offset_epoch
-                )
-            }),
-            Body::Ask(body) => Some(body.api().name().to_owned()),
-            Body::Answer(Response::Vote(body)) => body.topics.first().and_then(|topic| topic.partitions.first()).map(|answer| {
-                format!(
-                    "Vote response: granted {}, epoch {}, leader {}, {}",
-                    answer.vote_granted, answer.leader_epoch, answer.leader_id, answer.error_code
-                )
-            }),
-            Body::Answer(body) => Some(format!("{} response", body.api().name())),
-            Body::Fetch { asked: Asked { epoch, offset, last_epoch, .. }, .. } => {
-                Some(format!("Fetch in epoch {epoch} from offset {offset}, last fetched epoch {last_epoch}"))
+            Body::Ask(Request::Vote(body)) => {
+                body.topics.first().and_then(|topic| topic.partitions.first()).map(|ask| {
+                    let what = if ask.pre_vote { "pre-vote" } else { "vote" };
+                    format!(
+                        "{what} request for epoch {}, log end offset {}, last epoch {}",
+                        ask.replica_epoch, ask.last_offset, ask.last_offset_epoch
+                    )
+                })
             }
-            Body::Fetched { epoch, outcome, .. } => Some(format!("Fetch response in epoch {epoch}: {outcome}")),
+            Body::Ask(body) => Some(body.api().name().to_owned()),
+            Body::Answer(Response::Vote(body)) => {
+                body.topics.first().and_then(|topic| topic.partitions.first()).map(|answer| {
+                    format!(
+                        "Vote response: granted {}, epoch {}, leader {}, {}",
+                        answer.vote_granted,
+                        answer.leader_epoch,
+                        answer.leader_id,
+                        answer.error_code
+                    )
+                })
+            }
+            Body::Answer(body) => Some(format!("{} response", body.api().name())),
+            Body::Fetch { asked: Asked { epoch, offset, last_epoch, .. }, .. } => Some(format!(
+                "Fetch in epoch {epoch} from offset {offset}, last fetched epoch {last_epoch}"
+            )),
+            Body::Fetched { epoch, outcome, .. } => {
+                Some(format!("Fetch response in epoch {epoch}: {outcome}"))
+            }
         };
         format!("{} -> {}: {}", self.from + 1, self.to + 1, what.unwrap_or_default())
     }

@@ -1,4 +1,5 @@
-//! One node of the model: the quorum that the node runs, with a metadata log and a disk as small as can be around it.
+//! One node of the model: the quorum that the node runs, with a metadata log and a disk as small as
+//! can be around it.
 
 use crate::canon::{Digest, Form, Take, Word};
 use crate::memo::{Machine, Memo, chance};
@@ -25,7 +26,9 @@ pub(super) struct Entry {
 impl fmt::Display for Entry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.value {
-            Value::LeaderChange(leader) => write!(f, "epoch {}: leader change to {leader}", self.epoch),
+            Value::LeaderChange(leader) => {
+                write!(f, "epoch {}: leader change to {leader}", self.epoch)
+            }
             Value::Data(number) => write!(f, "epoch {}: record {number}", self.epoch),
         }
     }
@@ -57,7 +60,11 @@ pub(super) fn place(offset: Offset) -> usize {
 
 impl Disk {
     pub(super) fn tail(&self) -> Tail {
-        Tail { end: offset(self.log.len()), epoch: self.last_epoch(), durable: offset(self.durable) }
+        Tail {
+            end: offset(self.log.len()),
+            epoch: self.last_epoch(),
+            durable: offset(self.durable),
+        }
     }
 
     pub(super) fn last_epoch(&self) -> LeaderEpoch {
@@ -100,7 +107,8 @@ pub(super) struct Node {
     pub(super) actions: VecDeque<Action>,
     /// The save that was asked for last.
     pub(super) last_save: u64,
-    /// Each node has a time of its own. It passes only as its timers fire: so they fire early or late against everything else, as all ways are walked.
+    /// Each node has a time of its own. It passes only as its timers fire: so they fire early or
+    /// late against everything else, as all ways are walked.
     pub(super) clock: Instant,
     /// How often it crashed, so that what was meant for a former life is known.
     pub(super) life: u64,
@@ -153,7 +161,10 @@ pub(super) fn replica(i: usize) -> Replica {
 }
 
 pub(super) fn voters(count: usize) -> Voters {
-    (0..count).map(replica).map(|(id, directory)| Voter { id, directory, address: address(id) }).collect()
+    (0..count)
+        .map(replica)
+        .map(|(id, directory)| Voter { id, directory, address: address(id) })
+        .collect()
 }
 
 impl Node {
@@ -205,7 +216,9 @@ impl Node {
         for word in self.quorum.form().iter().copied() {
             match word {
                 Word::Text(text) => digest.wide(text),
-                Word::Open(CALL, call) => digest.word(self.rank(CallId(call)).map_or(u64::MAX, |rank| rank as u64)),
+                Word::Open(CALL, call) => {
+                    digest.word(self.rank(CallId(call)).map_or(u64::MAX, |rank| rank as u64))
+                }
                 Word::Open(..) => rest.push(word),
             }
         }

@@ -1,4 +1,5 @@
-//! What a node does with what it is told, as the broker does it around its quorum (`core/src/broker/quorum.rs`).
+//! What a node does with what it is told, as the broker does it around its quorum
+//! (`core/src/broker/quorum.rs`).
 
 use super::State;
 use super::net::{Body, Caller, Message, Outcome};
@@ -21,7 +22,12 @@ impl State {
     }
 
     /// Tells the quorum of `i` something, and does what it then asks for.
-    pub(super) fn with<A: Hash, T: Copy + 'static>(&mut self, i: usize, what: A, act: Act<A, T>) -> Result<T, String> {
+    pub(super) fn with<A: Hash, T: Copy + 'static>(
+        &mut self,
+        i: usize,
+        what: A,
+        act: Act<A, T>,
+    ) -> Result<T, String> {
         let answer = self.node(i).tell(what, act);
         self.drain(i)?;
         Ok(answer)
@@ -46,7 +52,8 @@ impl State {
             Action::HangUp { call } => {
                 self.node(i).open.remove(&call);
                 self.net.retain(|message| {
-                    !(matches!(message.body, Body::Answer(_)) && message.caller.is_some_and(|it| it.node == i && it.call == call))
+                    !(matches!(message.body, Body::Answer(_))
+                        && message.caller.is_some_and(|it| it.node == i && it.call == call))
                 });
             }
             Action::Reply { token, body } => return self.reply(i, Caller::of(token.seq), body),
@@ -64,14 +71,15 @@ impl State {
                 self.node(i).high = high;
                 self.unpark(i);
             }
-            Action::Change { .. } => return Err("the voter set changed without a request".to_owned()),
+            Action::Change { .. } => {
+                return Err("the voter set changed without a request".to_owned());
+            }
         }
         Ok(())
     }
 
     fn call(&mut self, i: usize, call: CallId, to: usize, body: Request) {
-        let votes =
-            matches!(&body, Request::Vote(body) if body.topics.iter().any(|topic| topic.partitions.iter().any(|ask| !ask.pre_vote)));
+        let votes = matches!(&body, Request::Vote(body) if body.topics.iter().any(|topic| topic.partitions.iter().any(|ask| !ask.pre_vote)));
         let node = self.node(i);
         node.open.insert(call);
         let caller = Caller { node: i, life: node.life, call, votes };
@@ -84,7 +92,11 @@ impl State {
             && caller.votes
             && answer.vote_granted
         {
-            Rc::make_mut(&mut self.truth).votes(replica(i), answer.leader_epoch, replica(caller.node))?;
+            Rc::make_mut(&mut self.truth).votes(
+                replica(i),
+                answer.leader_epoch,
+                replica(caller.node),
+            )?;
         }
         if caller.rank(&self.nodes).is_some() {
             self.send(Message::new(i, caller.node, Some(caller), Body::Answer(body)));
@@ -105,16 +117,23 @@ impl State {
     }
 
     /// A message arrives.
-    #[expect(clippy::wildcard_enum_match_arm, reason = "of all requests, those that a quorum makes")]
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "of all requests, those that a quorum makes"
+    )]
     pub(super) fn arrive(&mut self, message: &Message) -> Verdict {
         let (i, from) = (message.to, message.from);
         match (&message.body, message.caller) {
             (Body::Ask(body), Some(caller)) => {
-                self.with(i, (caller.token(), body), |quorum, now, &((token, body), tail)| match body.clone() {
-                    Request::Vote(body) => quorum.vote(now, token, body, tail),
-                    Request::BeginQuorumEpoch(body) => quorum.begin_epoch(now, token, body, tail),
-                    Request::EndQuorumEpoch(body) => quorum.end_epoch(now, token, body, tail),
-                    other => panic!("a quorum asks {:?}", other.api()),
+                self.with(i, (caller.token(), body), |quorum, now, &((token, body), tail)| {
+                    match body.clone() {
+                        Request::Vote(body) => quorum.vote(now, token, body, tail),
+                        Request::BeginQuorumEpoch(body) => {
+                            quorum.begin_epoch(now, token, body, tail)
+                        }
+                        Request::EndQuorumEpoch(body) => quorum.end_epoch(now, token, body, tail),
+                        other => panic!("a quorum asks {:?}", other.api()),
+                    }
                 })
             }
             (Body::Answer(body), Some(caller)) => {
@@ -124,7 +143,9 @@ impl State {
                 })
             }
             (Body::Fetch { asked, is_stale }, _) => self.serve(i, from, *asked, *is_stale),
-            (Body::Fetched { epoch, leader, outcome }, _) => self.fetched(i, from, *epoch, leader.clone(), outcome),
+            (Body::Fetched { epoch, leader, outcome }, _) => {
+                self.fetched(i, from, *epoch, leader.clone(), outcome)
+            }
             (Body::Ask(_) | Body::Answer(_), None) => Ok(()),
         }
     }
@@ -132,10 +153,14 @@ impl State {
     /// A message is lost with its connection; whoever waits for it or its answer hears that.
     pub(super) fn lose(&mut self, message: &Message) -> Verdict {
         match (&message.body, message.caller) {
-            (Body::Ask(_) | Body::Answer(_), Some(caller)) if caller.rank(&self.nodes).is_some() => {
+            (Body::Ask(_) | Body::Answer(_), Some(caller))
+                if caller.rank(&self.nodes).is_some() =>
+            {
                 let i = caller.node;
                 self.node(i).open.remove(&caller.call);
-                self.with(i, caller.call, |quorum, now, &(call, tail)| quorum.on_response(now, call, Err(Unreachable::Lost), tail))
+                self.with(i, caller.call, |quorum, now, &(call, tail)| {
+                    quorum.on_response(now, call, Err(Unreachable::Lost), tail)
+                })
             }
             (Body::Fetch { is_stale: false, .. }, _) => self.fetch_failed(message.from),
             (Body::Fetched { .. }, _) => self.fetch_failed(message.to),
@@ -148,7 +173,8 @@ impl State {
         self.with(i, (), |quorum, now, _| quorum.fetch_failed(now))
     }
 
-    /// Power is lost, and with it what was written since the last sync, but for `kept` records, and the last elections, but for `landed` of them.
+    /// Power is lost, and with it what was written since the last sync, but for `kept` records, and
+    /// the last elections, but for `landed` of them.
     pub(super) fn crash(&mut self, i: usize, kept: usize, landed: usize) -> Verdict {
         self.give_up_fetch(i);
         self.net.retain(|message| !(message.to == i && matches!(message.body, Body::Answer(_))));
@@ -196,22 +222,31 @@ impl State {
         Ok(())
     }
 
-    // --- replication ----------------------------------------------------------------------------------------------------------------------
+    // --- replication
+    // ----------------------------------------------------------------------------------------------------------------------
 
     /// Asks for what follows, once everything fetched before is durable.
     fn fetch(&mut self, i: usize) {
         let voters = self.voters;
         let node = self.node(i);
-        if node.waiting.is_some() || node.disk.durable < node.disk.log.len() || node.quorum.is_leader() {
+        if node.waiting.is_some()
+            || node.disk.durable < node.disk.log.len()
+            || node.quorum.is_leader()
+        {
             return;
         }
         // A voter hears from its leader that it leads; others have to ask.
         if node.quorum.leader().is_none() && i < voters {
             return;
         }
-        let Some(to) = node.tell((), |quorum, now, _| quorum.fetch_target(now).map(|target| index(target.id))) else { return };
+        let Some(to) =
+            node.tell((), |quorum, now, _| quorum.fetch_target(now).map(|target| index(target.id)))
+        else {
+            return;
+        };
         node.waiting = Some(Waiting::Asked(to));
-        let (epoch, last_epoch, at) = (node.quorum.epoch(), node.disk.last_epoch(), offset(node.disk.log.len()));
+        let (epoch, last_epoch, at) =
+            (node.quorum.epoch(), node.disk.last_epoch(), offset(node.disk.log.len()));
         let asked = Asked { epoch, offset: at, last_epoch, high: node.high };
         self.send(Message::new(i, to, None, Body::Fetch { asked, is_stale: false }));
     }
@@ -219,11 +254,17 @@ impl State {
     /// Nobody waits for its fetch any more; the request may arrive all the same.
     fn give_up_fetch(&mut self, i: usize) {
         let Some(Waiting::Asked(to)) = self.node(i).waiting.take() else { return };
-        self.net.retain(|message| !(message.to == i && matches!(message.body, Body::Fetched { .. })));
+        self.net
+            .retain(|message| !(message.to == i && matches!(message.body, Body::Fetched { .. })));
         self.node(to).parked.retain(|(from, _)| *from != i);
         for message in self.net.iter_mut().filter(|message| message.from == i) {
             if let Body::Fetch { asked, is_stale: false } = message.body {
-                *message = Rc::new(Message::new(i, message.to, None, Body::Fetch { asked, is_stale: true }));
+                *message = Rc::new(Message::new(
+                    i,
+                    message.to,
+                    None,
+                    Body::Fetch { asked, is_stale: true },
+                ));
             }
         }
     }
@@ -262,12 +303,14 @@ impl State {
             return;
         }
         let node = self.node(i);
-        let (leads, epoch, high) = (node.quorum.is_leader(), node.quorum.epoch(), node.quorum.high());
+        let (leads, epoch, high) =
+            (node.quorum.is_leader(), node.quorum.epoch(), node.quorum.high());
         for (from, asked) in std::mem::take(&mut node.parked) {
             let log = &self.nodes[i].disk.log;
             if !leads || epoch != asked.epoch {
                 self.answer(i, from, false, Outcome::Refused);
-            } else if log.len() > place(asked.offset) || high.is_some_and(|high| high > asked.high) {
+            } else if log.len() > place(asked.offset) || high.is_some_and(|high| high > asked.high)
+            {
                 let entries = log[place(asked.offset)..].to_vec();
                 self.answer(i, from, false, Outcome::Records { entries, high });
             } else {
@@ -285,24 +328,42 @@ impl State {
         self.send(Message::new(i, to, None, Body::Fetched { epoch, leader, outcome }));
     }
 
-    fn fetched(&mut self, i: usize, from: usize, epoch: LeaderEpoch, leader: Option<(BrokerId, Address)>, outcome: &Outcome) -> Verdict {
+    fn fetched(
+        &mut self,
+        i: usize,
+        from: usize,
+        epoch: LeaderEpoch,
+        leader: Option<(BrokerId, Address)>,
+        outcome: &Outcome,
+    ) -> Verdict {
         let id = replica(from).0;
         let refused = *outcome == Outcome::Refused;
         // What is asked next depends on what this answer brings.
         self.node(i).waiting = Some(Waiting::Answered);
-        let follows = self.with(i, (id, refused, epoch, leader), |quorum, now, &((id, refused, epoch, ref leader), _)| {
-            // Before the news: if they name a leader, it is asked at once.
-            if refused {
-                quorum.fetch_failed(now);
-            }
-            let asked_in = quorum.epoch();
-            quorum.heard(now, epoch, leader.as_ref().map(|(id, _)| *id), leader.as_ref().map(|(_, address)| address.clone()));
-            let follows = asked_in == epoch && !quorum.is_leader() && quorum.leader().is_some_and(|(leader, _)| leader == id);
-            if follows && !refused {
-                quorum.fetch_answered(now, epoch);
-            }
-            follows
-        })?;
+        let follows = self.with(
+            i,
+            (id, refused, epoch, leader),
+            |quorum, now, &((id, refused, epoch, ref leader), _)| {
+                // Before the news: if they name a leader, it is asked at once.
+                if refused {
+                    quorum.fetch_failed(now);
+                }
+                let asked_in = quorum.epoch();
+                quorum.heard(
+                    now,
+                    epoch,
+                    leader.as_ref().map(|(id, _)| *id),
+                    leader.as_ref().map(|(_, address)| address.clone()),
+                );
+                let follows = asked_in == epoch
+                    && !quorum.is_leader()
+                    && quorum.leader().is_some_and(|(leader, _)| leader == id);
+                if follows && !refused {
+                    quorum.fetch_answered(now, epoch);
+                }
+                follows
+            },
+        )?;
         // Who follows another leader by now has given the fetch up.
         if follows && self.nodes[i].waiting == Some(Waiting::Answered) {
             match outcome {
@@ -321,7 +382,10 @@ impl State {
         let (_, mine) = node.disk.end_of(epoch);
         let to = mine.min(place(end));
         if offset(to) < node.high {
-            return Err(format!("node {} must truncate its log to {to}, below its high watermark {}", node.replica.0, node.high));
+            return Err(format!(
+                "node {} must truncate its log to {to}, below its high watermark {}",
+                node.replica.0, node.high
+            ));
         }
         node.disk.log.truncate(to);
         node.disk.durable = node.disk.durable.min(to);

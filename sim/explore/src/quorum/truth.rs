@@ -1,4 +1,5 @@
-//! What must hold of the whole, whoever looks: the rules of core's `invariant`, and what they need to know of the past.
+//! What must hold of the whole, whoever looks: the rules of core's `invariant`, and what they need
+//! to know of the past.
 
 use super::State;
 use super::node::{Disk, Entry, offset, place};
@@ -21,21 +22,44 @@ pub(super) struct Truth {
 
 impl Truth {
     pub(super) fn new() -> Self {
-        Self { leaders: Given::new("the leadership of epoch"), votes: Given::new("the vote"), committed: Vec::new(), by: SortedMap::new() }
+        Self {
+            leaders: Given::new("the leadership of epoch"),
+            votes: Given::new("the vote"),
+            committed: Vec::new(),
+            by: SortedMap::new(),
+        }
     }
 
     /// `voter` tells that it votes, or has it on its disk.
-    pub(super) fn votes(&mut self, voter: Replica, epoch: LeaderEpoch, candidate: Replica) -> Verdict {
-        self.votes.give((voter, epoch), candidate).map_err(|_| format!("node {} voted for two candidates in epoch {epoch}", voter.0))
+    pub(super) fn votes(
+        &mut self,
+        voter: Replica,
+        epoch: LeaderEpoch,
+        candidate: Replica,
+    ) -> Verdict {
+        self.votes
+            .give((voter, epoch), candidate)
+            .map_err(|_| format!("node {} voted for two candidates in epoch {epoch}", voter.0))
     }
 
     /// `leader` begins to lead.
-    pub(super) fn leads(&mut self, leader: Replica, epoch: LeaderEpoch, disk: &Disk, voters: &BTreeSet<Replica>) -> Verdict {
+    pub(super) fn leads(
+        &mut self,
+        leader: Replica,
+        epoch: LeaderEpoch,
+        disk: &Disk,
+        voters: &BTreeSet<Replica>,
+    ) -> Verdict {
         self.leaders.give_once(epoch, leader.0).map_err(|_| {
-            format!("epoch {epoch} was won twice: by node {}, then by node {}", show::or_none(self.leaders.get(&epoch)), leader.0)
+            format!(
+                "epoch {epoch} was won twice: by node {}, then by node {}",
+                show::or_none(self.leaders.get(&epoch)),
+                leader.0
+            )
         })?;
         invariant::elected(leader, voters, |voter| self.votes.get(&(*voter, epoch)).copied())?;
-        // Who hears late of an election that a newer one has overtaken lacks what was committed since.
+        // Who hears late of an election that a newer one has overtaken lacks what was committed
+        // since.
         let before = self.by.range(..epoch).map(|(_, len)| *len).max().unwrap_or(0);
         self.holds(leader, disk, before)
     }
@@ -56,7 +80,11 @@ impl Truth {
     /// A follower was told that what it holds below `high` is committed.
     pub(super) fn knows(&self, who: Replica, disk: &Disk, high: Offset) -> Verdict {
         if place(high) > self.committed.len() {
-            return Err(format!("node {} has high watermark {high}, beyond the committed log {}", who.0, show::list(&self.committed)));
+            return Err(format!(
+                "node {} has high watermark {high}, beyond the committed log {}",
+                who.0,
+                show::list(&self.committed)
+            ));
         }
         self.holds(who, disk, place(high))
     }
@@ -67,12 +95,17 @@ impl State {
     pub(super) fn commits(&mut self, i: usize, high: Offset) -> Verdict {
         let node = &self.nodes[i];
         if high < node.high {
-            return Err(format!("the high watermark of node {} went back from {} to {high}", node.replica.0, node.high));
+            return Err(format!(
+                "the high watermark of node {} went back from {} to {high}",
+                node.replica.0, node.high
+            ));
         }
         invariant::committed_in_own_epoch(high, node.led_from)?;
         let log = &node.disk.log[..place(high)];
         let holds = |disk: &Disk| disk.durable >= log.len() && disk.log.starts_with(log);
-        let ends = self.nodes[..self.voters].iter().map(|other| if holds(&other.disk) { high } else { Offset::ZERO });
+        let ends = self.nodes[..self.voters]
+            .iter()
+            .map(|other| if holds(&other.disk) { high } else { Offset::ZERO });
         invariant::committed_by_majority(high, self.voters, ends)?;
         let (epoch, known) = (node.quorum.epoch(), self.truth.committed.len());
         self.truth.holds(node.replica, &node.disk, place(high).min(known))?;
@@ -88,7 +121,14 @@ impl State {
         self.logs_match()?;
         let committed = &self.truth.committed;
         let ends = self.nodes[..self.voters].iter().map(|node| {
-            let agrees = node.disk.log.iter().zip(committed).take(node.disk.durable).take_while(|(a, b)| a == b).count();
+            let agrees = node
+                .disk
+                .log
+                .iter()
+                .zip(committed)
+                .take(node.disk.durable)
+                .take_while(|(a, b)| a == b)
+                .count();
             offset(agrees)
         });
         invariant::committed_by_majority(offset(committed.len()), self.voters, ends)
@@ -96,7 +136,8 @@ impl State {
         self.nodes.iter().try_for_each(|node| self.truth.knows(node.replica, &node.disk, node.high))
     }
 
-    /// Raft 5.3: logs that have a record of the same epoch at the same offset are the same up to there.
+    /// Raft 5.3: logs that have a record of the same epoch at the same offset are the same up to
+    /// there.
     fn logs_match(&self) -> Verdict {
         for (i, a) in self.nodes.iter().enumerate() {
             for b in &self.nodes[i + 1..] {
@@ -106,7 +147,8 @@ impl State {
                     && a[..=last] != b[..=last]
                 {
                     return Err(format!(
-                        "two logs have the same epoch at offset {last} but differ before it: {} and {}",
+                        "two logs have the same epoch at offset {last} but differ before it: {} \
+                         and {}",
                         show::list(a),
                         show::list(b)
                     ));

@@ -11,12 +11,18 @@ use klamm_protocol::wire::api::api_versions::ApiVersionsRequest;
 use klamm_protocol::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
 use klamm_protocol::wire::api::delete_topics::DeleteTopicsRequest;
 use klamm_protocol::wire::api::describe_client_quotas::DescribeClientQuotasRequest;
-use klamm_protocol::wire::api::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
+use klamm_protocol::wire::api::describe_configs::{
+    DescribeConfigsRequest, DescribeConfigsResource,
+};
 use klamm_protocol::wire::api::elect_leaders::ElectLeadersRequest;
 use klamm_protocol::wire::api::find_coordinator::FindCoordinatorRequest;
-use klamm_protocol::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
+use klamm_protocol::wire::api::incremental_alter_configs::{
+    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
+};
 use klamm_protocol::wire::api::list_groups::ListGroupsRequest;
-use klamm_protocol::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
+use klamm_protocol::wire::api::list_offsets::{
+    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
+};
 use klamm_protocol::wire::api::list_transactions::ListTransactionsRequest;
 use klamm_protocol::wire::api::metadata::{MetadataRequest, MetadataRequestTopic};
 use std::rc::Rc;
@@ -29,18 +35,28 @@ const CLUSTER_ACTION_BIT: i32 = 1 << 9;
 const COUNTER: &str = "delete.retention.ms";
 
 fn succeeded(error: ErrorCode, action: &str) -> Outcome {
-    if error.is_none() { Ok(()) } else { Err(Failure::Undecided(format!("cannot {action}: {} ({})", error.message(), error.name()))) }
+    if error.is_none() {
+        Ok(())
+    } else {
+        Err(Failure::Undecided(format!("cannot {action}: {} ({})", error.message(), error.name())))
+    }
 }
 
 fn metadata_request(names: Vec<String>) -> MetadataRequest {
-    let topics = names.into_iter().map(|name| MetadataRequestTopic { name: Some(name), ..Default::default() }).collect();
+    let topics = names
+        .into_iter()
+        .map(|name| MetadataRequestTopic { name: Some(name), ..Default::default() })
+        .collect();
     MetadataRequest { topics: Some(topics), allow_auto_topic_creation: false, ..Default::default() }
 }
 
 /// Replaces a topic's own `min.insync.replicas` by the value below it. Returns whether it had one.
 fn remove_own_min_isr(configs: &mut Configs) -> bool {
     const TOPIC_SOURCE: i8 = 1;
-    let Some(config) = configs.get_mut(MIN_ISR).filter(|it| it.config_source == TOPIC_SOURCE) else { return false };
+    let Some(config) = configs.get_mut(MIN_ISR).filter(|it| it.config_source == TOPIC_SOURCE)
+    else {
+        return false;
+    };
     config.synonyms.retain(|it| it.source != TOPIC_SOURCE);
     if let Some(below) = config.synonyms.first() {
         (config.value, config.config_source) = (below.value.clone(), below.source);
@@ -49,28 +65,60 @@ fn remove_own_min_isr(configs: &mut Configs) -> bool {
 }
 
 impl Client<'_> {
-    /// Reads the cluster's facts, creates the barrier topic, and waits until the coordinators have loaded.
+    /// Reads the cluster's facts, creates the barrier topic, and waits until the coordinators have
+    /// loaded.
     pub(crate) async fn connect(&mut self) -> Outcome {
-        let hello = ApiVersionsRequest { client_software_name: "klamm-spec".into(), client_software_version: "1".into() };
+        let hello = ApiVersionsRequest {
+            client_software_name: "klamm-spec".into(),
+            client_software_version: "1".into(),
+        };
         let api_versions = self.unchecked(To::Any, 3, hello.clone()).await?;
-        self.set_cluster(Cluster { api_versions, client_id: self.transport.client_id(), ..Cluster::default() });
+        self.set_cluster(Cluster {
+            api_versions,
+            client_id: self.transport.client_id(),
+            ..Cluster::default()
+        });
 
         self.find_coordinators().await?;
 
-        let topic = CreatableTopic { name: self.barrier_topic(), num_partitions: 1, replication_factor: -1, ..Default::default() };
-        let created = self.unchecked(To::Any, 4, CreateTopicsRequest { topics: vec![topic], ..Default::default() }).await?;
+        let topic = CreatableTopic {
+            name: self.barrier_topic(),
+            num_partitions: 1,
+            replication_factor: -1,
+            ..Default::default()
+        };
+        let created = self
+            .unchecked(
+                To::Any,
+                4,
+                CreateTopicsRequest { topics: vec![topic], ..Default::default() },
+            )
+            .await?;
         created.topics.iter().try_for_each(|it| succeeded(it.error_code, "create a topic"))?;
         let first = self.brokers()[0];
         let broker_configs = self.configs(first, BROKER_RESOURCE, first.to_string(), None).await?;
-        let mut topic_defaults = self.configs(first, TOPIC_RESOURCE, self.barrier_topic(), None).await?;
+        let mut topic_defaults =
+            self.configs(first, TOPIC_RESOURCE, self.barrier_topic(), None).await?;
         let needs_majority = remove_own_min_isr(&mut topic_defaults);
-        // A broker that has just started may not know the finalized features yet. One that knows the new topic does.
-        let api_versions = self.unchecked(To::Broker(first), self.newest(ApiKey::ApiVersions), hello).await?;
+        // A broker that has just started may not know the finalized features yet. One that knows
+        // the new topic does.
+        let api_versions =
+            self.unchecked(To::Broker(first), self.newest(ApiKey::ApiVersions), hello).await?;
         let quotas = self.unchecked(To::Any, 0, DescribeClientQuotasRequest::default()).await?;
-        let is_generated = |name: &Option<String>| name.as_ref().is_some_and(|name| name.starts_with(NAMESPACE));
-        let has_quotas = quotas.entries.is_none_or(|all| all.iter().any(|it| !it.entity.iter().any(|it| is_generated(&it.entity_name))));
+        let is_generated =
+            |name: &Option<String>| name.as_ref().is_some_and(|name| name.starts_with(NAMESPACE));
+        let has_quotas = quotas.entries.is_none_or(|all| {
+            all.iter().any(|it| !it.entity.iter().any(|it| is_generated(&it.entity_name)))
+        });
         let known = Cluster::clone(&self.model().cluster);
-        self.set_cluster(Cluster { api_versions, broker_configs, topic_defaults, needs_majority, has_quotas, ..known });
+        self.set_cluster(Cluster {
+            api_versions,
+            broker_configs,
+            topic_defaults,
+            needs_majority,
+            has_quotas,
+            ..known
+        });
 
         self.barrier().await?;
         self.await_coordinators().await
@@ -88,23 +136,47 @@ impl Client<'_> {
             )
             .await?;
         }
-        self.set_cluster(Cluster { group_session_ms: Some(longest), ..Cluster::clone(&self.model().cluster) });
+        self.set_cluster(Cluster {
+            group_session_ms: Some(longest),
+            ..Cluster::clone(&self.model().cluster)
+        });
         Ok(())
     }
 
     /// Sets a config, or deletes it if there is no value.
-    pub(crate) async fn configure(&mut self, resource_type: i8, resource_name: String, key: &str, value: Option<String>) -> Outcome {
-        let configs = vec![AlterableConfig { name: key.into(), config_operation: value.is_none().into(), value }];
+    pub(crate) async fn configure(
+        &mut self,
+        resource_type: i8,
+        resource_name: String,
+        key: &str,
+        value: Option<String>,
+    ) -> Outcome {
+        let configs = vec![AlterableConfig {
+            name: key.into(),
+            config_operation: value.is_none().into(),
+            value,
+        }];
         let resources = vec![AlterConfigsResource { resource_type, resource_name, configs }];
-        let altered = self.unchecked(To::Any, 0, IncrementalAlterConfigsRequest { resources, validate_only: false }).await?;
+        let altered = self
+            .unchecked(
+                To::Any,
+                0,
+                IncrementalAlterConfigsRequest { resources, validate_only: false },
+            )
+            .await?;
         altered.responses.iter().try_for_each(|it| succeeded(it.error_code, "alter a config"))
     }
 
-    /// Elects the preferred leaders, which the controller could otherwise do during a later step, and finds the coordinators again.
+    /// Elects the preferred leaders, which the controller could otherwise do during a later step,
+    /// and finds the coordinators again.
     pub(crate) async fn on_restarted(&mut self) -> Outcome {
         self.has_restarted = true;
-        let request = ElectLeadersRequest { election_type: 0, topic_partitions: None, timeout_ms: 15_000 };
-        succeeded(self.unchecked(To::Any, 2, request).await?.error_code, "elect the preferred leaders")?;
+        let request =
+            ElectLeadersRequest { election_type: 0, topic_partitions: None, timeout_ms: 15_000 };
+        succeeded(
+            self.unchecked(To::Any, 2, request).await?.error_code,
+            "elect the preferred leaders",
+        )?;
         self.propagate().await?;
         self.find_coordinators().await?;
         self.reload_groups();
@@ -114,7 +186,12 @@ impl Client<'_> {
     fn reload_groups(&mut self) {
         let groups = &self.model().groups;
         for id in Vec::from_iter(groups.classic.keys().chain(groups.consumer.keys()).cloned()) {
-            self.update(|model| model.groups.uncertain.extend(model.groups.classic.contains_key(&id).then(|| id.clone())));
+            self.update(|model| {
+                model
+                    .groups
+                    .uncertain
+                    .extend(model.groups.classic.contains_key(&id).then(|| id.clone()))
+            });
             self.fork(&|model| model.with_empty_rebalance_ended(&id));
             self.fork(&|model| Some(model.with_group_reloaded(&id)));
         }
@@ -123,8 +200,15 @@ impl Client<'_> {
     async fn await_coordinators(&mut self) -> Outcome {
         let since = self.now().at;
         for to in self.brokers().into_iter().map(To::Broker) {
-            let transactions = ListTransactionsRequest { state_filters: vec!["PrepareAbort".into()], ..Default::default() };
-            while !self.unchecked(to.clone(), 0, ListGroupsRequest::default()).await?.error_code.is_none()
+            let transactions = ListTransactionsRequest {
+                state_filters: vec!["PrepareAbort".into()],
+                ..Default::default()
+            };
+            while !self
+                .unchecked(to.clone(), 0, ListGroupsRequest::default())
+                .await?
+                .error_code
+                .is_none()
                 || !self.unchecked(to.clone(), 0, transactions.clone()).await?.error_code.is_none()
             {
                 self.back_off(since, "a coordinator is loading").await?;
@@ -139,11 +223,24 @@ impl Client<'_> {
             self.sleep(FAULT_POLL).await;
             self.routed = self.now().at;
             self.find_coordinators().await?;
-            let metadata = self.unchecked(To::Any, 9, metadata_request(self.model().topics.keys().cloned().collect())).await?;
+            let metadata = self
+                .unchecked(
+                    To::Any,
+                    9,
+                    metadata_request(self.model().topics.keys().cloned().collect()),
+                )
+                .await?;
             self.update(|model| {
-                for (topic, it) in metadata.topics.iter().flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it))) {
-                    if let Some(known) = model.partition_mut(topic.name.as_deref().unwrap_or(""), it.partition_index) {
-                        (known.leader, known.leader_epoch, known.isr) = (it.leader_id, it.leader_epoch, it.isr_nodes.clone());
+                for (topic, it) in metadata
+                    .topics
+                    .iter()
+                    .flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it)))
+                {
+                    if let Some(known) =
+                        model.partition_mut(topic.name.as_deref().unwrap_or(""), it.partition_index)
+                    {
+                        (known.leader, known.leader_epoch, known.isr) =
+                            (it.leader_id, it.leader_epoch, it.isr_nodes.clone());
                     }
                 }
             });
@@ -154,22 +251,36 @@ impl Client<'_> {
 
     /// Deletes the barrier topic.
     pub(crate) async fn disconnect(&mut self) -> Outcome {
-        let request = DeleteTopicsRequest { topic_names: vec![self.barrier_topic()], timeout_ms: 30_000, ..Default::default() };
-        self.unchecked(To::Any, 4, request).await?.responses.iter().try_for_each(|it| succeeded(it.error_code, "delete a topic"))
+        let request = DeleteTopicsRequest {
+            topic_names: vec![self.barrier_topic()],
+            timeout_ms: 30_000,
+            ..Default::default()
+        };
+        self.unchecked(To::Any, 4, request)
+            .await?
+            .responses
+            .iter()
+            .try_for_each(|it| succeeded(it.error_code, "delete a topic"))
     }
 
     pub(crate) fn brokers(&self) -> Vec<BrokerId> {
         self.model().cluster.brokers.keys().copied().collect()
     }
 
-    /// Waits until every broker has applied all metadata changes so far, and then shows the model the placement of its topics.
+    /// Waits until every broker has applied all metadata changes so far, and then shows the model
+    /// the placement of its topics.
     pub(crate) async fn settle(&mut self) -> Outcome {
         self.propagate().await?;
         let request = metadata_request(self.model().topics.keys().cloned().collect());
         self.call(To::Any, self.newest(ApiKey::Metadata), request).await?;
-        // The controller can replace another leader at any time. The sequence elects the preferred one next, and waits then.
+        // The controller can replace another leader at any time. The sequence elects the preferred
+        // one next, and waits then.
         let stays = |it: &Partition| it.replicas.first() == Some(&it.leader) || self.had_fault();
-        let elected = self.model().used_partitions().into_iter().filter(|(_, it)| it.leader_epoch.0 > 0 && stays(it));
+        let elected = self
+            .model()
+            .used_partitions()
+            .into_iter()
+            .filter(|(_, it)| it.leader_epoch.0 > 0 && stays(it));
         for partition in Vec::from_iter(elected.map(|(partition, _)| partition)) {
             self.await_high_watermark(&partition).await?;
         }
@@ -177,17 +288,31 @@ impl Client<'_> {
     }
 
     /// Waits until the leader's high watermark has reached the end of the log.
-    pub(crate) async fn await_high_watermark(&mut self, (topic, index): &TopicPartition) -> Outcome {
-        let partitions = vec![ListOffsetsPartition { partition_index: *index, timestamp: Timestamp(-1), ..Default::default() }];
+    pub(crate) async fn await_high_watermark(
+        &mut self,
+        (topic, index): &TopicPartition,
+    ) -> Outcome {
+        let partitions = vec![ListOffsetsPartition {
+            partition_index: *index,
+            timestamp: Timestamp(-1),
+            ..Default::default()
+        }];
         let topics = vec![ListOffsetsTopic { name: topic.clone(), partitions }];
         let request = ListOffsetsRequest { replica_id: BrokerId(-1), topics, ..Default::default() };
-        self.eventually("the followers are catching up", To::Leader(topic.clone(), *index), 5, request).await.map(drop)
+        self.eventually(
+            "the followers are catching up",
+            To::Leader(topic.clone(), *index),
+            5,
+            request,
+        )
+        .await
+        .map(drop)
     }
 
     /// Waits until every broker has applied all metadata changes so far.
     pub(crate) async fn propagate(&mut self) -> Outcome {
-        // Kafka shows a batch of changes before its logs, coordinators and authorizer have applied it. The first barrier may be in the
-        // same batch as the change, but the second cannot.
+        // Kafka shows a batch of changes before its logs, coordinators and authorizer have applied
+        // it. The first barrier may be in the same batch as the change, but the second cannot.
         self.barrier().await?;
         self.barrier().await
     }
@@ -199,7 +324,12 @@ impl Client<'_> {
         self.configure(TOPIC_RESOURCE, self.barrier_topic(), COUNTER, value.clone()).await?;
         let since = self.now().at;
         for broker in self.brokers() {
-            while !self.configs(broker, TOPIC_RESOURCE, self.barrier_topic(), Some(COUNTER)).await?.values().any(|it| it.value == value) {
+            while !self
+                .configs(broker, TOPIC_RESOURCE, self.barrier_topic(), Some(COUNTER))
+                .await?
+                .values()
+                .any(|it| it.value == value)
+            {
                 self.back_off(since, "a config change has not reached every broker").await?;
             }
         }
@@ -211,14 +341,26 @@ impl Client<'_> {
         format!("{}barrier", self.model().prefix.trim_end_matches("x-"))
     }
 
-    /// Reads the brokers and the leaders of the internal topics. The first lookup of a coordinator creates its topic.
+    /// Reads the brokers and the leaders of the internal topics. The first lookup of a coordinator
+    /// creates its topic.
     async fn find_coordinators(&mut self) -> Outcome {
         let since = self.now().at;
         loop {
             let request = metadata_request(vec![OFFSETS_TOPIC.into(), TRANSACTIONS_TOPIC.into()]);
-            let metadata = self.unchecked(To::Any, 9, MetadataRequest { include_cluster_authorized_operations: true, ..request }).await?;
-            let allows_cluster_action = metadata.cluster_authorized_operations & CLUSTER_ACTION_BIT != 0;
-            let mut cluster = Cluster { id: metadata.cluster_id, allows_cluster_action, ..Cluster::clone(&self.model().cluster) };
+            let metadata = self
+                .unchecked(
+                    To::Any,
+                    9,
+                    MetadataRequest { include_cluster_authorized_operations: true, ..request },
+                )
+                .await?;
+            let allows_cluster_action =
+                metadata.cluster_authorized_operations & CLUSTER_ACTION_BIT != 0;
+            let mut cluster = Cluster {
+                id: metadata.cluster_id,
+                allows_cluster_action,
+                ..Cluster::clone(&self.model().cluster)
+            };
             cluster.brokers.extend(metadata.brokers.into_iter().map(|it| (it.node_id, it)));
             for topic in &metadata.topics {
                 if !topic.error_code.is_retriable() {
@@ -227,27 +369,62 @@ impl Client<'_> {
                 let leaders: std::collections::BTreeMap<_, _> =
                     topic.partitions.iter().map(|it| (it.partition_index, it.leader_id)).collect();
                 let is_offsets = topic.name.as_deref() == Some(OFFSETS_TOPIC);
-                *if is_offsets { &mut cluster.group_coordinators } else { &mut cluster.transaction_coordinators } =
-                    leaders.into_values().collect();
+                *if is_offsets {
+                    &mut cluster.group_coordinators
+                } else {
+                    &mut cluster.transaction_coordinators
+                } = leaders.into_values().collect();
             }
-            let is_ready = |leaders: &[BrokerId]| !leaders.is_empty() && leaders.iter().all(|id| cluster.brokers.contains_key(id));
-            if is_ready(&cluster.group_coordinators) && is_ready(&cluster.transaction_coordinators) {
+            let is_ready = |leaders: &[BrokerId]| {
+                !leaders.is_empty() && leaders.iter().all(|id| cluster.brokers.contains_key(id))
+            };
+            if is_ready(&cluster.group_coordinators) && is_ready(&cluster.transaction_coordinators)
+            {
                 self.set_cluster(cluster);
                 return Ok(());
             }
             for key_type in [0, 1] {
-                self.unchecked(To::Any, 2, FindCoordinatorRequest { key: self.barrier_topic(), key_type, ..Default::default() }).await?;
+                self.unchecked(
+                    To::Any,
+                    2,
+                    FindCoordinatorRequest {
+                        key: self.barrier_topic(),
+                        key_type,
+                        ..Default::default()
+                    },
+                )
+                .await?;
             }
             self.back_off(since, "an internal topic is missing or has no leader").await?;
         }
     }
 
-    async fn configs(&mut self, broker: BrokerId, resource_type: i8, resource_name: String, key: Option<&str>) -> Outcome<Configs> {
-        let resources = vec![DescribeConfigsResource { resource_type, resource_name, configuration_keys: key.map(|key| vec![key.into()]) }];
-        let request = DescribeConfigsRequest { resources, include_synonyms: key.is_none(), include_documentation: false };
+    async fn configs(
+        &mut self,
+        broker: BrokerId,
+        resource_type: i8,
+        resource_name: String,
+        key: Option<&str>,
+    ) -> Outcome<Configs> {
+        let resources = vec![DescribeConfigsResource {
+            resource_type,
+            resource_name,
+            configuration_keys: key.map(|key| vec![key.into()]),
+        }];
+        let request = DescribeConfigsRequest {
+            resources,
+            include_synonyms: key.is_none(),
+            include_documentation: false,
+        };
         let since = self.now().at;
         loop {
-            let mut response = self.unchecked(To::Broker(broker), self.newest(ApiKey::DescribeConfigs), request.clone()).await?;
+            let mut response = self
+                .unchecked(
+                    To::Broker(broker),
+                    self.newest(ApiKey::DescribeConfigs),
+                    request.clone(),
+                )
+                .await?;
             let result = response.results.pop().unwrap_or_default();
             if result.error_code != ErrorCode::UNKNOWN_TOPIC_OR_PARTITION {
                 succeeded(result.error_code, "describe configs")?;

@@ -1,4 +1,5 @@
-//! The client of one sequence: it routes requests, has their responses checked, and retries after transient errors.
+//! The client of one sequence: it routes requests, has their responses checked, and retries after
+//! transient errors.
 
 mod cluster;
 
@@ -106,7 +107,8 @@ pub(crate) struct Client<'a> {
 
 impl<'a> Client<'a> {
     pub(crate) fn new(transport: &'a dyn Transport, name: &str) -> Self {
-        let checker = Checker::new(Model { prefix: format!("{NAMESPACE}{name}-x-"), ..Model::default() });
+        let checker =
+            Checker::new(Model { prefix: format!("{NAMESPACE}{name}-x-"), ..Model::default() });
         let (draw, began) = (Draw::new(0, 0), transport.now().at);
         Self {
             draw,
@@ -164,12 +166,22 @@ impl<'a> Client<'a> {
 
     /// Draws a supported version, often the newest.
     pub(crate) fn version(&self, api: ApiKey) -> i16 {
-        let (oldest, newest) = self.model().cluster.versions(api).unwrap_or(api.versions()).into_inner();
-        if self.draw.chance(30) { newest } else { self.draw.range(oldest.into()..=newest.into()) as i16 }
+        let (oldest, newest) =
+            self.model().cluster.versions(api).unwrap_or(api.versions()).into_inner();
+        if self.draw.chance(30) {
+            newest
+        } else {
+            self.draw.range(oldest.into()..=newest.into()) as i16
+        }
     }
 
     /// Sends a request and checks its response.
-    pub(crate) async fn call<R: Rule>(&mut self, to: To, version: i16, request: R) -> Outcome<R::Response> {
+    pub(crate) async fn call<R: Rule>(
+        &mut self,
+        to: To,
+        version: i16,
+        request: R,
+    ) -> Outcome<R::Response> {
         self.checked(to, version, request.into(), None).await.map(R::downcast)
     }
 
@@ -178,12 +190,20 @@ impl<'a> Client<'a> {
         self.checked(to, self.version(R::KEY), request.into(), None).await.map(R::downcast)
     }
 
-    /// Repeats a read until the model allows its response. `cause` names the reason why the broker may lag behind the model.
-    pub(crate) async fn eventually<R: Rule>(&mut self, cause: &'static str, to: To, version: i16, request: R) -> Outcome<R::Response> {
+    /// Repeats a read until the model allows its response. `cause` names the reason why the broker
+    /// may lag behind the model.
+    pub(crate) async fn eventually<R: Rule>(
+        &mut self,
+        cause: &'static str,
+        to: To,
+        version: i16,
+        request: R,
+    ) -> Outcome<R::Response> {
         self.checked(to, version, request.into(), Some(cause)).await.map(R::downcast)
     }
 
-    /// Sends a request without waiting for its response, and returns its [`Call::id`]. Later requests can overtake it.
+    /// Sends a request without waiting for its response, and returns its [`Call::id`]. Later
+    /// requests can overtake it.
     pub(crate) fn start(&mut self, to: To, version: i16, request: impl Rule) -> u64 {
         self.begin(&to, version, request.into())
     }
@@ -192,12 +212,19 @@ impl<'a> Client<'a> {
     pub(crate) async fn finish(&mut self, id: u64) -> Outcome<Response> {
         self.receive(id).await.map_err(|why| match why {
             Rejection::Wrong(why) => Failure::Violation(why),
-            Rejection::Transient(cause) => Failure::Undecided(format!("a concurrent request failed: {cause}")),
+            Rejection::Transient(cause) => {
+                Failure::Undecided(format!("a concurrent request failed: {cause}"))
+            }
         })
     }
 
     /// Sends a request that the model does not see, to set up, wait or clean up.
-    pub(crate) async fn unchecked<R: Api>(&mut self, to: To, version: i16, request: R) -> Outcome<R::Response> {
+    pub(crate) async fn unchecked<R: Api>(
+        &mut self,
+        to: To,
+        version: i16,
+        request: R,
+    ) -> Outcome<R::Response> {
         self.exchange(to, version, request.into()).await.map(R::downcast)
     }
 
@@ -208,14 +235,23 @@ impl<'a> Client<'a> {
     /// Pauses in a loop that has been waiting since `since`. Fails if `cause` has lasted too long.
     pub(crate) async fn back_off(&mut self, since: Instant, cause: &str) -> Outcome {
         let waited = self.now().at.since(since);
-        if waited > TRANSIENT_MAX && !self.transport.had_fault(since.after(waited - TRANSIENT_MAX)) {
-            return Err(Failure::Violation(format!("still waiting after {TRANSIENT_MAX:?}: {cause}")));
+        if waited > TRANSIENT_MAX && !self.transport.had_fault(since.after(waited - TRANSIENT_MAX))
+        {
+            return Err(Failure::Violation(format!(
+                "still waiting after {TRANSIENT_MAX:?}: {cause}"
+            )));
         }
         self.sleep((waited / 2).clamp(Duration::from_millis(2), Duration::from_millis(500))).await;
         Ok(())
     }
 
-    async fn checked(&mut self, to: To, version: i16, request: Request, lag: Option<&'static str>) -> Outcome<Response> {
+    async fn checked(
+        &mut self,
+        to: To,
+        version: i16,
+        request: Request,
+        lag: Option<&'static str>,
+    ) -> Outcome<Response> {
         // Drawn once, so that retries do not shift the step's other decisions.
         let to = if self.route(&to).is_some() { to } else { To::Broker(self.any_broker()) };
         let since = self.now().at;
@@ -241,7 +277,8 @@ impl<'a> Client<'a> {
     async fn exchange(&mut self, to: To, version: i16, request: Request) -> Outcome<Response> {
         loop {
             let sent = self.now().at;
-            let response = self.drive(self.transmit(self.route(&to), version, request.clone())).await;
+            let response =
+                self.drive(self.transmit(self.route(&to), version, request.clone())).await;
             if !self.is_lost(sent, version, &response) {
                 return response.map_err(Failure::Undecided);
             }
@@ -252,14 +289,26 @@ impl<'a> Client<'a> {
     /// Whether a fault explains that a request has no definite outcome.
     fn is_lost(&self, sent: Instant, version: i16, response: &Result<Response, String>) -> bool {
         self.transport.had_fault(sent)
-            && response.as_ref().ok().is_none_or(|it| errors(version, it).iter().any(|it| UNAVAILABLE.contains(it)))
+            && response
+                .as_ref()
+                .ok()
+                .is_none_or(|it| errors(version, it).iter().any(|it| UNAVAILABLE.contains(it)))
     }
 
     fn begin(&mut self, to: &To, version: i16, request: Request) -> u64 {
         self.last_id += 1;
         let (request, broker, now) = (request_in(version, request), self.resolve(to), self.now());
-        let (after_fault, after_reload) = (self.had_fault(), self.had_fault() || self.has_restarted);
-        let call = Call { id: self.last_id, broker, version, sent: now, received: now, after_fault, after_reload };
+        let (after_fault, after_reload) =
+            (self.had_fault(), self.had_fault() || self.has_restarted);
+        let call = Call {
+            id: self.last_id,
+            broker,
+            version,
+            sent: now,
+            received: now,
+            after_fault,
+            after_reload,
+        };
         self.checker.update(&|model| rule(&request).begin(model, &call));
         let reply = Reply::Pending(self.transmit(Some(broker), version, request.clone()));
         self.in_flight.insert(call.id, (request, call, reply));
@@ -267,7 +316,8 @@ impl<'a> Client<'a> {
     }
 
     async fn receive(&mut self, id: u64) -> Result<Response, Rejection> {
-        let (request, mut call, reply) = self.in_flight.remove(&id).expect("a request is finished once");
+        let (request, mut call, reply) =
+            self.in_flight.remove(&id).expect("a request is finished once");
         let response;
         (response, call.received) = match reply {
             Reply::Pending(future) => (self.drive(future).await, self.now()),
@@ -277,9 +327,15 @@ impl<'a> Client<'a> {
         call.after_reload |= call.after_fault;
         let before = self.model().clone();
         let verdict = match &response {
-            _ if self.is_lost(call.sent.at, call.version, &response) => Err(Rejection::Transient(LOST)),
-            Ok(response) => self.checker.check(&request, &call, response).map(|()| response.clone()),
-            Err(why) => Err(Rejection::Wrong(format!("{}: no response: {why}", request.api().name()))),
+            _ if self.is_lost(call.sent.at, call.version, &response) => {
+                Err(Rejection::Transient(LOST))
+            }
+            Ok(response) => {
+                self.checker.check(&request, &call, response).map(|()| response.clone())
+            }
+            Err(why) => {
+                Err(Rejection::Wrong(format!("{}: no response: {why}", request.api().name())))
+            }
         };
         self.history.push(Exchange { step: self.step, before, call, request, response });
         verdict
@@ -305,7 +361,12 @@ impl<'a> Client<'a> {
         *self.draw.any(self.model().cluster.brokers.keys()).expect("the cluster has a broker")
     }
 
-    fn transmit(&self, to: Option<BrokerId>, version: i16, request: Request) -> LocalFuture<'a, Result<Response, String>> {
+    fn transmit(
+        &self,
+        to: Option<BrokerId>,
+        version: i16,
+        request: Request,
+    ) -> LocalFuture<'a, Result<Response, String>> {
         let broker = to.map(|id| &self.model().cluster.brokers[&id]);
         self.transport.call(broker.map(|it| (it.host.clone(), it.port as u16)), version, request)
     }

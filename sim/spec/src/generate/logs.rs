@@ -6,10 +6,16 @@ use crate::model::TopicPartition;
 use crate::model::log::Log;
 use klamm_protocol::id::{BrokerId, LeaderEpoch, Offset};
 use klamm_protocol::time::Timestamp;
-use klamm_protocol::wire::api::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
+use klamm_protocol::wire::api::delete_records::{
+    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
+};
 use klamm_protocol::wire::api::describe_producers::{DescribeProducersRequest, TopicRequest};
-use klamm_protocol::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
-use klamm_protocol::wire::api::offset_for_leader_epoch::{OffsetForLeaderEpochRequest, OffsetForLeaderPartition, OffsetForLeaderTopic};
+use klamm_protocol::wire::api::list_offsets::{
+    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
+};
+use klamm_protocol::wire::api::offset_for_leader_epoch::{
+    OffsetForLeaderEpochRequest, OffsetForLeaderPartition, OffsetForLeaderTopic,
+};
 
 pub(super) const ACTIONS: &[Action] = actions![
     8 Produce produce::plain,
@@ -41,19 +47,32 @@ impl Client<'_> {
 
     /// Draws an offset that is usually within the log.
     pub(super) fn log_offset(&self, log: &Log) -> Offset {
-        let within = self.draw.pick(&[log.start(), Offset(self.draw.range(log.start().0..=log.end().0))]);
-        self.draw.mostly(within, &[log.start().plus(-1), log.end().plus(1), log.end(), log.last_stable(), Offset(-2)])
+        let within =
+            self.draw.pick(&[log.start(), Offset(self.draw.range(log.start().0..=log.end().0))]);
+        self.draw.mostly(
+            within,
+            &[log.start().plus(-1), log.end().plus(1), log.end(), log.last_stable(), Offset(-2)],
+        )
     }
 
     /// Draws any leader epoch up to the next one, or none.
     pub(super) fn any_leader_epoch(&self, (topic, index): &TopicPartition) -> LeaderEpoch {
-        LeaderEpoch(self.draw.range(-1..=self.model().partition(topic, *index).map_or(0, |it| it.leader_epoch.0 + 1).into()) as i32)
+        LeaderEpoch(self.draw.range(
+            -1..=self.model().partition(topic, *index).map_or(0, |it| it.leader_epoch.0 + 1).into(),
+        ) as i32)
     }
 
     /// Draws the leader epoch that the client believes to be current.
     pub(super) fn current_leader_epoch(&self, partition: &TopicPartition) -> LeaderEpoch {
-        let current = self.model().partition(&partition.0, partition.1).map(|it| it.leader_epoch).unwrap_or_default();
-        self.draw.mostly(self.draw.pick(&[current, LeaderEpoch(-1)]), &[self.any_leader_epoch(partition)])
+        let current = self
+            .model()
+            .partition(&partition.0, partition.1)
+            .map(|it| it.leader_epoch)
+            .unwrap_or_default();
+        self.draw.mostly(
+            self.draw.pick(&[current, LeaderEpoch(-1)]),
+            &[self.any_leader_epoch(partition)],
+        )
     }
 }
 
@@ -62,23 +81,48 @@ async fn list_offsets(client: &mut Client<'_>) -> Outcome {
     partitions.extend(draw.chance(3).then(|| partitions[0].clone()));
     let wanted = |it: TopicPartition| {
         let log = client.log(&it);
-        let recorded = draw.any(log.entries_from(Offset::ZERO).iter().flat_map(|it| &it.records)).map_or(0, |it| it.timestamp.0);
-        let timestamp = Timestamp(draw.mostly(draw.pick(&[recorded, recorded, recorded + 1, 0, -1, -2, -3]), &[-4, -5, -6, -7, i64::MAX]));
-        (it.0.clone(), ListOffsetsPartition { partition_index: it.1, current_leader_epoch: client.current_leader_epoch(&it), timestamp })
+        let recorded = draw
+            .any(log.entries_from(Offset::ZERO).iter().flat_map(|it| &it.records))
+            .map_or(0, |it| it.timestamp.0);
+        let timestamp = Timestamp(draw.mostly(
+            draw.pick(&[recorded, recorded, recorded + 1, 0, -1, -2, -3]),
+            &[-4, -5, -6, -7, i64::MAX],
+        ));
+        (
+            it.0.clone(),
+            ListOffsetsPartition {
+                partition_index: it.1,
+                current_leader_epoch: client.current_leader_epoch(&it),
+                timestamp,
+            },
+        )
     };
-    let topics = by_topic(partitions.into_iter().map(wanted), |name, partitions| ListOffsetsTopic { name, partitions });
-    let request = ListOffsetsRequest { replica_id: BrokerId(-1), isolation_level: draw.pick(&[0, 1]), topics, timeout_ms: 15_000 };
+    let topics = by_topic(partitions.into_iter().map(wanted), |name, partitions| {
+        ListOffsetsTopic { name, partitions }
+    });
+    let request = ListOffsetsRequest {
+        replica_id: BrokerId(-1),
+        isolation_level: draw.pick(&[0, 1]),
+        topics,
+        timeout_ms: 15_000,
+    };
     client.send(to, request).await.map(drop)
 }
 
 async fn epoch_ends(client: &mut Client<'_>) -> Outcome {
     let (to, partitions) = client.partitions();
     let wanted = |it: TopicPartition| {
-        let (current_leader_epoch, leader_epoch) = (client.current_leader_epoch(&it), client.any_leader_epoch(&it));
+        let (current_leader_epoch, leader_epoch) =
+            (client.current_leader_epoch(&it), client.any_leader_epoch(&it));
         (it.0, OffsetForLeaderPartition { partition: it.1, current_leader_epoch, leader_epoch })
     };
-    let topics = by_topic(partitions.into_iter().map(wanted), |topic, partitions| OffsetForLeaderTopic { topic, partitions });
-    client.send(to, OffsetForLeaderEpochRequest { replica_id: BrokerId(-1), topics }).await.map(drop)
+    let topics = by_topic(partitions.into_iter().map(wanted), |topic, partitions| {
+        OffsetForLeaderTopic { topic, partitions }
+    });
+    client
+        .send(to, OffsetForLeaderEpochRequest { replica_id: BrokerId(-1), topics })
+        .await
+        .map(drop)
 }
 
 async fn delete_records(client: &mut Client<'_>) -> Outcome {
@@ -87,7 +131,8 @@ async fn delete_records(client: &mut Client<'_>) -> Outcome {
         let log = client.log(&it);
         let mut offset = client.log_offset(&log).max(client.log_offset(&log));
         offset = client.draw.mostly(offset, &[Offset(-1), Offset(-2), Offset::ZERO]);
-        // A copy of a log that starts within a transaction knows less about it than the original, so no start offset splits one.
+        // A copy of a log that starts within a transaction knows less about it than the original,
+        // so no start offset splits one.
         for span in log.transactions().iter().rev() {
             let start = if offset == Offset(-1) { log.end() } else { offset };
             if span.first < start && start <= span.end.map_or(log.end(), |(marker, _)| marker) {
@@ -96,12 +141,15 @@ async fn delete_records(client: &mut Client<'_>) -> Outcome {
         }
         (it.0, DeleteRecordsPartition { partition_index: it.1, offset })
     };
-    let topics = by_topic(partitions.into_iter().map(wanted), |name, partitions| DeleteRecordsTopic { name, partitions });
+    let topics = by_topic(partitions.into_iter().map(wanted), |name, partitions| {
+        DeleteRecordsTopic { name, partitions }
+    });
     client.send(to, DeleteRecordsRequest { topics, timeout_ms: 15_000 }).await.map(drop)
 }
 
 async fn describe_producers(client: &mut Client<'_>) -> Outcome {
     let (to, partitions) = client.partitions();
-    let topics = by_topic(partitions, |name, partition_indexes| TopicRequest { name, partition_indexes });
+    let topics =
+        by_topic(partitions, |name, partition_indexes| TopicRequest { name, partition_indexes });
     client.send(to, DescribeProducersRequest { topics }).await.map(drop)
 }

@@ -1,5 +1,5 @@
-//! The actions that sequences consist of. An action draws its requests from the model's state, and must work in every state, because
-//! shrinking removes the steps before it.
+//! The actions that sequences consist of. An action draws its requests from the model's state, and
+//! must work in every state, because shrinking removes the steps before it.
 
 mod admin;
 mod fetch;
@@ -39,8 +39,12 @@ macro_rules! actions {
 use actions;
 
 /// The name, the relative frequency and the actions of each area.
-pub(crate) const AREAS: [(&str, usize, &[Action]); 4] =
-    [("logs", 4, logs::ACTIONS), ("transactions", 2, transactions::ACTIONS), ("groups", 4, groups::ACTIONS), ("admin", 2, admin::ACTIONS)];
+pub(crate) const AREAS: [(&str, usize, &[Action]); 4] = [
+    ("logs", 4, logs::ACTIONS),
+    ("transactions", 2, transactions::ACTIONS),
+    ("groups", 4, groups::ACTIONS),
+    ("admin", 2, admin::ACTIONS),
+];
 
 pub(crate) async fn set_up(client: &mut Client<'_>) -> Outcome {
     admin::set_up(client).await
@@ -67,7 +71,12 @@ pub(crate) async fn clean_up(client: &mut Client<'_>) -> Outcome {
     let acls = admin::remove_acls(client).await;
     let transactions = transactions::clean_up(client).await;
     let groups = groups::clean_up(client).await.and(Box::pin(share::clean_up(client)).await);
-    admin::clean_up(client).await.and(acls).and(transactions).and(groups).and(fetch::close_sessions(client).await)
+    admin::clean_up(client)
+        .await
+        .and(acls)
+        .and(transactions)
+        .and(groups)
+        .and(fetch::close_sessions(client).await)
 }
 
 /// All areas draw from the same few names, so that their features meet.
@@ -88,14 +97,21 @@ impl Client<'_> {
 
     /// The id of a topic. If it does not exist, an id that no topic has.
     fn topic_id(&self, name: &str) -> Uuid {
-        self.model().topics.get(name).map_or(Uuid([name.bytes().last().unwrap_or(1); 16]), |topic| topic.id)
+        self.model()
+            .topics
+            .get(name)
+            .map_or(Uuid([name.bytes().last().unwrap_or(1); 16]), |topic| topic.id)
     }
 
     /// Draws a partition, which usually exists.
     fn partition(&self) -> TopicPartition {
         let topic = self.topic();
         let count = self.model().topics.get(&topic).map_or(1, |topic| topic.partitions.len());
-        let index = if self.draw.chance(4) { count } else { self.draw.below(count).min(self.draw.below(count)) };
+        let index = if self.draw.chance(4) {
+            count
+        } else {
+            self.draw.below(count).min(self.draw.below(count))
+        };
         (topic, PartitionIndex(index as i32))
     }
 
@@ -114,7 +130,10 @@ impl Client<'_> {
 }
 
 /// Groups entries by topic, in the order of their first appearance.
-fn by_topic<P, T>(entries: impl IntoIterator<Item = (String, P)>, topic: impl Fn(String, Vec<P>) -> T) -> Vec<T> {
+fn by_topic<P, T>(
+    entries: impl IntoIterator<Item = (String, P)>,
+    topic: impl Fn(String, Vec<P>) -> T,
+) -> Vec<T> {
     let mut topics: Vec<(String, Vec<P>)> = Vec::new();
     for (name, entry) in entries {
         match topics.iter_mut().find(|it| it.0 == name) {

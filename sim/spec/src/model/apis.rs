@@ -138,7 +138,8 @@ impl Api for api::alter_share_group_offsets::AlterShareGroupOffsetsRequest {
     }
 }
 
-/// Client APIs without a rule. They belong to the login, manage share and streams groups, or concern the whole cluster.
+/// Client APIs without a rule. They belong to the login, manage share and streams groups, or
+/// concern the whole cluster.
 const WITHOUT_RULE: &[ApiKey] = &[
     ApiKey::SaslHandshake,
     ApiKey::SaslAuthenticate,

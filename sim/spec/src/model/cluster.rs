@@ -1,4 +1,5 @@
-//! The facts that a sequence reads from the cluster before it starts. The model takes them as given.
+//! The facts that a sequence reads from the cluster before it starts. The model takes them as
+//! given.
 
 use klamm_protocol::ApiKey;
 use klamm_protocol::id::{BrokerId, PartitionIndex};
@@ -26,13 +27,15 @@ pub(crate) struct Cluster {
     pub broker_configs: Configs,
     /// The configs of a topic that sets none.
     pub topic_defaults: Configs,
-    /// Whether a new topic with several replicas gets a majority of them as its own `min.insync.replicas`, as on klamm if that is unset.
+    /// Whether a new topic with several replicas gets a majority of them as its own
+    /// `min.insync.replicas`, as on klamm if that is unset.
     pub needs_majority: bool,
     /// The leader of each partition of the offsets topic.
     pub group_coordinators: Vec<BrokerId>,
     /// The leader of each partition of the transaction state topic.
     pub transaction_coordinators: Vec<BrokerId>,
-    /// Whether this client has the permission of a broker, which replaces the topic's ACLs for OffsetForLeaderEpoch.
+    /// Whether this client has the permission of a broker, which replaces the topic's ACLs for
+    /// OffsetForLeaderEpoch.
     pub allows_cluster_action: bool,
     /// Whether a quota may apply to this client. Otherwise no response may be throttled.
     pub has_quotas: bool,
@@ -44,12 +47,20 @@ impl Cluster {
     /// The versions that both the cluster and the codec support.
     pub(crate) fn versions(&self, api: ApiKey) -> Option<RangeInclusive<i16>> {
         let theirs = self.api_versions.api_keys.iter().find(|it| it.api_key == api.number())?;
-        Some(theirs.min_version.max(*api.versions().start())..=theirs.max_version.min(*api.versions().end())).filter(|it| !it.is_empty())
+        Some(
+            theirs.min_version.max(*api.versions().start())
+                ..=theirs.max_version.min(*api.versions().end()),
+        )
+        .filter(|it| !it.is_empty())
     }
 
     /// The finalized level of a feature, such as `transaction.version`.
     pub(crate) fn feature(&self, name: &str) -> i16 {
-        self.api_versions.finalized_features.iter().find(|it| it.name == name).map_or(0, |it| it.max_version_level)
+        self.api_versions
+            .finalized_features
+            .iter()
+            .find(|it| it.name == name)
+            .map_or(0, |it| it.max_version_level)
     }
 
     pub(crate) fn setting(&self, key: &str) -> Option<&str> {
@@ -76,6 +87,7 @@ impl Cluster {
 
 /// Kafka places a key by the absolute value of its Java hash code.
 fn partition_of(key: &str, partitions: usize) -> usize {
-    let hash = key.encode_utf16().fold(0i32, |hash, unit| hash.wrapping_mul(31).wrapping_add(unit.into()));
+    let hash =
+        key.encode_utf16().fold(0i32, |hash, unit| hash.wrapping_mul(31).wrapping_add(unit.into()));
     hash.checked_abs().unwrap_or(0) as usize % partitions
 }

@@ -1,4 +1,5 @@
-//! The state of a sequence's resources, and a rule for each API that gives the allowed responses in that state.
+//! The state of a sequence's resources, and a rule for each API that gives the allowed responses in
+//! that state.
 
 pub(crate) mod apis;
 pub(crate) mod cluster;
@@ -14,7 +15,9 @@ pub(crate) mod share;
 pub(crate) mod transactions;
 
 use cluster::Cluster;
-use klamm_protocol::id::{BrokerId, LeaderEpoch, PartitionIndex, ProducerEpoch, ProducerId, Sequence, Uuid};
+use klamm_protocol::id::{
+    BrokerId, LeaderEpoch, PartitionIndex, ProducerEpoch, ProducerId, Sequence, Uuid,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
@@ -24,7 +27,8 @@ pub(crate) type TopicPartition = (String, PartitionIndex);
 /// One possible state of the cluster. It is cloned for each request.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Model {
-    /// The start of every name that belongs to the sequence. The model knows nothing about other names.
+    /// The start of every name that belongs to the sequence. The model knows nothing about other
+    /// names.
     pub prefix: String,
     pub cluster: Rc<Cluster>,
     pub topics: BTreeMap<String, Topic>,
@@ -73,20 +77,26 @@ impl Model {
         self.topics.get(topic)?.partitions.get(usize::try_from(index.0).ok()?)
     }
 
-    pub(crate) fn partition_mut(&mut self, topic: &str, index: PartitionIndex) -> Option<&mut Partition> {
+    pub(crate) fn partition_mut(
+        &mut self,
+        topic: &str,
+        index: PartitionIndex,
+    ) -> Option<&mut Partition> {
         self.topics.get_mut(topic)?.partitions.get_mut(usize::try_from(index.0).ok()?)
     }
 
     /// The partitions that have been written to.
     pub(crate) fn used_partitions(&self) -> BTreeMap<TopicPartition, &Partition> {
-        let all =
-            self.topics.iter().flat_map(|(name, topic)| (0..).map(|index| (name.clone(), PartitionIndex(index))).zip(&topic.partitions));
+        let all = self.topics.iter().flat_map(|(name, topic)| {
+            (0..).map(|index| (name.clone(), PartitionIndex(index))).zip(&topic.partitions)
+        });
         all.filter(|(_, it)| !it.log.is_unused()).collect()
     }
 
     /// The effective value of a topic's config, or "" if the broker has no such config.
     pub(crate) fn topic_config(&self, topic: &str, key: &str) -> &str {
         let own = self.topics.get(topic).and_then(|topic| topic.configs.get(key));
-        own.or_else(|| self.cluster.topic_defaults.get(key)?.value.as_ref()).map_or("", String::as_str)
+        own.or_else(|| self.cluster.topic_defaults.get(key)?.value.as_ref())
+            .map_or("", String::as_str)
     }
 }

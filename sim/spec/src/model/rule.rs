@@ -14,15 +14,24 @@ pub(crate) trait Api: Clone + Into<Request> {
     fn downcast(response: Response) -> Self::Response;
 }
 
-/// The specification of one API. A request's fields that its version lacks have their defaults, as they do for the broker.
+/// The specification of one API. A request's fields that its version lacks have their defaults, as
+/// they do for the broker.
 pub(crate) trait Rule: Api {
-    /// Applies the request to the model, and returns the allowed response that is closest to `actual`.
+    /// Applies the request to the model, and returns the allowed response that is closest to
+    /// `actual`.
     ///
-    /// The caller compares the two in every field of this version, and handles `throttle_time_ms`. A rule reads `actual` only where the
-    /// broker has a choice, and must not panic for any value of it. Changes to the model are discarded unless the response is accepted.
-    fn expect(&self, model: &mut Model, call: &Call, actual: &Self::Response) -> Verdict<Self::Response>;
+    /// The caller compares the two in every field of this version, and handles `throttle_time_ms`.
+    /// A rule reads `actual` only where the broker has a choice, and must not panic for any value
+    /// of it. Changes to the model are discarded unless the response is accepted.
+    fn expect(
+        &self,
+        model: &mut Model,
+        call: &Call,
+        actual: &Self::Response,
+    ) -> Verdict<Self::Response>;
 
-    /// Applies what the request does on arrival, for an API whose response can wait for other requests.
+    /// Applies what the request does on arrival, for an API whose response can wait for other
+    /// requests.
     fn begin(&self, _model: &mut Model, _call: &Call) {}
 
     /// Splits a request whose response was lost into the parts that take effect independently.
@@ -30,7 +39,8 @@ pub(crate) trait Rule: Api {
         vec![self.clone()]
     }
 
-    /// Applies a request whose response was lost. The checker also keeps the state in which it had no effect.
+    /// Applies a request whose response was lost. The checker also keeps the state in which it had
+    /// no effect.
     fn assume(&self, model: &mut Model, call: &Call) {
         drop(self.expect(model, call, &Self::Response::default()));
     }
@@ -46,9 +56,11 @@ pub(crate) struct Call {
     pub sent: Now,
     /// Equal to `sent` in [`Rule::begin`].
     pub received: Now,
-    /// Whether the driver has reported a fault since the sequence began, so that leaders and coordinators may have moved.
+    /// Whether the driver has reported a fault since the sequence began, so that leaders and
+    /// coordinators may have moved.
     pub after_fault: bool,
-    /// Whether there has been a fault or a restart, so that logs and coordinators may have been loaded from disk.
+    /// Whether there has been a fault or a restart, so that logs and coordinators may have been
+    /// loaded from disk.
     pub after_reload: bool,
 }
 
@@ -58,7 +70,8 @@ pub(crate) type Verdict<T = ()> = Result<T, Rejection>;
 pub(crate) enum Rejection {
     /// The response is not allowed.
     Wrong(String),
-    /// The request had no effect, for the named cause. It is sent again, and the cause must end within a bound.
+    /// The request had no effect, for the named cause. It is sent again, and the cause must end
+    /// within a bound.
     Transient(&'static str),
 }
 
@@ -93,7 +106,8 @@ pub(crate) fn order_like<T, K: PartialEq>(expected: &mut [T], actual: &[T], key:
     }
 }
 
-/// The matching entry of a response. If it is missing, the result is a default entry, and the comparison fails later.
+/// The matching entry of a response. If it is missing, the result is a default entry, and the
+/// comparison fails later.
 pub(crate) fn entry<T: Clone + Default>(actual: &[T], matches: impl Fn(&T) -> bool) -> T {
     actual.iter().find(|it| matches(it)).cloned().unwrap_or_default()
 }
@@ -106,7 +120,8 @@ pub(crate) fn check(condition: bool, error: ErrorCode) -> Result<(), ErrorCode> 
 /// How far a broker's clock may be from the client's.
 pub(crate) const CLOCK_SKEW_MS: i64 = 10 * 60_000;
 
-/// The time closest to `actual` that a broker's clock may have shown when the client's showed `about`.
+/// The time closest to `actual` that a broker's clock may have shown when the client's showed
+/// `about`.
 pub(crate) fn broker_time(about: Timestamp, actual: Timestamp) -> Timestamp {
     Timestamp(actual.0.clamp(about.0 - CLOCK_SKEW_MS, about.0 + CLOCK_SKEW_MS))
 }

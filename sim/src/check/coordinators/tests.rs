@@ -2,7 +2,9 @@ use super::replay::Replay;
 use super::transactions::{State, Transactions};
 use bytes::Bytes;
 use klamm_protocol::id::PartitionId;
-use klamm_protocol::id::{LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, Uuid};
+use klamm_protocol::id::{
+    LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, Uuid,
+};
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::topic::name::OFFSETS_TOPIC;
 use klamm_protocol::wire::batch::{Batch, Compression};
@@ -21,12 +23,17 @@ fn batch(offset: i64, is_transactional: bool, value: Option<&'static str>) -> Ba
     let mut builder = BatchBuilder::new(Compression::None, None);
     builder.push(Timestamp(0), &payload(value));
     let identity = Identity { id: PRODUCER, epoch: ProducerEpoch(0), sequence: Sequence(0) };
-    let batch = if is_transactional { builder.finish_transactional(identity) } else { builder.finish(Identity::NONE) };
+    let batch = if is_transactional {
+        builder.finish_transactional(identity)
+    } else {
+        builder.finish(Identity::NONE)
+    };
     batch.stamp(Offset(offset), LeaderEpoch(0))
 }
 
 fn marker(is_commit: bool) -> Batch {
-    Marker { producer: PRODUCER, epoch: ProducerEpoch(0), is_commit, coordinator_epoch: 0 }.batch(Timestamp(0))
+    Marker { producer: PRODUCER, epoch: ProducerEpoch(0), is_commit, coordinator_epoch: 0 }
+        .batch(Timestamp(0))
 }
 
 #[test]
@@ -46,9 +53,18 @@ fn a_transaction_completes_only_after_a_marker_with_its_decision() {
     let committing = || {
         let mut transactions = Transactions::default();
         for transaction_status in 0..3 {
-            let transaction_partitions = Some(vec![PartitionsSchema { topic: "t".to_owned(), partition_ids: vec![PARTITION.index] }]);
-            let value = TransactionLogValue { producer_id: PRODUCER, transaction_status, transaction_partitions, ..Default::default() };
-            let state = State::of(Some(TransactionLogValue { producer_epoch: ProducerEpoch(0), ..value }));
+            let transaction_partitions = Some(vec![PartitionsSchema {
+                topic: "t".to_owned(),
+                partition_ids: vec![PARTITION.index],
+            }]);
+            let value = TransactionLogValue {
+                producer_id: PRODUCER,
+                transaction_status,
+                transaction_partitions,
+                ..Default::default()
+            };
+            let state =
+                State::of(Some(TransactionLogValue { producer_epoch: ProducerEpoch(0), ..value }));
             transactions.on_state(PARTITION, "id", state).unwrap();
         }
         transactions.on_batch("t", PARTITION, &batch(0, true, Some("1"))).unwrap();

@@ -1,4 +1,5 @@
-//! Each election, fencing, ISR shrink and leader change follows a fault or an operator's action that affects it.
+//! Each election, fencing, ISR shrink and leader change follows a fault or an operator's action
+//! that affects it.
 //!
 //! Rebalances are covered by `progress`: one without a cause fails a canary's operation.
 
@@ -20,38 +21,56 @@ const TWO_LONG_POLLS: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(super) struct Causes {
-    /// When each replica of a new partition got its directory, if the nodes may pass for Kafka. It fetches only once it has learned that, and
-    /// Kafka 3.9 holds a commit back for one long poll. With the long poll of the leader, that is the shortest lag time.
+    /// When each replica of a new partition got its directory, if the nodes may pass for Kafka. It
+    /// fetches only once it has learned that, and Kafka 3.9 holds a commit back for one long poll.
+    /// With the long poll of the leader, that is the shortest lag time.
     assigned: SortedMap<(PartitionId, BrokerId), u64>,
 }
 
 impl Rule for Causes {
     fn on_election(&mut self, facts: Facts<'_>, previous: Leadership) -> Verdict {
         // Nodes that a fault has left behind keep starting elections for a while.
-        let since = previous.last_seen.saturating_sub(ns(2 * facts.bounds.quorum_fetch + REQUEST_TIMEOUT));
+        let since =
+            previous.last_seen.saturating_sub(ns(2 * facts.bounds.quorum_fetch + REQUEST_TIMEOUT));
         if previous.elected >= since || facts.is_quorum_affected(previous.node, since) {
             return Ok(());
         }
-        Err(format!("the active controller {} was deposed, although it and a majority of the voters were healthy", previous.node))
+        Err(format!(
+            "the active controller {} was deposed, although it and a majority of the voters were \
+             healthy",
+            previous.node
+        ))
     }
 
     fn on_metadata(&mut self, facts: Facts<'_>, before: &Image) -> Verdict {
         let is_fenced = |id: &&BrokerId| before.is_active(**id) && !facts.image.is_active(**id);
-        if let Some(id) = facts.image.brokers().keys().filter(is_fenced).find(|id| !may_be_fenced(facts, **id)) {
-            return Err(format!("broker {id} was fenced, although it and the controller were healthy"));
+        if let Some(id) =
+            facts.image.brokers().keys().filter(is_fenced).find(|id| !may_be_fenced(facts, **id))
+        {
+            return Err(format!(
+                "broker {id} was fenced, although it and the controller were healthy"
+            ));
         }
         for topic in facts.image.changed_topics(before) {
             for (index, after) in &topic.partitions {
                 let id = PartitionId { topic: topic.id, index: *index };
                 let Some(former) = before.partition(id) else { continue };
-                let is_assigned =
-                    |member: &&BrokerId| former.directory(**member) == Some(UNASSIGNED) && after.directory(**member) != Some(UNASSIGNED);
-                let assigned = former.isr.iter().filter(is_assigned).filter(|_| facts.plan.has_kafka_dialect());
+                let is_assigned = |member: &&BrokerId| {
+                    former.directory(**member) == Some(UNASSIGNED)
+                        && after.directory(**member) != Some(UNASSIGNED)
+                };
+                let assigned = former
+                    .isr
+                    .iter()
+                    .filter(is_assigned)
+                    .filter(|_| facts.plan.has_kafka_dialect());
                 self.assigned.extend(assigned.map(|member| ((id, *member), facts.now)));
                 let since = facts.ago(TWO_LONG_POLLS + facts.bounds.slack);
-                let is_starting = |member| self.assigned.get(&(id, member)).is_some_and(|at| *at >= since);
-                explain(facts, former, after, is_starting)
-                    .map_err(|what| format!("{}-{index}: {what} {}", topic.name, show::partition(after)))?;
+                let is_starting =
+                    |member| self.assigned.get(&(id, member)).is_some_and(|at| *at >= since);
+                explain(facts, former, after, is_starting).map_err(|what| {
+                    format!("{}-{index}: {what} {}", topic.name, show::partition(after))
+                })?;
             }
         }
         Ok(())
@@ -61,29 +80,61 @@ impl Rule for Causes {
 fn may_be_fenced(facts: Facts<'_>, broker: BrokerId) -> bool {
     // A heartbeat that was lost in a fault is given up after the request timeout.
     let since = facts.ago(facts.bounds.session + REQUEST_TIMEOUT + facts.bounds.slack);
-    // A controller that has failed permanently fences no broker, and every broker must find its successor in time.
-    let is_failover =
-        matches!(facts.health.outage(), Some((_, Outage::Crash(_) | Outage::PowerLoss(_) | Outage::Pause(_) | Outage::Isolation(_))))
-            && !facts.health.is_affected(facts.plan.nodes().filter(|node| facts.health.victim() != Some(*node)), since);
-    facts.health.is_affected([node_of(broker)], since) || (facts.is_controller_affected(since) && !is_failover)
+    // A controller that has failed permanently fences no broker, and every broker must find its
+    // successor in time.
+    let is_failover = matches!(
+        facts.health.outage(),
+        Some((
+            _,
+            Outage::Crash(_) | Outage::PowerLoss(_) | Outage::Pause(_) | Outage::Isolation(_)
+        ))
+    ) && !facts
+        .health
+        .is_affected(facts.plan.nodes().filter(|node| facts.health.victim() != Some(*node)), since);
+    facts.health.is_affected([node_of(broker)], since)
+        || (facts.is_controller_affected(since) && !is_failover)
 }
 
-fn explain(facts: Facts<'_>, before: &Partition, after: &Partition, is_starting: impl Fn(BrokerId) -> bool) -> Verdict {
+fn explain(
+    facts: Facts<'_>,
+    before: &Partition,
+    after: &Partition,
+    is_starting: impl Fn(BrokerId) -> bool,
+) -> Verdict {
     let is_reassigned = before.replicas != after.replicas || before.is_moving();
-    let Some(leader) = before.leader.filter(|leader| !is_reassigned && !may_be_fenced(facts, *leader)) else { return Ok(()) };
+    let Some(leader) =
+        before.leader.filter(|leader| !is_reassigned && !may_be_fenced(facts, *leader))
+    else {
+        return Ok(());
+    };
     if after.leader != before.leader && after.leader.as_ref() != after.replicas.first() {
-        return Err(format!("leader {leader} was replaced by a replica that is not the preferred one, although it was healthy"));
+        return Err(format!(
+            "leader {leader} was replaced by a replica that is not the preferred one, although it \
+             was healthy"
+        ));
     }
     let since = facts.ago(facts.bounds.isr_shrink() + REQUEST_TIMEOUT);
     // Under load, small fetches and throttles keep a follower from catching up.
-    let is_overloaded = !facts.health.is_idle() && (facts.plan.fetchers.is_some() || facts.plan.throttle.is_some() || !facts.plan.is_light);
+    let is_overloaded = !facts.health.is_idle()
+        && (facts.plan.fetchers.is_some() || facts.plan.throttle.is_some() || !facts.plan.is_light);
     let may_lag = |member: BrokerId| {
-        let is_cut = facts.health.outage().is_some_and(|(_, outage): (_, Outage)| outage.separates(node_of(leader), node_of(member)));
-        let is_affected = facts.health.is_affected([leader, member].map(node_of), since) || facts.is_controller_affected(since);
-        is_cut || is_affected || is_overloaded || is_starting(member) || facts.directories_changed >= since
+        let is_cut = facts.health.outage().is_some_and(|(_, outage): (_, Outage)| {
+            outage.separates(node_of(leader), node_of(member))
+        });
+        let is_affected = facts.health.is_affected([leader, member].map(node_of), since)
+            || facts.is_controller_affected(since);
+        is_cut
+            || is_affected
+            || is_overloaded
+            || is_starting(member)
+            || facts.directories_changed >= since
     };
-    match before.isr.iter().find(|member| !after.isr.contains(member) && !may_be_fenced(facts, **member) && !may_lag(**member)) {
-        Some(member) => Err(format!("broker {member} left the ISR, although it and its leader were healthy")),
+    match before.isr.iter().find(|member| {
+        !after.isr.contains(member) && !may_be_fenced(facts, **member) && !may_lag(**member)
+    }) {
+        Some(member) => {
+            Err(format!("broker {member} left the ISR, although it and its leader were healthy"))
+        }
         None => Ok(()),
     }
 }

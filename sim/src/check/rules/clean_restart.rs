@@ -1,4 +1,5 @@
-//! A broker that restarts on an idle cluster proves its clean shutdown with its previous epoch, and so stays electable (KIP-966).
+//! A broker that restarts on an idle cluster proves its clean shutdown with its previous epoch, and
+//! so stays electable (KIP-966).
 
 use super::facts::Facts;
 use super::{Exchange, Rule};
@@ -18,17 +19,23 @@ impl Rule for CleanRestart {
         if !facts.health.is_idle() {
             self.epochs.clear();
         } else if self.epochs.is_empty() {
-            self.epochs = facts.image.brokers().iter().map(|(id, broker)| (*id, broker.epoch)).collect();
+            self.epochs =
+                facts.image.brokers().iter().map(|(id, broker)| (*id, broker.epoch)).collect();
         }
         Ok(())
     }
 
     fn on_response(&mut self, _: Facts<'_>, exchange: &Exchange, _: &Response) -> Verdict {
         let Request::BrokerRegistration(request) = &exchange.request else { return Ok(()) };
-        match self.epochs.get(&request.broker_id).filter(|epoch| **epoch != request.previous_broker_epoch) {
-            Some(epoch) => {
-                Err(format!("broker {} stopped in epoch {epoch}, but claims {}", request.broker_id, request.previous_broker_epoch))
-            }
+        match self
+            .epochs
+            .get(&request.broker_id)
+            .filter(|epoch| **epoch != request.previous_broker_epoch)
+        {
+            Some(epoch) => Err(format!(
+                "broker {} stopped in epoch {epoch}, but claims {}",
+                request.broker_id, request.previous_broker_epoch
+            )),
             None => Ok(()),
         }
     }

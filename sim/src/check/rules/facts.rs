@@ -44,7 +44,8 @@ impl Run {
     pub(in crate::check) fn new(plan: &Plan, operations: Operations) -> Self {
         let mut health = Health::default();
         plan.nodes().for_each(|node| health.set_serving(0, node, false));
-        let (bounds, voters, plan, applied) = (plan.bounds(), plan.first_voters(), plan.clone(), SortedMap::new());
+        let (bounds, voters, plan, applied) =
+            (plan.bounds(), plan.first_voters(), plan.clone(), SortedMap::new());
         Self {
             health,
             controller: None,
@@ -62,7 +63,8 @@ impl Run {
 
     pub(super) fn on_request(&mut self, header: &RequestHeader, request: &Request) {
         if let Request::FetchSnapshot(fetch) = request {
-            self.snapshot_fetches += u64::from(fetch.topics.iter().any(|topic| topic.name == METADATA_TOPIC));
+            self.snapshot_fetches +=
+                u64::from(fetch.topics.iter().any(|topic| topic.name == METADATA_TOPIC));
         }
         if matches!(header.api, ApiKey::AddRaftVoter | ApiKey::RemoveRaftVoter) {
             self.voters_changed = self.now;
@@ -76,8 +78,15 @@ impl Run {
         let (now, is_serving) = (self.now, view.is_serving() || node <= self.plan.controllers);
         self.health.set_serving(now, node, is_serving && !view.is_on_its_way_down());
         self.applied.insert(node, view.applied());
-        let epoch = view.quorum_led().filter(|epoch| self.controller.is_none_or(|known| known.epoch <= *epoch))?;
-        let voters = || view.quorum_voters().into_iter().flat_map(|all| all.iter()).map(|voter| node_of(voter.id));
+        let epoch = view
+            .quorum_led()
+            .filter(|epoch| self.controller.is_none_or(|known| known.epoch <= *epoch))?;
+        let voters = || {
+            view.quorum_voters()
+                .into_iter()
+                .flat_map(|all| all.iter())
+                .map(|voter| node_of(voter.id))
+        };
         if !voters().eq(self.voters.iter().copied()) {
             (self.voters, self.voters_changed) = (voters().collect(), now);
         }
@@ -117,15 +126,21 @@ impl<'a> Facts<'a> {
         Duration::from_nanos(self.now.saturating_sub(then))
     }
 
-    /// Whether faults or an operator may have taken `leader`'s majority from it, at any time from `since` on.
+    /// Whether faults or an operator may have taken `leader`'s majority from it, at any time from
+    /// `since` on.
     pub(super) fn is_quorum_affected(self, leader: u32, since: u64) -> bool {
-        let healthy = self.voters.iter().filter(|node| !self.health.is_affected([**node], since)).count();
-        self.health.is_affected([leader], since) || healthy <= self.voters.len() / 2 || self.voters_changed >= since
+        let healthy =
+            self.voters.iter().filter(|node| !self.health.is_affected([**node], since)).count();
+        self.health.is_affected([leader], since)
+            || healthy <= self.voters.len() / 2
+            || self.voters_changed >= since
     }
 
     /// Whether the cluster may have been without an active controller at any time from `since` on.
     pub(super) fn is_controller_affected(self, since: u64) -> bool {
-        self.controller.is_none_or(|active| active.elected >= since || self.is_quorum_affected(active.node, since))
+        self.controller.is_none_or(|active| {
+            active.elected >= since || self.is_quorum_affected(active.node, since)
+        })
     }
 }
 

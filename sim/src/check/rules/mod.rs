@@ -1,6 +1,8 @@
-//! Rules about time and causes. Each sees a run's requests, responses, metadata changes and faults, on both tiers.
+//! Rules about time and causes. Each sees a run's requests, responses, metadata changes and faults,
+//! on both tiers.
 //!
-//! To add one, implement [`Rule`] in a file of its own, and list it in [`all`]. Its name prefixes its violations.
+//! To add one, implement [`Rule`] in a file of its own, and list it in [`all`]. Its name prefixes
+//! its violations.
 
 mod causes;
 mod clean_restart;
@@ -114,7 +116,11 @@ impl Rules {
 
     fn each(&mut self, image: &Image, mut call: impl FnMut(&mut dyn Rule, Facts<'_>) -> Verdict) {
         for (name, rule) in &mut self.rules {
-            self.found.extend(call(rule.as_mut(), Facts::new(&self.run, image)).err().map(|what| format!("{name}: {what}")));
+            self.found.extend(
+                call(rule.as_mut(), Facts::new(&self.run, image))
+                    .err()
+                    .map(|what| format!("{name}: {what}")),
+            );
         }
     }
 
@@ -125,7 +131,10 @@ impl Rules {
             let waiting = std::mem::take(&mut self.waiting);
             self.each(image, |rule, facts| {
                 rule.on_tick(facts)?;
-                waiting.values().filter_map(VecDeque::front).try_for_each(|exchange| rule.on_waiting(facts, exchange))
+                waiting
+                    .values()
+                    .filter_map(VecDeque::front)
+                    .try_for_each(|exchange| rule.on_waiting(facts, exchange))
             });
             self.waiting = waiting;
         }
@@ -149,11 +158,25 @@ impl Rules {
         self.buckets.remove(&node);
     }
 
-    pub(super) fn on_request(&mut self, node: u32, conn: ConnId, header: &RequestHeader, request: &Request) {
+    pub(super) fn on_request(
+        &mut self,
+        node: u32,
+        conn: ConnId,
+        header: &RequestHeader,
+        request: &Request,
+    ) {
         self.run.on_request(header, request);
-        if !is_replica_fetch(request) && !matches!(request, Request::Produce(produce) if produce.acks == 0) {
+        if !is_replica_fetch(request)
+            && !matches!(request, Request::Produce(produce) if produce.acks == 0)
+        {
             let (now, correlation) = (self.run.now, header.correlation);
-            let exchange = Exchange { node, correlation, request: request.clone(), arrived: now, first_since: now };
+            let exchange = Exchange {
+                node,
+                correlation,
+                request: request.clone(),
+                arrived: now,
+                first_since: now,
+            };
             self.waiting.entry((node, conn)).or_default().push_back(exchange);
         }
     }
@@ -173,7 +196,12 @@ impl Rules {
         }
         if let Some(exchange) = exchange {
             self.each(image, |rule, facts| rule.on_response(facts, &exchange, response));
-            let verdict = self.refusals.entry(node).or_default().on_response(self.run.now, view, &exchange, response);
+            let verdict = self.refusals.entry(node).or_default().on_response(
+                self.run.now,
+                view,
+                &exchange,
+                response,
+            );
             self.found.extend(verdict.err().map(|what| format!("refusals: {what}")));
         }
     }
@@ -192,7 +220,8 @@ impl Rules {
     }
 
     pub(super) fn on_view(&mut self, node: u32, view: View<'_>, image: &Image) {
-        self.found.extend(self.decisions.entry(node).or_default().on_view(view, &self.run.bounds).err());
+        self.found
+            .extend(self.decisions.entry(node).or_default().on_view(view, &self.run.bounds).err());
         self.refusals.entry(node).or_default().on_view(self.run.now, view);
         self.buckets.entry(node).or_default().on_view(view);
         if let Some(previous) = self.run.on_view(node, view) {

@@ -12,7 +12,8 @@ use klamm_protocol::{Request, Response};
 pub(super) struct Placement {
     /// A metadata offset that covers the last change of the set of brokers.
     changed_by: Option<Offset>,
-    /// Since when all nodes have applied that offset, so that not even a deposed controller counts fewer brokers.
+    /// Since when all nodes have applied that offset, so that not even a deposed controller counts
+    /// fewer brokers.
     known_since: Option<u64>,
 }
 
@@ -32,17 +33,31 @@ impl Rule for Placement {
         Ok(())
     }
 
-    fn on_response(&mut self, facts: Facts<'_>, exchange: &Exchange, response: &Response) -> Verdict {
-        let (Request::CreateTopics(request), Response::CreateTopics(response)) = (&exchange.request, response) else { return Ok(()) };
+    fn on_response(
+        &mut self,
+        facts: Facts<'_>,
+        exchange: &Exchange,
+        response: &Response,
+    ) -> Verdict {
+        let (Request::CreateTopics(request), Response::CreateTopics(response)) =
+            (&exchange.request, response)
+        else {
+            return Ok(());
+        };
         let brokers = facts.image.brokers().len();
-        let fits = request.topics.iter().all(|topic| usize::try_from(topic.replication_factor).is_ok_and(|factor| factor <= brokers));
+        let fits = request.topics.iter().all(|topic| {
+            usize::try_from(topic.replication_factor).is_ok_and(|factor| factor <= brokers)
+        });
         // The same error code is right while no broker could lead.
         let lacks_brokers = response.topics.iter().any(|topic| {
             topic.error_code == ErrorCode::INVALID_REPLICATION_FACTOR
                 && topic.error_message.as_ref().is_some_and(|it| it.contains("registered"))
         });
         if fits && lacks_brokers && self.known_since.is_some_and(|since| since < exchange.arrived) {
-            return Err(format!("node {} refused a topic for lack of brokers [{brokers} are registered]", exchange.node));
+            return Err(format!(
+                "node {} refused a topic for lack of brokers [{brokers} are registered]",
+                exchange.node
+            ));
         }
         Ok(())
     }

@@ -1,7 +1,9 @@
 //! An operation finishes in time whenever what it needs is healthy, also while other nodes are not.
 //!
-//! - **Recovery**: once the nodes have been healthy for a failover's time, or have had that long to do without one of them, it has succeeded.
-//! - **Steadiness**: after a clean success, the next one neither fails nor is slow, unless a fault or a metadata change affects its partitions.
+//! - **Recovery**: once the nodes have been healthy for a failover's time, or have had that long to
+//!   do without one of them, it has succeeded.
+//! - **Steadiness**: after a clean success, the next one neither fails nor is slow, unless a fault
+//!   or a metadata change affects its partitions.
 
 use super::Rule;
 use super::facts::{Facts, node_of, ns};
@@ -63,7 +65,11 @@ impl Rule for Progress {
     }
 
     fn is_pending(&self, facts: Facts<'_>) -> bool {
-        let is_done = |name| self.canaries.get(name).is_some_and(|canary| canary.steady >= SUCCESSES || canary.is_hopeless);
+        let is_done = |name| {
+            self.canaries
+                .get(name)
+                .is_some_and(|canary| canary.steady >= SUCCESSES || canary.is_hopeless)
+        };
         facts.operations.lock().keys().any(|name| !is_done(name))
     }
 }
@@ -76,7 +82,9 @@ impl Progress {
             self.partitions.insert(name, Settling { state: state.clone(), offset, settled: None });
         }
         let known = self.partitions.get_mut(&name).expect("it was just inserted");
-        if known.settled.is_none() && needed(facts, state).all(|node| facts.applied.get(&node) >= Some(&known.offset)) {
+        if known.settled.is_none()
+            && needed(facts, state).all(|node| facts.applied.get(&node) >= Some(&known.offset))
+        {
             known.settled = Some(facts.now);
         }
     }
@@ -85,8 +93,12 @@ impl Progress {
         let ended = operation.finished.map_or(facts.now, |(at, _)| at);
         check_recovery(facts, operation, ended)?;
         let clean_since = self.canaries.entry(name).or_default().clean_since;
-        let is_steady = clean_since.is_some_and(|since| self.is_undisturbed(facts, operation, since));
-        let (canary, took) = (self.canaries.get_mut(name).expect("it was just inserted"), Duration::from_nanos(ended - operation.started));
+        let is_steady =
+            clean_since.is_some_and(|since| self.is_undisturbed(facts, operation, since));
+        let (canary, took) = (
+            self.canaries.get_mut(name).expect("it was just inserted"),
+            Duration::from_nanos(ended - operation.started),
+        );
         canary.is_hopeless = !is_possible(facts, operation);
         if is_steady {
             if let Some(why) = &operation.failure {
@@ -98,12 +110,19 @@ impl Progress {
         }
         let Some((_, node)) = operation.finished else { return Ok(()) };
         let bound = operation.requests * facts.bounds.request;
-        canary.slow = if is_steady && facts.health.is_idle() && took > bound { canary.slow + 1 } else { 0 };
-        canary.steady += u32::from(is_steady && facts.health.outage().is_some_and(|(since, _)| since < operation.started));
+        canary.slow =
+            if is_steady && facts.health.is_idle() && took > bound { canary.slow + 1 } else { 0 };
+        canary.steady += u32::from(
+            is_steady && facts.health.outage().is_some_and(|(since, _)| since < operation.started),
+        );
         // A broker that is cut off from the others still serves what needs only a leader.
         canary.steady += u32::from(facts.health.victim() == Some(node));
-        let leader = operation.partitions.first().map(|name| partition(facts, *name).and_then(|state| state.leader.map(node_of)));
-        let is_clean = operation.failure.is_none() && leader.is_none_or(|leader| leader == Some(node));
+        let leader = operation
+            .partitions
+            .first()
+            .map(|name| partition(facts, *name).and_then(|state| state.leader.map(node_of)));
+        let is_clean =
+            operation.failure.is_none() && leader.is_none_or(|leader| leader == Some(node));
         canary.clean_since = is_clean.then_some(operation.started);
         if canary.slow >= SLOW_IN_A_ROW {
             Err(format!("is slow on an idle cluster [{took:?}, expected at most {bound:?}]"))
@@ -117,39 +136,64 @@ impl Progress {
         let since = since.saturating_sub(ns(facts.bounds.slack));
         let outage = facts.health.outage();
         let is_undisturbed = |name| {
-            let Some(Settling { state, settled, .. }) = self.partitions.get(name) else { return false };
-            let is_cut = |outage: Outage| {
-                state.isr.iter().any(|it| state.leader.is_some_and(|leader| outage.separates(node_of(leader), node_of(*it))))
+            let Some(Settling { state, settled, .. }) = self.partitions.get(name) else {
+                return false;
             };
-            let is_healthy = !facts.health.is_affected(needed(facts, state), since) && outage.is_none_or(|(_, outage)| !is_cut(outage));
+            let is_cut = |outage: Outage| {
+                state.isr.iter().any(|it| {
+                    state
+                        .leader
+                        .is_some_and(|leader| outage.separates(node_of(leader), node_of(*it)))
+                })
+            };
+            let is_healthy = !facts.health.is_affected(needed(facts, state), since)
+                && outage.is_none_or(|(_, outage)| !is_cut(outage));
             is_healthy && settled.is_some_and(|at| at < since) && facts.directories_changed < since
         };
         let has_controller = || {
             let brokers = facts.plan.brokers().filter(|node| facts.health.victim() != Some(*node));
             !facts.is_controller_affected(since) && !facts.health.is_affected(brokers, since)
         };
-        let is_undisturbed = operation.partitions.iter().all(is_undisturbed) && (operation.needs != Needs::Controller || has_controller());
-        is_undisturbed && outage.is_none_or(|(began, _)| began < since) && is_possible(facts, operation)
+        let is_undisturbed = operation.partitions.iter().all(is_undisturbed)
+            && (operation.needs != Needs::Controller || has_controller());
+        is_undisturbed
+            && outage.is_none_or(|(began, _)| began < since)
+            && is_possible(facts, operation)
     }
 }
 
 fn check_recovery(facts: Facts<'_>, operation: &Operation, ended: u64) -> Verdict {
-    let (others, outage) = (facts.plan.nodes().filter(|node| facts.health.victim() != Some(*node)), facts.health.outage());
-    let since = operation.started.max(facts.health.affected_until(others)).max(outage.map_or(0, |(began, _)| began));
+    let (others, outage) = (
+        facts.plan.nodes().filter(|node| facts.health.victim() != Some(*node)),
+        facts.health.outage(),
+    );
+    let since = operation
+        .started
+        .max(facts.health.affected_until(others))
+        .max(outage.map_or(0, |(began, _)| began));
     let is_cut = matches!(outage, Some((_, Outage::Cut(..))));
-    let mut bound = facts.bounds.failover() + if is_cut { facts.bounds.isr_shrink() } else { Duration::ZERO };
+    let mut bound =
+        facts.bounds.failover() + if is_cut { facts.bounds.isr_shrink() } else { Duration::ZERO };
     // The node responds, so no request of a writer has to time out.
     if let Some((began, Outage::Disk { node, disk, fault })) = outage
-        && matches!((operation.needs, &operation.partitions[..]), (Needs::Replication, [(canary::TOPIC, 0)]))
+        && matches!(
+            (operation.needs, &operation.partitions[..]),
+            (Needs::Replication, [(canary::TOPIC, 0)])
+        )
     {
-        let needs_election = disk == 0 && facts.controller.is_none_or(|active| active.node == node || active.elected > began);
-        bound = facts.bounds.demotion(|timeout| fault.noticed_after(timeout), needs_election) + QUEUEING;
+        let needs_election = disk == 0
+            && facts.controller.is_none_or(|active| active.node == node || active.elected > began);
+        bound = facts.bounds.demotion(|timeout| fault.noticed_after(timeout), needs_election)
+            + QUEUEING;
     }
     if ended.saturating_sub(since) <= ns(bound) || !is_possible(facts, operation) {
         return Ok(());
     }
     let cause = outage.map_or("the last fault ended".to_owned(), |(_, outage)| outage.describe());
-    Err(format!("has not succeeded [{bound:?}] after {cause}: {}", operation.failure.as_deref().unwrap_or("no response")))
+    Err(format!(
+        "has not succeeded [{bound:?}] after {cause}: {}",
+        operation.failure.as_deref().unwrap_or("no response")
+    ))
 }
 
 /// Whether enough replicas are left for it in the outage, if there is one.
@@ -158,12 +202,23 @@ fn is_possible(facts: Facts<'_>, operation: &Operation) -> bool {
     let has_enough = |name: &Name| {
         let Some(state) = partition(facts, *name) else { return true };
         let reachable = match state.leader.map(node_of).filter(|_| outage.victim().is_none()) {
-            Some(leader) => state.replicas.iter().filter(|it| !outage.separates(leader, node_of(**it))).count(),
+            Some(leader) => {
+                state.replicas.iter().filter(|it| !outage.separates(leader, node_of(**it))).count()
+            }
             None => needed(facts, state).count(),
         };
-        reachable >= if operation.needs == Needs::Leader { 1 } else { state.replicas.len().min(facts.plan.min_isr as usize) }
+        reachable
+            >= if operation.needs == Needs::Leader {
+                1
+            } else {
+                state.replicas.len().min(facts.plan.min_isr as usize)
+            }
     };
-    let leaders: Vec<u32> = operation.partitions.iter().filter_map(|name| partition(facts, *name)?.leader.map(node_of)).collect();
+    let leaders: Vec<u32> = operation
+        .partitions
+        .iter()
+        .filter_map(|name| partition(facts, *name)?.leader.map(node_of))
+        .collect();
     let are_apart = matches!((outage, &leaders[..]), (Outage::Cut(..), [one, other]) if outage.separates(*one, *other));
     let has_brokers = facts.plan.brokers().any(|node| outage.victim() != Some(node));
     operation.partitions.iter().all(has_enough) && has_brokers && !are_apart

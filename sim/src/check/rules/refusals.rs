@@ -1,4 +1,5 @@
-//! A retriable error in a client's Produce, Fetch or ListOffsets needs a cause on that node, at some moment since the request arrived.
+//! A retriable error in a client's Produce, Fetch or ListOffsets needs a cause on that node, at
+//! some moment since the request arrived.
 //!
 //! Clients retry these errors silently, so during a fault no other check would notice a wrong one.
 
@@ -47,15 +48,22 @@ impl State {
         let leader = partition.leader();
         let is_below_min = |size: usize| {
             size < partition.config.min_insync_replicas as usize
-                && view.image().partition(partition.id).is_some_and(|state| size < state.replicas.len())
+                && view
+                    .image()
+                    .partition(partition.id)
+                    .is_some_and(|state| size < state.replicas.len())
         };
         Self {
             log: Some((partition.log, partition.life)),
             epoch: leader.map(|it| it.epoch).or(partition.follower().map(|it| it.epoch)),
             is_leader: leader.is_some(),
-            is_unreadable: matches!(partition.role, Role::Offline { .. }) || partition.damage.is_some(),
-            is_below_min_isr: leader.and_then(|it| it.isr()).is_some_and(|isr| is_below_min(isr.confirmed().len())),
-            lacks_offsets: leader.is_some_and(|it| it.high() < it.epoch_start || view.lacks_manifest(partition.id)),
+            is_unreadable: matches!(partition.role, Role::Offline { .. })
+                || partition.damage.is_some(),
+            is_below_min_isr: leader
+                .and_then(|it| it.isr())
+                .is_some_and(|isr| is_below_min(isr.confirmed().len())),
+            lacks_offsets: leader
+                .is_some_and(|it| it.high() < it.epoch_start || view.lacks_manifest(partition.id)),
             are_appends_paused: view.are_appends_paused(partition),
         }
     }
@@ -84,7 +92,9 @@ impl Refusals {
             let removed = self.replicas.iter_mut().filter(|(id, _)| view.partition(**id).is_none());
             removed.for_each(|(_, states)| record(states, now, State::default()));
         }
-        if std::mem::replace(&mut self.is_disk_unwritable, view.has_unwritable_dir()) || self.is_disk_unwritable {
+        if std::mem::replace(&mut self.is_disk_unwritable, view.has_unwritable_dir())
+            || self.is_disk_unwritable
+        {
             self.last_storage_fault = now;
         }
         for partition in view.touched().filter(|partition| partition.id != View::METADATA) {
@@ -94,44 +104,85 @@ impl Refusals {
 
     fn observe(&mut self, now: u64, view: View<'_>, partition: &Partition) {
         self.names.entry(partition.id.topic).or_insert_with(|| Arc::clone(&partition.topic));
-        record(self.replicas.entry(partition.id).or_insert_with(|| vec![(0, State::default())]), now, State::of(view, partition));
+        record(
+            self.replicas.entry(partition.id).or_insert_with(|| vec![(0, State::default())]),
+            now,
+            State::of(view, partition),
+        );
     }
 
-    #[expect(clippy::wildcard_enum_match_arm, reason = "the specification checks the errors of the other APIs")]
-    pub(super) fn on_response(&mut self, now: u64, view: View<'_>, exchange: &Exchange, response: &Response) -> Verdict {
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "the specification checks the errors of the other APIs"
+    )]
+    pub(super) fn on_response(
+        &mut self,
+        now: u64,
+        view: View<'_>,
+        exchange: &Exchange,
+        response: &Response,
+    ) -> Verdict {
         let mut check = |topic, index, code: ErrorCode, has_message| {
-            if code.is_retriable() { self.check(now, view, exchange, &Refusal { topic, index, code, has_message }) } else { Ok(()) }
+            if code.is_retriable() {
+                self.check(now, view, exchange, &Refusal { topic, index, code, has_message })
+            } else {
+                Ok(())
+            }
         };
         match response {
             Response::Produce(produce) => produce.responses.iter().try_for_each(|topic| {
                 let mut partitions = topic.partition_responses.iter();
-                partitions.try_for_each(|it| check((&topic.name, topic.topic_id), it.index, it.error_code, it.error_message.is_some()))
+                partitions.try_for_each(|it| {
+                    check(
+                        (&topic.name, topic.topic_id),
+                        it.index,
+                        it.error_code,
+                        it.error_message.is_some(),
+                    )
+                })
             }),
             Response::Fetch(fetch) => fetch.responses.iter().try_for_each(|topic| {
-                topic.partitions.iter().try_for_each(|it| check((&topic.topic, topic.topic_id), it.partition_index, it.error_code, false))
+                topic.partitions.iter().try_for_each(|it| {
+                    check((&topic.topic, topic.topic_id), it.partition_index, it.error_code, false)
+                })
             }),
             Response::ListOffsets(list) if matches!(&exchange.request, Request::ListOffsets(it) if it.replica_id.0 < 0) => {
                 list.topics.iter().try_for_each(|topic| {
-                    topic.partitions.iter().try_for_each(|it| check((&topic.name, Uuid::ZERO), it.partition_index, it.error_code, false))
+                    topic.partitions.iter().try_for_each(|it| {
+                        check((&topic.name, Uuid::ZERO), it.partition_index, it.error_code, false)
+                    })
                 })
             }
             _ => Ok(()),
         }
     }
 
-    fn check(&mut self, now: u64, view: View<'_>, exchange: &Exchange, refusal: &Refusal<'_>) -> Verdict {
+    fn check(
+        &mut self,
+        now: u64,
+        view: View<'_>,
+        exchange: &Exchange,
+        refusal: &Refusal<'_>,
+    ) -> Verdict {
         self.on_view(now, view);
         let Refusal { topic: (name, id), index, code, .. } = *refusal;
-        let topic = if id == Uuid::ZERO { view.image().topic(name) } else { view.image().topic_by_id(id) };
+        let topic =
+            if id == Uuid::ZERO { view.image().topic(name) } else { view.image().topic_by_id(id) };
         let topic = topic.filter(|it| it.partitions.contains_key(&index));
         // What a leader learns from the bucket does not mark its replica as touched.
-        if let Some(partition) = topic.and_then(|topic| view.partition(PartitionId { topic: topic.id, index })) {
+        if let Some(partition) =
+            topic.and_then(|topic| view.partition(PartitionId { topic: topic.id, index }))
+        {
             self.observe(now, view, partition);
         }
-        let is_unknown = matches!(code, ErrorCode::UNKNOWN_TOPIC_ID | ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
+        let is_unknown =
+            matches!(code, ErrorCode::UNKNOWN_TOPIC_ID | ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
         let states = topic.map(|topic| {
-            let ids = self.deleted_since(name, index, exchange.arrived).filter(|id| id.topic != topic.id);
-            ids.chain([PartitionId { topic: topic.id, index }]).flat_map(|id| self.states_since(id, exchange.arrived)).collect::<Vec<_>>()
+            let ids =
+                self.deleted_since(name, index, exchange.arrived).filter(|id| id.topic != topic.id);
+            ids.chain([PartitionId { topic: topic.id, index }])
+                .flat_map(|id| self.states_since(id, exchange.arrived))
+                .collect::<Vec<_>>()
         });
         let has_cause = match &states {
             Some(states) if !is_unknown => self.has_cause(exchange, refusal, states),
@@ -139,18 +190,37 @@ impl Refusals {
             // It may have been created or deleted meanwhile.
             Some(_) | None => self.last_metadata_change >= exchange.arrived,
         };
-        let (node, api, name) = (exchange.node, exchange.request.api(), topic.map_or(name, |it| &it.name));
+        let (node, api, name) =
+            (exchange.node, exchange.request.api(), topic.map_or(name, |it| &it.name));
         if has_cause {
             Ok(())
         } else {
-            Err(format!("node {node} refused a {api:?} with {code:?} without a cause [{name}-{index}: {states:?}]"))
+            Err(format!(
+                "node {node} refused a {api:?} with {code:?} without a cause [{name}-{index}: \
+                 {states:?}]"
+            ))
         }
     }
 
-    /// A request that names its topic may have been handled by the replica of a topic that was deleted while its response waited.
-    fn deleted_since(&self, name: &str, index: PartitionIndex, since: u64) -> impl Iterator<Item = PartitionId> {
-        let ids = self.names.iter().filter(move |(_, it)| ***it == *name).map(move |(topic, _)| PartitionId { topic: *topic, index });
-        ids.filter(move |id| self.replicas.get(id).and_then(|states| states.last()).is_some_and(|(began, _)| *began >= since))
+    /// A request that names its topic may have been handled by the replica of a topic that was
+    /// deleted while its response waited.
+    fn deleted_since(
+        &self,
+        name: &str,
+        index: PartitionIndex,
+        since: u64,
+    ) -> impl Iterator<Item = PartitionId> {
+        let ids = self
+            .names
+            .iter()
+            .filter(move |(_, it)| ***it == *name)
+            .map(move |(topic, _)| PartitionId { topic: *topic, index });
+        ids.filter(move |id| {
+            self.replicas
+                .get(id)
+                .and_then(|states| states.last())
+                .is_some_and(|(began, _)| *began >= since)
+        })
     }
 
     fn states_since(&self, id: PartitionId, since: u64) -> Vec<State> {
@@ -165,21 +235,42 @@ impl Refusals {
         // An incremental fetch need not repeat its epoch.
         let has_epoch = |order| {
             requested.is_empty()
-                || requested.iter().any(|epoch| epoch.0 >= 0 && any(&|it| it.epoch.map(|own| epoch.cmp(&own)) == Some(order)))
+                || requested.iter().any(|epoch| {
+                    epoch.0 >= 0 && any(&|it| it.epoch.map(|own| epoch.cmp(&own)) == Some(order))
+                })
         };
         match (refusal.code, &exchange.request) {
-            (ErrorCode::NOT_LEADER_OR_FOLLOWER, Request::Produce(_)) if any(&|it| it.are_appends_paused) => true,
-            (ErrorCode::NOT_LEADER_OR_FOLLOWER, _) => any(&|it| !it.is_leader || (it.log, it.epoch) != (states[0].log, states[0].epoch)),
-            (ErrorCode::FENCED_LEADER_EPOCH, Request::Fetch(_) | Request::ListOffsets(_)) => has_epoch(Ordering::Less),
-            (ErrorCode::UNKNOWN_LEADER_EPOCH, Request::Fetch(_) | Request::ListOffsets(_)) => has_epoch(Ordering::Greater),
-            (ErrorCode::KAFKA_STORAGE_ERROR, _) => self.last_storage_fault >= exchange.arrived || any(&|it| it.is_unreadable),
-            // A message names a cause that depends on the producer: its sequence, its transaction or a limit.
+            (ErrorCode::NOT_LEADER_OR_FOLLOWER, Request::Produce(_))
+                if any(&|it| it.are_appends_paused) =>
+            {
+                true
+            }
+            (ErrorCode::NOT_LEADER_OR_FOLLOWER, _) => {
+                any(&|it| !it.is_leader || (it.log, it.epoch) != (states[0].log, states[0].epoch))
+            }
+            (ErrorCode::FENCED_LEADER_EPOCH, Request::Fetch(_) | Request::ListOffsets(_)) => {
+                has_epoch(Ordering::Less)
+            }
+            (ErrorCode::UNKNOWN_LEADER_EPOCH, Request::Fetch(_) | Request::ListOffsets(_)) => {
+                has_epoch(Ordering::Greater)
+            }
+            (ErrorCode::KAFKA_STORAGE_ERROR, _) => {
+                self.last_storage_fault >= exchange.arrived || any(&|it| it.is_unreadable)
+            }
+            // A message names a cause that depends on the producer: its sequence, its transaction
+            // or a limit.
             (ErrorCode::NOT_ENOUGH_REPLICAS, Request::Produce(produce)) => {
                 refusal.has_message || (produce.acks == -1 && any(&|it| it.is_below_min_isr))
             }
-            (ErrorCode::OFFSET_NOT_AVAILABLE | ErrorCode::LEADER_NOT_AVAILABLE, Request::ListOffsets(_)) => any(&|it| it.lacks_offsets),
+            (
+                ErrorCode::OFFSET_NOT_AVAILABLE | ErrorCode::LEADER_NOT_AVAILABLE,
+                Request::ListOffsets(_),
+            ) => any(&|it| it.lacks_offsets),
             // These depend on the batch or on elapsed time, which this check does not see.
-            (ErrorCode::CORRUPT_MESSAGE | ErrorCode::CONCURRENT_TRANSACTIONS, Request::Produce(_))
+            (
+                ErrorCode::CORRUPT_MESSAGE | ErrorCode::CONCURRENT_TRANSACTIONS,
+                Request::Produce(_),
+            )
             | (ErrorCode::REPLICA_NOT_AVAILABLE, Request::Fetch(_))
             | (ErrorCode::REQUEST_TIMED_OUT, Request::Produce(_) | Request::ListOffsets(_)) => true,
             _ => false,
@@ -194,13 +285,27 @@ fn record(states: &mut Vec<(u64, State)>, now: u64, state: State) {
 }
 
 /// The `current_leader_epoch` of each entry for this partition.
-fn requested_epochs(request: &Request, &Refusal { topic: (name, id), index, .. }: &Refusal<'_>) -> Vec<LeaderEpoch> {
+fn requested_epochs(
+    request: &Request,
+    &Refusal { topic: (name, id), index, .. }: &Refusal<'_>,
+) -> Vec<LeaderEpoch> {
     if let Request::Fetch(fetch) = request {
-        let topics = fetch.topics.iter().filter(|it| if name.is_empty() { it.topic_id == id } else { it.topic == name });
-        topics.flat_map(|it| &it.partitions).filter(|it| it.partition == index).map(|it| it.current_leader_epoch).collect()
+        let topics = fetch
+            .topics
+            .iter()
+            .filter(|it| if name.is_empty() { it.topic_id == id } else { it.topic == name });
+        topics
+            .flat_map(|it| &it.partitions)
+            .filter(|it| it.partition == index)
+            .map(|it| it.current_leader_epoch)
+            .collect()
     } else if let Request::ListOffsets(list) = request {
         let topics = list.topics.iter().filter(|it| it.name == name);
-        topics.flat_map(|it| &it.partitions).filter(|it| it.partition_index == index).map(|it| it.current_leader_epoch).collect()
+        topics
+            .flat_map(|it| &it.partitions)
+            .filter(|it| it.partition_index == index)
+            .map(|it| it.current_leader_epoch)
+            .collect()
     } else {
         Vec::new()
     }

@@ -13,7 +13,10 @@ pub(super) struct ResponseShape;
 /// The number and the sum of the partition indexes in a list of topics.
 macro_rules! partitions {
     ($topics:expr, $partitions:ident.$index:ident) => {
-        $topics.iter().flat_map(|topic| &topic.$partitions).fold((0, 0), |(count, sum), it| (count + 1, sum + i64::from(it.$index.0)))
+        $topics
+            .iter()
+            .flat_map(|topic| &topic.$partitions)
+            .fold((0, 0), |(count, sum), it| (count + 1, sum + i64::from(it.$index.0)))
     };
 }
 
@@ -24,52 +27,80 @@ impl Rule for ResponseShape {
         } else {
             Some("names other partitions than its request")
         };
-        broken.map_or(Ok(()), |rule| Err(format!("a {:?} response of node {} {rule}", exchange.request.api(), exchange.node)))
+        broken.map_or(Ok(()), |rule| {
+            Err(format!("a {:?} response of node {} {rule}", exchange.request.api(), exchange.node))
+        })
     }
 }
 
 fn names_same_partitions(request: &Request, response: &Response) -> bool {
     match (request, response) {
         (Request::Produce(request), Response::Produce(response)) => {
-            partitions!(request.topic_data, partition_data.index) == partitions!(response.responses, partition_responses.index)
+            partitions!(request.topic_data, partition_data.index)
+                == partitions!(response.responses, partition_responses.index)
         }
         (Request::ListOffsets(request), Response::ListOffsets(response)) => {
             // A partition that is named twice may get one error.
-            let asked = request.topics.iter().flat_map(|topic| topic.partitions.iter().map(|it| (&topic.name, it.partition_index)));
-            let answered = response.topics.iter().flat_map(|topic| topic.partitions.iter().map(|it| (&topic.name, it.partition_index)));
-            answered.clone().count() <= asked.clone().count() && BTreeSet::from_iter(asked) == BTreeSet::from_iter(answered)
+            let asked = request.topics.iter().flat_map(|topic| {
+                topic.partitions.iter().map(|it| (&topic.name, it.partition_index))
+            });
+            let answered = response.topics.iter().flat_map(|topic| {
+                topic.partitions.iter().map(|it| (&topic.name, it.partition_index))
+            });
+            answered.clone().count() <= asked.clone().count()
+                && BTreeSet::from_iter(asked) == BTreeSet::from_iter(answered)
         }
         (Request::OffsetCommit(request), Response::OffsetCommit(response)) => {
-            partitions!(request.topics, partitions.partition_index) == partitions!(response.topics, partitions.partition_index)
+            partitions!(request.topics, partitions.partition_index)
+                == partitions!(response.topics, partitions.partition_index)
         }
         (Request::DeleteRecords(request), Response::DeleteRecords(response)) => {
-            partitions!(request.topics, partitions.partition_index) == partitions!(response.topics, partitions.partition_index)
+            partitions!(request.topics, partitions.partition_index)
+                == partitions!(response.topics, partitions.partition_index)
         }
         _ => true,
     }
 }
 
-#[expect(clippy::wildcard_enum_match_arm, reason = "the other responses are checked by the reference model and the scenarios")]
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "the other responses are checked by the reference model and the scenarios"
+)]
 fn broken_rule(response: &Response) -> Option<&'static str> {
     match response {
         Response::Produce(produce) => {
-            let mut written = produce.responses.iter().flat_map(|topic| &topic.partition_responses).filter(|it| it.error_code.is_none());
-            written.any(|it| it.base_offset < Offset::ZERO).then_some("acknowledges records without an offset")
+            let mut written = produce
+                .responses
+                .iter()
+                .flat_map(|topic| &topic.partition_responses)
+                .filter(|it| it.error_code.is_none());
+            written
+                .any(|it| it.base_offset < Offset::ZERO)
+                .then_some("acknowledges records without an offset")
         }
         Response::Fetch(fetch) => {
-            let mut read = fetch.responses.iter().flat_map(|topic| &topic.partitions).filter(|it| it.error_code.is_none());
-            read.any(|it| it.last_stable_offset > it.high_watermark).then_some("has a last stable offset above the high watermark")
+            let mut read = fetch
+                .responses
+                .iter()
+                .flat_map(|topic| &topic.partitions)
+                .filter(|it| it.error_code.is_none());
+            read.any(|it| it.last_stable_offset > it.high_watermark)
+                .then_some("has a last stable offset above the high watermark")
         }
-        Response::Metadata(metadata) => metadata.topics.iter().flat_map(|topic| &topic.partitions).find_map(|it| {
-            let is_led = it.leader_id.0 >= 0;
-            if is_led && !metadata.brokers.iter().any(|broker| broker.node_id == it.leader_id) {
-                Some("names a leader without its address")
-            } else if (is_led && !it.isr_nodes.contains(&it.leader_id)) || !it.isr_nodes.iter().all(|id| it.replica_nodes.contains(id)) {
-                Some("has a leader outside the ISR, or an ISR outside the replicas")
-            } else {
-                None
-            }
-        }),
+        Response::Metadata(metadata) => {
+            metadata.topics.iter().flat_map(|topic| &topic.partitions).find_map(|it| {
+                let is_led = it.leader_id.0 >= 0;
+                if is_led && !metadata.brokers.iter().any(|broker| broker.node_id == it.leader_id) {
+                    Some("names a leader without its address")
+                } else if (is_led && !it.isr_nodes.contains(&it.leader_id))
+                    || !it.isr_nodes.iter().all(|id| it.replica_nodes.contains(id))
+                {
+                    Some("has a leader outside the ISR, or an ISR outside the replicas")
+                } else {
+                    None
+                }
+            })
+        }
         _ => None,
     }
 }

@@ -1,4 +1,5 @@
-//! A healthy node answers a request within the time that the request allows, and reports no timeout before that time.
+//! A healthy node answers a request within the time that the request allows, and reports no timeout
+//! before that time.
 
 use super::facts::{Facts, ns};
 use super::{Exchange, Rule};
@@ -26,20 +27,36 @@ impl Rule for ResponseTime {
             return Ok(());
         }
         // A node that is cut off from the others still has its timers.
-        let is_isolated =
-            matches!(facts.health.outage(), Some((_, crate::world::health::Outage::Isolation(node))) if node == exchange.node);
+        let is_isolated = matches!(facts.health.outage(), Some((_, crate::world::health::Outage::Isolation(node))) if node == exchange.node);
         if !is_isolated && facts.health.is_affected([exchange.node], facts.now - ns(limit)) {
             return Ok(());
         }
-        Err(format!("node {} has not answered {:?} in time [it allows {allowed:?}]", exchange.node, exchange.request.api()))
+        Err(format!(
+            "node {} has not answered {:?} in time [it allows {allowed:?}]",
+            exchange.node,
+            exchange.request.api()
+        ))
     }
 
-    fn on_response(&mut self, facts: Facts<'_>, exchange: &Exchange, response: &Response) -> Verdict {
-        let (Response::Produce(produce), Some(allowed)) = (response, allowed(&exchange.request)) else { return Ok(()) };
+    fn on_response(
+        &mut self,
+        facts: Facts<'_>,
+        exchange: &Exchange,
+        response: &Response,
+    ) -> Verdict {
+        let (Response::Produce(produce), Some(allowed)) = (response, allowed(&exchange.request))
+        else {
+            return Ok(());
+        };
         let mut partitions = produce.responses.iter().flat_map(|topic| &topic.partition_responses);
         let took = facts.since(exchange.arrived);
-        if took < allowed.mul_f64(0.94) && partitions.any(|partition| partition.error_code == ErrorCode::REQUEST_TIMED_OUT) {
-            return Err(format!("node {} timed Produce out early [after {took:?} of {allowed:?}]", exchange.node));
+        if took < allowed.mul_f64(0.94)
+            && partitions.any(|partition| partition.error_code == ErrorCode::REQUEST_TIMED_OUT)
+        {
+            return Err(format!(
+                "node {} timed Produce out early [after {took:?} of {allowed:?}]",
+                exchange.node
+            ));
         }
         Ok(())
     }
@@ -51,7 +68,10 @@ fn may_read_bucket(request: &Request) -> bool {
 }
 
 /// How long the request may wait, if that does not depend on other nodes or clients.
-#[expect(clippy::wildcard_enum_match_arm, reason = "the other requests wait for a controller or a group")]
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "the other requests wait for a controller or a group"
+)]
 fn allowed(request: &Request) -> Option<Duration> {
     let ms = match request {
         Request::Produce(produce) if produce.transactional_id.is_none() => produce.timeout_ms,
@@ -60,7 +80,10 @@ fn allowed(request: &Request) -> Option<Duration> {
         // `offsets.commit.timeout.ms`
         Request::OffsetCommit(_) => 5_000,
         Request::Metadata(metadata) if !metadata.allow_auto_topic_creation => 0,
-        Request::ApiVersions(_) | Request::ListOffsets(_) | Request::OffsetForLeaderEpoch(_) | Request::DescribeConfigs(_) => 0,
+        Request::ApiVersions(_)
+        | Request::ListOffsets(_)
+        | Request::OffsetForLeaderEpoch(_)
+        | Request::DescribeConfigs(_) => 0,
         _ => return None,
     };
     Some(Duration::from_millis(ms.max(0).cast_unsigned().into()))

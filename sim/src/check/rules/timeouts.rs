@@ -1,4 +1,5 @@
-//! In an outage, `broker.session.timeout.ms`, `replica.lag.time.max.ms` and `replica.fetch.unreachable.timeout.ms` act neither early nor late.
+//! In an outage, `broker.session.timeout.ms`, `replica.lag.time.max.ms` and
+//! `replica.fetch.unreachable.timeout.ms` act neither early nor late.
 
 use super::Rule;
 use super::facts::{Facts, node_of};
@@ -29,8 +30,12 @@ impl Rule for Timeouts {
         let (what, expected, has_acted) = match outage {
             // Its phase checks the demotion.
             Outage::Disk { .. } => return Ok(()),
-            Outage::Cut(leader, follower) => ("the ISR shrink", shrink_time(facts), !are_in_sync(facts, leader, follower)),
-            Outage::Unreachable(node) => ("the leader change", handover_time(facts), leader(facts) != Some(node)),
+            Outage::Cut(leader, follower) => {
+                ("the ISR shrink", shrink_time(facts), !are_in_sync(facts, leader, follower))
+            }
+            Outage::Unreachable(node) => {
+                ("the leader change", handover_time(facts), leader(facts) != Some(node))
+            }
             Outage::Crash(node)
             | Outage::CrashWhileJoining(node)
             | Outage::PowerLoss(node)
@@ -43,9 +48,15 @@ impl Rule for Timeouts {
         self.has_acted = has_acted;
         let (took, cause) = (facts.since(began), outage.describe());
         if has_acted && took < *expected.start() {
-            return Err(format!("{what} was early after {cause} [{took:?}, expected {expected:?}]"));
+            return Err(format!(
+                "{what} was early after {cause} [{took:?}, expected {expected:?}]"
+            ));
         }
-        if !has_acted && took > *expected.end() { Err(format!("{what} is late after {cause} [expected {expected:?}]")) } else { Ok(()) }
+        if !has_acted && took > *expected.end() {
+            Err(format!("{what} is late after {cause} [expected {expected:?}]"))
+        } else {
+            Ok(())
+        }
     }
 
     fn is_pending(&self, _: Facts<'_>) -> bool {
@@ -53,14 +64,20 @@ impl Rule for Timeouts {
     }
 }
 
-fn fencing_time(facts: Facts<'_>, outage: Outage, was_controller: bool) -> RangeInclusive<Duration> {
+fn fencing_time(
+    facts: Facts<'_>,
+    outage: Outage,
+    was_controller: bool,
+) -> RangeInclusive<Duration> {
     let bounds = facts.bounds;
     let late = 2 * bounds.slack + if was_controller { bounds.election } else { Duration::ZERO };
     match outage {
         Outage::Crash(_) => Duration::ZERO..=CRASH_NOTICED + late,
-        // The last heartbeat may be an interval old. A new controller knows sooner that its predecessor is gone.
+        // The last heartbeat may be an interval old. A new controller knows sooner that its
+        // predecessor is gone.
         Outage::Pause(_) | Outage::Isolation(_) if !was_controller => {
-            bounds.session.mul_f64(0.7).saturating_sub(bounds.slack)..=bounds.session.mul_f64(1.06) + late
+            bounds.session.mul_f64(0.7).saturating_sub(bounds.slack)
+                ..=bounds.session.mul_f64(1.06) + late
         }
         Outage::CrashWhileJoining(_)
         | Outage::PowerLoss(_)
@@ -74,7 +91,8 @@ fn fencing_time(facts: Facts<'_>, outage: Outage, was_controller: bool) -> Range
 
 /// The follower's last fetch may be as old as it waits for data.
 fn shrink_time(facts: Facts<'_>) -> RangeInclusive<Duration> {
-    facts.bounds.lag.mul_f64(0.94).saturating_sub(Duration::from_millis(500) + facts.bounds.slack)..=facts.bounds.isr_shrink()
+    facts.bounds.lag.mul_f64(0.94).saturating_sub(Duration::from_millis(500) + facts.bounds.slack)
+        ..=facts.bounds.isr_shrink()
 }
 
 /// Two fetches must time out.
@@ -88,6 +106,11 @@ fn leader(facts: Facts<'_>) -> Option<u32> {
 
 /// Whether both are in the ISR of the partition that a canary writes with acks=all.
 fn are_in_sync(facts: Facts<'_>, leader: u32, follower: u32) -> bool {
-    let state = facts.image.topic(canary::TOPIC).and_then(|topic| topic.partitions.get(&PartitionIndex(0)));
-    state.is_some_and(|state| [leader, follower].iter().all(|node| state.isr.iter().any(|member| node_of(*member) == *node)))
+    let state =
+        facts.image.topic(canary::TOPIC).and_then(|topic| topic.partitions.get(&PartitionIndex(0)));
+    state.is_some_and(|state| {
+        [leader, follower]
+            .iter()
+            .all(|node| state.isr.iter().any(|member| node_of(*member) == *node))
+    })
 }

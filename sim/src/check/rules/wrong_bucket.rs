@@ -1,4 +1,5 @@
-//! A broker whose last listing has shown another bucket, or another writer, starts no write and no deletion.
+//! A broker whose last listing has shown another bucket, or another writer, starts no write and no
+//! deletion.
 
 use klamm_core::broker::{Effect, Input, View};
 use klamm_log::remote::{Generation, RemoteOp, RemoteReply};
@@ -35,10 +36,18 @@ impl WrongBucket {
     pub(super) fn on_effect(&mut self, effect: &Effect) -> Verdict {
         let Effect::Remote { ticket, op } = effect else { return Ok(()) };
         match op {
-            RemoteOp::List { dir } if !dir.contains('/') => drop(self.requests.insert(*ticket, self.next_generation)),
-            RemoteOp::Put { .. } | RemoteOp::Copy { .. } | RemoteOp::Delete { .. } | RemoteOp::DeleteAll { .. } => {
+            RemoteOp::List { dir } if !dir.contains('/') => {
+                drop(self.requests.insert(*ticket, self.next_generation))
+            }
+            RemoteOp::Put { .. }
+            | RemoteOp::Copy { .. }
+            | RemoteOp::Delete { .. }
+            | RemoteOp::DeleteAll { .. } => {
                 if let Some(newest) = self.wrong {
-                    return Err(format!("bucket: a broker changes a bucket that is not its own [its newest generation is {newest}]"));
+                    return Err(format!(
+                        "bucket: a broker changes a bucket that is not its own [its newest \
+                         generation is {newest}]"
+                    ));
                 }
             }
             RemoteOp::List { .. }

@@ -1,4 +1,5 @@
-//! The model of one log directory. It passes operations, results and changes of the disk to the logs and files that they concern.
+//! The model of one log directory. It passes operations, results and changes of the disk to the
+//! logs and files that they concern.
 
 use super::files::Files;
 use super::journal::Journal;
@@ -46,7 +47,13 @@ pub(super) struct Directory {
 
 impl Directory {
     pub(super) fn new(node: u32, findings: Findings) -> Self {
-        Self { node, logs: SortedMap::new(), files: Files::default(), journal: Journal::default(), findings: Some(findings) }
+        Self {
+            node,
+            logs: SortedMap::new(),
+            files: Files::default(),
+            journal: Journal::default(),
+            findings: Some(findings),
+        }
     }
 
     pub(super) fn history(&self, folder: &str) -> Option<History> {
@@ -59,14 +66,26 @@ impl Directory {
         for found in &found.logs {
             let mut log = Log::closed(0);
             let evidence = &mut Evidence { image, journal: &mut self.journal, folder: &found.name };
-            let verdict = found.state.iter().try_for_each(|recovered| log.open(evidence, recovered));
+            let verdict =
+                found.state.iter().try_for_each(|recovered| log.open(evidence, recovered));
             self.logs.insert(found.name.as_str().into(), log);
-            self.report(verdict.map_err(|what| format!("after the recovery of [{}], {what}", found.name)));
+            self.report(
+                verdict.map_err(|what| format!("after the recovery of [{}], {what}", found.name)),
+            );
         }
     }
 
-    #[expect(clippy::wildcard_enum_match_arm, reason = "the other operations concern only their log")]
-    pub(super) fn on_issued(&mut self, image: Image<'_>, path: Arc<str>, op: &StoreOp, at: u64) -> Issued {
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "the other operations concern only their log"
+    )]
+    pub(super) fn on_issued(
+        &mut self,
+        image: Image<'_>,
+        path: Arc<str>,
+        op: &StoreOp,
+        at: u64,
+    ) -> Issued {
         match op {
             StoreOp::Create { .. } => drop(self.logs.insert(Arc::clone(&path), Log::closed(at))),
             StoreOp::Delete { .. } => {
@@ -75,9 +94,13 @@ impl Directory {
             }
             StoreOp::Save { bytes, .. } => {
                 self.files.allow(&path, at, Some(bytes.clone()));
-                let starts = (&*path == STARTS_FILE).then(|| checkpoint::decode(&String::from_utf8_lossy(bytes)));
+                let starts = (&*path == STARTS_FILE)
+                    .then(|| checkpoint::decode(&String::from_utf8_lossy(bytes)));
                 for (folder, start) in starts.flatten().unwrap_or_default() {
-                    self.logs.get_mut(folder.as_str()).into_iter().for_each(|log| log.release_below(start));
+                    self.logs
+                        .get_mut(folder.as_str())
+                        .into_iter()
+                        .for_each(|log| log.release_below(start));
                 }
             }
             StoreOp::Remove { .. } => self.files.allow(&path, at, None),
@@ -87,15 +110,29 @@ impl Directory {
         Issued { path, op: op.clone(), at, log }
     }
 
-    pub(super) fn on_completed(&mut self, image: Image<'_>, Issued { path, op, at, log: before }: Issued, outcome: &Outcome, now: u64) {
+    pub(super) fn on_completed(
+        &mut self,
+        image: Image<'_>,
+        Issued { path, op, at, log: before }: Issued,
+        outcome: &Outcome,
+        now: u64,
+    ) {
         let verdict = match (op, outcome, self.logs.get_mut(&path), before) {
-            (StoreOp::Save { bytes, .. }, Ok(Stored::Done), ..) => self.files.on_saved(image, &path, at, &bytes),
-            (StoreOp::Delete { .. }, Ok(_), None, _) if image.durable_paths(&path).any(|path| image.durable_file(path).is_some()) => {
+            (StoreOp::Save { bytes, .. }, Ok(Stored::Done), ..) => {
+                self.files.on_saved(image, &path, at, &bytes)
+            }
+            (StoreOp::Delete { .. }, Ok(_), None, _)
+                if image.durable_paths(&path).any(|path| image.durable_file(path).is_some()) =>
+            {
                 Err("a power loss would bring the deleted log back".to_owned())
             }
-            (op, _, Some(log), Some(before)) => {
-                log.on_completed(&mut Evidence { image, journal: &mut self.journal, folder: &path }, op, before, outcome, now)
-            }
+            (op, _, Some(log), Some(before)) => log.on_completed(
+                &mut Evidence { image, journal: &mut self.journal, folder: &path },
+                op,
+                before,
+                outcome,
+                now,
+            ),
             _ => Ok(()),
         };
         self.report(verdict.map_err(|what| format!("after an operation on [{path}], {what}")));
@@ -104,22 +141,33 @@ impl Directory {
     fn check_change(&mut self, image: Image<'_>, path: &str, change: Change) -> Verdict {
         let journal = &mut self.journal;
         if journal.on_change(path, change) {
-            return self.logs.iter_mut().try_for_each(|(folder, log)| log.check_journaled(&mut Evidence { image, journal, folder }));
+            return self.logs.iter_mut().try_for_each(|(folder, log)| {
+                log.check_journaled(&mut Evidence { image, journal, folder })
+            });
         }
         // A corrupt durable bound makes the start unclean.
-        if path == EPOCH_FILE && change == Change::Removed && image.file(BOUNDS_FILE).is_some_and(Inode::is_corrupted) {
+        if path == EPOCH_FILE
+            && change == Change::Removed
+            && image.file(BOUNDS_FILE).is_some_and(Inode::is_corrupted)
+        {
             self.files.forget(path);
         }
         self.files.on_change(image, path, change)?;
         let (folder, name) = path.split_once('/').unwrap_or((path, ""));
-        self.logs.get_mut(folder).map_or(Ok(()), |log| log.on_change(&mut Evidence { image, journal, folder }, name, change))
+        self.logs.get_mut(folder).map_or(Ok(()), |log| {
+            log.on_change(&mut Evidence { image, journal, folder }, name, change)
+        })
     }
 
     fn report(&mut self, verdict: Verdict) {
         if let Err(what) = verdict
             && let Some(findings) = self.findings.take()
         {
-            findings.0.lock().expect("nothing panics holding it").push(format!("store: node {}: {what}", self.node));
+            findings
+                .0
+                .lock()
+                .expect("nothing panics holding it")
+                .push(format!("store: node {}: {what}", self.node));
         }
     }
 }

@@ -7,7 +7,8 @@ use klamm_metadata::invariant::Verdict;
 use klamm_protocol::collections::SortedMap;
 use std::collections::BTreeMap;
 
-/// The store rewrites and removes these when their log changes, so they are checked only when they are saved or replaced.
+/// The store rewrites and removes these when their log changes, so they are checked only when they
+/// are saved or replaced.
 const DERIVED: [&str; 3] = [".snapshot", ".txnindex", "leader-epoch-checkpoint"];
 /// Recovery does not depend on the content of a file that is renamed to one of these.
 const IGNORED_SUFFIXES: [&str; 4] = [".anew", ".corrupt", ".deleted", ".unread.wal"];
@@ -24,8 +25,19 @@ struct Versions {
 
 impl Files {
     pub(super) fn recovered(image: Image<'_>, saved: &BTreeMap<String, Bytes>) -> Self {
-        let found = saved.iter().filter(|(path, bytes)| !is_derived(path) && holds(image.file(path), Some(bytes)));
-        Self(found.map(|(path, bytes)| (path.clone(), Versions { allowed: vec![(0, Some(bytes.clone()))], is_promised: true })).collect())
+        let found = saved
+            .iter()
+            .filter(|(path, bytes)| !is_derived(path) && holds(image.file(path), Some(bytes)));
+        Self(
+            found
+                .map(|(path, bytes)| {
+                    (
+                        path.clone(),
+                        Versions { allowed: vec![(0, Some(bytes.clone()))], is_promised: true },
+                    )
+                })
+                .collect(),
+        )
     }
 
     pub(super) fn allow(&mut self, path: &str, at: u64, content: Option<Bytes>) {
@@ -42,14 +54,23 @@ impl Files {
         self.0.retain(|path, _| path.split_once('/').is_none_or(|(of, _)| of != folder));
     }
 
-    pub(super) fn on_saved(&mut self, image: Image<'_>, path: &str, at: u64, content: &Bytes) -> Verdict {
+    pub(super) fn on_saved(
+        &mut self,
+        image: Image<'_>,
+        path: &str,
+        at: u64,
+        content: &Bytes,
+    ) -> Verdict {
         let is_durable = match self.0.get_mut(path) {
             Some(versions) => {
                 versions.allowed.retain(|(issued, _)| *issued >= at);
                 versions.is_promised = true;
                 versions.include(image.durable_file(path)) && versions.include(image.file(path))
             }
-            None => image.file(path).is_none_or(|file| file.bytes() != content) || holds(image.durable_file(path), Some(content)),
+            None => {
+                image.file(path).is_none_or(|file| file.bytes() != content)
+                    || holds(image.durable_file(path), Some(content))
+            }
         };
         if is_durable { Ok(()) } else { Err("a power loss would lose the saved file".to_owned()) }
     }
@@ -61,7 +82,11 @@ impl Files {
         {
             return Err("a power loss could leave the name without its content".to_owned());
         }
-        if self.0.get(path).is_some_and(|versions| versions.is_promised && !versions.include(image.file(path))) {
+        if self
+            .0
+            .get(path)
+            .is_some_and(|versions| versions.is_promised && !versions.include(image.file(path)))
+        {
             return Err("a power loss could lose the saved file".to_owned());
         }
         Ok(())

@@ -1,4 +1,5 @@
-//! The journal entries that would survive any power loss. Each frame is read once; docs/adr/0014 has the format.
+//! The journal entries that would survive any power loss. Each frame is read once; docs/adr/0014
+//! has the format.
 
 use crate::world::disk::watch::{Change, Image};
 use bytes::{Buf as _, Bytes};
@@ -29,7 +30,10 @@ struct File {
 impl Journal {
     /// Returns whether entries may be gone.
     pub(super) fn on_change(&mut self, path: &str, change: Change) -> bool {
-        let Some((file, _)) = self.0.iter_mut().zip(JOURNAL_FILES).find(|(_, name)| *name == path) else { return false };
+        let Some((file, _)) = self.0.iter_mut().zip(JOURNAL_FILES).find(|(_, name)| *name == path)
+        else {
+            return false;
+        };
         if matches!(change, Change::Overwritten(from) if from >= file.position) {
             return false;
         }
@@ -38,12 +42,27 @@ impl Journal {
     }
 
     /// Whether a replay would write the batch to this place.
-    pub(super) fn restores(&mut self, image: Image<'_>, folder: &str, place: Place, batch: &Batch) -> bool {
+    pub(super) fn restores(
+        &mut self,
+        image: Image<'_>,
+        folder: &str,
+        place: Place,
+        batch: &Batch,
+    ) -> bool {
         let restores = |journal: &Self| {
-            journal.entries(folder).filter_map(|entries| entries.range(..=place).next_back()).any(|((segment, position), data)| {
-                let rest = place.1.checked_sub(*position).and_then(|skipped| data.get(skipped..)).filter(|_| *segment == place.0);
-                rest.and_then(|rest| batch.pieces().try_fold(rest, |rest, piece| rest.strip_prefix(&piece[..]))).is_some()
-            })
+            journal.entries(folder).filter_map(|entries| entries.range(..=place).next_back()).any(
+                |((segment, position), data)| {
+                    let rest = place
+                        .1
+                        .checked_sub(*position)
+                        .and_then(|skipped| data.get(skipped..))
+                        .filter(|_| *segment == place.0);
+                    rest.and_then(|rest| {
+                        batch.pieces().try_fold(rest, |rest, piece| rest.strip_prefix(&piece[..]))
+                    })
+                    .is_some()
+                },
+            )
         };
         restores(self) || restores(self.read(image))
     }
@@ -51,7 +70,9 @@ impl Journal {
     /// Whether a replay would write anything at or after this place.
     pub(super) fn extends(&mut self, image: Image<'_>, folder: &str, end: Place) -> bool {
         let mut last = self.read(image).entries(folder).filter_map(SortedMap::last_key_value);
-        last.any(|((segment, position), data)| (*segment, position.saturating_add(data.len())) > end)
+        last.any(|((segment, position), data)| {
+            (*segment, position.saturating_add(data.len())) > end
+        })
     }
 
     fn entries(&self, folder: &str) -> impl Iterator<Item = &SortedMap<Place, Bytes>> {
@@ -74,7 +95,9 @@ impl File {
         let (version, generation) = (header.get_u8(), header.get_u64());
         let range = self.position..self.position + HEADER_BYTES + header.get_u32() as usize;
         let is_next = version == VERSION && self.generation.is_none_or(|first| first == generation);
-        let frame = synced.get(range.clone()).filter(|frame| is_next && visible.get(range) == Some(frame))?;
+        let frame = synced
+            .get(range.clone())
+            .filter(|frame| is_next && visible.get(range) == Some(frame))?;
         (self.position, self.generation) = (self.position + frame.len(), Some(generation));
         let mut body = Bytes::copy_from_slice(&frame[HEADER_BYTES..]);
         while let Some((folder, place, data)) = next_entry(&mut body) {
@@ -88,5 +111,6 @@ fn next_entry(body: &mut Bytes) -> Option<(Bytes, Place, Bytes)> {
     let folder_len = usize::from(body.try_get_u16().ok()?);
     let place = (Offset(body.try_get_i64().ok()?), body.try_get_u64().ok()? as usize);
     let data_len = body.try_get_u32().ok()? as usize;
-    (folder_len + data_len <= body.len()).then(|| (body.split_to(folder_len), place, body.split_to(data_len)))
+    (folder_len + data_len <= body.len())
+        .then(|| (body.split_to(folder_len), place, body.split_to(data_len)))
 }

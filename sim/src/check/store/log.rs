@@ -1,6 +1,7 @@
 //! The model of one log: the segments that its operations must have produced.
 //!
-//! A promise ends when an operation is issued, and begins when one completes. So a late result never causes a false alarm.
+//! A promise ends when an operation is issued, and begins when one completes. So a late result
+//! never causes a false alarm.
 
 use super::segment::{COMPACTION_FILE, Evidence, Segment};
 use crate::check::derived;
@@ -24,7 +25,8 @@ pub(super) struct Log {
     segments: SortedMap<Offset, Segment>,
     /// Segments that end at or below this offset may be deleted.
     start: Offset,
-    /// When the last `Create`, `Truncate`, `Restart` or `Reopen` was issued. The results of earlier operations are obsolete.
+    /// When the last `Create`, `Truncate`, `Restart` or `Reopen` was issued. The results of earlier
+    /// operations are obsolete.
     reset_at: u64,
     /// Until that operation succeeds: the offset above which it may remove batches.
     resetting: Option<Offset>,
@@ -63,17 +65,27 @@ impl Log {
         self.resetting.is_none().then_some(self.history)
     }
 
-    #[expect(clippy::wildcard_enum_match_arm, reason = "the other operations count when they complete")]
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "the other operations count when they complete"
+    )]
     pub(super) fn on_issued(&mut self, image: Image<'_>, op: &StoreOp, at: u64) -> Before {
         match op {
             StoreOp::Append { batches, .. } => {
-                self.accepted = self.accepted.max(batches.last().map(|batch| batch.header().next_offset()));
+                self.accepted =
+                    self.accepted.max(batches.last().map(|batch| batch.header().next_offset()));
                 self.history.first_append.get_or_insert(at);
             }
             StoreOp::Truncate { to, .. } => self.reset(at, *to),
             StoreOp::Restart { at: offset, .. } => {
-                let above = self.segments.iter().filter(|(_, segment)| segment.is_promised_above(self.start.max(*offset)));
-                self.replaced = above.map(|(base, _)| *base).filter(|base| base >= offset && self.history.compacted_until < at).collect();
+                let above = self
+                    .segments
+                    .iter()
+                    .filter(|(_, segment)| segment.is_promised_above(self.start.max(*offset)));
+                self.replaced = above
+                    .map(|(base, _)| *base)
+                    .filter(|base| base >= offset && self.history.compacted_until < at)
+                    .collect();
                 self.reset(at, Offset::UNKNOWN);
             }
             StoreOp::Reopen { .. } => self.reset(at, UNBOUNDED),
@@ -81,7 +93,11 @@ impl Log {
             StoreOp::Clean { .. } => self.history.compacted_until = u64::MAX,
             _ => {}
         }
-        let written = self.segments.last_key_value().filter(|_| self.resetting.is_none()).map(|(_, active)| active.end());
+        let written = self
+            .segments
+            .last_key_value()
+            .filter(|_| self.resetting.is_none())
+            .map(|(_, active)| active.end());
         Before { at, accepted: self.accepted, written, corruptions: image.corruptions() }
     }
 
@@ -89,7 +105,8 @@ impl Log {
         let end = self.resetting.map_or(end, |earlier| earlier.min(end));
         self.segments.retain(|_, segment| segment.end() > self.start);
         self.segments.values_mut().for_each(|segment| segment.truncate(end));
-        (self.start, self.reset_at, self.resetting, self.accepted) = (self.start.min(end), at, Some(end), None);
+        (self.start, self.reset_at, self.resetting, self.accepted) =
+            (self.start.min(end), at, Some(end), None);
     }
 
     pub(super) fn release_below(&mut self, start: Offset) {
@@ -117,19 +134,30 @@ impl Log {
             (_, Ok(Stored::Reopened(recovered))) => return self.open(evidence, recovered),
             _ if self.resetting.is_some() => {}
             (StoreOp::Append { batches, .. }, Ok(_)) => {
-                self.segments.values_mut().next_back().expect("an open log has a segment").append(batches);
+                self.segments
+                    .values_mut()
+                    .next_back()
+                    .expect("an open log has a segment")
+                    .append(batches);
             }
-            (StoreOp::Roll { at, .. }, Ok(_)) => _ = self.segments.entry(at).or_insert_with(|| Segment::empty(evidence.folder, at)),
+            (StoreOp::Roll { at, .. }, Ok(_)) => {
+                _ = self.segments.entry(at).or_insert_with(|| Segment::empty(evidence.folder, at))
+            }
             (_, Ok(Stored::Synced { end })) => {
                 if let Some(accepted) = before.accepted.filter(|accepted| accepted > end) {
-                    return Err(format!("a sync ends at offset {end}, but the appends before it end at {accepted}"));
+                    return Err(format!(
+                        "a sync ends at offset {end}, but the appends before it end at {accepted}"
+                    ));
                 }
                 return self.promise(evidence, *end);
             }
-            (StoreOp::Load { from, until, .. } | StoreOp::Locate { from, until, .. }, Ok(result))
-                if !self.is_right_read(evidence.image, from..until, before, result) =>
-            {
-                return Err(format!("a read from offset {from} did not return the batches that were written there"));
+            (
+                StoreOp::Load { from, until, .. } | StoreOp::Locate { from, until, .. },
+                Ok(result),
+            ) if !self.is_right_read(evidence.image, from..until, before, result) => {
+                return Err(format!(
+                    "a read from offset {from} did not return the batches that were written there"
+                ));
             }
             _ => {}
         }
@@ -140,93 +168,179 @@ impl Log {
         let Evidence { image, folder, .. } = *evidence;
         let is_kept = |base: &Offset| {
             let stem = format!("{folder}/{:020}.", base.0);
-            image.durable_paths(folder).any(|path| path.starts_with(&stem) && path.ends_with(".replaced.deleted"))
+            image
+                .durable_paths(folder)
+                .any(|path| path.starts_with(&stem) && path.ends_with(".replaced.deleted"))
         };
-        let lost = std::mem::take(&mut self.replaced).into_iter().find(|base| folder != METADATA_FOLDER && !is_kept(base));
-        lost.map_or(Ok(()), |base| Err(format!("segment {base} was deleted before the log has replicated its offsets again")))
+        let lost = std::mem::take(&mut self.replaced)
+            .into_iter()
+            .find(|base| folder != METADATA_FOLDER && !is_kept(base));
+        lost.map_or(Ok(()), |base| {
+            Err(format!(
+                "segment {base} was deleted before the log has replicated its offsets again"
+            ))
+        })
     }
 
-    /// The store reports the log as it is on disk. All of it must be durable, and nothing after its end may come back.
+    /// The store reports the log as it is on disk. All of it must be durable, and nothing after its
+    /// end may come back.
     pub(super) fn open(&mut self, evidence: &mut Evidence<'_>, recovered: &Recovered) -> Verdict {
         let Evidence { image, folder, .. } = *evidence;
-        self.segments = recovered.segments.iter().map(|it| (it.base, Segment::read(evidence, it.base, None, it.bytes as usize))).collect();
+        self.segments = recovered
+            .segments
+            .iter()
+            .map(|it| (it.base, Segment::read(evidence, it.base, None, it.bytes as usize)))
+            .collect();
         let (base, active) = self.segments.last_key_value().ok_or("the log has no segment")?;
         let is_later_segment = |path: &str| path.ends_with(".log") && path > active.path();
-        let file = image.durable_file(active.path()).ok_or("a power loss would lose the active segment")?;
+        let file = image
+            .durable_file(active.path())
+            .ok_or("a power loss would lose the active segment")?;
         if self.accepted.is_none()
             && (file.synced_bytes().len() > active.bytes()
                 || image.durable_paths(folder).any(is_later_segment)
                 || evidence.journal.extends(image, folder, (*base, active.bytes())))
         {
-            return Err(format!("a power loss would bring back data after the end of the log, offset {}", recovered.end));
+            return Err(format!(
+                "a power loss would bring back data after the end of the log, offset {}",
+                recovered.end
+            ));
         }
-        if !self.segments.values().any(|segment| segment.file(image).is_some_and(Inode::is_corrupted)) {
-            let batches: Vec<&Batch> = self.segments.values().flat_map(|it| it.batches_from(Offset::ZERO)).map(|(_, it)| it).collect();
+        if !self
+            .segments
+            .values()
+            .any(|segment| segment.file(image).is_some_and(Inode::is_corrupted))
+        {
+            let batches: Vec<&Batch> = self
+                .segments
+                .values()
+                .flat_map(|it| it.batches_from(Offset::ZERO))
+                .map(|(_, it)| it)
+                .collect();
             derived::check_recovered(recovered, &batches)?;
         }
-        (self.start, self.resetting, self.history.synced) = (self.start.max(recovered.start), None, Offset::ZERO);
+        (self.start, self.resetting, self.history.synced) =
+            (self.start.max(recovered.start), None, Offset::ZERO);
         self.promise(evidence, recovered.end)
     }
 
     fn promise(&mut self, evidence: &mut Evidence<'_>, end: Offset) -> Verdict {
         let from = std::mem::replace(&mut self.history.synced, end).max(self.start);
-        self.segments.values_mut().rev().take_while(|segment| segment.end() > from).try_for_each(|segment| segment.promise(evidence, end))
+        self.segments
+            .values_mut()
+            .rev()
+            .take_while(|segment| segment.end() > from)
+            .try_for_each(|segment| segment.promise(evidence, end))
     }
 
-    /// A corrupt header must fail a `Load`. A `Locate` may have read another sector, so its region is checked only on a disk without corruption.
+    /// A corrupt header must fail a `Load`. A `Locate` may have read another sector, so its region
+    /// is checked only on a disk without corruption.
     #[expect(clippy::wildcard_enum_match_arm, reason = "reads have no other results")]
-    fn is_right_read(&self, image: Image<'_>, offsets: Range<Offset>, before: Before, result: &Stored) -> bool {
-        let is_stable =
-            offsets.start >= self.start && self.history.compacted_until < before.at && image.corruptions() == before.corruptions;
+    fn is_right_read(
+        &self,
+        image: Image<'_>,
+        offsets: Range<Offset>,
+        before: Before,
+        result: &Stored,
+    ) -> bool {
+        let is_stable = offsets.start >= self.start
+            && self.history.compacted_until < before.at
+            && image.corruptions() == before.corruptions;
         let Some(written) = before.written.filter(|_| is_stable) else { return true };
-        let first = self.segments.range(..=offsets.start).next_back().map_or(offsets.start, |(base, _)| *base);
-        let mut rests = self.segments.range(first..).map(|(base, segment)| (*base, segment, segment.batches_from(offsets.start)));
+        let first = self
+            .segments
+            .range(..=offsets.start)
+            .next_back()
+            .map_or(offsets.start, |(base, _)| *base);
+        let mut rests = self
+            .segments
+            .range(first..)
+            .map(|(base, segment)| (*base, segment, segment.batches_from(offsets.start)));
         let Some((base, segment, batches)) = rests.find(|(.., rest)| !rest.is_empty()) else {
-            return matches!(result, Stored::Located(None)) || *result == Stored::Loaded(Vec::new());
+            return matches!(result, Stored::Located(None))
+                || *result == Stored::Loaded(Vec::new());
         };
-        let due = batches.iter().map(|(_, batch)| batch.header()).take_while(|header| header.next_offset() <= offsets.end);
+        let due = batches
+            .iter()
+            .map(|(_, batch)| batch.header())
+            .take_while(|header| header.next_offset() <= offsets.end);
         let (position, header) = (batches[0].0 as u64, batches[0].1.header());
-        let may_be_empty = header.next_offset() > offsets.end.min(written) || before.corruptions > 0;
+        let may_be_empty =
+            header.next_offset() > offsets.end.min(written) || before.corruptions > 0;
         match result {
             Stored::Loaded(loaded) if loaded.is_empty() => may_be_empty,
             Stored::Loaded(loaded) => {
-                loaded.iter().map(Batch::header).eq(due.take(loaded.len())) || segment.file(image).is_some_and(Inode::is_misdirected)
+                loaded.iter().map(Batch::header).eq(due.take(loaded.len()))
+                    || segment.file(image).is_some_and(Inode::is_misdirected)
             }
             Stored::Located(None) => may_be_empty,
             Stored::Located(Some(Located { region, first, next })) => {
-                let len = due.take_while(|header| header.base_offset < *next).map(|header| header.bytes).sum();
-                (region.segment, region.position, region.len, *first) == (base, position, len, header.base_offset) || before.corruptions > 0
+                let len = due
+                    .take_while(|header| header.base_offset < *next)
+                    .map(|header| header.bytes)
+                    .sum();
+                (region.segment, region.position, region.len, *first)
+                    == (base, position, len, header.base_offset)
+                    || before.corruptions > 0
             }
             _ => false,
         }
     }
 
     /// A file in the log's folder has changed, or the folder itself if `name` is empty.
-    pub(super) fn on_change(&mut self, evidence: &mut Evidence<'_>, name: &str, change: Change) -> Verdict {
+    pub(super) fn on_change(
+        &mut self,
+        evidence: &mut Evidence<'_>,
+        name: &str,
+        change: Change,
+    ) -> Verdict {
         if name.is_empty() {
             return self.retained().try_for_each(|segment| segment.on_changed(evidence, 0));
         }
         if name == COMPACTION_FILE {
             return self.check_journaled(evidence);
         }
-        let Some((Ok(base), kind)) = name.split_once('.').map(|(stem, kind)| (stem.parse().map(Offset), kind)) else { return Ok(()) };
+        let Some((Ok(base), kind)) =
+            name.split_once('.').map(|(stem, kind)| (stem.parse().map(Offset), kind))
+        else {
+            return Ok(());
+        };
         let swap_end = kind.strip_suffix(".swap").and_then(|end| end.parse().ok());
         if let Some(end) = swap_end.filter(|_| change == Change::Replaced) {
             return self.on_swap(evidence, name, base..Offset(end));
         }
         let from = if let Change::Overwritten(from) = change { from } else { 0 };
-        let segment = self.segments.get_mut(&base).filter(|segment| (kind == "log" || swap_end.is_some()) && segment.end() > self.start);
-        // A power loss can take the unsynced batches above the log start offset. Recovery then deletes the rest.
-        let segment = segment.filter(|segment| change != Change::Removed || segment.is_promised_above(self.start));
+        let segment = self
+            .segments
+            .get_mut(&base)
+            .filter(|segment| (kind == "log" || swap_end.is_some()) && segment.end() > self.start);
+        // A power loss can take the unsynced batches above the log start offset. Recovery then
+        // deletes the rest.
+        let segment = segment
+            .filter(|segment| change != Change::Removed || segment.is_promised_above(self.start));
         segment.map_or(Ok(()), |segment| segment.on_changed(evidence, from))
     }
 
-    /// A compacted segment takes over the promises of those that it replaces. `check::compacted` judges which records it has.
-    fn on_swap(&mut self, evidence: &mut Evidence<'_>, name: &str, offsets: Range<Offset>) -> Verdict {
+    /// A compacted segment takes over the promises of those that it replaces. `check::compacted`
+    /// judges which records it has.
+    fn on_swap(
+        &mut self,
+        evidence: &mut Evidence<'_>,
+        name: &str,
+        offsets: Range<Offset>,
+    ) -> Verdict {
         if evidence.compacted_below().is_some_and(|below| below < offsets.end) {
-            return Err(format!("recovery would take its gaps for corruption, because {COMPACTION_FILE} does not cover it"));
+            return Err(format!(
+                "recovery would take its gaps for corruption, because {COMPACTION_FILE} does not \
+                 cover it"
+            ));
         }
-        let mut segment = Segment::read(evidence, offsets.start, Some([evidence.folder, name].join("/")), usize::MAX);
+        let mut segment = Segment::read(
+            evidence,
+            offsets.start,
+            Some([evidence.folder, name].join("/")),
+            usize::MAX,
+        );
         segment.truncate(self.resetting.unwrap_or(UNBOUNDED));
         self.segments.retain(|base, _| !offsets.contains(base));
         self.segments.entry(offsets.start).or_insert(segment).promise(evidence, UNBOUNDED)

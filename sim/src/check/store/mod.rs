@@ -1,8 +1,10 @@
-//! Checks each result of a node's store against a model, and against what a power loss would leave of the disk at that moment.
+//! Checks each result of a node's store against a model, and against what a power loss would leave
+//! of the disk at that moment.
 //!
-//! What the store has reported durable is a *promise*. It is checked when it is made, and again at each change of the disk that could break it, also
-//! during recovery. Only an operation that deletes or replaces the data ends it. The model depends on the contract in `klamm_log::store` and on the
-//! file formats, and shares no code with the store.
+//! What the store has reported durable is a *promise*. It is checked when it is made, and again at
+//! each change of the disk that could break it, also during recovery. Only an operation that
+//! deletes or replaces the data ends it. The model depends on the contract in `klamm_log::store`
+//! and on the file formats, and shares no code with the store.
 
 mod directory;
 mod files;
@@ -42,7 +44,8 @@ struct Store {
 }
 
 impl Oracle {
-    /// A node's store has opened. Only runs that follow a plan are checked, since others may edit any file.
+    /// A node's store has opened. Only runs that follow a plan are checked, since others may edit
+    /// any file.
     pub(crate) fn on_recovered(&mut self, node: u32, disks: &[Disk], recovered: &RecoveredNode) {
         if self.rules.is_some() {
             self.stores.on_recovered(node, disks, recovered);
@@ -50,7 +53,13 @@ impl Oracle {
     }
 
     /// A node's broker is about to get the result of an operation.
-    pub(crate) fn on_store_result(&mut self, node: u32, disks: &[Disk], ticket: Ticket, outcome: &Outcome) {
+    pub(crate) fn on_store_result(
+        &mut self,
+        node: u32,
+        disks: &[Disk],
+        ticket: Ticket,
+        outcome: &Outcome,
+    ) {
         self.stores.on_completed(node, ticket, outcome);
         self.see_creation(node, ticket, outcome.is_ok(), disks);
         self.see_copy(node, ticket, outcome.is_ok(), disks);
@@ -61,10 +70,14 @@ impl Stores {
     fn on_recovered(&mut self, node: u32, disks: &[Disk], recovered: &RecoveredNode) {
         let mut store = Store::default();
         for found in &recovered.dirs {
-            let dir = Watched::new(&disks[usize::from(found.dir.0)], || Directory::new(node, self.findings.clone()));
+            let dir = Watched::new(&disks[usize::from(found.dir.0)], || {
+                Directory::new(node, self.findings.clone())
+            });
             dir.with(|dir, image| dir.on_recovered(image, found));
             store.dirs.insert(found.dir, dir);
-            store.logs.extend(found.logs.iter().map(|log| (log.log, (found.dir, log.name.as_str().into()))));
+            store.logs.extend(
+                found.logs.iter().map(|log| (log.log, (found.dir, log.name.as_str().into()))),
+            );
         }
         self.nodes.insert(node, store);
     }
@@ -84,21 +97,37 @@ impl Stores {
         store.dirs[&id].with(|dir, image| dir.on_completed(image, issued, outcome, store.clock));
     }
 
-    /// The log start offset that a power loss would leave in the checkpoint, unless the store is not checked.
+    /// The log start offset that a power loss would leave in the checkpoint, unless the store is
+    /// not checked.
     pub(super) fn durable_start(&self, node: u32, dir: DirId, folder: &str) -> Option<Offset> {
-        let saved = |image: Image<'_>| checkpoint::decode(&String::from_utf8_lossy(image.durable_file(STARTS_FILE)?.synced_bytes()));
+        let saved = |image: Image<'_>| {
+            checkpoint::decode(&String::from_utf8_lossy(
+                image.durable_file(STARTS_FILE)?.synced_bytes(),
+            ))
+        };
         let starts = self.nodes.get(&node)?.dirs.get(&dir)?.with(|_, image| saved(image));
         Some(starts.and_then(|starts| starts.get(folder).copied()).unwrap_or_default())
     }
 
     /// A log that ends at `end` is about to be replaced by its copy in another directory.
-    pub(super) fn check_copy(&self, node: u32, folder: &str, dirs: [DirId; 2], end: Offset) -> Verdict {
-        let history = |dir| self.nodes.get(&node)?.dirs.get(&dir)?.with(|dir, _| dir.history(folder));
+    pub(super) fn check_copy(
+        &self,
+        node: u32,
+        folder: &str,
+        dirs: [DirId; 2],
+        end: Offset,
+    ) -> Verdict {
+        let history =
+            |dir| self.nodes.get(&node)?.dirs.get(&dir)?.with(|dir, _| dir.history(folder));
         let [Some(source), Some(copy)] = dirs.map(history) else { return Ok(()) };
         if copy.synced < end {
-            return Err(format!("is synced up to offset {}, but the log ends at {end}", copy.synced));
+            return Err(format!(
+                "is synced up to offset {}, but the log ends at {end}",
+                copy.synced
+            ));
         }
-        // It could have a record from before the compaction, and lack its tombstone or transaction marker (docs/adr/0007).
+        // It could have a record from before the compaction, and lack its tombstone or transaction
+        // marker (docs/adr/0007).
         if copy.first_append.is_some_and(|began| began <= source.compacted_until) {
             return Err("was made while its source was being compacted".to_owned());
         }
@@ -120,7 +149,9 @@ impl Store {
                 self.logs.get(log).cloned()
             }
             StoreOp::Delete { log, .. } => self.logs.remove(log),
-            StoreOp::Save { dir, name, .. } | StoreOp::Remove { dir, name } => Some((*dir, name.as_str().into())),
+            StoreOp::Save { dir, name, .. } | StoreOp::Remove { dir, name } => {
+                Some((*dir, name.as_str().into()))
+            }
             StoreOp::Append { log, .. }
             | StoreOp::Roll { log, .. }
             | StoreOp::Sync { log }

@@ -18,9 +18,12 @@ pub(super) struct Evidence<'a> {
 }
 
 impl Evidence<'_> {
-    /// The segments below this offset count as compacted: they may end early, and their journal entries are skipped. `None` if a fault hides it.
+    /// The segments below this offset count as compacted: they may end early, and their journal
+    /// entries are skipped. `None` if a fault hides it.
     pub(super) fn compacted_below(&self) -> Option<Offset> {
-        let Some(file) = self.image.file(&[self.folder, COMPACTION_FILE].join("/")) else { return Some(Offset::ZERO) };
+        let Some(file) = self.image.file(&[self.folder, COMPACTION_FILE].join("/")) else {
+            return Some(Offset::ZERO);
+        };
         let text = str::from_utf8(file.bytes()).ok().filter(|_| !file.is_corrupted())?;
         text.split_whitespace().nth(1)?.parse().ok().map(Offset)
     }
@@ -30,7 +33,8 @@ impl Evidence<'_> {
 pub(super) struct Segment {
     base: Offset,
     path: String,
-    /// The name under which compaction has committed it, and which it has until the old segments are gone.
+    /// The name under which compaction has committed it, and which it has until the old segments
+    /// are gone.
     swap_path: Option<String>,
     /// With their positions.
     batches: Vec<(usize, Batch)>,
@@ -42,11 +46,23 @@ pub(super) struct Segment {
 
 impl Segment {
     pub(super) fn empty(folder: &str, base: Offset) -> Self {
-        Self { base, path: format!("{folder}/{:020}.log", base.0), swap_path: None, batches: Vec::new(), promised: 0, flushed: 0 }
+        Self {
+            base,
+            path: format!("{folder}/{:020}.log", base.0),
+            swap_path: None,
+            batches: Vec::new(),
+            promised: 0,
+            flushed: 0,
+        }
     }
 
     /// Takes the valid batches in the first `len` bytes of the file, with bit rot undone.
-    pub(super) fn read(evidence: &Evidence<'_>, base: Offset, swap_path: Option<String>, len: usize) -> Self {
+    pub(super) fn read(
+        evidence: &Evidence<'_>,
+        base: Offset,
+        swap_path: Option<String>,
+        len: usize,
+    ) -> Self {
         let mut segment = Self { swap_path, ..Self::empty(evidence.folder, base) };
         let mut bytes = segment.file(evidence.image).map(Inode::written_bytes).unwrap_or_default();
         bytes.truncate(len);
@@ -89,24 +105,36 @@ impl Segment {
         (self.promised, self.flushed) = (self.promised.min(count), self.flushed.min(count));
     }
 
-    /// From now on, the batches below `end` must survive. The name of a swap need not be durable, since the old segments go after it.
+    /// From now on, the batches below `end` must survive. The name of a swap need not be durable,
+    /// since the old segments go after it.
     pub(super) fn promise(&mut self, evidence: &mut Evidence<'_>, end: Offset) -> Verdict {
         let before = self.promised;
         self.promised = before.max(self.count_below(end));
-        if before == 0 && self.promised > 0 && self.swap_path.is_none() && evidence.image.stable_file(&self.path).is_none() {
-            return Err(format!("a power loss would lose the name of a synced segment [{}]", self.path));
+        if before == 0
+            && self.promised > 0
+            && self.swap_path.is_none()
+            && evidence.image.stable_file(&self.path).is_none()
+        {
+            return Err(format!(
+                "a power loss would lose the name of a synced segment [{}]",
+                self.path
+            ));
         }
         self.check(evidence, before)
     }
 
     /// Whether a batch that ends above `offset` was synced.
     pub(super) fn is_promised_above(&self, offset: Offset) -> bool {
-        self.batches[..self.promised].last().is_some_and(|(_, batch)| batch.header().next_offset() > offset)
+        self.batches[..self.promised]
+            .last()
+            .is_some_and(|(_, batch)| batch.header().next_offset() > offset)
     }
 
     /// The file has changed from this position on.
     pub(super) fn on_changed(&mut self, evidence: &mut Evidence<'_>, from: usize) -> Verdict {
-        let first = self.batches.partition_point(|(position, batch)| position + batch.header().bytes as usize <= from);
+        let first = self
+            .batches
+            .partition_point(|(position, batch)| position + batch.header().bytes as usize <= from);
         self.flushed = self.flushed.min(first);
         self.check(evidence, first)
     }
@@ -120,16 +148,35 @@ impl Segment {
         if first >= self.promised {
             return Ok(());
         }
-        let file = self.file(evidence.image).ok_or_else(|| format!("a synced segment is missing [{}]", self.path))?;
+        let file = self
+            .file(evidence.image)
+            .ok_or_else(|| format!("a synced segment is missing [{}]", self.path))?;
         let mut is_replayed = None;
         for (index, (position, batch)) in (first..).zip(&self.batches[first..self.promised]) {
-            if batch.pieces().try_fold(*position, |at, piece| file.keeps(at, piece).then_some(at + piece.len())).is_some() {
+            if batch
+                .pieces()
+                .try_fold(*position, |at, piece| file.keeps(at, piece).then_some(at + piece.len()))
+                .is_some()
+            {
                 self.flushed += usize::from(self.flushed == index);
                 continue;
             }
-            let is_replayed = *is_replayed.get_or_insert_with(|| evidence.compacted_below().is_none_or(|below| below <= self.base));
-            if !is_replayed || !evidence.journal.restores(evidence.image, evidence.folder, (self.base, *position), batch) {
-                return Err(format!("a power loss could lose the synced batch at offset {} [{}]", batch.header().base_offset, self.path));
+            let is_replayed = *is_replayed.get_or_insert_with(|| {
+                evidence.compacted_below().is_none_or(|below| below <= self.base)
+            });
+            if !is_replayed
+                || !evidence.journal.restores(
+                    evidence.image,
+                    evidence.folder,
+                    (self.base, *position),
+                    batch,
+                )
+            {
+                return Err(format!(
+                    "a power loss could lose the synced batch at offset {} [{}]",
+                    batch.header().base_offset,
+                    self.path
+                ));
             }
         }
         Ok(())

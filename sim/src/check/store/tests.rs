@@ -13,6 +13,9 @@ fn a_missing_sync_is_found_without_any_fault() {
             Plan { faults: Vec::new(), ..Plan::general(1) }.run().violations
         };
         let found = std::thread::spawn(run).join().unwrap();
-        assert!(found.iter().any(|it| it.starts_with("store: ") && it.contains(violation)), "{mutant:?}: {found:?}");
+        assert!(
+            found.iter().any(|it| it.starts_with("store: ") && it.contains(violation)),
+            "{mutant:?}: {found:?}"
+        );
     }
 }

@@ -25,7 +25,9 @@ impl Mesh {
         let (client, conn) = (link.client, link.local);
         if let Some(node) = actor::node_of(client) {
             match &what {
-                BackToClient::Response { correlation, .. } => drop(link.awaited.remove(correlation)),
+                BackToClient::Response { correlation, .. } => {
+                    drop(link.awaited.remove(correlation))
+                }
                 BackToClient::Closed => drop(self.links.remove(id)),
                 BackToClient::Connected => {}
             }
@@ -90,12 +92,20 @@ impl Mesh {
         match effect {
             FromClient::Connect { conn, to } => self.connect(id, conn, &to),
             FromClient::Close { conn } => {
-                let Some(link) = self.guests.get_mut(&id).and_then(|guest| guest.links.remove(&conn)) else { return };
+                let Some(link) =
+                    self.guests.get_mut(&id).and_then(|guest| guest.links.remove(&conn))
+                else {
+                    return;
+                };
                 self.send_to_node(link, ToNode::Close);
             }
             FromClient::Send { conn, call, version, request, answered } => {
                 self.trace.note(now, id.0, "send", &*request);
-                let Some(link) = self.guests.get(&id).and_then(|guest| guest.links.get(&conn)).copied() else { return };
+                let Some(link) =
+                    self.guests.get(&id).and_then(|guest| guest.links.get(&conn)).copied()
+                else {
+                    return;
+                };
                 self.send(link, call, version, *request, answered);
             }
         }

@@ -1,4 +1,5 @@
-//! The clocks of a node, which may be wrong: the wall clock jumps, and both run too fast or too slow.
+//! The clocks of a node, which may be wrong: the wall clock jumps, and both run too fast or too
+//! slow.
 
 use klamm_protocol::time::{Instant, Now, Timestamp};
 
@@ -33,13 +34,18 @@ impl Clock {
     /// When, in the mesh's time, it reads `at` or more.
     pub(super) fn when(&self, at: u64) -> u64 {
         let ahead = u128::from(at.saturating_sub(self.read)) * u128::from(MILLION);
-        self.since.saturating_add(u64::try_from(ahead.div_ceil(u128::from(self.rate))).unwrap_or(u64::MAX))
+        self.since.saturating_add(
+            u64::try_from(ahead.div_ceil(u128::from(self.rate))).unwrap_or(u64::MAX),
+        )
     }
 
     /// What it shows.
     pub(super) fn now(&self, now: u64) -> Now {
         let at = self.at(now);
-        Now { at: Instant(at), wall: Timestamp(WALL_START_MS + (at / 1_000_000) as i64 + self.skew_ms) }
+        Now {
+            at: Instant(at),
+            wall: Timestamp(WALL_START_MS + (at / 1_000_000) as i64 + self.skew_ms),
+        }
     }
 
     /// The wall clock jumps.
@@ -49,7 +55,12 @@ impl Clock {
 
     /// From now on it counts so many millionths too much.
     pub(super) fn drift(&mut self, now: u64, millionths: i64) {
-        *self = Self { since: now, read: self.at(now), rate: MILLION.saturating_add_signed(millionths).max(1), skew_ms: self.skew_ms };
+        *self = Self {
+            since: now,
+            read: self.at(now),
+            rate: MILLION.saturating_add_signed(millionths).max(1),
+            skew_ms: self.skew_ms,
+        };
     }
 }
 
@@ -67,7 +78,10 @@ mod tests {
             for ahead in [0, 1, 7, 999, 1_000_003] {
                 let at = clock.at(now) + ahead;
                 let when = clock.when(at);
-                assert!(clock.at(when) >= at && (when == now || clock.at(when - 1) < at), "{at} at {when}");
+                assert!(
+                    clock.at(when) >= at && (when == now || clock.at(when - 1) < at),
+                    "{at} at {when}"
+                );
             }
             last = clock.at(now);
         }

@@ -1,4 +1,5 @@
-//! A bit flips in what a node has fetched: in a switch, or in the memory of either end. TCP's checksum misses one such packet in 65,536.
+//! A bit flips in what a node has fetched: in a switch, or in the memory of either end. TCP's
+//! checksum misses one such packet in 65,536.
 
 use super::Mesh;
 use klamm_protocol::Response;
@@ -24,7 +25,9 @@ impl Garble {
     /// Flips a bit of the answer; says whether it had one.
     fn inject(self, answer: &mut Response) -> bool {
         let is_piece = matches!(answer, Response::FetchSnapshot(_));
-        let Some(records) = held_by(answer).filter(|_| is_piece || !self.of_snapshots) else { return false };
+        let Some(records) = held_by(answer).filter(|_| is_piece || !self.of_snapshots) else {
+            return false;
+        };
         let mut bytes = records.bytes().expect("an answer that came in is in memory").to_vec();
         let pick = self.pick.rotate_right(self.answers) as u32 as usize;
         let at = if is_piece { pick % bytes.len() } else { in_batch(&bytes, pick) };
@@ -37,19 +40,33 @@ impl Garble {
 /// The first batches of an answer, or its piece of a snapshot.
 fn held_by(answer: &mut Response) -> Option<&mut Records> {
     if let Response::FetchSnapshot(fetch) = answer {
-        let mut pieces = fetch.topics.iter_mut().flat_map(|topic| &mut topic.partitions).map(|it| &mut it.unaligned_records);
+        let mut pieces = fetch
+            .topics
+            .iter_mut()
+            .flat_map(|topic| &mut topic.partitions)
+            .map(|it| &mut it.unaligned_records);
         return pieces.find(|piece| !piece.is_empty());
     }
     let Response::Fetch(fetch) = answer else { return None };
-    let mut all = fetch.responses.iter_mut().flat_map(|topic| &mut topic.partitions).filter_map(|it| it.records.as_mut());
+    let mut all = fetch
+        .responses
+        .iter_mut()
+        .flat_map(|topic| &mut topic.partitions)
+        .filter_map(|it| it.records.as_mut());
     all.find(|records| !records.is_empty())
 }
 
-/// A byte of the first batch that its checksum covers, or in one case of four the one that makes its epoch far too new.
+/// A byte of the first batch that its checksum covers, or in one case of four the one that makes
+/// its epoch far too new.
 fn in_batch(bytes: &[u8], pick: usize) -> usize {
-    let length = u32::from_be_bytes(bytes[LENGTH_AT..EPOCH_AT].try_into().expect("four bytes")) as usize;
+    let length =
+        u32::from_be_bytes(bytes[LENGTH_AT..EPOCH_AT].try_into().expect("four bytes")) as usize;
     let end = bytes.len().min(EPOCH_AT.saturating_add(length));
-    if pick.is_multiple_of(4) || end <= CRC_FROM { EPOCH_AT } else { CRC_FROM + pick / 4 % (end - CRC_FROM) }
+    if pick.is_multiple_of(4) || end <= CRC_FROM {
+        EPOCH_AT
+    } else {
+        CRC_FROM + pick / 4 % (end - CRC_FROM)
+    }
 }
 
 impl Mesh {
@@ -61,7 +78,9 @@ impl Mesh {
     /// An answer has come to a node.
     pub(in crate::cluster) fn look_for_garble(&mut self, id: u32, answer: &mut Response) {
         let host = self.hosts.get_mut(&id).expect("a node of this mesh");
-        if let Some(garble) = host.garble.filter(|garble| garble.answers > 0 && garble.inject(answer)) {
+        if let Some(garble) =
+            host.garble.filter(|garble| garble.answers > 0 && garble.inject(answer))
+        {
             host.garble = Some(Garble { answers: garble.answers - 1, ..garble });
             self.counts.garbled += 1;
             self.befell(id, "flipped a bit in a fetch response".to_owned());

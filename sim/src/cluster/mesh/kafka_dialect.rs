@@ -1,4 +1,5 @@
-//! Rewrites messages between nodes as Apache Kafka would send or read them. In some runs, no node can rely on what only klamm does.
+//! Rewrites messages between nodes as Apache Kafka would send or read them. In some runs, no node
+//! can rely on what only klamm does.
 
 use crate::plan::current::Plan;
 use klamm_core::broker::View;
@@ -19,7 +20,8 @@ const KAFKA_3_9: [(ApiKey, i16); 6] = [
     (ApiKey::WriteTxnMarkers, 1),
     (ApiKey::AddRaftVoter, 0),
 ];
-/// Added to the index of a marker's partition, so that its leader refuses it as one does whose metadata is late.
+/// Added to the index of a marker's partition, so that its leader refuses it as one does whose
+/// metadata is late.
 const UNKNOWN_PARTITION: i32 = 1 << 20;
 
 /// Which nodes of a run pass for Kafka, and of which release.
@@ -35,7 +37,11 @@ pub(crate) struct KafkaDialect {
 impl KafkaDialect {
     pub(crate) fn of(plan: &Plan) -> Option<Self> {
         let (seed, lacks_extensions) = (plan.seed, plan.has_kafka_without_extensions());
-        plan.has_kafka_dialect().then_some(Self { nodes: seed / 8 % 7 + 1, is_old: seed % 8 == 5, lacks_extensions })
+        plan.has_kafka_dialect().then_some(Self {
+            nodes: seed / 8 % 7 + 1,
+            is_old: seed % 8 == 5,
+            lacks_extensions,
+        })
     }
 
     /// Only the codec drops the fields that an older version does not have.
@@ -51,21 +57,40 @@ impl KafkaDialect {
         self.nodes >> (node % 3) & 1 == 1
     }
 
-    /// The version in which a driver sends the request to `node`, or the response that it gives in its place. `None` if the node would disconnect.
-    pub(in crate::cluster) fn negotiate(self, node: u32, request: &Request, version: i16) -> Option<Result<i16, Box<Response>>> {
-        // Reports of health and log ends look like pre-votes. The controller is klamm's and waits for them, whatever it passes for.
+    /// The version in which a driver sends the request to `node`, or the response that it gives in
+    /// its place. `None` if the node would disconnect.
+    pub(in crate::cluster) fn negotiate(
+        self,
+        node: u32,
+        request: &Request,
+        version: i16,
+    ) -> Option<Result<i16, Box<Response>>> {
+        // Reports of health and log ends look like pre-votes. The controller is klamm's and waits
+        // for them, whatever it passes for.
         let is_report = matches!(request, Request::Vote(vote) if vote.topics.iter().any(|topic| topic.topic_name != METADATA_TOPIC));
-        let newest = if self.is_old && self.is_kafka(node) && !is_report { &KAFKA_3_9[..] } else { &[] };
-        let lowered = PeerVersions::new(newest.iter().map(|(api, newest)| (api.number(), *newest))).lower(request, version);
-        let is_too_new = |version: &i16| newest.iter().any(|(api, newest)| *api == request.api() && version > newest);
+        let newest =
+            if self.is_old && self.is_kafka(node) && !is_report { &KAFKA_3_9[..] } else { &[] };
+        let lowered = PeerVersions::new(newest.iter().map(|(api, newest)| (api.number(), *newest)))
+            .lower(request, version);
+        let is_too_new = |version: &i16| {
+            newest.iter().any(|(api, newest)| *api == request.api() && version > newest)
+        };
         (!lowered.as_ref().is_ok_and(is_too_new)).then_some(lowered)
     }
 
-    pub(in crate::cluster) fn rewrite_request(self, (sender, call): (u32, CallId), image: &Image, request: &mut Request) {
-        // Kafka 3.9 does not have this feature, so it can join only a cluster that has turned it off.
-        let is_off = !image.features().is_empty() && !image.features().contains_key(TRANSACTION_FEATURE);
+    pub(in crate::cluster) fn rewrite_request(
+        self,
+        (sender, call): (u32, CallId),
+        image: &Image,
+        request: &mut Request,
+    ) {
+        // Kafka 3.9 does not have this feature, so it can join only a cluster that has turned it
+        // off.
+        let is_off =
+            !image.features().is_empty() && !image.features().contains_key(TRANSACTION_FEATURE);
         let is_announced = |name: &str| {
-            let is_unknown = name.starts_with("klamm.") || (name == TRANSACTION_FEATURE && self.is_old && is_off);
+            let is_unknown = name.starts_with("klamm.")
+                || (name == TRANSACTION_FEATURE && self.is_old && is_off);
             !(is_unknown && self.lacks_extensions && self.is_kafka(sender))
         };
         if let Request::BrokerRegistration(request) = request {
@@ -74,7 +99,11 @@ impl KafkaDialect {
             request.features.retain(|feature| is_announced(&feature.name));
         } else if let Request::WriteTxnMarkers(request) = request {
             let topics = request.markers.iter_mut().flat_map(|marker| &mut marker.topics);
-            if let Some(second) = topics.flat_map(|topic| &mut topic.partition_indexes).nth(1).filter(|_| call.0.is_multiple_of(4)) {
+            if let Some(second) = topics
+                .flat_map(|topic| &mut topic.partition_indexes)
+                .nth(1)
+                .filter(|_| call.0.is_multiple_of(4))
+            {
                 second.0 += UNKNOWN_PARTITION;
             }
         } else if let Request::Fetch(fetch) = request {
@@ -82,7 +111,9 @@ impl KafkaDialect {
                 fetch.klamm_clock = KlammClock::default();
             }
             // Kafka's quorum neither sets nor reads these limits.
-            for topic in fetch.topics.iter_mut().filter(|topic| topic.topic_id == View::METADATA.topic) {
+            for topic in
+                fetch.topics.iter_mut().filter(|topic| topic.topic_id == View::METADATA.topic)
+            {
                 fetch.min_bytes = 0;
                 topic.partitions.iter_mut().for_each(|partition| partition.partition_max_bytes = 0);
             }
@@ -98,7 +129,10 @@ pub(in crate::cluster) fn rewrite_response(response: &mut Response) {
             marker.topics.reverse();
             for topic in &mut marker.topics {
                 topic.partitions.reverse();
-                topic.partitions.iter_mut().for_each(|result| result.partition_index.0 %= UNKNOWN_PARTITION);
+                topic
+                    .partitions
+                    .iter_mut()
+                    .for_each(|result| result.partition_index.0 %= UNKNOWN_PARTITION);
             }
         }
     } else if let Response::AddPartitionsToTxn(response) = response {

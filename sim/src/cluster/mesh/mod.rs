@@ -1,5 +1,6 @@
-//! The mesh: nodes, clients and connections in one thread and in virtual time. Everything that happens is one event; the order is decided by
-//! time, then by the order in which events were made. All chance comes from named streams of the run's seed.
+//! The mesh: nodes, clients and connections in one thread and in virtual time. Everything that
+//! happens is one event; the order is decided by time, then by the order in which events were made.
+//! All chance comes from named streams of the run's seed.
 
 mod clients;
 mod clock;
@@ -100,7 +101,8 @@ struct Host {
     node: Node,
     /// Nothing reaches it before.
     paused_until: u64,
-    /// Its process is being torn down until then: it is still connected to, and closes without a word.
+    /// Its process is being torn down until then: it is still connected to, and closes without a
+    /// word.
     ajar_until: u64,
     clock: Clock,
     death: Option<Death>,
@@ -109,7 +111,8 @@ struct Host {
     /// Which of its addresses it has now, see [`Mesh::relocate`].
     home: u32,
     tick: Option<u64>,
-    /// It has told followers what it was not seen to know: it is looked at before it can go on to anything else, as to its end.
+    /// It has told followers what it was not seen to know: it is looked at before it can go on to
+    /// anything else, as to its end.
     has_told_news: bool,
     /// How often it was looked at.
     looks: u64,
@@ -119,7 +122,8 @@ struct Host {
     peers: Peers,
 }
 
-/// How a node is to die: with an operation of its disk, if its pace counts those, and at the latest when so many more effects have been carried out.
+/// How a node is to die: with an operation of its disk, if its pace counts those, and at the latest
+/// when so many more effects have been carried out.
 struct Death {
     effects: u64,
     /// Its machine loses power.
@@ -248,11 +252,16 @@ impl Mesh {
     }
 
     /// See [`Node::set_mistake`].
-    pub(crate) fn set_mistake(&mut self, id: u32, mistake: Option<crate::plan::current::Mistake>) -> bool {
+    pub(crate) fn set_mistake(
+        &mut self,
+        id: u32,
+        mistake: Option<crate::plan::current::Mistake>,
+    ) -> bool {
         self.hosts.get_mut(&id).expect("a node of this mesh").node.set_mistake(mistake)
     }
 
-    /// A node that is down gets the next address of `node-7.1`, `node-7.2`, …, and tells others of that one. Its name, `node-7`, always leads to it.
+    /// A node that is down gets the next address of `node-7.1`, `node-7.2`, …, and tells others of
+    /// that one. Its name, `node-7`, always leads to it.
     pub(crate) fn relocate(&mut self, id: u32) {
         let host = self.hosts.get_mut(&id).expect("a node of this mesh");
         assert!(host.node.is_down(), "a running node stays where it is");
@@ -274,7 +283,8 @@ impl Mesh {
 
     /// Adds a client, and ticks it at once.
     pub(crate) fn add_actor(&mut self, id: ClientId, actor: Box<dyn Actor>) {
-        self.guests.insert(id, Guest { actor, paused_until: 0, tick: None, links: SortedMap::new() });
+        self.guests
+            .insert(id, Guest { actor, paused_until: 0, tick: None, links: SortedMap::new() });
         let at = self.now();
         self.timeline.at(at, Event::ClientTick { client: id, at });
     }
@@ -332,7 +342,8 @@ impl Mesh {
             self.oracle.without_power(id);
         }
         self.trace.note(self.timeline.now(), id, "crash", &power);
-        self.hosts.get_mut(&id).expect("a node of this mesh").ajar_until = self.timeline.now() + self.net.ajar(id);
+        self.hosts.get_mut(&id).expect("a node of this mesh").ajar_until =
+            self.timeline.now() + self.net.ajar(id);
         self.end_links_of(id);
         self.end_calls_of(id, !power);
     }
@@ -346,7 +357,8 @@ impl Mesh {
         self.trace.note(self.timeline.now(), id, "power off", &());
     }
 
-    /// Crashes a node in the middle of what it does: after so many more effects, or operations of its disk.
+    /// Crashes a node in the middle of what it does: after so many more effects, or operations of
+    /// its disk.
     pub(crate) fn crash_after(&mut self, id: u32, after: u64, power: bool) {
         if self.chance.decide(Matter::Moment { node: id }, |rng| rng.random_range(0..=1)) == 1 {
             return self.crash_in_disk(id, after, power);
@@ -384,7 +396,9 @@ impl Mesh {
     /// Lets nothing reach a node before `until`.
     pub fn pause(&mut self, id: u32, until: u64) {
         let now = self.timeline.now();
-        self.recorder.keep(|recording| recording.band((now, until), (id, None), "paused", "receives no input".to_owned()));
+        self.recorder.keep(|recording| {
+            recording.band((now, until), (id, None), "paused", "receives no input".to_owned())
+        });
         self.hosts.get_mut(&id).expect("a node of this mesh").paused_until = until;
     }
 
@@ -439,7 +453,9 @@ impl Mesh {
             Event::ToNode { link } => self.arrive(link),
             Event::ToClient { link } => self.come_back(link),
             Event::Disk { node, life, number } => self.disk_done(node, life, number),
-            Event::Remote { node, life, ticket, pending } => self.remote_done(node, life, ticket, pending),
+            Event::Remote { node, life, ticket, pending } => {
+                self.remote_done(node, life, ticket, pending)
+            }
             Event::NodeTick { node, life } => self.node_tick(node, life),
             Event::ClientTick { client, at } => {
                 self.client_tick(client, at);

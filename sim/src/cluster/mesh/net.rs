@@ -81,7 +81,9 @@ impl Net {
             rng.random_range(least..=most) + if retransmitted { 200_000_000 } else { 0 }
         });
         let longer = match self.slow.get(&(from, to)) {
-            Some((until, by)) if *until > now => self.chance.decide(Matter::Slow { from, to }, |rng| rng.random_range(0..=*by)),
+            Some((until, by)) if *until > now => {
+                self.chance.decide(Matter::Slow { from, to }, |rng| rng.random_range(0..=*by))
+            }
             Some(_) | None => 0,
         };
         usual.saturating_add(longer)
@@ -94,7 +96,9 @@ impl Net {
 
     /// For how long, in ns, a process that dies is still connected to: half of them some ms.
     pub(in crate::cluster) fn ajar(&self, node: u32) -> u64 {
-        self.chance.decide(Matter::Door { node }, |rng| if rng.random_bool(0.5) { rng.random_range(0..20_000_000) } else { 0 })
+        self.chance.decide(Matter::Door { node }, |rng| {
+            if rng.random_bool(0.5) { rng.random_range(0..20_000_000) } else { 0 }
+        })
     }
 
     /// Whether a node refuses who wants to connect.
@@ -135,7 +139,12 @@ impl Mesh {
 
     /// Cuts a client from a node until then; what was sent comes when the cut heals.
     pub fn cut(&mut self, client: ClientId, node: u32, until: u64) {
-        self.tell_way((client, actor::as_client(node)), until, "cut", "traffic is blocked in both directions");
+        self.tell_way(
+            (client, actor::as_client(node)),
+            until,
+            "cut",
+            "traffic is blocked in both directions",
+        );
         self.net.cuts.insert((client, actor::as_client(node)), until);
         self.net.cuts.insert((actor::as_client(node), client), until);
     }
@@ -147,13 +156,23 @@ impl Mesh {
 
     /// What one node sends to another is held until then; what comes back is not.
     pub(crate) fn cut_one_way(&mut self, from: u32, to: u32, until: u64) {
-        self.tell_way((actor::as_client(from), actor::as_client(to)), until, "one-way", "traffic is blocked in one direction");
+        self.tell_way(
+            (actor::as_client(from), actor::as_client(to)),
+            until,
+            "one-way",
+            "traffic is blocked in one direction",
+        );
         self.net.cuts.insert((actor::as_client(from), actor::as_client(to)), until);
     }
 
     /// Messages between two nodes take up to so much longer until then.
     pub fn slow_link(&mut self, one: u32, other: u32, until: u64, by: u64) {
-        self.tell_way((actor::as_client(one), actor::as_client(other)), until, "slow", "messages are delayed");
+        self.tell_way(
+            (actor::as_client(one), actor::as_client(other)),
+            until,
+            "slow",
+            "messages are delayed",
+        );
         for way in [(one, other), (other, one)] {
             self.net.slow.insert((actor::as_client(way.0), actor::as_client(way.1)), (until, by));
         }
@@ -172,14 +191,17 @@ impl Mesh {
     /// A node that lives breaks with the others, and refuses who wants to connect until then.
     pub fn refuse(&mut self, node: u32, until: u64) {
         self.net.refusing.insert(node, until);
-        let of_nodes = |link: &Link| link.open && link.node == node && actor::node_of(link.client).is_some();
+        let of_nodes =
+            |link: &Link| link.open && link.node == node && actor::node_of(link.client).is_some();
         let all = self.links.such_as(of_nodes);
         self.counts.resets += all.len() as u64;
         all.into_iter().for_each(|id| self.end_link(id, true));
     }
 
     fn to_controllers(&self, node: u32) -> Vec<LinkId> {
-        self.links.such_as(|link| link.open && link.client == actor::as_client(node) && link.listener.0 > 0)
+        self.links.such_as(|link| {
+            link.open && link.client == actor::as_client(node) && link.listener.0 > 0
+        })
     }
 
     /// A node's connections to the controllers break, with what is under way on them.
@@ -189,13 +211,17 @@ impl Mesh {
         all.into_iter().for_each(|id| self.end_link(id, true));
     }
 
-    /// Stalls one connection until then, chosen by chance, most often one between two nodes to the controllers' listener, and now and then a client's:
-    /// whoever gives it up and makes another one is heard by that first, and what was sent before comes late. Says whether there was one.
+    /// Stalls one connection until then, chosen by chance, most often one between two nodes to the
+    /// controllers' listener, and now and then a client's: whoever gives it up and makes another
+    /// one is heard by that first, and what was sent before comes late. Says whether there was one.
     pub(crate) fn stall_one(&mut self, until: u64, rng: &mut Rng) -> bool {
         let to_controllers = rng.random_bool(0.6);
         let of_nodes = to_controllers || rng.random_bool(0.4);
-        let is_meant =
-            |link: &Link| link.open && actor::node_of(link.client).is_some() == of_nodes && (link.listener.0 > 0) == to_controllers;
+        let is_meant = |link: &Link| {
+            link.open
+                && actor::node_of(link.client).is_some() == of_nodes
+                && (link.listener.0 > 0) == to_controllers
+        };
         let all = self.links.such_as(is_meant);
         if all.is_empty() {
             return false;
@@ -206,7 +232,8 @@ impl Mesh {
         true
     }
 
-    /// Resets one connection of those that are open, chosen by chance; what is under way on it is lost.
+    /// Resets one connection of those that are open, chosen by chance; what is under way on it is
+    /// lost.
     pub(crate) fn reset_one(&mut self, rng: &mut Rng) {
         let open = self.links.such_as(|link| link.open);
         if open.is_empty() {
@@ -221,24 +248,39 @@ impl Mesh {
     /// For the report: something is between two ends until then.
     fn tell_way(&self, (one, other): Way, until: u64, name: &'static str, text: &str) {
         let now = self.timeline.now();
-        let (Some(node), other) =
-            (actor::node_of(one).or_else(|| actor::node_of(other)), actor::node_of(one).and_then(|_| actor::node_of(other)))
-        else {
+        let (Some(node), other) = (
+            actor::node_of(one).or_else(|| actor::node_of(other)),
+            actor::node_of(one).and_then(|_| actor::node_of(other)),
+        ) else {
             return;
         };
-        let text = if other.is_some() { text.to_owned() } else { format!("client {} is partitioned from the node", one.0) };
+        let text = if other.is_some() {
+            text.to_owned()
+        } else {
+            format!("client {} is partitioned from the node", one.0)
+        };
         self.recorder.keep(|recording| recording.band((now, until), (node, other), name, text));
     }
 
-    // --- on the way -----------------------------------------------------------------------------------------------------------------------
+    // --- on the way
+    // -----------------------------------------------------------------------------------------------------------------------
 
     pub(in crate::cluster) fn send_to_node(&mut self, id: LinkId, what: ToNode) {
         let now = self.timeline.now();
         let Some(link) = self.links.get_mut(id) else { return };
         if let ToNode::Request { header, body, .. } = &what {
-            self.recorder.keep(|recording| recording.asks(now, id, (end(link.client), End::Node(link.node)), header, body));
-            let sent = Sent { api: header.api, is_response: false, caller: actor::node_of(link.client), server: link.node };
-            link.last_to_node = link.last_to_node.max(self.net.delays.hold(now, sent, &mut self.oracle).unwrap_or(0));
+            self.recorder.keep(|recording| {
+                recording.asks(now, id, (end(link.client), End::Node(link.node)), header, body)
+            });
+            let sent = Sent {
+                api: header.api,
+                is_response: false,
+                caller: actor::node_of(link.client),
+                server: link.node,
+            };
+            link.last_to_node = link
+                .last_to_node
+                .max(self.net.delays.hold(now, sent, &mut self.oracle).unwrap_or(0));
         }
         let delay = self.net.delay(there(link), what.message(), now);
         link.last_to_node = link.last_to_node.max(now + delay);
@@ -251,16 +293,32 @@ impl Mesh {
         let Some(link) = self.links.get_mut(id) else { return };
         if let BackToClient::Response { correlation, body } = &what {
             let version = || link.awaited.get(correlation).map(|awaited| awaited.version);
-            self.recorder.keep(|recording| recording.answers(now, id, (End::Node(link.node), end(link.client)), version(), body));
-            let sent = Sent { api: body.api(), is_response: true, caller: actor::node_of(link.client), server: link.node };
-            link.last_to_client = link.last_to_client.max(self.net.delays.hold(now, sent, &mut self.oracle).unwrap_or(0));
+            self.recorder.keep(|recording| {
+                recording.answers(
+                    now,
+                    id,
+                    (End::Node(link.node), end(link.client)),
+                    version(),
+                    body,
+                )
+            });
+            let sent = Sent {
+                api: body.api(),
+                is_response: true,
+                caller: actor::node_of(link.client),
+                server: link.node,
+            };
+            link.last_to_client = link
+                .last_to_client
+                .max(self.net.delays.hold(now, sent, &mut self.oracle).unwrap_or(0));
         }
         let message = match &what {
             BackToClient::Connected => Message::Connect,
             BackToClient::Closed => Message::Close,
-            BackToClient::Response { correlation, .. } => {
-                link.awaited.get(correlation).map_or(Message::Close, |awaited| Message::of(awaited.api))
-            }
+            BackToClient::Response { correlation, .. } => link
+                .awaited
+                .get(correlation)
+                .map_or(Message::Close, |awaited| Message::of(awaited.api)),
         };
         let delay = self.net.delay(back(link), message, now);
         link.last_to_client = link.last_to_client.max(now + delay);
@@ -271,7 +329,11 @@ impl Mesh {
     /// Until when what has come to one end of a link is not taken in there.
     pub(super) fn held_until(&self, link: &Link, at_node: bool) -> u64 {
         let cut = self.net.cut_until(if at_node { there(link) } else { back(link) });
-        let paused = if at_node { self.hosts[&link.node].paused_until } else { self.client_paused_until(link.client) };
+        let paused = if at_node {
+            self.hosts[&link.node].paused_until
+        } else {
+            self.client_paused_until(link.client)
+        };
         let late = if at_node { 0 } else { self.late_until(link) };
         cut.max(paused).max(link.stalled_until).max(late)
     }
@@ -279,8 +341,15 @@ impl Mesh {
     /// Until when what comes back on a link is old news.
     fn late_until(&self, link: &Link) -> u64 {
         match actor::node_of(link.client).zip(link.lane) {
-            Some((node, Lane::Metadata)) => self.net.late.get(&node).filter(|late| late.start <= self.now()).map_or(0, |late| late.end),
-            Some((node, Lane::Replica)) => self.net.starved.get(&(link.node, node)).copied().unwrap_or(0),
+            Some((node, Lane::Metadata)) => self
+                .net
+                .late
+                .get(&node)
+                .filter(|late| late.start <= self.now())
+                .map_or(0, |late| late.end),
+            Some((node, Lane::Replica)) => {
+                self.net.starved.get(&(link.node, node)).copied().unwrap_or(0)
+            }
             Some((_, Lane::Quorum | Lane::Control | Lane::Forward)) | None => 0,
         }
     }
@@ -292,14 +361,28 @@ impl Mesh {
         }
     }
 
-    // --- connections ----------------------------------------------------------------------------------------------------------------------
+    // --- connections
+    // ----------------------------------------------------------------------------------------------------------------------
 
     /// A connection on its way to the node at that address.
-    pub(in crate::cluster) fn make_link(&mut self, client: ClientId, local: ConnId, to: &Address, lane: Option<Lane>) -> LinkId {
-        let mut numbers = to.host.strip_prefix("node-").into_iter().flat_map(|rest| rest.split('.')).map(|number| number.parse().ok());
-        let (node, home) = (numbers.next().flatten().expect("an address of this mesh"), numbers.next().flatten());
+    pub(in crate::cluster) fn make_link(
+        &mut self,
+        client: ClientId,
+        local: ConnId,
+        to: &Address,
+        lane: Option<Lane>,
+    ) -> LinkId {
+        let mut numbers = to
+            .host
+            .strip_prefix("node-")
+            .into_iter()
+            .flat_map(|rest| rest.split('.'))
+            .map(|number| number.parse().ok());
+        let (node, home) =
+            (numbers.next().flatten().expect("an address of this mesh"), numbers.next().flatten());
         // A node has two: for clients, and for the metadata quorum.
-        let listener = ListenerId(u16::from(![Self::address(node).port, SASL_PORT].contains(&to.port)));
+        let listener =
+            ListenerId(u16::from(![Self::address(node).port, SASL_PORT].contains(&to.port)));
         let id = self.links.add(Link {
             client,
             client_id: format!("client-{}", client.0),
@@ -321,12 +404,21 @@ impl Mesh {
         id
     }
 
-    pub(in crate::cluster) fn send(&mut self, id: LinkId, call: CallId, version: i16, request: Request, answered: bool) {
+    pub(in crate::cluster) fn send(
+        &mut self,
+        id: LinkId,
+        call: CallId,
+        version: i16,
+        request: Request,
+        answered: bool,
+    ) {
         let Some(link) = self.links.get_mut(id) else { return };
         let correlation = CorrelationId((call.0 & 0x7fff_ffff) as i32);
         if answered {
-            let question = if link.lane.is_none() { self.oracle.asked(&request).map(Box::new) } else { None };
-            link.awaited.insert(correlation, Awaited { call, api: request.api(), version, question });
+            let question =
+                if link.lane.is_none() { self.oracle.asked(&request).map(Box::new) } else { None };
+            link.awaited
+                .insert(correlation, Awaited { call, api: request.api(), version, question });
         }
         let client_id = Some(link.client_id.clone());
         let header = RequestHeader::new(request.api(), version, correlation, client_id);
@@ -342,11 +434,20 @@ impl Mesh {
         }
     }
 
-    /// The process behind them is gone. What it had sent may still arrive: then clients hear of acknowledgements that were its last words.
+    /// The process behind them is gone. What it had sent may still arrive: then clients hear of
+    /// acknowledgements that were its last words.
     pub(super) fn end_links_of(&mut self, node: u32) {
-        let arrives = self.net.chance.decide(Matter::LastWords { node }, |rng| u64::from(rng.random_bool(0.5))) > 0;
+        let arrives = self
+            .net
+            .chance
+            .decide(Matter::LastWords { node }, |rng| u64::from(rng.random_bool(0.5)))
+            > 0;
         for id in self.links.such_as(|link| link.node == node) {
-            if arrives && self.links.get(id).is_some_and(|link| link.open) { self.close_link(id) } else { self.end_link(id, false) }
+            if arrives && self.links.get(id).is_some_and(|link| link.open) {
+                self.close_link(id)
+            } else {
+                self.end_link(id, false)
+            }
         }
     }
 
@@ -358,7 +459,8 @@ impl Mesh {
         self.send_to_client(id, BackToClient::Closed);
     }
 
-    /// The connection is gone: the client learns of it, and with `tell_node` the node too. What was under way is lost.
+    /// The connection is gone: the client learns of it, and with `tell_node` the node too. What was
+    /// under way is lost.
     pub(super) fn end_link(&mut self, id: LinkId, tell_node: bool) {
         let Some(link) = self.links.remove(id) else { return };
         self.recorder.keep(|recording| recording.loses(id));
@@ -368,7 +470,14 @@ impl Mesh {
         }
         // The client's end stays as a link of its own, so that the news takes its time.
         let (to_node, to_client) = (VecDeque::new(), VecDeque::new());
-        let ended = self.links.add(Link { open: false, outgoing: VecDeque::new(), awaited: SortedMap::new(), to_node, to_client, ..*link });
+        let ended = self.links.add(Link {
+            open: false,
+            outgoing: VecDeque::new(),
+            awaited: SortedMap::new(),
+            to_node,
+            to_client,
+            ..*link
+        });
         self.send_to_client(ended, BackToClient::Closed);
         if tell_node && was_open {
             let now = self.now_at(node);

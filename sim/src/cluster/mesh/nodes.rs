@@ -18,16 +18,20 @@ use klamm_server::observer::Activity;
 
 /// One look at a node in so many is at everything.
 const LOOKS: u64 = 256;
-/// After this many metadata records a node shares its metadata with the others, so that large clusters fit into memory.
+/// After this many metadata records a node shares its metadata with the others, so that large
+/// clusters fit into memory.
 const SHARED_EVERY: u64 = 1_000;
 
 impl Mesh {
     pub(super) fn arrive(&mut self, id: LinkId) -> Step {
         let Some(link) = self.links.get(id) else { return Step::Event };
-        let (now, until, node, listener) = (self.timeline.now(), self.held_until(link, true), link.node, link.listener);
+        let (now, until, node, listener) =
+            (self.timeline.now(), self.held_until(link, true), link.node, link.listener);
         let is_down = self.hosts[&node].node.broker().is_none();
-        // A voter's former addresses lead to it still: else it may take its vote to elect the leader who is to write its new one down (KIP-853).
-        let has_left = listener.0 == 0 && link.home.is_some_and(|home| home != self.hosts[&node].home);
+        // A voter's former addresses lead to it still: else it may take its vote to elect the
+        // leader who is to write its new one down (KIP-853).
+        let has_left =
+            listener.0 == 0 && link.home.is_some_and(|home| home != self.hosts[&node].home);
         let link = self.links.get_mut(id).expect("looked at above");
         if until > now {
             link.last_to_node = link.last_to_node.max(until);
@@ -42,14 +46,20 @@ impl Mesh {
                 self.send_to_client(id, BackToClient::Connected);
                 self.close_link(id);
             }
-            ToNode::Connect if is_down || has_left || self.net.is_refusing(node, now) => self.end_link(id, true),
+            ToNode::Connect if is_down || has_left || self.net.is_refusing(node, now) => {
+                self.end_link(id, true)
+            }
             ToNode::Connect => {
                 self.links.get_mut(id).expect("looked at above").open = true;
                 self.send_to_client(id, BackToClient::Connected);
                 let at = self.now_at(node);
                 self.counts.inputs += 1;
                 probe::drain_recent(drop);
-                self.hosts.get_mut(&node).expect("a node of this mesh").node.accept(at, conn, client, listener);
+                self.hosts
+                    .get_mut(&node)
+                    .expect("a node of this mesh")
+                    .node
+                    .accept(at, conn, client, listener);
                 return self.settle(node);
             }
             ToNode::Request { header, body, batches } if is_open => {
@@ -91,7 +101,13 @@ impl Mesh {
         self.go_on(id, false)
     }
 
-    pub(super) fn remote_done(&mut self, id: u32, life: u64, ticket: Ticket, pending: Pending) -> Step {
+    pub(super) fn remote_done(
+        &mut self,
+        id: u32,
+        life: u64,
+        ticket: Ticket,
+        pending: Pending,
+    ) -> Step {
         let (now, host) = (self.timeline.now(), &self.hosts[&id]);
         if host.node.lives() == life && host.paused_until > now {
             self.timeline.at(host.paused_until, Event::Remote { node: id, life, ticket, pending });
@@ -128,17 +144,23 @@ impl Mesh {
         self.go_on(id, true)
     }
 
-    /// The same, where its broker may have been told nothing since it was looked at last: most of what a disk does ends without a word to it.
+    /// The same, where its broker may have been told nothing since it was looked at last: most of
+    /// what a disk does ends without a word to it.
     fn go_on(&mut self, id: u32, is_told: bool) -> Step {
         const TURNS_MAX: u32 = 1_000_000;
         let (mut step, mut is_told) = (Step::Event, is_told);
         for turn in 0.. {
-            assert!(turn < TURNS_MAX, "node {id} is in a busy loop: it keeps working while no time passes");
+            assert!(
+                turn < TURNS_MAX,
+                "node {id} is in a busy loop: it keeps working while no time passes"
+            );
             if self.dies_in_disk(id) {
                 return step;
             }
             self.look_for_trigger(id);
-            while let Some(effect) = self.hosts.get_mut(&id).expect("a node of this mesh").node.poll_effect() {
+            while let Some(effect) =
+                self.hosts.get_mut(&id).expect("a node of this mesh").node.poll_effect()
+            {
                 if let Some(halted) = self.carry_out(id, effect) {
                     return halted;
                 }
@@ -146,7 +168,9 @@ impl Mesh {
                     return step;
                 }
             }
-            if std::mem::take(&mut self.hosts.get_mut(&id).expect("a node of this mesh").has_told_news) {
+            if std::mem::take(
+                &mut self.hosts.get_mut(&id).expect("a node of this mesh").has_told_news,
+            ) {
                 self.look_at(id);
             }
             let now = self.now_at(id);
@@ -205,9 +229,12 @@ impl Mesh {
         step
     }
 
-    /// A node is about to die in the midst of what it does: what it has decided counts, since others may have heard of it.
+    /// A node is about to die in the midst of what it does: what it has decided counts, since
+    /// others may have heard of it.
     pub(super) fn look_at_last(&mut self, id: u32) {
-        while let Some(effect) = self.hosts.get_mut(&id).expect("a node of this mesh").node.poll_effect() {
+        while let Some(effect) =
+            self.hosts.get_mut(&id).expect("a node of this mesh").node.poll_effect()
+        {
             if let Some(broker) = self.hosts[&id].node.broker() {
                 self.oracle.on_effect(id, self.hosts[&id].node.lives(), broker.view(), &effect);
             }
@@ -223,11 +250,13 @@ impl Mesh {
         }
     }
 
-    /// What has changed is looked at, and everything once in so many looks: what changes and is not told so must not go unseen.
+    /// What has changed is looked at, and everything once in so many looks: what changes and is not
+    /// told so must not go unseen.
     fn look_at(&mut self, id: u32) {
         let host = self.hosts.get_mut(&id).expect("a node of this mesh");
         host.looks += 1;
-        let (oracle, recorder, life, now) = (&mut self.oracle, &self.recorder, host.node.lives(), self.timeline.now());
+        let (oracle, recorder, life, now) =
+            (&mut self.oracle, &self.recorder, host.node.lives(), self.timeline.now());
         host.node.look(host.looks.is_multiple_of(LOOKS), |view| {
             oracle.look(id, life, view);
             recorder.keep(|recording| recording.look(now, id, view, oracle));
@@ -239,7 +268,8 @@ impl Mesh {
         }
     }
 
-    /// Compares the compacted logs of a node with what they were given; `only` one of them, if it is named.
+    /// Compares the compacted logs of a node with what they were given; `only` one of them, if it
+    /// is named.
     pub(crate) fn compare_files(&mut self, id: u32, only: Option<LogId>) {
         let node = &self.hosts[&id].node;
         if let Some(broker) = node.broker() {
@@ -248,7 +278,11 @@ impl Mesh {
     }
 
     /// Looks into a node, if it is running.
-    pub(crate) fn inspect<T>(&mut self, id: u32, with: fn(&mut Oracle, View<'_>, &[Disk]) -> T) -> Option<T> {
+    pub(crate) fn inspect<T>(
+        &mut self,
+        id: u32,
+        with: fn(&mut Oracle, View<'_>, &[Disk]) -> T,
+    ) -> Option<T> {
         let node = &self.hosts[&id].node;
         Some(with(&mut self.oracle, node.broker()?.view(), node.disks()))
     }
@@ -323,15 +357,24 @@ impl Mesh {
             }
             Effect::Store { ticket, op } => {
                 self.trace.note(now, id, "store", &op);
-                if let Some((after, power)) = self.swaps.as_ref().and_then(|swaps| swaps.crashes_in(id, &op)) {
+                if let Some((after, power)) =
+                    self.swaps.as_ref().and_then(|swaps| swaps.crashes_in(id, &op))
+                {
                     self.crash_after(id, after, power);
                     self.counts.swaps += 1;
                 }
-                self.hosts.get_mut(&id).expect("a node of this mesh").node.start_operation(ticket, op);
+                self.hosts
+                    .get_mut(&id)
+                    .expect("a node of this mesh")
+                    .node
+                    .start_operation(ticket, op);
             }
             Effect::Remote { ticket, op } => {
                 self.trace.note(now, id, "remote", &op);
-                let (pending, life) = (self.oracle.bucket().expect("the run has a bucket").start(now, op), self.hosts[&id].node.lives());
+                let (pending, life) = (
+                    self.oracle.bucket().expect("the run has a bucket").start(now, op),
+                    self.hosts[&id].node.lives(),
+                );
                 self.timeline.at(pending.ends, Event::Remote { node: id, life, ticket, pending });
             }
             Effect::Close { conn, why } => {
@@ -369,9 +412,10 @@ impl Mesh {
         self.end_calls_of(id, true);
         match &why {
             Halt::Stopped => self.turns(id, State::Closing, "shutting down on request"),
-            Halt::Unregistered { why } | Halt::Misconfigured { why } | Halt::DirsOffline { why } | Halt::Metadata { why } => {
-                self.turns(id, State::Down, why)
-            }
+            Halt::Unregistered { why }
+            | Halt::Misconfigured { why }
+            | Halt::DirsOffline { why }
+            | Halt::Metadata { why } => self.turns(id, State::Down, why),
         }
         let node = &mut self.hosts.get_mut(&id).expect("a node of this mesh").node;
         match why {
@@ -379,14 +423,18 @@ impl Mesh {
                 node.close();
                 None
             }
-            Halt::Unregistered { why } | Halt::Misconfigured { why } | Halt::DirsOffline { why } | Halt::Metadata { why } => {
+            Halt::Unregistered { why }
+            | Halt::Misconfigured { why }
+            | Halt::DirsOffline { why }
+            | Halt::Metadata { why } => {
                 node.crash(false);
                 Some(Step::Halted(id, why))
             }
         }
     }
 
-    // --- answers --------------------------------------------------------------------------------------------------------------------------
+    // --- answers
+    // --------------------------------------------------------------------------------------------------------------------------
 
     fn reply(&mut self, node: u32, id: LinkId, correlation: CorrelationId, mut body: Response) {
         let regions = link::regions_of(&mut body);
@@ -398,7 +446,10 @@ impl Mesh {
     }
 
     fn read_done(&mut self, node: u32, id: LinkId, read: u64, bytes: Option<bytes::Bytes>) {
-        let waiting = self.links.get_mut(id).and_then(|link| link.outgoing.iter_mut().find(|out| out.read == Some(read)));
+        let waiting = self
+            .links
+            .get_mut(id)
+            .and_then(|link| link.outgoing.iter_mut().find(|out| out.read == Some(read)));
         let Some(out) = waiting else { return };
         let Some(bytes) = bytes else {
             // As a driver must when a file is shorter than promised.
@@ -406,7 +457,11 @@ impl Mesh {
             self.end_link(id, false);
             let now = self.now_at(node);
             self.oracle.input(node, &Input::Closed { conn });
-            self.hosts.get_mut(&node).expect("a node of this mesh").node.handle_input(now, Input::Closed { conn });
+            self.hosts
+                .get_mut(&node)
+                .expect("a node of this mesh")
+                .node
+                .handle_input(now, Input::Closed { conn });
             return;
         };
         link::fill(&mut out.body, bytes);
@@ -426,11 +481,15 @@ impl Mesh {
             if let Some(awaited) = link.awaited.get(&out.correlation) {
                 body = link::answering(awaited, out.correlation, body, self.net.weather.bytes);
             }
-            self.send_to_client(id, BackToClient::Response { correlation: out.correlation, body: Box::new(body) });
+            self.send_to_client(
+                id,
+                BackToClient::Response { correlation: out.correlation, body: Box::new(body) },
+            );
         }
     }
 
-    // --- calls to other nodes -------------------------------------------------------------------------------------------------------------
+    // --- calls to other nodes
+    // -------------------------------------------------------------------------------------------------------------
 
     pub(in crate::cluster) fn peers_of(&mut self, node: u32) -> &mut Peers {
         &mut self.hosts.get_mut(&node).expect("a node of this mesh").peers
@@ -448,7 +507,8 @@ impl Mesh {
         let mut step = Step::Event;
         for call in calls {
             if self.hosts[&node].node.lives() == life
-                && let halted @ Step::Halted(..) = self.answer_node(node, call, Err(Unreachable::Lost))
+                && let halted @ Step::Halted(..) =
+                    self.answer_node(node, call, Err(Unreachable::Lost))
             {
                 step = halted;
             }
@@ -465,7 +525,11 @@ fn in_one_piece(body: &mut Response) {
             && !matches!(records.0.as_slice(), [] | [Chunk::Bytes(_)])
             && let Some(whole) = records.bytes()
         {
-            *records = if whole.is_empty() { Records::default() } else { Records(vec![Chunk::Bytes(whole)]) };
+            *records = if whole.is_empty() {
+                Records::default()
+            } else {
+                Records(vec![Chunk::Bytes(whole)])
+            };
         }
     }
 }

@@ -1,4 +1,5 @@
-//! What leaders ask of the active controller, as it leaves them; and the connection by which they do, which may stand still or break.
+//! What leaders ask of the active controller, as it leaves them; and the connection by which they
+//! do, which may stand still or break.
 
 use super::Mesh;
 use crate::cluster::link::LinkId;
@@ -30,12 +31,15 @@ impl Mesh {
     }
 
     pub(super) fn look_for_proposal(&mut self, leader: u32, to: &Peer, body: &Request) {
-        if let (Some(proposals), Request::AlterPartition(asked), Ok(controller)) = (&mut self.proposals, body, u32::try_from(to.id.0)) {
+        if let (Some(proposals), Request::AlterPartition(asked), Ok(controller)) =
+            (&mut self.proposals, body, u32::try_from(to.id.0))
+        {
             proposals.push(Proposal { leader, controller, asked: asked.clone() });
         }
     }
 
-    /// A broker's connection to the active controller stands still until then, as long as it keeps to that one.
+    /// A broker's connection to the active controller stands still until then, as long as it keeps
+    /// to that one.
     pub(crate) fn stall_control(&mut self, node: u32, controller: u32, until: u64) {
         let link = self.control_of(node, controller);
         if let Some(link) = link.and_then(|id| self.links.get_mut(id)) {

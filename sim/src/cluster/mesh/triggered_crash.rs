@@ -1,4 +1,5 @@
-//! A node dies at a chosen moment: when another one, or itself, passes a rare branch of the code, or acknowledges records.
+//! A node dies at a chosen moment: when another one, or itself, passes a rare branch of the code,
+//! or acknowledges records.
 
 use super::Mesh;
 use super::swap::CLEANED;
@@ -9,7 +10,8 @@ use klamm_protocol::probe;
 /// A node dies when another one, or itself, does what is waited for.
 #[derive(Clone, Copy, Debug)]
 pub struct TriggeredCrash {
-    /// Chooses rare branches: about one probe in eight. Without it, the acknowledgement of a produce request is waited for.
+    /// Chooses rare branches: about one probe in eight. Without it, the acknowledgement of a
+    /// produce request is waited for.
     pub salt: Option<u64>,
     /// Who dies.
     pub victim: u32,
@@ -23,7 +25,9 @@ impl TriggeredCrash {
     fn waits_for(&self, probe: &str) -> bool {
         let Some(salt) = self.salt else { return false };
         // FNV-1a; its upper bits are the better ones.
-        let hash = probe.bytes().fold(0xcbf2_9ce4_8422_2325 ^ salt, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3));
+        let hash = probe.bytes().fold(0xcbf2_9ce4_8422_2325 ^ salt, |hash, byte| {
+            (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
+        });
         hash >> 61 == 0
     }
 }
@@ -46,7 +50,9 @@ impl Mesh {
         if found {
             self.trigger(id);
         }
-        if let Some((after, power)) = self.swaps.as_mut().filter(|_| cleans).and_then(|swaps| swaps.crashes_in_cleaning(id)) {
+        if let Some((after, power)) =
+            self.swaps.as_mut().filter(|_| cleans).and_then(|swaps| swaps.crashes_in_cleaning(id))
+        {
             self.counts.swaps += 1;
             self.crash_in_disk(id, after, power);
         }
@@ -63,7 +69,9 @@ impl Mesh {
     }
 
     fn trigger(&mut self, id: u32) {
-        let Some(crash) = self.hosts.get_mut(&id).and_then(|host| host.trigger.take()) else { return };
+        let Some(crash) = self.hosts.get_mut(&id).and_then(|host| host.trigger.take()) else {
+            return;
+        };
         self.counts.ambushes += 1;
         self.trace.note(self.timeline.now(), id, "ambush", &crash.victim);
         self.crash_after(crash.victim, crash.after, crash.power);

@@ -1,4 +1,5 @@
-//! Fetches and their sessions (KIP-227). An incremental fetch is expanded to the full request and response that it stands for.
+//! Fetches and their sessions (KIP-227). An incremental fetch is expanded to the full request and
+//! response that it stands for.
 
 use super::log::{Log, Logs, is_compacted};
 use super::{Answerer, Moment};
@@ -8,10 +9,13 @@ use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{Offset, PartitionIndex, Uuid};
 use klamm_protocol::wire::Records;
-use klamm_protocol::wire::api::fetch::{FetchPartition, FetchRequest, FetchResponse, PartitionData};
+use klamm_protocol::wire::api::fetch::{
+    FetchPartition, FetchRequest, FetchResponse, PartitionData,
+};
 use klamm_protocol::wire::batch::{BadBatch, Batch, BatchHeader};
 
-/// A read may find nothing because a deletion or a truncation has overtaken it, but not more often than this in a row.
+/// A read may find nothing because a deletion or a truncation has overtaken it, but not more often
+/// than this in a row.
 const EMPTY_READS_MAX: usize = 3;
 
 /// By node and session id.
@@ -59,63 +63,146 @@ impl Sessions {
         session.update(request, response, by)?;
         let (mut bytes, mut count) = (0, 0);
         for ((name, index), cached) in &mut session.partitions {
-            let records = cached.result.as_mut().and_then(|it| it.records.take()).as_ref().and_then(Records::bytes).unwrap_or_default();
+            let records = cached
+                .result
+                .as_mut()
+                .and_then(|it| it.records.take())
+                .as_ref()
+                .and_then(Records::bytes)
+                .unwrap_or_default();
             let (batches, rest) = Batch::readable(&records);
             (bytes, count) = (bytes + records.len(), count + batches.len());
             let Some(id) = by.partition(&cached.topic.0, cached.topic.1, *index) else { continue };
-            let Some(result) = &cached.result else { return Err(format!("{name}-{index}: a fetch response omits a new partition")) };
-            let read = Read { id, name, wanted: &cached.wanted, result, batches, rest, is_read_committed: request.isolation_level == 1 };
+            let Some(result) = &cached.result else {
+                return Err(format!("{name}-{index}: a fetch response omits a new partition"));
+            };
+            let read = Read {
+                id,
+                name,
+                wanted: &cached.wanted,
+                result,
+                batches,
+                rest,
+                is_read_committed: request.isolation_level == 1,
+            };
             read.check(logs, asked, by).map_err(|what| format!("{name}-{index}: {what}"))?;
-            let is_skipped = records.is_empty() && read.has_readable_records() && cached.wanted.fetch_offset >= by.uploaded(id);
-            cached.skipped = if is_skipped { cached.skipped + usize::from(response.throttle_time_ms == 0) } else { 0 };
-            // A partition that returns records moves to the end of the session, so each of the others comes first at most once.
+            let is_skipped = records.is_empty()
+                && read.has_readable_records()
+                && cached.wanted.fetch_offset >= by.uploaded(id);
+            cached.skipped = if is_skipped {
+                cached.skipped + usize::from(response.throttle_time_ms == 0)
+            } else {
+                0
+            };
+            // A partition that returns records moves to the end of the session, so each of the
+            // others comes first at most once.
             if cached.skipped > session.peak + EMPTY_READS_MAX {
-                return Err(format!("{name}-{index}: a fetch session starves a partition [no records in {} responses]", cached.skipped));
+                return Err(format!(
+                    "{name}-{index}: a fetch session starves a partition [no records in {} \
+                     responses]",
+                    cached.skipped
+                ));
             }
         }
         if count > 1 && bytes > request.max_bytes as usize {
-            return Err(format!("a fetch returned {bytes} bytes in {count} batches, with max_bytes={}", request.max_bytes));
+            return Err(format!(
+                "a fetch returned {bytes} bytes in {count} batches, with max_bytes={}",
+                request.max_bytes
+            ));
         }
-        self.0.extend((response.session_id != 0).then_some(((by.node(), response.session_id), session)));
+        self.0.extend(
+            (response.session_id != 0).then_some(((by.node(), response.session_id), session)),
+        );
         Ok(())
     }
 }
 
-/// Checks the returned partitions of a session whose state is unknown. One that the request omits may be read from any offset.
-fn check_without_session(logs: &Logs, asked: Moment, request: &FetchRequest, response: &FetchResponse, by: &impl Answerer) -> Verdict {
-    for (topic, result) in response.responses.iter().flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it))) {
-        let Some(id) = by.partition(&topic.topic, topic.topic_id, result.partition_index).filter(|_| result.error_code.is_none()) else {
+/// Checks the returned partitions of a session whose state is unknown. One that the request omits
+/// may be read from any offset.
+fn check_without_session(
+    logs: &Logs,
+    asked: Moment,
+    request: &FetchRequest,
+    response: &FetchResponse,
+    by: &impl Answerer,
+) -> Verdict {
+    for (topic, result) in response
+        .responses
+        .iter()
+        .flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it)))
+    {
+        let Some(id) = by
+            .partition(&topic.topic, topic.topic_id, result.partition_index)
+            .filter(|_| result.error_code.is_none())
+        else {
             continue;
         };
         let name = by.name(&topic.topic, topic.topic_id);
-        let (batches, rest) = Batch::readable(&result.records.as_ref().and_then(Records::bytes).unwrap_or_default());
-        let fetch_offset = batches.first().map_or(result.log_start_offset, |it| it.header().last_offset());
-        let assumed = FetchPartition { fetch_offset, partition_max_bytes: i32::MAX, ..Default::default() };
-        let mut named = request.topics.iter().filter(|it| by.name(&it.topic, it.topic_id) == name).flat_map(|it| &it.partitions);
+        let (batches, rest) =
+            Batch::readable(&result.records.as_ref().and_then(Records::bytes).unwrap_or_default());
+        let fetch_offset =
+            batches.first().map_or(result.log_start_offset, |it| it.header().last_offset());
+        let assumed =
+            FetchPartition { fetch_offset, partition_max_bytes: i32::MAX, ..Default::default() };
+        let mut named = request
+            .topics
+            .iter()
+            .filter(|it| by.name(&it.topic, it.topic_id) == name)
+            .flat_map(|it| &it.partitions);
         let wanted = named.rfind(|it| it.partition == id.index).unwrap_or(&assumed);
-        let read = Read { id, name, wanted, result, batches, rest, is_read_committed: request.isolation_level == 1 };
+        let read = Read {
+            id,
+            name,
+            wanted,
+            result,
+            batches,
+            rest,
+            is_read_committed: request.isolation_level == 1,
+        };
         read.check(logs, asked, by).map_err(|what| format!("{name}-{}: {what}", id.index))?;
     }
     Ok(())
 }
 
 impl Session {
-    fn update(&mut self, request: &FetchRequest, response: &FetchResponse, by: &impl Answerer) -> Verdict {
+    fn update(
+        &mut self,
+        request: &FetchRequest,
+        response: &FetchResponse,
+        by: &impl Answerer,
+    ) -> Verdict {
         let key = |name: &str, id, index| (by.name(name, id).to_owned(), index);
         for topic in &request.forgotten_topics_data {
-            topic.partitions.iter().for_each(|index| drop(self.partitions.remove(&key(&topic.topic, topic.topic_id, *index))));
+            topic.partitions.iter().for_each(|index| {
+                drop(self.partitions.remove(&key(&topic.topic, topic.topic_id, *index)))
+            });
         }
-        for (topic, wanted) in request.topics.iter().flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it))) {
-            let cached = self.partitions.entry(key(&topic.topic, topic.topic_id, wanted.partition)).or_default();
+        for (topic, wanted) in request
+            .topics
+            .iter()
+            .flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it)))
+        {
+            let cached = self
+                .partitions
+                .entry(key(&topic.topic, topic.topic_id, wanted.partition))
+                .or_default();
             (cached.topic, cached.wanted) = ((topic.topic.clone(), topic.topic_id), wanted.clone());
         }
         (self.epoch, self.peak) = (request.session_epoch, self.peak.max(self.partitions.len()));
-        for (topic, result) in response.responses.iter().flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it))) {
+        for (topic, result) in response
+            .responses
+            .iter()
+            .flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it)))
+        {
             let key = key(&topic.topic, topic.topic_id, result.partition_index);
             if let Some(cached) = self.partitions.get_mut(&key) {
                 cached.result = Some(result.clone());
             } else if by.partition(&topic.topic, topic.topic_id, key.1).is_some() {
-                return Err(format!("{}-{}: a fetch returned a partition that is neither in its request nor in its session", key.0, key.1));
+                return Err(format!(
+                    "{}-{}: a fetch returned a partition that is neither in its request nor in \
+                     its session",
+                    key.0, key.1
+                ));
             }
         }
         Ok(())
@@ -136,39 +223,59 @@ struct Read<'a> {
 
 impl Read<'_> {
     fn end(&self) -> Offset {
-        if self.is_read_committed { self.result.last_stable_offset } else { self.result.high_watermark }
+        if self.is_read_committed {
+            self.result.last_stable_offset
+        } else {
+            self.result.high_watermark
+        }
     }
 
     fn has_readable_records(&self) -> bool {
         let result = self.result;
-        let is_served = result.error_code.is_none() && result.preferred_read_replica.0 < 0 && result.diverging_epoch.epoch.0 < 0;
+        let is_served = result.error_code.is_none()
+            && result.preferred_read_replica.0 < 0
+            && result.diverging_epoch.epoch.0 < 0;
         is_served && self.wanted.fetch_offset < self.end() && !is_compacted(self.name)
     }
 
     fn check(&self, logs: &Logs, asked: Moment, by: &impl Answerer) -> Verdict {
-        let (log, starts, from) = (logs.of(self.id), logs.starts(by.node(), self.id, asked), self.wanted.fetch_offset);
+        let (log, starts, from) =
+            (logs.of(self.id), logs.starts(by.node(), self.id, asked), self.wanted.fetch_offset);
         // KIP-207: a new leader's watermark may be behind until it has committed something itself.
-        let known = log.as_of(asked).last().filter(|last| Some(last.leader_epoch) == by.leads(self.id)).map(BatchHeader::next_offset);
-        let is_in_range = *starts.end() <= from && Some(from) <= known && self.wanted.last_fetched_epoch.0 < 0;
+        let known = log
+            .as_of(asked)
+            .last()
+            .filter(|last| Some(last.leader_epoch) == by.leads(self.id))
+            .map(BatchHeader::next_offset);
+        let is_in_range =
+            *starts.end() <= from && Some(from) <= known && self.wanted.last_fetched_epoch.0 < 0;
         match self.result.error_code {
             ErrorCode::NONE => {}
             ErrorCode::OFFSET_OUT_OF_RANGE if is_in_range => {
-                return Err(format!("offset {from} is in the log, but was reported as out of range"));
+                return Err(format!(
+                    "offset {from} is in the log, but was reported as out of range"
+                ));
             }
             _ => return Ok(()),
         }
         log.ends(known.unwrap_or_default(), self.result.high_watermark)?;
         let start = self.result.log_start_offset;
         // Version 4 has no log start offset.
-        if (start != Offset::UNKNOWN && !starts.contains(&start)) || (from < *starts.start() && !self.batches.is_empty()) {
+        if (start != Offset::UNKNOWN && !starts.contains(&start))
+            || (from < *starts.start() && !self.batches.is_empty())
+        {
             return Err(format!(
-                "a fetch from offset {from} succeeded with log start offset {start}, but the log starts at {}",
+                "a fetch from offset {from} succeeded with log start offset {start}, but the log \
+                 starts at {}",
                 starts.start()
             ));
         }
         let bytes: i64 = self.batches.iter().map(|it| i64::from(it.header().bytes)).sum();
         if self.batches.len() > 1 && bytes > self.wanted.partition_max_bytes.into() {
-            return Err(format!("a fetch returned {bytes} bytes, with partition_max_bytes={}", self.wanted.partition_max_bytes));
+            return Err(format!(
+                "a fetch returned {bytes} bytes, with partition_max_bytes={}",
+                self.wanted.partition_max_bytes
+            ));
         }
         log.reads(from..self.end(), &self.batches, is_compacted(self.name))?;
         if self.rest != BadBatch::Short {
@@ -177,16 +284,35 @@ impl Read<'_> {
         if self.is_read_committed { self.check_transactions(log) } else { Ok(()) }
     }
 
-    /// Each transaction with returned records is listed exactly if it was aborted. The transactional clients check that none is open.
+    /// Each transaction with returned records is listed exactly if it was aborted. The
+    /// transactional clients check that none is open.
     fn check_transactions(&self, log: Log<'_>) -> Verdict {
-        for header in self.batches.iter().map(Batch::header).filter(|it| it.is_transactional() && !it.is_control() && it.records > 0) {
+        for header in self
+            .batches
+            .iter()
+            .map(Batch::header)
+            .filter(|it| it.is_transactional() && !it.is_control() && it.records > 0)
+        {
             let (producer, offset) = (header.producer_id, header.base_offset);
-            // A recovered log acts on markers above its high watermark, whose outcome the coordinator has committed.
+            // A recovered log acts on markers above its high watermark, whose outcome the
+            // coordinator has committed.
             let Some((end, is_commit)) = log.marker_after(producer, offset) else { continue };
-            let mut earlier =
-                self.result.aborted_transactions.iter().flatten().filter(|it| it.producer_id == producer && it.first_offset <= offset);
-            if is_commit == earlier.any(|it| log.marker_after(producer, it.first_offset).is_some_and(|(other, _)| other == end)) {
-                return Err(format!("the aborted transactions of a fetch contradict the marker at offset {end} [the batch at {offset}]"));
+            let mut earlier = self
+                .result
+                .aborted_transactions
+                .iter()
+                .flatten()
+                .filter(|it| it.producer_id == producer && it.first_offset <= offset);
+            if is_commit
+                == earlier.any(|it| {
+                    log.marker_after(producer, it.first_offset)
+                        .is_some_and(|(other, _)| other == end)
+                })
+            {
+                return Err(format!(
+                    "the aborted transactions of a fetch contradict the marker at offset {end} \
+                     [the batch at {offset}]"
+                ));
             }
         }
         Ok(())

@@ -1,4 +1,5 @@
-//! A group is an offset for each partition and a share for each member, as the committed records of `__consumer_offsets` say.
+//! A group is an offset for each partition and a share for each member, as the committed records of
+//! `__consumer_offsets` say.
 
 use super::{Answerer, Moment, records_of};
 use bytes::Bytes;
@@ -6,7 +7,9 @@ use klamm_metadata::invariant::Verdict;
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{Offset, PartitionIndex, ProducerId, Uuid};
-use klamm_protocol::wire::api::consumer_group_heartbeat::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
+use klamm_protocol::wire::api::consumer_group_heartbeat::{
+    ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse,
+};
 use klamm_protocol::wire::api::offset_commit::{OffsetCommitRequest, OffsetCommitResponse};
 use klamm_protocol::wire::api::offset_fetch::{OffsetFetchRequest, OffsetFetchResponse};
 use klamm_protocol::wire::api::sync_group::{SyncGroupRequest, SyncGroupResponse};
@@ -27,7 +30,11 @@ impl<K: Ord, V> Registers<K, V> {
     }
 
     /// What a key held at that moment, and then all that it was set to.
-    fn since(&self, moment: Moment, key: &K) -> impl DoubleEndedIterator<Item = Option<&V>> + use<'_, K, V> {
+    fn since(
+        &self,
+        moment: Moment,
+        key: &K,
+    ) -> impl DoubleEndedIterator<Item = Option<&V>> + use<'_, K, V> {
         let all = self.0.get(key).map_or(&[][..], Vec::as_slice);
         let (before, after) = all.split_at(all.partition_point(|(at, _)| *at < moment));
         std::iter::once(before.last()).chain(after.iter().map(Some)).map(|entry| entry?.1.as_ref())
@@ -37,7 +44,9 @@ impl<K: Ord, V> Registers<K, V> {
 type Parts = SortedSet<(Uuid, PartitionIndex)>;
 
 fn parts<'a>(topics: impl Iterator<Item = (Uuid, &'a Vec<PartitionIndex>)>) -> Parts {
-    topics.flat_map(|(topic, partitions)| partitions.iter().map(move |index| (topic, *index))).collect()
+    topics
+        .flat_map(|(topic, partitions)| partitions.iter().map(move |index| (topic, *index)))
+        .collect()
 }
 
 #[derive(Debug)]
@@ -53,7 +62,12 @@ struct Group {
 
 impl Group {
     const fn new(home: Option<PartitionId>) -> Self {
-        Self { home, offsets: Registers(SortedMap::new()), generation: Registers(SortedMap::new()), members: Registers(SortedMap::new()) }
+        Self {
+            home,
+            offsets: Registers(SortedMap::new()),
+            generation: Registers(SortedMap::new()),
+            members: Registers(SortedMap::new()),
+        }
     }
 }
 
@@ -64,7 +78,8 @@ struct Pending {
     producer: ProducerId,
     since: Moment,
     payload: Payload,
-    /// An `OffsetFetch` with `require_stable` has ignored it. That is right only if the transaction is already aborting.
+    /// An `OffsetFetch` with `require_stable` has ignored it. That is right only if the transaction
+    /// is already aborting.
     is_ignored: AtomicBool,
 }
 
@@ -84,28 +99,48 @@ pub(super) struct Groups {
 
 impl Groups {
     pub(super) fn offsets(&self) -> impl Iterator<Item = (&str, &str, PartitionIndex, Offset)> {
-        let all = self.groups.iter().flat_map(|(name, group)| group.offsets.0.iter().map(move |it| (name, it)));
-        all.filter_map(|(name, ((topic, index), values))| Some((name.as_str(), topic.as_str(), *index, values.last()?.1?)))
+        let all = self
+            .groups
+            .iter()
+            .flat_map(|(name, group)| group.offsets.0.iter().map(move |it| (name, it)));
+        all.filter_map(|(name, ((topic, index), values))| {
+            Some((name.as_str(), topic.as_str(), *index, values.last()?.1?))
+        })
     }
 
-    /// A transaction's record takes effect with its marker, unless a later record with the same key already has.
+    /// A transaction's record takes effect with its marker, unless a later record with the same key
+    /// already has.
     pub(super) fn commit(&mut self, now: Moment, home: PartitionId, batch: &Batch) -> Verdict {
-        let (header, mut payloads) = (batch.header(), records_of(batch).into_iter().map(|record| record.payload));
+        let (header, mut payloads) =
+            (batch.header(), records_of(batch).into_iter().map(|record| record.payload));
         if let Some(marker) = Marker::of(batch) {
-            while let Some(at) = self.pending.iter().position(|pending| (pending.home, pending.producer) == (home, marker.producer)) {
+            while let Some(at) = self
+                .pending
+                .iter()
+                .position(|pending| (pending.home, pending.producer) == (home, marker.producer))
+            {
                 let Pending { payload, is_ignored, .. } = self.pending.remove(at);
                 if marker.is_commit && is_ignored.into_inner() {
                     return Err(format!(
-                        "OffsetFetch with require_stable ignored an offset that producer {} then committed",
+                        "OffsetFetch with require_stable ignored an offset that producer {} then \
+                         committed",
                         marker.producer.0
                     ));
                 } else if marker.is_commit {
-                    self.pending.extract_if(..at, |earlier| earlier.payload.key == payload.key).for_each(drop);
+                    self.pending
+                        .extract_if(..at, |earlier| earlier.payload.key == payload.key)
+                        .for_each(drop);
                     self.apply(now, home, payload)?;
                 }
             }
         } else if header.is_transactional() {
-            let pending = |payload| Pending { home, producer: header.producer_id, since: now, payload, is_ignored: AtomicBool::new(false) };
+            let pending = |payload| Pending {
+                home,
+                producer: header.producer_id,
+                since: now,
+                payload,
+                is_ignored: AtomicBool::new(false),
+            };
             self.pending.extend(payloads.map(pending));
         } else {
             payloads.try_for_each(|payload| {
@@ -116,26 +151,55 @@ impl Groups {
         Ok(())
     }
 
-    #[expect(clippy::wildcard_enum_match_arm, reason = "of all records, those that members are told of")]
-    fn apply(&mut self, now: Moment, home: PartitionId, Payload { key, value, .. }: Payload) -> Verdict {
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "of all records, those that members are told of"
+    )]
+    fn apply(
+        &mut self,
+        now: Moment,
+        home: PartitionId,
+        Payload { key, value, .. }: Payload,
+    ) -> Verdict {
         let key = key.unwrap_or_default();
-        // The types of the records of share and streams groups, which `workload::share` and `workload::streams` check.
+        // The types of the records of share and streams groups, which `workload::share` and
+        // `workload::streams` check.
         if matches!(key[..], [0, 10..=15 | 17 | 19..=23, ..]) {
             return Ok(());
         }
-        let record = Record::decode(key, value).ok().flatten().ok_or("cannot decode a group coordinator record")?;
+        let record = Record::decode(key, value)
+            .ok()
+            .flatten()
+            .ok_or("cannot decode a group coordinator record")?;
         match record {
             Record::OffsetCommit(key, value) => {
-                self.at(home, key.group).offsets.set(now, (key.topic, key.partition), value.map(|value| value.offset));
+                self.at(home, key.group).offsets.set(
+                    now,
+                    (key.topic, key.partition),
+                    value.map(|value| value.offset),
+                );
             }
             Record::GroupMetadata(key, value) => {
-                let shares =
-                    value.map(|value| (value.generation, value.members.into_iter().map(|it| (it.member_id, it.assignment)).collect()));
+                let shares = value.map(|value| {
+                    (
+                        value.generation,
+                        value.members.into_iter().map(|it| (it.member_id, it.assignment)).collect(),
+                    )
+                });
                 self.at(home, key.group).generation.set(now, (), shares);
             }
             Record::ConsumerGroupCurrentMemberAssignment(key, value) => {
-                let share = value
-                    .map(|value| (value.member_epoch, parts(value.assigned_partitions.iter().map(|it| (it.topic_id, &it.partitions)))));
+                let share = value.map(|value| {
+                    (
+                        value.member_epoch,
+                        parts(
+                            value
+                                .assigned_partitions
+                                .iter()
+                                .map(|it| (it.topic_id, &it.partitions)),
+                        ),
+                    )
+                });
                 self.at(home, key.group_id).members.set(now, key.member_id, share);
             }
             _ => {}
@@ -165,16 +229,25 @@ impl Groups {
         let (group, _) = self.of(&request.group_id, asked, by);
         for topic in &request.topics {
             // Denied topics come last in a response.
-            let same = response
-                .topics
-                .iter()
-                .filter(|it| if topic.name.is_empty() { it.topic_id == topic.topic_id } else { it.name == topic.name });
+            let same = response.topics.iter().filter(|it| {
+                if topic.name.is_empty() {
+                    it.topic_id == topic.topic_id
+                } else {
+                    it.name == topic.name
+                }
+            });
             let accepted = same.flat_map(|it| &it.partitions).filter(|it| it.error_code.is_none());
-            for sent in topic.partitions.iter().filter(|sent| accepted.clone().any(|it| it.partition_index == sent.partition_index)) {
-                let (key, offset) = ((by.name(&topic.name, topic.topic_id).to_owned(), sent.partition_index), sent.committed_offset);
+            for sent in topic.partitions.iter().filter(|sent| {
+                accepted.clone().any(|it| it.partition_index == sent.partition_index)
+            }) {
+                let (key, offset) = (
+                    (by.name(&topic.name, topic.topic_id).to_owned(), sent.partition_index),
+                    sent.committed_offset,
+                );
                 if !group.offsets.since(asked, &key).skip(1).any(|set| set == Some(&offset)) {
                     return Err(format!(
-                        "group {}: the commit of offset {offset} for {}-{} was acknowledged but not stored",
+                        "group {}: the commit of offset {offset} for {}-{} was acknowledged but \
+                         not stored",
                         request.group_id, key.0, key.1
                     ));
                 }
@@ -184,50 +257,88 @@ impl Groups {
     }
 
     /// An offset that is told was the group's.
-    pub(super) fn told(&self, asked: Moment, request: &OffsetFetchRequest, response: &OffsetFetchResponse, by: &impl Answerer) -> Verdict {
+    pub(super) fn told(
+        &self,
+        asked: Moment,
+        request: &OffsetFetchRequest,
+        response: &OffsetFetchResponse,
+        by: &impl Answerer,
+    ) -> Verdict {
         let was = |name: &str, topic: &str, index: PartitionIndex, told: Offset| {
-            let known =
-                self.pending.iter().filter(|pending| request.require_stable && pending.since < asked && by.leads(pending.home).is_some());
+            let known = self.pending.iter().filter(|pending| {
+                request.require_stable && pending.since < asked && by.leads(pending.home).is_some()
+            });
             known
                 .filter(|pending| pending.is_offset_of(name, topic, index))
                 .for_each(|pending| pending.is_ignored.store(true, Ordering::Relaxed));
             let (group, oldest) = self.of(name, asked, by);
-            let was = group.offsets.since(oldest, &(topic.to_owned(), index)).rev().any(|held| *held.unwrap_or(&Offset::UNKNOWN) == told);
+            let was = group
+                .offsets
+                .since(oldest, &(topic.to_owned(), index))
+                .rev()
+                .any(|held| *held.unwrap_or(&Offset::UNKNOWN) == told);
             if was {
                 Ok(())
             } else {
-                Err(format!("group {name}: OffsetFetch returned {told} for {topic}-{index}, which was not its committed offset"))
+                Err(format!(
+                    "group {name}: OffsetFetch returned {told} for {topic}-{index}, which was not \
+                     its committed offset"
+                ))
             }
         };
         for topic in response.topics.iter().filter(|_| response.error_code.is_none()) {
             let mut told = topic.partitions.iter().filter(|told| told.error_code.is_none());
-            told.try_for_each(|told| was(&request.group_id, &topic.name, told.partition_index, told.committed_offset))?;
+            told.try_for_each(|told| {
+                was(&request.group_id, &topic.name, told.partition_index, told.committed_offset)
+            })?;
         }
         for group in response.groups.iter().filter(|group| group.error_code.is_none()) {
             for topic in &group.topics {
                 let mut told = topic.partitions.iter().filter(|told| told.error_code.is_none());
                 told.try_for_each(|told| {
-                    was(&group.group_id, by.name(&topic.name, topic.topic_id), told.partition_index, told.committed_offset)
+                    was(
+                        &group.group_id,
+                        by.name(&topic.name, topic.topic_id),
+                        told.partition_index,
+                        told.committed_offset,
+                    )
                 })?;
             }
         }
         Ok(())
     }
 
-    /// A classic member is given its share of its generation; in a group of the newer protocol that is its epoch.
-    pub(super) fn synced(&self, asked: Moment, request: &SyncGroupRequest, response: &SyncGroupResponse, by: &impl Answerer) -> Verdict {
+    /// A classic member is given its share of its generation; in a group of the newer protocol that
+    /// is its epoch.
+    pub(super) fn synced(
+        &self,
+        asked: Moment,
+        request: &SyncGroupRequest,
+        response: &SyncGroupResponse,
+        by: &impl Answerer,
+    ) -> Verdict {
         let SyncGroupRequest { group_id, member_id, generation_id, .. } = request;
         let (group, oldest) = self.of(group_id, asked, by);
-        let mut generations = group.generation.since(oldest, &()).flatten().filter(|(generation, _)| generation == generation_id);
-        let is_classic = generations.any(|(_, shares)| shares.get(member_id) == Some(&response.assignment));
+        let mut generations = group
+            .generation
+            .since(oldest, &())
+            .flatten()
+            .filter(|(generation, _)| generation == generation_id);
+        let is_classic =
+            generations.any(|(_, shares)| shares.get(member_id) == Some(&response.assignment));
         if !response.error_code.is_none()
             || is_classic
-            || group.members.since(oldest, member_id).flatten().any(|(epoch, _)| epoch == generation_id)
+            || group
+                .members
+                .since(oldest, member_id)
+                .flatten()
+                .any(|(epoch, _)| epoch == generation_id)
         {
             return Ok(());
         }
         Err(format!(
-            "group {group_id}: SyncGroup returned an assignment that is not committed for generation {generation_id}, member {member_id}"
+            "group {group_id}: SyncGroup returned an assignment that is not committed for \
+             generation {generation_id}, member {member_id}"
         ))
     }
 
@@ -241,19 +352,28 @@ impl Groups {
     ) -> Verdict {
         let (group, oldest) = self.of(&request.group_id, asked, by);
         let member = response.member_id.as_ref().unwrap_or(&request.member_id);
-        let told = response.assignment.as_ref().map(|told| parts(told.topic_partitions.iter().map(|it| (it.topic_id, &it.partitions))));
-        // The ACLs of a generated sequence can hide topics from a member. The specification checks which.
+        let told = response.assignment.as_ref().map(|told| {
+            parts(told.topic_partitions.iter().map(|it| (it.topic_id, &it.partitions)))
+        });
+        // The ACLs of a generated sequence can hide topics from a member. The specification checks
+        // which.
         let may_hide = request.group_id.starts_with("klamm-spec-");
-        let is_shown = |told: &Parts, held: &Parts| told == held || (may_hide && told.iter().all(|it| held.contains(it)));
+        let is_shown = |told: &Parts, held: &Parts| {
+            told == held || (may_hide && told.iter().all(|it| held.contains(it)))
+        };
         let is_it = |share: Option<&(i32, Parts)>| match share {
-            Some((epoch, held)) => *epoch == response.member_epoch && told.as_ref().is_none_or(|told| is_shown(told, held)),
+            Some((epoch, held)) => {
+                *epoch == response.member_epoch
+                    && told.as_ref().is_none_or(|told| is_shown(told, held))
+            }
             None => response.member_epoch < 0,
         };
         if !response.error_code.is_none() || group.members.since(oldest, member).rev().any(is_it) {
             return Ok(());
         }
         Err(format!(
-            "group {}: ConsumerGroupHeartbeat returned an epoch or assignment that was never committed: member {member}, epoch {}",
+            "group {}: ConsumerGroupHeartbeat returned an epoch or assignment that was never \
+             committed: member {member}, epoch {}",
             request.group_id, response.member_epoch
         ))
     }

@@ -5,7 +5,9 @@ use super::{Answerer, Moment, records_of};
 use klamm_metadata::invariant::Verdict;
 use klamm_protocol::id::Offset;
 use klamm_protocol::time::Timestamp;
-use klamm_protocol::wire::api::list_offsets::{ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse};
+use klamm_protocol::wire::api::list_offsets::{
+    ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse,
+};
 use std::ops::{Range, RangeInclusive};
 
 const LATEST: i64 = -1;
@@ -21,14 +23,28 @@ pub(super) fn listed(
 ) -> Verdict {
     for topic in request.topics.iter().filter(|_| request.replica_id.0 == -1) {
         // Denied topics come last in a response.
-        let results = response.topics.iter().filter(|it| it.name == topic.name).flat_map(|it| &it.partitions);
-        let result_for = |index| results.clone().find(|it| it.partition_index == index && it.error_code.is_none());
-        for (wanted, result) in topic.partitions.iter().filter_map(|it| Some((it, result_for(it.partition_index)?))) {
-            let Some(id) = by.partition(&topic.name, Default::default(), wanted.partition_index) else { continue };
+        let results =
+            response.topics.iter().filter(|it| it.name == topic.name).flat_map(|it| &it.partitions);
+        let result_for = |index| {
+            results.clone().find(|it| it.partition_index == index && it.error_code.is_none())
+        };
+        for (wanted, result) in
+            topic.partitions.iter().filter_map(|it| Some((it, result_for(it.partition_index)?)))
+        {
+            let Some(id) = by.partition(&topic.name, Default::default(), wanted.partition_index)
+            else {
+                continue;
+            };
             let (log, starts) = (logs.of(id), logs.starts(by.node(), id, asked));
-            let known = if request.isolation_level == 0 && by.leads(id).is_some() { log.as_of(asked).end() } else { Offset::UNKNOWN };
+            let known = if request.isolation_level == 0 && by.leads(id).is_some() {
+                log.as_of(asked).end()
+            } else {
+                Offset::UNKNOWN
+            };
             let lookup = Lookup { log, starts, known, is_compacted: is_compacted(&topic.name) };
-            lookup.check(wanted.timestamp, result).map_err(|what| format!("{}-{}: {what}", topic.name, id.index))?;
+            lookup
+                .check(wanted.timestamp, result)
+                .map_err(|what| format!("{}-{}: {what}", topic.name, id.index))?;
         }
     }
     Ok(())
@@ -61,15 +77,24 @@ impl Lookup<'_> {
             // This includes no largest timestamp, which is right while its record is uncommitted.
             _ => None,
         };
-        better.map_or(Ok(()), |better| Err(format!("ListOffsets for timestamp {} returned offset {found} instead of {better}", time.0)))
+        better.map_or(Ok(()), |better| {
+            Err(format!(
+                "ListOffsets for timestamp {} returned offset {found} instead of {better}",
+                time.0
+            ))
+        })
     }
 
     fn check_record(&self, time: Timestamp, result: &ListOffsetsPartitionResponse) -> Verdict {
         let (found, start) = (result.offset, *self.starts.start());
         if found < start {
-            return Err(format!("ListOffsets by time returned the deleted offset {found} [the log starts at {start}]"));
+            return Err(format!(
+                "ListOffsets by time returned the deleted offset {found} [the log starts at \
+                 {start}]"
+            ));
         }
-        let record = self.log.at(found).into_iter().flat_map(records_of).find(|it| it.offset == found);
+        let record =
+            self.log.at(found).into_iter().flat_map(records_of).find(|it| it.offset == found);
         if result.timestamp < time || record.is_none_or(|it| it.timestamp != result.timestamp) {
             return Err(format!(
                 "ListOffsets for timestamp {} returned offset {found} with the wrong timestamp {}",
@@ -79,10 +104,15 @@ impl Lookup<'_> {
         Ok(())
     }
 
-    /// The first record of the range that is at least as recent, unless compaction may have removed it.
+    /// The first record of the range that is at least as recent, unless compaction may have removed
+    /// it.
     fn first_at(&self, time: Timestamp, offsets: Range<Offset>) -> Option<Offset> {
-        let batches = self.log.batches_from(offsets.start).take_while(|it| it.header().base_offset < offsets.end && !self.is_compacted);
-        let mut records = batches.filter(|it| it.header().max_timestamp >= time).flat_map(records_of);
+        let batches = self
+            .log
+            .batches_from(offsets.start)
+            .take_while(|it| it.header().base_offset < offsets.end && !self.is_compacted);
+        let mut records =
+            batches.filter(|it| it.header().max_timestamp >= time).flat_map(records_of);
         records.find(|it| it.timestamp >= time && offsets.contains(&it.offset)).map(|it| it.offset)
     }
 }

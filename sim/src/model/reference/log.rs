@@ -1,4 +1,5 @@
-//! A partition is a list that only grows. What retention and cleaners may take of it is judged elsewhere (`workload/gone.rs`, `check/compacted.rs`).
+//! A partition is a list that only grows. What retention and cleaners may take of it is judged
+//! elsewhere (`workload/gone.rs`, `check/compacted.rs`).
 
 use super::{Answerer, Moment, records_of};
 use crate::model::by_offset::count_before;
@@ -50,11 +51,17 @@ impl<'a> Log<'a> {
 
     /// That batch and all later ones.
     pub(super) fn batches_from(self, offset: Offset) -> impl Iterator<Item = &'a Batch> {
-        self.0[count_before(self.0.len(), |at| self.0[at].1.header().next_offset() <= offset)..].iter().map(|(_, batch)| batch)
+        self.0[count_before(self.0.len(), |at| self.0[at].1.header().next_offset() <= offset)..]
+            .iter()
+            .map(|(_, batch)| batch)
     }
 
     /// The offset of the producer's next marker, and whether that commits.
-    pub(super) fn marker_after(self, producer: ProducerId, offset: Offset) -> Option<(Offset, bool)> {
+    pub(super) fn marker_after(
+        self,
+        producer: ProducerId,
+        offset: Offset,
+    ) -> Option<(Offset, bool)> {
         let mut own = self.batches_from(offset).filter(|it| it.header().producer_id == producer);
         own.find_map(|it| Some((it.header().base_offset, Marker::of(it)?.is_commit)))
     }
@@ -67,7 +74,8 @@ impl<'a> Log<'a> {
         Err(format!("the returned end offset {told} is not between {least} and {}", self.end()))
     }
 
-    /// Checks that these are the first batches of the range or, if it is compacted, parts of some. Returns the offset after the last one.
+    /// Checks that these are the first batches of the range or, if it is compacted, parts of some.
+    /// Returns the offset after the last one.
     pub(super) fn reads(
         self,
         Range { start: mut from, end }: Range<Offset>,
@@ -77,11 +85,18 @@ impl<'a> Log<'a> {
         for batch in batches {
             let (base, next) = (batch.header().base_offset, batch.header().next_offset());
             if next <= from || (base > from && !is_compacted) {
-                return Err(format!("a fetch from offset {from} returned the batch {base}..{next}"));
+                return Err(format!(
+                    "a fetch from offset {from} returned the batch {base}..{next}"
+                ));
             }
-            let is_it = |whole: &Batch| whole.header() == batch.header() || (is_compacted && is_part(batch, whole));
+            let is_it = |whole: &Batch| {
+                whole.header() == batch.header() || (is_compacted && is_part(batch, whole))
+            };
             if next > end || !self.at(base).is_some_and(is_it) {
-                return Err(format!("a fetch returned the batch {base}..{next}, which is not in the committed log below {end}"));
+                return Err(format!(
+                    "a fetch returned the batch {base}..{next}, which is not in the committed log \
+                     below {end}"
+                ));
             }
             from = next;
         }
@@ -99,17 +114,27 @@ impl Logs {
     }
 
     /// The lowest and the highest log start offset of a replica since that moment.
-    pub(super) fn starts(&self, node: u32, id: PartitionId, since: Moment) -> RangeInclusive<Offset> {
+    pub(super) fn starts(
+        &self,
+        node: u32,
+        id: PartitionId,
+        since: Moment,
+    ) -> RangeInclusive<Offset> {
         let all = self.starts.get(&(node, id)).map_or(&[][..], Vec::as_slice);
-        let starts = all[all.partition_point(|(at, _)| *at < since).saturating_sub(1)..].iter().map(|(_, start)| *start);
+        let starts = all[all.partition_point(|(at, _)| *at < since).saturating_sub(1)..]
+            .iter()
+            .map(|(_, start)| *start);
         starts.clone().min().unwrap_or_default()..=starts.max().unwrap_or_default()
     }
 
     pub(super) fn append(&mut self, now: Moment, id: PartitionId, batch: &Batch) -> Verdict {
         let (log, header) = (self.of(id), batch.header());
-        if header.base_offset != log.end() || log.last().is_some_and(|last| last.leader_epoch > header.leader_epoch) {
+        if header.base_offset != log.end()
+            || log.last().is_some_and(|last| last.leader_epoch > header.leader_epoch)
+        {
             return Err(format!(
-                "a committed batch (offset {}, epoch {}) does not continue the log (end offset {}, last epoch {})",
+                "a committed batch (offset {}, epoch {}) does not continue the log (end offset \
+                 {}, last epoch {})",
                 header.base_offset,
                 header.leader_epoch,
                 log.end(),
@@ -121,17 +146,35 @@ impl Logs {
     }
 
     /// What is acknowledged to acks=all stands where it is said to.
-    pub(super) fn produced(&self, request: &ProduceRequest, response: &ProduceResponse, by: &impl Answerer) -> Verdict {
-        for (topic, answers) in request.topic_data.iter().zip(&response.responses).filter(|_| request.acks == -1) {
+    pub(super) fn produced(
+        &self,
+        request: &ProduceRequest,
+        response: &ProduceResponse,
+        by: &impl Answerer,
+    ) -> Verdict {
+        for (topic, answers) in
+            request.topic_data.iter().zip(&response.responses).filter(|_| request.acks == -1)
+        {
             for (sent, answer) in topic.partition_data.iter().zip(&answers.partition_responses) {
-                let Some(id) = by.partition(&topic.name, topic.topic_id, sent.index).filter(|_| answer.error_code.is_none()) else {
+                let Some(id) = by
+                    .partition(&topic.name, topic.topic_id, sent.index)
+                    .filter(|_| answer.error_code.is_none())
+                else {
                     continue;
                 };
-                let there = self.of(id).at(answer.base_offset).filter(|there| there.header().base_offset == answer.base_offset);
-                if !batches_of(sent.records.as_ref())?.first().zip(there).is_some_and(|(sent, there)| carries(there, sent)) {
+                let there = self
+                    .of(id)
+                    .at(answer.base_offset)
+                    .filter(|there| there.header().base_offset == answer.base_offset);
+                if !batches_of(sent.records.as_ref())?
+                    .first()
+                    .zip(there)
+                    .is_some_and(|(sent, there)| carries(there, sent))
+                {
                     let name = by.name(&topic.name, topic.topic_id);
                     return Err(format!(
-                        "{name}-{}: the batch acknowledged at offset {} is not committed at that offset",
+                        "{name}-{}: the batch acknowledged at offset {} is not committed at that \
+                         offset",
                         id.index, answer.base_offset
                     ));
                 }
@@ -142,7 +185,8 @@ impl Logs {
 }
 
 fn batches_of(records: Option<&Records>) -> Result<Vec<Batch>, String> {
-    Batch::all(&records.and_then(Records::bytes).unwrap_or_default()).map_err(|bad| format!("a corrupt batch was sent [{bad}]"))
+    Batch::all(&records.and_then(Records::bytes).unwrap_or_default())
+        .map_err(|bad| format!("a corrupt batch was sent [{bad}]"))
 }
 
 /// A broker may compress and date a batch anew.

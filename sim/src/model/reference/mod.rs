@@ -1,8 +1,11 @@
-//! The reference model: Kafka as one machine that never fails, and does one thing after the other. It has no replicas, disks or timers, and of the broker's code
-//! it uses the codec only. A cluster is right if each answer to a client is one that this machine could give between question and answer.
+//! The reference model: Kafka as one machine that never fails, and does one thing after the other.
+//! It has no replicas, disks or timers, and of the broker's code it uses the codec only. A cluster
+//! is right if each answer to a client is one that this machine could give between question and
+//! answer.
 //!
-//! It takes a step whenever the cluster commits a batch, so that no order has to be searched for. Of all errors it checks only
-//! OFFSET_OUT_OF_RANGE. `klamm_spec` checks the others on the idle cluster.
+//! It takes a step whenever the cluster commits a batch, so that no order has to be searched for.
+//! Of all errors it checks only OFFSET_OUT_OF_RANGE. `klamm_spec` checks the others on the idle
+//! cluster.
 
 mod fetch;
 mod groups;
@@ -30,11 +33,13 @@ pub(crate) type Moment = u64;
 /// What has to be known of the node that answers.
 pub(crate) trait Answerer {
     fn node(&self) -> u32;
-    /// The partition of a topic that is given by name or by id; `None` where nothing is promised of it.
+    /// The partition of a topic that is given by name or by id; `None` where nothing is promised of
+    /// it.
     fn partition(&self, name: &str, id: Uuid, index: PartitionIndex) -> Option<PartitionId>;
     /// The name of a topic that is given so.
     fn name<'a>(&'a self, name: &'a str, id: Uuid) -> &'a str;
-    /// The newest epoch of a partition, if it has led in that since before the question. Whoever else may be behind: Kafka has no leases.
+    /// The newest epoch of a partition, if it has led in that since before the question. Whoever
+    /// else may be behind: Kafka has no leases.
     fn leads(&self, id: PartitionId) -> Option<LeaderEpoch>;
     /// The records below may have to be downloaded first.
     fn uploaded(&self, _: PartitionId) -> Offset {
@@ -79,7 +84,8 @@ impl Reference {
         self.logs.set_start(self.now, node, id, start);
     }
 
-    /// A node has opened a tiered log, and serves its local records until it has the manifest. As in any log, a crash can have undone retention.
+    /// A node has opened a tiered log, and serves its local records until it has the manifest. As
+    /// in any log, a crash can have undone retention.
     pub(crate) fn on_local_start(&mut self, node: u32, id: PartitionId, start: Offset) {
         if start < *self.logs.starts(node, id, self.now + 1).start() {
             self.on_log_start(node, id, start);
@@ -87,7 +93,9 @@ impl Reference {
     }
 
     /// The group, the topic, the partition and the offset of each commit that counts now.
-    pub(crate) fn committed_offsets(&self) -> impl Iterator<Item = (&str, &str, PartitionIndex, Offset)> {
+    pub(crate) fn committed_offsets(
+        &self,
+    ) -> impl Iterator<Item = (&str, &str, PartitionIndex, Offset)> {
         self.groups.offsets()
     }
 
@@ -95,23 +103,51 @@ impl Reference {
     pub(crate) fn ask(&mut self, request: &Request) -> Option<Question> {
         use ApiKey as A;
         self.now += 1;
-        let known = [A::Produce, A::Fetch, A::ListOffsets, A::OffsetCommit, A::OffsetFetch, A::SyncGroup, A::ConsumerGroupHeartbeat];
-        known.contains(&request.api()).then(|| Question { asked: self.now, request: request.clone() })
+        let known = [
+            A::Produce,
+            A::Fetch,
+            A::ListOffsets,
+            A::OffsetCommit,
+            A::OffsetFetch,
+            A::SyncGroup,
+            A::ConsumerGroupHeartbeat,
+        ];
+        known
+            .contains(&request.api())
+            .then(|| Question { asked: self.now, request: request.clone() })
     }
 
     /// Whether the model could have answered so.
-    pub(crate) fn judge(&mut self, Question { asked, request }: &Question, response: &Response, by: &impl Answerer) -> Verdict {
+    pub(crate) fn judge(
+        &mut self,
+        Question { asked, request }: &Question,
+        response: &Response,
+        by: &impl Answerer,
+    ) -> Verdict {
         let (logs, groups, asked) = (&self.logs, &self.groups, *asked);
         match (request, response) {
-            (Request::Produce(request), Response::Produce(response)) => logs.produced(request, response, by),
-            (Request::Fetch(request), Response::Fetch(response)) => self.sessions.fetched(logs, asked, request, response, by),
-            (Request::ListOffsets(request), Response::ListOffsets(response)) => list_offsets::listed(logs, asked, request, response, by),
-            (Request::OffsetCommit(request), Response::OffsetCommit(response)) => groups.committed(asked, request, response, by),
-            (Request::OffsetFetch(request), Response::OffsetFetch(response)) => groups.told(asked, request, response, by),
-            (Request::SyncGroup(request), Response::SyncGroup(response)) => groups.synced(asked, request, response, by),
-            (Request::ConsumerGroupHeartbeat(request), Response::ConsumerGroupHeartbeat(response)) => {
-                groups.beaten(asked, request, response, by)
+            (Request::Produce(request), Response::Produce(response)) => {
+                logs.produced(request, response, by)
             }
+            (Request::Fetch(request), Response::Fetch(response)) => {
+                self.sessions.fetched(logs, asked, request, response, by)
+            }
+            (Request::ListOffsets(request), Response::ListOffsets(response)) => {
+                list_offsets::listed(logs, asked, request, response, by)
+            }
+            (Request::OffsetCommit(request), Response::OffsetCommit(response)) => {
+                groups.committed(asked, request, response, by)
+            }
+            (Request::OffsetFetch(request), Response::OffsetFetch(response)) => {
+                groups.told(asked, request, response, by)
+            }
+            (Request::SyncGroup(request), Response::SyncGroup(response)) => {
+                groups.synced(asked, request, response, by)
+            }
+            (
+                Request::ConsumerGroupHeartbeat(request),
+                Response::ConsumerGroupHeartbeat(response),
+            ) => groups.beaten(asked, request, response, by),
             _ => Err(format!("a {} request got a response of another API", request.api().name())),
         }
     }

@@ -5,7 +5,8 @@ use bytes::Bytes;
 use klamm_protocol::id::{BrokerId, Offset};
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::api::{
-    consumer_group_heartbeat as beat, fetch, list_offsets as list, offset_commit as commit, offset_fetch, produce, sync_group,
+    consumer_group_heartbeat as beat, fetch, list_offsets as list, offset_commit as commit,
+    offset_fetch, produce, sync_group,
 };
 use klamm_protocol::wire::batch::Compression;
 use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload};
@@ -49,12 +50,19 @@ fn sent(batches: &[(i64, &'static str)]) -> Option<klamm_protocol::wire::Records
 /// A log of `a`, `b` and `c`.
 fn abc() -> Reference {
     let mut model = Reference::default();
-    (0..).zip(["a", "b", "c"]).for_each(|(at, key)| model.commit(ID, Owner::Clients, &batch(at, key, None)).unwrap());
+    (0..)
+        .zip(["a", "b", "c"])
+        .for_each(|(at, key)| model.commit(ID, Owner::Clients, &batch(at, key, None)).unwrap());
     model
 }
 
 impl Reference {
-    fn allows(&mut self, by: &Node, request: impl Into<Request>, response: impl Into<Response>) -> bool {
+    fn allows(
+        &mut self,
+        by: &Node,
+        request: impl Into<Request>,
+        response: impl Into<Response>,
+    ) -> bool {
         let question = self.ask(&request.into()).unwrap();
         self.judge(&question, &response.into(), by).is_ok()
     }
@@ -67,16 +75,26 @@ impl Reference {
 
 #[test]
 fn a_log_grows_at_its_end() {
-    assert_eq!([2, 3, 4].map(|at| abc().commit(ID, Owner::Clients, &batch(at, "d", None)).is_ok()), [false, true, false]);
+    assert_eq!(
+        [2, 3, 4].map(|at| abc().commit(ID, Owner::Clients, &batch(at, "d", None)).is_ok()),
+        [false, true, false]
+    );
 }
 
 #[test]
 fn what_is_acknowledged_stands_there() {
     let acknowledged = |at| {
-        let partition_data = vec![produce::PartitionProduceData { records: sent(&[(0, "b")]), ..Default::default() }];
+        let partition_data = vec![produce::PartitionProduceData {
+            records: sent(&[(0, "b")]),
+            ..Default::default()
+        }];
         let topic_data = vec![produce::TopicProduceData { partition_data, ..Default::default() }];
-        let partition_responses = vec![produce::PartitionProduceResponse { base_offset: Offset(at), ..Default::default() }];
-        let responses = vec![produce::TopicProduceResponse { partition_responses, ..Default::default() }];
+        let partition_responses = vec![produce::PartitionProduceResponse {
+            base_offset: Offset(at),
+            ..Default::default()
+        }];
+        let responses =
+            vec![produce::TopicProduceResponse { partition_responses, ..Default::default() }];
         let request = produce::ProduceRequest { acks: -1, topic_data, ..Default::default() };
         abc().allows(&LEADER, request, produce::ProduceResponse { responses, ..Default::default() })
     };
@@ -87,12 +105,23 @@ fn what_is_acknowledged_stands_there() {
 fn a_read_is_a_slice_and_the_leaders_is_fresh() {
     let read = |by, high, batches: &[_]| {
         let topics = vec![fetch::FetchTopic {
-            partitions: vec![fetch::FetchPartition { partition_max_bytes: 1000, ..Default::default() }],
+            partitions: vec![fetch::FetchPartition {
+                partition_max_bytes: 1000,
+                ..Default::default()
+            }],
             ..Default::default()
         }];
-        let partitions = vec![fetch::PartitionData { high_watermark: Offset(high), records: sent(batches), ..Default::default() }];
+        let partitions = vec![fetch::PartitionData {
+            high_watermark: Offset(high),
+            records: sent(batches),
+            ..Default::default()
+        }];
         let responses = vec![fetch::FetchableTopicResponse { partitions, ..Default::default() }];
-        abc().allows(by, fetch::FetchRequest { topics, ..Default::default() }, fetch::FetchResponse { responses, ..Default::default() })
+        abc().allows(
+            by,
+            fetch::FetchRequest { topics, ..Default::default() },
+            fetch::FetchResponse { responses, ..Default::default() },
+        )
     };
     assert!(read(&LEADER, 3, &[(0, "a"), (1, "b")]) && read(&DEPOSED, 1, &[(0, "a")]));
     assert!(!read(&LEADER, 2, &[]) && !read(&DEPOSED, 4, &[]) && !read(&DEPOSED, 0, &[(0, "a")]));
@@ -104,23 +133,35 @@ fn a_read_is_a_slice_and_the_leaders_is_fresh() {
 #[test]
 fn only_who_is_deposed_may_tell_an_old_end() {
     let told = |by, end| {
-        let partitions = vec![list::ListOffsetsPartition { timestamp: Timestamp(-1), ..Default::default() }];
+        let partitions =
+            vec![list::ListOffsetsPartition { timestamp: Timestamp(-1), ..Default::default() }];
         let topics = vec![list::ListOffsetsTopic { partitions, ..Default::default() }];
-        let request = list::ListOffsetsRequest { replica_id: BrokerId(-1), topics, ..Default::default() };
-        let partitions = vec![list::ListOffsetsPartitionResponse { offset: Offset(end), ..Default::default() }];
+        let request =
+            list::ListOffsetsRequest { replica_id: BrokerId(-1), topics, ..Default::default() };
+        let partitions =
+            vec![list::ListOffsetsPartitionResponse { offset: Offset(end), ..Default::default() }];
         let topics = vec![list::ListOffsetsTopicResponse { partitions, ..Default::default() }];
         abc().allows(by, request, list::ListOffsetsResponse { topics, ..Default::default() })
     };
-    assert_eq!([2, 3, 4].map(|end| [told(&LEADER, end), told(&DEPOSED, end)]), [[false, true], [true, true], [false, false]]);
+    assert_eq!(
+        [2, 3, 4].map(|end| [told(&LEADER, end), told(&DEPOSED, end)]),
+        [[false, true], [true, true], [false, false]]
+    );
 }
 
 #[test]
 fn a_commit_takes_place_before_its_answer_and_is_told_from_then_on() {
     let mut model = Reference::default();
-    let partitions = vec![commit::OffsetCommitRequestPartition { committed_offset: Offset(7), ..Default::default() }];
+    let partitions = vec![commit::OffsetCommitRequestPartition {
+        committed_offset: Offset(7),
+        ..Default::default()
+    }];
     let topics = vec![commit::OffsetCommitRequestTopic { partitions, ..Default::default() }];
     let request = Request::from(commit::OffsetCommitRequest { topics, ..Default::default() });
-    let topics = vec![commit::OffsetCommitResponseTopic { partitions: vec![Default::default()], ..Default::default() }];
+    let topics = vec![commit::OffsetCommitResponseTopic {
+        partitions: vec![Default::default()],
+        ..Default::default()
+    }];
     let response = Response::from(commit::OffsetCommitResponse { topics, ..Default::default() });
     let question = model.ask(&request).unwrap();
     model.judge(&question, &response, &LEADER).unwrap_err();
@@ -129,11 +170,22 @@ fn a_commit_takes_place_before_its_answer_and_is_told_from_then_on() {
     model.judge(&question, &response, &LEADER).unwrap();
     assert!(!model.allows(&LEADER, request, response), "an earlier one does not stand for it");
     let mut told = |by, offset| {
-        let partitions = vec![offset_fetch::OffsetFetchResponsePartition { committed_offset: Offset(offset), ..Default::default() }];
-        let topics = vec![offset_fetch::OffsetFetchResponseTopic { partitions, ..Default::default() }];
-        model.allows(by, offset_fetch::OffsetFetchRequest::default(), offset_fetch::OffsetFetchResponse { topics, ..Default::default() })
+        let partitions = vec![offset_fetch::OffsetFetchResponsePartition {
+            committed_offset: Offset(offset),
+            ..Default::default()
+        }];
+        let topics =
+            vec![offset_fetch::OffsetFetchResponseTopic { partitions, ..Default::default() }];
+        model.allows(
+            by,
+            offset_fetch::OffsetFetchRequest::default(),
+            offset_fetch::OffsetFetchResponse { topics, ..Default::default() },
+        )
     };
-    assert_eq!([-1, 7, 8].map(|at| [told(&LEADER, at), told(&DEPOSED, at)]), [[false, true], [true, true], [false, false]]);
+    assert_eq!(
+        [-1, 7, 8].map(|at| [told(&LEADER, at), told(&DEPOSED, at)]),
+        [[false, true], [true, true], [false, false]]
+    );
 }
 
 #[test]
@@ -144,14 +196,25 @@ fn members_are_given_what_is_committed() {
     model.write(0, &CoordinatorRecord::GroupMetadata(Default::default(), Some(value)));
     let mut synced = |generation_id, share: &'static str| {
         let request = sync_group::SyncGroupRequest { generation_id, ..Default::default() };
-        model.allows(&LEADER, request, sync_group::SyncGroupResponse { assignment: share.into(), ..Default::default() })
+        model.allows(
+            &LEADER,
+            request,
+            sync_group::SyncGroupResponse { assignment: share.into(), ..Default::default() },
+        )
     };
     assert_eq!([synced(2, "mine"), synced(3, "mine"), synced(2, "yours")], [true, false, false]);
-    let value = stored::ConsumerGroupCurrentMemberAssignmentValue { member_epoch: 5, ..Default::default() };
-    model.write(1, &CoordinatorRecord::ConsumerGroupCurrentMemberAssignment(Default::default(), Some(value)));
+    let value =
+        stored::ConsumerGroupCurrentMemberAssignmentValue { member_epoch: 5, ..Default::default() };
+    model.write(
+        1,
+        &CoordinatorRecord::ConsumerGroupCurrentMemberAssignment(Default::default(), Some(value)),
+    );
     let mut told = |member_epoch, partitions| {
-        let assignment = Some(beat::Assignment { topic_partitions: vec![beat::TopicPartitions { topic_id: ID.topic, partitions }] });
-        let response = beat::ConsumerGroupHeartbeatResponse { member_epoch, assignment, ..Default::default() };
+        let assignment = Some(beat::Assignment {
+            topic_partitions: vec![beat::TopicPartitions { topic_id: ID.topic, partitions }],
+        });
+        let response =
+            beat::ConsumerGroupHeartbeatResponse { member_epoch, assignment, ..Default::default() };
         model.allows(&LEADER, beat::ConsumerGroupHeartbeatRequest::default(), response)
     };
     assert_eq!([told(5, vec![]), told(6, vec![]), told(5, vec![ID.index])], [true, false, false]);

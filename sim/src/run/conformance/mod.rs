@@ -22,11 +22,17 @@ const STARTUP: Duration = Duration::from_secs(8);
 /// The limit for a client, in virtual time.
 pub(crate) const LIMIT: Duration = Duration::from_secs(1200);
 
-/// Starts a cluster, and runs one client on it. Also returns the invariants that the cluster violated.
-pub(crate) fn simulate<T: 'static>(seed: u64, client: impl AsyncFnOnce(ScriptTransport) -> T + 'static) -> (T, Vec<String>) {
+/// Starts a cluster, and runs one client on it. Also returns the invariants that the cluster
+/// violated.
+pub(crate) fn simulate<T: 'static>(
+    seed: u64,
+    client: impl AsyncFnOnce(ScriptTransport) -> T + 'static,
+) -> (T, Vec<String>) {
     let mut cluster = Cluster::with_properties(seed, PROPERTIES);
     cluster.sleep(STARTUP);
-    let result = cluster.client_within(LIMIT, async |script| Box::pin(client(ScriptTransport::new(script, ClientId(1), 1))).await);
+    let result = cluster.client_within(LIMIT, async |script| {
+        Box::pin(client(ScriptTransport::new(script, ClientId(1), 1))).await
+    });
     (result, cluster.mesh.oracle().found())
 }
 

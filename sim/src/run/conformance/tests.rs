@@ -46,7 +46,8 @@ const FREE_FIELDS: &[&str] = &[
 
 #[test]
 fn a_sequence_passes_and_altered_responses_are_rejected() {
-    let (report, violations) = simulate(1, async |transport| Sequence::new(1).run(&transport, "test").await);
+    let (report, violations) =
+        simulate(1, async |transport| Sequence::new(1).run(&transport, "test").await);
     assert_eq!((report.failure(), violations), (None, Vec::new()));
     let mut accepted = report.free_fields(250);
     assert!(!accepted.is_empty(), "no response was altered");
@@ -86,9 +87,16 @@ impl Transport for Defective {
         self.defect == Defect::Loss { is_reported: true } && self.last_loss.get() >= Some(since)
     }
 
-    fn call(&self, to: Option<Endpoint>, version: i16, request: Request) -> LocalFuture<'_, Result<Response, String>> {
+    fn call(
+        &self,
+        to: Option<Endpoint>,
+        version: i16,
+        request: Request,
+    ) -> LocalFuture<'_, Result<Response, String>> {
         Box::pin(async move {
-            if self.defect != Defect::WrongOffset && matches!(request, Request::Produce(_) | Request::EndTxn(_)) {
+            if self.defect != Defect::WrongOffset
+                && matches!(request, Request::Produce(_) | Request::EndTxn(_))
+            {
                 let count = self.writes.replace(self.writes.get() + 1);
                 if count.is_multiple_of(3) {
                     if count.is_multiple_of(2) {
@@ -112,9 +120,14 @@ fn run_with(defect: Defect) -> Report {
     let mut sequence = Sequence::new(2);
     sequence.retain(&|step, area| step <= 60 && ["logs", "transactions"].contains(&area));
     let client = async move |inner| {
-        let transport = Defective { inner, defect, writes: Cell::default(), last_loss: Cell::default() };
+        let transport =
+            Defective { inner, defect, writes: Cell::default(), last_loss: Cell::default() };
         let report = sequence.run(&transport, "test").await;
-        if defect == Defect::WrongOffset { report.shrink(&transport, "shrunk", LIMIT / 4).await } else { report }
+        if defect == Defect::WrongOffset {
+            report.shrink(&transport, "shrunk", LIMIT / 4).await
+        } else {
+            report
+        }
     };
     simulate(2, client).0
 }
@@ -130,6 +143,10 @@ fn a_lost_response_is_allowed_only_with_a_fault() {
 #[test]
 fn a_wrong_offset_is_found_and_shrunk() {
     let report = run_with(Defect::WrongOffset);
-    assert!(matches!(report.failure(), Some(Failure::Violation(why)) if why.contains("base_offset: expected")), "{:?}", report.failure());
+    assert!(
+        matches!(report.failure(), Some(Failure::Violation(why)) if why.contains("base_offset: expected")),
+        "{:?}",
+        report.failure()
+    );
     assert!(report.steps().len() <= 2, "{:?}", report.steps());
 }

@@ -10,11 +10,17 @@ use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::id::{BrokerId, Offset, PartitionIndex, Sequence};
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::topic::name::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
-use klamm_protocol::wire::api::add_partitions_to_txn::{AddPartitionsToTxnRequest, AddPartitionsToTxnTopic};
-use klamm_protocol::wire::api::create_topics::{CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
+use klamm_protocol::wire::api::add_partitions_to_txn::{
+    AddPartitionsToTxnRequest, AddPartitionsToTxnTopic,
+};
+use klamm_protocol::wire::api::create_topics::{
+    CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
+};
 use klamm_protocol::wire::api::end_txn::EndTxnRequest;
 use klamm_protocol::wire::api::fetch::FetchRequest;
-use klamm_protocol::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
+use klamm_protocol::wire::api::incremental_alter_configs::{
+    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
+};
 use klamm_protocol::wire::api::init_producer_id::InitProducerIdRequest;
 use klamm_protocol::wire::api::produce::ProduceRequest;
 use klamm_protocol::wire::batch::Compression;
@@ -94,28 +100,43 @@ impl Clients {
                 .map(|it| BrokerId(it.cast_signed()))
                 .into(),
         };
-        let config = |name: &str, value: &str| CreatableTopicConfig { name: name.to_owned(), value: Some(value.to_owned()) };
+        let config = |name: &str, value: &str| CreatableTopicConfig {
+            name: name.to_owned(),
+            value: Some(value.to_owned()),
+        };
         let topics = TOPICS.map(|topic| CreatableTopic {
             name: topic.name.to_owned(),
             num_partitions: -1,
             replication_factor: -1,
             assignments: cases.iter().filter(|case| case.topic == topic).map(assignment).collect(),
             configs: vec![
-                config("cleanup.policy", if topic.is_compacted { "compact,delete" } else { "delete" }),
+                config(
+                    "cleanup.policy",
+                    if topic.is_compacted { "compact,delete" } else { "delete" },
+                ),
                 config("internal.segment.bytes", &SEGMENT_BYTES.to_string()),
                 config("min.compaction.lag.ms", &(24 * HOUR_MS).to_string()),
             ],
         });
-        let created = cluster.call(INTACT, CreateTopicsRequest { topics: topics.into(), timeout_ms: 5_000, validate_only: false })?;
+        let created = cluster.call(
+            INTACT,
+            CreateTopicsRequest { topics: topics.into(), timeout_ms: 5_000, validate_only: false },
+        )?;
         created.topics.iter().try_for_each(|topic| require_ok("CreateTopics", topic.error_code))?;
         for key_type in [0, 1] {
-            cluster.retry(TIMEOUT, |it| it.client(async move |script| script.coordinator(INTACT, key_type, "any").await))?;
+            cluster.retry(TIMEOUT, |it| {
+                it.client(async move |script| script.coordinator(INTACT, key_type, "any").await)
+            })?;
         }
         let mut init = |id: Option<&str>| {
-            let request =
-                InitProducerIdRequest { transactional_id: id.map(Into::into), transaction_timeout_ms: 600_000, ..Default::default() };
+            let request = InitProducerIdRequest {
+                transactional_id: id.map(Into::into),
+                transaction_timeout_ms: 600_000,
+                ..Default::default()
+            };
             cluster.retry(TIMEOUT, |cluster| {
-                let it = cluster.call(coordinator(cluster, TRANSACTIONS_TOPIC)?, request.clone())?;
+                let it =
+                    cluster.call(coordinator(cluster, TRANSACTIONS_TOPIC)?, request.clone())?;
                 require_ok("InitProducerId", it.error_code).map(|()| Identity {
                     id: it.producer_id,
                     epoch: it.producer_epoch,
@@ -123,17 +144,27 @@ impl Clients {
                 })
             })
         };
-        Ok(Self { producers: [init(None)?, init(Some(TRANSACTIONAL_ID))?, init(None)?], records: 0, rounds: 0 })
+        Ok(Self {
+            producers: [init(None)?, init(Some(TRANSACTIONAL_ID))?, init(None)?],
+            records: 0,
+            rounds: 0,
+        })
     }
 
     /// Writes a record of this age that has a segment to itself.
-    pub(super) fn fill_segment(&mut self, cluster: &mut Cluster, cases: &mut [Case], age_ms: i64) -> Outcome {
+    pub(super) fn fill_segment(
+        &mut self,
+        cluster: &mut Cluster,
+        cases: &mut [Case],
+        age_ms: i64,
+    ) -> Outcome {
         let payload = self.payload(&format!("filler-{}", self.records), SEGMENT_BYTES - 100);
         let fate = if age_ms > 0 { Fate::Expired } else { Fate::Kept };
         self.produce(cluster, cases, Producer::Filler, &[payload], age_ms, fate)
     }
 
-    /// Writes a batch that compaction shortens and one that it removes. Then it overwrites the new key in a transaction that aborts.
+    /// Writes a batch that compaction shortens and one that it removes. Then it overwrites the new
+    /// key in a transaction that aborts.
     pub(super) fn write_round(&mut self, cluster: &mut Cluster, cases: &mut [Case]) -> Outcome {
         let (round, key) = (self.rounds, &*format!("key-{}", self.rounds));
         self.begin(cluster, cases)?;
@@ -148,7 +179,12 @@ impl Clients {
         self.rounds += 1;
         cluster.retry(TIMEOUT, |cluster| {
             let node = coordinator(cluster, OFFSETS_TOPIC)?;
-            cluster.client(async move |it| require_ok("OffsetCommit", it.commit(node, &round.to_string(), ("", -1), "plain", round).await?))
+            cluster.client(async move |it| {
+                require_ok(
+                    "OffsetCommit",
+                    it.commit(node, &round.to_string(), ("", -1), "plain", round).await?,
+                )
+            })
         })
     }
 
@@ -157,19 +193,36 @@ impl Clients {
         (0..self.rounds).try_for_each(|round| {
             cluster.retry(TIMEOUT, |cluster| {
                 let node = coordinator(cluster, OFFSETS_TOPIC)?;
-                cluster
-                    .client(async move |it| require("a group's offset", it.committed(node, &round.to_string(), "plain").await?, Ok(round)))
+                cluster.client(async move |it| {
+                    require(
+                        "a group's offset",
+                        it.committed(node, &round.to_string(), "plain").await?,
+                        Ok(round),
+                    )
+                })
             })
         })
     }
 
     fn payload(&mut self, key: &str, bytes: usize) -> Payload {
         self.records += 1;
-        Payload { key: Some(key.to_owned().into()), value: Some(format!("{:bytes$}", self.records).into()), headers: Vec::new() }
+        Payload {
+            key: Some(key.to_owned().into()),
+            value: Some(format!("{:bytes$}", self.records).into()),
+            headers: Vec::new(),
+        }
     }
 
-    fn write(&mut self, cluster: &mut Cluster, cases: &mut [Case], producer: Producer, keys: [&str; 2], fate: Fate) -> Outcome {
-        let payloads = keys.map(|key| self.payload(key, if producer == Producer::Transactional { 4 } else { 30 }));
+    fn write(
+        &mut self,
+        cluster: &mut Cluster,
+        cases: &mut [Case],
+        producer: Producer,
+        keys: [&str; 2],
+        fate: Fate,
+    ) -> Outcome {
+        let payloads = keys
+            .map(|key| self.payload(key, if producer == Producer::Transactional { 4 } else { 30 }));
         self.produce(cluster, cases, producer, &payloads, 0, fate)
     }
 
@@ -183,56 +236,100 @@ impl Clients {
         fate: Fate,
     ) -> Outcome {
         let is_transactional = producer == Producer::Transactional;
-        let mut cases: Vec<_> =
-            cases.iter_mut().filter(|it| producer == Producer::Filler || it.topic.is_transactional == is_transactional).collect();
-        let time = Timestamp(cluster.client(async |script| Ok(script.wall()))?.0 + DATED_AHEAD_MS - age_ms);
+        let mut cases: Vec<_> = cases
+            .iter_mut()
+            .filter(|it| {
+                producer == Producer::Filler || it.topic.is_transactional == is_transactional
+            })
+            .collect();
+        let time = Timestamp(
+            cluster.client(async |script| Ok(script.wall()))?.0 + DATED_AHEAD_MS - age_ms,
+        );
         let mut builder = BatchBuilder::new(Compression::None, None);
         payloads.iter().for_each(|payload| builder.push(time, payload));
         let producer = &mut self.producers[producer as usize];
-        let batch = if is_transactional { builder.finish_transactional(*producer) } else { builder.finish(*producer) };
+        let batch = if is_transactional {
+            builder.finish_transactional(*producer)
+        } else {
+            builder.finish(*producer)
+        };
         producer.sequence.0 += batch.header().records;
         cluster.retry(TIMEOUT, |cluster| {
             let mut errors = Vec::new();
             for node in NODES {
                 let led = cases.iter().filter(|case| cluster.leader(case.name) == Some(node));
-                let topic_data: Vec<_> = led.flat_map(|case| produce_request(case.name, -1, &batch).topic_data).collect();
+                let topic_data: Vec<_> = led
+                    .flat_map(|case| produce_request(case.name, -1, &batch).topic_data)
+                    .collect();
                 if topic_data.is_empty() {
                     continue;
                 }
                 let transactional_id = is_transactional.then(|| TRANSACTIONAL_ID.to_owned());
-                for topic in cluster.call(node, ProduceRequest { transactional_id, acks: -1, timeout_ms: 5_000, topic_data })?.responses {
+                for topic in cluster
+                    .call(
+                        node,
+                        ProduceRequest {
+                            transactional_id,
+                            acks: -1,
+                            timeout_ms: 5_000,
+                            topic_data,
+                        },
+                    )?
+                    .responses
+                {
                     for result in topic.partition_responses {
                         if !result.error_code.is_none() {
                             errors.push(result.error_code);
                             continue;
                         }
-                        let case = cases
-                            .remove(cases.iter().position(|case| case.name == (&topic.name, result.index.0)).expect("it was requested"));
+                        let case = cases.remove(
+                            cases
+                                .iter()
+                                .position(|case| case.name == (&topic.name, result.index.0))
+                                .expect("it was requested"),
+                        );
                         for (delta, payload) in (0..).zip(payloads) {
-                            let added = case.ledger.add(result.base_offset.plus(delta), payload.clone(), fate, case.topic.is_compacted);
+                            let added = case.ledger.add(
+                                result.base_offset.plus(delta),
+                                payload.clone(),
+                                fate,
+                                case.topic.is_compacted,
+                            );
                             added.unwrap_or_else(|what| case.fail(node, what));
                         }
                     }
                 }
             }
-            cases.first().map_or(Ok(()), |case| Err(format!("cannot produce to {:?}: {errors:?}", case.name)))
+            cases.first().map_or(Ok(()), |case| {
+                Err(format!("cannot produce to {:?}: {errors:?}", case.name))
+            })
         })
     }
 
     fn begin(&self, cluster: &mut Cluster, cases: &[Case]) -> Outcome {
         let topic = |topic: &Topic| AddPartitionsToTxnTopic {
             name: topic.name.to_owned(),
-            partitions: cases.iter().filter(|case| case.topic == *topic).map(|case| PartitionIndex(case.name.1)).collect(),
+            partitions: cases
+                .iter()
+                .filter(|case| case.topic == *topic)
+                .map(|case| PartitionIndex(case.name.1))
+                .collect(),
         };
         let request = AddPartitionsToTxnRequest {
             v3_and_below_transactional_id: TRANSACTIONAL_ID.to_owned(),
             v3_and_below_producer_id: self.producers[Producer::Transactional as usize].id,
             v3_and_below_producer_epoch: self.producers[Producer::Transactional as usize].epoch,
-            v3_and_below_topics: TOPICS.iter().filter(|topic| topic.is_transactional).map(topic).collect(),
+            v3_and_below_topics: TOPICS
+                .iter()
+                .filter(|topic| topic.is_transactional)
+                .map(topic)
+                .collect(),
             ..Default::default()
         };
         cluster.retry(TIMEOUT, |cluster| {
-            let topics = cluster.call(coordinator(cluster, TRANSACTIONS_TOPIC)?, request.clone())?.results_by_topic_v3_and_below;
+            let topics = cluster
+                .call(coordinator(cluster, TRANSACTIONS_TOPIC)?, request.clone())?
+                .results_by_topic_v3_and_below;
             topics
                 .iter()
                 .flat_map(|it| &it.results_by_partition)
@@ -241,9 +338,20 @@ impl Clients {
     }
 
     fn end(&self, cluster: &mut Cluster, committed: bool) -> Outcome {
-        let Identity { id: producer_id, epoch: producer_epoch, .. } = self.producers[Producer::Transactional as usize];
-        let request = EndTxnRequest { transactional_id: TRANSACTIONAL_ID.to_owned(), producer_id, producer_epoch, committed };
-        cluster.retry(TIMEOUT, |it| require_ok("EndTxn", it.call(coordinator(it, TRANSACTIONS_TOPIC)?, request.clone())?.error_code))
+        let Identity { id: producer_id, epoch: producer_epoch, .. } =
+            self.producers[Producer::Transactional as usize];
+        let request = EndTxnRequest {
+            transactional_id: TRANSACTIONAL_ID.to_owned(),
+            producer_id,
+            producer_epoch,
+            committed,
+        };
+        cluster.retry(TIMEOUT, |it| {
+            require_ok(
+                "EndTxn",
+                it.call(coordinator(it, TRANSACTIONS_TOPIC)?, request.clone())?.error_code,
+            )
+        })
     }
 }
 
@@ -252,25 +360,48 @@ fn coordinator(cluster: &Cluster, topic: &'static str) -> Outcome<u32> {
 }
 
 /// Consumes each partition from one replica, for as long as that makes progress.
-pub(super) fn consume(cluster: &mut Cluster, cases: &mut [Case], node: u32, max_bytes: i32, phase: &str) -> Vec<Consumer> {
+pub(super) fn consume(
+    cluster: &mut Cluster,
+    cases: &mut [Case],
+    node: u32,
+    max_bytes: i32,
+    phase: &str,
+) -> Vec<Consumer> {
     let mut consumers: Vec<Consumer> = cases.iter().map(|_| Consumer::default()).collect();
     let mut active = SortedSet::new();
     for (at, case) in cases.iter_mut().enumerate() {
-        let Some(start) = cluster.replica(node, case.name).and_then(Partition::open_log).map(Log::start) else { continue };
-        consumers[at].skip_to(&case.ledger, start).unwrap_or_else(|what| case.fail(node, format!("{phase}: {what}, the log's start")));
+        let Some(start) =
+            cluster.replica(node, case.name).and_then(Partition::open_log).map(Log::start)
+        else {
+            continue;
+        };
+        consumers[at]
+            .skip_to(&case.ledger, start)
+            .unwrap_or_else(|what| case.fail(node, format!("{phase}: {what}, the log's start")));
         active.insert(at);
     }
     while !active.is_empty() {
-        let fetch = |at: usize| Script::fetch_request(cases[at].name, consumers[at].position).topics;
+        let fetch =
+            |at: usize| Script::fetch_request(cases[at].name, consumers[at].position).topics;
         let mut topics: Vec<_> = std::mem::take(&mut active).into_iter().flat_map(fetch).collect();
         topics.iter_mut().for_each(|topic| topic.partitions[0].partition_max_bytes = max_bytes);
-        let response = cluster.call(node, FetchRequest { isolation_level: 1, max_bytes: i32::MAX, topics, ..Default::default() });
+        let response = cluster.call(
+            node,
+            FetchRequest { isolation_level: 1, max_bytes: i32::MAX, topics, ..Default::default() },
+        );
         for topic in response.into_iter().flat_map(|response| response.responses) {
             for data in topic.partitions {
-                let at = cases.iter().position(|case| case.name == (&topic.topic, data.partition_index.0)).expect("it was requested");
+                let at = cases
+                    .iter()
+                    .position(|case| case.name == (&topic.topic, data.partition_index.0))
+                    .expect("it was requested");
                 let before = consumers[at].position;
                 match consumers[at].consume(&cases[at].ledger, &data) {
-                    Ok(()) => active.extend((before.plus(1)..cases[at].ledger.end()).contains(&consumers[at].position).then_some(at)),
+                    Ok(()) => active.extend(
+                        (before.plus(1)..cases[at].ledger.end())
+                            .contains(&consumers[at].position)
+                            .then_some(at),
+                    ),
                     Err(what) => cases[at].fail(node, format!("{phase}: {what}")),
                 }
             }
@@ -287,9 +418,31 @@ pub(super) fn throttle_moves(cluster: &mut Cluster, bytes_per_second: i64) -> Ou
     configure(cluster, 4, &[""], "replica.alter.log.dirs.io.max.bytes.per.second", bytes_per_second)
 }
 
-fn configure(cluster: &mut Cluster, resource_type: i8, names: &[&str], key: &str, value: i64) -> Outcome {
-    let configs = vec![AlterableConfig { name: key.to_owned(), config_operation: 0, value: Some(value.to_string()) }];
-    let resource = |name: &&str| AlterConfigsResource { resource_type, resource_name: (*name).to_owned(), configs: configs.clone() };
-    let request = IncrementalAlterConfigsRequest { resources: names.iter().map(resource).collect(), validate_only: false };
-    cluster.retry(TIMEOUT, |it| it.call(INTACT, request.clone())?.responses.iter().try_for_each(|it| require_ok(key, it.error_code)))
+fn configure(
+    cluster: &mut Cluster,
+    resource_type: i8,
+    names: &[&str],
+    key: &str,
+    value: i64,
+) -> Outcome {
+    let configs = vec![AlterableConfig {
+        name: key.to_owned(),
+        config_operation: 0,
+        value: Some(value.to_string()),
+    }];
+    let resource = |name: &&str| AlterConfigsResource {
+        resource_type,
+        resource_name: (*name).to_owned(),
+        configs: configs.clone(),
+    };
+    let request = IncrementalAlterConfigsRequest {
+        resources: names.iter().map(resource).collect(),
+        validate_only: false,
+    };
+    cluster.retry(TIMEOUT, |it| {
+        it.call(INTACT, request.clone())?
+            .responses
+            .iter()
+            .try_for_each(|it| require_ok(key, it.error_code))
+    })
 }

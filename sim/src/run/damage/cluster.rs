@@ -71,20 +71,32 @@ impl Cluster {
     }
 
     /// The properties replace or add to the usual ones.
-    pub(crate) fn with_properties(seed: u64, properties: &'static [(&'static str, &'static str)]) -> Self {
+    pub(crate) fn with_properties(
+        seed: u64,
+        properties: &'static [(&'static str, &'static str)],
+    ) -> Self {
         let chance = Chance::of_seed(seed);
         let voters = NODES.map(|node| (BrokerId(node.cast_signed()), nodes::directory(node)));
-        let mesh = Mesh::new(chance.clone(), Weather::default(), Oracle::new(voters.into(), Durability::Fsync));
+        let mesh = Mesh::new(
+            chance.clone(),
+            Weather::default(),
+            Oracle::new(voters.into(), Durability::Fsync),
+        );
         let mut cluster = Self { mesh, properties, seed, clients: 0, scrub_rate: 0 };
         for node in NODES {
             let pace = DiskPace::new(chance.clone(), node);
-            let disks = [0, 1].map(|number| Disk::new(chance.clone(), node, number, Arc::new(pace.clone())));
+            let disks = [0, 1]
+                .map(|number| Disk::new(chance.clone(), node, number, Arc::new(pace.clone())));
             wait_for(&pace, async {
                 let bootstrap = disks[0].open(BOOTSTRAP_FILE, Open::New).await?;
                 bootstrap.write_at(0, &[bootstrap_checkpoint(Vec::new(), Timestamp(0))]).await?;
                 bootstrap.sync().await?;
                 klamm_store::format(&disks[0], &nodes::meta(node)).await?;
-                klamm_store::format(&disks[1], &MetaProperties { directory: nodes::directory(10 + node), ..nodes::meta(node) }).await
+                klamm_store::format(
+                    &disks[1],
+                    &MetaProperties { directory: nodes::directory(10 + node), ..nodes::meta(node) },
+                )
+                .await
             });
             cluster.mesh.oracle().formatted(node, nodes::directory(node));
             cluster.mesh.add_node(node, Node::new(cluster.spec(node, &disks), disks.into(), pace));
@@ -95,8 +107,17 @@ impl Cluster {
 
     /// Like a real node, it takes the directory ids from the disks.
     fn spec(&self, node: u32, disks: &[Disk]) -> Spec {
-        let id = |disk: &Disk| Some(MetaProperties::decode(str::from_utf8(&disk.content(MetaProperties::FILE)?).ok()?).ok()?.directory);
-        let dirs = LOG_DIRS.iter().zip(disks).map(|(path, disk)| LogDir { path: (*path).to_owned(), id: id(disk).unwrap_or(Uuid::ZERO) });
+        let id = |disk: &Disk| {
+            Some(
+                MetaProperties::decode(str::from_utf8(&disk.content(MetaProperties::FILE)?).ok()?)
+                    .ok()?
+                    .directory,
+            )
+        };
+        let dirs = LOG_DIRS.iter().zip(disks).map(|(path, disk)| LogDir {
+            path: (*path).to_owned(),
+            id: id(disk).unwrap_or(Uuid::ZERO),
+        });
         let scrubber = ("log.scrub.max.bytes.per.second", &*self.scrub_rate.to_string());
         let fixed = PROPERTIES
             .iter()
@@ -105,9 +126,20 @@ impl Cluster {
             .chain([scrubber])
             .map(|(key, value)| (key.to_owned(), value.to_owned()))
             .collect();
-        let endpoint = Endpoint { name: "PLAINTEXT".to_owned(), host: format!("node-{node}"), port: 9092, security: 0 };
-        let mut broker =
-            BrokerConfig::new(BrokerId(node.cast_signed()), CLUSTER, vec![endpoint], dirs.collect(), fixed).expect("valid properties");
+        let endpoint = Endpoint {
+            name: "PLAINTEXT".to_owned(),
+            host: format!("node-{node}"),
+            port: 9092,
+            security: 0,
+        };
+        let mut broker = BrokerConfig::new(
+            BrokerId(node.cast_signed()),
+            CLUSTER,
+            vec![endpoint],
+            dirs.collect(),
+            fixed,
+        )
+        .expect("valid properties");
         broker.controllers = vec![controller_endpoint(node)];
         Spec {
             // The cache holds only a few batches, so reads go to the disk.
@@ -120,14 +152,19 @@ impl Cluster {
 
     pub(super) fn start(&mut self, id: u32) {
         let node = self.mesh.node(id);
-        self.mesh.replace(id, Node::new(self.spec(id, node.disks()), node.disks().to_vec(), node.pace().clone()));
+        self.mesh.replace(
+            id,
+            Node::new(self.spec(id, node.disks()), node.disks().to_vec(), node.pace().clone()),
+        );
         self.mesh.start(id);
     }
 
     /// A clean shutdown.
     pub(super) fn stop(&mut self, node: u32) -> Outcome {
         self.mesh.stop(node);
-        self.step_until(4 * TIMEOUT, |it| it.mesh.node(node).is_down()).then_some(()).ok_or(format!("node {node} does not stop"))
+        self.step_until(4 * TIMEOUT, |it| it.mesh.node(node).is_down())
+            .then_some(())
+            .ok_or(format!("node {node} does not stop"))
     }
 
     /// Tests `is_done` after every event, and returns whether it came true in time.
@@ -149,7 +186,11 @@ impl Cluster {
     }
 
     /// Repeats `attempt` until it succeeds or the time is up.
-    pub(super) fn retry<T, E>(&mut self, limit: Duration, mut attempt: impl FnMut(&mut Self) -> Result<T, E>) -> Result<T, E> {
+    pub(super) fn retry<T, E>(
+        &mut self,
+        limit: Duration,
+        mut attempt: impl FnMut(&mut Self) -> Result<T, E>,
+    ) -> Result<T, E> {
         let began = self.mesh.now();
         loop {
             let (outcome, waited) = (attempt(self), Duration::from_nanos(self.mesh.now() - began));
@@ -161,15 +202,24 @@ impl Cluster {
     }
 
     /// Runs a new client to its end.
-    pub(super) fn client<T: 'static>(&mut self, main: impl AsyncFnOnce(Script) -> Outcome<T> + 'static) -> Outcome<T> {
+    pub(super) fn client<T: 'static>(
+        &mut self,
+        main: impl AsyncFnOnce(Script) -> Outcome<T> + 'static,
+    ) -> Outcome<T> {
         self.client_within(TIMEOUT, main)
     }
 
     /// Runs a new client for at most `limit`, and each of its requests for a fifth of that.
-    pub(crate) fn client_within<T: 'static>(&mut self, limit: Duration, main: impl AsyncFnOnce(Script) -> T + 'static) -> T {
+    pub(crate) fn client_within<T: 'static>(
+        &mut self,
+        limit: Duration,
+        main: impl AsyncFnOnce(Script) -> T + 'static,
+    ) -> T {
         let result = Rc::new(RefCell::new(None));
         let slot = Rc::clone(&result);
-        let actor = ScriptActor::new(&Book::default(), limit / 5, |script| async move { drop(slot.replace(Some(main(script).await))) });
+        let actor = ScriptActor::new(&Book::default(), limit / 5, |script| async move {
+            drop(slot.replace(Some(main(script).await)))
+        });
         self.clients += 1;
         self.mesh.add_actor(ClientId(self.clients), Box::new(actor));
         self.step_until(limit, |_| result.borrow().is_some());
@@ -187,7 +237,12 @@ impl Cluster {
 
     /// The newest metadata of any node.
     pub(super) fn image(&self) -> &Image {
-        NODES.into_iter().filter_map(|node| self.view(node)).max_by_key(View::applied).expect("some node runs").image()
+        NODES
+            .into_iter()
+            .filter_map(|node| self.view(node))
+            .max_by_key(View::applied)
+            .expect("some node runs")
+            .image()
     }
 
     fn id(&self, (topic, index): Name) -> Option<PartitionId> {
@@ -202,10 +257,13 @@ impl Cluster {
         Some(self.image().partition(self.id(name)?)?.leader?.0.cast_unsigned())
     }
 
-    /// Whether the replica is in the ISR, has no known damage, and knows that all of its log is committed.
+    /// Whether the replica is in the ISR, has no known damage, and knows that all of its log is
+    /// committed.
     pub(super) fn is_in_sync(&self, node: u32, name: Name) -> bool {
         self.replica(node, name).is_some_and(|replica| {
-            self.image().partition(replica.id).is_some_and(|state| state.isr.contains(&BrokerId(node.cast_signed())))
+            self.image()
+                .partition(replica.id)
+                .is_some_and(|state| state.isr.contains(&BrokerId(node.cast_signed())))
                 && !replica.holds_damage()
                 && replica.open_log().is_some_and(|log| log.end() == replica.high())
         })

@@ -1,4 +1,5 @@
-//! What was written to a partition, and a `read_committed` consumer that compares what it gets with that.
+//! What was written to a partition, and a `read_committed` consumer that compares what it gets with
+//! that.
 
 use crate::workload::script::Outcome;
 use klamm_protocol::collections::SortedMap;
@@ -23,12 +24,21 @@ pub(super) enum Fate {
 pub(super) struct Ledger(SortedMap<Offset, (Payload, Fate)>);
 
 impl Ledger {
-    pub(super) fn add(&mut self, offset: Offset, payload: Payload, fate: Fate, is_compacted: bool) -> Outcome {
+    pub(super) fn add(
+        &mut self,
+        offset: Offset,
+        payload: Payload,
+        fate: Fate,
+        is_compacted: bool,
+    ) -> Outcome {
         if offset < self.end() {
             return Err(format!("LOST: offset {offset} was assigned again"));
         }
         if is_compacted && fate == Fate::Kept {
-            self.0.values_mut().filter(|it| it.0.key == payload.key && it.1 == Fate::Kept).for_each(|it| it.1 = Fate::Superseded);
+            self.0
+                .values_mut()
+                .filter(|it| it.0.key == payload.key && it.1 == Fate::Kept)
+                .for_each(|it| it.1 = Fate::Superseded);
         }
         self.0.insert(offset, (payload, fate));
         Ok(())
@@ -53,15 +63,23 @@ impl Consumer {
         let mut listed = data.aborted_transactions.clone().unwrap_or_default();
         let mut aborting: BTreeSet<ProducerId> = BTreeSet::new();
         let bytes = data.records.as_ref().and_then(|records| records.bytes()).unwrap_or_default();
-        for batch in Batch::all(&bytes).map_err(|bad| format!("CORRUPT: a corrupt batch is served [{bad}]"))? {
+        for batch in Batch::all(&bytes)
+            .map_err(|bad| format!("CORRUPT: a corrupt batch is served [{bad}]"))?
+        {
             let header = batch.header();
-            aborting.extend(listed.extract_if(.., |it| it.first_offset <= header.last_offset()).map(|it| it.producer_id));
+            aborting.extend(
+                listed
+                    .extract_if(.., |it| it.first_offset <= header.last_offset())
+                    .map(|it| it.producer_id),
+            );
             for record in Records::of(&batch, usize::MAX).map_err(|why| format!("{why:?}"))? {
                 let record = record.map_err(|why| format!("{why:?}"))?;
                 if header.is_control() {
                     let is_abort = record.payload.key.as_deref() == Some(&[0; 4]);
                     aborting.retain(|producer| !is_abort || *producer != header.producer_id);
-                } else if record.offset >= self.position && !(header.is_transactional() && aborting.contains(&header.producer_id)) {
+                } else if record.offset >= self.position
+                    && !(header.is_transactional() && aborting.contains(&header.producer_id))
+                {
                     self.accept(ledger, record.offset, &record.payload)?;
                 }
             }
@@ -73,8 +91,14 @@ impl Consumer {
     fn accept(&mut self, ledger: &Ledger, offset: Offset, payload: &Payload) -> Outcome {
         match ledger.0.iter().find(|(_, (written, _))| written == payload) {
             None => return Err(format!("INVENTED: nobody wrote the record at offset {offset}")),
-            Some((at, (_, Fate::Aborted))) => return Err(format!("ABORTED: the record of offset {at} is served")),
-            Some((at, _)) if *at != offset => return Err(format!("MOVED: the record of offset {at} is served at offset {offset}")),
+            Some((at, (_, Fate::Aborted))) => {
+                return Err(format!("ABORTED: the record of offset {at} is served"));
+            }
+            Some((at, _)) if *at != offset => {
+                return Err(format!(
+                    "MOVED: the record of offset {at} is served at offset {offset}"
+                ));
+            }
             Some((_, (_, Fate::Superseded))) => _ = self.first_superseded.get_or_insert(offset),
             Some(_) => {}
         }
@@ -87,7 +111,10 @@ impl Consumer {
         let skipped = self.position..offset.max(self.position);
         self.position = skipped.end;
         match ledger.0.range(skipped.clone()).find(|(_, (_, fate))| *fate == Fate::Kept) {
-            Some((lost, _)) => Err(format!("LOST: offset {lost} is not served; the consumer goes from {} to {offset}", skipped.start)),
+            Some((lost, _)) => Err(format!(
+                "LOST: offset {lost} is not served; the consumer goes from {} to {offset}",
+                skipped.start
+            )),
             None => Ok(()),
         }
     }

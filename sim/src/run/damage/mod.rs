@@ -1,7 +1,9 @@
-//! The damage matrix: one flipped bit in one replica loses no acknowledged record and exposes no aborted one, whichever file or field it is in.
+//! The damage matrix: one flipped bit in one replica loses no acknowledged record and exposes no
+//! aborted one, whichever file or field it is in.
 //!
-//! Real brokers and stores run on the mesh. Partitions are independent, so one cluster tests many flips, each in a partition of its own. A file that
-//! partitions share gets a cluster to itself. The verdict comes from what clients see on each replica, not from the oracle.
+//! Real brokers and stores run on the mesh. Partitions are independent, so one cluster tests many
+//! flips, each in a partition of its own. A file that partitions share gets a cluster to itself.
+//! The verdict comes from what clients see on each replica, not from the oracle.
 
 mod clients;
 pub(crate) mod cluster;
@@ -18,7 +20,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use targets::{Exists, Target};
 
 const STATES: [State; 3] = [State::Running, State::Stopped, State::Crashed];
-const FIRSTS: [First; 5] = [First::Follower, First::Consumer, First::Follower, First::Cleanup, First::Cleanup];
+const FIRSTS: [First; 5] =
+    [First::Follower, First::Consumer, First::Follower, First::Cleanup, First::Cleanup];
 const LEADERS: [u32; 2] = [VICTIM, INTACT];
 
 /// A partition's topic, its leader, and what is damaged in it.
@@ -54,10 +57,16 @@ impl Trial {
     pub fn all(seed: u64) -> Vec<Self> {
         let turns = usize::from(seed as u16)..;
         let settings = STATES.into_iter().flat_map(|state| LEADERS.map(|leader| (state, leader)));
-        let of_partitions = turns.clone().zip(settings).map(|(turn, (state, leader))| Self::of_partitions(seed, turn, state, leader));
-        // The workload aborts nothing in the internal logs. There, the fields under a batch's checksum take turns by seed.
-        let shared = Target::all().into_iter().filter(|target| target.exists != Exists::InTransactionalLogs);
-        let (covered, mut shared): (Vec<_>, Vec<_>) = shared.partition(Target::is_under_batch_checksum);
+        let of_partitions = turns
+            .clone()
+            .zip(settings)
+            .map(|(turn, (state, leader))| Self::of_partitions(seed, turn, state, leader));
+        // The workload aborts nothing in the internal logs. There, the fields under a batch's
+        // checksum take turns by seed.
+        let shared =
+            Target::all().into_iter().filter(|target| target.exists != Exists::InTransactionalLogs);
+        let (covered, mut shared): (Vec<_>, Vec<_>) =
+            shared.partition(Target::is_under_batch_checksum);
         shared.push(covered[turns.start % covered.len()].clone());
         of_partitions
             .chain(turns.zip(shared).map(|(turn, target)| Self::of_shared(seed, turn, target)))
@@ -69,17 +78,30 @@ impl Trial {
         let mut cells = Vec::new();
         for (turn, target) in (turn..).zip(Target::all().into_iter().filter(Target::is_per_log)) {
             for (at, topic) in TOPICS.into_iter().enumerate() {
-                cells.extend(vec![(topic, leader, Some(target.clone())); samples(&target, topic, at == turn % TOPICS.len())]);
+                cells.extend(vec![
+                    (topic, leader, Some(target.clone()));
+                    samples(&target, topic, at == turn % TOPICS.len())
+                ]);
             }
         }
-        let name = format!("{state:?}-{}", if leader == VICTIM { "leader" } else { "follower" }).to_lowercase();
+        let name = format!("{state:?}-{}", if leader == VICTIM { "leader" } else { "follower" })
+            .to_lowercase();
         Self { seed, name, first: FIRSTS[turn % FIRSTS.len()], state, cells, shared: None }
     }
 
     fn of_sole_leader(seed: u64) -> Self {
         let targets = Target::all().into_iter().filter(|target| target.kind == ".log");
-        let cells = targets.flat_map(|target| TOPICS.map(|topic| (topic, VICTIM, Some(target.clone())))).collect();
-        Self { seed, name: "sole-leader".to_owned(), first: First::UncleanFollower, state: State::Running, cells, shared: None }
+        let cells = targets
+            .flat_map(|target| TOPICS.map(|topic| (topic, VICTIM, Some(target.clone()))))
+            .collect();
+        Self {
+            seed,
+            name: "sole-leader".to_owned(),
+            first: First::UncleanFollower,
+            state: State::Running,
+            cells,
+            shared: None,
+        }
     }
 
     fn of_sole_controller(seed: u64) -> Self {
@@ -89,9 +111,19 @@ impl Trial {
     }
 
     fn of_shared(seed: u64, turn: usize, target: Target) -> Self {
-        let cells = (turn..).zip(TOPICS).map(|(turn, topic)| (topic, LEADERS[turn % LEADERS.len()], None)).collect();
+        let cells = (turn..)
+            .zip(TOPICS)
+            .map(|(turn, topic)| (topic, LEADERS[turn % LEADERS.len()], None))
+            .collect();
         let name = format!("{} {}", target.kind, target.field).trim().replace(' ', "-");
-        Self { seed, name, first: FIRSTS[turn % FIRSTS.len()], state: STATES[turn % STATES.len()], cells, shared: Some(target) }
+        Self {
+            seed,
+            name,
+            first: FIRSTS[turn % FIRSTS.len()],
+            state: STATES[turn % STATES.len()],
+            cells,
+            shared: Some(target),
+        }
     }
 
     /// Unique among the trials of a seed.
@@ -105,9 +137,20 @@ impl Trial {
     pub fn run(&self) -> Findings {
         let mut cases: Vec<Case> = Vec::new();
         for (topic, preferred_leader, target) in self.cells.iter().cloned() {
-            let index = cases.iter().rfind(|case| case.topic == topic).map_or(0, |case| case.name.1 + 1);
+            let index =
+                cases.iter().rfind(|case| case.topic == topic).map_or(0, |case| case.name.1 + 1);
             let (flip, ledger, lagging_end, leaders, failures) = Default::default();
-            cases.push(Case { topic, name: (topic.name, index), preferred_leader, target, flip, ledger, lagging_end, leaders, failures });
+            cases.push(Case {
+                topic,
+                name: (topic.name, index),
+                preferred_leader,
+                target,
+                flip,
+                ledger,
+                lagging_end,
+                leaders,
+                failures,
+            });
         }
         let (mut rng, shared) = (rng::stream(self.seed, &self.name), self.shared.clone());
         let mut scenario = Scenario {
@@ -120,7 +163,10 @@ impl Trial {
             rng,
         };
         let outcome = catch_unwind(AssertUnwindSafe(|| scenario.run())).unwrap_or_else(|panic| {
-            let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
+            let text = panic
+                .downcast_ref::<String>()
+                .map(String::as_str)
+                .or(panic.downcast_ref::<&str>().copied());
             Err(format!("panic: {}", text.unwrap_or_default()))
         });
         Findings::of(&scenario, outcome.err())
@@ -131,19 +177,37 @@ impl Findings {
     fn of(scenario: &Scenario, error: Option<String>) -> Self {
         let mut failures = Vec::from_iter(error);
         for case in scenario.cases.iter().filter(|case| !case.failures.is_empty()) {
-            failures.push(case.flip.as_ref().map_or_else(|| format!("{}-{}", case.name.0, case.name.1), |flip| flip.description.clone()));
-            failures.extend(case.failures.iter().map(|(node, what)| format!("  node {node}: {what}")));
+            failures.push(case.flip.as_ref().map_or_else(
+                || format!("{}-{}", case.name.0, case.name.1),
+                |flip| flip.description.clone(),
+            ));
+            failures
+                .extend(case.failures.iter().map(|(node, what)| format!("  node {node}: {what}")));
         }
         if !failures.is_empty() {
-            failures.splice(..0, scenario.shared_flips.iter().map(|flip| format!("{} ({:?})", flip.description, scenario.state)));
+            failures.splice(
+                ..0,
+                scenario
+                    .shared_flips
+                    .iter()
+                    .map(|flip| format!("{} ({:?})", flip.description, scenario.state)),
+            );
         }
-        let flips = scenario.cases.iter().filter_map(|case| case.flip.as_ref()).chain(&scenario.shared_flips);
+        let flips = scenario
+            .cases
+            .iter()
+            .filter_map(|case| case.flip.as_ref())
+            .chain(&scenario.shared_flips);
         let notes = scenario.cluster.mesh.notes().iter();
         Self {
             failures,
             virtual_ns: scenario.cluster.mesh.now(),
             flips: flips.map(|flip| flip.description.clone()).collect(),
-            log: notes.map(|(at, node, level, text)| format!("{:>6} ms node {node} {level:?}: {text}", at / 1_000_000)).collect(),
+            log: notes
+                .map(|(at, node, level, text)| {
+                    format!("{:>6} ms node {node} {level:?}: {text}", at / 1_000_000)
+                })
+                .collect(),
         }
     }
 }
@@ -151,11 +215,14 @@ impl Findings {
 /// How many partitions of a topic get this damage in one cluster.
 fn samples(target: &Target, topic: Topic, is_topics_turn: bool) -> usize {
     match (target.exists, target.field) {
-        (Exists::InCompactedLogs, _) => usize::from(topic.is_compacted) * if topic.is_transactional { 3 } else { 1 },
+        (Exists::InCompactedLogs, _) => {
+            usize::from(topic.is_compacted) * if topic.is_transactional { 3 } else { 1 }
+        }
         (Exists::InTransactionalLogs, _) => usize::from(topic.is_transactional && is_topics_turn),
         // Beside a gap, what a wrong offset does depends on the batch and the bit.
         (_, "base offset") if topic.is_compacted => 4,
-        // One check finds all of these. The topics take turns, and one seed has enough clusters for each to get every field.
+        // One check finds all of these. The topics take turns, and one seed has enough clusters for
+        // each to get every field.
         _ if target.is_under_batch_checksum() => usize::from(is_topics_turn),
         _ => 1,
     }

@@ -1,6 +1,8 @@
 //! One cluster's way from the first write, through the damage, to the comparison of all replicas.
 
-use super::clients::{Case, Clients, HOUR_MS, INTACT, LAGGING, VICTIM, configure_topics, consume, throttle_moves};
+use super::clients::{
+    Case, Clients, HOUR_MS, INTACT, LAGGING, VICTIM, configure_topics, consume, throttle_moves,
+};
 use super::cluster::{Cluster, NODES, TIMEOUT};
 use super::targets::{Exists, Flip, Target, is_known, kind_of};
 use crate::check::corruption::{names_log, reports_corruption};
@@ -14,12 +16,17 @@ use klamm_log::partition::Partition;
 use klamm_protocol::id::{Offset, PartitionIndex};
 use klamm_protocol::rng::Rng;
 use klamm_protocol::topic::name::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
-use klamm_protocol::wire::api::alter_replica_log_dirs::{AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest};
-use klamm_protocol::wire::api::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
+use klamm_protocol::wire::api::alter_replica_log_dirs::{
+    AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest,
+};
+use klamm_protocol::wire::api::delete_records::{
+    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
+};
 use klamm_protocol::wire::api::elect_leaders::ElectLeadersRequest;
 use std::time::Duration;
 
-/// How long a step gets that undetected damage may block. It has to be complete only after the scrubber has run.
+/// How long a step gets that undetected damage may block. It has to be complete only after the
+/// scrubber has run.
 const ATTEMPT: Duration = Duration::from_secs(3);
 /// A fetch size in bytes.
 const WHOLE_LOG: i32 = 32 << 10;
@@ -44,7 +51,8 @@ pub(super) enum First {
     Follower,
     Cleanup,
     Consumer,
-    /// A follower that may have lost the ends of its logs, while the damaged leader is alone in the ISR.
+    /// A follower that may have lost the ends of its logs, while the damaged leader is alone in the
+    /// ISR.
     UncleanFollower,
 }
 
@@ -73,7 +81,8 @@ impl Scenario {
         self.check_reports()
     }
 
-    /// Leaves logs with a deleted part, a compacted part, a dirty part and several leader epochs, most of which one follower lacks.
+    /// Leaves logs with a deleted part, a compacted part, a dirty part and several leader epochs,
+    /// most of which one follower lacks.
     fn prepare(&mut self) -> Outcome<Clients> {
         self.await_serving(&NODES)?;
         let mut clients = Clients::new(&mut self.cluster, &self.cases)?;
@@ -89,18 +98,22 @@ impl Scenario {
         self.elect_preferred_leaders()?;
         self.cases.iter_mut().for_each(|case| case.lagging_end = case.ledger.end());
         self.cluster.stop(LAGGING)?;
-        // Compaction keeps the last five batches of a producer in the sealed segments, so fewer rounds would leave no gap.
+        // Compaction keeps the last five batches of a producer in the sealed segments, so fewer
+        // rounds would leave no gap.
         (0..4).try_for_each(|_| clients.write_round(&mut self.cluster, &mut self.cases))?;
         self.delete_first_record()?;
         configure_topics(&mut self.cluster, COMPACTION_LAG, 0)?;
-        self.require("the first cleanup", &[VICTIM, INTACT], |cluster, node, case| is_cleaned_up(cluster, node, case, Offset(1)));
+        self.require("the first cleanup", &[VICTIM, INTACT], |cluster, node, case| {
+            is_cleaned_up(cluster, node, case, Offset(1))
+        });
         configure_topics(&mut self.cluster, COMPACTION_LAG, 24 * HOUR_MS)?;
         (0..3).try_for_each(|_| clients.write_round(&mut self.cluster, &mut self.cases))?;
         // Checkpoint files are written once a second.
         self.cluster.sleep(Duration::from_secs(2));
         self.require("dirty segments and the planned role", &[VICTIM], |cluster, node, case| {
             cluster.leader(case.name) == Some(case.preferred_leader)
-                && log(cluster, node, case).is_some_and(|log| log.cleaned() < log.segments().active().base)
+                && log(cluster, node, case)
+                    .is_some_and(|log| log.cleaned() < log.segments().active().base)
         });
         Ok(clients)
     }
@@ -113,7 +126,9 @@ impl Scenario {
         match self.state {
             State::Running => {}
             State::Stopped => self.cluster.stop(VICTIM)?,
-            State::Crashed | State::Killed => self.cluster.mesh.crash(VICTIM, self.state == State::Crashed),
+            State::Crashed | State::Killed => {
+                self.cluster.mesh.crash(VICTIM, self.state == State::Crashed)
+            }
         }
         self.check_kinds()?;
         let (node, rng) = (self.cluster.mesh.node(VICTIM), &mut self.rng);
@@ -121,14 +136,28 @@ impl Scenario {
             let Some(target) = &case.target else { continue };
             let folder = format!("{}-{}/", case.name.0, case.name.1);
             let first_fresh = format!("{folder}{:020}", FIRST_FRESH.0);
-            let end = format!("{folder}{:020}", if self.first == First::UncleanFollower { case.lagging_end.0 } else { i64::MAX });
-            let is_wanted = |path: &str| path.starts_with(&folder) && *path > *first_fresh && (target.kind != ".log" || *path < *end);
+            let end = format!(
+                "{folder}{:020}",
+                if self.first == First::UncleanFollower { case.lagging_end.0 } else { i64::MAX }
+            );
+            let is_wanted = |path: &str| {
+                path.starts_with(&folder)
+                    && *path > *first_fresh
+                    && (target.kind != ".log" || *path < *end)
+            };
             let flip = target.flip(node, is_wanted, rng);
             case.flip = Some(flip.ok_or(format!("{folder} has no {} file", target.kind))?);
         }
         if let Some(target) = &self.shared {
-            let prefixes: &[&str] = if target.is_per_log() { &[METADATA_FOLDER, OFFSETS_TOPIC, TRANSACTIONS_TOPIC] } else { &[""] };
-            self.shared_flips = prefixes.iter().filter_map(|prefix| target.flip(node, |path| path.starts_with(prefix), rng)).collect();
+            let prefixes: &[&str] = if target.is_per_log() {
+                &[METADATA_FOLDER, OFFSETS_TOPIC, TRANSACTIONS_TOPIC]
+            } else {
+                &[""]
+            };
+            self.shared_flips = prefixes
+                .iter()
+                .filter_map(|prefix| target.flip(node, |path| path.starts_with(prefix), rng))
+                .collect();
             require("there is such a file", !self.shared_flips.is_empty(), true)?;
         }
         if self.state != State::Running {
@@ -137,10 +166,14 @@ impl Scenario {
         Ok(())
     }
 
-    /// Creates the circumstances in which a kind of file exists. For a short-lived file, it kills the node at that moment.
+    /// Creates the circumstances in which a kind of file exists. For a short-lived file, it kills
+    /// the node at that moment.
     fn bring_about(&mut self, target: &Target) -> Outcome {
         match target.exists {
-            Exists::InEveryLog | Exists::InCompactedLogs | Exists::InTransactionalLogs | Exists::Always => {}
+            Exists::InEveryLog
+            | Exists::InCompactedLogs
+            | Exists::InTransactionalLogs
+            | Exists::Always => {}
             Exists::AfterShutdown => self.state = State::Stopped,
             Exists::AfterCrash => self.state = State::Crashed,
             Exists::AfterKill => self.state = State::Killed,
@@ -148,15 +181,22 @@ impl Scenario {
                 throttle_moves(&mut self.cluster, 1)?;
                 self.cluster.sleep(ATTEMPT / 10);
                 let to_other_dir = |case: &Case| AlterReplicaLogDir {
-                    path: LOG_DIRS[1 - usize::from(self.cluster.replica(VICTIM, case.name).expect("it is in sync").dir.0)].to_owned(),
-                    topics: vec![AlterReplicaLogDirTopic { name: case.name.0.to_owned(), partitions: vec![PartitionIndex(case.name.1)] }],
+                    path: LOG_DIRS[1 - usize::from(
+                        self.cluster.replica(VICTIM, case.name).expect("it is in sync").dir.0,
+                    )]
+                    .to_owned(),
+                    topics: vec![AlterReplicaLogDirTopic {
+                        name: case.name.0.to_owned(),
+                        partitions: vec![PartitionIndex(case.name.1)],
+                    }],
                 };
                 let dirs = self.cases.iter().map(to_other_dir).collect();
                 self.cluster.call(VICTIM, AlterReplicaLogDirsRequest { dirs })?;
                 self.cluster.sleep(ATTEMPT / 10);
             }
             Exists::DuringCatchUp => {
-                // Without its broker epoch, the node must assume that its logs have lost their tails.
+                // Without its broker epoch, the node must assume that its logs have lost their
+                // tails.
                 self.cluster.mesh.crash(VICTIM, false);
                 self.cluster.mesh.node(VICTIM).disk().take_away("broker-epoch");
                 self.cluster.start(VICTIM);
@@ -165,8 +205,13 @@ impl Scenario {
             Exists::DuringReReplication => {
                 self.cluster.stop(VICTIM)?;
                 for disk in self.cluster.mesh.node(VICTIM).disks() {
-                    let newest = disk.contents("plain-0").into_iter().rfind(|(path, it)| kind_of(path) == ".log" && !it.is_empty());
-                    newest.into_iter().for_each(|(path, _)| disk.edit(&path, |bytes| _ = bytes.pop()));
+                    let newest = disk
+                        .contents("plain-0")
+                        .into_iter()
+                        .rfind(|(path, it)| kind_of(path) == ".log" && !it.is_empty());
+                    newest
+                        .into_iter()
+                        .for_each(|(path, _)| disk.edit(&path, |bytes| _ = bytes.pop()));
                 }
                 self.cluster.start(VICTIM);
                 self.kill_when_present(target.kind);
@@ -200,7 +245,10 @@ impl Scenario {
             Exists::DuringMetadataRecovery => {
                 self.cluster.mesh.crash(VICTIM, false);
                 let disk = self.cluster.mesh.node(VICTIM).disk();
-                let newest = disk.contents(METADATA_FOLDER).into_iter().rfind(|(path, it)| kind_of(path) == ".log" && !it.is_empty());
+                let newest = disk
+                    .contents(METADATA_FOLDER)
+                    .into_iter()
+                    .rfind(|(path, it)| kind_of(path) == ".log" && !it.is_empty());
                 disk.edit(&newest.expect("there is metadata").0, |bytes| _ = bytes.pop());
                 self.cluster.start(VICTIM);
                 self.kill_when_present(target.kind);
@@ -210,17 +258,23 @@ impl Scenario {
     }
 
     fn kill_when_present(&mut self, kind: &str) {
-        let has_kind = |disk: &Disk| disk.has_file(|path| path.ends_with(kind) && kind_of(path) == kind);
-        self.cluster.step_until(TIMEOUT, |cluster| cluster.mesh.node(VICTIM).disks().iter().any(has_kind));
+        let has_kind =
+            |disk: &Disk| disk.has_file(|path| path.ends_with(kind) && kind_of(path) == kind);
+        self.cluster
+            .step_until(TIMEOUT, |cluster| cluster.mesh.node(VICTIM).disks().iter().any(has_kind));
         self.cluster.mesh.crash(VICTIM, false);
         self.state = State::Killed;
     }
 
-    /// A node may refuse a directory in which one of the node's own files is corrupt. Its operator then restores that file.
+    /// A node may refuse a directory in which one of the node's own files is corrupt. Its operator
+    /// then restores that file.
     fn start_victim(&mut self) {
         self.cluster.start(VICTIM);
-        self.cluster.step_until(2 * ATTEMPT, |it| it.mesh.node(VICTIM).is_down() || it.view(VICTIM).is_some_and(|it| it.is_serving()));
-        let has_refused = self.cluster.view(VICTIM).is_none_or(|view| !view.offline_directories().is_empty());
+        self.cluster.step_until(2 * ATTEMPT, |it| {
+            it.mesh.node(VICTIM).is_down() || it.view(VICTIM).is_some_and(|it| it.is_serving())
+        });
+        let has_refused =
+            self.cluster.view(VICTIM).is_none_or(|view| !view.offline_directories().is_empty());
         if has_refused && self.shared.as_ref().is_some_and(|target| !target.is_per_log()) {
             self.cluster.mesh.crash(VICTIM, false);
             self.shared_flips.iter().for_each(|flip| flip.undo(self.cluster.mesh.node(VICTIM)));
@@ -231,7 +285,8 @@ impl Scenario {
     /// The scrubber is off: on a large disk it takes days to get to the damage.
     fn use_damaged_replicas(&mut self) -> Outcome {
         self.attempt(&[VICTIM], is_in_sync);
-        // This fails if the node has to fetch its metadata log again, since there is no quorum then.
+        // This fails if the node has to fetch its metadata log again, since there is no quorum
+        // then.
         let has_quorum = self.elect_preferred_leaders().is_ok();
         if self.cases.iter().all(|case| case.preferred_leader == VICTIM) {
             self.require_damaged_leaders()?;
@@ -258,11 +313,14 @@ impl Scenario {
         Ok(())
     }
 
-    /// The follower would re-replicate its compacted logs, but has the only intact copy of their oldest records that is online.
+    /// The follower would re-replicate its compacted logs, but has the only intact copy of their
+    /// oldest records that is online.
     fn follow_sole_leader(&mut self) -> Outcome {
         self.cluster.stop(INTACT)?;
         for disk in self.cluster.mesh.node(LAGGING).disks() {
-            ["broker-epoch", ".kafka_cleanshutdown"].into_iter().for_each(|path| disk.take_away(path));
+            ["broker-epoch", ".kafka_cleanshutdown"]
+                .into_iter()
+                .for_each(|path| disk.take_away(path));
         }
         self.cluster.start(LAGGING);
         self.await_serving(&[LAGGING])?;
@@ -270,7 +328,9 @@ impl Scenario {
         let phase = "after following the sole leader";
         let consumers = consume(&mut self.cluster, &mut self.cases, LAGGING, WHOLE_LOG, phase);
         for (case, mut consumer) in self.cases.iter_mut().zip(consumers) {
-            consumer.skip_to(&case.ledger, case.lagging_end).unwrap_or_else(|what| case.fail(LAGGING, format!("{phase}: {what}")));
+            consumer
+                .skip_to(&case.ledger, case.lagging_end)
+                .unwrap_or_else(|what| case.fail(LAGGING, format!("{phase}: {what}")));
         }
         self.cluster.start(INTACT);
         self.await_serving(&[INTACT])?;
@@ -280,8 +340,14 @@ impl Scenario {
 
     fn delete_first_record(&mut self) -> Outcome {
         for (topic, index) in self.cases.iter().map(|case| case.name) {
-            let leader = self.cluster.leader((topic, index)).ok_or_else(|| format!("{topic}-{index} has no leader"))?;
-            let partitions = vec![DeleteRecordsPartition { partition_index: PartitionIndex(index), offset: Offset(1) }];
+            let leader = self
+                .cluster
+                .leader((topic, index))
+                .ok_or_else(|| format!("{topic}-{index} has no leader"))?;
+            let partitions = vec![DeleteRecordsPartition {
+                partition_index: PartitionIndex(index),
+                offset: Offset(1),
+            }];
             let topics = vec![DeleteRecordsTopic { name: topic.to_owned(), partitions }];
             self.cluster.call(leader, DeleteRecordsRequest { topics, timeout_ms: 0 })?;
         }
@@ -294,11 +360,14 @@ impl Scenario {
         }
         configure_topics(&mut self.cluster, "retention.ms", 1)?;
         configure_topics(&mut self.cluster, COMPACTION_LAG, 0)?;
-        self.attempt(&[VICTIM], |cluster, node, case| is_cleaned_up(cluster, node, case, FIRST_FRESH));
+        self.attempt(&[VICTIM], |cluster, node, case| {
+            is_cleaned_up(cluster, node, case, FIRST_FRESH)
+        });
         Ok(())
     }
 
-    /// Restarts the damaged node with its scrubber. That also makes it read the files that were damaged while it ran.
+    /// Restarts the damaged node with its scrubber. That also makes it read the files that were
+    /// damaged while it ran.
     fn scrub(&mut self) -> Outcome {
         if self.state == State::Running && self.rng.random_bool(0.5) {
             self.cluster.mesh.crash(VICTIM, false);
@@ -316,15 +385,25 @@ impl Scenario {
 
     fn verify(&mut self, clients: &mut Clients) -> Outcome {
         let written = clients.write_round(&mut self.cluster, &mut self.cases);
-        let written = written.and_then(|()| clients.fill_segment(&mut self.cluster, &mut self.cases, 0));
+        let written =
+            written.and_then(|()| clients.fill_segment(&mut self.cluster, &mut self.cases, 0));
         self.require("a leader change", &[VICTIM], |_, _, case| case.leaders.len() > 1);
         self.require("the catch-up", &NODES, is_in_sync);
-        self.require("retention and compaction", &NODES, |cluster, node, case| is_cleaned_up(cluster, node, case, FIRST_FRESH));
+        self.require("retention and compaction", &NODES, |cluster, node, case| {
+            is_cleaned_up(cluster, node, case, FIRST_FRESH)
+        });
         for node in NODES {
-            let consumers = consume(&mut self.cluster, &mut self.cases, node, WHOLE_LOG, "at the end");
+            let consumers =
+                consume(&mut self.cluster, &mut self.cases, node, WHOLE_LOG, "at the end");
             for (case, consumer) in self.cases.iter_mut().zip(consumers) {
                 if consumer.position < case.ledger.end() {
-                    case.fail(node, format!("at the end: LOST: nothing is served from offset {} on", consumer.position));
+                    case.fail(
+                        node,
+                        format!(
+                            "at the end: LOST: nothing is served from offset {} on",
+                            consumer.position
+                        ),
+                    );
                 } else if let Some(offset) = consumer.first_superseded.filter(|_| written.is_ok()) {
                     case.fail(node, format!("at the end: compaction has left offset {offset}"));
                 }
@@ -334,9 +413,14 @@ impl Scenario {
         clients.check_group_offsets(&mut self.cluster)?;
         self.cluster.retry(TIMEOUT, |cluster| {
             NODES.into_iter().try_for_each(|node| {
-                let in_sync = [OFFSETS_TOPIC, TRANSACTIONS_TOPIC].map(|topic| cluster.is_in_sync(node, (topic, 0)));
+                let in_sync = [OFFSETS_TOPIC, TRANSACTIONS_TOPIC]
+                    .map(|topic| cluster.is_in_sync(node, (topic, 0)));
                 require(&format!("node {node} has the internal topics"), in_sync, [true; 2])?;
-                require(&format!("node {node} has the metadata"), cluster.view(node).is_some_and(|it| it.image() == cluster.image()), true)
+                require(
+                    &format!("node {node} has the metadata"),
+                    cluster.view(node).is_some_and(|it| it.image() == cluster.image()),
+                    true,
+                )
             })
         })?;
         self.check_kinds()
@@ -344,16 +428,26 @@ impl Scenario {
 
     /// A log may be reported as corrupt only if its records were damaged.
     fn check_reports(&self) -> Outcome {
-        let flips = self.cases.iter().filter_map(|case| case.flip.as_ref()).chain(&self.shared_flips);
+        let flips =
+            self.cases.iter().filter_map(|case| case.flip.as_ref()).chain(&self.shared_flips);
         let mut damaged: Vec<&str> = flips.filter_map(Flip::damaged_log).collect();
         let exists = self.shared.as_ref().map(|target| target.exists);
-        damaged.extend(matches!(exists, Some(Exists::DuringJournalReplay | Exists::DuringReReplication)).then_some("plain-0"));
+        damaged.extend(
+            matches!(exists, Some(Exists::DuringJournalReplay | Exists::DuringReReplication))
+                .then_some("plain-0"),
+        );
         damaged.extend((exists == Some(Exists::DuringMetadataRecovery)).then_some(METADATA_FOLDER));
         // After a power loss, the journal can have the only copy of any log's newest records.
-        let is_damaged = |text: &str| exists == Some(Exists::AfterCrash) || damaged.iter().any(|folder| names_log(text, folder));
-        let mut reports = self.cluster.mesh.notes().iter().filter(|(.., text)| reports_corruption(text));
+        let is_damaged = |text: &str| {
+            exists == Some(Exists::AfterCrash)
+                || damaged.iter().any(|folder| names_log(text, folder))
+        };
+        let mut reports =
+            self.cluster.mesh.notes().iter().filter(|(.., text)| reports_corruption(text));
         let wrong = reports.find(|(_, node, _, text)| *node != VICTIM || !is_damaged(text));
-        wrong.map_or(Ok(()), |(_, node, _, text)| Err(format!("a log with intact records is reported as corrupt [node {node}: {text}]")))
+        wrong.map_or(Ok(()), |(_, node, _, text)| {
+            Err(format!("a log with intact records is reported as corrupt [node {node}: {text}]"))
+        })
     }
 
     /// Small fetches start in the middle of segments, and so depend on the indexes.
@@ -363,7 +457,8 @@ impl Scenario {
     }
 
     fn elect_preferred_leaders(&mut self) -> Outcome {
-        let request = ElectLeadersRequest { election_type: 0, topic_partitions: None, timeout_ms: 10_000 };
+        let request =
+            ElectLeadersRequest { election_type: 0, topic_partitions: None, timeout_ms: 10_000 };
         let response = self.cluster.call(INTACT, request)?;
         self.cluster.sleep(ATTEMPT / 10);
         require("ElectLeaders succeeds", response.error_code.is_none(), true)
@@ -371,8 +466,13 @@ impl Scenario {
 
     /// A replica whose damage has been found does not lead, but much damage is not found so soon.
     fn require_damaged_leaders(&self) -> Outcome {
-        let led = self.cases.iter().filter(|case| self.cluster.leader(case.name) == Some(VICTIM)).count();
-        require("the damaged node leads a third of the partitions", self.shared.is_some() || 3 * led >= self.cases.len(), true)
+        let led =
+            self.cases.iter().filter(|case| self.cluster.leader(case.name) == Some(VICTIM)).count();
+        require(
+            "the damaged node leads a third of the partitions",
+            self.shared.is_some() || 3 * led >= self.cases.len(),
+            true,
+        )
     }
 
     fn note_leaders(&mut self) {
@@ -381,14 +481,23 @@ impl Scenario {
 
     fn await_serving(&mut self, nodes: &[u32]) -> Outcome {
         self.cluster.retry(TIMEOUT, |cluster| {
-            let absent = nodes.iter().find(|node| !cluster.view(**node).is_some_and(|view| view.is_serving()));
+            let absent = nodes
+                .iter()
+                .find(|node| !cluster.view(**node).is_some_and(|view| view.is_serving()));
             absent.map_or(Ok(()), |node| Err(format!("node {node} does not start")))
         })
     }
 
     fn check_kinds(&self) -> Outcome {
-        let unknown = NODES.into_iter().flat_map(|node| paths(&self.cluster, node)).find(|path| !is_known(kind_of(path)));
-        unknown.map_or(Ok(()), |path| Err(format!("{path} is a new kind of file; add it to KINDS in sim/src/run/damage/targets.rs")))
+        let unknown = NODES
+            .into_iter()
+            .flat_map(|node| paths(&self.cluster, node))
+            .find(|path| !is_known(kind_of(path)));
+        unknown.map_or(Ok(()), |path| {
+            Err(format!(
+                "{path} is a new kind of file; add it to KINDS in sim/src/run/damage/targets.rs"
+            ))
+        })
     }
 
     fn attempt(&mut self, nodes: &[u32], holds: Condition) {
@@ -404,9 +513,13 @@ impl Scenario {
     /// Returns the cases and nodes for which the condition does not hold in time.
     fn wait(&mut self, limit: Duration, nodes: &[u32], holds: Condition) -> Vec<(usize, u32)> {
         let all = || (0..self.cases.len()).flat_map(|at| nodes.iter().map(move |node| (at, *node)));
-        let is_pending =
-            |cluster: &Cluster, (at, node): (usize, u32)| self.cases[at].failures.is_empty() && !holds(cluster, node, &self.cases[at]);
-        match self.cluster.retry(limit, |cluster| all().find(|it| is_pending(cluster, *it)).map_or(Ok(()), Err)) {
+        let is_pending = |cluster: &Cluster, (at, node): (usize, u32)| {
+            self.cases[at].failures.is_empty() && !holds(cluster, node, &self.cases[at])
+        };
+        match self
+            .cluster
+            .retry(limit, |cluster| all().find(|it| is_pending(cluster, *it)).map_or(Ok(()), Err))
+        {
             Ok(()) => Vec::new(),
             Err(_) => all().filter(|it| is_pending(&self.cluster, *it)).collect(),
         }
@@ -417,13 +530,16 @@ impl Scenario {
 type Condition = fn(&Cluster, u32, &Case) -> bool;
 
 fn is_in_sync(cluster: &Cluster, node: u32, case: &Case) -> bool {
-    cluster.is_in_sync(node, case.name) && log(cluster, node, case).is_some_and(|log| log.end() >= case.ledger.end())
+    cluster.is_in_sync(node, case.name)
+        && log(cluster, node, case).is_some_and(|log| log.end() >= case.ledger.end())
 }
 
-/// Whether retention has deleted the segments below `start`, and compaction has covered all sealed segments.
+/// Whether retention has deleted the segments below `start`, and compaction has covered all sealed
+/// segments.
 fn is_cleaned_up(cluster: &Cluster, node: u32, case: &Case, start: Offset) -> bool {
     log(cluster, node, case).is_some_and(|log| {
-        log.segments().all()[0].base >= start && (!case.topic.is_compacted || log.cleaned() >= log.segments().active().base)
+        log.segments().all()[0].base >= start
+            && (!case.topic.is_compacted || log.cleaned() >= log.segments().active().base)
     })
 }
 

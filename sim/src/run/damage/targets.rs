@@ -1,4 +1,5 @@
-//! The kinds of files and their fields, and how a bit of each is chosen. Most flips leave a value that still looks right.
+//! The kinds of files and their fields, and how a bit of each is chosen. Most flips leave a value
+//! that still looks right.
 
 use crate::cluster::node::Node;
 use crate::random::Random as _;
@@ -60,7 +61,13 @@ const BATCH: Fields = &[
     ("record count", 4),
     ("records", 7),
 ];
-const ABORTED: Fields = &[("version", 2), ("producer id", 8), ("first offset", 8), ("last offset", 8), ("last stable offset", 8)];
+const ABORTED: Fields = &[
+    ("version", 2),
+    ("producer id", 8),
+    ("first offset", 8),
+    ("last offset", 8),
+    ("last stable offset", 8),
+];
 
 /// Every kind of file, as [`kind_of`] names it.
 const KINDS: &[(&str, Exists, Format)] = &[
@@ -104,10 +111,14 @@ const KINDS: &[(&str, Exists, Format)] = &[
     (".replaced.deleted", Exists::DuringReReplication, Format::Binary),
 ];
 
-/// The extension of a file that is named after an offset or is about to replace another file. Otherwise its name.
+/// The extension of a file that is named after an offset or is about to replace another file.
+/// Otherwise its name.
 pub(super) fn kind_of(path: &str) -> &str {
     let name = path.rsplit('/').next().unwrap_or(path);
-    if let Some(kind) = [".layout.tmp", ".pending.wal", ".unread.wal", ".replaced.deleted"].into_iter().find(|kind| name.ends_with(kind)) {
+    if let Some(kind) = [".layout.tmp", ".pending.wal", ".unread.wal", ".replaced.deleted"]
+        .into_iter()
+        .find(|kind| name.ends_with(kind))
+    {
         return kind;
     }
     match name.rfind('.') {
@@ -115,7 +126,9 @@ pub(super) fn kind_of(path: &str) -> &str {
         _ if name.ends_with(".crc.tmp") || name.ends_with(".crc.deleted") => "node-checksum",
         _ if klamm_store::JOURNAL_FILES.contains(&name) => "journal",
         Some(dot) if &name[dot..] == ".tmp" && !is_known(kind_of(&name[..dot])) => name,
-        Some(dot) if name.starts_with('0') || [".tmp", ".corrupt"].contains(&&name[dot..]) => &name[dot..],
+        Some(dot) if name.starts_with('0') || [".tmp", ".corrupt"].contains(&&name[dot..]) => {
+            &name[dot..]
+        }
         Some(_) | None => name,
     }
 }
@@ -155,7 +168,9 @@ impl Flip {
     pub(super) fn undo(&self, node: &Node) {
         match &self.renamed {
             Some(renamed) => rename(node, self.disk, renamed, &self.path),
-            None => node.disks()[self.disk].edit(&self.path, |bytes| *bytes = self.original.to_vec()),
+            None => {
+                node.disks()[self.disk].edit(&self.path, |bytes| *bytes = self.original.to_vec())
+            }
         }
     }
 }
@@ -184,58 +199,106 @@ impl Target {
     }
 
     pub(super) fn is_per_log(&self) -> bool {
-        [Exists::InEveryLog, Exists::InCompactedLogs, Exists::InTransactionalLogs].contains(&self.exists)
+        [Exists::InEveryLog, Exists::InCompactedLogs, Exists::InTransactionalLogs]
+            .contains(&self.exists)
     }
 
     pub(super) fn is_under_batch_checksum(&self) -> bool {
         self.format == Format::Batches && self.bytes.end >= CRC_FROM
     }
 
-    /// Flips one bit in one of the files whose paths `is_wanted` accepts. An empty file gets a byte. `None` if there is no such file.
-    pub(super) fn flip(&self, node: &Node, is_wanted: impl Fn(&str) -> bool, rng: &mut Rng) -> Option<Flip> {
+    /// Flips one bit in one of the files whose paths `is_wanted` accepts. An empty file gets a
+    /// byte. `None` if there is no such file.
+    pub(super) fn flip(
+        &self,
+        node: &Node,
+        is_wanted: impl Fn(&str) -> bool,
+        rng: &mut Rng,
+    ) -> Option<Flip> {
         let disks = node.disks();
-        let of_disk = |(at, disk): (usize, &Disk)| disk.files().into_iter().map(move |(path, _)| (at, path));
-        let paths = disks.iter().enumerate().flat_map(of_disk).filter(|(_, path)| kind_of(path) == self.kind && is_wanted(path));
-        let mut files: Vec<_> = paths.filter_map(|(disk, path)| Some((disk, disks[disk].content(&path)?, path))).collect();
+        let of_disk =
+            |(at, disk): (usize, &Disk)| disk.files().into_iter().map(move |(path, _)| (at, path));
+        let paths = disks
+            .iter()
+            .enumerate()
+            .flat_map(of_disk)
+            .filter(|(_, path)| kind_of(path) == self.kind && is_wanted(path));
+        let mut files: Vec<_> = paths
+            .filter_map(|(disk, path)| Some((disk, disks[disk].content(&path)?, path)))
+            .collect();
         files.retain(|(_, content, _)| !self.places(content).is_empty());
-        // Retention looks at the oldest segment first. Recovery and replication depend most on the newest.
+        // Retention looks at the oldest segment first. Recovery and replication depend most on the
+        // newest.
         let likeliest = if self.field == "timestamp" { files.first() } else { files.last() };
-        let (disk, original, path) = if rng.random_bool(0.4) { likeliest } else { files.choose(rng) }?.clone();
+        let (disk, original, path) =
+            if rng.random_bool(0.4) { likeliest } else { files.choose(rng) }?.clone();
         if self.format == Format::Name {
             let mut renamed = path.clone().into_bytes();
             renamed[path.rfind(".crc.")? - rng.random_range(1..=8)] ^= 1;
             let renamed = String::from_utf8(renamed).ok()?;
             rename(node, disk, &path, &renamed);
-            return Some(Flip { description: format!("{path} -> {renamed}"), disk, path, original, renamed: Some(renamed) });
+            return Some(Flip {
+                description: format!("{path} -> {renamed}"),
+                disk,
+                path,
+                original,
+                renamed: Some(renamed),
+            });
         }
         let places = self.places(&original);
-        let place = if self.format != Format::Batches && rng.random_bool(0.5) { places.last() } else { places.choose(rng) }?.clone();
+        let place = if self.format != Format::Batches && rng.random_bool(0.5) {
+            places.last()
+        } else {
+            places.choose(rng)
+        }?
+        .clone();
         let mut bytes = original.to_vec();
         bytes.resize(bytes.len().max(1), 0);
-        let (before, (byte, bit)) = (self.show(&bytes[place.clone()]), self.choose_bit(&bytes[place.clone()], rng));
+        let (before, (byte, bit)) =
+            (self.show(&bytes[place.clone()]), self.choose_bit(&bytes[place.clone()], rng));
         bytes[place.start + byte] ^= 1 << bit;
-        let description = format!("{path}, {} at byte {}: {before} -> {}", self.field, place.start, self.show(&bytes[place.clone()]));
+        let description = format!(
+            "{path}, {} at byte {}: {before} -> {}",
+            self.field,
+            place.start,
+            self.show(&bytes[place.clone()])
+        );
         disks[disk].edit(&path, |content| *content = bytes);
         Some(Flip { disk, path, original, renamed: None, description })
     }
 
     /// The values in a file that can be damaged.
     fn places(&self, content: &Bytes) -> Vec<Range<usize>> {
-        let field = |unit: Range<usize>| Some(unit.start + self.bytes.start..unit.start + self.bytes.end).filter(|it| it.end <= unit.end);
+        let field = |unit: Range<usize>| {
+            Some(unit.start + self.bytes.start..unit.start + self.bytes.end)
+                .filter(|it| it.end <= unit.end)
+        };
         match self.format {
-            Format::Batches => ranges(Batch::readable(content).0.iter().map(|it| it.header().bytes as usize)).filter_map(field).collect(),
+            Format::Batches => {
+                ranges(Batch::readable(content).0.iter().map(|it| it.header().bytes as usize))
+                    .filter_map(field)
+                    .collect()
+            }
             Format::Entries(fields) => {
-                ranges(content.chunks(fields.iter().map(|it| it.1).sum()).map(<[u8]>::len)).filter_map(field).collect()
+                ranges(content.chunks(fields.iter().map(|it| it.1).sum()).map(<[u8]>::len))
+                    .filter_map(field)
+                    .collect()
             }
             Format::Text => {
-                let words = content.chunk_by(|a, b| a.is_ascii_alphanumeric() == b.is_ascii_alphanumeric());
-                let is_value = |word: &[u8]| word.iter().any(|byte| byte.is_ascii_digit() || byte.is_ascii_uppercase());
-                ranges(words.map(<[u8]>::len)).filter(|word| is_value(&content[word.clone()])).collect()
+                let words =
+                    content.chunk_by(|a, b| a.is_ascii_alphanumeric() == b.is_ascii_alphanumeric());
+                let is_value = |word: &[u8]| {
+                    word.iter().any(|byte| byte.is_ascii_digit() || byte.is_ascii_uppercase())
+                };
+                ranges(words.map(<[u8]>::len))
+                    .filter(|word| is_value(&content[word.clone()]))
+                    .collect()
             }
             // Zeros are mostly padding.
-            Format::Binary | Format::Name => {
-                (0..content.len().max(1)).filter(|at| *at == 0 || content[*at] != 0).map(|at| at..at + 1).collect()
-            }
+            Format::Binary | Format::Name => (0..content.len().max(1))
+                .filter(|at| *at == 0 || content[*at] != 0)
+                .map(|at| at..at + 1)
+                .collect(),
         }
     }
 
@@ -243,18 +306,29 @@ impl Target {
     fn choose_bit(&self, value: &[u8], rng: &mut Rng) -> (usize, usize) {
         let is_step_forward = rng.random_bool(0.7);
         let is_plausible = |&(byte, bit): &(usize, usize)| match self.format {
-            Format::Text if value[byte].is_ascii_digit() => (value[byte] ^ (1 << bit)).is_ascii_digit(),
+            Format::Text if value[byte].is_ascii_digit() => {
+                (value[byte] ^ (1 << bit)).is_ascii_digit()
+            }
             Format::Text => (value[byte] ^ (1 << bit)).is_ascii_alphabetic(),
             Format::Binary | Format::Name => true,
             // Beside a gap, a small step forward is the hardest to notice.
-            Format::Batches if self.field == "base offset" && is_step_forward => byte == 7 && bit < 3 && value[byte] & (1 << bit) == 0,
+            Format::Batches if self.field == "base offset" && is_step_forward => {
+                byte == 7 && bit < 3 && value[byte] & (1 << bit) == 0
+            }
             // Between hours and decades earlier.
-            Format::Batches | Format::Entries(_) if self.field.ends_with("timestamp") => byte < 5 && value[byte] & (1 << bit) != 0,
-            Format::Batches | Format::Entries(_) => byte == value.len() - 1 && bit < if self.field == "leader epoch" { 2 } else { 5 },
+            Format::Batches | Format::Entries(_) if self.field.ends_with("timestamp") => {
+                byte < 5 && value[byte] & (1 << bit) != 0
+            }
+            Format::Batches | Format::Entries(_) => {
+                byte == value.len() - 1 && bit < if self.field == "leader epoch" { 2 } else { 5 }
+            }
         };
-        let all: Vec<_> = (0..value.len()).flat_map(|byte| (0..8).map(move |bit| (byte, bit))).collect();
+        let all: Vec<_> =
+            (0..value.len()).flat_map(|byte| (0..8).map(move |bit| (byte, bit))).collect();
         let plausible: Vec<_> = all.iter().copied().filter(is_plausible).collect();
-        *if plausible.is_empty() || rng.random_ratio(1, 8) { all } else { plausible }.choose(rng).expect("a value has bits")
+        *if plausible.is_empty() || rng.random_ratio(1, 8) { all } else { plausible }
+            .choose(rng)
+            .expect("a value has bits")
     }
 
     fn show(&self, value: &[u8]) -> String {
@@ -272,7 +346,13 @@ fn ranges(sizes: impl Iterator<Item = usize>) -> impl Iterator<Item = Range<usiz
 
 #[test]
 fn new_kinds_of_files_are_not_mistaken_for_known_ones() {
-    for path in ["new", "new.tmp", "t-0/new.log", "t-0/00000000000000000007.new", "t-0/00000000000000000007.new.tmp"] {
+    for path in [
+        "new",
+        "new.tmp",
+        "t-0/new.log",
+        "t-0/00000000000000000007.new",
+        "t-0/00000000000000000007.new.tmp",
+    ] {
         assert!(!is_known(kind_of(path)), "{path}");
     }
 }

@@ -27,7 +27,12 @@ pub(crate) fn relay(plan: &Plan, chance: &Chance, node: u32) -> Option<Relay> {
     let after = rng.random_range(0..1 << within);
     let power = plan.durability == Durability::Fsync && rng.random_bool(0.5);
     let down = rng.random_range(10_000_000..2 * SECOND);
-    Some(Relay { victims: if rng.random_ratio(3, 4) { vec![chosen] } else { others }, after, power, down })
+    Some(Relay {
+        victims: if rng.random_ratio(3, 4) { vec![chosen] } else { others },
+        after,
+        power,
+        down,
+    })
 }
 
 /// The node is shut down again, possibly while it loads: after how many ns, and for how many.

@@ -20,7 +20,8 @@ use std::collections::BTreeMap;
 
 const TOPIC_FILE: &str = "partition.metadata";
 /// The state files that a node can start without.
-const STATE_FILES: [&str; 5] = [EPOCH_FILE, TOPIC_FILE, "directory-ids", "pending-moves", "scrub-position"];
+const STATE_FILES: [&str; 5] =
+    [EPOCH_FILE, TOPIC_FILE, "directory-ids", "pending-moves", "scrub-position"];
 /// These are restored from the durable bounds.
 const BOUNDED_FILES: [&str; 3] = [STARTS_FILE, TOPIC_FILE, "compaction-checkpoint"];
 /// The size of a record in the bounds file.
@@ -41,8 +42,13 @@ struct SpoilBounds {
 
 impl SpoilBounds {
     fn of(plan: &Plan, oracle: &Oracle, node: u32) -> Self {
-        let victims = || plan.faults.iter().filter_map(|(_, fault)| if let Fault::Rot { node, .. } = fault { Some(*node) } else { None });
-        let (rots, others_rot) = (victims().any(|victim| victim == node), victims().any(|victim| victim != node));
+        let victims = || {
+            plan.faults.iter().filter_map(|(_, fault)| {
+                if let Fault::Rot { node, .. } = fault { Some(*node) } else { None }
+            })
+        };
+        let (rots, others_rot) =
+            (victims().any(|victim| victim == node), victims().any(|victim| victim != node));
         Self {
             rots,
             may_lose_metadata: if plan.controllers > 0 {
@@ -55,13 +61,15 @@ impl SpoilBounds {
         }
     }
 
-    /// Whether a file must stay intact, because the only other source of its content is damaged and no other replica can be relied on.
+    /// Whether a file must stay intact, because the only other source of its content is damaged and
+    /// no other replica can be relied on.
     fn spare(&self, disk: &Disk, path: &str) -> bool {
         let folder = path.split_once('/').map_or("", |(folder, _)| folder);
         if BOUNDED_FILES.iter().any(|name| path.ends_with(name)) {
             disk.is_spoilt(BOUNDS_FILE)
         } else if path.ends_with(ending(Spoilt::Producers)) {
-            !self.replicated.contains_key(folder) && disk.content(&format!("{folder}/{:020}.log", 0)).is_none()
+            !self.replicated.contains_key(folder)
+                && disk.content(&format!("{folder}/{:020}.log", 0)).is_none()
         } else {
             path.ends_with(ending(Spoilt::Epochs)) && has_corrupt_header(disk, folder)
         }
@@ -70,33 +78,52 @@ impl SpoilBounds {
 
 /// Whether a flipped bit is in a field that no batch's checksum covers.
 fn has_corrupt_header(disk: &Disk, folder: &str) -> bool {
-    disk.flipped().iter().filter(|path| path.split_once('/').is_some_and(|(of, _)| of == folder)).any(|path| {
-        let Some((written, stored)) = disk.written_content(path).zip(disk.content(path)) else { return false };
-        let sizes = Batch::readable(&written).0.into_iter().map(|batch| batch.header().bytes as usize);
-        let mut starts = sizes.scan(0, |next, bytes| Some(std::mem::replace(next, *next + bytes)));
-        starts.any(|at| written[at..at + CRC_FROM - 4] != stored[at..at + CRC_FROM - 4])
-    })
+    disk.flipped()
+        .iter()
+        .filter(|path| path.split_once('/').is_some_and(|(of, _)| of == folder))
+        .any(|path| {
+            let Some((written, stored)) = disk.written_content(path).zip(disk.content(path)) else {
+                return false;
+            };
+            let sizes =
+                Batch::readable(&written).0.into_iter().map(|batch| batch.header().bytes as usize);
+            let mut starts =
+                sizes.scan(0, |next, bytes| Some(std::mem::replace(next, *next + bytes)));
+            starts.any(|at| written[at..at + CRC_FROM - 4] != stored[at..at + CRC_FROM - 4])
+        })
 }
 
 /// Whether a segment ends within a batch, or before the next one begins.
 fn is_torn(disk: &Disk, folder: &str) -> bool {
     let mut previous = None;
-    disk.contents(folder).iter().filter_map(|(path, bytes)| Some((path.strip_suffix(".log")?.rsplit_once('/')?.1, bytes))).any(
-        |(base, bytes)| {
+    disk.contents(folder)
+        .iter()
+        .filter_map(|(path, bytes)| Some((path.strip_suffix(".log")?.rsplit_once('/')?.1, bytes)))
+        .any(|(base, bytes)| {
             let (batches, base) = (Batch::readable(bytes).0, base.parse().unwrap_or(-1));
-            let is_whole = batches.iter().map(|batch| batch.header().bytes as usize).sum::<usize>() == bytes.len();
+            let is_whole = batches.iter().map(|batch| batch.header().bytes as usize).sum::<usize>()
+                == bytes.len();
             let end = batches.last().map_or(base, |batch| batch.header().next_offset().0);
             !is_whole || previous.replace(end).is_some_and(|end| end != base)
-        },
-    )
+        })
 }
 
-/// Damages files of one kind. Half of the time each it also damages a state file, two indexes, and a durable bound. Returns whether there was a file.
-pub(crate) fn spoil(disks: &[Disk], (what, pick): (Spoilt, u64), plan: &Plan, oracle: &mut Oracle, node: u32) -> bool {
+/// Damages files of one kind. Half of the time each it also damages a state file, two indexes, and
+/// a durable bound. Returns whether there was a file.
+pub(crate) fn spoil(
+    disks: &[Disk],
+    (what, pick): (Spoilt, u64),
+    plan: &Plan,
+    oracle: &mut Oracle,
+    node: u32,
+) -> bool {
     let bounds = &SpoilBounds::of(plan, oracle, node);
     let is_spoilt = spoil_kind(disks, what, pick, bounds)
         | (pick & 0x100 != 0 && spoil_state_file(&disks[0], pick, bounds))
-        | (pick & 0x80 != 0 && what != Spoilt::Index && !bounds.rots && spoil_last_entries(&disks[0], pick));
+        | (pick & 0x80 != 0
+            && what != Spoilt::Index
+            && !bounds.rots
+            && spoil_last_entries(&disks[0], pick));
     let bound = (pick & 0x40 != 0).then(|| spoil_bound(&disks[0], pick, bounds)).flatten();
     if let Some(Some((folder, id))) = &bound {
         oracle.on_replica_destroyed(node, folder, *id);
@@ -107,32 +134,71 @@ pub(crate) fn spoil(disks: &[Disk], (what, pick): (Spoilt, u64), plan: &Plan, or
     is_spoilt || bound.is_some()
 }
 
-/// Flips a bit in the durable bound of one log, if possible of one that needs it. If another replica can replace that log, it also flips one in a file
-/// that is restored from the bound, and returns the partition.
-fn spoil_bound(disk: &Disk, pick: u64, bounds: &SpoilBounds) -> Option<Option<(String, PartitionId)>> {
-    let (mut rng, content) = (rng::stream(pick, "durable bound"), disk.content(BOUNDS_FILE).filter(|_| !disk.is_spoilt(BOUNDS_FILE))?);
-    let files = |folder: &str| BOUNDED_FILES.map(|name| if name == STARTS_FILE { name.to_owned() } else { format!("{folder}/{name}") });
-    let is_needed = |folder: &str| is_torn(disk, folder) || files(folder).iter().any(|path| disk.is_spoilt(path));
-    let replaceable = |folder: &str| bounds.replicated.get(folder).copied().filter(|_| bounds.may_lose_replica);
-    let logs = content.chunks(BOUND_BYTES).enumerate().filter_map(|(slot, record)| Some((slot, synced_ends(record).into_keys().next()?)));
-    let logs: Vec<_> = logs.filter(|(_, it)| !has_corrupt_header(disk, it) && (replaceable(it).is_some() || !is_needed(it))).collect();
-    let (slot, folder) = logs.iter().filter(|(_, folder)| is_needed(folder)).choose(&mut rng).or_else(|| logs.iter().choose(&mut rng))?;
-    disk.spoil_bit(BOUNDS_FILE, slot * BOUND_BYTES + rng.random_range(0..BOUND_BYTES), rng.random_range(0..8));
+/// Flips a bit in the durable bound of one log, if possible of one that needs it. If another
+/// replica can replace that log, it also flips one in a file that is restored from the bound, and
+/// returns the partition.
+fn spoil_bound(
+    disk: &Disk,
+    pick: u64,
+    bounds: &SpoilBounds,
+) -> Option<Option<(String, PartitionId)>> {
+    let (mut rng, content) = (
+        rng::stream(pick, "durable bound"),
+        disk.content(BOUNDS_FILE).filter(|_| !disk.is_spoilt(BOUNDS_FILE))?,
+    );
+    let files = |folder: &str| {
+        BOUNDED_FILES.map(|name| {
+            if name == STARTS_FILE { name.to_owned() } else { format!("{folder}/{name}") }
+        })
+    };
+    let is_needed = |folder: &str| {
+        is_torn(disk, folder) || files(folder).iter().any(|path| disk.is_spoilt(path))
+    };
+    let replaceable =
+        |folder: &str| bounds.replicated.get(folder).copied().filter(|_| bounds.may_lose_replica);
+    let logs = content
+        .chunks(BOUND_BYTES)
+        .enumerate()
+        .filter_map(|(slot, record)| Some((slot, synced_ends(record).into_keys().next()?)));
+    let logs: Vec<_> = logs
+        .filter(|(_, it)| {
+            !has_corrupt_header(disk, it) && (replaceable(it).is_some() || !is_needed(it))
+        })
+        .collect();
+    let (slot, folder) = logs
+        .iter()
+        .filter(|(_, folder)| is_needed(folder))
+        .choose(&mut rng)
+        .or_else(|| logs.iter().choose(&mut rng))?;
+    disk.spoil_bit(
+        BOUNDS_FILE,
+        slot * BOUND_BYTES + rng.random_range(0..BOUND_BYTES),
+        rng.random_range(0..8),
+    );
     let Some(id) = replaceable(folder) else { return Some(None) };
-    let intact = files(folder).into_iter().filter_map(|path| Some((disk.content(&path).filter(|it| !it.is_empty())?.len(), path)));
+    let intact = files(folder)
+        .into_iter()
+        .filter_map(|path| Some((disk.content(&path).filter(|it| !it.is_empty())?.len(), path)));
     if let Some((len, path)) = intact.filter(|(_, path)| !disk.is_spoilt(path)).choose(&mut rng) {
         disk.spoil_bit(&path, rng.random_range(0..len), rng.random_range(0..3));
     }
     Some(Some((folder.clone(), id)))
 }
 
-/// Flips a bit in the last entry of an offset index, and of a time index. Recovery reads these entries instead of the batches.
+/// Flips a bit in the last entry of an offset index, and of a time index. Recovery reads these
+/// entries instead of the batches.
 fn spoil_last_entries(disk: &Disk, pick: u64) -> bool {
     let mut rng = rng::stream(pick, "last index entries");
     let mut flip_one = |suffix: &str, entry_bytes: u64| {
-        let indexes = disk.files().into_iter().filter(|(path, len)| path.ends_with(suffix) && *len >= entry_bytes && !disk.is_spoilt(path));
+        let indexes = disk.files().into_iter().filter(|(path, len)| {
+            path.ends_with(suffix) && *len >= entry_bytes && !disk.is_spoilt(path)
+        });
         let (path, len) = indexes.choose(&mut rng)?;
-        disk.spoil_bit(&path, (len - rng.random_range(1..=entry_bytes)) as usize, rng.random_range(0..8));
+        disk.spoil_bit(
+            &path,
+            (len - rng.random_range(1..=entry_bytes)) as usize,
+            rng.random_range(0..8),
+        );
         Some(())
     };
     flip_one(".index", 8).is_some() | flip_one(".timeindex", 12).is_some()
@@ -141,21 +207,33 @@ fn spoil_last_entries(disk: &Disk, pick: u64) -> bool {
 fn spoil_state_file(disk: &Disk, pick: u64, bounds: &SpoilBounds) -> bool {
     let (files, at) = (disk.files(), (pick >> 32) as usize);
     let one_of_kind = |name: &&str| {
-        let is_hit = |(path, len): &&(String, u64)| path.ends_with(name) && *len > 0 && !disk.is_spoilt(path) && !bounds.spare(disk, path);
+        let is_hit = |(path, len): &&(String, u64)| {
+            path.ends_with(name) && *len > 0 && !disk.is_spoilt(path) && !bounds.spare(disk, path)
+        };
         let all: Vec<_> = files.iter().filter(is_hit).collect();
         Some(all[at.checked_rem(all.len())?])
     };
-    let candidates: Vec<_> = STATE_FILES.iter().chain(&ESSENTIAL_FILES).filter_map(one_of_kind).collect();
-    let Some((path, len)) = usize::from((pick >> 9) as u8).checked_rem(candidates.len()).map(|at| candidates[at]) else { return false };
+    let candidates: Vec<_> =
+        STATE_FILES.iter().chain(&ESSENTIAL_FILES).filter_map(one_of_kind).collect();
+    let Some((path, len)) =
+        usize::from((pick >> 9) as u8).checked_rem(candidates.len()).map(|at| candidates[at])
+    else {
+        return false;
+    };
     // `meta.properties` ends with the directory id. A flip elsewhere in it may change nothing.
     let from_end = if path == MetaProperties::FILE { 2 + at % 21 } else { at % *len as usize };
     disk.spoil_bit(path, *len as usize - 1 - from_end, (pick >> 4) % 3);
     true
 }
 
-/// A node has exited with this message. If that names a corrupt state file, the operator restores the file. Returns whether it does.
+/// A node has exited with this message. If that names a corrupt state file, the operator restores
+/// the file. Returns whether it does.
 pub(crate) fn restore_state_file(disk: &Disk, why: &str) -> bool {
-    ESSENTIAL_FILES.into_iter().find(|path| why.contains(path) && disk.is_spoilt(path)).inspect(|path| disk.unspoil(path)).is_some()
+    ESSENTIAL_FILES
+        .into_iter()
+        .find(|path| why.contains(path) && disk.is_spoilt(path))
+        .inspect(|path| disk.unspoil(path))
+        .is_some()
 }
 
 /// How the names of those files end.
@@ -180,18 +258,26 @@ fn related(what: Spoilt) -> &'static [&'static str] {
     }
 }
 
-/// Flips a bit in one file of that kind on these disks, or in each one; or makes it malformed, or removes it. Returns whether there was one.
+/// Flips a bit in one file of that kind on these disks, or in each one; or makes it malformed, or
+/// removes it. Returns whether there was one.
 fn spoil_kind(disks: &[Disk], what: Spoilt, pick: u64, bounds: &SpoilBounds) -> bool {
     let is_flipped = pick & 4 == 4 && what != Spoilt::Metadata;
-    let is_hit = move |path: &str| path.ends_with(ending(what)) || (is_flipped && related(what).iter().any(|end| path.ends_with(end)));
-    let of_disk = |disk: &Disk| disk.files().into_iter().filter(move |(path, len)| is_hit(path) && *len > 0);
-    let mut files: Vec<(&Disk, String)> = disks.iter().flat_map(|disk| of_disk(disk).map(move |(path, _)| (disk, path))).collect();
+    let is_hit = move |path: &str| {
+        path.ends_with(ending(what))
+            || (is_flipped && related(what).iter().any(|end| path.ends_with(end)))
+    };
+    let of_disk =
+        |disk: &Disk| disk.files().into_iter().filter(move |(path, len)| is_hit(path) && *len > 0);
+    let mut files: Vec<(&Disk, String)> =
+        disks.iter().flat_map(|disk| of_disk(disk).map(move |(path, _)| (disk, path))).collect();
     let (is_each, is_taken, at) = (pick & 1 == 1, pick & 2 == 2, (pick >> 32) as usize);
     files.retain(|(disk, path)| !bounds.spare(disk, path));
     if what == Spoilt::Metadata {
         let needed = needed_snapshot(&disks[0]).filter(|_| !disks[0].is_spoilt(STARTS_FILE));
         let needed = if bounds.may_lose_metadata { Some(Offset::ZERO) } else { needed };
-        files.retain(|(_, path)| SnapshotId::of_file(path).zip(needed).is_some_and(|(id, needed)| id.end > needed));
+        files.retain(|(_, path)| {
+            SnapshotId::of_file(path).zip(needed).is_some_and(|(id, needed)| id.end > needed)
+        });
     }
     if !is_each && !files.is_empty() {
         files = vec![files.swap_remove(usize::from((pick >> 16) as u16) % files.len())];
@@ -199,11 +285,20 @@ fn spoil_kind(disks: &[Disk], what: Spoilt, pick: u64, bounds: &SpoilBounds) -> 
     for (disk, path) in &files {
         match what {
             _ if is_flipped => {
-                // Half of the time in the last entry, which decides most. The low bits keep a digit a digit.
+                // Half of the time in the last entry, which decides most. The low bits keep a digit
+                // a digit.
                 let len = disk.content(path).map_or(0, |bytes| bytes.len());
-                disk.spoil_bit(path, len - 1 - at % if pick & 8 == 8 { len.min(12) } else { len }, (pick >> 4) % 3);
+                disk.spoil_bit(
+                    path,
+                    len - 1 - at % if pick & 8 == 8 { len.min(12) } else { len },
+                    (pick >> 4) % 3,
+                );
             }
-            Spoilt::Index | Spoilt::Producers | Spoilt::Epochs | Spoilt::Points | Spoilt::Highs if is_taken => disk.take_away(path),
+            Spoilt::Index | Spoilt::Producers | Spoilt::Epochs | Spoilt::Points | Spoilt::Highs
+                if is_taken =>
+            {
+                disk.take_away(path)
+            }
             Spoilt::Index => disk.edit(path, |bytes| bytes.truncate(bytes.len().saturating_sub(1))),
             Spoilt::Epochs | Spoilt::Points | Spoilt::Highs => {
                 disk.edit(path, |bytes| bytes.iter_mut().take(1).for_each(|byte| *byte = b'?'))
@@ -218,17 +313,26 @@ fn spoil_kind(disks: &[Disk], what: Spoilt, pick: u64, bounds: &SpoilBounds) -> 
     !files.is_empty()
 }
 
-/// Where the oldest whole snapshot ends that the metadata log reaches: nothing else tells what was before. `None` while the log is being begun anew.
+/// Where the oldest whole snapshot ends that the metadata log reaches: nothing else tells what was
+/// before. `None` while the log is being begun anew.
 fn needed_snapshot(disk: &Disk) -> Option<Offset> {
     let files = disk.files();
-    let names = || files.iter().filter_map(|(path, _)| path.strip_prefix(METADATA_FOLDER)?.strip_prefix('/'));
-    let first =
-        names().find_map(|name| name.strip_suffix(".log")?.parse().ok()).filter(|_| !names().any(|name| name.ends_with(".anew")))?;
-    let starts = disk.content(STARTS_FILE).and_then(|file| checkpoint::decode(&String::from_utf8_lossy(&file))).unwrap_or_default();
+    let names = || {
+        files.iter().filter_map(|(path, _)| path.strip_prefix(METADATA_FOLDER)?.strip_prefix('/'))
+    };
+    let first = names()
+        .find_map(|name| name.strip_suffix(".log")?.parse().ok())
+        .filter(|_| !names().any(|name| name.ends_with(".anew")))?;
+    let starts = disk
+        .content(STARTS_FILE)
+        .and_then(|file| checkpoint::decode(&String::from_utf8_lossy(&file)))
+        .unwrap_or_default();
     let start = Offset(first).max(starts.get(METADATA_FOLDER).copied().unwrap_or_default());
-    let is_whole = |path: &&String| disk.content(path).is_some_and(|bytes| snapshot::decode(&bytes).is_ok());
+    let is_whole =
+        |path: &&String| disk.content(path).is_some_and(|bytes| snapshot::decode(&bytes).is_ok());
     let snapshots = files.iter().map(|(path, _)| path).filter(|path| path.ends_with(CHECKPOINT));
-    let mut ends = snapshots.filter(is_whole).filter_map(|path| Some(SnapshotId::of_file(path)?.end));
+    let mut ends =
+        snapshots.filter(is_whole).filter_map(|path| Some(SnapshotId::of_file(path)?.end));
     if start == Offset::ZERO { Some(start) } else { ends.find(|end| *end >= start) }
 }
 

@@ -19,12 +19,22 @@ const CRC_AT: u64 = 17;
 /// The least significant bytes of the base offset and the leader epoch.
 const LOW_BYTES: [u64; 2] = [7, 15];
 
-/// Flips bits of synced batches, or misdirects so many reads of a segment. `below` tells up to which offset the log in a folder has a good copy elsewhere.
-pub(crate) fn rot(disk: &Disk, pick: u64, misreads: u32, mut below: impl FnMut(&str) -> Offset) -> Vec<Corruption> {
+/// Flips bits of synced batches, or misdirects so many reads of a segment. `below` tells up to
+/// which offset the log in a folder has a good copy elsewhere.
+pub(crate) fn rot(
+    disk: &Disk,
+    pick: u64,
+    misreads: u32,
+    mut below: impl FnMut(&str) -> Offset,
+) -> Vec<Corruption> {
     let logs = targets(disk, &mut below);
     let Some(first) = corrupt_one(disk, &logs, pick, misreads) else { return Vec::new() };
     let mut rng = rng::stream(pick, "false gaps");
-    let mut all: Vec<_> = logs.iter().filter(|_| misreads == 0).filter_map(|log| feign_gap(disk, log, &first.folder, &mut rng)).collect();
+    let mut all: Vec<_> = logs
+        .iter()
+        .filter(|_| misreads == 0)
+        .filter_map(|log| feign_gap(disk, log, &first.folder, &mut rng))
+        .collect();
     all.push(first);
     if misreads == 0 && Fault::hits_recent_batches(pick) {
         let recent = corrupt_recent(disk, &all, below, &mut rng::stream(pick, "recent batches"));
@@ -33,40 +43,71 @@ pub(crate) fn rot(disk: &Disk, pick: u64, misreads: u32, mut below: impl FnMut(&
     all
 }
 
-/// In each other log, flips a bit of a batch that is synced, but whose durable bound would not survive a power loss.
-fn corrupt_recent(disk: &Disk, except: &[Corruption], mut below: impl FnMut(&str) -> Offset, rng: &mut Rng) -> Vec<Corruption> {
-    // Without this file the next start counts as unclean, and the replica need not have its records.
-    let Some(bounds) = disk.synced_content(EPOCH_FILE).and(disk.content(BOUNDS_FILE)) else { return Vec::new() };
+/// In each other log, flips a bit of a batch that is synced, but whose durable bound would not
+/// survive a power loss.
+fn corrupt_recent(
+    disk: &Disk,
+    except: &[Corruption],
+    mut below: impl FnMut(&str) -> Offset,
+    rng: &mut Rng,
+) -> Vec<Corruption> {
+    // Without this file the next start counts as unclean, and the replica need not have its
+    // records.
+    let Some(bounds) = disk.synced_content(EPOCH_FILE).and(disk.content(BOUNDS_FILE)) else {
+        return Vec::new();
+    };
     let durable = synced_ends(&disk.synced_content(BOUNDS_FILE).unwrap_or_default());
     let corrupt = |(folder, end): (String, Offset)| {
         let offsets = durable.get(&folder).copied().unwrap_or_default()..end.min(below(&folder));
-        let (path, segment) = disk.contents(&folder).into_iter().rfind(|(path, _)| path.ends_with(".log"))?;
+        let (path, segment) =
+            disk.contents(&folder).into_iter().rfind(|(path, _)| path.ends_with(".log"))?;
         let headers = Batch::readable(&segment).0.into_iter().map(|batch| *batch.header());
-        let placed = headers.scan(0, |next, header| Some((std::mem::replace(next, *next + header.bytes as usize), header)));
-        let recent = placed.filter(|(_, header)| offsets.start <= header.base_offset && header.next_offset() <= offsets.end);
-        let (position, header) = recent.filter(|(position, header)| !could_be_torn(&segment, *position, header)).choose(rng)?;
-        // The leader epoch, and the base offset of a compacted log, are verified against files that the power loss can take too.
-        let first = if disk.content(&format!("{folder}/compaction-checkpoint")).is_some() { 8 } else { 0 };
+        let placed = headers.scan(0, |next, header| {
+            Some((std::mem::replace(next, *next + header.bytes as usize), header))
+        });
+        let recent = placed.filter(|(_, header)| {
+            offsets.start <= header.base_offset && header.next_offset() <= offsets.end
+        });
+        let (position, header) = recent
+            .filter(|(position, header)| !could_be_torn(&segment, *position, header))
+            .choose(rng)?;
+        // The leader epoch, and the base offset of a compacted log, are verified against files that
+        // the power loss can take too.
+        let first =
+            if disk.content(&format!("{folder}/compaction-checkpoint")).is_some() { 8 } else { 0 };
         let until = if rng.random() { CRC_AT } else { header.bytes.into() };
         let at = rng.random_range(first..until);
-        disk.rot_bit(&path, position as u64 + if (12..16).contains(&at) { at - 4 } else { at }, rng.random_range(0..8));
+        disk.rot_bit(
+            &path,
+            position as u64 + if (12..16).contains(&at) { at - 4 } else { at },
+            rng.random_range(0..8),
+        );
         Some(Corruption { folder, offsets: header.base_offset..header.next_offset() })
     };
-    let logs =
-        synced_ends(&bounds).into_iter().filter(|(folder, _)| folder != METADATA_FOLDER && except.iter().all(|it| it.folder != *folder));
+    let logs = synced_ends(&bounds).into_iter().filter(|(folder, _)| {
+        folder != METADATA_FOLDER && except.iter().all(|it| it.folder != *folder)
+    });
     logs.filter_map(corrupt).collect()
 }
 
-/// Whether a sector that begins inside the batch is all zeros, as a power loss leaves an unwritten one. No system could tell the two apart.
+/// Whether a sector that begins inside the batch is all zeros, as a power loss leaves an unwritten
+/// one. No system could tell the two apart.
 fn could_be_torn(segment: &[u8], position: usize, header: &BatchHeader) -> bool {
-    let mut sectors = ((position + 1).next_multiple_of(SECTOR)..position + header.bytes as usize).step_by(SECTOR);
+    let mut sectors =
+        ((position + 1).next_multiple_of(SECTOR)..position + header.bytes as usize).step_by(SECTOR);
     sectors.any(|sector| segment[sector..].iter().take(SECTOR).all(|byte| *byte == 0))
 }
 
-fn corrupt_one(disk: &Disk, logs: &[Vec<(String, u64)>], pick: u64, misreads: u32) -> Option<Corruption> {
+fn corrupt_one(
+    disk: &Disk,
+    logs: &[Vec<(String, u64)>],
+    pick: u64,
+    misreads: u32,
+) -> Option<Corruption> {
     let segments = logs.get((pick % logs.len().max(1) as u64) as usize)?;
     // Half of the time the newest segment, where corruption is hardest to tell from a torn write.
-    let back = if pick >> 62 & 1 == 1 { 0 } else { usize::from((pick >> 8) as u8) % segments.len() };
+    let back =
+        if pick >> 62 & 1 == 1 { 0 } else { usize::from((pick >> 8) as u8) % segments.len() };
     let (path, len) = &segments[segments.len() - 1 - back];
     let (folder, at) = (path.split_once('/')?.0.to_owned(), (pick >> 16) % len);
     let segment = disk.written_content(path)?;
@@ -76,7 +117,8 @@ fn corrupt_one(disk: &Disk, logs: &[Vec<(String, u64)>], pick: u64, misreads: u3
         return Some(Corruption { folder, offsets: header.base_offset..Offset(i64::MAX) });
     }
     let (at, bit) = match (pick >> 63, pick >> 61 & 1) {
-        // Chance alone would seldom hit the bytes that no checksum covers, or their low bits, which leave plausible values.
+        // Chance alone would seldom hit the bytes that no checksum covers, or their low bits, which
+        // leave plausible values.
         (1, 1) => (begins + LOW_BYTES[(at % 2) as usize], (pick >> 56) % 2),
         (1, _) => (begins + at % CRC_AT, (pick >> 56) % 8),
         _ => (at, (pick >> 56) % 8),
@@ -85,10 +127,17 @@ fn corrupt_one(disk: &Disk, logs: &[Vec<(String, u64)>], pick: u64, misreads: u3
     Some(Corruption { folder, offsets: header.base_offset..header.next_offset() })
 }
 
-/// Raises a base offset in half of the compacted logs, where that looks like a gap. If possible the batch stays in order, which is hardest to detect.
-fn feign_gap(disk: &Disk, segments: &[(String, u64)], except: &str, rng: &mut Rng) -> Option<Corruption> {
+/// Raises a base offset in half of the compacted logs, where that looks like a gap. If possible the
+/// batch stays in order, which is hardest to detect.
+fn feign_gap(
+    disk: &Disk,
+    segments: &[(String, u64)],
+    except: &str,
+    rng: &mut Rng,
+) -> Option<Corruption> {
     let (folder, _) = segments.first()?.0.split_once('/')?;
-    disk.content(&format!("{folder}/compaction-checkpoint")).filter(|_| folder != except && rng.random())?;
+    disk.content(&format!("{folder}/compaction-checkpoint"))
+        .filter(|_| folder != except && rng.random())?;
     let (mut in_order, mut overlapping) = (Vec::new(), Vec::new());
     for (path, len) in segments {
         let mut position = 0;
@@ -96,7 +145,11 @@ fn feign_gap(disk: &Disk, segments: &[(String, u64)], except: &str, rng: &mut Rn
             let (header, next) = (pair[0].header(), pair[1].header());
             let bit = header.base_offset.0.trailing_ones();
             if position < *len && bit < 8 {
-                let kind = if header.next_offset().plus(1 << bit) <= next.base_offset { &mut in_order } else { &mut overlapping };
+                let kind = if header.next_offset().plus(1 << bit) <= next.base_offset {
+                    &mut in_order
+                } else {
+                    &mut overlapping
+                };
                 kind.push((path, position, bit, header.base_offset..header.next_offset()));
             }
             position += u64::from(header.bytes);
@@ -107,25 +160,34 @@ fn feign_gap(disk: &Disk, segments: &[(String, u64)], except: &str, rng: &mut Rn
     Some(Corruption { folder: folder.to_owned(), offsets })
 }
 
-/// For each log, its segments that may be struck, with the length of the part that may be. That ends at the durable bound that would survive a power
-/// loss (docs/adr/0008).
+/// For each log, its segments that may be struck, with the length of the part that may be. That
+/// ends at the durable bound that would survive a power loss (docs/adr/0008).
 fn targets(disk: &Disk, mut below: impl FnMut(&str) -> Offset) -> Vec<Vec<(String, u64)>> {
     let synced = synced_ends(&disk.synced_content(BOUNDS_FILE).unwrap_or_default());
     let of_log = |(folder, end): (String, Offset)| {
         let end = end.min(below(&folder));
         let part = |(path, bytes): (String, Bytes)| {
             let (batches, _) = Batch::readable(&bytes);
-            let headers = batches.iter().map(Batch::header).take_while(|header| header.next_offset() <= end);
-            Some((path, headers.map(|header| u64::from(header.bytes)).sum())).filter(|(_, len)| *len > 0)
+            let headers =
+                batches.iter().map(Batch::header).take_while(|header| header.next_offset() <= end);
+            Some((path, headers.map(|header| u64::from(header.bytes)).sum()))
+                .filter(|(_, len)| *len > 0)
         };
-        disk.contents(&folder).into_iter().filter(|(path, _)| path.ends_with(".log")).filter_map(part).collect::<Vec<_>>()
+        disk.contents(&folder)
+            .into_iter()
+            .filter(|(path, _)| path.ends_with(".log"))
+            .filter_map(part)
+            .collect::<Vec<_>>()
     };
     synced.into_iter().map(of_log).filter(|segments| !segments.is_empty()).collect()
 }
 
 /// The operator deletes the segments that a node has set aside as corrupt.
 pub(crate) fn delete_corrupt_files(disk: &Disk) {
-    disk.files().iter().filter(|(path, _)| path.ends_with(CORRUPT)).for_each(|(path, _)| disk.take_away(path));
+    disk.files()
+        .iter()
+        .filter(|(path, _)| path.ends_with(CORRUPT))
+        .for_each(|(path, _)| disk.take_away(path));
 }
 
 /// The position and header of the batch that holds the byte `at`, if the segment can be read.

@@ -5,11 +5,13 @@ use klamm_config::quorum::METADATA_FOLDER;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 
-/// How often each fault was planned and bit, and whether a disk fault excuses that a node stops itself.
+/// How often each fault was planned and bit, and whether a disk fault excuses that a node stops
+/// itself.
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
     counts: BTreeMap<&'static str, (u64, u64)>,
-    /// A disk fault was injected, so that a halt is the right reaction; with true, the machine must be started anew.
+    /// A disk fault was injected, so that a halt is the right reaction; with true, the machine must
+    /// be started anew.
     halt_is_due: Option<bool>,
     last_bites: Bites,
     /// Writes that found the disk full, when the node last stopped itself.
@@ -31,12 +33,14 @@ impl Ledger {
         self.counts.entry(name).or_default().1 += 1;
     }
 
-    /// A disk fault strikes after which the node may stop itself; with `power`, its machine is then rebooted.
+    /// A disk fault strikes after which the node may stop itself; with `power`, its machine is then
+    /// rebooted.
     pub(crate) fn disk_fault(&mut self, power: bool) {
         self.halt_is_due = Some(power || self.halt_is_due == Some(true));
     }
 
-    /// The node has another disk, on which nothing has happened; `left` is what happened on those that it keeps.
+    /// The node has another disk, on which nothing has happened; `left` is what happened on those
+    /// that it keeps.
     pub(crate) fn another_disk(&mut self, left: Bites) {
         (self.last_bites, self.full_excused, self.is_filled) = (left, left.full, false);
     }
@@ -51,32 +55,44 @@ impl Ledger {
         if why.contains("the log is corrupt") && (bites.rotten > 0 || was_applied("spoil")) {
             return Ok(false);
         }
-        // A voter that can read neither its metadata log nor its bound does not know what it has promised. A later start reads the log.
-        if why.contains(METADATA_FOLDER) && why.contains("is corrupt at offset") && was_applied("spoil") && was_applied("misdirected-read")
+        // A voter that can read neither its metadata log nor its bound does not know what it has
+        // promised. A later start reads the log.
+        if why.contains(METADATA_FOLDER)
+            && why.contains("is corrupt at offset")
+            && was_applied("spoil")
+            && was_applied("misdirected-read")
         {
             return Ok(false);
         }
-        if why.contains(klamm_metadata::security::MISSING_AUTHORIZER) && was_applied("misconfigure") {
+        if why.contains(klamm_metadata::security::MISSING_AUTHORIZER) && was_applied("misconfigure")
+        {
             return Ok(false);
         }
         // A halt is heard of when the last answers have left, which may be after room was made.
         let was_full = self.is_filled || bites.full > self.full_excused;
         self.full_excused = bites.full;
-        // Without room the metadata log takes nothing: the broker stops, as Kafka does, and starts again when the operator has made room.
-        // Nor is there room for the mark of a clean end: the next start scans the logs. Nor, on a new disk, for its lock.
+        // Without room the metadata log takes nothing: the broker stops, as Kafka does, and starts
+        // again when the operator has made room. Nor is there room for the mark of a clean end: the
+        // next start scans the logs. Nor, on a new disk, for its lock.
         if was_full
-            && (why.contains("metadata log") || why.contains("the disk is full") || why.contains(&ErrorKind::StorageFull.to_string()))
+            && (why.contains("metadata log")
+                || why.contains("the disk is full")
+                || why.contains(&ErrorKind::StorageFull.to_string()))
         {
             return Ok(false);
         }
-        // A fault that strikes while the node recovers, or closes, is seen by the store before the broker.
+        // A fault that strikes while the node recovers, or closes, is seen by the store before the
+        // broker.
         if self.halt_is_due.is_none() && why.contains("injected") {
             return Ok(false);
         }
-        self.halt_is_due.take().ok_or_else(|| format!("the node shut down although no disk fault was injected: {why}"))
+        self.halt_is_due
+            .take()
+            .ok_or_else(|| format!("the node shut down although no disk fault was injected: {why}"))
     }
 
-    /// The node's disks are no longer full. `no-space-for` has taken effect only if it failed something.
+    /// The node's disks are no longer full. `no-space-for` has taken effect only if it failed
+    /// something.
     pub(crate) fn make_room(&mut self, disks: &[Disk]) {
         self.is_filled = false;
         disks.iter().for_each(Disk::make_room);

@@ -20,13 +20,17 @@ pub(crate) const ROLLING_PAUSE: u64 = SECOND / 2;
 /// So long a node is down that stopped itself.
 pub(crate) const HALTED_DOWN: u64 = SECOND / 5;
 
-/// Which nodes do not reach each other in a ring that begins with `first`: all but neighbours, and of three the first and the last.
+/// Which nodes do not reach each other in a ring that begins with `first`: all but neighbours, and
+/// of three the first and the last.
 pub(crate) fn apart_in_ring(plan: &Plan, first: u32) -> impl Iterator<Item = (u32, u32)> + use<> {
     let count = plan.nodes;
     let pairs = (0..count).flat_map(move |one| (one + 1..count).map(move |other| (one, other)));
-    let is_apart = move |between: u32| between.min(count - between) > 1 || (count < 4 && between == count - 1);
+    let is_apart =
+        move |between: u32| between.min(count - between) > 1 || (count < 4 && between == count - 1);
     let at = move |place: u32| (first + place - 1) % count + 1;
-    pairs.filter(move |(one, other)| is_apart(other - one)).map(move |(one, other)| (at(one), at(other)))
+    pairs
+        .filter(move |(one, other)| is_apart(other - one))
+        .map(move |(one, other)| (at(one), at(other)))
 }
 
 /// `count` times that divide the `lasts` ns after `from` into equal parts.

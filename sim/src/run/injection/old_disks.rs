@@ -1,4 +1,5 @@
-//! An operator's mistake: nodes start on earlier copies of their disks, or on disks that were formatted again with the same ids.
+//! An operator's mistake: nodes start on earlier copies of their disks, or on disks that were
+//! formatted again with the same ids.
 
 use crate::check::{CopiedReplicas, Oracle};
 use crate::plan::MS;
@@ -20,7 +21,11 @@ pub(crate) struct NodeCopy {
 
 impl NodeCopy {
     pub(crate) fn take(node: u32, disks: &[Disk], oracle: &Oracle) -> Self {
-        Self { node, disks: disks.iter().map(Disk::copy).collect(), replicas: oracle.on_disks_copied(node) }
+        Self {
+            node,
+            disks: disks.iter().map(Disk::copy).collect(),
+            replicas: oracle.on_disks_copied(node),
+        }
     }
 
     /// The node must be down.
@@ -48,15 +53,21 @@ pub(crate) struct Rollback {
 impl OldDisks {
     /// Call this before the node's first start.
     pub(crate) fn on_formatted(&mut self, plan: &Plan, node: u32, disks: &[Disk], oracle: &Oracle) {
-        if plan.voters().any(|voter| voter == node) && plan.faults.iter().any(|(_, fault)| matches!(fault, Fault::EmptyVoters { .. })) {
+        if plan.voters().any(|voter| voter == node)
+            && plan.faults.iter().any(|(_, fault)| matches!(fault, Fault::EmptyVoters { .. }))
+        {
             self.formatted.push(NodeCopy::take(node, disks, oracle));
         }
     }
 
-    /// The node whose disks `Fault::OldCopy` copies. The only voter has no one to learn from, and an old set of voters could elect a leader.
+    /// The node whose disks `Fault::OldCopy` copies. The only voter has no one to learn from, and
+    /// an old set of voters could elect a leader.
     pub(crate) fn choose(plan: &Plan, rng: &mut Rng) -> Option<u32> {
         let may_be_voter = plan.quorum.is_none() && plan.voters().count() >= 3;
-        let nodes: Vec<u32> = plan.nodes().filter(|node| may_be_voter || plan.voters().all(|voter| voter != *node)).collect();
+        let nodes: Vec<u32> = plan
+            .nodes()
+            .filter(|node| may_be_voter || plan.voters().all(|voter| voter != *node))
+            .collect();
         nodes.get(rng.random_range(0..nodes.len().max(1))).copied()
     }
 
@@ -66,16 +77,25 @@ impl OldDisks {
 
     pub(crate) fn set_empty_majority(&mut self, fault: Fault, rng: &mut Rng) {
         let mut copies = self.formatted.clone();
-        copies.rotate_left(rng.random_range(0..self.formatted.len().max(1)).min(self.formatted.len()));
+        copies.rotate_left(
+            rng.random_range(0..self.formatted.len().max(1)).min(self.formatted.len()),
+        );
         copies.truncate(self.formatted.len() / 2 + 1);
         self.pending = Some((fault, copies));
     }
 
     /// `None` while the cluster could not survive it. The victims start before the other nodes.
-    pub(crate) fn take_rollback(&mut self, plan: &Plan, oracle: &Oracle, rng: &mut Rng) -> Option<Rollback> {
+    pub(crate) fn take_rollback(
+        &mut self,
+        plan: &Plan,
+        oracle: &Oracle,
+        rng: &mut Rng,
+    ) -> Option<Rollback> {
         let victims: Vec<u32> = self.pending.as_ref()?.1.iter().map(|copy| copy.node).collect();
         let (fault, copies) = self.pending.take_if(|_| oracle.can_roll_back(&victims))?;
-        let (Fault::OldCopy { down, all, .. } | Fault::EmptyVoters { down, all }) = fault else { return None };
+        let (Fault::OldCopy { down, all, .. } | Fault::EmptyVoters { down, all }) = fault else {
+            return None;
+        };
         let mut downs = Vec::new();
         for node in plan.nodes() {
             if victims.contains(&node) {

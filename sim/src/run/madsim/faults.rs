@@ -5,7 +5,9 @@ use crate::plan::current::{Fault, Mistake};
 use crate::plan::security::SASL_PORT;
 use crate::plan::{NODE, controller_endpoint, mistakes, nodes};
 use crate::random::Random as _;
-use crate::run::injection::{self, NodeCopy, OldDisks, ROLLBACK_RETRY, ROLLING_PAUSE, Relay, Rollback};
+use crate::run::injection::{
+    self, NodeCopy, OldDisks, ROLLBACK_RETRY, ROLLING_PAUSE, Relay, Rollback,
+};
 use crate::workload::clients;
 use crate::world::disk::Stall;
 use klamm_log::log::checkpoint::{self, HIGHS_FILE};
@@ -27,12 +29,23 @@ impl Runner {
         let node = fault.target(self.plan.nodes).unwrap_or_else(|| self.some_node());
         self.state(node).ledger.planned(fault.name());
         let (from, until) = (self.now(), self.now() + fault.lasts().unwrap_or(0));
-        self.recorder.keep(|recording| recording.band((from, until), (node, None), fault.name(), fault.words()));
-        // madsim retries a blocked link with exponential backoff, and a reset strikes with a later byte.
-        let lingers = if matches!(fault, Fault::Reset(_)) { u64::MAX } else { from + 2 * (until - from) };
+        self.recorder.keep(|recording| {
+            recording.band((from, until), (node, None), fault.name(), fault.words())
+        });
+        // madsim retries a blocked link with exponential backoff, and a reset strikes with a later
+        // byte.
+        let lingers =
+            if matches!(fault, Fault::Reset(_)) { u64::MAX } else { from + 2 * (until - from) };
         observe::oracle(|oracle| {
             oracle.health().on_fault(from, node, fault);
-            if matches!(fault, Fault::Reset(_) | Fault::Cut(_) | Fault::OneWay(_) | Fault::Ring(_) | Fault::Refuse(_)) {
+            if matches!(
+                fault,
+                Fault::Reset(_)
+                    | Fault::Cut(_)
+                    | Fault::OneWay(_)
+                    | Fault::Ring(_)
+                    | Fault::Refuse(_)
+            ) {
                 oracle.health().affect_all(lingers);
             }
         });
@@ -45,8 +58,15 @@ impl Runner {
 
     /// A node restarts during the load.
     pub(super) fn inject_after_restart(&mut self, node: u32) {
-        if let Some(Relay { victims, after, power, down }) = injection::relay(&self.plan, &self.chance, node) {
-            for state in self.states.iter_mut().filter(|(id, _)| victims.contains(id)).map(|(_, state)| state) {
+        if let Some(Relay { victims, after, power, down }) =
+            injection::relay(&self.plan, &self.chance, node)
+        {
+            for state in self
+                .states
+                .iter_mut()
+                .filter(|(id, _)| victims.contains(id))
+                .map(|(_, state)| state)
+            {
                 state.ledger.planned("relay");
                 if state.alive.is_some() {
                     state.down = down;
@@ -68,16 +88,24 @@ impl Runner {
             self.state(NODE).ledger.planned("swap");
             self.state(NODE).ledger.bit("swap");
         }
-        (0..observe::delays(|delays| delays.take_count())).for_each(|_| self.state(NODE).ledger.bit("delay-message"));
+        (0..observe::delays(|delays| delays.take_count()))
+            .for_each(|_| self.state(NODE).ledger.bit("delay-message"));
         self.at_start.clear();
         self.torn = weather::stop_tearing();
         (0..self.torn).for_each(|_| self.state(NODE).ledger.bit("reset"));
         let held = std::mem::take(&mut self.alarms);
         for (at, alarm) in held {
             match alarm {
-                Alarm::Correct(_) | Alarm::Resume(_) | Alarm::Mend(..) | Alarm::Unstall(..) => self.ring(alarm).await,
+                Alarm::Correct(_) | Alarm::Resume(_) | Alarm::Mend(..) | Alarm::Unstall(..) => {
+                    self.ring(alarm).await
+                }
                 Alarm::Start(_) => drop(self.alarms.insert(at, alarm)),
-                Alarm::Inject(_) | Alarm::Restart(..) | Alarm::Recall(..) | Alarm::Unslow(_) | Alarm::Empty(_) | Alarm::Repair(_) => {}
+                Alarm::Inject(_)
+                | Alarm::Restart(..)
+                | Alarm::Recall(..)
+                | Alarm::Unslow(_)
+                | Alarm::Empty(_)
+                | Alarm::Repair(_) => {}
                 Alarm::RollBack => {}
             }
         }
@@ -102,8 +130,11 @@ impl Runner {
         let state = self.state(node);
         let (machine, disk) = (state.machine, state.host.disks().remove(0));
         match fault {
-            // The tasks of a whole node pass their branches by themselves: an ambush strikes at once.
-            Fault::Kill { after, down } | Fault::PowerLoss { after, down } | Fault::Ambush { after, down, .. } => {
+            // The tasks of a whole node pass their branches by themselves: an ambush strikes at
+            // once.
+            Fault::Kill { after, down }
+            | Fault::PowerLoss { after, down }
+            | Fault::Ambush { after, down, .. } => {
                 if state.alive.is_none() {
                     return false;
                 }
@@ -123,10 +154,13 @@ impl Runner {
                 self.alarm(now + lasts, Alarm::Correct(node));
             }
             Fault::Pause(lasts) => self.pause(machine, now + lasts),
-            Fault::PauseClient(lasts) => return client.map(|client| self.pause(client.machine, now + lasts)).is_some(),
+            Fault::PauseClient(lasts) => {
+                return client.map(|client| self.pause(client.machine, now + lasts)).is_some();
+            }
             Fault::Cut(lasts) => return self.cut(node, client, now + lasts),
             Fault::Reset(count) => {
-                (0..count).for_each(|_| weather::tear_after(self.rng.random_range(0..RESET_WITHIN)));
+                (0..count)
+                    .for_each(|_| weather::tear_after(self.rng.random_range(0..RESET_WITHIN)));
                 return false;
             }
             Fault::SlowDisk { factor, lasts } => {
@@ -135,7 +169,11 @@ impl Runner {
             }
             Fault::StallDisk { lasts, only_syncs, second } => {
                 let disk = usize::from(second && state.host.disks().len() > 1);
-                state.host.disks()[disk].set_stall(Some(if only_syncs { Stall::Syncs } else { Stall::Everything }));
+                state.host.disks()[disk].set_stall(Some(if only_syncs {
+                    Stall::Syncs
+                } else {
+                    Stall::Everything
+                }));
                 self.alarm(now + lasts, Alarm::Unstall(node, disk));
             }
             Fault::FailSync => {
@@ -175,18 +213,33 @@ impl Runner {
                 state.host.drift(by);
                 return state.restart(injection::HALTED_DOWN);
             }
-            // It may strike the last copy: an operator puts back in the end what is still rotten then.
+            // It may strike the last copy: an operator puts back in the end what is still rotten
+            // then.
             Fault::Rot { pick, misreads, .. } => {
                 let file = disk.content(HIGHS_FILE).filter(|_| !disk.is_spoilt(HIGHS_FILE));
-                let highs = file.and_then(|file| checkpoint::decode(&String::from_utf8_lossy(&file))).unwrap_or_default();
+                let highs = file
+                    .and_then(|file| checkpoint::decode(&String::from_utf8_lossy(&file)))
+                    .unwrap_or_default();
                 let corruptions = injection::rot(&disk, pick, misreads, |folder| {
-                    highs.get(folder).copied().filter(|_| observe::oracle(|oracle| oracle.may_corrupt(node, folder))).unwrap_or_default()
+                    highs
+                        .get(folder)
+                        .copied()
+                        .filter(|_| observe::oracle(|oracle| oracle.may_corrupt(node, folder)))
+                        .unwrap_or_default()
                 });
                 let took_effect = !corruptions.is_empty();
-                observe::oracle(|oracle| corruptions.into_iter().for_each(|corruption| oracle.on_corrupted(node, corruption)));
+                observe::oracle(|oracle| {
+                    corruptions
+                        .into_iter()
+                        .for_each(|corruption| oracle.on_corrupted(node, corruption))
+                });
                 return took_effect;
             }
-            Fault::BreakDisk { .. } | Fault::FillSecondDisk { .. } if state.host.disks().len() < 2 => return false,
+            Fault::BreakDisk { .. } | Fault::FillSecondDisk { .. }
+                if state.host.disks().len() < 2 =>
+            {
+                return false;
+            }
             Fault::BreakDisk { lasts } => {
                 state.host.disks()[1].faults(|faults| faults.broken = true);
                 state.ledger.wants_restart = true;
@@ -198,10 +251,15 @@ impl Runner {
                 self.alarm(now + lasts, Alarm::Empty(node));
             }
             Fault::NoSpaceFor { files, lasts, restarts } => {
-                state.host.disks().iter().for_each(|disk| disk.deny_space_for(Some(files.pattern())));
+                state
+                    .host
+                    .disks()
+                    .iter()
+                    .for_each(|disk| disk.deny_space_for(Some(files.pattern())));
                 state.ledger.is_filled = true;
                 self.alarm(now + lasts, Alarm::Empty(node));
-                injection::spread(now, lasts, restarts).for_each(|at| self.alarm(at, Alarm::Restart(node, injection::HALTED_DOWN)));
+                injection::spread(now, lasts, restarts)
+                    .for_each(|at| self.alarm(at, Alarm::Restart(node, injection::HALTED_DOWN)));
                 return false;
             }
             Fault::DelayMessage { .. } => {
@@ -212,7 +270,12 @@ impl Runner {
             Fault::SlowLink { by, lasts } => {
                 let other = self.another(node);
                 for (to, from) in [(node, other), (other, node)] {
-                    weather::slow_down(self.party(to).machine, host::ip(from), Duration::from_nanos(by), Duration::from_nanos(lasts));
+                    weather::slow_down(
+                        self.party(to).machine,
+                        host::ip(from),
+                        Duration::from_nanos(by),
+                        Duration::from_nanos(lasts),
+                    );
                 }
             }
             Fault::OneWay(lasts) => {
@@ -220,7 +283,9 @@ impl Runner {
                 self.hold(self.party(node), self.party(other), Barrier::Swallows, now + lasts);
             }
             Fault::Ring(lasts) => {
-                for (from, to) in injection::apart_in_ring(&self.plan, node).flat_map(|(one, other)| [(one, other), (other, one)]) {
+                for (from, to) in injection::apart_in_ring(&self.plan, node)
+                    .flat_map(|(one, other)| [(one, other), (other, one)])
+                {
                     self.hold(self.party(from), self.party(to), Barrier::Swallows, now + lasts);
                 }
             }
@@ -232,7 +297,9 @@ impl Runner {
             }
             Fault::KillMany { all, power, down } => {
                 let other = self.another(node);
-                for victim in self.plan.nodes().filter(|victim| all || [node, other].contains(victim)) {
+                for victim in
+                    self.plan.nodes().filter(|victim| all || [node, other].contains(victim))
+                {
                     self.state(victim).down = self.rng.random_range(0..=down);
                     self.go_down(victim, End::of_crash(power));
                 }
@@ -252,13 +319,20 @@ impl Runner {
                     self.hold_fetches(follower, (node, port), 0..until);
                 }
             }
-            Fault::Wipe { down } | Fault::WipeVoter { down } | Fault::LoseSecondDisk { down, .. } => {
+            Fault::Wipe { down }
+            | Fault::WipeVoter { down }
+            | Fault::LoseSecondDisk { down, .. } => {
                 return self.lose_disks(fault, down).await;
             }
             Fault::OldCopy { age, .. } => {
-                let Some(victim) = OldDisks::choose(&self.plan, &mut self.rng) else { return false };
+                let Some(victim) = OldDisks::choose(&self.plan, &mut self.rng) else {
+                    return false;
+                };
                 let disks = self.state(victim).host.disks();
-                self.old_disks.set_copy(fault, observe::oracle(|oracle| NodeCopy::take(victim, &disks, oracle)));
+                self.old_disks.set_copy(
+                    fault,
+                    observe::oracle(|oracle| NodeCopy::take(victim, &disks, oracle)),
+                );
                 self.alarm(now + age, Alarm::RollBack);
                 return false;
             }
@@ -271,15 +345,21 @@ impl Runner {
                 self.at_start.push((what, pick));
                 return false;
             }
-            Fault::RebootInProposal { .. } | Fault::Garble { .. } | Fault::Relocate => unreachable!("a plan of whole nodes has none"),
+            Fault::RebootInProposal { .. } | Fault::Garble { .. } | Fault::Relocate => {
+                unreachable!("a plan of whole nodes has none")
+            }
         }
         true
     }
 
     /// Puts the copies of disks back, as soon as the cluster can survive that.
     pub(super) fn roll_back(&mut self) {
-        let rollback = observe::oracle(|oracle| self.old_disks.take_rollback(&self.plan, oracle, &mut self.rng));
-        let Some(Rollback { name, downs, copies }) = rollback else { return self.alarm(self.now() + ROLLBACK_RETRY, Alarm::RollBack) };
+        let rollback = observe::oracle(|oracle| {
+            self.old_disks.take_rollback(&self.plan, oracle, &mut self.rng)
+        });
+        let Some(Rollback { name, downs, copies }) = rollback else {
+            return self.alarm(self.now() + ROLLBACK_RETRY, Alarm::RollBack);
+        };
         for (node, down) in downs {
             self.state(node).down = down;
             self.go_down(node, End::Crash);
@@ -291,7 +371,8 @@ impl Runner {
         }
     }
 
-    /// A broker or a voter, by chance, loses its disks or the second of them, if that takes nothing from the cluster for ever.
+    /// A broker or a voter, by chance, loses its disks or the second of them, if that takes nothing
+    /// from the cluster for ever.
     async fn lose_disks(&mut self, fault: Fault, down: u64) -> bool {
         let sights = self.sights().await;
         let mut is_unsure = sights.0.len() < self.states.len();
@@ -299,11 +380,20 @@ impl Runner {
             disk.faults(|faults| is_unsure |= faults.broken);
         }
         let mut spare: Vec<u32> = if matches!(fault, Fault::WipeVoter { .. }) {
-            self.plan.voters().filter(|node| sights.can_spare_voter(nodes::owner(*node).node, &self.book.borrow().disks)).collect()
+            self.plan
+                .voters()
+                .filter(|node| {
+                    sights.can_spare_voter(nodes::owner(*node).node, &self.book.borrow().disks)
+                })
+                .collect()
         } else {
             self.plan.brokers().collect()
         };
-        spare.retain(|node| !is_unsure && sights.can_spare(nodes::owner(*node).node) && observe::oracle(|oracle| oracle.can_spare(*node)));
+        spare.retain(|node| {
+            !is_unsure
+                && sights.can_spare(nodes::owner(*node).node)
+                && observe::oracle(|oracle| oracle.can_spare(*node))
+        });
         let Some(&node) = spare.choose(&mut self.rng) else { return false };
         self.state(node).down = down;
         let image = observe::oracle(|oracle| oracle.image().clone());
@@ -315,19 +405,33 @@ impl Runner {
             .map(|disk| sights.on_second_disk(nodes::owner(node).node, disk, &image))
             .unwrap_or_default();
         self.go_down(node, End::PowerLoss);
-        let (state, keeps_first) = (self.state(node), matches!(fault, Fault::LoseSecondDisk { .. }));
+        let (state, keeps_first) =
+            (self.state(node), matches!(fault, Fault::LoseSecondDisk { .. }));
         *if keeps_first { &mut state.second_disks } else { &mut state.formats } += 1;
         let (host, formats, seconds) = (state.host.clone(), state.formats, state.second_disks);
         let directories = nodes::directories(&self.plan, node, formats, seconds);
         if keeps_first {
-            observe::oracle(|oracle| oracle.lost(node, nodes::directories(&self.plan, node, formats, seconds - 1)[1], lost));
+            observe::oracle(|oracle| {
+                oracle.lost(
+                    node,
+                    nodes::directories(&self.plan, node, formats, seconds - 1)[1],
+                    lost,
+                )
+            });
         } else {
             observe::oracle(|oracle| oracle.formatted(node, directories[0]));
             let (mut book, id) = (self.book.borrow_mut(), nodes::owner(node).node);
             book.disks.insert(id, directories[0]);
             book.replaced.insert(id);
         }
-        host.exchange(self.formatted(node, host.pace(), (0..).zip(directories).skip(usize::from(keeps_first))).await);
+        host.exchange(
+            self.formatted(
+                node,
+                host.pace(),
+                (0..).zip(directories).skip(usize::from(keeps_first)),
+            )
+            .await,
+        );
         self.state(node).ledger.another_disk(host.bites());
         true
     }
@@ -349,11 +453,16 @@ impl Runner {
         self.alarm(until, Alarm::Resume(machine));
     }
 
-    /// Cuts a node from a client, or in a cluster one time in two from another node; what was sent comes when the cut heals. One cut in three is in
-    /// one direction only: then no connection can be made either way, since each needs both.
+    /// Cuts a node from a client, or in a cluster one time in two from another node; what was sent
+    /// comes when the cut heals. One cut in three is in one direction only: then no connection can
+    /// be made either way, since each needs both.
     fn cut(&mut self, node: u32, client: Option<Party>, until: u64) -> bool {
         let is_among_nodes = self.plan.nodes > 1 && self.rng.random_bool(0.5);
-        let Some(other) = is_among_nodes.then(|| self.another(node)).map(|other| self.party(other)).or(client) else { return false };
+        let Some(other) =
+            is_among_nodes.then(|| self.another(node)).map(|other| self.party(other)).or(client)
+        else {
+            return false;
+        };
         let node = self.party(node);
         let (is_one_way, is_refusing) = (self.cuts.random_ratio(1, 3), self.cuts.random_bool(0.5));
         let barrier = if is_refusing && !is_one_way { Barrier::Refuses } else { Barrier::Swallows };
@@ -405,6 +514,7 @@ impl NodeState {
             disk.heal();
             self.ledger.wants_restart |= disk.restore("");
         }
-        (self.ledger.is_filled, self.ledger.wants_restart) = (false, self.ledger.wants_restart && self.alive.is_some());
+        (self.ledger.is_filled, self.ledger.wants_restart) =
+            (false, self.ledger.wants_restart && self.alive.is_some());
     }
 }

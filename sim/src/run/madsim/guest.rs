@@ -1,4 +1,5 @@
-//! A client as a machine of madsim: an actor of the workload on the production client driver, with real frames.
+//! A client as a machine of madsim: an actor of the workload on the production client driver, with
+//! real frames.
 
 use super::{Party, SharedTrace, observe};
 use crate::model::reference::Question;
@@ -15,18 +16,33 @@ use std::cell::RefCell;
 use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr};
 
-// madsim wants `Send` of what starts a node, though all of it runs on this thread; actors share their book without locks.
+// madsim wants `Send` of what starts a node, though all of it runs on this thread; actors share
+// their book without locks.
 thread_local! {
     static WINGS: RefCell<SortedMap<ClientId, BoxedActor>> = const { RefCell::new(SortedMap::new()) };
 }
 
 /// Makes the client's machine, and lets it begin.
-pub(super) fn build(madsim: &Handle, id: ClientId, actor: BoxedActor, clock: &Clock, log: &SharedTrace) -> Party {
+pub(super) fn build(
+    madsim: &Handle,
+    id: ClientId,
+    actor: BoxedActor,
+    clock: &Clock,
+    log: &SharedTrace,
+) -> Party {
     WINGS.with_borrow_mut(|wings| wings.insert(id, actor));
     let (clock, log) = (clock.clone(), log.clone());
     let live = move || {
-        let actor = WINGS.with_borrow_mut(|wings| wings.remove(&id)).expect("a client has one life");
-        let puppet = Puppet { id, actor, log: log.clone(), now: Now::default(), nodes: SortedMap::new(), questions: SortedMap::new() };
+        let actor =
+            WINGS.with_borrow_mut(|wings| wings.remove(&id)).expect("a client has one life");
+        let puppet = Puppet {
+            id,
+            actor,
+            log: log.clone(),
+            now: Now::default(),
+            nodes: SortedMap::new(),
+            questions: SortedMap::new(),
+        };
         let clock = clock.clone();
         async move {
             let mut client = Client::new(puppet, clock, &format!("client-{}", id.0));
@@ -37,7 +53,8 @@ pub(super) fn build(madsim: &Handle, id: ClientId, actor: BoxedActor, clock: &Cl
     };
     let [high, low] = u16::try_from(id.0).expect("few clients").to_be_bytes();
     let ip = IpAddr::V4(Ipv4Addr::new(10, 1, high, low));
-    let machine = madsim.create_node().name(format!("client-{}", id.0)).ip(ip).init(live).build().id();
+    let machine =
+        madsim.create_node().name(format!("client-{}", id.0)).ip(ip).init(live).build().id();
     Party { machine, ip }
 }
 
@@ -85,7 +102,11 @@ impl Machine for Puppet {
             }
             Input::Answer { call, response } => {
                 self.note("answer", &*response);
-                if let Some((node, question)) = self.questions.remove(&call).and_then(|(conn, it)| Some((*self.nodes.get(&conn)?, it))) {
+                if let Some((node, question)) = self
+                    .questions
+                    .remove(&call)
+                    .and_then(|(conn, it)| Some((*self.nodes.get(&conn)?, it)))
+                {
                     observe::oracle(|oracle| oracle.answered(node, &question, &response));
                 }
                 ToClient::Answer { call, response }
@@ -100,13 +121,19 @@ impl Machine for Puppet {
     fn poll(&mut self) -> Option<Effect<Infallible>> {
         Some(match self.actor.poll()? {
             FromClient::Connect { conn, to } => {
-                self.nodes.extend(to.host.strip_prefix("node-").and_then(|number| number.parse().ok()).map(|node| (conn, node)));
+                self.nodes.extend(
+                    to.host
+                        .strip_prefix("node-")
+                        .and_then(|number| number.parse().ok())
+                        .map(|node| (conn, node)),
+                );
                 Effect::Connect { conn, to }
             }
             FromClient::Send { conn, call, version, request, answered } => {
                 self.note("send", &*request);
                 self.log.lock().expect("nothing panics holding it").counts.inputs += 1;
-                let question = answered.then(|| observe::oracle(|oracle| oracle.asked(&request))).flatten();
+                let question =
+                    answered.then(|| observe::oracle(|oracle| oracle.asked(&request))).flatten();
                 self.questions.extend(question.map(|question| (call, (conn, question))));
                 Effect::Send { conn, call, version, request, answered }
             }

@@ -1,4 +1,5 @@
-//! A node under test as a machine of madsim: what survives its deaths, and what it starts with in each life.
+//! A node under test as a machine of madsim: what survives its deaths, and what it starts with in
+//! each life.
 
 use super::pace::Pace;
 use crate::check::at_rest::Resources;
@@ -78,8 +79,18 @@ pub(super) struct Host {
 }
 
 impl Host {
-    pub(super) fn new(plan: &Plan, number: u32, disks: Vec<Disk>, pace: Arc<Pace>, tell: mpsc::UnboundedSender<News>) -> Self {
-        let sizes = Sizes { tail_bytes: plan.tail_bytes, reserve_bytes: nodes::RESERVE_BYTES, store: nodes::store_options(plan) };
+    pub(super) fn new(
+        plan: &Plan,
+        number: u32,
+        disks: Vec<Disk>,
+        pace: Arc<Pace>,
+        tell: mpsc::UnboundedSender<News>,
+    ) -> Self {
+        let sizes = Sizes {
+            tail_bytes: plan.tail_bytes,
+            reserve_bytes: nodes::RESERVE_BYTES,
+            store: nodes::store_options(plan),
+        };
         Self {
             number,
             config: Mutex::new(configure(plan, number, None)),
@@ -104,7 +115,8 @@ impl Host {
 
     /// Replaces the file for its next start.
     pub(super) fn reconfigure(&self, plan: &Plan, mistake: Option<Mistake>) {
-        *self.config.lock().expect("nothing panics holding it") = configure(plan, self.number, mistake);
+        *self.config.lock().expect("nothing panics holding it") =
+            configure(plan, self.number, mistake);
     }
 
     /// Its disks, in the life that is under way or comes next.
@@ -120,14 +132,18 @@ impl Host {
     }
 
     /// What its node shows, if that runs.
-    pub(super) async fn look<T: Send + 'static>(&self, with: impl FnOnce(View<'_>) -> T + Send + 'static) -> Option<T> {
+    pub(super) async fn look<T: Send + 'static>(
+        &self,
+        with: impl FnOnce(View<'_>) -> T + Send + 'static,
+    ) -> Option<T> {
         let viewer = self.viewer.lock().expect("nothing panics holding it").clone()?;
         tokio::time::timeout(SIGHT_WITHIN, viewer.look(with)).await.ok()?
     }
 
     pub(super) async fn resources(&self) -> Option<Resources> {
         let viewer = self.viewer.lock().expect("nothing panics holding it").clone()?;
-        let mut resources = tokio::time::timeout(SIGHT_WITHIN, viewer.look(Resources::of)).await.ok()??;
+        let mut resources =
+            tokio::time::timeout(SIGHT_WITHIN, viewer.look(Resources::of)).await.ok()??;
         resources.connection_counts.push(("the listeners", viewer.admitted_connections()));
         (resources.budgeted_bytes, resources.disks) = (viewer.budgeted_bytes(), self.disks());
         Some(resources)
@@ -159,7 +175,11 @@ impl Host {
 
     /// What the life that has ended left unsynced is at chance's mercy, if power was lost.
     pub(super) fn crash(&self, power: bool) {
-        self.disks.lock().expect("nothing panics holding it").iter_mut().for_each(|disk| *disk = disk.crash(power));
+        self.disks
+            .lock()
+            .expect("nothing panics holding it")
+            .iter_mut()
+            .for_each(|disk| *disk = disk.crash(power));
     }
 
     /// Asks the node to stop cleanly, if it still lives this life.
@@ -204,7 +224,9 @@ impl Host {
         };
         let mut stop = self.stop.subscribe();
         let config = self.config.lock().expect("nothing panics holding it").clone();
-        let mut node = Node::start_with_bucket(&config, Security::load(&config)?, world, self.bucket.clone()).await?;
+        let mut node =
+            Node::start_with_bucket(&config, Security::load(&config)?, world, self.bucket.clone())
+                .await?;
         *self.viewer.lock().expect("nothing panics holding it") = Some(node.viewer());
         let stopped = tokio::select! {
             biased;
@@ -237,8 +259,13 @@ pub(super) fn build(madsim: &Handle, host: &Arc<Host>) -> NodeId {
 fn configure(plan: &Plan, node: u32, mistake: Option<Mistake>) -> Config {
     let mut given = Given::default();
     let host = name(node);
-    let (clients, quorum) = (format!("PLAINTEXT://{host}:9092"), format!("CONTROLLER://{host}:9093"));
-    let clients = if plan.security().is_some() { format!("{clients},{SASL_LISTENER}://{host}:{SASL_PORT}") } else { clients };
+    let (clients, quorum) =
+        (format!("PLAINTEXT://{host}:9092"), format!("CONTROLLER://{host}:9093"));
+    let clients = if plan.security().is_some() {
+        format!("{clients},{SASL_LISTENER}://{host}:{SASL_PORT}")
+    } else {
+        clients
+    };
     let (roles, listeners) = match plan.controllers {
         0 if plan.nodes == 1 => ("broker,controller", clients),
         0 => ("broker,controller", format!("{clients},{quorum}")),
@@ -246,10 +273,17 @@ fn configure(plan: &Plan, node: u32, mistake: Option<Mistake>) -> Config {
         _ => ("broker", clients),
     };
     let dirs = LOG_DIRS[..plan.disks as usize].join(",");
-    let own = [("node.id", node.to_string()), ("process.roles", roles.to_owned()), ("log.dirs", dirs), ("listeners", listeners)];
+    let own = [
+        ("node.id", node.to_string()),
+        ("process.roles", roles.to_owned()),
+        ("log.dirs", dirs),
+        ("listeners", listeners),
+    ];
     let mut of_plan = nodes::properties(plan, node);
     of_plan.push(("queued.max.request.bytes", REQUEST_MEMORY.to_string()));
-    of_plan.extend(idle_max(plan).map(|limit| ("connections.max.idle.ms", limit.as_millis().to_string())));
+    of_plan.extend(
+        idle_max(plan).map(|limit| ("connections.max.idle.ms", limit.as_millis().to_string())),
+    );
     for (key, value) in mistake.into_iter().flat_map(Mistake::edits) {
         of_plan.retain(|(name, _)| *name != key);
         of_plan.extend(value.map(|value| (key, value)));
@@ -272,6 +306,9 @@ fn sasl_properties() -> [(&'static str, String); 8] {
         ("sasl.mechanism.inter.broker.protocol", "PLAIN".to_owned()),
         ("sasl.jaas.config", login.to_owned()),
         ("connections.max.reauth.ms", "15000".to_owned()),
-        ("listener.name.sasl_plaintext.scram-sha-256.connections.max.reauth.ms", SESSION.as_millis().to_string()),
+        (
+            "listener.name.sasl_plaintext.scram-sha-256.connections.max.reauth.ms",
+            SESSION.as_millis().to_string(),
+        ),
     ]
 }

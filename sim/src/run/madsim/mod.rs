@@ -1,7 +1,9 @@
-//! The second tier: whole nodes (driver, connections, listeners, peer links, store task) and the client driver on madsim's runtime, network and
-//! time, over the same faulty disks, plan, clients and checks as the mesh.
+//! The second tier: whole nodes (driver, connections, listeners, peer links, store task) and the
+//! client driver on madsim's runtime, network and time, over the same faulty disks, plan, clients
+//! and checks as the mesh.
 //!
-//! Decides when the nodes live and what follows from their ends; what a node does is the node's. One thread for each run.
+//! Decides when the nodes live and what follows from their ends; what a node does is the node's.
+//! One thread for each run.
 
 mod bucket;
 mod faults;
@@ -67,8 +69,8 @@ pub(super) struct Log {
     counts: Counts,
 }
 
-/// Runs a plan, and records lives, faults and what clients did. The calling thread should be a fresh one: what libraries keep in it would
-/// leak into the run.
+/// Runs a plan, and records lives, faults and what clients did. The calling thread should be a
+/// fresh one: what libraries keep in it would leak into the run.
 #[must_use]
 pub fn run_plan(plan: Plan, recorder: &Recorder) -> Outcome {
     run_with_features(plan, recorder).0
@@ -78,7 +80,8 @@ pub(crate) fn run_with_features(plan: Plan, recorder: &Recorder) -> (Outcome, Fe
     let recorder = recorder.clone();
     let plan = plan.of_whole_nodes();
     let mut config = madsim::Config::default();
-    config.net.send_latency = Duration::from_nanos(plan.delay.0)..Duration::from_nanos(plan.delay.1);
+    config.net.send_latency =
+        Duration::from_nanos(plan.delay.0)..Duration::from_nanos(plan.delay.1);
     config.net.packet_loss_rate = PACKET_LOSS;
     let runtime = Runtime::with_seed_and_config(plan.seed, config);
     // With high latency, a small window would limit the bandwidth so that followers fall behind.
@@ -220,7 +223,11 @@ impl Runner {
         oracle.follow_bucket(&runner.plan, runner.book.borrow().uploaded.clone());
         oracle.follow_coordinators(&runner.plan, runner.book.borrow().group_deletions.clone());
         runner.plan.nodes().for_each(|node| oracle.formatted(node, nodes::directory(node)));
-        observe::start(oracle, runner.clock.clone(), Swaps::of_plan(&runner.plan, runner.chance.clone()));
+        observe::start(
+            oracle,
+            runner.clock.clone(),
+            Swaps::of_plan(&runner.plan, runner.chance.clone()),
+        );
         for node in runner.plan.nodes() {
             let state = runner.start_node(node, &tell).await;
             notes.know(state.machine, node);
@@ -228,7 +235,13 @@ impl Runner {
             runner.note(node, "start", 1);
             runner.turns(node, State::Up, "starts");
         }
-        let initial = clients::initial(&runner.plan, &runner.addresses(), &runner.book, &runner.side, &Chance::of_seed(runner.plan.seed));
+        let initial = clients::initial(
+            &runner.plan,
+            &runner.addresses(),
+            &runner.book,
+            &runner.side,
+            &Chance::of_seed(runner.plan.seed),
+        );
         initial.into_iter().for_each(|(id, actor)| runner.add_client(id, actor));
         for at in 0..runner.plan.faults.len() {
             runner.alarm(runner.plan.faults[at].0, Alarm::Inject(at));
@@ -238,26 +251,56 @@ impl Runner {
 
     /// Makes a node on a disk that was just formatted, and starts it.
     async fn start_node(&mut self, node: u32, tell: &mpsc::UnboundedSender<News>) -> NodeState {
-        let pace = Arc::new(Pace::new(node, Chance::of_seed(self.plan.seed), self.clock.clone(), self.log.clone(), tell.clone()));
-        let disks = self.formatted(node, &pace, (0..).zip(nodes::directories(&self.plan, node, 0, 0))).await;
+        let pace = Arc::new(Pace::new(
+            node,
+            Chance::of_seed(self.plan.seed),
+            self.clock.clone(),
+            self.log.clone(),
+            tell.clone(),
+        ));
+        let disks = self
+            .formatted(node, &pace, (0..).zip(nodes::directories(&self.plan, node, 0, 0)))
+            .await;
         observe::oracle(|oracle| self.old_disks.on_formatted(&self.plan, node, &disks, oracle));
         self.book.borrow_mut().disks.insert(nodes::owner(node).node, nodes::directory(node));
-        let bucket = observe::oracle(|oracle| oracle.bucket().cloned()).map(|bucket| bucket::Client::of(bucket, &self.clock));
-        let host = Arc::new(Host::new(&self.plan, node, disks, pace, tell.clone()).with_bucket(bucket));
+        let bucket = observe::oracle(|oracle| oracle.bucket().cloned())
+            .map(|bucket| bucket::Client::of(bucket, &self.clock));
+        let host =
+            Arc::new(Host::new(&self.plan, node, disks, pace, tell.clone()).with_bucket(bucket));
         observe::add_node(node, host.clone());
         let machine = host::build(&self.madsim, &host);
-        NodeState { host, machine, alive: Some(1), down: 0, formats: 0, second_disks: 0, ledger: Ledger::default() }
+        NodeState {
+            host,
+            machine,
+            alive: Some(1),
+            down: 0,
+            formats: 0,
+            second_disks: 0,
+            ledger: Ledger::default(),
+        }
     }
 
-    /// New disks of a node, by their numbers and the ids of their directories. Only its very first one names voters.
-    async fn formatted(&self, node: u32, pace: &Arc<Pace>, directories: impl Iterator<Item = (u32, Uuid)>) -> Vec<Disk> {
+    /// New disks of a node, by their numbers and the ids of their directories. Only its very first
+    /// one names voters.
+    async fn formatted(
+        &self,
+        node: u32,
+        pace: &Arc<Pace>,
+        directories: impl Iterator<Item = (u32, Uuid)>,
+    ) -> Vec<Disk> {
         let mut disks = Vec::new();
         for (number, directory) in directories {
             let disk = Disk::new(Chance::of_seed(self.plan.seed), node, number, pace.clone());
-            if let Some(bytes) = nodes::first_checkpoint(&self.plan, node).filter(|_| directory == nodes::directory(node)) {
-                klamm_store::put_checkpoint(&disk, bytes).await.expect("an empty disk without faults");
+            if let Some(bytes) = nodes::first_checkpoint(&self.plan, node)
+                .filter(|_| directory == nodes::directory(node))
+            {
+                klamm_store::put_checkpoint(&disk, bytes)
+                    .await
+                    .expect("an empty disk without faults");
             }
-            klamm_store::format(&disk, &MetaProperties { directory, ..nodes::meta(node) }).await.expect("an empty disk without faults");
+            klamm_store::format(&disk, &MetaProperties { directory, ..nodes::meta(node) })
+                .await
+                .expect("an empty disk without faults");
             disks.push(disk);
         }
         disks
@@ -266,7 +309,9 @@ impl Runner {
     async fn sights(&self) -> Sights {
         let mut sights = Sights::default();
         for (node, state) in &self.states {
-            sights.0.extend(state.host.look(Sight::of).await.map(|sight| (nodes::owner(*node).node, sight)));
+            sights.0.extend(
+                state.host.look(Sight::of).await.map(|sight| (nodes::owner(*node).node, sight)),
+            );
         }
         sights
     }
@@ -295,7 +340,12 @@ impl Runner {
     }
 
     fn note(&self, node: u32, kind: &str, what: u64) {
-        self.log.lock().expect("nothing panics holding it").trace.note(self.now(), node, kind, &what);
+        self.log.lock().expect("nothing panics holding it").trace.note(
+            self.now(),
+            node,
+            kind,
+            &what,
+        );
     }
 
     /// A node does something else: for the report.
@@ -303,19 +353,23 @@ impl Runner {
         self.recorder.keep(|recording| recording.turn(self.now(), node, state, why));
     }
 
-    // --- phases ---------------------------------------------------------------------------------------------------------------------------
+    // --- phases
+    // ---------------------------------------------------------------------------------------------------------------------------
 
     async fn run_phases(&mut self) {
         while self.step(self.plan.load).await {}
         let (plan, book, side) = (self.plan.clone(), self.book.clone(), self.side.clone());
-        Phases { plan, book, side, addresses: self.addresses(), is_stranded: false, tier: self }.run().await;
+        Phases { plan, book, side, addresses: self.addresses(), is_stranded: false, tier: self }
+            .run()
+            .await;
         if self.violations.is_empty() {
             let verdict = self.restore().await;
             self.violations.extend(verdict.err().map(|what| format!("restore: {what}")));
         }
     }
 
-    /// Goes on until something has happened; false when `limit` is reached, or a violation ends the run.
+    /// Goes on until something has happened; false when `limit` is reached, or a violation ends the
+    /// run.
     async fn step(&mut self, limit: u64) -> bool {
         let due = self.alarms.first_key_value().map_or(limit, |((at, _), _)| *at);
         let until = due.min(limit).min(self.now() + LOOK);
@@ -336,7 +390,9 @@ impl Runner {
             state.ledger.count(state.host.bites());
         }
         self.violations.extend(observe::oracle(Oracle::found));
-        [&self.book, &self.side].into_iter().for_each(|book| self.violations.append(&mut book.borrow_mut().violations));
+        [&self.book, &self.side]
+            .into_iter()
+            .for_each(|book| self.violations.append(&mut book.borrow_mut().violations));
         self.violations.is_empty() && now < limit
     }
 
@@ -360,11 +416,14 @@ impl Runner {
                 state.ledger.make_room(&state.host.disks());
             }
             Alarm::Unstall(node, disk) => self.states[&node].host.disks()[disk].set_stall(None),
-            Alarm::Repair(node) => self.states[&node].host.disks()[1].faults(|faults| faults.broken = false),
+            Alarm::Repair(node) => {
+                self.states[&node].host.disks()[1].faults(|faults| faults.broken = false)
+            }
         }
     }
 
-    // --- the nodes' lives -----------------------------------------------------------------------------------------------------------------
+    // --- the nodes' lives
+    // -----------------------------------------------------------------------------------------------------------------
 
     fn start(&mut self, node: u32) {
         for fault in std::mem::take(&mut self.at_start) {
@@ -375,7 +434,8 @@ impl Runner {
         }
         let state = self.state(node);
         assert!(state.alive.is_none(), "a node that is up is not started");
-        // A second directory that has no space to replay its journal stays offline until the operator restarts the node.
+        // A second directory that has no space to replay its journal stays offline until the
+        // operator restarts the node.
         state.ledger.wants_restart |= state.ledger.is_filled && state.host.disks().len() > 1;
         let (life, machine) = (state.host.next_life(), state.machine);
         state.alive = Some(life);
@@ -419,7 +479,10 @@ impl Runner {
             News::Ended { node, outcome: Ok(()), .. } => self.go_down(node, End::Exit),
             News::Ended { node, outcome: Err(why), .. } => {
                 let state = self.state(node);
-                let (bites, is_restored) = (state.host.bites(), injection::restore_state_file(&state.host.disks()[0], &why));
+                let (bites, is_restored) = (
+                    state.host.bites(),
+                    injection::restore_state_file(&state.host.disks()[0], &why),
+                );
                 match if is_restored { Ok(false) } else { state.ledger.halted(&why, bites) } {
                     Ok(power) => {
                         state.down = injection::HALTED_DOWN;
@@ -431,11 +494,18 @@ impl Runner {
         }
     }
 
-    // --- the end --------------------------------------------------------------------------------------------------------------------------
+    // --- the end
+    // --------------------------------------------------------------------------------------------------------------------------
 
-    /// Frees the memory of all machines, when it is awaited. madsim leaks the tasks that are alive when its runtime ends.
+    /// Frees the memory of all machines, when it is awaited. madsim leaks the tasks that are alive
+    /// when its runtime ends.
     fn release(&self) -> impl Future<Output = ()> + use<> {
-        let machines: Vec<NodeId> = self.states.values().map(|it| it.machine).chain(self.clients.values().map(|it| it.machine)).collect();
+        let machines: Vec<NodeId> = self
+            .states
+            .values()
+            .map(|it| it.machine)
+            .chain(self.clients.values().map(|it| it.machine))
+            .collect();
         let hosts: Vec<Arc<Host>> = self.states.values().map(|state| state.host.clone()).collect();
         async move {
             machines.into_iter().for_each(|machine| Handle::current().kill(machine));
@@ -448,7 +518,8 @@ impl Runner {
         let virtual_ns = self.now();
         let log = std::mem::take(&mut *self.log.lock().expect("nothing panics holding it"));
         let crashes = self.states.values().map(|state| state.host.lives() - 1).sum();
-        let may_lose_unsynced = self.plan.nodes > 1 || self.states.values().any(|state| state.host.bites().has_lost());
+        let may_lose_unsynced =
+            self.plan.nodes > 1 || self.states.values().any(|state| state.host.bites().has_lost());
         let counts = Counts { resets: self.torn, crashes, ..log.counts };
         self.recorder.keep(Recording::keep_histories);
         let book = std::mem::take(&mut *self.book.borrow_mut());

@@ -44,13 +44,19 @@ impl Notes {
 
 impl Subscriber for Notes {
     fn enabled(&self, about: &Metadata<'_>) -> bool {
-        about.is_event() && about.target().starts_with("klamm") && *about.level() <= tracing::Level::INFO
+        about.is_event()
+            && about.target().starts_with("klamm")
+            && *about.level() <= tracing::Level::INFO
     }
 
     fn event(&self, event: &Event<'_>) {
         let Some(clock) = self.0.clock.get() else { return };
         // Clients have nothing to say to an operator.
-        let Some(node) = self.0.nodes.lock().expect("nothing panics holding it").get(&plugin::node()).copied() else { return };
+        let Some(node) =
+            self.0.nodes.lock().expect("nothing panics holding it").get(&plugin::node()).copied()
+        else {
+            return;
+        };
         let level = match *event.metadata().level() {
             tracing::Level::ERROR => Level::Error,
             tracing::Level::WARN => Level::Warn,
@@ -58,7 +64,12 @@ impl Subscriber for Notes {
         };
         let mut text = Text::default();
         event.record(&mut text);
-        self.0.lines.lock().expect("nothing panics holding it").push((clock.now().at.0, node, level, text.0));
+        self.0.lines.lock().expect("nothing panics holding it").push((
+            clock.now().at.0,
+            node,
+            level,
+            text.0,
+        ));
     }
 
     fn new_span(&self, _: &Attributes<'_>) -> Id {

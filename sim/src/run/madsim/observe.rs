@@ -1,5 +1,5 @@
-//! Shows the oracle what the production drivers of a run do, and triggers the `swap` and `delay-message` faults.
-//! Nodes and clients run on the runner's thread.
+//! Shows the oracle what the production drivers of a run do, and triggers the `swap` and
+//! `delay-message` faults. Nodes and clients run on the runner's thread.
 
 use super::host::{self, Host};
 use crate::check::Oracle;
@@ -49,9 +49,20 @@ fn observed<T>(with: impl FnOnce(&mut Observed) -> T) -> T {
 }
 
 pub(super) fn start(oracle: Oracle, clock: Clock, swaps: Option<Swaps>) {
-    OBSERVED.set(Some(Observed { oracle, clock, nodes: SortedMap::new(), swaps, swapped: 0, delays: Delays::default() }));
-    weather::set_message_delay(|message| OBSERVED.with_borrow_mut(|observed| observed.as_mut()?.delay(message)));
-    observer::install(Some(Box::new(|view, step| observed(|observed| observed.on_step(view, step)))));
+    OBSERVED.set(Some(Observed {
+        oracle,
+        clock,
+        nodes: SortedMap::new(),
+        swaps,
+        swapped: 0,
+        delays: Delays::default(),
+    }));
+    weather::set_message_delay(|message| {
+        OBSERVED.with_borrow_mut(|observed| observed.as_mut()?.delay(message))
+    });
+    observer::install(Some(Box::new(|view, step| {
+        observed(|observed| observed.on_step(view, step))
+    })));
 }
 
 pub(super) fn stop() {
@@ -69,7 +80,14 @@ pub(super) fn delays<T>(with: impl FnOnce(&mut Delays) -> T) -> T {
 }
 
 pub(super) fn add_node(node: u32, host: Arc<Host>) {
-    let known = Node { host, life: 0, broker_epoch: None, is_closing: false, connections: 0, compacted: None };
+    let known = Node {
+        host,
+        life: 0,
+        broker_epoch: None,
+        is_closing: false,
+        connections: 0,
+        compacted: None,
+    };
     observed(|observed| observed.nodes.insert(node, known));
 }
 
@@ -81,14 +99,16 @@ pub(super) fn oracle<T>(with: impl FnOnce(&mut Oracle) -> T) -> T {
     })
 }
 
-/// A node's process has ended. Its broker epoch is not that of the next one, which may crash before it has registered.
+/// A node's process has ended. Its broker epoch is not that of the next one, which may crash before
+/// it has registered.
 pub(super) fn on_exit(node: u32, has_crashed: bool) {
     oracle(|oracle| oracle.on_exit(node));
     observed(|observed| {
         let Some(known) = observed.nodes.get_mut(&node) else { return };
         let broker_epoch = known.broker_epoch.take();
         // A kill after the last clean shutdown file is written interrupts nothing.
-        let has_closed = std::mem::take(&mut known.is_closing) && known.host.disks().iter().all(|disk| disk.content(CLEAN_FILE).is_some());
+        let has_closed = std::mem::take(&mut known.is_closing)
+            && known.host.disks().iter().all(|disk| disk.content(CLEAN_FILE).is_some());
         if has_crashed && !has_closed {
             observed.oracle.on_crash(node, broker_epoch);
         }
@@ -100,9 +120,15 @@ pub(super) fn driver_connections(node: u32) -> usize {
 }
 
 impl Observed {
-    fn delay(&mut self, Message { api, is_response, client, server, .. }: Message) -> Option<Duration> {
+    fn delay(
+        &mut self,
+        Message { api, is_response, client, server, .. }: Message,
+    ) -> Option<Duration> {
         let node_at = |ip| self.nodes.keys().copied().find(|node| host::ip(*node) == ip);
-        let (now, sent) = (self.clock.now().at.0, Sent { api, is_response, caller: node_at(client), server: node_at(server)? });
+        let (now, sent) = (
+            self.clock.now().at.0,
+            Sent { api, is_response, caller: node_at(client), server: node_at(server)? },
+        );
         self.delays.hold(now, sent, &mut self.oracle).map(|until| Duration::from_nanos(until - now))
     }
 
@@ -115,7 +141,9 @@ impl Observed {
             oracle.opened(node, &known.host.disks()[0]);
         }
         match step {
-            Activity::Recovered(recovered) => oracle.on_recovered(node, &known.host.disks(), recovered),
+            Activity::Recovered(recovered) => {
+                oracle.on_recovered(node, &known.host.disks(), recovered)
+            }
             Activity::Input(Input::Stored { ticket, outcome }) => {
                 oracle.on_store_result(node, &known.host.disks(), *ticket, outcome);
                 oracle.stored(node, *ticket, outcome.is_ok());
@@ -131,7 +159,8 @@ impl Observed {
                     oracle.see_clean_halt(node, view, &known.host.disks());
                 }
                 if let Effect::Store { op, .. } = effect
-                    && let Some((after, power)) = self.swaps.as_ref().and_then(|swaps| swaps.crashes_in(node, op))
+                    && let Some((after, power)) =
+                        self.swaps.as_ref().and_then(|swaps| swaps.crashes_in(node, op))
                 {
                     known.host.pace().arm(after, madsim::plugin::node(), power);
                     self.swapped += 1;

@@ -36,8 +36,21 @@ pub(super) struct Pace {
 }
 
 impl Pace {
-    pub(super) fn new(number: u32, chance: Chance, clock: Clock, log: SharedTrace, tell: mpsc::UnboundedSender<News>) -> Self {
-        Self { number, speed: Mutex::new(Speed::new(chance, number)), crash: Mutex::default(), clock, log, tell }
+    pub(super) fn new(
+        number: u32,
+        chance: Chance,
+        clock: Clock,
+        log: SharedTrace,
+        tell: mpsc::UnboundedSender<News>,
+    ) -> Self {
+        Self {
+            number,
+            speed: Mutex::new(Speed::new(chance, number)),
+            crash: Mutex::default(),
+            clock,
+            log,
+            tell,
+        }
     }
 
     /// Makes every operation `factor` times as slow as usual.
@@ -45,9 +58,11 @@ impl Pace {
         self.speed.lock().expect("nothing panics holding it").slow_down(factor);
     }
 
-    /// Lets the node on `machine` die with a coming operation, after so many others; with `power`, the machine loses it.
+    /// Lets the node on `machine` die with a coming operation, after so many others; with `power`,
+    /// the machine loses it.
     pub(super) fn arm(&self, after: u64, machine: NodeId, power: bool) {
-        *self.crash.lock().expect("nothing panics holding it") = Some(Crash { after, machine, power });
+        *self.crash.lock().expect("nothing panics holding it") =
+            Some(Crash { after, machine, power });
     }
 
     /// Forgets that a node was to die.

@@ -1,5 +1,6 @@
-//! Ends a run by destroying its cluster. `klamm restore` fills a new node from the bucket as it was at one moment of the load, although the restore is
-//! interrupted, the node crashes and the bucket fails.
+//! Ends a run by destroying its cluster. `klamm restore` fills a new node from the bucket as it was
+//! at one moment of the load, although the restore is interrupted, the node crashes and the bucket
+//! fails.
 
 use super::host::{self, Host};
 use super::pace::Pace;
@@ -34,25 +35,53 @@ const PAUSE: Duration = Duration::from_millis(200);
 
 impl Runner {
     pub(super) async fn restore(&mut self) -> Result<(), String> {
-        let Some(((objects, expected), knobs)) = observe::oracle(|oracle| oracle.take_lost_bucket())?.zip(self.plan.tiering) else {
+        let Some(((objects, expected), knobs)) =
+            observe::oracle(|oracle| oracle.take_lost_bucket())?.zip(self.plan.tiering)
+        else {
             return Ok(());
         };
         klamm_server::observer::install(None);
-        self.states.values().map(|it| it.machine).chain(self.clients.values().map(|it| it.machine)).for_each(|it| self.madsim.kill(it));
-        let (knobs, mut rng) =
-            (TieringKnobs { outage: None, swap: None, damaged_at: None, full_at: None, ..knobs }, rng::stream(self.plan.seed, "restore"));
+        self.states
+            .values()
+            .map(|it| it.machine)
+            .chain(self.clients.values().map(|it| it.machine))
+            .for_each(|it| self.madsim.kill(it));
+        let (knobs, mut rng) = (
+            TieringKnobs { outage: None, swap: None, damaged_at: None, full_at: None, ..knobs },
+            rng::stream(self.plan.seed, "restore"),
+        );
         let plan = Plan { tiering: Some(knobs), ..Plan::plain(self.plan.seed, 1) };
-        let (bucket, (tell, _news)) = (bucket::Client::of(Bucket::new(plan.seed, knobs, objects), &self.clock), mpsc::unbounded_channel());
-        let pace = Arc::new(Pace::new(NODE, self.chance.clone(), self.clock.clone(), self.log.clone(), tell.clone()));
+        let (bucket, (tell, _news)) = (
+            bucket::Client::of(Bucket::new(plan.seed, knobs, objects), &self.clock),
+            mpsc::unbounded_channel(),
+        );
+        let pace = Arc::new(Pace::new(
+            NODE,
+            self.chance.clone(),
+            self.clock.clone(),
+            self.log.clone(),
+            tell.clone(),
+        ));
         let disks = self.formatted(NODE, &pace, [(0, nodes::directory(NODE))].into_iter()).await;
-        let host = Arc::new(Host::new(&plan, NODE, disks, pace, tell).with_bucket(Some(bucket.clone())));
-        let (machine, crash_after) = (host::build(&self.madsim, &host), Duration::from_nanos(rng.random_range(0..4 * SECOND)));
-        let operator = self.madsim.create_node().name("restore").ip(IpAddr::V4(Ipv4Addr::new(10, 2, 0, 2))).build();
+        let host =
+            Arc::new(Host::new(&plan, NODE, disks, pace, tell).with_bucket(Some(bucket.clone())));
+        let (machine, crash_after) = (
+            host::build(&self.madsim, &host),
+            Duration::from_nanos(rng.random_range(0..4 * SECOND)),
+        );
+        let operator = self
+            .madsim
+            .create_node()
+            .name("restore")
+            .ip(IpAddr::V4(Ipv4Addr::new(10, 2, 0, 2)))
+            .build();
         let clock = self.clock.clone();
         let task = operator.spawn(async move {
             restore_until_done(&*bucket, &clock, rng).await?;
             for partition in &expected {
-                check(partition).await.map_err(|what| format!("{}-{}: {what}", partition.topic, partition.index))?;
+                check(partition)
+                    .await
+                    .map_err(|what| format!("{}-{}: {what}", partition.topic, partition.index))?;
             }
             Ok(())
         });
@@ -74,13 +103,19 @@ fn admin() -> Admin {
     Admin::new(vec![host::address(NODE)]).within(Duration::from_secs(5))
 }
 
-async fn restore_until_done(bucket: &dyn klamm_server::remote::Bucket, clock: &Clock, mut rng: Rng) -> Result<(), String> {
+async fn restore_until_done(
+    bucket: &dyn klamm_server::remote::Bucket,
+    clock: &Clock,
+    mut rng: Rng,
+) -> Result<(), String> {
     let mut options = restore::Options::default();
     options.replication_factor = Some(1);
-    options.configs = ["retention.ms", "retention.bytes"].map(|name| (name.to_owned(), "-1".to_owned())).into();
+    options.configs =
+        ["retention.ms", "retention.bytes"].map(|name| (name.to_owned(), "-1".to_owned())).into();
     let mut failure = String::new();
     for attempt in 0..ATTEMPTS {
-        let (mut admin, limit) = (admin(), if attempt < 3 { rng.random_range(0..3 * SECOND) } else { 600 * SECOND });
+        let (mut admin, limit) =
+            (admin(), if attempt < 3 { rng.random_range(0..3 * SECOND) } else { 600 * SECOND });
         let run = async {
             let plan = restore::plan(bucket, &mut admin, clock, &options).await?;
             restore::run(plan, bucket, &mut admin, &options, &|_| {}).await
@@ -96,7 +131,12 @@ async fn restore_until_done(bucket: &dyn klamm_server::remote::Bucket, clock: &C
 }
 
 /// Repeats a request, because the node may be down.
-async fn ask<T>(admin: &mut Admin, request: klamm_protocol::Request, version: i16, result: fn(Response) -> Option<T>) -> Result<T, String> {
+async fn ask<T>(
+    admin: &mut Admin,
+    request: klamm_protocol::Request,
+    version: i16,
+    result: fn(Response) -> Option<T>,
+) -> Result<T, String> {
     for _ in 0..300 {
         if let Some(result) = admin.send(request.clone(), version).await.ok().and_then(result) {
             return Ok(result);
@@ -110,10 +150,17 @@ async fn check(expected: &Expected) -> Result<(), String> {
     let (mut admin, mut next, mut visible) = (admin(), expected.offsets.start, Vec::new());
     loop {
         let data = fetch(&mut admin, expected, next).await?;
-        if (data.error_code, data.log_start_offset..data.last_stable_offset) != (ErrorCode::NONE, expected.offsets.clone()) {
-            return Err(format!("a fetch returned {} and the offsets {}..{}", data.error_code, data.log_start_offset, data.high_watermark));
+        if (data.error_code, data.log_start_offset..data.last_stable_offset)
+            != (ErrorCode::NONE, expected.offsets.clone())
+        {
+            return Err(format!(
+                "a fetch returned {} and the offsets {}..{}",
+                data.error_code, data.log_start_offset, data.high_watermark
+            ));
         }
-        let batches = Batch::all(&data.records.as_ref().and_then(|it| it.bytes()).unwrap_or_default()).map_err(|why| why.to_string())?;
+        let batches =
+            Batch::all(&data.records.as_ref().and_then(|it| it.bytes()).unwrap_or_default())
+                .map_err(|why| why.to_string())?;
         let Some(last) = batches.last() else { break };
         next = last.header().next_offset();
         visible.extend(committed(&batches, &data));
@@ -122,11 +169,19 @@ async fn check(expected: &Expected) -> Result<(), String> {
         return Err("read_committed does not return exactly the committed records".to_owned());
     }
     for (group, offset) in &expected.groups {
-        let topic = OffsetFetchRequestTopic { name: expected.topic.clone(), partition_indexes: vec![expected.index] };
-        let request = OffsetFetchRequest { group_id: group.clone(), topics: Some(vec![topic]), ..Default::default() };
+        let topic = OffsetFetchRequestTopic {
+            name: expected.topic.clone(),
+            partition_indexes: vec![expected.index],
+        };
+        let request = OffsetFetchRequest {
+            group_id: group.clone(),
+            topics: Some(vec![topic]),
+            ..Default::default()
+        };
         let committed = |response| {
             let Response::OffsetFetch(response) = response else { return None };
-            let partition = response.topics.first()?.partitions.first().filter(|it| it.error_code.is_none())?;
+            let partition =
+                response.topics.first()?.partitions.first().filter(|it| it.error_code.is_none())?;
             response.error_code.is_none().then_some(partition.committed_offset)
         };
         let found = ask(&mut admin, request.into(), 7, committed).await?;
@@ -138,12 +193,36 @@ async fn check(expected: &Expected) -> Result<(), String> {
 }
 
 /// Waits for records, unless `offset` is the end.
-async fn fetch(admin: &mut Admin, expected: &Expected, offset: Offset) -> Result<PartitionData, String> {
-    let partition = FetchPartition { partition: expected.index, fetch_offset: offset, partition_max_bytes: 1 << 20, ..Default::default() };
-    let topics = vec![FetchTopic { topic: expected.topic.clone(), partitions: vec![partition], ..Default::default() }];
+async fn fetch(
+    admin: &mut Admin,
+    expected: &Expected,
+    offset: Offset,
+) -> Result<PartitionData, String> {
+    let partition = FetchPartition {
+        partition: expected.index,
+        fetch_offset: offset,
+        partition_max_bytes: 1 << 20,
+        ..Default::default()
+    };
+    let topics = vec![FetchTopic {
+        topic: expected.topic.clone(),
+        partitions: vec![partition],
+        ..Default::default()
+    }];
     let is_end = offset >= expected.offsets.end;
-    let request = FetchRequest { replica_id: BrokerId(-1), max_bytes: 1 << 20, session_epoch: -1, topics, ..Default::default() };
-    let request = FetchRequest { isolation_level: 1, min_bytes: 1, max_wait_ms: if is_end { 0 } else { 500 }, ..request };
+    let request = FetchRequest {
+        replica_id: BrokerId(-1),
+        max_bytes: 1 << 20,
+        session_epoch: -1,
+        topics,
+        ..Default::default()
+    };
+    let request = FetchRequest {
+        isolation_level: 1,
+        min_bytes: 1,
+        max_wait_ms: if is_end { 0 } else { 500 },
+        ..request
+    };
     let served = |response| {
         let Response::Fetch(mut response) = response else { return None };
         let data = response.responses.pop()?.partitions.pop()?;
@@ -152,7 +231,10 @@ async fn fetch(admin: &mut Admin, expected: &Expected, offset: Offset) -> Result
     };
     for _ in 0..100 {
         let data = ask(admin, request.clone().into(), 11, served).await?;
-        if is_end || !data.error_code.is_none() || data.records.as_ref().is_some_and(|records| !records.is_empty()) {
+        if is_end
+            || !data.error_code.is_none()
+            || data.records.as_ref().is_some_and(|records| !records.is_empty())
+        {
             return Ok(data);
         }
     }
@@ -161,14 +243,20 @@ async fn fetch(admin: &mut Admin, expected: &Expected, offset: Offset) -> Result
 
 /// Filters a response as Kafka's consumer does.
 fn committed(batches: &[Batch], data: &PartitionData) -> Vec<BatchHeader> {
-    let (mut listed, mut aborted) = (data.aborted_transactions.clone().unwrap_or_default(), SortedSet::new());
+    let (mut listed, mut aborted) =
+        (data.aborted_transactions.clone().unwrap_or_default(), SortedSet::new());
     let is_visible = |batch: &&Batch| {
         let header = batch.header();
-        aborted.extend(listed.extract_if(.., |it| it.first_offset < header.next_offset()).map(|it| it.producer_id));
+        aborted.extend(
+            listed
+                .extract_if(.., |it| it.first_offset < header.next_offset())
+                .map(|it| it.producer_id),
+        );
         if Marker::of(batch).is_some_and(|marker| !marker.is_commit) {
             aborted.remove(&header.producer_id);
         }
-        !(header.is_control() || (header.is_transactional() && aborted.contains(&header.producer_id)))
+        !(header.is_control()
+            || (header.is_transactional() && aborted.contains(&header.producer_id)))
     };
     batches.iter().filter(is_visible).map(|batch| *batch.header()).collect()
 }

@@ -1,4 +1,5 @@
-//! A look into whole nodes, by the way that their metrics take: what the cluster can spare, and how far replicas have come. Checks nothing.
+//! A look into whole nodes, by the way that their metrics take: what the cluster can spare, and how
+//! far replicas have come. Checks nothing.
 
 use crate::check::is_at_hand;
 use crate::world::disk::Disk;
@@ -30,7 +31,11 @@ impl Sight {
             incarnation: view.incarnation(),
             applied: view.applied(),
             image: view.image().clone(),
-            voters: view.quorum_voters().iter().flat_map(|voters| voters.iter().map(Voter::replica)).collect(),
+            voters: view
+                .quorum_voters()
+                .iter()
+                .flat_map(|voters| voters.iter().map(Voter::replica))
+                .collect(),
             ends: view.partitions().filter_map(end).collect(),
             on_second_disk: view.held_in(DirId(1)).collect(),
         }
@@ -42,8 +47,14 @@ impl Sight {
 pub(super) struct Sights(pub(super) SortedMap<BrokerId, Sight>);
 
 impl Sights {
-    /// The replicas that a node has on `disk`, its second. One that is still starting has neither opened their logs nor applied `image`.
-    pub(super) fn on_second_disk(&self, node: BrokerId, disk: &Disk, image: &Image) -> BTreeSet<PartitionId> {
+    /// The replicas that a node has on `disk`, its second. One that is still starting has neither
+    /// opened their logs nor applied `image`.
+    pub(super) fn on_second_disk(
+        &self,
+        node: BrokerId,
+        disk: &Disk,
+        image: &Image,
+    ) -> BTreeSet<PartitionId> {
         let Some(sight) = self.0.get(&node) else { return BTreeSet::new() };
         let files = disk.files();
         let has_folder = |folder: String| files.iter().any(|(path, _)| path.starts_with(&folder));
@@ -52,22 +63,31 @@ impl Sights {
         found.map(|(_, id, _)| id).chain(sight.on_second_disk.iter().copied()).collect()
     }
 
-    /// Whether each partition on that node has another member of ISR or ELR, whose log is open, and of whose present life the controller knows.
+    /// Whether each partition on that node has another member of ISR or ELR, whose log is open, and
+    /// of whose present life the controller knows.
     pub(super) fn can_spare(&self, node: BrokerId) -> bool {
         let Some(image) = self.newest() else { return false };
         let keeps = |id, decided: &Decided, member: &BrokerId| {
-            let Some((sight, known)) = self.0.get(member).zip(image.brokers().get(member)) else { return false };
-            let is_there = sight.incarnation == known.incarnation && sight.ends.contains_key(&id) && is_at_hand(image, decided, *member);
+            let Some((sight, known)) = self.0.get(member).zip(image.brokers().get(member)) else {
+                return false;
+            };
+            let is_there = sight.incarnation == known.incarnation
+                && sight.ends.contains_key(&id)
+                && is_at_hand(image, decided, *member);
             *member != node && is_there && !decided.removing.contains(member)
         };
         let mut held = partitions(image).filter(|(_, _, decided)| decided.replicas.contains(&node));
-        held.all(|(_, id, decided)| decided.isr.iter().chain(&decided.elr).any(|member| keeps(id, decided, member)))
+        held.all(|(_, id, decided)| {
+            decided.isr.iter().chain(&decided.elr).any(|member| keeps(id, decided, member))
+        })
     }
 
-    /// Whether that node is one of three voters or more, whom all know, who are committed, and who have the `disks` with which they vote.
+    /// Whether that node is one of three voters or more, whom all know, who are committed, and who
+    /// have the `disks` with which they vote.
     pub(super) fn can_spare_voter(&self, node: BrokerId, disks: &BTreeMap<BrokerId, Uuid>) -> bool {
         let Some(Sight { voters, .. }) = self.0.get(&node) else { return false };
-        let is_committed = self.0.values().any(|sight| sight.ends.get(&View::METADATA) == Some(&sight.applied));
+        let is_committed =
+            self.0.values().any(|sight| sight.ends.get(&View::METADATA) == Some(&sight.applied));
         let are_known = is_committed && self.0.values().all(|sight| sight.voters == *voters);
         let have_disks = voters.iter().all(|(id, disk)| disks.get(id) == Some(disk));
         are_known && have_disks && voters.len() >= 3 && voters.iter().any(|(id, _)| *id == node)
@@ -80,6 +100,8 @@ impl Sights {
 
 fn partitions(image: &Image) -> impl Iterator<Item = (&str, PartitionId, &Decided)> {
     image.topics().flat_map(|topic| {
-        topic.partitions.iter().map(|(index, decided)| (&*topic.name, PartitionId { topic: topic.id, index: *index }, decided))
+        topic.partitions.iter().map(|(index, decided)| {
+            (&*topic.name, PartitionId { topic: topic.id, index: *index }, decided)
+        })
     })
 }

@@ -1,4 +1,5 @@
-//! A client that misuses sockets: it trickles a frame, never reads, closes at once, says nothing, and announces too much. The node must serve it and others as documented.
+//! A client that misuses sockets: it trickles a frame, never reads, closes at once, says nothing,
+//! and announces too much. The node must serve it and others as documented.
 
 use super::host;
 use crate::plan::current::Plan;
@@ -23,8 +24,13 @@ const PIPELINED: i32 = 300;
 const PRODUCE_VERSION: i16 = 11;
 
 pub(super) fn start(madsim: &Handle, plan: &Plan, node: IpAddr) -> JoinHandle<Outcome> {
-    let machine = madsim.create_node().name("raw-client").ip(IpAddr::V4(Ipv4Addr::new(10, 2, 0, 1))).build();
-    let client = Client { node: SocketAddr::new(node, 9092), slack: plan.bounds().slack, idle_max: host::idle_max(plan) };
+    let machine =
+        madsim.create_node().name("raw-client").ip(IpAddr::V4(Ipv4Addr::new(10, 2, 0, 1))).build();
+    let client = Client {
+        node: SocketAddr::new(node, 9092),
+        slack: plan.bounds().slack,
+        idle_max: host::idle_max(plan),
+    };
     machine.spawn(async move {
         client.trickles().await?;
         client.reads_late().await?;
@@ -65,19 +71,31 @@ impl Client {
             send(&mut writer, &produce(7, 1, 100_000)).await?;
             require("the response to a large request", incoming.next().await, Some(7))
         };
-        timeout(2 * self.slack, served).await.map_err(|_| "connections that trickle a frame stall another one")?
+        timeout(2 * self.slack, served)
+            .await
+            .map_err(|_| "connections that trickle a frame stall another one")?
     }
 
-    /// The node stops reading while its responses are not read, and then answers everything in order. Requests with acks=0 get no response.
+    /// The node stops reading while its responses are not read, and then answers everything in
+    /// order. Requests with acks=0 get no response.
     async fn reads_late(&self) -> Outcome {
         let (mut incoming, mut writer) = self.connect().await?;
-        let frames = (0..PIPELINED).flat_map(|id| [produce(-1, 0, 8), frame(id, 3, api_versions())]).collect::<Vec<_>>();
-        // A broker closes the connection when a request with acks=0 fails, so they go to the leader only.
-        let frames: Vec<Bytes> = if self.is_leader().await? { frames } else { frames.into_iter().skip(1).step_by(2).collect() };
+        let frames = (0..PIPELINED)
+            .flat_map(|id| [produce(-1, 0, 8), frame(id, 3, api_versions())])
+            .collect::<Vec<_>>();
+        // A broker closes the connection when a request with acks=0 fails, so they go to the leader
+        // only.
+        let frames: Vec<Bytes> = if self.is_leader().await? {
+            frames
+        } else {
+            frames.into_iter().skip(1).step_by(2).collect()
+        };
         let reads = async {
             sleep(Duration::from_secs(1)).await;
             for id in 0..PIPELINED {
-                let response = timeout(4 * self.slack, incoming.next()).await.map_err(|_| "pipelined requests are not answered")?;
+                let response = timeout(4 * self.slack, incoming.next())
+                    .await
+                    .map_err(|_| "pipelined requests are not answered")?;
                 require("the next pipelined response", response, Some(id))?;
             }
             Ok(())
@@ -94,15 +112,25 @@ impl Client {
         drop((incoming, writer));
         sleep(Duration::from_secs(1) + 4 * self.slack).await;
         let appended = self.append().await?.map(|after| after - before - 1);
-        require("the records appended from a connection that closed after sending them", appended, Some(PIPELINED.into()))
+        require(
+            "the records appended from a connection that closed after sending them",
+            appended,
+            Some(PIPELINED.into()),
+        )
     }
 
     /// Appends a record. Returns its offset if the node is the leader.
     async fn append(&self) -> Outcome<Option<i64>> {
         let (mut incoming, mut writer) = self.connect().await?;
         send(&mut writer, &produce(0, 1, 8)).await?;
-        let frame = timeout(2 * self.slack, incoming.frame()).await.ok().flatten().ok_or("a Produce request is not answered")?;
-        let Ok((_, Response::Produce(response))) = decode_response(ApiKey::Produce, PRODUCE_VERSION, frame) else {
+        let frame = timeout(2 * self.slack, incoming.frame())
+            .await
+            .ok()
+            .flatten()
+            .ok_or("a Produce request is not answered")?;
+        let Ok((_, Response::Produce(response))) =
+            decode_response(ApiKey::Produce, PRODUCE_VERSION, frame)
+        else {
             return Err("a Produce response is malformed".to_owned());
         };
         let mut results = response.responses.iter().flat_map(|topic| &topic.partition_responses);
@@ -121,7 +149,11 @@ impl Client {
     async fn announces_too_much(&self) -> Outcome {
         let (mut incoming, mut writer) = self.connect().await?;
         send(&mut writer, &[&i32::MAX.to_be_bytes()[..], &[0; 64]].concat()).await?;
-        require("the response to an oversized frame", timeout(self.slack, incoming.next()).await.ok(), Some(None))
+        require(
+            "the response to an oversized frame",
+            timeout(self.slack, incoming.next()).await.ok(),
+            Some(None),
+        )
     }
 
     /// To the node this is the same as a half-open connection.
@@ -146,7 +178,8 @@ impl Incoming {
     }
 
     async fn frame(&mut self) -> Option<Bytes> {
-        while self.buffer.len() < 4 || self.buffer.len() < 4 + (&self.buffer[..]).get_u32() as usize {
+        while self.buffer.len() < 4 || self.buffer.len() < 4 + (&self.buffer[..]).get_u32() as usize
+        {
             self.buffer.reserve(1 << 10);
             self.reader.read(&mut self.buffer).await.ok().filter(|read| *read > 0)?;
         }
@@ -169,9 +202,23 @@ fn frame(id: i32, version: i16, request: Request) -> Bytes {
 }
 
 fn api_versions() -> Request {
-    ApiVersionsRequest { client_software_name: "raw".to_owned(), client_software_version: "1".to_owned(), ..Default::default() }.into()
+    ApiVersionsRequest {
+        client_software_name: "raw".to_owned(),
+        client_software_version: "1".to_owned(),
+        ..Default::default()
+    }
+    .into()
 }
 
 fn produce(id: i32, acks: i16, bytes: usize) -> Bytes {
-    frame(id, PRODUCE_VERSION, produce_request((canary::TOPIC, 1), acks, &batch(Timestamp(0), bytes).finish(Identity::NONE)).into())
+    frame(
+        id,
+        PRODUCE_VERSION,
+        produce_request(
+            (canary::TOPIC, 1),
+            acks,
+            &batch(Timestamp(0), bytes).finish(Identity::NONE),
+        )
+        .into(),
+    )
 }

@@ -29,7 +29,11 @@ impl Tier for Runner {
         observe::oracle(with)
     }
 
-    async fn inspect<T: Send + 'static>(&mut self, node: u32, with: fn(&mut Oracle, View<'_>, &[Disk]) -> T) -> Option<T> {
+    async fn inspect<T: Send + 'static>(
+        &mut self,
+        node: u32,
+        with: fn(&mut Oracle, View<'_>, &[Disk]) -> T,
+    ) -> Option<T> {
         let host = &self.states[&node].host;
         let disks = host.disks();
         host.look(move |view| observe::oracle(|oracle| with(oracle, view, &disks))).await
@@ -66,7 +70,9 @@ impl Tier for Runner {
     }
 
     fn remove_clients(&mut self, which: fn(ClientId) -> bool) {
-        self.clients.extract_if(.., |id, _| which(*id)).for_each(|(_, client)| self.madsim.kill(client.machine));
+        self.clients
+            .extract_if(.., |id, _| which(*id))
+            .for_each(|(_, client)| self.madsim.kill(client.machine));
     }
 
     fn disrupt(&mut self, node: u32, disruption: Disruption, lasts: u64) {
@@ -76,12 +82,22 @@ impl Tier for Runner {
             Disruption::Pause => self.pause(self.party(node).machine, until),
             Disruption::Cut { other, refuses } => {
                 for (from, to) in [(node, other), (other, node)] {
-                    self.hold(self.party(from), self.party(to), if refuses { Barrier::Refuses } else { Barrier::Swallows }, until);
+                    self.hold(
+                        self.party(from),
+                        self.party(to),
+                        if refuses { Barrier::Refuses } else { Barrier::Swallows },
+                        until,
+                    );
                 }
             }
             Disruption::SlowLink { other, by } => {
                 for (from, to) in [(node, other), (other, node)] {
-                    weather::slow_down(self.party(to).machine, host::ip(from), Duration::from_nanos(by), Duration::from_nanos(lasts));
+                    weather::slow_down(
+                        self.party(to).machine,
+                        host::ip(from),
+                        Duration::from_nanos(by),
+                        Duration::from_nanos(lasts),
+                    );
                 }
             }
         }
@@ -103,8 +119,13 @@ impl Tier for Runner {
         let client = sockets::start(&self.madsim, &self.plan, host::ip(node));
         while !client.is_finished() && self.run_until(self.now() + SECOND / 10).await {}
         if self.violations.is_empty() {
-            self.violations
-                .extend(client.await.expect("the client is not killed").err().map(|what| format!("sockets: node {node}: {what}")));
+            self.violations.extend(
+                client
+                    .await
+                    .expect("the client is not killed")
+                    .err()
+                    .map(|what| format!("sockets: node {node}: {what}")),
+            );
         }
     }
 
@@ -126,7 +147,11 @@ impl Tier for Runner {
     async fn prepare(&mut self, outage: Outage) -> bool {
         let Outage::CrashWhileJoining(victim) = outage else { return true };
         let id = BrokerId(victim.cast_signed());
-        let active_epoch = || observe::oracle(|oracle| oracle.image().brokers().get(&id).filter(|it| it.is_active()).map(|it| it.epoch));
+        let active_epoch = || {
+            observe::oracle(|oracle| {
+                oracle.image().brokers().get(&id).filter(|it| it.is_active()).map(|it| it.epoch)
+            })
+        };
         let (before, limit) = (active_epoch(), self.now() + COMING_BACK);
         self.state(victim).restart(SECOND / 10);
         // Leaders add it to their ISRs as soon as it is unfenced.
@@ -142,13 +167,22 @@ impl Tier for Runner {
         let until = self.now() + FOR_GOOD;
         let (one, others) = match outage {
             Outage::Cut(one, other) => (one, vec![other]),
-            Outage::Isolation(victim) => (victim, self.plan.nodes().filter(|node| *node != victim).collect()),
-            Outage::Unreachable(victim) => (victim, self.plan.brokers().filter(|node| *node != victim).collect()),
+            Outage::Isolation(victim) => {
+                (victim, self.plan.nodes().filter(|node| *node != victim).collect())
+            }
+            Outage::Unreachable(victim) => {
+                (victim, self.plan.brokers().filter(|node| *node != victim).collect())
+            }
             Outage::Disk { .. } => unreachable!("its phase injects it"),
             Outage::Pause(victim) => return self.pause(self.party(victim).machine, until),
-            Outage::Crash(victim) | Outage::CrashWhileJoining(victim) | Outage::PowerLoss(victim) => {
+            Outage::Crash(victim)
+            | Outage::CrashWhileJoining(victim)
+            | Outage::PowerLoss(victim) => {
                 self.state(victim).down = FOR_GOOD;
-                return self.go_down(victim, if outage == Outage::PowerLoss(victim) { End::PowerLoss } else { End::Crash });
+                return self.go_down(
+                    victim,
+                    if outage == Outage::PowerLoss(victim) { End::PowerLoss } else { End::Crash },
+                );
             }
         };
         for (from, to) in others.into_iter().flat_map(|other| [(one, other), (other, one)]) {

@@ -1,4 +1,5 @@
-//! A run in which applications are at work, instead of the simulator's own clients: faults strike, the cluster heals, and they must come to their end.
+//! A run in which applications are at work, instead of the simulator's own clients: faults strike,
+//! the cluster heals, and they must come to their end.
 
 use super::Runner;
 use crate::plan::SECOND;

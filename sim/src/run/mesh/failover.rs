@@ -1,4 +1,5 @@
-//! The outage on the mesh, with a tight bound on the failover: others must soon serve what its victim held. Looks at the nodes from within.
+//! The outage on the mesh, with a tight bound on the failover: others must soon serve what its
+//! victim held. Looks at the nodes from within.
 
 use super::Runner;
 use crate::plan::SECOND;
@@ -9,12 +10,15 @@ use klamm_log::partition::leader::Leader;
 use klamm_protocol::id::BrokerId;
 use klamm_protocol::id::PartitionId;
 
-/// Whoever is in sync must lead within this, and know everything to be committed. Who dies is known by its connections, and the controller may have to be
-/// elected first: that takes less than the `broker.session.timeout.ms` of most plans.
+/// Whoever is in sync must lead within this, and know everything to be committed. Who dies is known
+/// by its connections, and the controller may have to be elected first: that takes less than the
+/// `broker.session.timeout.ms` of most plans.
 const LIMIT: u64 = 3 * SECOND / 2;
-/// A controller that falls silent is succeeded within this: `controller.quorum.fetch.timeout.ms`, and an election that may have to be repeated.
+/// A controller that falls silent is succeeded within this: `controller.quorum.fetch.timeout.ms`,
+/// and an election that may have to be repeated.
 const SUCCESSION: u64 = 6 * SECOND;
-/// A broker that stops and comes back is asked for by some leader within this, unless it has no replica that another one leads.
+/// A broker that stops and comes back is asked for by some leader within this, unless it has no
+/// replica that another one leads.
 const COMING_BACK: u64 = 10 * SECOND;
 /// The dead one stays away for longer than anything is looked at.
 const FOR_GOOD: u64 = 1_000 * SECOND;
@@ -26,7 +30,10 @@ impl Runner {
         match outage {
             Outage::Cut(one, other) => self.mesh.cut_nodes(one, other, since + FOR_GOOD),
             Outage::Isolation(victim) => {
-                self.plan.nodes().filter(|node| *node != victim).for_each(|node| self.mesh.cut_nodes(victim, node, since + FOR_GOOD));
+                self.plan
+                    .nodes()
+                    .filter(|node| *node != victim)
+                    .for_each(|node| self.mesh.cut_nodes(victim, node, since + FOR_GOOD));
             }
             Outage::Unreachable(victim) => {
                 return self
@@ -37,7 +44,9 @@ impl Runner {
             }
             Outage::Disk { .. } => unreachable!("its phase injects it"),
             Outage::Pause(victim) => self.mesh.pause(victim, since + FOR_GOOD),
-            Outage::Crash(victim) | Outage::CrashWhileJoining(victim) | Outage::PowerLoss(victim) => {
+            Outage::Crash(victim)
+            | Outage::CrashWhileJoining(victim)
+            | Outage::PowerLoss(victim) => {
                 self.state(victim).down = FOR_GOOD;
                 self.mesh.crash(victim, outage == Outage::PowerLoss(victim));
             }
@@ -45,34 +54,51 @@ impl Runner {
         let Some(victim) = outage.victim() else { return };
         let mut held = self.mesh.oracle().held_with_others(BrokerId(victim as i32));
         let is_silent = !matches!(outage, Outage::Crash(_) | Outage::CrashWhileJoining(_));
-        let limit = if is_silent { SUCCESSION + self.plan.session_ms * 1_000_000 + LIMIT } else { LIMIT };
+        let limit =
+            if is_silent { SUCCESSION + self.plan.session_ms * 1_000_000 + LIMIT } else { LIMIT };
         let is_measured = !held.is_empty() && outage == Outage::Crash(victim);
         while !held.is_empty() && self.step(since + limit) {
             while held.pop_if(|id| self.is_served_by_others(*id, victim)).is_some() {}
             if is_silent && let Some(other) = self.fenced_voter_beside(victim) {
-                return self
-                    .violations
-                    .push(format!("liveness: node {victim} of a healthy cluster stopped responding, and broker {other} was fenced"));
+                return self.violations.push(format!(
+                    "liveness: node {victim} of a healthy cluster stopped responding, and broker \
+                     {other} was fenced"
+                ));
             }
         }
-        let (left, after) = (held.iter().filter(|id| !self.is_served_by_others(**id, victim)).count(), self.mesh.now() - since);
+        let (left, after) = (
+            held.iter().filter(|id| !self.is_served_by_others(**id, victim)).count(),
+            self.mesh.now() - since,
+        );
         if left > 0 && self.violations.is_empty() {
             let ms = limit / 1_000_000;
-            self.violations.push(format!("liveness: {left} partitions are unavailable {ms} ms after {}", outage.describe()));
+            self.violations.push(format!(
+                "liveness: {left} partitions are unavailable {ms} ms after {}",
+                outage.describe()
+            ));
         }
         self.failover_ns = is_measured.then_some(after);
     }
 
-    /// A voter is told at once who is elected. Other brokers have to look for that one, which may take longer than sessions as short as these.
+    /// A voter is told at once who is elected. Other brokers have to look for that one, which may
+    /// take longer than sessions as short as these.
     fn fenced_voter_beside(&self, victim: u32) -> Option<BrokerId> {
-        let mut others = self.plan.voters().filter(|node| *node != victim).filter_map(|node| Some(self.mesh.node(node).broker()?.view()));
+        let mut others = self
+            .plan
+            .voters()
+            .filter(|node| *node != victim)
+            .filter_map(|node| Some(self.mesh.node(node).broker()?.view()));
         let leader = others.find(|view| view.quorum_led().is_some())?;
-        let mut voters = leader.quorum_voters()?.iter().map(|voter| voter.id).filter(|id| *id != BrokerId(victim as i32));
+        let mut voters = leader
+            .quorum_voters()?
+            .iter()
+            .map(|voter| voter.id)
+            .filter(|id| *id != BrokerId(victim as i32));
         voters.find(|id| leader.image().brokers().get(id).is_some_and(|broker| broker.is_fenced))
     }
 
-    /// Has a broker stop and start again, up to the moment when a leader asks the controllers to take it in. That one's connections to them break then.
-    /// Says whether it came to that.
+    /// Has a broker stop and start again, up to the moment when a leader asks the controllers to
+    /// take it in. That one's connections to them break then. Says whether it came to that.
     pub(super) fn come_back(&mut self, victim: u32) -> bool {
         self.state(victim).down = SECOND / 10;
         self.mesh.stop(victim);
@@ -89,18 +115,36 @@ impl Runner {
     /// Who asks the controllers to take this broker into an ISR.
     fn asks_for(&self, broker: u32) -> Option<u32> {
         let broker = BrokerId(broker as i32);
-        let joins = |isr: &Isr| isr.proposed().is_some_and(|proposed| proposed.contains(&broker)) && !isr.confirmed().contains(&broker);
-        let leads = |partition: &Partition| partition.leader().and_then(Leader::isr).is_some_and(joins);
-        self.plan.brokers().find(|node| self.mesh.node(*node).broker().is_some_and(|broker| broker.view().partitions().any(leads)))
+        let joins = |isr: &Isr| {
+            isr.proposed().is_some_and(|proposed| proposed.contains(&broker))
+                && !isr.confirmed().contains(&broker)
+        };
+        let leads =
+            |partition: &Partition| partition.leader().and_then(Leader::isr).is_some_and(joins);
+        self.plan.brokers().find(|node| {
+            self.mesh
+                .node(*node)
+                .broker()
+                .is_some_and(|broker| broker.view().partitions().any(leads))
+        })
     }
 
-    /// Whether another broker plays the part of the leader, not only by the metadata, waits no more for the dead one, and knows everything to be committed,
-    /// if enough are in sync for that.
+    /// Whether another broker plays the part of the leader, not only by the metadata, waits no more
+    /// for the dead one, and knows everything to be committed, if enough are in sync for that.
     fn is_served_by_others(&self, id: PartitionId, victim: u32) -> bool {
-        let mut others = self.plan.brokers().filter(|node| *node != victim).filter_map(|node| Some(self.mesh.node(node).broker()?.view()));
+        let mut others = self
+            .plan
+            .brokers()
+            .filter(|node| *node != victim)
+            .filter_map(|node| Some(self.mesh.node(node).broker()?.view()));
         let is_served = |partition: &Partition| {
-            let Some((leader, isr)) = partition.leader().and_then(|leader| Some((leader, leader.isr()?))) else { return false };
-            !isr.counting().any(|member| *member == BrokerId(victim as i32)) && (isr.is_under_min() || leader.high() == leader.log.end())
+            let Some((leader, isr)) =
+                partition.leader().and_then(|leader| Some((leader, leader.isr()?)))
+            else {
+                return false;
+            };
+            !isr.counting().any(|member| *member == BrokerId(victim as i32))
+                && (isr.is_under_min() || leader.high() == leader.log.end())
         };
         others.any(|view| view.partition(id).is_some_and(is_served))
     }

@@ -5,7 +5,9 @@ use crate::cluster::mesh::{Garble, TriggeredCrash};
 use crate::plan::current::Fault;
 use crate::plan::{NODE, SECOND, mistakes, nodes};
 use crate::random::Random as _;
-use crate::run::injection::{self, NodeCopy, OldDisks, ROLLBACK_RETRY, ROLLING_PAUSE, Relay, Rollback};
+use crate::run::injection::{
+    self, NodeCopy, OldDisks, ROLLBACK_RETRY, ROLLING_PAUSE, Relay, Rollback,
+};
 use crate::world::chance::Matter;
 use crate::world::disk::{Bites, Stall};
 use klamm_config::quorum::METADATA_FOLDER;
@@ -18,7 +20,8 @@ impl Runner {
         let now = self.mesh.now();
         let node = fault.target(self.plan.nodes).unwrap_or_else(|| self.some_node());
         // The metadata of the active controller is never old.
-        let is_exempt = matches!(fault, Fault::Laggards { .. }) && self.active_controller() == Some(node);
+        let is_exempt =
+            matches!(fault, Fault::Laggards { .. }) && self.active_controller() == Some(node);
         let node = if is_exempt { self.another(node) } else { node };
         self.state(node).ledger.planned(fault.name());
         if self.healed {
@@ -27,7 +30,9 @@ impl Runner {
         self.mesh.befell(node, format!("fault {}", fault.words()));
         self.mesh.oracle().health().on_fault(now, node, fault);
         let until = now + fault.lasts().unwrap_or(0);
-        self.recorder.keep(|recording| recording.band((now, until), (node, None), fault.name(), fault.words()));
+        self.recorder.keep(|recording| {
+            recording.band((now, until), (node, None), fault.name(), fault.words())
+        });
         let up = self.mesh.node(node).broker().is_some();
         let client = self.some_client();
         let is_noticed = mistakes::can_be_noticed(self.mesh.oracle().image(), node);
@@ -85,7 +90,11 @@ impl Runner {
             }
             Fault::StallDisk { lasts, only_syncs, second } => {
                 let disk = usize::from(second && self.plan.disks > 1);
-                self.mesh.node(node).disks()[disk].set_stall(Some(if only_syncs { Stall::Syncs } else { Stall::Everything }));
+                self.mesh.node(node).disks()[disk].set_stall(Some(if only_syncs {
+                    Stall::Syncs
+                } else {
+                    Stall::Everything
+                }));
                 self.alarm(now + lasts, Alarm::Unstall(node, disk));
                 self.state(node).ledger.bit(fault.name());
             }
@@ -110,25 +119,38 @@ impl Runner {
                 self.fill_disks(node, fault, 0, now + lasts, |faults, _| faults.no_new_files = true)
             }
             Fault::FillDisk { left, lasts, .. } => {
-                self.fill_disks(node, fault, 0, now + lasts, |faults, used| faults.capacity = Some(used + left));
+                self.fill_disks(node, fault, 0, now + lasts, |faults, used| {
+                    faults.capacity = Some(used + left)
+                });
             }
-            Fault::FillSecondDisk { lasts } => self.fill_disks(node, fault, 1, now + lasts, |faults, _| faults.capacity = Some(0)),
+            Fault::FillSecondDisk { lasts } => {
+                self.fill_disks(node, fault, 1, now + lasts, |faults, _| faults.capacity = Some(0))
+            }
             Fault::NoSpaceFor { files, lasts, restarts } => {
-                self.mesh.node(node).disks().iter().for_each(|disk| disk.deny_space_for(Some(files.pattern())));
+                self.mesh
+                    .node(node)
+                    .disks()
+                    .iter()
+                    .for_each(|disk| disk.deny_space_for(Some(files.pattern())));
                 self.state(node).ledger.is_filled = true;
                 self.alarm(now + lasts, Alarm::Empty(node));
-                injection::spread(now, lasts, restarts).for_each(|at| self.alarm(at, Alarm::Restart(node, injection::HALTED_DOWN)));
+                injection::spread(now, lasts, restarts)
+                    .for_each(|at| self.alarm(at, Alarm::Restart(node, injection::HALTED_DOWN)));
             }
             Fault::Rot { pick, misreads, .. } => {
                 let disk = self.mesh.node(node).disk().clone();
-                let corruptions = injection::rot(&disk, pick, misreads, |folder| self.copied_below(folder, node));
+                let corruptions =
+                    injection::rot(&disk, pick, misreads, |folder| self.copied_below(folder, node));
                 if !corruptions.is_empty() {
-                    corruptions.into_iter().for_each(|corruption| self.mesh.oracle().on_corrupted(node, corruption));
+                    corruptions
+                        .into_iter()
+                        .for_each(|corruption| self.mesh.oracle().on_corrupted(node, corruption));
                     self.state(node).ledger.bit(fault.name());
                 }
             }
             Fault::Ambush { salt, after, down, power } => {
-                let victim = if salt.is_some() { self.some_other(node).unwrap_or(node) } else { node };
+                let victim =
+                    if salt.is_some() { self.some_other(node).unwrap_or(node) } else { node };
                 self.state(victim).down = down;
                 self.mesh.arm_crash(node, TriggeredCrash { salt, victim, after, power });
             }
@@ -156,7 +178,9 @@ impl Runner {
             }
             Fault::Spoil { .. } | Fault::Relocate => self.at_start.push(fault),
             Fault::DelayMessage { .. } => self.mesh.delays().arm(fault, self.plan.load),
-            Fault::Garble { answers, of_snapshots } => self.mesh.garble(node, Garble { answers, of_snapshots, pick: self.rng.random() }),
+            Fault::Garble { answers, of_snapshots } => {
+                self.mesh.garble(node, Garble { answers, of_snapshots, pick: self.rng.random() })
+            }
             Fault::OneWay(_)
             | Fault::Ring(_)
             | Fault::SlowLink { .. }
@@ -181,9 +205,8 @@ impl Runner {
         let other = self.another(node);
         match fault {
             Fault::OneWay(lasts) => self.mesh.cut_one_way(node, other, now + lasts),
-            Fault::Ring(lasts) => {
-                injection::apart_in_ring(&self.plan, node).for_each(|(one, other)| self.mesh.cut_nodes(one, other, now + lasts))
-            }
+            Fault::Ring(lasts) => injection::apart_in_ring(&self.plan, node)
+                .for_each(|(one, other)| self.mesh.cut_nodes(one, other, now + lasts)),
             Fault::Stall(lasts) => {
                 if !self.mesh.stall_one(now + lasts, &mut self.rng) {
                     return;
@@ -199,13 +222,20 @@ impl Runner {
             Fault::Laggards { lasts, late } => {
                 let (from, until) = (now + lasts.saturating_sub(late), now + lasts);
                 self.mesh.hold_metadata(node, from..until);
-                self.plan.brokers().for_each(|follower| self.mesh.hold_records(node, follower, self.rng.random_range(from..=until)));
+                self.plan.brokers().for_each(|follower| {
+                    self.mesh.hold_records(node, follower, self.rng.random_range(from..=until))
+                });
             }
             Fault::SlowLink { by, lasts } => self.mesh.slow_link(node, other, now + lasts, by),
             Fault::Refuse(lasts) => self.mesh.refuse(node, now + lasts),
             Fault::Drift(by) => self.mesh.drift(node, by),
             Fault::KillMany { all, power, down } => {
-                for victim in self.plan.nodes().filter(|victim| all || *victim == node || *victim == other).collect::<Vec<_>>() {
+                for victim in self
+                    .plan
+                    .nodes()
+                    .filter(|victim| all || *victim == node || *victim == other)
+                    .collect::<Vec<_>>()
+                {
                     self.state(victim).down = self.rng.random_range(1_000_000..=down);
                     self.mesh.crash(victim, power);
                 }
@@ -216,8 +246,14 @@ impl Runner {
                 return self.wipe(victim, down, fault.name());
             }
             Fault::WipeVoter { down } => {
-                let voters: Vec<u32> = self.plan.voters().filter(|node| self.mesh.oracle().can_spare_voter(*node)).collect();
-                let Some(victim) = voters.get(self.rng.random_range(0..voters.len().max(1))) else { return };
+                let voters: Vec<u32> = self
+                    .plan
+                    .voters()
+                    .filter(|node| self.mesh.oracle().can_spare_voter(*node))
+                    .collect();
+                let Some(victim) = voters.get(self.rng.random_range(0..voters.len().max(1))) else {
+                    return;
+                };
                 return self.wipe(*victim, down, fault.name());
             }
             Fault::LoseSecondDisk { within, down } => {
@@ -229,7 +265,9 @@ impl Runner {
                     self.alarm(now + at * (down + ROLLING_PAUSE), Alarm::Restart(victim, down));
                 }
             }
-            Fault::RebootInProposal { away, down, is_lost } => return self.await_joiner(away, down, is_lost),
+            Fault::RebootInProposal { away, down, is_lost } => {
+                return self.await_joiner(away, down, is_lost);
+            }
             other => unreachable!("{other:?} strikes one node"),
         }
         self.state(node).ledger.bit(fault.name());
@@ -257,7 +295,9 @@ impl Runner {
         if self.healed {
             return;
         }
-        let Some(Rollback { name, downs, copies }) = self.old_disks.take_rollback(&self.plan, self.mesh.oracle(), &mut self.rng) else {
+        let Some(Rollback { name, downs, copies }) =
+            self.old_disks.take_rollback(&self.plan, self.mesh.oracle(), &mut self.rng)
+        else {
             return self.alarm(self.mesh.now() + ROLLBACK_RETRY, Alarm::RollBack);
         };
         for (node, down) in downs {
@@ -279,23 +319,38 @@ impl Runner {
             self.second_disk_goes = None;
             return;
         }
-        let has_moved = |node: &u32| self.mesh.node(*node).broker().is_some_and(|broker| broker.view().has_moved_untold(DirId(1)));
+        let has_moved = |node: &u32| {
+            self.mesh
+                .node(*node)
+                .broker()
+                .is_some_and(|broker| broker.view().has_moved_untold(DirId(1)))
+        };
         let Some(node) = self.plan.brokers().find(has_moved) else { return };
         if !self.can_spare(node) {
             return;
         }
         self.second_disk_goes = None;
-        let lost = self.mesh.node(node).broker().map(|broker| broker.view().held_in(DirId(1)).collect()).unwrap_or_default();
+        let lost = self
+            .mesh
+            .node(node)
+            .broker()
+            .map(|broker| broker.view().held_in(DirId(1)).collect())
+            .unwrap_or_default();
         self.mesh.crash(node, true);
         let NodeState { formats, second_disks, .. } = *self.state(node);
-        self.mesh.oracle().lost(node, nodes::directories(&self.plan, node, formats, second_disks)[1], lost);
+        self.mesh.oracle().lost(
+            node,
+            nodes::directories(&self.plan, node, formats, second_disks)[1],
+            lost,
+        );
         self.count_bites(node);
         let state = self.state(node);
         (state.down, state.second_disks) = (down, state.second_disks + 1);
         let seconds = state.second_disks;
         state.ledger.bit(Fault::LoseSecondDisk { within: 0, down }.name());
         self.mesh.befell(node, "lost its second disk".to_owned());
-        let anew = with_second(&self.plan, &self.chance, node, self.mesh.node(node), formats, seconds);
+        let anew =
+            with_second(&self.plan, &self.chance, node, self.mesh.node(node), formats, seconds);
         self.mesh.replace(node, anew);
         let left = self.mesh.node(node).bites();
         self.state(node).ledger.another_disk(left);
@@ -335,7 +390,14 @@ impl Runner {
     }
 
     /// The node's disks from that one on are full, until then.
-    fn fill_disks(&mut self, node: u32, fault: Fault, from: usize, until: u64, fill: impl Fn(&mut crate::world::disk::Faults, u64)) {
+    fn fill_disks(
+        &mut self,
+        node: u32,
+        fault: Fault,
+        from: usize,
+        until: u64,
+        fill: impl Fn(&mut crate::world::disk::Faults, u64),
+    ) {
         for disk in self.mesh.node(node).disks().iter().skip(from) {
             let used = disk.used();
             disk.faults(|faults| fill(faults, used));
@@ -345,29 +407,42 @@ impl Runner {
         self.state(node).ledger.bit(fault.name());
     }
 
-    /// Up to where the log in that folder of a node has a good copy on another one. What is not committed may have none.
+    /// Up to where the log in that folder of a node has a good copy on another one. What is not
+    /// committed may have none.
     fn copied_below(&mut self, folder: &str, node: u32) -> Offset {
-        // A broker that does not vote can always fetch the metadata again; a voter needs a majority without itself.
+        // A broker that does not vote can always fetch the metadata again; a voter needs a majority
+        // without itself.
         let is_held = if folder == METADATA_FOLDER {
             self.plan.controllers > 0 || (self.plan.quorum.is_none() && self.plan.nodes >= 3)
         } else {
             self.is_held_elsewhere(folder, node)
         };
-        if is_held && self.mesh.oracle().may_corrupt(node, folder) { self.mesh.oracle().committed(folder) } else { Offset::ZERO }
+        if is_held && self.mesh.oracle().may_corrupt(node, folder) {
+            self.mesh.oracle().committed(folder)
+        } else {
+            Offset::ZERO
+        }
     }
 
-    /// Whether every broker that is up knows of another holder of all that is committed: in ISR or ELR.
+    /// Whether every broker that is up knows of another holder of all that is committed: in ISR or
+    /// ELR.
     fn is_held_elsewhere(&self, folder: &str, node: u32) -> bool {
         let mut up = self.plan.brokers().filter_map(|id| self.mesh.node(id).broker()).peekable();
-        up.peek().is_some() && up.all(|broker| broker.holders(folder).iter().any(|holder| holder.0 != node as i32))
+        up.peek().is_some()
+            && up.all(|broker| broker.holders(folder).iter().any(|holder| holder.0 != node as i32))
     }
 
-    /// A node is back, and has not learned yet what it missed: another one dies meanwhile, or all others do.
+    /// A node is back, and has not learned yet what it missed: another one dies meanwhile, or all
+    /// others do.
     pub(super) fn pass_on(&mut self, node: u32) {
         if self.healed || self.mesh.now() < SECOND {
             return;
         }
-        let Some(Relay { victims, after, power, down }) = injection::relay(&self.plan, &self.chance, node) else { return };
+        let Some(Relay { victims, after, power, down }) =
+            injection::relay(&self.plan, &self.chance, node)
+        else {
+            return;
+        };
         for other in victims {
             self.state(other).down = down;
             self.state(other).ledger.planned("relay");
@@ -398,13 +473,17 @@ impl Runner {
 
     /// Another one than this, unless a plan was shrunk to one node.
     fn another(&mut self, node: u32) -> u32 {
-        let drawn = (node + self.rng.random_range(1..self.plan.nodes.max(2)) - 1) % self.plan.nodes + 1;
+        let drawn =
+            (node + self.rng.random_range(1..self.plan.nodes.max(2)) - 1) % self.plan.nodes + 1;
         self.victim(drawn, |other| other != node)
     }
 
     /// The node that a tape names, if it is there and fits; else the one that was drawn.
     fn victim(&self, drawn: u32, fits: impl Fn(u32) -> bool) -> u32 {
-        let named = u32::try_from(self.chance.decide(Matter::Victim { at: self.fault_time }, |_| drawn.into())).ok();
+        let named = u32::try_from(
+            self.chance.decide(Matter::Victim { at: self.fault_time }, |_| drawn.into()),
+        )
+        .ok();
         named.filter(|node| (1..=self.plan.nodes).contains(node) && fits(*node)).unwrap_or(drawn)
     }
 
@@ -416,16 +495,27 @@ impl Runner {
         Some(self.some_node()).filter(|other| *other != node)
     }
 
-    /// Whether a node's disk may go: everything is on another node too, and none of those has a broken disk.
+    /// Whether a node's disk may go: everything is on another node too, and none of those has a
+    /// broken disk.
     fn can_spare(&mut self, node: u32) -> bool {
-        let others = self.plan.brokers().filter(|other| *other != node).flat_map(|other| self.mesh.node(other).disks());
+        let others = self
+            .plan
+            .brokers()
+            .filter(|other| *other != node)
+            .flat_map(|other| self.mesh.node(other).disks());
         let mut fails = false;
         others.for_each(|disk| disk.faults(|faults| fails |= faults.broken));
         !fails && self.mesh.oracle().can_spare(node)
     }
 
-    /// A disk of a node fails. Without the one of its metadata it stops; without another one it goes on, until it is started anew.
-    fn fail(&mut self, node: u32, anew: bool, change: impl FnOnce(&mut crate::world::disk::Faults)) {
+    /// A disk of a node fails. Without the one of its metadata it stops; without another one it
+    /// goes on, until it is started anew.
+    fn fail(
+        &mut self,
+        node: u32,
+        anew: bool,
+        change: impl FnOnce(&mut crate::world::disk::Faults),
+    ) {
         let second = self.plan.disks > 1 && self.rng.random_bool(0.5);
         if second {
             self.state(node).ledger.wants_restart = true;

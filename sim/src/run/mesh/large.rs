@@ -1,4 +1,5 @@
-//! A large cluster on the mesh: it loses a rack and then its active controller, and recovers. All checks of a usual run apply.
+//! A large cluster on the mesh: it loses a rack and then its active controller, and recovers. All
+//! checks of a usual run apply.
 
 use super::Runner;
 use crate::plan::FetcherKnobs;
@@ -33,9 +34,24 @@ pub(crate) struct Size {
 #[must_use]
 pub(crate) fn run_large(seed: u64, size: Size, on_phase: &mut dyn FnMut(&str, u64)) -> Outcome {
     // Most followers are idle here, and would spend the run on empty fetches.
-    let fetchers = Some(FetcherKnobs { partition_bytes: 1 << 20, response_bytes: 10 << 20, min_bytes: 1, wait_ms: 4_000 });
-    let plan = Plan { nodes: CONTROLLERS + size.brokers, controllers: CONTROLLERS, racks: RACKS, fetchers, ..Plan::plain(seed, 3) };
-    let mut large = Large { runner: Runner::new(plan, Chance::of_seed(seed), &Recorder::default()), on_phase, clients: 0 };
+    let fetchers = Some(FetcherKnobs {
+        partition_bytes: 1 << 20,
+        response_bytes: 10 << 20,
+        min_bytes: 1,
+        wait_ms: 4_000,
+    });
+    let plan = Plan {
+        nodes: CONTROLLERS + size.brokers,
+        controllers: CONTROLLERS,
+        racks: RACKS,
+        fetchers,
+        ..Plan::plain(seed, 3)
+    };
+    let mut large = Large {
+        runner: Runner::new(plan, Chance::of_seed(seed), &Recorder::default()),
+        on_phase,
+        clients: 0,
+    };
     if large.run(size.topics).is_some() {
         large.runner.run_phases(async |phases| {
             phases.require_success(phases.tier.now());
@@ -56,18 +72,23 @@ struct Large<'a> {
 impl Large<'_> {
     /// Returns `None` at the first violation.
     fn run(&mut self, topics: u32) -> Option<()> {
-        let (rack, others): (Vec<u32>, Vec<u32>) = self.runner.plan.brokers().partition(|node| node % RACKS == 0);
+        let (rack, others): (Vec<u32>, Vec<u32>) =
+            self.runner.plan.brokers().partition(|node| node % RACKS == 0);
         let brokers: Vec<u32> = self.runner.plan.brokers().collect();
-        let is_complete = |runner: &mut Runner| runner.mesh.oracle().incomplete(&brokers).is_empty();
+        let is_complete =
+            |runner: &mut Runner| runner.mesh.oracle().incomplete(&brokers).is_empty();
         self.wait("all brokers have joined", is_complete)?;
         self.runner.add_clients();
         self.write(others[0], 0..topics, "all topics are created and written")?;
 
         rack.iter().for_each(|node| self.crash(*node, true));
-        let is_out = |runner: &mut Runner, node: &u32| !runner.mesh.oracle().image().is_active(BrokerId(node.cast_signed()));
-        self.wait(&format!("a rack of {} brokers lost power and is fenced", rack.len()), |runner| {
-            rack.iter().all(|node| is_out(runner, node))
-        })?;
+        let is_out = |runner: &mut Runner, node: &u32| {
+            !runner.mesh.oracle().image().is_active(BrokerId(node.cast_signed()))
+        };
+        self.wait(
+            &format!("a rack of {} brokers lost power and is fenced", rack.len()),
+            |runner| rack.iter().all(|node| is_out(runner, node)),
+        )?;
         self.write(others[0], topics..topics, "all topics are written without the rack")?;
 
         let controller = self.runner.mesh.oracle().quorum()?.0;
@@ -87,7 +108,10 @@ impl Large<'_> {
 
     fn write(&mut self, entry: u32, new: std::ops::Range<u32>, phase: &str) -> Option<()> {
         self.clients += 1;
-        self.runner.mesh.add_actor(ClientId(SCENARIOS + self.clients), many_topics::client(&self.runner.book, entry, new));
+        self.runner.mesh.add_actor(
+            ClientId(SCENARIOS + self.clients),
+            many_topics::client(&self.runner.book, entry, new),
+        );
         self.wait(phase, |runner| runner.book.borrow().scenarios == 0)
     }
 
@@ -96,7 +120,9 @@ impl Large<'_> {
         let limit = runner.mesh.now() + PHASE_LIMIT;
         while runner.violations.is_empty() && !is_done(runner) {
             if until > limit {
-                runner.violations.push(format!("liveness: a minute was not enough for the phase `{phase}`"));
+                runner
+                    .violations
+                    .push(format!("liveness: a minute was not enough for the phase `{phase}`"));
             }
             until = until.max(runner.mesh.now()) + POLL;
             while runner.violations.is_empty() && runner.step(until) {}

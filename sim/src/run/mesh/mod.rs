@@ -1,4 +1,5 @@
-//! One run on the mesh: builds the cluster of a plan, injects its faults under load, and runs the shared phases.
+//! One run on the mesh: builds the cluster of a plan, injects its faults under load, and runs the
+//! shared phases.
 
 pub(super) mod apps;
 mod failover;
@@ -68,14 +69,16 @@ struct Runner {
     states: SortedMap<u32, NodeState>,
     violations: Vec<String>,
     healed: bool,
-    /// Some partition has nobody left who may lead it, and that by right: what clients want of the healed cluster is not asked for.
+    /// Some partition has nobody left who may lead it, and that by right: what clients want of the
+    /// healed cluster is not asked for.
     is_stranded: bool,
     chance: Chance,
     /// The random stream of the latest fault.
     rng: rng::Rng,
     /// The planned time of the latest fault.
     fault_time: u64,
-    /// Until when a second disk may be lost with what has just moved there, and for how long its node is down then.
+    /// Until when a second disk may be lost with what has just moved there, and for how long its
+    /// node is down then.
     second_disk_goes: Option<(u64, u64)>,
     /// A machine is to lose power as its broker is about to be in sync again, or just did.
     reboot: Option<Reboot>,
@@ -86,7 +89,8 @@ struct Runner {
     counted: Counts,
     /// How long it took until others led what a dead broker had led.
     failover_ns: Option<u64>,
-    /// A disk broke while the loss of another one was not known yet: both replicas of a partition may leave ISR and ELR.
+    /// A disk broke while the loss of another one was not known yet: both replicas of a partition
+    /// may leave ISR and ELR.
     has_two_losses: bool,
     /// Keeps what happens, if anybody wants a report.
     recorder: Recorder,
@@ -116,13 +120,18 @@ impl Plan {
     }
 }
 
-/// Runs a plan as chance decides, and keeps what happens. Nothing happens otherwise because it is kept.
+/// Runs a plan as chance decides, and keeps what happens. Nothing happens otherwise because it is
+/// kept.
 #[must_use]
 pub fn run_plan(plan: Plan, chance: &Chance, recorder: &Recorder) -> Outcome {
     run_with_features(plan, chance, recorder).0
 }
 
-pub(crate) fn run_with_features(plan: Plan, chance: &Chance, recorder: &Recorder) -> (Outcome, Features) {
+pub(crate) fn run_with_features(
+    plan: Plan,
+    chance: &Chance,
+    recorder: &Recorder,
+) -> (Outcome, Features) {
     let mut runner = Runner::new(plan, chance.clone(), recorder);
     runner.add_clients();
     runner.load();
@@ -134,7 +143,11 @@ pub(crate) fn run_with_features(plan: Plan, chance: &Chance, recorder: &Recorder
 impl Runner {
     fn new(plan: Plan, chance: Chance, recorder: &Recorder) -> Self {
         let weather = Weather { delay: plan.delay, bytes: plan.codec, ..Default::default() };
-        let mut mesh = Mesh::new(chance.clone(), weather, Oracle::new(nodes::first_voters(&plan), plan.durability));
+        let mut mesh = Mesh::new(
+            chance.clone(),
+            weather,
+            Oracle::new(nodes::first_voters(&plan), plan.durability),
+        );
         let (mut states, mut old_disks) = (SortedMap::new(), OldDisks::default());
         for node in plan.nodes() {
             mesh.oracle().formatted(node, nodes::directory(node));
@@ -171,7 +184,10 @@ impl Runner {
         let origin = runner.mesh.client_now().wall;
         runner.mesh.oracle().follow_time(&runner.plan, origin);
         runner.mesh.oracle().follow_bucket(&runner.plan, runner.book.borrow().uploaded.clone());
-        runner.mesh.oracle().follow_coordinators(&runner.plan, runner.book.borrow().group_deletions.clone());
+        runner
+            .mesh
+            .oracle()
+            .follow_coordinators(&runner.plan, runner.book.borrow().group_deletions.clone());
         if let Some(dialect) = KafkaDialect::of(&runner.plan) {
             runner.mesh.use_kafka_dialect(dialect);
         }
@@ -195,7 +211,8 @@ impl Runner {
     }
 
     fn add_clients(&mut self) {
-        let initial = clients::initial(&self.plan, &self.addresses(), &self.book, &self.side, &self.chance);
+        let initial =
+            clients::initial(&self.plan, &self.addresses(), &self.book, &self.side, &self.chance);
         initial.into_iter().for_each(|(id, actor)| self.mesh.add_actor(id, actor));
     }
 
@@ -219,27 +236,36 @@ impl Runner {
         self.next_alarm += 1;
     }
 
-    // --- phases ---------------------------------------------------------------------------------------------------------------------------
+    // --- phases
+    // ---------------------------------------------------------------------------------------------------------------------------
 
     fn load(&mut self) {
         let until = self.plan.load;
         while self.mesh.now() < until && self.step(until) {}
     }
 
-    /// Goes on by one event; false when nothing more comes before `limit`, or a violation ends the run.
+    /// Goes on by one event; false when nothing more comes before `limit`, or a violation ends the
+    /// run.
     fn step(&mut self, limit: u64) -> bool {
         match self.mesh.step(limit) {
             Step::Idle if self.mesh.is_dead() => {
-                let nodes: Vec<String> = self.plan.nodes().map(|node| self.mesh.node(node).describe()).collect();
-                self.violations.push(format!("the simulation has no more events to run: {}", show::list(nodes)));
+                let nodes: Vec<String> =
+                    self.plan.nodes().map(|node| self.mesh.node(node).describe()).collect();
+                self.violations.push(format!(
+                    "the simulation has no more events to run: {}",
+                    show::list(nodes)
+                ));
                 return false;
             }
             Step::Idle => return false,
             Step::Event => {}
             Step::Opened(node) => {
-                // A second directory that has no space to replay its journal stays offline until the operator restarts the node.
+                // A second directory that has no space to replay its journal stays offline until
+                // the operator restarts the node.
                 let opened = self.mesh.node(node);
-                let is_offline = opened.broker().is_some_and(|broker| !broker.view().offline_directories().is_empty());
+                let is_offline = opened
+                    .broker()
+                    .is_some_and(|broker| !broker.view().offline_directories().is_empty());
                 let was_full = opened.disks().get(1).is_some_and(|disk| disk.bites().full > 0);
                 self.state(node).ledger.wants_restart |= is_offline && was_full;
                 self.pass_on(node);
@@ -267,7 +293,8 @@ impl Runner {
         self.states.get_mut(&node).expect("a node of this run")
     }
 
-    /// Injected errors that a node's disks have made are counted, at the latest before they are replaced.
+    /// Injected errors that a node's disks have made are counted, at the latest before they are
+    /// replaced.
     fn count_bites(&mut self, node: u32) {
         let bites = self.mesh.node(node).bites();
         self.state(node).ledger.count(bites);
@@ -321,12 +348,20 @@ impl Runner {
             Alarm::Reboot => self.go_on_to_reboot(),
             Alarm::RollBack => self.roll_back(),
             Alarm::Look => {
-                let stands: Vec<(u32, String)> = self.plan.nodes().map(|node| (node, self.stands(node))).collect();
+                let stands: Vec<(u32, String)> =
+                    self.plan.nodes().map(|node| (node, self.stands(node))).collect();
                 stands.into_iter().for_each(|(node, text)| self.mesh.befell(node, text));
             }
             Alarm::Unslow(node) => self.mesh.node(node).pace().slow_down(1.0),
-            Alarm::Unstall(node, disk) => super::phases::tier::Tier::set_stall(self, node, disk, None),
-            Alarm::Mend(node) => self.mesh.node(node).disks().iter().for_each(|disk| disk.faults(|faults| faults.broken = false)),
+            Alarm::Unstall(node, disk) => {
+                super::phases::tier::Tier::set_stall(self, node, disk, None)
+            }
+            Alarm::Mend(node) => self
+                .mesh
+                .node(node)
+                .disks()
+                .iter()
+                .for_each(|disk| disk.faults(|faults| faults.broken = false)),
             Alarm::Empty(node) => {
                 let disks = self.mesh.node(node).disks().to_vec();
                 self.state(node).ledger.make_room(&disks);
@@ -339,7 +374,10 @@ impl Runner {
         if why == "stopped" {
             return;
         }
-        let (bites, is_restored) = (self.mesh.node(node).bites(), injection::restore_state_file(self.mesh.node(node).disk(), why));
+        let (bites, is_restored) = (
+            self.mesh.node(node).bites(),
+            injection::restore_state_file(self.mesh.node(node).disk(), why),
+        );
         match if is_restored { Ok(false) } else { self.state(node).ledger.halted(why, bites) } {
             Err(violation) => self.violations.push(format!("node {node}: {violation}")),
             Ok(power) => {
@@ -351,13 +389,21 @@ impl Runner {
         }
     }
 
-    // --- the end --------------------------------------------------------------------------------------------------------------------------
+    // --- the end
+    // --------------------------------------------------------------------------------------------------------------------------
 
     /// Where a node stands.
     fn stands(&self, node: u32) -> String {
-        let summary = self.mesh.node(node).broker().map_or_else(|| self.mesh.node(node).describe(), Broker::summary);
+        let summary = self
+            .mesh
+            .node(node)
+            .broker()
+            .map_or_else(|| self.mesh.node(node).describe(), Broker::summary);
         let voters = self.mesh.node(node).broker().and_then(|broker| broker.view().quorum_voters());
-        let voters: Vec<Voter> = voters.into_iter().flat_map(|all| all.iter().map(klamm_metadata::quorum::Voter::replica)).collect();
+        let voters: Vec<Voter> = voters
+            .into_iter()
+            .flat_map(|all| all.iter().map(klamm_metadata::quorum::Voter::replica))
+            .collect();
         format!("{summary}\n  quorum voters {}", show::voters(&voters))
     }
 
@@ -378,7 +424,8 @@ impl Runner {
             violations: self.violations,
             book,
             side,
-            may_lose_unsynced: self.plan.nodes > 1 || self.plan.nodes().any(|node| self.mesh.node(node).bites().has_lost()),
+            may_lose_unsynced: self.plan.nodes > 1
+                || self.plan.nodes().any(|node| self.mesh.node(node).bites().has_lost()),
             is_unread: self.is_stranded,
             trace: *self.mesh.trace(),
             virtual_ns: self.mesh.now(),
@@ -393,41 +440,85 @@ impl Runner {
 /// A node on disks that were formatted for the so manieth time.
 fn formatted(plan: &Plan, chance: &Chance, node: u32, formats: u32) -> Node {
     let pace = DiskPace::new(chance.clone(), node);
-    let disks: Vec<Disk> = (0..plan.disks).map(|disk| Disk::new(chance.clone(), node, disk, Arc::new(pace.clone()))).collect();
+    let disks: Vec<Disk> = (0..plan.disks)
+        .map(|disk| Disk::new(chance.clone(), node, disk, Arc::new(pace.clone())))
+        .collect();
     let directories = nodes::directories(plan, node, formats, 0);
     // Later it is one that joins the quorum, if it is made a voter.
     let checkpoint = nodes::first_checkpoint(plan, node).filter(|_| formats == 0);
-    wait_for(&pace, async { if let Some(bytes) = checkpoint { klamm_store::put_checkpoint(&disks[0], bytes).await } else { Ok(()) } });
-    disks.iter().zip(&directories).for_each(|(disk, directory)| format(node, *directory, disk, &pace));
+    wait_for(&pace, async {
+        if let Some(bytes) = checkpoint {
+            klamm_store::put_checkpoint(&disks[0], bytes).await
+        } else {
+            Ok(())
+        }
+    });
+    disks
+        .iter()
+        .zip(&directories)
+        .for_each(|(disk, directory)| format(node, *directory, disk, &pace));
     Node::new(spec(plan, node, &directories), disks, pace)
 }
 
 /// A node that has another second disk, for the so manieth time.
-fn with_second(plan: &Plan, chance: &Chance, number: u32, node: &Node, formats: u32, seconds: u32) -> Node {
-    let (pace, directories) = (node.pace().clone(), nodes::directories(plan, number, formats, seconds));
+fn with_second(
+    plan: &Plan,
+    chance: &Chance,
+    number: u32,
+    node: &Node,
+    formats: u32,
+    seconds: u32,
+) -> Node {
+    let (pace, directories) =
+        (node.pace().clone(), nodes::directories(plan, number, formats, seconds));
     let second = Disk::new(chance.clone(), number, 1, Arc::new(pace.clone()));
     format(number, directories[1], &second, &pace);
     Node::new(spec(plan, number, &directories), vec![node.disks()[0].clone(), second], pace)
 }
 
 fn spec(plan: &Plan, node: u32, directories: &[Uuid]) -> Spec {
-    let mut fixed: Properties = nodes::properties(plan, node).into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
+    let mut fixed: Properties = nodes::properties(plan, node)
+        .into_iter()
+        .map(|(name, value)| (name.to_owned(), value))
+        .collect();
     let is_broker = plan.brokers().any(|broker| broker == node);
     if plan.controllers > 0 {
-        fixed.insert("process.roles".to_owned(), if is_broker { "broker" } else { "controller" }.to_owned());
+        fixed.insert(
+            "process.roles".to_owned(),
+            if is_broker { "broker" } else { "controller" }.to_owned(),
+        );
     }
-    let endpoint = |name: &str, port| Endpoint { name: name.to_owned(), host: format!("node-{node}"), port, security: 0 };
-    let dirs = LOG_DIRS.into_iter().zip(directories).map(|(path, id)| LogDir { path: path.to_owned(), id: *id }).collect();
-    let sasl = plan.security().map(|_| Endpoint { security: 2, ..endpoint(SASL_LISTENER, SASL_PORT) });
-    let clients = if is_broker { [endpoint("PLAINTEXT", 9092)].into_iter().chain(sasl).collect() } else { Vec::new() };
+    let endpoint = |name: &str, port| Endpoint {
+        name: name.to_owned(),
+        host: format!("node-{node}"),
+        port,
+        security: 0,
+    };
+    let dirs = LOG_DIRS
+        .into_iter()
+        .zip(directories)
+        .map(|(path, id)| LogDir { path: path.to_owned(), id: *id })
+        .collect();
+    let sasl =
+        plan.security().map(|_| Endpoint { security: 2, ..endpoint(SASL_LISTENER, SASL_PORT) });
+    let clients = if is_broker {
+        [endpoint("PLAINTEXT", 9092)].into_iter().chain(sasl).collect()
+    } else {
+        Vec::new()
+    };
     let id = BrokerId(node as i32);
-    let mut broker = BrokerConfig::new(id, CLUSTER, clients, dirs, fixed).expect("properties of ours");
+    let mut broker =
+        BrokerConfig::new(id, CLUSTER, clients, dirs, fixed).expect("properties of ours");
     broker.unadvertised.extend(broker.endpoints.get(1).map(|sasl| sasl.name.clone()));
     if plan.nodes > 1 && plan.voters().any(|voter| voter == node) {
         broker.controllers = vec![controller_endpoint(node)];
     }
     Spec {
-        config: Config { tail_bytes_max: plan.tail_bytes, reserve_bytes: nodes::RESERVE_BYTES, ..Config::new(broker) },
+        config: Config {
+            tail_bytes_max: plan.tail_bytes,
+            reserve_bytes: nodes::RESERVE_BYTES,
+            ..Config::new(broker)
+        },
         identity: nodes::owner(node),
         options: nodes::store_options(plan),
         seed: nodes::seed_of(plan, node),

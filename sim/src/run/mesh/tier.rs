@@ -12,10 +12,23 @@ use klamm_core::broker::View;
 use std::task::{Context, Waker};
 
 impl Runner {
-    pub(super) fn run_phases(&mut self, which: impl AsyncFnOnce(&mut Phases<'_, Self>) -> Option<()>) {
+    pub(super) fn run_phases(
+        &mut self,
+        which: impl AsyncFnOnce(&mut Phases<'_, Self>) -> Option<()>,
+    ) {
         let (plan, book, side) = (self.plan.clone(), self.book.clone(), self.side.clone());
-        let mut phases = Phases { plan, book, side, addresses: self.addresses(), is_stranded: self.is_stranded, tier: self };
-        let is_complete = Box::pin(which(&mut phases)).as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready();
+        let mut phases = Phases {
+            plan,
+            book,
+            side,
+            addresses: self.addresses(),
+            is_stranded: self.is_stranded,
+            tier: self,
+        };
+        let is_complete = Box::pin(which(&mut phases))
+            .as_mut()
+            .poll(&mut Context::from_waker(Waker::noop()))
+            .is_ready();
         assert!(is_complete, "nothing on the mesh waits for a waker");
         self.is_stranded = phases.is_stranded;
     }
@@ -30,7 +43,11 @@ impl Tier for Runner {
         with(self.mesh.oracle())
     }
 
-    async fn inspect<T: Send + 'static>(&mut self, node: u32, with: fn(&mut Oracle, View<'_>, &[Disk]) -> T) -> Option<T> {
+    async fn inspect<T: Send + 'static>(
+        &mut self,
+        node: u32,
+        with: fn(&mut Oracle, View<'_>, &[Disk]) -> T,
+    ) -> Option<T> {
         self.mesh.inspect(node, with)
     }
 
@@ -136,7 +153,10 @@ impl Tier for Runner {
     }
 
     async fn inject(&mut self, outage: Outage) {
-        self.mesh.befell(outage.victim().unwrap_or(crate::plan::NODE), format!("outage: {}", outage.describe()));
+        self.mesh.befell(
+            outage.victim().unwrap_or(crate::plan::NODE),
+            format!("outage: {}", outage.describe()),
+        );
         self.fail_over(outage);
     }
 }

@@ -56,7 +56,8 @@ impl<T: Tier> Phases<'_, T> {
         self.tier.run_until(calm + CALM).await.then_some(())
     }
 
-    /// An operator elects leaders for the stranded partitions. Clients may then miss records and offsets, so only the cluster's convergence is checked.
+    /// An operator elects leaders for the stranded partitions. Clients may then miss records and
+    /// offsets, so only the cluster's convergence is checked.
     pub(super) fn give_up(&mut self) {
         self.tier.remove_clients(|client| !clients::is_operator(client));
         let stranded = self.tier.oracle(|oracle| oracle.stranded());
@@ -64,11 +65,14 @@ impl<T: Tier> Phases<'_, T> {
         self.elect(OPERATOR, stranded);
     }
 
-    /// Restarts the running nodes that a disk fault has left with offline logs. Returns whether there was one.
+    /// Restarts the running nodes that a disk fault has left with offline logs. Returns whether
+    /// there was one.
     async fn restart_as_needed(&mut self) -> bool {
         let mut has_restarted = false;
         for node in self.plan.nodes() {
-            if self.tier.inspect(node, |_, _, _| ()).await.is_some() && self.tier.take_restart_request(node) {
+            if self.tier.inspect(node, |_, _, _| ()).await.is_some()
+                && self.tier.take_restart_request(node)
+            {
                 self.tier.restart(node, Exit::Shutdown, SECOND / 10);
                 has_restarted = true;
             }
@@ -76,7 +80,8 @@ impl<T: Tier> Phases<'_, T> {
         has_restarted
     }
 
-    /// Runs until `healed`, and beyond that while a node fetches a snapshot. In chunks of 50 bytes that takes seconds.
+    /// Runs until `healed`, and beyond that while a node fetches a snapshot. In chunks of 50 bytes
+    /// that takes seconds.
     async fn await_snapshots(&mut self, healed: u64) -> Option<()> {
         self.tier.run_until(healed - HEALED_AFTER / 2).await.then_some(())?;
         for until in (healed..healed + SNAPSHOTS_LIMIT).step_by(HEALED_AFTER as usize / 2) {
@@ -90,18 +95,37 @@ impl<T: Tier> Phases<'_, T> {
     }
 
     async fn await_start(&mut self) -> Option<()> {
-        self.await_nodes(self.plan.nodes().collect(), UP_LIMIT, |_, view, _| !view.is_on_its_way_down(), "a node is still down").await
+        self.await_nodes(
+            self.plan.nodes().collect(),
+            UP_LIMIT,
+            |_, view, _| !view.is_on_its_way_down(),
+            "a node is still down",
+        )
+        .await
     }
 
-    /// As in Kafka, a process on a new disk can register only after the session of its predecessor, which a new controller renews once.
+    /// As in Kafka, a process on a new disk can register only after the session of its predecessor,
+    /// which a new controller renews once.
     async fn await_registration(&mut self) -> Option<()> {
         let is_wiped = self.plan.faults.iter().any(|(_, fault)| fault.takes_a_disk());
         let session = if is_wiped { self.plan.session_ms * 1_000_000 } else { SECOND };
         let (brokers, limit) = (self.plan.brokers().collect(), 2 * session + HEALED_AFTER);
-        self.await_nodes(brokers, limit, |_, view, _| view.broker_epoch().is_some(), "a broker is still unregistered").await
+        self.await_nodes(
+            brokers,
+            limit,
+            |_, view, _| view.broker_epoch().is_some(),
+            "a broker is still unregistered",
+        )
+        .await
     }
 
-    async fn await_nodes(&mut self, nodes: Vec<u32>, limit: u64, is_ready: NodeState, otherwise: &str) -> Option<()> {
+    async fn await_nodes(
+        &mut self,
+        nodes: Vec<u32>,
+        limit: u64,
+        is_ready: NodeState,
+        otherwise: &str,
+    ) -> Option<()> {
         let began = self.tier.now();
         for until in (began..=began + limit).step_by(POLL as usize).skip(1) {
             self.tier.run_until(until).await.then_some(())?;
@@ -122,24 +146,47 @@ impl<T: Tier> Phases<'_, T> {
         true
     }
 
-    /// Until lost and corrupt replicas are rebuilt, an ISR may be below `min.insync.replicas`. Corruption that no node has found yet is left to a later phase.
+    /// Until lost and corrupt replicas are rebuilt, an ISR may be below `min.insync.replicas`.
+    /// Corruption that no node has found yet is left to a later phase.
     ///
-    /// With small fetch sizes, or a segment for each record, a follower might never catch up under full load, so producers slow down after a while.
+    /// With small fetch sizes, or a segment for each record, a follower might never catch up under
+    /// full load, so producers slow down after a while.
     async fn await_re_replication(&mut self, may_strand: bool) -> Option<()> {
-        let (brokers, mut elected): (Vec<u32>, _) = (self.plan.brokers().collect(), Elections::default());
+        let (brokers, mut elected): (Vec<u32>, _) =
+            (self.plan.brokers().collect(), Elections::default());
         let (began, mut until) = (self.tier.now(), self.tier.now());
-        let (mut patience, mut progress) = (Patience::new(began, REPLICAS_LIMIT), self.tier.oracle(|it| Progress::towards(it.ends())));
+        let (mut patience, mut progress) = (
+            Patience::new(began, REPLICAS_LIMIT),
+            self.tier.oracle(|it| Progress::towards(it.ends())),
+        );
         loop {
             self.elect_without_loss(&mut elected, until > began + OPERATOR_AFTER);
-            self.is_stranded = may_strand && self.tier.oracle(|oracle| oracle.stranded().keys().any(|id| !oracle.is_empty(*id)));
-            let is_stalled = until >= patience.until(until, self.tier.oracle(|oracle| progress.look(oracle.ends())));
+            self.is_stranded = may_strand
+                && self
+                    .tier
+                    .oracle(|oracle| oracle.stranded().keys().any(|id| !oracle.is_empty(*id)));
+            let is_stalled = until
+                >= patience.until(until, self.tier.oracle(|oracle| progress.look(oracle.ends())));
             if is_stalled && !self.is_stranded {
                 let incomplete = self.tier.oracle(|oracle| oracle.incomplete(&brokers));
-                self.report(incomplete.iter().map(|what| format!("liveness: long after all faults ended, {what}")))?;
+                self.report(
+                    incomplete
+                        .iter()
+                        .map(|what| format!("liveness: long after all faults ended, {what}")),
+                )?;
             }
-            let is_done = self.is_stranded || is_stalled || !self.plan.fills_anew() || self.is_repaired(&brokers).await;
-            let rolls_always = self.plan.producers.iter().any(|it| it.record_bytes > self.plan.segment_bytes as usize);
-            let is_slowed = !is_done && (self.plan.fetchers.is_some() || rolls_always) && until > began + FULL_SPEED;
+            let is_done = self.is_stranded
+                || is_stalled
+                || !self.plan.fills_anew()
+                || self.is_repaired(&brokers).await;
+            let rolls_always = self
+                .plan
+                .producers
+                .iter()
+                .any(|it| it.record_bytes > self.plan.segment_bytes as usize);
+            let is_slowed = !is_done
+                && (self.plan.fetchers.is_some() || rolls_always)
+                && until > began + FULL_SPEED;
             let rest = if is_slowed { Duration::from_secs(1) } else { Duration::ZERO };
             self.books().for_each(|book| book.borrow_mut().rest = rest);
             if is_done {
@@ -148,9 +195,16 @@ impl<T: Tier> Phases<'_, T> {
             until += POLL;
             self.tier.run_until(until).await.then_some(())?;
             for node in &brokers {
-                let restore = if until > began + OPERATOR_AFTER { restore_all_last_copies } else { restore_offline_last_copies };
+                let restore = if until > began + OPERATOR_AFTER {
+                    restore_all_last_copies
+                } else {
+                    restore_offline_last_copies
+                };
                 if self.tier.inspect(*node, restore).await == Some(true) {
-                    self.tier.log_action(*node, "restored the corrupt files of partitions that have no other replica");
+                    self.tier.log_action(
+                        *node,
+                        "restored the corrupt files of partitions that have no other replica",
+                    );
                     self.tier.restart(*node, Exit::Shutdown, SECOND / 10);
                 } else if self.tier.inspect(*node, has_replaceable_stray).await == Some(true) {
                     self.tier.restart(*node, Exit::Shutdown, SECOND / 10);
@@ -160,31 +214,41 @@ impl<T: Tier> Phases<'_, T> {
     }
 
     async fn is_repaired(&mut self, brokers: &[u32]) -> bool {
-        // A misdirected read leaves nothing on the disk, and the metadata shows it only when the controller has given up that replica.
-        let is_intact: NodeState = |_, view, disks| !disks.iter().any(Disk::is_rotten) && !view.partitions().any(|it| it.holds_damage());
-        self.tier.oracle(|oracle| oracle.incomplete(brokers).is_empty()) && self.all(brokers, is_intact).await
+        // A misdirected read leaves nothing on the disk, and the metadata shows it only when the
+        // controller has given up that replica.
+        let is_intact: NodeState = |_, view, disks| {
+            !disks.iter().any(Disk::is_rotten) && !view.partitions().any(|it| it.holds_damage())
+        };
+        self.tier.oracle(|oracle| oracle.incomplete(brokers).is_empty())
+            && self.all(brokers, is_intact).await
     }
 
-    /// An unclean election loses nothing if a topic was created just after its only live replica lost its disk. Nor does one that stops waiting for a
-    /// destroyed replica.
+    /// An unclean election loses nothing if a topic was created just after its only live replica
+    /// lost its disk. Nor does one that stops waiting for a destroyed replica.
     fn elect_without_loss(&mut self, elected: &mut Elections, is_late: bool) {
-        let mut partitions: BTreeMap<PartitionId, String> =
-            self.tier.oracle(|oracle| oracle.stranded().into_iter().filter(|(id, _)| oracle.is_empty(*id)).collect());
+        let mut partitions: BTreeMap<PartitionId, String> = self.tier.oracle(|oracle| {
+            oracle.stranded().into_iter().filter(|(id, _)| oracle.is_empty(*id)).collect()
+        });
         if is_late {
             partitions.extend(self.tier.oracle(|oracle| oracle.awaiting_destroyed()));
         }
         if partitions.keys().any(|id| !elected.partitions.contains(id)) {
             elected.partitions.extend(partitions.keys());
             self.tier.remove_clients(|client| OTHER_OPERATORS.contains(&client.0));
-            self.elect(ClientId(OTHER_OPERATORS.start + elected.count % OTHER_OPERATORS.len() as u32), partitions);
+            self.elect(
+                ClientId(OTHER_OPERATORS.start + elected.count % OTHER_OPERATORS.len() as u32),
+                partitions,
+            );
             elected.count += 1;
         }
     }
 
     fn elect(&mut self, operator: ClientId, partitions: BTreeMap<PartitionId, String>) {
         if !partitions.is_empty() {
-            let elect = Elect::new(partitions.into_iter().map(|(id, topic)| (topic, id.index)).collect());
-            self.tier.add_client(operator, Box::new(TaskClient::new(self.addresses.clone(), elect)));
+            let elect =
+                Elect::new(partitions.into_iter().map(|(id, topic)| (topic, id.index)).collect());
+            self.tier
+                .add_client(operator, Box::new(TaskClient::new(self.addresses.clone(), elect)));
         }
     }
 }
@@ -208,18 +272,27 @@ fn is_offline(partition: &Partition) -> bool {
     matches!(partition.role, Role::Offline { loss: Loss::Log | Loss::Given, .. })
 }
 
-/// A log with a corrupt topic id is set aside only at a start, and only if another replica is in sync.
+/// A log with a corrupt topic id is set aside only at a start, and only if another replica is in
+/// sync.
 fn has_replaceable_stray(_: &mut Oracle, view: View<'_>, _: &[Disk]) -> bool {
     let is_stray = |it: &Partition| matches!(&it.role, Role::Offline { why, .. } if why.contains("belongs to no topic"));
-    let has_other_leader = |id| view.image().partition(id).is_some_and(|decided| decided.leader.is_some_and(|leader| leader != view.id()));
-    !view.is_on_its_way_down() && view.partitions().any(|it| is_stray(it) && has_other_leader(it.id))
+    let has_other_leader = |id| {
+        view.image()
+            .partition(id)
+            .is_some_and(|decided| decided.leader.is_some_and(|leader| leader != view.id()))
+    };
+    !view.is_on_its_way_down()
+        && view.partitions().any(|it| is_stray(it) && has_other_leader(it.id))
 }
 
-/// A corrupt replica can become the last one (docs/simulation/fault-bounds.md). If it does not open, or no follower gets past the corrupt batch, the
-/// operator restores its segments from a backup. Returns whether that happened, so that the node needs a restart.
+/// A corrupt replica can become the last one (docs/simulation/fault-bounds.md). If it does not
+/// open, or no follower gets past the corrupt batch, the operator restores its segments from a
+/// backup. Returns whether that happened, so that the node needs a restart.
 fn restore_last_copies(view: View<'_>, disks: &[Disk], is_stuck: fn(&Partition) -> bool) -> bool {
     injection::delete_corrupt_files(&disks[0]);
-    let is_last = |id| view.image().partition(id).is_some_and(|decided| !decided.is_held_by_others(view.id()));
+    let is_last = |id| {
+        view.image().partition(id).is_some_and(|decided| !decided.is_held_by_others(view.id()))
+    };
     let stuck = view.partitions().filter(|it| is_stuck(it) && is_last(it.id));
     stuck.filter(|partition| disks[0].restore(&(partition.folder() + "/"))).count() > 0
 }

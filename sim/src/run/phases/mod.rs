@@ -1,4 +1,5 @@
-//! The phases after the load, which both tiers run with the same code and deadlines. Each returns `None` once there is a violation.
+//! The phases after the load, which both tiers run with the same code and deadlines. Each returns
+//! `None` once there is a violation.
 
 mod heal;
 mod idle;

@@ -1,4 +1,5 @@
-//! What must hold once the cluster has healed: clients finish, everything can be read, groups settle, and replicas and their files agree.
+//! What must hold once the cluster has healed: clients finish, everything can be read, groups
+//! settle, and replicas and their files agree.
 
 use super::tier::Tier;
 use super::{POLL, Patience, Phases, REPLICAS_LIMIT};
@@ -33,16 +34,25 @@ impl<T: Tier> Phases<'_, T> {
         }
         let limit = self.tier.now() + DRAIN_LIMIT;
         while self.pending_sends() > 0 && self.tier.step(limit).await {}
-        self.report((self.pending_sends() > 0).then(|| "liveness: sends are still pending long after all faults ended".to_owned()))
+        self.report(
+            (self.pending_sends() > 0).then(|| {
+                "liveness: sends are still pending long after all faults ended".to_owned()
+            }),
+        )
     }
 
     pub(crate) async fn read_all(&mut self) -> Option<()> {
-        let readers = final_clients::last_readers(&self.plan, &self.addresses, &self.book, &self.side);
+        let readers =
+            final_clients::last_readers(&self.plan, &self.addresses, &self.book, &self.side);
         let all = self.finished_readers() + readers.len() as u32;
         readers.into_iter().for_each(|(id, actor)| self.tier.add_client(id, actor));
         let mut patience = Patience::new(self.tier.now(), READ_LIMIT);
         while self.finished_readers() < all {
-            if !self.tier.step(patience.until(self.tier.now(), final_clients::shown(&self.book, &self.side))).await {
+            if !self
+                .tier
+                .step(patience.until(self.tier.now(), final_clients::shown(&self.book, &self.side)))
+                .await
+            {
                 return self.report([final_clients::unshown(&self.book, &self.side)]);
             }
         }
@@ -54,7 +64,8 @@ impl<T: Tier> Phases<'_, T> {
         if self.plan.idles {
             self.tier.run_until(self.tier.now() + IDLE).await.then_some(())?;
             self.watch_groups(1).await?;
-            // The retention of a group's offsets starts when its last member leaves. Another client keeps fetching them.
+            // The retention of a group's offsets starts when its last member leaves. Another client
+            // keeps fetching them.
             self.tier.remove_clients(|client| (500..600).contains(&client.0));
             self.tier.run_until(self.tier.now() + IDLE / 3).await.then_some(())?;
         }
@@ -64,22 +75,35 @@ impl<T: Tier> Phases<'_, T> {
     /// The deadline restarts whenever a replica makes progress.
     pub(crate) async fn settle_replicas(&mut self) -> Option<()> {
         self.report([])?;
-        final_clients::whole(&self.plan, &self.addresses, &self.book).into_iter().for_each(|(id, actor)| self.tier.add_client(id, actor));
+        final_clients::whole(&self.plan, &self.addresses, &self.book)
+            .into_iter()
+            .for_each(|(id, actor)| self.tier.add_client(id, actor));
         let mut until = self.tier.now();
-        let (mut patience, mut progress) = (Patience::new(until, REPLICAS_LIMIT), self.tier.oracle(|it| Progress::towards(it.ends())));
-        let (mut reached, mut is_catching_up) = (self.tier.oracle(|oracle| progress.look(oracle.ends())), false);
+        let (mut patience, mut progress) = (
+            Patience::new(until, REPLICAS_LIMIT),
+            self.tier.oracle(|it| Progress::towards(it.ends())),
+        );
+        let (mut reached, mut is_catching_up) =
+            (self.tier.oracle(|oracle| progress.look(oracle.ends())), false);
         loop {
             if !is_catching_up {
                 let unsettled = self.unsettled().await;
                 if unsettled.is_empty() || until >= patience.until(until, reached) {
                     let replayed = self.tier.oracle(|oracle| oracle.replayed());
-                    return self
-                        .report(unsettled.iter().map(|it| format!("liveness: long after all faults ended, {it}")).chain(replayed.err()));
+                    return self.report(
+                        unsettled
+                            .iter()
+                            .map(|it| format!("liveness: long after all faults ended, {it}"))
+                            .chain(replayed.err()),
+                    );
                 }
             }
             until += POLL;
             self.tier.run_until(until).await.then_some(())?;
-            let before = std::mem::replace(&mut reached, self.tier.oracle(|oracle| progress.look(oracle.ends())));
+            let before = std::mem::replace(
+                &mut reached,
+                self.tier.oracle(|oracle| progress.look(oracle.ends())),
+            );
             is_catching_up = reached > before;
         }
     }
@@ -111,7 +135,11 @@ impl<T: Tier> Phases<'_, T> {
     }
 
     async fn watch_groups(&mut self, round: u32) -> Option<()> {
-        let Some((id, actor)) = final_clients::watch(&self.plan, round, &self.addresses, &self.book) else { return Some(()) };
+        let Some((id, actor)) =
+            final_clients::watch(&self.plan, round, &self.addresses, &self.book)
+        else {
+            return Some(());
+        };
         self.tier.add_client(id, actor);
         let limit = self.tier.now() + GROUPS_LIMIT;
         while !self.book.borrow().groups_settled && self.tier.step(limit).await {}
@@ -132,9 +160,15 @@ impl<T: Tier> Phases<'_, T> {
         }
         // Listing the files is slow.
         if all.is_empty() {
-            all = self.check_brokers(|_, view, disks| [duplicate_logs(view, disks), undeleted_segments(view, disks)].concat()).await;
+            all = self
+                .check_brokers(|_, view, disks| {
+                    [duplicate_logs(view, disks), undeleted_segments(view, disks)].concat()
+                })
+                .await;
             if self.plan.corrupts_segments() {
-                all.extend(self.check_brokers(|_, view, disks| corrupt_segments(view, &disks[0])).await);
+                all.extend(
+                    self.check_brokers(|_, view, disks| corrupt_segments(view, &disks[0])).await,
+                );
             }
         }
         if self.plan.imbalance_s <= 4 {
@@ -146,7 +180,12 @@ impl<T: Tier> Phases<'_, T> {
     async fn check_brokers(&mut self, check: NodeCheck) -> Vec<String> {
         let mut all = Vec::new();
         for node in self.plan.brokers() {
-            all.extend(self.tier.inspect(node, check).await.unwrap_or_else(|| vec![format!("node {node} is not running")]));
+            all.extend(
+                self.tier
+                    .inspect(node, check)
+                    .await
+                    .unwrap_or_else(|| vec![format!("node {node} is not running")]),
+            );
         }
         all
     }
@@ -163,11 +202,22 @@ impl<T: Tier> Phases<'_, T> {
         // A node that was not formatted with the initial voters learns of them only from the log.
         let may_be_unknown = !self.tier.oracle(|oracle| oracle.names_voters());
         for node in self.plan.nodes() {
-            let known: Option<BTreeSet<Replica>> =
-                self.tier.inspect(node, |_, view, _| Some(view.quorum_voters()?.iter().map(Voter::replica).collect())).await.flatten();
-            if !known.as_ref().is_some_and(|known| *known == voters || (known.is_empty() && may_be_unknown)) {
+            let known: Option<BTreeSet<Replica>> = self
+                .tier
+                .inspect(node, |_, view, _| {
+                    Some(view.quorum_voters()?.iter().map(Voter::replica).collect())
+                })
+                .await
+                .flatten();
+            if !known
+                .as_ref()
+                .is_some_and(|known| *known == voters || (known.is_empty() && may_be_unknown))
+            {
                 let known = show::or_none(known.as_ref().map(show::voters));
-                wrong.push(format!("node {node} has the voters {known}, expected {}", show::voters(&voters)));
+                wrong.push(format!(
+                    "node {node} has the voters {known}, expected {}",
+                    show::voters(&voters)
+                ));
             }
         }
         wrong
@@ -176,37 +226,61 @@ impl<T: Tier> Phases<'_, T> {
 
 /// All clients have stopped, so each transaction must end or time out.
 fn hanging_transactions(view: View<'_>) -> Vec<String> {
-    let open = view.partitions().filter_map(|p| Some((p.folder(), p.open_log()?.producers().transactions().oldest()?.0)));
-    open.map(|(folder, first)| format!("{folder} has a hanging transaction from offset {first} on node {}", view.id())).collect()
+    let open = view
+        .partitions()
+        .filter_map(|p| Some((p.folder(), p.open_log()?.producers().transactions().oldest()?.0)));
+    open.map(|(folder, first)| {
+        format!("{folder} has a hanging transaction from offset {first} on node {}", view.id())
+    })
+    .collect()
 }
 
 fn duplicate_logs(view: View<'_>, disks: &[Disk]) -> Vec<String> {
     let [one, two] = disks else { return Vec::new() };
     let folders = |disk: &Disk| -> BTreeSet<String> {
         let logs = disk.files().into_iter().filter(|(path, _)| path.ends_with(".log"));
-        logs.filter_map(|(path, _)| Some(path.split_once('/')?.0.to_owned())).filter(|folder| !folder.ends_with("-stray")).collect()
+        logs.filter_map(|(path, _)| Some(path.split_once('/')?.0.to_owned()))
+            .filter(|folder| !folder.ends_with("-stray"))
+            .collect()
     };
-    folders(one).intersection(&folders(two)).map(|it| format!("{it} exists in both log directories of node {}", view.id())).collect()
+    folders(one)
+        .intersection(&folders(two))
+        .map(|it| format!("{it} exists in both log directories of node {}", view.id()))
+        .collect()
 }
 
 fn undeleted_segments(view: View<'_>, disks: &[Disk]) -> Vec<String> {
     let files: Vec<_> = disks.iter().map(Disk::files).collect();
     let keeps_some = |partition: &&Partition| {
-        let Some(log) = partition.open_log().filter(|_| partition.id != View::METADATA) else { return false };
+        let Some(log) = partition.open_log().filter(|_| partition.id != View::METADATA) else {
+            return false;
+        };
         let (all, folder) = (log.segments().all(), partition.folder());
         let files = &files[usize::from(partition.dir.0)];
         all.get(1).is_some_and(|next| next.base <= log.start())
-            || files.iter().filter_map(|(path, _)| segment_base(path, &folder)).any(|base| base < all[0].base.0)
+            || files
+                .iter()
+                .filter_map(|(path, _)| segment_base(path, &folder))
+                .any(|base| base < all[0].base.0)
     };
-    view.partitions().filter(keeps_some).map(|it| format!("{} still has deleted data on node {}", it.folder(), view.id())).collect()
+    view.partitions()
+        .filter(keeps_some)
+        .map(|it| format!("{} still has deleted data on node {}", it.folder(), view.id()))
+        .collect()
 }
 
 /// Leaves out a segment that starts below the log start offset, because nothing reads all of it.
 fn corrupt_segments(view: View<'_>, disk: &Disk) -> Vec<String> {
     let holds = |partition: &Partition, path: &str| {
-        partition.open_log().zip(segment_base(path, &partition.folder())).is_some_and(|(log, base)| base >= log.start().0)
+        partition
+            .open_log()
+            .zip(segment_base(path, &partition.folder()))
+            .is_some_and(|(log, base)| base >= log.start().0)
     };
-    let in_use = disk.flipped().into_iter().filter(|path| view.partitions().any(|partition| holds(partition, path)));
+    let in_use = disk
+        .flipped()
+        .into_iter()
+        .filter(|path| view.partitions().any(|partition| holds(partition, path)));
     in_use.map(|path| format!("{path} is still corrupt on node {}", view.id())).collect()
 }
 

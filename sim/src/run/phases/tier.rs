@@ -40,7 +40,11 @@ pub(crate) trait Tier {
     fn now(&self) -> u64;
     fn oracle<T>(&mut self, with: impl FnOnce(&mut Oracle) -> T) -> T;
     /// Looks into a node, if it is running.
-    async fn inspect<T: Send + 'static>(&mut self, node: u32, with: fn(&mut Oracle, View<'_>, &[Disk]) -> T) -> Option<T>;
+    async fn inspect<T: Send + 'static>(
+        &mut self,
+        node: u32,
+        with: fn(&mut Oracle, View<'_>, &[Disk]) -> T,
+    ) -> Option<T>;
     /// Runs until something has happened. Returns false at `limit`, and once there is a violation.
     async fn step(&mut self, limit: u64) -> bool;
     fn has_failed(&self) -> bool;
@@ -49,9 +53,11 @@ pub(crate) trait Tier {
     fn report(&mut self, violation: String);
     /// Adds an operator's action to the timeline, if the tier keeps one.
     fn log_action(&mut self, _node: u32, _action: &str) {}
-    /// Ends all faults. Returns whether two disk failures overlapped, which may leave a partition without an electable replica.
+    /// Ends all faults. Returns whether two disk failures overlapped, which may leave a partition
+    /// without an electable replica.
     async fn end_faults(&mut self) -> bool;
-    /// Whether the node's process has met a disk fault from which only a restart recovers. Returns true once.
+    /// Whether the node's process has met a disk fault from which only a restart recovers. Returns
+    /// true once.
     fn take_restart_request(&mut self, node: u32) -> bool;
     fn add_client(&mut self, id: ClientId, actor: Box<dyn Actor>);
     fn remove_clients(&mut self, which: fn(ClientId) -> bool);

@@ -33,7 +33,14 @@ impl Tape {
     /// A tape on which nothing is written but the plan.
     #[must_use]
     pub fn of(plan: Plan, mutant: Option<String>) -> Self {
-        Self { about: String::new(), mutant, breaks: None, plan, usual: BTreeMap::new(), decisions: Decisions::new() }
+        Self {
+            about: String::new(),
+            mutant,
+            breaks: None,
+            plan,
+            usual: BTreeMap::new(),
+            decisions: Decisions::new(),
+        }
     }
 
     /// What chance decides when it is replayed; what that was can be asked for in the end.
@@ -46,9 +53,12 @@ impl Tape {
     #[must_use]
     pub fn with(self, decisions: Decisions) -> Self {
         let is_usual = |name: &str, made: &[Option<u64>]| {
-            self.usual.get(kind_of(name)).is_some_and(|usual| made.iter().all(|decided| *decided == Some(*usual)))
+            self.usual
+                .get(kind_of(name))
+                .is_some_and(|usual| made.iter().all(|decided| *decided == Some(*usual)))
         };
-        let decisions = decisions.into_iter().filter(|(name, made)| !is_usual(name, made)).collect();
+        let decisions =
+            decisions.into_iter().filter(|(name, made)| !is_usual(name, made)).collect();
         Self { decisions, ..self }
     }
 
@@ -60,18 +70,26 @@ impl Tape {
         self
     }
 
-    /// The entries of `usual` and `decisions` that name no kind of decision, and therefore have no effect.
+    /// The entries of `usual` and `decisions` that name no kind of decision, and therefore have no
+    /// effect.
     #[must_use]
     pub(crate) fn unknown_entries(&self) -> Vec<&str> {
         let usual = self.usual.keys().filter(|kind| !KINDS.contains(&kind.as_str()));
-        usual.chain(self.decisions.keys().filter(|name| !KINDS.contains(&kind_of(name)))).map(String::as_str).collect()
+        usual
+            .chain(self.decisions.keys().filter(|name| !KINDS.contains(&kind_of(name))))
+            .map(String::as_str)
+            .collect()
     }
 
     /// The file's text: JSON, a fault a line, the decisions of a matter in one.
     #[must_use]
     pub fn encode(&self) -> String {
         let mut text = String::new();
-        write_value(&mut text, &serde_json::to_value(self).expect("a tape has only string keys"), 0);
+        write_value(
+            &mut text,
+            &serde_json::to_value(self).expect("a tape has only string keys"),
+            0,
+        );
         text.push('\n');
         text
     }
@@ -81,14 +99,18 @@ impl Tape {
     /// # Errors
     /// What is wrong, and where.
     pub fn decode(text: &str) -> Result<Self, String> {
-        serde_json::from_str(text.trim_start_matches('\u{feff}')).map_err(|error| format!("invalid tape: {error}"))
+        serde_json::from_str(text.trim_start_matches('\u{feff}'))
+            .map_err(|error| format!("invalid tape: {error}"))
     }
 }
 
 fn write_value(text: &mut String, value: &Value, depth: usize) {
     let is_deep = |value: &Value| matches!(value, Value::Object(_) | Value::Array(_));
-    let begin = |text: &mut String, at: usize| text.push_str(&format!("{}\n{}", if at > 0 { "," } else { "" }, "  ".repeat(depth + 1)));
-    let end = |text: &mut String, last: char| text.push_str(&format!("\n{}{last}", "  ".repeat(depth)));
+    let begin = |text: &mut String, at: usize| {
+        text.push_str(&format!("{}\n{}", if at > 0 { "," } else { "" }, "  ".repeat(depth + 1)))
+    };
+    let end =
+        |text: &mut String, last: char| text.push_str(&format!("\n{}{last}", "  ".repeat(depth)));
     match value {
         Value::Object(fields) if !fields.is_empty() && depth < 2 => {
             text.push('{');
@@ -107,9 +129,12 @@ fn write_value(text: &mut String, value: &Value, depth: usize) {
             }
             end(text, ']');
         }
-        Value::Object(_) | Value::Array(_) | Value::String(_) | Value::Number(_) | Value::Bool(_) | Value::Null => {
-            text.push_str(&value.to_string())
-        }
+        Value::Object(_)
+        | Value::Array(_)
+        | Value::String(_)
+        | Value::Number(_)
+        | Value::Bool(_)
+        | Value::Null => text.push_str(&value.to_string()),
     }
 }
 
@@ -122,7 +147,10 @@ mod tests {
     #[test]
     fn a_tape_is_read_as_it_was_written() {
         for seed in 0..200 {
-            let mut tape = Tape::of(Plan::general(seed).on(seed as u32 % 5), Some("vote-forgotten".to_owned()));
+            let mut tape = Tape::of(
+                Plan::general(seed).on(seed as u32 % 5),
+                Some("vote-forgotten".to_owned()),
+            );
             tape.usual.insert("delay".to_owned(), 1_000);
             tape.decisions.insert("door node-1".to_owned(), vec![Some(3), None]);
             let text = tape.encode();
@@ -135,7 +163,10 @@ mod tests {
     #[test]
     fn what_is_not_as_usual_stays_written() {
         let made = |values: [u64; 2]| values.map(Some).to_vec();
-        let decisions = Decisions::from([("door node-1".to_owned(), made([0, 0])), ("door node-2".to_owned(), made([0, 7]))]);
+        let decisions = Decisions::from([
+            ("door node-1".to_owned(), made([0, 0])),
+            ("door node-2".to_owned(), made([0, 7])),
+        ]);
         let tape = Tape::of(Plan::general(1), None).with_usual("door", 0).with(decisions);
         assert_eq!(tape.decisions.keys().collect::<Vec<_>>(), ["door node-2"]);
         assert_eq!(tape.with_usual("door", 0).decisions, Decisions::new());
@@ -143,14 +174,18 @@ mod tests {
 
     #[test]
     fn misspelled_kinds_are_unknown() {
-        let mut tape = Tape::of(Plan::general(1), None).with_usual("door", 0).with_usual("dealy", 1);
+        let mut tape =
+            Tape::of(Plan::general(1), None).with_usual("door", 0).with_usual("dealy", 1);
         tape.decisions.extend(["victim 5", "victm 5"].map(|name| (name.to_owned(), vec![Some(1)])));
         assert_eq!(tape.unknown_entries(), ["dealy", "victm 5"]);
     }
 
     #[test]
     fn a_group_whose_members_are_all_absent_is_not_awaited() {
-        let groups = (0..).map(|seed| Plan::general(seed).groups).find(|groups| !groups.is_empty()).expect("some seed has a group");
+        let groups = (0..)
+            .map(|seed| Plan::general(seed).groups)
+            .find(|groups| !groups.is_empty())
+            .expect("some seed has a group");
         let absent = (500..560).chain([crate::workload::clients::IDLE_PHASES]).collect();
         let plan = Plan { load: 1_000_000_000, groups, absent, ..Plan::plain(0, 1) };
         assert_eq!(plan.with_one_sender(1).run().violations, Vec::<String>::new());
@@ -158,20 +193,30 @@ mod tests {
 
     #[test]
     fn what_is_wrong_is_said() {
-        let text = Tape::of(Plan::general(1), None).encode().replace("\"segment_bytes\"", "\"segment_byte\"");
+        let text = Tape::of(Plan::general(1), None)
+            .encode()
+            .replace("\"segment_bytes\"", "\"segment_byte\"");
         let error = Tape::decode(&text).expect_err("a field of no plan");
         assert!(error.contains("segment_byte") && error.contains("line"), "{error}");
     }
 
     #[test]
     fn whom_a_fault_strikes_can_be_edited() {
-        let plan =
-            Plan { load: 1_000_000_000, faults: vec![(500_000_000, crate::plan::current::Fault::Pause(1_000_000))], ..Plan::plain(0, 3) };
+        let plan = Plan {
+            load: 1_000_000_000,
+            faults: vec![(500_000_000, crate::plan::current::Fault::Pause(1_000_000))],
+            ..Plan::plain(0, 3)
+        };
         for victim in [1, 2] {
             let mut tape = Tape::of(plan.clone().with_one_sender(1), None);
             tape.decisions.insert("victim 500000000".to_owned(), vec![Some(victim)]);
             let outcome = run::run_plan(tape.plan.clone(), &tape.chance(), &Recorder::default());
-            let struck: Vec<u64> = outcome.notes.iter().filter(|note| note.3.contains("fault pause:")).map(|note| note.1.into()).collect();
+            let struck: Vec<u64> = outcome
+                .notes
+                .iter()
+                .filter(|note| note.3.contains("fault pause:"))
+                .map(|note| note.1.into())
+                .collect();
             assert_eq!(struck, [victim]);
         }
     }

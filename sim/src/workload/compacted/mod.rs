@@ -1,6 +1,8 @@
-//! A compacted topic: who writes keys and tombstones to it, who reads it from the beginning again and again, and what compaction promises of what they see.
+//! A compacted topic: who writes keys and tombstones to it, who reads it from the beginning again
+//! and again, and what compaction promises of what they see.
 //!
-//! Each partition has one writer, which sends a batch until it is acknowledged. So all that was written is known, and where.
+//! Each partition has one writer, which sends a batch until it is acknowledged. So all that was
+//! written is known, and where.
 
 pub mod reader;
 pub mod writer;
@@ -64,15 +66,19 @@ pub struct Kept {
     pub records_ms: Option<i64>,
 }
 
-/// A tombstone's time begins with the cleaning that first finds it, and who begins to read until that one ends may still see what it deletes (in Kafka too).
-/// So long a cleaning takes here at most. To the millisecond, `check::compacted` knows when a tombstone may go.
+/// A tombstone's time begins with the cleaning that first finds it, and who begins to read until
+/// that one ends may still see what it deletes (in Kafka too). So long a cleaning takes here at
+/// most. To the millisecond, `check::compacted` knows when a tombstone may go.
 const CLEANING_MS: i64 = 250;
 
 impl Kept {
     /// By nodes whose clocks may be wrong by so much.
     #[must_use]
     pub fn new(knobs: &CompactionKnobs, skew_ms: i64) -> Self {
-        Self { tombstones_ms: knobs.delete_retention_ms - CLEANING_MS - skew_ms, records_ms: knobs.retention_ms.map(|keep| keep - skew_ms) }
+        Self {
+            tombstones_ms: knobs.delete_retention_ms - CLEANING_MS - skew_ms,
+            records_ms: knobs.retention_ms.map(|keep| keep - skew_ms),
+        }
     }
 }
 
@@ -92,16 +98,21 @@ impl Ledger {
         Ok(())
     }
 
-    /// What is sent stands at `base`. Of a producer whose batches were deleted nobody knows any more, and takes them anew.
+    /// What is sent stands at `base`. Of a producer whose batches were deleted nobody knows any
+    /// more, and takes them anew.
     fn place(&mut self, base: i64, start: i64) -> Result<(), String> {
         match self.open_at {
             Some(before) if before == base => return Ok(()),
-            Some(before) if before >= start => return Err(format!("the batch at offset {before} is duplicated at offset {base}")),
+            Some(before) if before >= start => {
+                return Err(format!("the batch at offset {before} is duplicated at offset {base}"));
+            }
             Some(before) => drop(self.records.split_off(&before)),
             None => {}
         }
         if let Some((last, _)) = self.records.last_key_value().filter(|(last, _)| **last >= base) {
-            return Err(format!("a batch was written at offset {base}, but an earlier write is at offset {last}"));
+            return Err(format!(
+                "a batch was written at offset {base}, but an earlier write is at offset {last}"
+            ));
         }
         self.open_at = Some(base);
         self.records.extend((base..).zip(self.open.iter().copied()));
@@ -119,33 +130,48 @@ impl Ledger {
     /// # Errors
     /// Another one was written there, or none.
     pub fn saw(&mut self, offset: i64, number: i64, start: i64) -> Result<Written, String> {
-        let open = self.open.iter().zip(0..).find(|(written, _)| written.number == number).map(|(_, at)| at);
+        let open = self
+            .open
+            .iter()
+            .zip(0..)
+            .find(|(written, _)| written.number == number)
+            .map(|(_, at)| at);
         if let Some(at) = open.filter(|at| self.open_at != Some(offset - at)) {
             self.place(offset - at, start)?;
         }
         let written = self.records.get(&offset);
-        written
-            .filter(|written| written.number == number)
-            .copied()
-            .ok_or_else(|| format!("offset {offset} holds record {number}, but the record written there is [{}]", show::or_none(written)))
+        written.filter(|written| written.number == number).copied().ok_or_else(|| {
+            format!(
+                "offset {offset} holds record {number}, but the record written there is [{}]",
+                show::or_none(written)
+            )
+        })
     }
 
-    /// Somebody has read everything below `end`: what is there of each key is the last that was written, or nothing where that was a tombstone, and long ago.
+    /// Somebody has read everything below `end`: what is there of each key is the last that was
+    /// written, or nothing where that was a tombstone, and long ago.
     ///
     /// # Errors
     /// It is something else.
     pub fn judge(&self, round: &Round, end: i64, now: i64, kept: Kept) -> Result<(), String> {
-        let last: BTreeMap<u32, (i64, Written)> =
-            self.records.range(..end).map(|(offset, written)| (written.key, (*offset, *written))).collect();
+        let last: BTreeMap<u32, (i64, Written)> = self
+            .records
+            .range(..end)
+            .map(|(offset, written)| (written.key, (*offset, *written)))
+            .collect();
         for (key, (offset, written)) in &last {
             let seen = round.state.get(key);
-            let is_deleted = *offset < round.start && kept.records_ms.is_some_and(|keep| now - written.at >= keep);
+            let is_deleted = *offset < round.start
+                && kept.records_ms.is_some_and(|keep| now - written.at >= keep);
             let has_expired = written.is_tombstone && now - written.at >= kept.tombstones_ms;
             // Who has read what it deletes sees it, unless that was longer ago.
-            let is_excused = has_expired && (seen.is_none() || now - round.began >= kept.tombstones_ms);
+            let is_excused =
+                has_expired && (seen.is_none() || now - round.began >= kept.tombstones_ms);
             if seen.is_none_or(|(at, _)| at != offset) && !is_deleted && !is_excused {
                 return Err(format!(
-                    "a consumer missed the latest record of key {key} at offset {offset} [{written}]: reading up to offset {end} from time {}, it last saw the key at offset {}",
+                    "a consumer missed the latest record of key {key} at offset {offset} \
+                     [{written}]: reading up to offset {end} from time {}, it last saw the key at \
+                     offset {}",
                     round.began,
                     show::or_none(seen.map(|(at, _)| at))
                 ));
@@ -174,13 +200,18 @@ mod tests {
     }
 
     fn round(seen: &[(i64, Written)]) -> Round {
-        Round { began: 1_000, state: seen.iter().map(|(at, written)| (written.key, (*at, *written))).collect(), start: 0 }
+        Round {
+            began: 1_000,
+            state: seen.iter().map(|(at, written)| (written.key, (*at, *written))).collect(),
+            start: 0,
+        }
     }
 
     #[test]
     fn the_last_record_of_each_key_must_be_seen() {
         let ledger = ledger();
-        let (one, two, gone) = ((0, written(1, 1, false)), (1, written(2, 2, false)), (2, written(3, 1, true)));
+        let (one, two, gone) =
+            ((0, written(1, 1, false)), (1, written(2, 2, false)), (2, written(3, 1, true)));
         ledger.judge(&round(&[two, gone]), 3, 1_000, KEPT).unwrap();
         ledger.judge(&round(&[one, two]), 2, 1_000, KEPT).unwrap();
         ledger.judge(&round(&[gone]), 3, 1_000, KEPT).unwrap_err();

@@ -1,4 +1,5 @@
-//! Reads one partition of the compacted topic from its beginning to its end, again and again, and has the ledger judge what it came to know.
+//! Reads one partition of the compacted topic from its beginning to its end, again and again, and
+//! has the ledger judge what it came to know.
 
 use super::{Kept, Ledger, Round, TOPIC};
 use crate::workload::Book;
@@ -8,7 +9,9 @@ use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{BrokerId, Offset, PartitionIndex};
 use klamm_protocol::time::{Instant, Now, Timestamp};
 use klamm_protocol::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
-use klamm_protocol::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
+use klamm_protocol::wire::api::list_offsets::{
+    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
+};
 use klamm_protocol::wire::batch::Batch;
 use klamm_protocol::wire::record::{Record, Records};
 use klamm_protocol::{Request, Response};
@@ -33,8 +36,9 @@ pub struct Reader {
     /// The next offset, while a round is under way.
     position: Option<i64>,
     round: Round,
-    /// The most that was known to be committed when it asked, or was told to be in this round. A leader that has just started may know of less, and have cleaned
-    /// its log up to there: what newer records replace is not there, and neither are they (seed 799 of three nodes).
+    /// The most that was known to be committed when it asked, or was told to be in this round. A
+    /// leader that has just started may know of less, and have cleaned its log up to there: what
+    /// newer records replace is not there, and neither are they (seed 799 of three nodes).
     high: i64,
     is_done: bool,
 }
@@ -44,7 +48,18 @@ impl Reader {
     #[must_use]
     pub fn new(partition: i32, think: Duration, kept: Kept, until_end: bool, book: Book) -> Self {
         let round = Round::default();
-        Self { partition, think, kept, until_end, book, next: Instant::default(), position: None, round, high: 0, is_done: false }
+        Self {
+            partition,
+            think,
+            kept,
+            until_end,
+            book,
+            next: Instant::default(),
+            position: None,
+            round,
+            high: 0,
+            is_done: false,
+        }
     }
 
     fn begin(&mut self, now: Now, start: i64) {
@@ -71,10 +86,21 @@ impl Reader {
             if offset >= high {
                 return Err(format!("read offset {offset} at or above the high watermark {high}"));
             }
-            let written = number_of(&record).ok_or_else(|| format!("offset {offset} holds a record that was never produced"))?;
-            let written = self.book.borrow_mut().compacted.entry(self.partition).or_default().saw(offset, written, start)?;
-            if record.payload.value.is_none() != written.is_tombstone || record.payload.key != Some(written.key.to_string().into()) {
-                return Err(format!("the key or value at offset {offset} differs from what was written [{written}]"));
+            let written = number_of(&record)
+                .ok_or_else(|| format!("offset {offset} holds a record that was never produced"))?;
+            let written = self
+                .book
+                .borrow_mut()
+                .compacted
+                .entry(self.partition)
+                .or_default()
+                .saw(offset, written, start)?;
+            if record.payload.value.is_none() != written.is_tombstone
+                || record.payload.key != Some(written.key.to_string().into())
+            {
+                return Err(format!(
+                    "the key or value at offset {offset} differs from what was written [{written}]"
+                ));
             }
             self.round.state.insert(written.key, (offset, written));
             next = offset + 1;
@@ -89,10 +115,13 @@ impl Reader {
 
     fn records(&self, answer: &PartitionData) -> Result<Vec<Record>, String> {
         let bytes = answer.records.as_ref().and_then(|records| records.bytes()).unwrap_or_default();
-        let batches = Batch::all(&bytes).map_err(|bad| format!("a consumer received a corrupt batch [{bad}]"))?;
-        let records = batches.iter().map(|batch| Records::of(batch, 16 << 20).and_then(Iterator::collect));
+        let batches = Batch::all(&bytes)
+            .map_err(|bad| format!("a consumer received a corrupt batch [{bad}]"))?;
+        let records =
+            batches.iter().map(|batch| Records::of(batch, 16 << 20).and_then(Iterator::collect));
         let all: Result<Vec<Vec<Record>>, _> = records.collect();
-        all.map(|all| all.into_iter().flatten().collect()).map_err(|bad| format!("cannot decode a record [{bad}]"))
+        all.map(|all| all.into_iter().flatten().collect())
+            .map_err(|bad| format!("cannot decode a record [{bad}]"))
     }
 
     fn finish(&mut self, now: Now, end: i64) {
@@ -131,15 +160,40 @@ impl Task for Reader {
         }
         let (partition, name) = (PartitionIndex(self.partition), TOPIC.to_owned());
         let Some(position) = self.position else {
-            let partitions = vec![ListOffsetsPartition { partition_index: partition, timestamp: EARLIEST, ..Default::default() }];
+            let partitions = vec![ListOffsetsPartition {
+                partition_index: partition,
+                timestamp: EARLIEST,
+                ..Default::default()
+            }];
             let topics = vec![ListOffsetsTopic { name, partitions }];
-            return line.ask(now, 7, Request::ListOffsets(ListOffsetsRequest { replica_id: BrokerId(-1), topics, ..Default::default() }));
+            return line.ask(
+                now,
+                7,
+                Request::ListOffsets(ListOffsetsRequest {
+                    replica_id: BrokerId(-1),
+                    topics,
+                    ..Default::default()
+                }),
+            );
         };
-        self.high = self.high.max(self.book.borrow().compacted.get(&self.partition).map_or(0, Ledger::end));
-        let fetched = FetchPartition { partition, fetch_offset: Offset(position), partition_max_bytes: 3_000, ..Default::default() };
-        let topics = vec![FetchTopic { topic: name, partitions: vec![fetched], ..Default::default() }];
-        let request =
-            FetchRequest { replica_id: BrokerId(-1), min_bytes: 1, max_bytes: 1 << 20, session_epoch: -1, topics, ..Default::default() };
+        self.high =
+            self.high.max(self.book.borrow().compacted.get(&self.partition).map_or(0, Ledger::end));
+        let fetched = FetchPartition {
+            partition,
+            fetch_offset: Offset(position),
+            partition_max_bytes: 3_000,
+            ..Default::default()
+        };
+        let topics =
+            vec![FetchTopic { topic: name, partitions: vec![fetched], ..Default::default() }];
+        let request = FetchRequest {
+            replica_id: BrokerId(-1),
+            min_bytes: 1,
+            max_bytes: 1 << 20,
+            session_epoch: -1,
+            topics,
+            ..Default::default()
+        };
         line.ask(now, VERSION, Request::Fetch(request));
     }
 
@@ -155,7 +209,10 @@ impl Task for Reader {
             };
         }
         let (Response::Fetch(response), Some(position)) = (response, self.position) else { return };
-        let Some(answer) = response.responses.iter().flat_map(|topic| &topic.partitions).next() else { return };
+        let Some(answer) = response.responses.iter().flat_map(|topic| &topic.partitions).next()
+        else {
+            return;
+        };
         match answer.error_code {
             ErrorCode::NONE => {}
             // Records were deleted under it, or it came to one who knows less: it begins anew.

@@ -1,4 +1,5 @@
-//! Writes keys and tombstones to one partition of the compacted topic: an idempotent producer that sends each batch until it is acknowledged.
+//! Writes keys and tombstones to one partition of the compacted topic: an idempotent producer that
+//! sends each batch until it is acknowledged.
 
 use super::{TOPIC, Written};
 use crate::plan::CompactionKnobs;
@@ -12,7 +13,9 @@ use klamm_protocol::id::{PartitionIndex, ProducerEpoch, ProducerId, Sequence};
 use klamm_protocol::rng::{self, Rng};
 use klamm_protocol::time::{Instant, Now, Timestamp};
 use klamm_protocol::wire::api::init_producer_id::InitProducerIdRequest;
-use klamm_protocol::wire::api::produce::{PartitionProduceData, PartitionProduceResponse, ProduceRequest, TopicProduceData};
+use klamm_protocol::wire::api::produce::{
+    PartitionProduceData, PartitionProduceResponse, ProduceRequest, TopicProduceData,
+};
 use klamm_protocol::wire::batch::Compression;
 use klamm_protocol::wire::record::{BatchBuilder, Header, Identity, Payload};
 use klamm_protocol::{Request, Response};
@@ -40,7 +43,17 @@ impl Writer {
     #[must_use]
     pub fn new(partition: i32, knobs: CompactionKnobs, book: Book, seed: u64) -> Self {
         let rng = rng::stream(seed, &format!("writer of keys {partition}"));
-        Self { partition, knobs, book, rng, next: Instant::default(), id: None, sequence: 0, number: 0, open: None }
+        Self {
+            partition,
+            knobs,
+            book,
+            rng,
+            next: Instant::default(),
+            id: None,
+            sequence: 0,
+            number: 0,
+            open: None,
+        }
     }
 
     fn begin(&mut self, now: Now, id: ProducerId) -> Bytes {
@@ -49,14 +62,22 @@ impl Writer {
         let mut batch = Vec::new();
         for _ in 0..self.rng.random_range(1..5) {
             self.number += 1;
-            let (key, is_tombstone) = (self.rng.random_range(0..self.knobs.keys), self.rng.random_ratio(1, 4));
+            let (key, is_tombstone) =
+                (self.rng.random_range(0..self.knobs.keys), self.rng.random_ratio(1, 4));
             batch.push(Written { number: self.number, key, is_tombstone, at: now.wall.0 });
             let value = (!is_tombstone).then(|| vec![b'.'; self.rng.random_range(0..100)].into());
-            let number = Header { name: Bytes::from_static(b"number"), value: Some(self.number.to_string().into()) };
-            builder.push(Timestamp(now.wall.0), &Payload { key: Some(key.to_string().into()), value, headers: vec![number] });
+            let number = Header {
+                name: Bytes::from_static(b"number"),
+                value: Some(self.number.to_string().into()),
+            };
+            builder.push(
+                Timestamp(now.wall.0),
+                &Payload { key: Some(key.to_string().into()), value, headers: vec![number] },
+            );
         }
         let identity = Identity { id, epoch: ProducerEpoch(0), sequence: Sequence(self.sequence) };
-        let bytes: Bytes = builder.finish(identity).pieces().flat_map(|piece| piece.to_vec()).collect();
+        let bytes: Bytes =
+            builder.finish(identity).pieces().flat_map(|piece| piece.to_vec()).collect();
         let mut book = self.book.borrow_mut();
         book.writing += 1;
         book.compacted.entry(self.partition).or_default().begin(batch.clone());
@@ -65,7 +86,9 @@ impl Writer {
     }
 
     fn answered(&mut self, now: Now, line: &mut Line, answer: &PartitionProduceResponse) {
-        let out_of_line = [ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER, ErrorCode::INVALID_PRODUCER_EPOCH].contains(&answer.error_code);
+        let out_of_line =
+            [ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER, ErrorCode::INVALID_PRODUCER_EPOCH]
+                .contains(&answer.error_code);
         if out_of_line && self.book.borrow().may_be_stale_leader(line, now.at) {
             return line.elsewhere(now);
         }
@@ -75,14 +98,18 @@ impl Writer {
                 let Some((batch, _)) = self.open.take() else { return };
                 self.sequence += i32::try_from(batch.len()).expect("few records");
                 book.writing -= 1;
-                book.compacted.entry(self.partition).or_default().acknowledged(answer.base_offset.0, answer.log_start_offset.0)
+                book.compacted
+                    .entry(self.partition)
+                    .or_default()
+                    .acknowledged(answer.base_offset.0, answer.log_start_offset.0)
             }
             code if out_of_line || code == ErrorCode::INVALID_RECORD => {
                 Err(format!("the next batch (sequence {}) was rejected with {code}", self.sequence))
             }
             _ => Ok(()),
         };
-        book.violations.extend(verdict.err().map(|what| format!("{TOPIC}-{}: {what}", self.partition)));
+        book.violations
+            .extend(verdict.err().map(|what| format!("{TOPIC}-{}: {what}", self.partition)));
     }
 }
 
@@ -97,17 +124,33 @@ impl Task for Writer {
             return;
         }
         let Some(id) = self.id else {
-            let request = InitProducerIdRequest { transactional_id: None, transaction_timeout_ms: i32::MAX, ..Default::default() };
+            let request = InitProducerIdRequest {
+                transactional_id: None,
+                transaction_timeout_ms: i32::MAX,
+                ..Default::default()
+            };
             return line.ask(now, 4, Request::InitProducerId(request));
         };
         let records = match &self.open {
             Some((_, bytes)) => bytes.clone(),
             None => self.begin(now, id),
         };
-        let partition_data =
-            vec![PartitionProduceData { index: PartitionIndex(self.partition), records: Some([records].into_iter().collect()) }];
-        let topic_data = vec![TopicProduceData { name: TOPIC.to_owned(), partition_data, ..Default::default() }];
-        line.ask(now, 11, Request::Produce(ProduceRequest { transactional_id: None, acks: -1, timeout_ms: 3_000, topic_data }));
+        let partition_data = vec![PartitionProduceData {
+            index: PartitionIndex(self.partition),
+            records: Some([records].into_iter().collect()),
+        }];
+        let topic_data =
+            vec![TopicProduceData { name: TOPIC.to_owned(), partition_data, ..Default::default() }];
+        line.ask(
+            now,
+            11,
+            Request::Produce(ProduceRequest {
+                transactional_id: None,
+                acks: -1,
+                timeout_ms: 3_000,
+                topic_data,
+            }),
+        );
     }
 
     fn hear(&mut self, now: Now, line: &mut Line, response: &Response) {
@@ -125,7 +168,9 @@ impl Task for Writer {
         }
         if self.open.is_none() {
             let rest = self.book.borrow().rest;
-            self.next = now.at.after(rest + Duration::from_millis(self.rng.random_range(0..=self.knobs.think_ms)));
+            self.next = now.at.after(
+                rest + Duration::from_millis(self.rng.random_range(0..=self.knobs.think_ms)),
+            );
         }
     }
 

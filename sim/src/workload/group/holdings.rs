@@ -1,8 +1,10 @@
-//! What the members of a group of the consumer protocol (KIP-848) were told to read, and what they have given up; and what nobody may see: two that hold
-//! one partition at a time, or are given it in one epoch, and a member epoch that goes back.
+//! What the members of a group of the consumer protocol (KIP-848) were told to read, and what they
+//! have given up; and what nobody may see: two that hold one partition at a time, or are given it
+//! in one epoch, and a member epoch that goes back.
 //!
-//! A member that its coordinator does not hear of, or that does not give up in time what it must, may read on while another one has its partitions:
-//! no protocol prevents that, but its commits must be refused.
+//! A member that its coordinator does not hear of, or that does not give up in time what it must,
+//! may read on while another one has its partitions: no protocol prevents that, but its commits
+//! must be refused.
 
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{PartitionIndex, Uuid};
@@ -24,7 +26,8 @@ pub struct Beat {
     pub owned: Option<BTreeSet<Part>>,
     /// How long it may take to give something up, in ns, if it says so.
     pub rebalance: Option<u64>,
-    /// It speaks the classic protocol, in a group that may go from one to the other: its generation is its epoch.
+    /// It speaks the classic protocol, in a group that may go from one to the other: its generation
+    /// is its epoch.
     pub is_classic: bool,
     /// Where its coordinator is.
     pub node: String,
@@ -42,15 +45,18 @@ struct Holder {
     /// The node that answered last, and until when that one will not take it for dead.
     lives: (String, u64),
     rebalance: u64,
-    /// The first heartbeat since then that was not answered: its coordinator may have told it by then to give something up.
+    /// The first heartbeat since then that was not answered: its coordinator may have told it by
+    /// then to give something up.
     unanswered: Option<u64>,
     /// Since when it may have to give something up.
     revokes: Option<u64>,
     /// When it left last: what it asked before gives it nothing.
     left: u64,
-    /// When a join of its came for a second time. It hears of no answer, and may have its place back.
+    /// When a join of its came for a second time. It hears of no answer, and may have its place
+    /// back.
     again: Option<u64>,
-    /// When a classic member of its instance asked to join: that one takes its place as soon as it is heard (KIP-345). Or an operator, to let it out.
+    /// When a classic member of its instance asked to join: that one takes its place as soon as it
+    /// is heard (KIP-345). Or an operator, to let it out.
     rival: Option<u64>,
 }
 
@@ -61,7 +67,10 @@ impl Holder {
     /// Whether its coordinator, at `node`, cannot have taken it out by `now`.
     fn must_be_in(&self, node: &str, now: u64) -> bool {
         let in_time = |from: Option<u64>| from.is_none_or(|from| now < from + self.rebalance);
-        self.lives.0 == node && now < self.lives.1 && in_time(self.revokes) && in_time(self.unanswered)
+        self.lives.0 == node
+            && now < self.lives.1
+            && in_time(self.revokes)
+            && in_time(self.unanswered)
     }
 }
 
@@ -87,7 +96,8 @@ pub struct Holdings {
 }
 
 impl Holdings {
-    /// Nothing is known yet of a group whose silent members stay for so long, in ns, by the fastest clock that a node may have.
+    /// Nothing is known yet of a group whose silent members stay for so long, in ns, by the fastest
+    /// clock that a node may have.
     #[must_use]
     pub fn of(session: u64) -> Self {
         Self { session, ..Self::default() }
@@ -107,15 +117,23 @@ impl Holdings {
         }
     }
 
-    /// A node says that it is not the coordinator. Should it become that again, another one may have taken out meanwhile whom it had answered.
+    /// A node says that it is not the coordinator. Should it become that again, another one may
+    /// have taken out meanwhile whom it had answered.
     pub fn resigned(&mut self, node: &str) {
-        self.holders.values_mut().filter(|holder| holder.lives.0 == node).for_each(|holder| holder.lives.1 = 0);
+        self.holders
+            .values_mut()
+            .filter(|holder| holder.lives.0 == node)
+            .for_each(|holder| holder.lives.1 = 0);
     }
 
     /// A member says what it has. What it does not name it has given up.
     pub fn sent(&mut self, beat: &Beat) {
-        let is_replaced = |process: u64, holder: &Holder| beat.is_classic && process != beat.process && holder.owner == beat.owner;
-        for (_, holder) in self.holders.iter_mut().filter(|(process, holder)| is_replaced(**process, holder)) {
+        let is_replaced = |process: u64, holder: &Holder| {
+            beat.is_classic && process != beat.process && holder.owner == beat.owner
+        };
+        for (_, holder) in
+            self.holders.iter_mut().filter(|(process, holder)| is_replaced(**process, holder))
+        {
             (holder.rival, holder.lives.1) = (Some(beat.sent), 0);
         }
         let holder = self.holders.entry(beat.process).or_default();
@@ -139,20 +157,31 @@ impl Holdings {
     ///
     /// # Errors
     /// Somebody else has a part of that.
-    pub fn heard(&mut self, now: u64, beat: &Beat, epoch: i32, assigned: Option<&BTreeSet<Part>>) -> Result<(), String> {
+    pub fn heard(
+        &mut self,
+        now: u64,
+        beat: &Beat,
+        epoch: i32,
+        assigned: Option<&BTreeSet<Part>>,
+    ) -> Result<(), String> {
         if beat.epoch < 0 {
             return Ok(());
         }
         if epoch < beat.epoch {
-            return Err(format!("the member epoch of {} went back from {} to {epoch}", beat.owner, beat.epoch));
+            return Err(format!(
+                "the member epoch of {} went back from {} to {epoch}",
+                beat.owner, beat.epoch
+            ));
         }
         let holder = self.holders.entry(beat.process).or_default();
         if beat.sent <= holder.left {
             return Ok(());
         }
-        // A classic member goes by other time-outs. And whoever joined anew may have been taken for one that does not give up what it had, while the answer waited
-        // until it was safe (seed 676 of three nodes).
-        let may_be_out = beat.is_classic || (beat.epoch == 0 && now.saturating_sub(beat.sent) >= holder.rebalance);
+        // A classic member goes by other time-outs. And whoever joined anew may have been taken for
+        // one that does not give up what it had, while the answer waited until it was safe (seed
+        // 676 of three nodes).
+        let may_be_out = beat.is_classic
+            || (beat.epoch == 0 && now.saturating_sub(beat.sent) >= holder.rebalance);
         let may_be_out = may_be_out || holder.rival.is_some_and(|sent| beat.sent < sent + ARRIVES);
         holder.lives = (beat.node.clone(), if may_be_out { 0 } else { beat.sent + self.session });
         let unanswered = holder.unanswered.take().unwrap_or(beat.sent);
@@ -163,7 +192,8 @@ impl Holdings {
         } else {
             holder.revokes.get_or_insert(unanswered);
         }
-        let new: Vec<Part> = assigned.iter().filter(|part| !holder.holds.contains_key(part)).copied().collect();
+        let new: Vec<Part> =
+            assigned.iter().filter(|part| !holder.holds.contains_key(part)).copied().collect();
         new.into_iter().try_for_each(|part| self.give(now, beat, epoch, part))
     }
 
@@ -172,21 +202,33 @@ impl Holdings {
         for (other, holder) in self.holders.iter().filter(|(other, _)| *other != process) {
             // Who was given it later knows better than an answer that was long on its way.
             let before = holder.holds.get(&part).filter(|before| **before <= epoch);
-            // Where one of them is classic, a static member's successor takes its place at once (KIP-345).
+            // Where one of them is classic, a static member's successor takes its place at once
+            // (KIP-345).
             let before = before.filter(|_| !beat.is_classic || holder.owner != *owner);
             if let Some(before) = before.filter(|_| holder.must_be_in(node, now)) {
-                let has = format!("process {other} ({}) has owned it since epoch {before}", holder.owner);
+                let has =
+                    format!("process {other} ({}) has owned it since epoch {before}", holder.owner);
                 return Err(format!(
-                    "partition {}-{} was assigned to process {process} ({owner}) in epoch {epoch}, but {has}",
+                    "partition {}-{} was assigned to process {process} ({owner}) in epoch \
+                     {epoch}, but {has}",
                     part.0, part.1
                 ));
             }
         }
-        let of_epoch = self.given.entry(part).or_default().entry(epoch).or_insert_with(|| Gift { owner: owner.clone(), ..Gift::default() });
+        let of_epoch = self
+            .given
+            .entry(part)
+            .or_default()
+            .entry(epoch)
+            .or_insert_with(|| Gift { owner: owner.clone(), ..Gift::default() });
         if of_epoch.owner != *owner {
-            return Err(format!("partition {}-{} was assigned to both {} and {owner} in epoch {epoch}", part.0, part.1, of_epoch.owner));
+            return Err(format!(
+                "partition {}-{} was assigned to both {} and {owner} in epoch {epoch}",
+                part.0, part.1, of_epoch.owner
+            ));
         }
-        // A static member's successor has what it had. Of two whose questions were open at the same time, either may be the successor.
+        // A static member's successor has what it had. Of two whose questions were open at the same
+        // time, either may be the successor.
         if beat.sent >= of_epoch.at {
             of_epoch.holders.clear();
         }
@@ -197,11 +239,18 @@ impl Holdings {
     }
 
     /// Partitions whose topics are known by their names.
-    pub fn known<'a>(&self, named: impl IntoIterator<Item = (&'a str, PartitionIndex)>) -> BTreeSet<Part> {
-        named.into_iter().filter_map(|(topic, index)| Some((*self.ids.get(topic)?, index))).collect()
+    pub fn known<'a>(
+        &self,
+        named: impl IntoIterator<Item = (&'a str, PartitionIndex)>,
+    ) -> BTreeSet<Part> {
+        named
+            .into_iter()
+            .filter_map(|(topic, index)| Some((*self.ids.get(topic)?, index)))
+            .collect()
     }
 
-    /// A join of that process is sent for a second time. The answer, which reaches nobody, may begin the time in which it must give something up.
+    /// A join of that process is sent for a second time. The answer, which reaches nobody, may
+    /// begin the time in which it must give something up.
     pub(crate) fn sent_again(&mut self, now: u64, process: u64) {
         let holder = self.holders.entry(process).or_default();
         holder.again = Some(now);
@@ -215,18 +264,26 @@ impl Holdings {
 
     /// Why a process may not commit this partition, if it is known: another one was given it since.
     #[must_use]
-    pub(crate) fn why_fenced(&self, process: u64, topic: &str, index: PartitionIndex) -> Option<String> {
+    pub(crate) fn why_fenced(
+        &self,
+        process: u64,
+        topic: &str,
+        index: PartitionIndex,
+    ) -> Option<String> {
         let known = self.holders.get(&process);
         if known.is_some_and(|holder| holder.is_classic) {
             return None;
         }
         let part = (*self.ids.get(topic)?, index);
         let (epoch, Gift { owner, holders, at }) = self.given.get(&part)?.last_key_value()?;
-        let is_back = known.and_then(|known| known.again).is_some_and(|again| *at < again + ARRIVES);
-        (!holders.contains(&process) && !is_back).then(|| format!("{owner} had owned the partition since epoch {epoch}"))
+        let is_back =
+            known.and_then(|known| known.again).is_some_and(|again| *at < again + ARRIVES);
+        (!holders.contains(&process) && !is_back)
+            .then(|| format!("{owner} had owned the partition since epoch {epoch}"))
     }
 
-    /// What is known of requests in flight stays, because they may reach the next group of this name.
+    /// What is known of requests in flight stays, because they may reach the next group of this
+    /// name.
     pub(super) fn forget_assignments(&mut self) {
         self.given.clear();
         self.holders.values_mut().for_each(|holder| holder.holds.clear());
@@ -252,7 +309,16 @@ mod tests {
 
     fn beat(process: u64, epoch: i32, owned: &[i32], sent: u64) -> Beat {
         let (owner, owned) = (format!("m{process}"), Some(parts(owned)));
-        Beat { process, owner, epoch, owned, rebalance: Some(5 * SECOND), is_classic: false, node: "n".into(), sent: sent * SECOND }
+        Beat {
+            process,
+            owner,
+            epoch,
+            owned,
+            rebalance: Some(5 * SECOND),
+            is_classic: false,
+            node: "n".into(),
+            sent: sent * SECOND,
+        }
     }
 
     /// Member 1 has two partitions since the first second.
@@ -306,7 +372,11 @@ mod tests {
     fn a_classic_member_takes_the_place_of_its_instance_at_once() {
         for (owner, is_free) in [("m1", true), ("m3", false)] {
             let mut holdings = one_has_both();
-            holdings.sent(&Beat { owner: owner.to_owned(), is_classic: true, ..beat(3, 1, &[], 2) });
+            holdings.sent(&Beat {
+                owner: owner.to_owned(),
+                is_classic: true,
+                ..beat(3, 1, &[], 2)
+            });
             assert_eq!(second_joins(&mut holdings, 3, &[1]).is_ok(), is_free);
         }
     }

@@ -1,7 +1,9 @@
-//! What clients saw of one group, and what none of them may see: two owners of a partition in one generation, a commit that was taken from a member
-//! or generation that had been fenced, and a committed offset that no commit explains.
+//! What clients saw of one group, and what none of them may see: two owners of a partition in one
+//! generation, a commit that was taken from a member or generation that had been fenced, and a
+//! committed offset that no commit explains.
 //!
-//! Only what a coordinator says after it made it durable counts as known: an assignment, not a join.
+//! Only what a coordinator says after it made it durable counts as known: an assignment, not a
+//! join.
 
 use super::holdings::Holdings;
 use super::spans::Spans;
@@ -29,7 +31,11 @@ pub struct Who {
 
 impl fmt::Display for Who {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "member {}, generation {}, process {}", self.member, self.generation, self.process)?;
+        write!(
+            f,
+            "member {}, generation {}, process {}",
+            self.member, self.generation, self.process
+        )?;
         self.instance.iter().try_for_each(|instance| write!(f, ", instance {instance}"))
     }
 }
@@ -95,8 +101,9 @@ pub struct Ledger {
     /// Instances that once subscribed to something else than others of their group.
     pub changed: BTreeSet<String>,
     owners: SortedMap<(i32, TopicPartition), String>,
-    /// What members said to have when they joined a generation of the cooperative protocol, by that generation and member; as often as there was one of that
-    /// number: who coordinates it may be deposed before it is written down.
+    /// What members said to have when they joined a generation of the cooperative protocol, by that
+    /// generation and member; as often as there was one of that number: who coordinates it may be
+    /// deposed before it is written down.
     claims: SortedMap<i32, Vec<BTreeMap<String, Claim>>>,
     newest: i32,
     holders: SortedMap<String, Holder>,
@@ -105,13 +112,16 @@ pub struct Ledger {
     commits: Vec<Commit>,
     written: SortedMap<TopicPartition, Vec<Written>>,
     processed: SortedMap<TopicPartition, Spans>,
-    /// A coordinator that was deposed and has not heard of it may still answer: what it shows was true once.
+    /// A coordinator that was deposed and has not heard of it may still answer: what it shows was
+    /// true once.
     pub may_be_behind: bool,
-    /// The node that took the newest commit of those that were taken, when that was sent, and when it was known.
+    /// The node that took the newest commit of those that were taken, when that was sent, and when
+    /// it was known.
     coordinator: Option<(String, u64, u64)>,
     /// How many tombstones of the group are committed.
     pub(super) deletions: u64,
-    /// The group may also be deleted unnoticed while it has no offsets. An unexpected generation 1 is then taken for a new group.
+    /// The group may also be deleted unnoticed while it has no offsets. An unexpected generation 1
+    /// is then taken for a new group.
     pub may_begin_anew: bool,
     /// Who holds what, where the group speaks the consumer protocol.
     pub holdings: Option<Holdings>,
@@ -133,19 +143,26 @@ impl Ledger {
         self.holdings.iter_mut().for_each(Holdings::forget_assignments);
     }
 
-    /// Who leads a generation of the cooperative protocol was told what its members have. Their names are their instances, or their member ids.
+    /// Who leads a generation of the cooperative protocol was told what its members have. Their
+    /// names are their instances, or their member ids.
     pub fn led(&mut self, generation: i32, claims: BTreeMap<String, Claim>) {
         self.claims.entry(generation).or_default().push(claims);
     }
 
-    /// Who still has a partition that `owner` is given in that generation: whoever claims it by a newer one has yet to give it up (KIP-429).
+    /// Who still has a partition that `owner` is given in that generation: whoever claims it by a
+    /// newer one has yet to give it up (KIP-429).
     fn still_has(&self, generation: i32, owner: &str, part: &TopicPartition) -> Option<&str> {
-        let mut holders = self.claims.get(&generation)?.iter().map(|claims| Self::holder(claims, owner, part));
+        let mut holders =
+            self.claims.get(&generation)?.iter().map(|claims| Self::holder(claims, owner, part));
         let first = holders.next()?;
         if holders.all(|holder| holder.is_some()) { first } else { None }
     }
 
-    fn holder<'a>(claims: &'a BTreeMap<String, Claim>, owner: &str, part: &TopicPartition) -> Option<&'a str> {
+    fn holder<'a>(
+        claims: &'a BTreeMap<String, Claim>,
+        owner: &str,
+        part: &TopicPartition,
+    ) -> Option<&'a str> {
         let since = |claim: &Claim| claim.parts.contains(part).then_some(claim.generation);
         let own = claims.get(owner).and_then(since);
         let is_newer = |theirs: i32| own.is_none_or(|own| own <= theirs);
@@ -158,7 +175,13 @@ impl Ledger {
     ///
     /// # Errors
     /// Another one owns a part of it in the same generation.
-    pub fn assigned(&mut self, now: u64, sent: u64, who: &Who, parts: impl IntoIterator<Item = TopicPartition>) -> Result<(), String> {
+    pub fn assigned(
+        &mut self,
+        now: u64,
+        sent: u64,
+        who: &Who,
+        parts: impl IntoIterator<Item = TopicPartition>,
+    ) -> Result<(), String> {
         // A static member keeps its partitions, and the generation, under a new member id.
         let owner = who.instance.clone().unwrap_or_else(|| who.member.clone());
         let parts: Vec<TopicPartition> = parts.into_iter().collect();
@@ -171,12 +194,18 @@ impl Ledger {
         }
         for part in parts {
             if let Some(other) = self.still_has(who.generation, &owner, &part) {
-                return Err(format!("{part} was assigned to {owner} in generation {} before {other} revoked it", who.generation));
+                return Err(format!(
+                    "{part} was assigned to {owner} in generation {} before {other} revoked it",
+                    who.generation
+                ));
             }
             let place = (who.generation, part);
             match self.owners.get(&place) {
                 Some(other) if *other != owner => {
-                    return Err(format!("{} is owned by both {other} and {owner} in generation {}", place.1, who.generation));
+                    return Err(format!(
+                        "{} is owned by both {other} and {owner} in generation {}",
+                        place.1, who.generation
+                    ));
                 }
                 Some(_) => {}
                 None => drop(self.owners.insert(place, owner.clone())),
@@ -185,17 +214,29 @@ impl Ledger {
         Ok(())
     }
 
-    /// Whether a group of which no commit was ever taken is another one than before: its first generation is older than the last one, or has another owner.
+    /// Whether a group of which no commit was ever taken is another one than before: its first
+    /// generation is older than the last one, or has another owner.
     fn has_begun_anew(&self, generation: i32, owner: &str, parts: &[TopicPartition]) -> bool {
-        let is_owned = |part: &TopicPartition| self.owners.get(&(generation, part.clone())).is_some_and(|other| other != owner);
-        self.may_begin_anew && generation == 1 && self.taken() == 0 && (self.newest > 1 || parts.iter().any(is_owned))
+        let is_owned = |part: &TopicPartition| {
+            self.owners.get(&(generation, part.clone())).is_some_and(|other| other != owner)
+        };
+        self.may_begin_anew
+            && generation == 1
+            && self.taken() == 0
+            && (self.newest > 1 || parts.iter().any(is_owned))
     }
 
-    /// A static member has its instance, unless what it was told may be older than what its successor was told: of an older generation, or asked for
-    /// before the successor knew.
+    /// A static member has its instance, unless what it was told may be older than what its
+    /// successor was told: of an older generation, or asked for before the successor knew.
     fn hold(&mut self, now: u64, sent: u64, instance: &str, who: &Who) {
-        let anew = Holder { generation: who.generation, who: (who.member.clone(), who.process), heard: now };
-        let Some(holder) = self.holders.get_mut(instance) else { return drop(self.holders.insert(instance.to_owned(), anew)) };
+        let anew = Holder {
+            generation: who.generation,
+            who: (who.member.clone(), who.process),
+            heard: now,
+        };
+        let Some(holder) = self.holders.get_mut(instance) else {
+            return drop(self.holders.insert(instance.to_owned(), anew));
+        };
         if holder.generation > anew.generation || (holder.who != anew.who && holder.heard > sent) {
             return;
         }
@@ -206,12 +247,19 @@ impl Ledger {
     }
 
     /// A commit is sent.
-    pub fn commit(&mut self, now: u64, who: Who, offsets: impl IntoIterator<Item = (TopicPartition, i64)>) -> CommitNo {
+    pub fn commit(
+        &mut self,
+        now: u64,
+        who: Who,
+        offsets: impl IntoIterator<Item = (TopicPartition, i64)>,
+    ) -> CommitNo {
         let no = CommitNo(self.commits.len());
         let mut fenced_of = SortedMap::new();
         for (part, offset) in offsets {
             let holdings = self.holdings.as_ref();
-            if let Some(why) = holdings.and_then(|holdings| holdings.why_fenced(who.process, &part.topic, part.partition)) {
+            if let Some(why) = holdings
+                .and_then(|holdings| holdings.why_fenced(who.process, &part.topic, part.partition))
+            {
                 fenced_of.insert(part.clone(), why);
             }
             let written = Written { commit: no, offset, sent: now, end: OPEN, taken: false };
@@ -226,14 +274,22 @@ impl Ledger {
         if who.generation < self.newest {
             return Some(format!("generation {} had already completed", self.newest));
         }
-        self.replaced.get(&(who.member.clone(), who.process)).map(|by| format!("{by} had already taken over its group.instance.id"))
+        self.replaced
+            .get(&(who.member.clone(), who.process))
+            .map(|by| format!("{by} had already taken over its group.instance.id"))
     }
 
     /// What became of it, on one partition.
     ///
     /// # Errors
     /// It was taken, and had to be refused.
-    pub fn answered(&mut self, now: u64, no: CommitNo, part: &TopicPartition, fate: Fate) -> Result<(), String> {
+    pub fn answered(
+        &mut self,
+        now: u64,
+        no: CommitNo,
+        part: &TopicPartition,
+        fate: Fate,
+    ) -> Result<(), String> {
         let all = self.written.entry(part.clone()).or_default();
         let Some(at) = all.iter().position(|written| written.commit == no) else { return Ok(()) };
         match fate {
@@ -243,7 +299,9 @@ impl Ledger {
                 (all[at].end, all[at].taken) = (all[at].end.min(now), true);
                 let Commit { who, fenced, fenced_of, sent } = &self.commits[no.0];
                 if let Some(why) = fenced.as_ref().or_else(|| fenced_of.get(part)) {
-                    return Err(format!("a commit for {part} by [{who}] sent at {sent} was accepted although {why}"));
+                    return Err(format!(
+                        "a commit for {part} by [{who}] sent at {sent} was accepted although {why}"
+                    ));
                 }
             }
         }
@@ -258,39 +316,67 @@ impl Ledger {
         }
     }
 
-    /// Whether a node that is asked at `sent` knows of every commit that was taken by then: it took the newest one itself.
+    /// Whether a node that is asked at `sent` knows of every commit that was taken by then: it took
+    /// the newest one itself.
     #[must_use]
     pub(crate) fn knows_all(&self, node: &str, sent: u64) -> bool {
-        let is_coordinator = |(of, _, known): &(String, u64, u64)| of == node && !node.is_empty() && *known < sent;
+        let is_coordinator =
+            |(of, _, known): &(String, u64, u64)| of == node && !node.is_empty() && *known < sent;
         !self.may_be_behind || self.coordinator.as_ref().is_some_and(is_coordinator)
     }
 
-    /// A fetch of committed offsets, sent at `sent`, was answered with this one; −1: nothing is committed. Who does not know all may have been deposed.
+    /// A fetch of committed offsets, sent at `sent`, was answered with this one; −1: nothing is
+    /// committed. Who does not know all may have been deposed.
     ///
     /// # Errors
     /// No commit explains it: those of that offset had been overwritten before the fetch was sent.
-    pub fn fetched(&mut self, now: u64, sent: u64, knows_all: bool, part: &TopicPartition, offset: i64) -> Result<(), String> {
+    pub fn fetched(
+        &mut self,
+        now: u64,
+        sent: u64,
+        knows_all: bool,
+        part: &TopicPartition,
+        offset: i64,
+    ) -> Result<(), String> {
         let all = self.written.entry(part.clone()).or_default();
         if !knows_all {
-            let is_known = offset < 0 || all.iter().any(|written| written.offset == offset && written.sent <= now);
-            return if is_known { Ok(()) } else { Err(format!("the committed offset of {part} is {offset}, which no member committed")) };
+            let is_known = offset < 0
+                || all.iter().any(|written| written.offset == offset && written.sent <= now);
+            return if is_known {
+                Ok(())
+            } else {
+                Err(format!(
+                    "the committed offset of {part} is {offset}, which no member committed"
+                ))
+            };
         }
-        // The newest to begin of those that had certainly ended before: what ended before it began is gone.
-        let floor = all.iter().filter(|written| written.end < sent).map(|written| written.sent).max();
+        // The newest to begin of those that had certainly ended before: what ended before it began
+        // is gone.
+        let floor =
+            all.iter().filter(|written| written.end < sent).map(|written| written.sent).max();
         let gone = |written: &Written| floor.is_some_and(|floor| written.end < floor);
         if offset < 0 {
             return match floor {
                 None => Ok(()),
-                Some(_) => Err(format!("{part} has no committed offset although a commit was accepted")),
+                Some(_) => {
+                    Err(format!("{part} has no committed offset although a commit was accepted"))
+                }
             };
         }
-        let fitting = all.iter().enumerate().filter(|(_, written)| written.offset == offset && written.sent <= now && !gone(written));
+        let fitting = all.iter().enumerate().filter(|(_, written)| {
+            written.offset == offset && written.sent <= now && !gone(written)
+        });
         let fitting: Vec<usize> = fitting.map(|(at, _)| at).collect();
         match fitting.as_slice() {
             [] => {
-                let newest = all.iter().filter(|written| Some(written.sent) == floor).map(|written| written.offset).next_back();
+                let newest = all
+                    .iter()
+                    .filter(|written| Some(written.sent) == floor)
+                    .map(|written| written.offset)
+                    .next_back();
                 Err(format!(
-                    "the committed offset {offset} of {part} matches no valid commit; the last accepted one was [{}]",
+                    "the committed offset {offset} of {part} matches no valid commit; the last \
+                     accepted one was [{}]",
                     show::or_none(newest)
                 ))
             }
@@ -310,7 +396,11 @@ impl Ledger {
     }
 
     /// The first of `wanted` that no member has worked on.
-    pub(crate) fn unprocessed(&self, part: &TopicPartition, wanted: impl IntoIterator<Item = i64>) -> Option<i64> {
+    pub(crate) fn unprocessed(
+        &self,
+        part: &TopicPartition,
+        wanted: impl IntoIterator<Item = i64>,
+    ) -> Option<i64> {
         let spans = self.processed.get(part);
         wanted.into_iter().find(|offset| spans.is_none_or(|spans| !spans.holds(*offset)))
     }
@@ -351,11 +441,17 @@ mod tests {
 
     #[test]
     fn what_another_member_has_by_a_newer_claim_is_given_to_nobody() {
-        let claim = |generation, parts: &[TopicPartition]| Claim { generation, parts: parts.iter().cloned().collect() };
-        for (theirs, own, is_right) in [(4, None, false), (4, Some(3), false), (4, Some(4), false), (3, Some(4), true)] {
+        let claim = |generation, parts: &[TopicPartition]| Claim {
+            generation,
+            parts: parts.iter().cloned().collect(),
+        };
+        for (theirs, own, is_right) in
+            [(4, None, false), (4, Some(3), false), (4, Some(4), false), (3, Some(4), true)]
+        {
             let mut ledger = Ledger::default();
             let own = own.map_or(claim(4, &[]), |own| claim(own, &[part()]));
-            ledger.led(5, [("a".to_owned(), own), ("b".to_owned(), claim(theirs, &[part()]))].into());
+            ledger
+                .led(5, [("a".to_owned(), own), ("b".to_owned(), claim(theirs, &[part()]))].into());
             assert_eq!(ledger.assigned(1, 1, &who("a", 5), [part()]).is_ok(), is_right, "{theirs}");
             ledger.assigned(1, 1, &who("a", 6), [part()]).unwrap();
         }
@@ -401,7 +497,8 @@ mod tests {
     #[test]
     fn what_a_predecessor_is_told_late_gives_it_nothing_back() {
         let mut ledger = Ledger::default();
-        let member = |id: &str, generation| Who { instance: Some("i".to_owned()), ..who(id, generation) };
+        let member =
+            |id: &str, generation| Who { instance: Some("i".to_owned()), ..who(id, generation) };
         ledger.assigned(1, 1, &member("a", 1), []).unwrap();
         ledger.assigned(1, 1, &member("b", 3), []).unwrap();
         ledger.assigned(1, 1, &member("a", 2), []).unwrap();
@@ -443,11 +540,15 @@ mod tests {
     #[test]
     fn who_took_the_newest_commit_knows_of_all() {
         let mut ledger = Ledger { may_be_behind: true, ..Ledger::default() };
-        let [first, second] = [1, 5].map(|sent| ledger.commit(sent, who("a", 1), [(part(), sent as i64)]));
+        let [first, second] =
+            [1, 5].map(|sent| ledger.commit(sent, who("a", 1), [(part(), sent as i64)]));
         assert!(!ledger.knows_all("one", 9));
         ledger.coordinated(6, second, "two");
         ledger.coordinated(7, first, "one");
-        assert!(ledger.knows_all("two", 9) && !ledger.knows_all("one", 9), "a late answer does not make it the coordinator");
+        assert!(
+            ledger.knows_all("two", 9) && !ledger.knows_all("one", 9),
+            "a late answer does not make it the coordinator"
+        );
         assert!(!ledger.knows_all("two", 6), "it may have taken it after that");
     }
 
@@ -465,7 +566,8 @@ mod tests {
         ledger.answered(11, second, &part(), Fate::Taken).unwrap();
         ledger.fetched(13, 12, true, &part(), 3).unwrap();
         ledger.fetched(13, 12, true, &part(), 5).unwrap_err();
-        // Of unknown outcome: it may take effect at any time, until something begins after it was seen.
+        // Of unknown outcome: it may take effect at any time, until something begins after it was
+        // seen.
         ledger.commit(14, who("a", 1), [(part(), 9)]);
         ledger.fetched(16, 15, true, &part(), 3).unwrap();
         ledger.fetched(18, 17, true, &part(), 9).unwrap();

@@ -1,4 +1,5 @@
-//! A member of a group: the core's consumer machine, and on top of it an application that works, commits, dawdles, hangs, crashes, leaves and comes back.
+//! A member of a group: the core's consumer machine, and on top of it an application that works,
+//! commits, dawdles, hangs, crashes, leaves and comes back.
 
 use super::ledger::Ledger;
 use super::quirks::{LateJoin, OldClaims, is_twin};
@@ -147,7 +148,8 @@ impl MemberActor {
         most.mul_f64(self.rng.random_range(0.0..1.0))
     }
 
-    // --- lives ----------------------------------------------------------------------------------------------------------------------------
+    // --- lives
+    // ----------------------------------------------------------------------------------------------------------------------------
 
     fn begin(&mut self, now: Now) {
         self.lives += 1;
@@ -205,15 +207,29 @@ impl MemberActor {
 
     /// The process ends, without a word to anyone.
     fn crash(&mut self, now: Now, away: Duration) {
-        let Life::Here(here) = std::mem::replace(&mut self.life, Life::Away { until: now.at.after(away) }) else { return };
+        let Life::Here(here) =
+            std::mem::replace(&mut self.life, Life::Away { until: now.at.after(away) })
+        else {
+            return;
+        };
         let mut book = self.book.borrow_mut();
         if std::mem::take(&mut self.is_polling) {
-            book.recorder.complete(now.at.0, self.process, Completion::info("the consumer crashed"));
+            book.recorder.complete(
+                now.at.0,
+                self.process,
+                Completion::info("the consumer crashed"),
+            );
         } else {
             book.recorder.invoke(now.at.0, self.process, Action::Crash);
-            book.recorder.complete(now.at.0, self.process, Completion::info("the consumer crashed"));
+            book.recorder.complete(
+                now.at.0,
+                self.process,
+                Completion::info("the consumer crashed"),
+            );
         }
-        if let Some(holdings) = book.groups.get_mut(&self.options.group.id).and_then(|ledger| ledger.holdings.as_mut()) {
+        if let Some(holdings) =
+            book.groups.get_mut(&self.options.group.id).and_then(|ledger| ledger.holdings.as_mut())
+        {
             holdings.gone(self.tap.process());
         }
         self.out.extend(here.conns.into_keys().map(|conn| FromClient::Close { conn }));
@@ -226,7 +242,8 @@ impl MemberActor {
         self.command(now, Command::Close);
     }
 
-    // --- the machine ----------------------------------------------------------------------------------------------------------------------
+    // --- the machine
+    // ----------------------------------------------------------------------------------------------------------------------
 
     fn command(&mut self, now: Now, command: Command) {
         self.input(now, Input::App(command));
@@ -246,7 +263,10 @@ impl MemberActor {
                 Effect::Connect { conn, to } => {
                     let conn = outer(self.lives, conn);
                     // By whichever of its addresses.
-                    here.conns.insert(conn, to.host.chars().take_while(|letter| *letter != '.').collect());
+                    here.conns.insert(
+                        conn,
+                        to.host.chars().take_while(|letter| *letter != '.').collect(),
+                    );
                     self.out.push_back(FromClient::Connect { conn, to });
                 }
                 Effect::Send { conn, call, version, mut request, answered } => {
@@ -254,7 +274,8 @@ impl MemberActor {
                     if self.options.claims_old {
                         here.old_claims.rewrite(&mut request);
                     }
-                    here.twin = LateJoin::of(now.at, conn, call, version, &request, &mut self.rng).or(here.twin.take());
+                    here.twin = LateJoin::of(now.at, conn, call, version, &request, &mut self.rng)
+                        .or(here.twin.take());
                     let node = here.conns.get(&conn).map_or("", String::as_str);
                     self.book.borrow_mut().with_group(&self.options.group.id, |ledger| {
                         self.tap.on_request(now.at.0, call, node, &request, ledger);
@@ -283,7 +304,8 @@ impl MemberActor {
                     self.changes.push(keys);
                 }
             }
-            Event::Corrupt { part, at } => self.violation(format!("a member received a corrupt record at offset {at} of {part}")),
+            Event::Corrupt { part, at } => self
+                .violation(format!("a member received a corrupt record at offset {at} of {part}")),
             Event::Refused { error } => self.refused(now, error),
             Event::Closed => {
                 let away = self.pause(3 * TURNED_AWAY);
@@ -303,7 +325,8 @@ impl MemberActor {
         }
     }
 
-    // --- the application ------------------------------------------------------------------------------------------------------------------
+    // --- the application
+    // ------------------------------------------------------------------------------------------------------------------
 
     fn ask(&mut self, now: Now) {
         let Life::Here(here) = &mut self.life else { return };
@@ -332,7 +355,11 @@ impl MemberActor {
             polled.insert(key, seen.collect());
         }
         self.end_poll(now, polled);
-        let think = if self.is_draining() { Duration::from_millis(1) } else { self.pause(self.options.think) };
+        let think = if self.is_draining() {
+            Duration::from_millis(1)
+        } else {
+            self.pause(self.options.think)
+        };
         let commits = self.is_draining() || self.rng.random_ratio(1, 3);
         if let Life::Here(here) = &mut self.life {
             here.busy = Some(now.at.after(think));
@@ -345,19 +372,27 @@ impl MemberActor {
     /// Records go on where those before ended, and hold what somebody wrote.
     fn check(&mut self, part: &TopicPartition, records: &[Record]) {
         if !self.next.contains_key(part) && !self.told.contains(part) {
-            self.violation(format!("a member consumed {part} before fetching the group's committed offset"));
+            self.violation(format!(
+                "a member consumed {part} before fetching the group's committed offset"
+            ));
         }
         for record in records {
             let at = record.offset.0;
             if let Some(next) = self.next.insert(part.clone(), at + 1).filter(|next| *next != at) {
-                match key_of(part).filter(|key| next < at && self.book.borrow().may_be_gone(*key, at - 1)) {
+                match key_of(part)
+                    .filter(|key| next < at && self.book.borrow().may_be_gone(*key, at - 1))
+                {
                     // It lost its place there, as by a rebalance.
                     Some(key) => self.changes.push(vec![key]),
-                    None => self.violation(format!("a member's position in {part} was {next}, but it received offset {at}")),
+                    None => self.violation(format!(
+                        "a member's position in {part} was {next}, but it received offset {at}"
+                    )),
                 }
             }
             if record.payload.value.as_deref().and_then(decode).is_none() {
-                self.violation(format!("a member received a record that was never produced, at offset {at} of {part}"));
+                self.violation(format!(
+                    "a member received a record that was never produced, at offset {at} of {part}"
+                ));
             }
         }
     }
@@ -367,7 +402,9 @@ impl MemberActor {
             return;
         }
         let changes = std::mem::take(&mut self.changes);
-        let completion = changes.into_iter().fold(Completion::ok(Action::polled(polled)), Completion::rebalanced);
+        let completion = changes
+            .into_iter()
+            .fold(Completion::ok(Action::polled(polled)), Completion::rebalanced);
         self.book.borrow_mut().recorder.complete(now.at.0, self.process, completion);
     }
 
@@ -376,11 +413,18 @@ impl MemberActor {
         self.book.borrow_mut().violations.push(format!("group {group}: {what}"));
     }
 
-    // --- moods ----------------------------------------------------------------------------------------------------------------------------
+    // --- moods
+    // ----------------------------------------------------------------------------------------------------------------------------
 
     fn mood(&mut self, now: Now) {
-        let mood =
-            [Mood::Crash, Mood::Leave, Mood::Hang, Mood::Dawdle, Mood::CommitLower, Mood::SubscribeAnew][self.rng.random_range(0..6)];
+        let mood = [
+            Mood::Crash,
+            Mood::Leave,
+            Mood::Hang,
+            Mood::Dawdle,
+            Mood::CommitLower,
+            Mood::SubscribeAnew,
+        ][self.rng.random_range(0..6)];
         let group = &self.options.group;
         let long = group.session_timeout.mul_f64(self.rng.random_range(0.3..2.5));
         let busy = group.max_poll_interval.mul_f64(self.rng.random_range(0.3..1.6));
@@ -408,8 +452,11 @@ impl MemberActor {
     /// Some way back, as an application does that wants to read again.
     fn commit_lower(&mut self, now: Now) {
         let back = self.rng.random_range(0..8);
-        let offsets: BTreeMap<TopicPartition, Offset> =
-            self.next.iter().map(|(part, next)| (part.clone(), Offset((next - back).max(0)))).collect();
+        let offsets: BTreeMap<TopicPartition, Offset> = self
+            .next
+            .iter()
+            .map(|(part, next)| (part.clone(), Offset((next - back).max(0))))
+            .collect();
         if !offsets.is_empty() {
             self.command(now, Command::Commit { token: Token(1), offsets: Some(offsets) });
         }
@@ -430,8 +477,16 @@ impl MemberActor {
         }
         // In the consumer protocol a static member's subscription counts at once.
         let is_classic = matches!(&self.life, Life::Here(here) if here.is_classic);
-        if let Some(instance) = self.options.group.instance.clone().filter(|_| is_partial && is_classic) {
-            self.book.borrow_mut().groups.entry(self.options.group.id.clone()).or_default().changed.insert(instance);
+        if let Some(instance) =
+            self.options.group.instance.clone().filter(|_| is_partial && is_classic)
+        {
+            self.book
+                .borrow_mut()
+                .groups
+                .entry(self.options.group.id.clone())
+                .or_default()
+                .changed
+                .insert(instance);
         }
         self.subscribe(now, topics);
         let is_busy = matches!(&self.life, Life::Here(here) if here.busy.is_some());
@@ -451,26 +506,36 @@ impl MemberActor {
             }
             Life::Here(here) if here.closing => self.input(now, Input::Tick),
             Life::Here(here) => {
-                let (mood, commits, busy) = (here.mood <= now.at, here.commits <= now.at, here.busy.is_some_and(|at| at <= now.at));
+                let (mood, commits, busy) = (
+                    here.mood <= now.at,
+                    here.commits <= now.at,
+                    here.busy.is_some_and(|at| at <= now.at),
+                );
                 if commits {
                     here.commits = now.at.after(LAST_COMMITS);
                 }
                 if mood {
-                    here.mood = now.at.after(self.options.mood.mul_f64(self.rng.random_range(0.5..1.5)));
+                    here.mood =
+                        now.at.after(self.options.mood.mul_f64(self.rng.random_range(0.5..1.5)));
                 }
                 let twin = here.twin.take_if(|twin| twin.at <= now.at);
                 if twin.is_some() {
                     self.book.borrow_mut().with_group(&self.options.group.id, |ledger| {
-                        ledger.holdings.iter_mut().for_each(|holdings| holdings.sent_again(now.at.0, self.tap.process()));
+                        ledger
+                            .holdings
+                            .iter_mut()
+                            .for_each(|holdings| holdings.sent_again(now.at.0, self.tap.process()));
                         Ok(())
                     });
                 }
-                self.out.extend(twin.map(|LateJoin { conn, call, version, request, .. }| FromClient::Send {
-                    conn,
-                    call,
-                    version,
-                    request: Box::new(request),
-                    answered: true,
+                self.out.extend(twin.map(|LateJoin { conn, call, version, request, .. }| {
+                    FromClient::Send {
+                        conn,
+                        call,
+                        version,
+                        request: Box::new(request),
+                        answered: true,
+                    }
                 }));
                 self.input(now, Input::Tick);
                 if busy {
@@ -491,7 +556,8 @@ impl MemberActor {
         if matches!(&self.life, Life::Here(here) if here.is_partial) {
             self.subscribe_anew(now);
         }
-        // Who has committed everything commits no more: so its offsets grow old, which must not matter while it lives.
+        // Who has committed everything commits no more: so its offsets grow old, which must not
+        // matter while it lives.
         if !self.book.borrow().groups_settled {
             self.command(now, Command::Commit { token: Token(2), offsets: None });
         }
@@ -521,12 +587,18 @@ impl MemberActor {
                 if let Some(twin) = here.twin.as_mut().filter(|_| !self.told.is_empty()) {
                     twin.overhear(now.at, &response, &mut self.rng);
                 }
-                let listen = |ledger: &mut Ledger| self.tap.on_response(now.at.0, call, &response, ledger);
+                let listen =
+                    |ledger: &mut Ledger| self.tap.on_response(now.at.0, call, &response, ledger);
                 self.book.borrow_mut().with_group(&self.options.group.id, listen);
                 if let Response::OffsetFetch(answer) = &*response {
-                    let told = answer.topics.iter().flat_map(|topic| topic.partitions.iter().map(move |partition| (topic, partition)));
-                    let told = told.filter(|(_, partition)| partition.error_code == ErrorCode::NONE);
-                    self.told.extend(told.map(|(topic, p)| TopicPartition::new(topic.name.as_str(), p.partition_index.0)));
+                    let told = answer.topics.iter().flat_map(|topic| {
+                        topic.partitions.iter().map(move |partition| (topic, partition))
+                    });
+                    let told =
+                        told.filter(|(_, partition)| partition.error_code == ErrorCode::NONE);
+                    self.told.extend(told.map(|(topic, p)| {
+                        TopicPartition::new(topic.name.as_str(), p.partition_index.0)
+                    }));
                 }
                 self.input(now, Input::Answer { call: CallId(call.0 & 0xffff_ffff), response });
             }
@@ -582,7 +654,13 @@ impl Actor for MemberActor {
                     return machine;
                 }
                 let twin = here.twin.as_ref().map(|twin| twin.at);
-                machine.into_iter().chain(here.busy).chain(twin).chain([here.mood]).chain(self.is_draining().then_some(here.commits)).min()
+                machine
+                    .into_iter()
+                    .chain(here.busy)
+                    .chain(twin)
+                    .chain([here.mood])
+                    .chain(self.is_draining().then_some(here.commits))
+                    .min()
             }
         }
     }

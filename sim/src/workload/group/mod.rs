@@ -1,4 +1,5 @@
-//! Consumer groups under test: their members, what is known of each group, and who waits for them at the end.
+//! Consumer groups under test: their members, what is known of each group, and who waits for them
+//! at the end.
 
 pub mod holdings;
 pub mod ledger;

@@ -1,4 +1,5 @@
-//! Asks all the time what groups have committed, as a monitor of lag does: also while a coordinator takes over, and has not read all of it.
+//! Asks all the time what groups have committed, as a monitor of lag does: also while a coordinator
+//! takes over, and has not read all of it.
 
 use super::ledger::Ledger;
 use super::tap::Tap;
@@ -43,7 +44,13 @@ pub struct Onlooker {
 impl Onlooker {
     /// Asks about these keys of these groups, and pauses up to `think` between.
     #[must_use]
-    pub fn new(groups: Vec<String>, keys: Vec<Key>, think: Duration, book: Book, seed: u64) -> Self {
+    pub fn new(
+        groups: Vec<String>,
+        keys: Vec<Key>,
+        think: Duration,
+        book: Book,
+        seed: u64,
+    ) -> Self {
         let rng = rng::stream(seed, "onlooker");
         Self { groups, keys, think, book, rng, next: Instant::default(), asked: None, calls: 0 }
     }
@@ -68,8 +75,12 @@ impl Task for Onlooker {
     }
 
     fn hear(&mut self, now: Now, line: &mut Line, response: &Response) {
-        let (Some((at, mut tap)), Response::OffsetFetch(answer)) = (self.asked.take(), response) else { return };
-        let listen = |ledger: &mut Ledger| tap.on_response(now.at.0, CallId(self.calls), response, ledger);
+        let (Some((at, mut tap)), Response::OffsetFetch(answer)) = (self.asked.take(), response)
+        else {
+            return;
+        };
+        let listen =
+            |ledger: &mut Ledger| tap.on_response(now.at.0, CallId(self.calls), response, ledger);
         self.book.borrow_mut().with_group(&self.groups[at], listen);
         if is_elsewhere(answer.error_code) {
             line.elsewhere(now);

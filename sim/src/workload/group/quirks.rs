@@ -1,4 +1,5 @@
-//! What a group's coordinator and members must bear of clients and networks, and what our own client would not show them.
+//! What a group's coordinator and members must bear of clients and networks, and what our own
+//! client would not show them.
 
 use crate::random::Random as _;
 use klamm_protocol::assign::Assignor;
@@ -13,10 +14,12 @@ use std::time::Duration;
 const NEWEST: i16 = 3;
 /// A join comes so late at most, where it comes twice.
 const LATE: Duration = Duration::from_secs(8);
-/// Marks the number of a call whose answer nobody waits for, on the wire too, where 31 bits of it are left.
+/// Marks the number of a call whose answer nobody waits for, on the wire too, where 31 bits of it
+/// are left.
 const TWIN: u64 = 1 << 30;
 
-/// Claims what it had before it was thrown out of its group, as Java clients before 3.0 do (KAFKA-12983, KAFKA-13419): others have it by then.
+/// Claims what it had before it was thrown out of its group, as Java clients before 3.0 do
+/// (KAFKA-12983, KAFKA-13419): others have it by then.
 #[derive(Clone, Debug, Default)]
 pub struct OldClaims {
     /// What its member said last while it was in the group.
@@ -27,12 +30,23 @@ impl OldClaims {
     /// Changes what a member is about to say, if it joins anew.
     pub(crate) fn rewrite(&mut self, request: &mut Request) {
         let Request::JoinGroup(join) = request else { return };
-        let Some(protocol) = join.protocols.iter_mut().find(|protocol| protocol.name == Assignor::CooperativeSticky.name()) else { return };
-        let Ok(said) = ConsumerProtocolSubscription::decode(protocol.metadata.clone()) else { return };
+        let Some(protocol) = join
+            .protocols
+            .iter_mut()
+            .find(|protocol| protocol.name == Assignor::CooperativeSticky.name())
+        else {
+            return;
+        };
+        let Ok(said) = ConsumerProtocolSubscription::decode(protocol.metadata.clone()) else {
+            return;
+        };
         if said.generation_id >= 0 {
             self.last = Some(said);
-        } else if let Some(last) = self.last.clone().filter(|last| !last.owned_partitions.is_empty()) {
-            protocol.metadata = ConsumerProtocolSubscription { topics: said.topics, ..last }.encode(NEWEST);
+        } else if let Some(last) =
+            self.last.clone().filter(|last| !last.owned_partitions.is_empty())
+        {
+            protocol.metadata =
+                ConsumerProtocolSubscription { topics: said.topics, ..last }.encode(NEWEST);
         }
     }
 }
@@ -54,7 +68,14 @@ pub(crate) struct LateJoin {
 
 impl LateJoin {
     /// One in three joins has one.
-    pub(crate) fn of(now: Instant, conn: ConnId, call: CallId, version: i16, request: &Request, rng: &mut Rng) -> Option<Self> {
+    pub(crate) fn of(
+        now: Instant,
+        conn: ConnId,
+        call: CallId,
+        version: i16,
+        request: &Request,
+        rng: &mut Rng,
+    ) -> Option<Self> {
         let Request::ConsumerGroupHeartbeat(beat) = request else { return None };
         if beat.member_epoch != 0 || rng.random_ratio(2, 3) {
             return None;
@@ -63,9 +84,12 @@ impl LateJoin {
         Some(Self { at, conn, call: CallId(call.0 | TWIN), version, request: request.clone() })
     }
 
-    /// Its member, which reads something, hears this. Where that may be to give something up, it arrives now in half of the cases: at the worst moment.
+    /// Its member, which reads something, hears this. Where that may be to give something up, it
+    /// arrives now in half of the cases: at the worst moment.
     pub(crate) fn overhear(&mut self, now: Instant, response: &Response, rng: &mut Rng) {
-        if matches!(response, Response::ConsumerGroupHeartbeat(answer) if answer.assignment.is_some()) && rng.random_bool(0.5) {
+        if matches!(response, Response::ConsumerGroupHeartbeat(answer) if answer.assignment.is_some())
+            && rng.random_bool(0.5)
+        {
             self.at = now;
         }
     }
@@ -87,9 +111,18 @@ mod tests {
     fn join(generation_id: i32, partitions: &[i32]) -> Request {
         let partitions = partitions.iter().copied().map(PartitionIndex).collect();
         let owned_partitions = vec![TopicPartition { topic: "t".to_owned(), partitions }];
-        let owned_partitions = owned_partitions.into_iter().filter(|topic| !topic.partitions.is_empty()).collect();
-        let said = ConsumerProtocolSubscription { topics: vec!["t".to_owned()], owned_partitions, generation_id, ..Default::default() };
-        let protocol = JoinGroupRequestProtocol { name: "cooperative-sticky".to_owned(), metadata: said.encode(NEWEST) };
+        let owned_partitions =
+            owned_partitions.into_iter().filter(|topic| !topic.partitions.is_empty()).collect();
+        let said = ConsumerProtocolSubscription {
+            topics: vec!["t".to_owned()],
+            owned_partitions,
+            generation_id,
+            ..Default::default()
+        };
+        let protocol = JoinGroupRequestProtocol {
+            name: "cooperative-sticky".to_owned(),
+            metadata: said.encode(NEWEST),
+        };
         Request::JoinGroup(JoinGroupRequest { protocols: vec![protocol], ..Default::default() })
     }
 

@@ -1,5 +1,5 @@
-//! Listens in on what a member says to its coordinator and hears from it, and writes it into the group's ledger: the verdict does not depend on what
-//! the member's machine makes of it.
+//! Listens in on what a member says to its coordinator and hears from it, and writes it into the
+//! group's ledger: the verdict does not depend on what the member's machine makes of it.
 
 use super::holdings::{Beat, Part};
 use super::ledger::{Claim, CommitNo, Fate, Ledger, Who};
@@ -8,13 +8,17 @@ use klamm_protocol::collections::SortedMap;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{CallId, PartitionIndex, Uuid};
 use klamm_protocol::topic::{Topic, TopicPartition};
-use klamm_protocol::wire::api::consumer_group_heartbeat::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, TopicPartitions};
+use klamm_protocol::wire::api::consumer_group_heartbeat::{
+    ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, TopicPartitions,
+};
 use klamm_protocol::wire::api::join_group::JoinGroupResponseMember;
 use klamm_protocol::wire::api::metadata::MetadataResponse;
 use klamm_protocol::wire::api::offset_commit::{OffsetCommitRequest, OffsetCommitResponse};
 use klamm_protocol::wire::api::offset_fetch::OffsetFetchResponse;
 use klamm_protocol::wire::api::sync_group::{SyncGroupRequest, SyncGroupResponse};
-use klamm_protocol::wire::records::consumer::{ConsumerProtocolAssignment, ConsumerProtocolSubscription};
+use klamm_protocol::wire::records::consumer::{
+    ConsumerProtocolAssignment, ConsumerProtocolSubscription,
+};
 use klamm_protocol::{Request, Response};
 use std::collections::BTreeSet;
 
@@ -54,27 +58,61 @@ impl Tap {
     }
 
     /// The member sends `request` to `node`.
-    pub(crate) fn on_request(&mut self, now: u64, call: CallId, node: &str, request: &Request, ledger: &mut Ledger) {
+    pub(crate) fn on_request(
+        &mut self,
+        now: u64,
+        call: CallId,
+        node: &str,
+        request: &Request,
+        ledger: &mut Ledger,
+    ) {
         if let (Request::JoinGroup(request), Some(holdings)) = (request, &mut ledger.holdings) {
-            let said = request.protocols.first().and_then(|protocol| ConsumerProtocolSubscription::decode(protocol.metadata.clone()).ok());
+            let said = request.protocols.first().and_then(|protocol| {
+                ConsumerProtocolSubscription::decode(protocol.metadata.clone()).ok()
+            });
             let owned = said
                 .iter()
                 .flat_map(|said| &said.owned_partitions)
                 .flat_map(|topic| topic.partitions.iter().map(|index| (&*topic.topic, *index)));
-            let owner = request.group_instance_id.clone().unwrap_or_else(|| request.member_id.clone());
+            let owner =
+                request.group_instance_id.clone().unwrap_or_else(|| request.member_id.clone());
             let owned = Some(holdings.known(owned));
-            holdings.sent(&Beat { process: self.process, owner, epoch: 1, owned, is_classic: true, sent: now, ..Beat::default() });
+            holdings.sent(&Beat {
+                process: self.process,
+                owner,
+                epoch: 1,
+                owned,
+                is_classic: true,
+                sent: now,
+                ..Beat::default()
+            });
         }
         if let Request::JoinGroup(_) = request {
             self.asked.insert(call, (Asked::Join, ledger.deletions));
         } else if let Request::SyncGroup(request) = request {
-            self.asked.insert(call, (Asked::Sync { who: syncing(request, self.process), sent: now }, ledger.deletions));
+            self.asked.insert(
+                call,
+                (Asked::Sync { who: syncing(request, self.process), sent: now }, ledger.deletions),
+            );
         } else if let Request::OffsetCommit(request) = request {
-            self.asked
-                .insert(call, (Asked::Commit { no: commit(now, request, self.process, ledger), node: node.to_owned() }, ledger.deletions));
+            self.asked.insert(
+                call,
+                (
+                    Asked::Commit {
+                        no: commit(now, request, self.process, ledger),
+                        node: node.to_owned(),
+                    },
+                    ledger.deletions,
+                ),
+            );
         } else if let Request::OffsetFetch(_) = request {
-            self.asked.insert(call, (Asked::Committed { sent: now, node: node.to_owned() }, ledger.deletions));
-        } else if let (Request::ConsumerGroupHeartbeat(request), Some(holdings)) = (request, &mut ledger.holdings) {
+            self.asked.insert(
+                call,
+                (Asked::Committed { sent: now, node: node.to_owned() }, ledger.deletions),
+            );
+        } else if let (Request::ConsumerGroupHeartbeat(request), Some(holdings)) =
+            (request, &mut ledger.holdings)
+        {
             let beat = beat(now, node, request, self.process);
             holdings.sent(&beat);
             self.asked.insert(call, (Asked::Beat(beat), ledger.deletions));
@@ -85,29 +123,50 @@ impl Tap {
     ///
     /// # Errors
     /// What no member may hear.
-    pub(crate) fn on_response(&mut self, now: u64, call: CallId, response: &Response, ledger: &mut Ledger) -> Result<(), String> {
+    pub(crate) fn on_response(
+        &mut self,
+        now: u64,
+        call: CallId,
+        response: &Response,
+        ledger: &mut Ledger,
+    ) -> Result<(), String> {
         if let (Response::Metadata(response), Some(holdings)) = (response, &mut ledger.holdings) {
             learned(response).for_each(|(topic, id)| holdings.learn(topic, id));
         }
         let Some((asked, deletions)) = self.asked.remove(&call) else { return Ok(()) };
         match (asked, response) {
             // The response may be from the deleted group or from its successor.
-            (Asked::Beat(_) | Asked::Join | Asked::Sync { .. }, _) if deletions != ledger.deletions => {
+            (Asked::Beat(_) | Asked::Join | Asked::Sync { .. }, _)
+                if deletions != ledger.deletions =>
+            {
                 ledger.forget_assignments();
                 Ok(())
             }
-            (Asked::Beat(beat), Response::ConsumerGroupHeartbeat(response)) => beaten(now, &beat, response, ledger),
+            (Asked::Beat(beat), Response::ConsumerGroupHeartbeat(response)) => {
+                beaten(now, &beat, response, ledger)
+            }
             (Asked::Join, Response::JoinGroup(response)) => {
-                let is_cooperative = response.protocol_name.as_deref() == Some(Assignor::CooperativeSticky.name());
-                // Who takes its own place while all is stable is told of members, and assigns nothing (KIP-814).
+                let is_cooperative =
+                    response.protocol_name.as_deref() == Some(Assignor::CooperativeSticky.name());
+                // Who takes its own place while all is stable is told of members, and assigns
+                // nothing (KIP-814).
                 if is_cooperative && !response.members.is_empty() && !response.skip_assignment {
-                    ledger.led(response.generation_id, response.members.iter().filter_map(claim).collect());
+                    ledger.led(
+                        response.generation_id,
+                        response.members.iter().filter_map(claim).collect(),
+                    );
                 }
                 Ok(())
             }
-            (Asked::Sync { who, sent }, Response::SyncGroup(response)) => synced(now, sent, &who, response, ledger),
-            (Asked::Commit { no, node }, Response::OffsetCommit(response)) => committed(now, no, &node, response, ledger),
-            (Asked::Committed { sent, node }, Response::OffsetFetch(response)) => fetched(now, sent, &node, response, ledger),
+            (Asked::Sync { who, sent }, Response::SyncGroup(response)) => {
+                synced(now, sent, &who, response, ledger)
+            }
+            (Asked::Commit { no, node }, Response::OffsetCommit(response)) => {
+                committed(now, no, &node, response, ledger)
+            }
+            (Asked::Committed { sent, node }, Response::OffsetFetch(response)) => {
+                fetched(now, sent, &node, response, ledger)
+            }
             _ => Ok(()),
         }
     }
@@ -117,7 +176,9 @@ impl Tap {
 fn claim(member: &JoinGroupResponseMember) -> Option<(String, Claim)> {
     let said = ConsumerProtocolSubscription::decode(member.metadata.clone()).ok()?;
     let topics = said.owned_partitions.iter();
-    let parts = topics.flat_map(|topic| topic.partitions.iter().map(|index| part(&topic.topic, *index))).collect();
+    let parts = topics
+        .flat_map(|topic| topic.partitions.iter().map(|index| part(&topic.topic, *index)))
+        .collect();
     let name = member.group_instance_id.clone().unwrap_or_else(|| member.member_id.clone());
     Some((name, Claim { generation: said.generation_id, parts }))
 }
@@ -145,10 +206,18 @@ fn beat(now: u64, node: &str, request: &ConsumerGroupHeartbeatRequest, process: 
 }
 
 fn parts(topics: &[TopicPartitions]) -> BTreeSet<Part> {
-    topics.iter().flat_map(|topic| topic.partitions.iter().map(|index| (topic.topic_id, *index))).collect()
+    topics
+        .iter()
+        .flat_map(|topic| topic.partitions.iter().map(|index| (topic.topic_id, *index)))
+        .collect()
 }
 
-fn beaten(now: u64, beat: &Beat, response: &ConsumerGroupHeartbeatResponse, ledger: &mut Ledger) -> Result<(), String> {
+fn beaten(
+    now: u64,
+    beat: &Beat,
+    response: &ConsumerGroupHeartbeatResponse,
+    ledger: &mut Ledger,
+) -> Result<(), String> {
     let may_begin_anew = ledger.may_begin_anew && beat.epoch == 0 && ledger.taken() == 0;
     let Some(holdings) = &mut ledger.holdings else { return Ok(()) };
     match response.error_code {
@@ -156,11 +225,15 @@ fn beaten(now: u64, beat: &Beat, response: &ConsumerGroupHeartbeatResponse, ledg
             if may_begin_anew && response.member_epoch == 1 {
                 holdings.begin_anew();
             }
-            let assigned = response.assignment.as_ref().map(|assignment| parts(&assignment.topic_partitions));
+            let assigned =
+                response.assignment.as_ref().map(|assignment| parts(&assignment.topic_partitions));
             holdings.heard(now, beat, response.member_epoch, assigned.as_ref())
         }
-        // In words of its own it is said by one that stays in office, and wants to be told everything again.
-        error @ ErrorCode::NOT_COORDINATOR if response.error_message.as_deref().is_none_or(|words| words == error.message()) => {
+        // In words of its own it is said by one that stays in office, and wants to be told
+        // everything again.
+        error @ ErrorCode::NOT_COORDINATOR
+            if response.error_message.as_deref().is_none_or(|words| words == error.message()) =>
+        {
             holdings.resigned(&beat.node);
             Ok(())
         }
@@ -174,24 +247,46 @@ fn beaten(now: u64, beat: &Beat, response: &ConsumerGroupHeartbeatResponse, ledg
 }
 
 fn syncing(request: &SyncGroupRequest, process: u64) -> Who {
-    Who { member: request.member_id.clone(), instance: request.group_instance_id.clone(), generation: request.generation_id, process }
+    Who {
+        member: request.member_id.clone(),
+        instance: request.group_instance_id.clone(),
+        generation: request.generation_id,
+        process,
+    }
 }
 
-fn synced(now: u64, sent: u64, who: &Who, response: &SyncGroupResponse, ledger: &mut Ledger) -> Result<(), String> {
+fn synced(
+    now: u64,
+    sent: u64,
+    who: &Who,
+    response: &SyncGroupResponse,
+    ledger: &mut Ledger,
+) -> Result<(), String> {
     if response.error_code != ErrorCode::NONE || response.assignment.is_empty() {
         return Ok(());
     }
     let assignment = ConsumerProtocolAssignment::decode(response.assignment.clone())
         .map_err(|bad| format!("cannot decode the assignment sent to [{who}]: {bad}"))?;
     if let Some(holdings) = &mut ledger.holdings {
-        let named = assignment.assigned_partitions.iter().flat_map(|topic| topic.partitions.iter().map(|index| (&*topic.topic, *index)));
+        let named = assignment
+            .assigned_partitions
+            .iter()
+            .flat_map(|topic| topic.partitions.iter().map(|index| (&*topic.topic, *index)));
         let assigned = holdings.known(named);
         let owner = who.instance.clone().unwrap_or_else(|| who.member.clone());
-        let beat = Beat { process: who.process, owner, epoch: who.generation, is_classic: true, sent, ..Beat::default() };
+        let beat = Beat {
+            process: who.process,
+            owner,
+            epoch: who.generation,
+            is_classic: true,
+            sent,
+            ..Beat::default()
+        };
         return holdings.heard(now, &beat, who.generation, Some(&assigned));
     }
     let topics = assignment.assigned_partitions.iter();
-    let parts = topics.flat_map(|topic| topic.partitions.iter().map(|partition| part(&topic.topic, *partition)));
+    let parts = topics
+        .flat_map(|topic| topic.partitions.iter().map(|partition| part(&topic.topic, *partition)));
     ledger.assigned(now, sent, who, parts)
 }
 
@@ -202,14 +297,22 @@ fn commit(now: u64, request: &OffsetCommitRequest, process: u64, ledger: &mut Le
         generation: request.generation_id_or_member_epoch,
         process,
     };
-    let offsets = request
-        .topics
-        .iter()
-        .flat_map(|topic| topic.partitions.iter().map(|asked| (part(&topic.name, asked.partition_index), asked.committed_offset.0)));
+    let offsets = request.topics.iter().flat_map(|topic| {
+        topic
+            .partitions
+            .iter()
+            .map(|asked| (part(&topic.name, asked.partition_index), asked.committed_offset.0))
+    });
     ledger.commit(now, who, offsets)
 }
 
-fn committed(now: u64, no: CommitNo, node: &str, response: &OffsetCommitResponse, ledger: &mut Ledger) -> Result<(), String> {
+fn committed(
+    now: u64,
+    no: CommitNo,
+    node: &str,
+    response: &OffsetCommitResponse,
+    ledger: &mut Ledger,
+) -> Result<(), String> {
     for topic in &response.topics {
         for answer in &topic.partitions {
             let fate = fate(answer.error_code);
@@ -222,7 +325,8 @@ fn committed(now: u64, no: CommitNo, node: &str, response: &OffsetCommitResponse
     Ok(())
 }
 
-/// Errors of the coordinator's own check say that nothing was written; after all others it may have been.
+/// Errors of the coordinator's own check say that nothing was written; after all others it may have
+/// been.
 fn fate(error: ErrorCode) -> Fate {
     match error {
         ErrorCode::NONE => Fate::Taken,
@@ -237,14 +341,27 @@ fn fate(error: ErrorCode) -> Fate {
     }
 }
 
-fn fetched(now: u64, sent: u64, node: &str, response: &OffsetFetchResponse, ledger: &mut Ledger) -> Result<(), String> {
+fn fetched(
+    now: u64,
+    sent: u64,
+    node: &str,
+    response: &OffsetFetchResponse,
+    ledger: &mut Ledger,
+) -> Result<(), String> {
     if response.error_code != ErrorCode::NONE {
         return Ok(());
     }
     let knows_all = ledger.knows_all(node, sent);
     for topic in &response.topics {
-        for answer in topic.partitions.iter().filter(|answer| answer.error_code == ErrorCode::NONE) {
-            ledger.fetched(now, sent, knows_all, &part(&topic.name, answer.partition_index), answer.committed_offset.0)?;
+        for answer in topic.partitions.iter().filter(|answer| answer.error_code == ErrorCode::NONE)
+        {
+            ledger.fetched(
+                now,
+                sent,
+                knows_all,
+                &part(&topic.name, answer.partition_index),
+                answer.committed_offset.0,
+            )?;
         }
     }
     Ok(())

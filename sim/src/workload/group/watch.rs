@@ -1,7 +1,9 @@
-//! Waits, when all is healed, until every group is stable and has committed everything there is; and asks for what is committed meanwhile.
+//! Waits, when all is healed, until every group is stable and has committed everything there is;
+//! and asks for what is committed meanwhile.
 //!
-//! Static members that changed what they subscribe to are first let out of their group, as an operator of Kafka must: one that comes back is given
-//! what its instance had, whatever it subscribes to by then, and nothing rebalances (KIP-345, `GroupMetadataManager`).
+//! Static members that changed what they subscribe to are first let out of their group, as an
+//! operator of Kafka must: one that comes back is given what its instance had, whatever it
+//! subscribes to by then, and nothing rebalances (KIP-345, `GroupMetadataManager`).
 
 use super::ledger::Ledger;
 use super::onlooker::committed;
@@ -21,7 +23,9 @@ use klamm_protocol::wire::api::delete_groups::DeleteGroupsRequest;
 use klamm_protocol::wire::api::describe_groups::DescribeGroupsRequest;
 use klamm_protocol::wire::api::leave_group::{LeaveGroupRequest, MemberIdentity};
 use klamm_protocol::wire::api::list_groups::ListGroupsRequest;
-use klamm_protocol::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic};
+use klamm_protocol::wire::api::list_offsets::{
+    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic,
+};
 use klamm_protocol::wire::api::offset_fetch::OffsetFetchResponse;
 use klamm_protocol::{Request, Response};
 use std::collections::BTreeSet;
@@ -85,15 +89,26 @@ impl Watch {
         let (version, request) = match self.question {
             Question::Ends => (7, Request::ListOffsets(self.ends_wanted())),
             Question::Removal(at) => (5, Request::LeaveGroup(self.removal_wanted(at))),
-            Question::Committed(at) => (7, Request::OffsetFetch(committed(&self.groups[at], &self.keys))),
-            Question::Deletion(at) => (2, Request::DeleteGroups(DeleteGroupsRequest { groups_names: vec![self.groups[at].clone()] })),
+            Question::Committed(at) => {
+                (7, Request::OffsetFetch(committed(&self.groups[at], &self.keys)))
+            }
+            Question::Deletion(at) => (
+                2,
+                Request::DeleteGroups(DeleteGroupsRequest {
+                    groups_names: vec![self.groups[at].clone()],
+                }),
+            ),
             Question::State(at) if self.is_of_consumers(at) => {
                 // It may be of either type by now.
                 (5, Request::ListGroups(ListGroupsRequest::default()))
             }
-            Question::State(at) => {
-                (5, Request::DescribeGroups(DescribeGroupsRequest { groups: vec![self.groups[at].clone()], ..Default::default() }))
-            }
+            Question::State(at) => (
+                5,
+                Request::DescribeGroups(DescribeGroupsRequest {
+                    groups: vec![self.groups[at].clone()],
+                    ..Default::default()
+                }),
+            ),
         };
         self.calls += 1;
         if let Question::Committed(at) = self.question {
@@ -113,8 +128,11 @@ impl Watch {
             if topics.last().is_none_or(|last| last.name != name) {
                 topics.push(ListOffsetsTopic { name, ..Default::default() });
             }
-            let wanted =
-                ListOffsetsPartition { partition_index: PartitionIndex(partition), timestamp: Timestamp(-1), ..Default::default() };
+            let wanted = ListOffsetsPartition {
+                partition_index: PartitionIndex(partition),
+                timestamp: Timestamp(-1),
+                ..Default::default()
+            };
             topics.last_mut().expect("pushed above").partitions.push(wanted);
         }
         ListOffsetsRequest { replica_id: BrokerId(-1), topics, ..Default::default() }
@@ -122,16 +140,30 @@ impl Watch {
 
     fn removal_wanted(&self, at: usize) -> LeaveGroupRequest {
         let changed = self.changed(at).into_iter();
-        let members = changed.map(|instance| MemberIdentity { group_instance_id: Some(instance), ..Default::default() }).collect();
+        let members = changed
+            .map(|instance| MemberIdentity {
+                group_instance_id: Some(instance),
+                ..Default::default()
+            })
+            .collect();
         LeaveGroupRequest { group_id: self.groups[at].clone(), members, ..Default::default() }
     }
 
     fn is_of_consumers(&self, at: usize) -> bool {
-        self.book.borrow().groups.get(&self.groups[at]).is_some_and(|ledger| ledger.holdings.is_some())
+        self.book
+            .borrow()
+            .groups
+            .get(&self.groups[at])
+            .is_some_and(|ledger| ledger.holdings.is_some())
     }
 
     fn changed(&self, at: usize) -> BTreeSet<String> {
-        self.book.borrow().groups.get(&self.groups[at]).map(|ledger| ledger.changed.clone()).unwrap_or_default()
+        self.book
+            .borrow()
+            .groups
+            .get(&self.groups[at])
+            .map(|ledger| ledger.changed.clone())
+            .unwrap_or_default()
     }
 
     fn answered(&mut self, now: Now, response: &Response) {
@@ -140,37 +172,60 @@ impl Watch {
             (Question::Removal(at), Response::LeaveGroup(answer)) => {
                 self.good = answer.error_code == ErrorCode::NONE;
                 if self.good {
-                    self.book.borrow_mut().groups.entry(self.groups[at].clone()).or_default().changed.clear();
+                    self.book
+                        .borrow_mut()
+                        .groups
+                        .entry(self.groups[at].clone())
+                        .or_default()
+                        .changed
+                        .clear();
                 }
                 self.say(at, format!("removing members returned {}", answer.error_code));
             }
             (Question::Committed(at), Response::OffsetFetch(answer)) => {
                 let (tap, call) = (&mut self.taps[at], CallId(self.calls));
-                let listen = |ledger: &mut Ledger| tap.on_response(now.at.0, call, response, ledger);
+                let listen =
+                    |ledger: &mut Ledger| tap.on_response(now.at.0, call, response, ledger);
                 self.book.borrow_mut().with_group(&self.groups[at], listen);
                 self.committed(at, answer);
             }
             (Question::State(at), Response::DescribeGroups(response)) => {
-                let state = response.groups.first().map(|group| (group.error_code, group.group_state.as_str(), group.members.len()));
+                let state = response.groups.first().map(|group| {
+                    (group.error_code, group.group_state.as_str(), group.members.len())
+                });
                 self.good &= matches!(state, Some((ErrorCode::NONE, "Stable", 1..)));
-                let state = state.map(|(error, state, members)| format!("{error}, state {state}, {members} members"));
+                let state = state.map(|(error, state, members)| {
+                    format!("{error}, state {state}, {members} members")
+                });
                 self.say(at, format!("DescribeGroups returned {}", show::or_none(state)));
             }
             (Question::State(at), Response::ListGroups(response)) => {
-                let state = response.groups.iter().find(|group| group.group_id == self.groups[at]).map(|group| &*group.group_state);
+                let state = response
+                    .groups
+                    .iter()
+                    .find(|group| group.group_id == self.groups[at])
+                    .map(|group| &*group.group_state);
                 self.good &= state == Some("Stable");
                 self.say(at, format!("ListGroups returned state {}", show::or_none(state)));
             }
             (Question::Deletion(at), Response::DeleteGroups(answer)) => {
                 let code = answer.results.first().map(|result| result.error_code);
                 if code == Some(ErrorCode::NONE) {
-                    let what = format!("group {} was deleted although it had members", self.groups[at]);
+                    let what =
+                        format!("group {} was deleted although it had members", self.groups[at]);
                     self.book.borrow_mut().violations.push(what);
                 }
                 self.good = code == Some(ErrorCode::NON_EMPTY_GROUP);
                 self.say(at, format!("DeleteGroups returned {}", show::or_none(code)));
             }
-            (Question::Ends | Question::Removal(_) | Question::Committed(_) | Question::State(_) | Question::Deletion(_), _) => {
+            (
+                Question::Ends
+                | Question::Removal(_)
+                | Question::Committed(_)
+                | Question::State(_)
+                | Question::Deletion(_),
+                _,
+            ) => {
                 self.good = false;
             }
         }
@@ -181,7 +236,10 @@ impl Watch {
         for topic in &response.topics {
             for answer in &topic.partitions {
                 if answer.error_code == ErrorCode::NONE {
-                    self.ends.insert(TopicPartition::new(topic.name.as_str(), answer.partition_index.0), answer.offset.0);
+                    self.ends.insert(
+                        TopicPartition::new(topic.name.as_str(), answer.partition_index.0),
+                        answer.offset.0,
+                    );
                 }
             }
         }
@@ -202,7 +260,14 @@ impl Watch {
         self.good &= response.error_code == ErrorCode::NONE && behind.is_empty();
         // Of a group, the others know nothing.
         if !is_elsewhere(response.error_code) {
-            self.say(at, format!("OffsetFetch returned {}, lagging partitions {}", response.error_code, show::list(&behind)));
+            self.say(
+                at,
+                format!(
+                    "OffsetFetch returned {}, lagging partitions {}",
+                    response.error_code,
+                    show::list(&behind)
+                ),
+            );
         }
     }
 
@@ -245,7 +310,9 @@ impl Watch {
         match (0..self.groups.len()).find(|at| !self.settled.contains(at)) {
             Some(at) if self.changed(at).is_empty() => self.put(now, Question::Committed(at)),
             Some(at) => {
-                if let Some(Ledger { changed, holdings: Some(holdings), .. }) = self.book.borrow_mut().groups.get_mut(&self.groups[at]) {
+                if let Some(Ledger { changed, holdings: Some(holdings), .. }) =
+                    self.book.borrow_mut().groups.get_mut(&self.groups[at])
+                {
                     changed.iter().for_each(|instance| holdings.let_out(now.at.0, instance));
                 }
                 self.put(now, Question::Removal(at));

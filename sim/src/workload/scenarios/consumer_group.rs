@@ -1,10 +1,15 @@
-//! The consumer group protocol (KIP-848): subscriptions by name and by expression, a member that keeps its partitions, and both timeouts.
+//! The consumer group protocol (KIP-848): subscriptions by name and by expression, a member that
+//! keeps its partitions, and both timeouts.
 
 use super::Cluster;
 use crate::workload::script::{ConsumerMember, Outcome, require, require_ok};
 use klamm_protocol::error::ErrorCode as E;
-use klamm_protocol::wire::api::consumer_group_describe::{ConsumerGroupDescribeRequest, DescribedGroup};
-use klamm_protocol::wire::api::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
+use klamm_protocol::wire::api::consumer_group_describe::{
+    ConsumerGroupDescribeRequest, DescribedGroup,
+};
+use klamm_protocol::wire::api::create_partitions::{
+    CreatePartitionsRequest, CreatePartitionsTopic,
+};
 
 const GROUP: &str = "scenario-consumer";
 const TOPIC: &str = "scenario-subscribed";
@@ -18,12 +23,20 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
     cluster.create_topic(TOPIC, 2, &[]).await?;
     let (node, rebalance) = (cluster.coordinator(cluster.entry, 0, GROUP).await?, 4 * slack);
     let mut first = ConsumerMember::new(GROUP, "first", TOPIC, rebalance);
-    (first.request.subscribed_topic_names, first.request.subscribed_topic_regex) = (Some(Vec::new()), Some("scenario-subs.*".to_owned()));
-    first.request.server_assignor = Some(if cluster.plan.seed.is_multiple_of(2) { "uniform" } else { "range" }.to_owned());
+    (first.request.subscribed_topic_names, first.request.subscribed_topic_regex) =
+        (Some(Vec::new()), Some("scenario-subs.*".to_owned()));
+    first.request.server_assignor =
+        Some(if cluster.plan.seed.is_multiple_of(2) { "uniform" } else { "range" }.to_owned());
     await_partitions(cluster, node, &mut first, 2).await?;
 
-    let topics = vec![CreatePartitionsTopic { name: TOPIC.to_owned(), count: 4, assignments: None }];
-    cluster.call(cluster.entry, CreatePartitionsRequest { topics, timeout_ms: 10_000, validate_only: false }).await?;
+    let topics =
+        vec![CreatePartitionsTopic { name: TOPIC.to_owned(), count: 4, assignments: None }];
+    cluster
+        .call(
+            cluster.entry,
+            CreatePartitionsRequest { topics, timeout_ms: 10_000, validate_only: false },
+        )
+        .await?;
     await_partitions(cluster, node, &mut first, 4).await?;
     reject_strangers(cluster, node, &first).await?;
 
@@ -32,11 +45,16 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
     first.is_stubborn = true;
     let since = cluster.now();
     require_ok("a heartbeat", first.heartbeat(cluster, node).await?)?;
-    require("the partitions that each member keeps during a revocation", (first.assigned.len(), second.assigned.len()), (2, 0))?;
+    require(
+        "the partitions that each member keeps during a revocation",
+        (first.assigned.len(), second.assigned.len()),
+        (2, 0),
+    )?;
     let is_fenced = async || {
         require_ok("a heartbeat", second.heartbeat(cluster, node).await?)?;
         let is_fenced = first.heartbeat(cluster, node).await? == E::UNKNOWN_MEMBER_ID;
-        require("a partition has two owners", !is_fenced && !second.assigned.is_empty(), false).map(|()| is_fenced)
+        require("a partition has two owners", !is_fenced && !second.assigned.is_empty(), false)
+            .map(|()| is_fenced)
     };
     cluster.expires("the rebalance timeout", since, rebalance, is_fenced).await?;
     await_partitions(cluster, node, &mut second, 4).await?;
@@ -44,13 +62,30 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
     let since = cluster.now();
     require_ok("a heartbeat", second.heartbeat(cluster, node).await?)?;
     let group = describe(cluster, node).await?;
-    let members: Vec<_> = group.members.iter().map(|it| (&*it.member_id, it.member_epoch, it.assignment == it.target_assignment)).collect();
-    require("ConsumerGroupDescribe", (&*group.group_state, members), ("Stable", vec![("second", group.group_epoch, true)]))?;
-    cluster.expires("the session timeout", since, session, async || Ok(describe(cluster, node).await?.members.is_empty())).await
+    let members: Vec<_> = group
+        .members
+        .iter()
+        .map(|it| (&*it.member_id, it.member_epoch, it.assignment == it.target_assignment))
+        .collect();
+    require(
+        "ConsumerGroupDescribe",
+        (&*group.group_state, members),
+        ("Stable", vec![("second", group.group_epoch, true)]),
+    )?;
+    cluster
+        .expires("the session timeout", since, session, async || {
+            Ok(describe(cluster, node).await?.members.is_empty())
+        })
+        .await
 }
 
 /// Ends with a heartbeat that confirms the partitions.
-async fn await_partitions(cluster: &Cluster, node: u32, member: &mut ConsumerMember, count: usize) -> Outcome {
+async fn await_partitions(
+    cluster: &Cluster,
+    node: u32,
+    member: &mut ConsumerMember,
+    count: usize,
+) -> Outcome {
     let has_them = async || {
         require_ok("a heartbeat", member.heartbeat(cluster, node).await?)?;
         require("the number of assigned partitions", member.assigned.len(), count)
@@ -65,8 +100,11 @@ async fn reject_strangers(cluster: &Cluster, node: u32, member: &ConsumerMember)
     unknown.request.member_id = "unknown".to_owned();
     let mut invalid = ConsumerMember::new(GROUP, "invalid", TOPIC, cluster.bounds.slack);
     invalid.request.subscribed_topic_regex = Some("(".to_owned());
-    for (mut stranger, code) in [(ahead, E::FENCED_MEMBER_EPOCH), (unknown, E::UNKNOWN_MEMBER_ID), (invalid, E::INVALID_REGULAR_EXPRESSION)]
-    {
+    for (mut stranger, code) in [
+        (ahead, E::FENCED_MEMBER_EPOCH),
+        (unknown, E::UNKNOWN_MEMBER_ID),
+        (invalid, E::INVALID_REGULAR_EXPRESSION),
+    ] {
         require("a heartbeat of a stranger", stranger.heartbeat(cluster, node).await?, code)?;
         require_ok("a heartbeat", member.clone().heartbeat(cluster, node).await?)?;
     }
@@ -74,6 +112,7 @@ async fn reject_strangers(cluster: &Cluster, node: u32, member: &ConsumerMember)
 }
 
 async fn describe(cluster: &Cluster, node: u32) -> Outcome<DescribedGroup> {
-    let request = ConsumerGroupDescribeRequest { group_ids: vec![GROUP.to_owned()], ..Default::default() };
+    let request =
+        ConsumerGroupDescribeRequest { group_ids: vec![GROUP.to_owned()], ..Default::default() };
     Ok(cluster.call(node, request).await?.groups.pop().unwrap_or_default())
 }

@@ -27,17 +27,25 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
         producer.sleep(wait / 4).await;
         producer.produce(leader, PARTITION, -1, &record).await
     };
-    let ((_, batches), _) = both(cluster.fetch(leader, FetchRequest { max_wait_ms, ..at(1) }), delayed).await?;
+    let ((_, batches), _) =
+        both(cluster.fetch(leader, FetchRequest { max_wait_ms, ..at(1) }), delayed).await?;
     require("batches of a fetch that waited for an append", batches.len(), 1)?;
     cluster.took("a fetch that waited for an append", since, wait / 4, cluster.bounds.request)?;
 
-    // The specification lets a broker decline any session. A consumer's new session never evicts one that was just used.
+    // The specification lets a broker decline any session. A consumer's new session never evicts
+    // one that was just used.
     let (slots, mut opened) = (cluster.plan.fetch_sessions, 0);
     for _ in 0..slots.map_or(1, |slots| slots + 2) {
-        opened += u32::from(cluster.call(leader, FetchRequest { session_epoch: 0, ..at(2) }).await?.session_id != 0);
+        opened += u32::from(
+            cluster.call(leader, FetchRequest { session_epoch: 0, ..at(2) }).await?.session_id != 0,
+        );
     }
     match slots {
-        Some(slots) => require("the sessions fit into max.incremental.fetch.session.cache.slots", opened <= slots, true),
+        Some(slots) => require(
+            "the sessions fit into max.incremental.fetch.session.cache.slots",
+            opened <= slots,
+            true,
+        ),
         None => require("the sessions that were opened", opened, 1),
     }
 }

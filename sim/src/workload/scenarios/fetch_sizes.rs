@@ -1,10 +1,13 @@
-//! The size limits of a fetch for two partitions, at their exact values (KIP-74), and the size of a log.
+//! The size limits of a fetch for two partitions, at their exact values (KIP-74), and the size of a
+//! log.
 
 use super::{Cluster, assignment, topic};
 use crate::workload::script::{Outcome, Script, batch, require};
 use klamm_protocol::id::{Offset, PartitionIndex};
 use klamm_protocol::wire::api::create_topics::CreatableTopic;
-use klamm_protocol::wire::api::describe_log_dirs::{DescribableLogDirTopic, DescribeLogDirsRequest};
+use klamm_protocol::wire::api::describe_log_dirs::{
+    DescribableLogDirTopic, DescribeLogDirsRequest,
+};
 use klamm_protocol::wire::api::fetch::{FetchPartition, FetchRequest};
 use klamm_protocol::wire::record::Identity;
 
@@ -12,13 +15,18 @@ const TOPIC: &str = "scenario-sizes";
 
 pub(super) async fn run(cluster: &Cluster) -> Outcome {
     let assignments = (0..2).map(|index| assignment(index, &[cluster.entry])).collect();
-    cluster.create(CreatableTopic { assignments, ..topic(TOPIC, &[("min.insync.replicas", "1")]) }).await?;
+    cluster
+        .create(CreatableTopic { assignments, ..topic(TOPIC, &[("min.insync.replicas", "1")]) })
+        .await?;
     let record = batch(cluster.wall(), 100).finish(Identity::NONE);
     let size = record.header().bytes.cast_signed();
     for index in [0, 0, 1, 1] {
-        cluster.produce(cluster.await_leader((TOPIC, index)).await?, (TOPIC, index), -1, &record).await?;
+        cluster
+            .produce(cluster.await_leader((TOPIC, index)).await?, (TOPIC, index), -1, &record)
+            .await?;
     }
-    // The offset of the first partition, the limits of the response and of each partition, and the batches that each returns.
+    // The offset of the first partition, the limits of the response and of each partition, and the
+    // batches that each returns.
     for (offset, max_bytes, partition_max_bytes, expected) in [
         (0, 4 * size, 2 * size, [2, 2]),
         (0, 4 * size - 1, 2 * size, [2, 1]),
@@ -30,16 +38,39 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
         (2, 4 * size, size - 1, [0, 1]),
         (2, 1, 1, [0, 1]),
     ] {
-        let mut request = FetchRequest { max_bytes, ..Script::fetch_request((TOPIC, 0), Offset(offset)) };
+        let mut request =
+            FetchRequest { max_bytes, ..Script::fetch_request((TOPIC, 0), Offset(offset)) };
         let partitions = &mut request.topics[0].partitions;
         partitions[0].partition_max_bytes = partition_max_bytes;
-        partitions.push(FetchPartition { partition: PartitionIndex(1), fetch_offset: Offset::ZERO, ..partitions[0].clone() });
-        let read = cluster.call(cluster.entry, request).await?.responses.into_iter().flat_map(|topic| topic.partitions);
-        let batches = read.map(|it| it.records.map_or(0, |records| records.len()) / size as usize).collect();
-        require(&format!("batches of {size} bytes within {max_bytes} and {partition_max_bytes}"), batches, expected.to_vec())?;
+        partitions.push(FetchPartition {
+            partition: PartitionIndex(1),
+            fetch_offset: Offset::ZERO,
+            ..partitions[0].clone()
+        });
+        let read = cluster
+            .call(cluster.entry, request)
+            .await?
+            .responses
+            .into_iter()
+            .flat_map(|topic| topic.partitions);
+        let batches =
+            read.map(|it| it.records.map_or(0, |records| records.len()) / size as usize).collect();
+        require(
+            &format!("batches of {size} bytes within {max_bytes} and {partition_max_bytes}"),
+            batches,
+            expected.to_vec(),
+        )?;
     }
-    let topics = Some(vec![DescribableLogDirTopic { topic: TOPIC.to_owned(), partitions: vec![PartitionIndex(0)] }]);
+    let topics = Some(vec![DescribableLogDirTopic {
+        topic: TOPIC.to_owned(),
+        partitions: vec![PartitionIndex(0)],
+    }]);
     let dirs = cluster.call(cluster.entry, DescribeLogDirsRequest { topics }).await?.results;
-    let sizes = dirs.iter().flat_map(|dir| &dir.topics).flat_map(|topic| &topic.partitions).map(|it| it.partition_size).collect();
+    let sizes = dirs
+        .iter()
+        .flat_map(|dir| &dir.topics)
+        .flat_map(|topic| &topic.partitions)
+        .map(|it| it.partition_size)
+        .collect();
     require("the size in DescribeLogDirs", sizes, vec![2 * i64::from(size)])
 }

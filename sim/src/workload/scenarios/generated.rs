@@ -1,4 +1,5 @@
-//! A generated sequence of valid and invalid requests, whose responses the executable specification checks in every field.
+//! A generated sequence of valid and invalid requests, whose responses the executable specification
+//! checks in every field.
 
 use super::{Cluster, POLL};
 use crate::random::Random as _;
@@ -40,16 +41,34 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
     let report = sequence.run(&transport, "sim").await;
     let Some(failure) = report.failure().map(ToString::to_string) else { return Ok(()) };
     let (step, transcript) = (report.steps().pop().unwrap_or(0), report.transcript());
-    let request = transcript.lines().rev().find_map(|line| line.strip_prefix("  > ")).unwrap_or_default();
+    let request =
+        transcript.lines().rev().find_map(|line| line.strip_prefix("  > ")).unwrap_or_default();
     Err(format!("{} [step {step}: {request:.600}]", failure.lines().next().unwrap_or_default()))
 }
 
 /// A sequence skips fetch sessions and long polls if any client has a quota.
 async fn remove_quotas(cluster: &Cluster) -> Outcome {
-    for entry in cluster.call(cluster.entry, DescribeClientQuotasRequest::default()).await?.entries.unwrap_or_default() {
-        let ops = entry.values.into_iter().map(|it| OpData { key: it.key, value: it.value, remove: true }).collect();
-        let request = AlterClientQuotasRequest { entries: vec![EntryData { entity: entry.entity, ops }], validate_only: false };
-        cluster.call(cluster.entry, request).await?.entries.iter().try_for_each(|it| require_ok("AlterClientQuotas", it.error_code))?;
+    for entry in cluster
+        .call(cluster.entry, DescribeClientQuotasRequest::default())
+        .await?
+        .entries
+        .unwrap_or_default()
+    {
+        let ops = entry
+            .values
+            .into_iter()
+            .map(|it| OpData { key: it.key, value: it.value, remove: true })
+            .collect();
+        let request = AlterClientQuotasRequest {
+            entries: vec![EntryData { entity: entry.entity, ops }],
+            validate_only: false,
+        };
+        cluster
+            .call(cluster.entry, request)
+            .await?
+            .entries
+            .iter()
+            .try_for_each(|it| require_ok("AlterClientQuotas", it.error_code))?;
     }
     Ok(())
 }
@@ -58,13 +77,26 @@ async fn remove_quotas(cluster: &Cluster) -> Outcome {
 fn unverified_id(version: i16, request: &Request, response: &Response) -> Option<String> {
     match (request, response) {
         (Request::Produce(request), Response::Produce(response)) => {
-            let has = |code| response.responses.iter().flat_map(|topic| &topic.partition_responses).any(|it| it.error_code == code);
+            let has = |code| {
+                response
+                    .responses
+                    .iter()
+                    .flat_map(|topic| &topic.partition_responses)
+                    .any(|it| it.error_code == code)
+            };
             // Beside a write that succeeded, that error is about a sequence gap.
-            request.transactional_id.clone().filter(|_| has(ErrorCode::NOT_ENOUGH_REPLICAS) && !has(ErrorCode::NONE))
+            request
+                .transactional_id
+                .clone()
+                .filter(|_| has(ErrorCode::NOT_ENOUGH_REPLICAS) && !has(ErrorCode::NONE))
         }
         (Request::TxnOffsetCommit(request), Response::TxnOffsetCommit(response)) => {
             let mut results = response.topics.iter().flat_map(|topic| &topic.partitions);
-            let code = if version < 2 { ErrorCode::COORDINATOR_NOT_AVAILABLE } else { ErrorCode::COORDINATOR_LOAD_IN_PROGRESS };
+            let code = if version < 2 {
+                ErrorCode::COORDINATOR_NOT_AVAILABLE
+            } else {
+                ErrorCode::COORDINATOR_LOAD_IN_PROGRESS
+            };
             results.any(|it| it.error_code == code).then(|| request.transactional_id.clone())
         }
         _ => None,
@@ -93,11 +125,18 @@ impl Transport for Restarting<'_> {
         self.inner.sleep(duration)
     }
 
-    fn call(&self, to: Option<Endpoint>, version: i16, request: Request) -> LocalFuture<'_, Result<Response, String>> {
+    fn call(
+        &self,
+        to: Option<Endpoint>,
+        version: i16,
+        request: Request,
+    ) -> LocalFuture<'_, Result<Response, String>> {
         Box::pin(async move {
             let response = self.inner.call(to.clone(), version, request.clone()).await?;
-            let id = unverified_id(version, &request, &response).filter(|_| self.cluster.plan.nodes > 1);
-            // A broker notices that an earlier fault has broken its connection to a coordinator only when it next uses it.
+            let id =
+                unverified_id(version, &request, &response).filter(|_| self.cluster.plan.nodes > 1);
+            // A broker notices that an earlier fault has broken its connection to a coordinator
+            // only when it next uses it.
             if id.is_some_and(|id| self.retried.borrow_mut().insert((to.clone(), id))) {
                 self.inner.disconnect();
                 return self.inner.call(to, version, request).await;

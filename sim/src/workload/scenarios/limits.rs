@@ -1,17 +1,24 @@
-//! The limits on producer ids and groups: each is reached exactly, refuses only what is new, and has room again after a deletion.
-//! The limits on producer ids can be raised at runtime, and keep no transaction from ending.
+//! The limits on producer ids and groups: each is reached exactly, refuses only what is new, and
+//! has room again after a deletion. The limits on producer ids can be raised at runtime, and keep
+//! no transaction from ending.
 
 use super::{Cluster, assignment, topic, transaction};
 use crate::plan::limits::{GROUPS_PER_BROKER, PRODUCERS_PER_BROKER, PRODUCERS_PER_PARTITION};
 use crate::workload::canary;
-use crate::workload::script::{ClassicMember, Outcome, batch, produce_request, require, require_ok};
+use crate::workload::script::{
+    ClassicMember, Outcome, batch, produce_request, require, require_ok,
+};
 use klamm_protocol::error::ErrorCode as E;
 use klamm_protocol::id::{PartitionIndex, ProducerEpoch, ProducerId, Sequence};
-use klamm_protocol::wire::api::add_partitions_to_txn::{AddPartitionsToTxnRequest, AddPartitionsToTxnTopic};
+use klamm_protocol::wire::api::add_partitions_to_txn::{
+    AddPartitionsToTxnRequest, AddPartitionsToTxnTopic,
+};
 use klamm_protocol::wire::api::create_topics::CreatableTopic;
 use klamm_protocol::wire::api::delete_groups::DeleteGroupsRequest;
 use klamm_protocol::wire::api::describe_producers::{DescribeProducersRequest, TopicRequest};
-use klamm_protocol::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
+use klamm_protocol::wire::api::incremental_alter_configs::{
+    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
+};
 use klamm_protocol::wire::api::list_groups::ListGroupsRequest;
 use klamm_protocol::wire::record::Identity;
 use std::time::Duration;
@@ -27,8 +34,10 @@ const HEADROOM: usize = PRODUCERS_PER_BROKER / 8;
 /// It gets only markers: one of each transactional id in each partition.
 const MARKED: &str = "scenario-marked";
 const MARKED_PARTITIONS: usize = 20;
-const TRANSACTIONAL_IDS: [&str; 12] =
-    ["end-a", "end-b", "end-c", "end-d", "end-e", "end-f", "end-g", "end-h", "end-i", "end-j", "end-k", "end-l"];
+const TRANSACTIONAL_IDS: [&str; 12] = [
+    "end-a", "end-b", "end-c", "end-d", "end-e", "end-f", "end-g", "end-h", "end-i", "end-j",
+    "end-k", "end-l",
+];
 /// A broker awaits the retry of a rejected batch for longer than this.
 const RETRY_WAIT: Duration = Duration::from_secs(4);
 const BROKER: i8 = 4;
@@ -45,34 +54,63 @@ async fn producers(cluster: &Cluster) -> Outcome {
     create(cluster, QUIET, 1).await?;
     let mut total = other_producers(cluster).await?;
     for index in 0..FLOODED_PARTITIONS as i32 {
-        require("the producers that a partition accepts", fill(cluster, (FLOODED, index), 0).await?, room(total))?;
-        require_ok("a write of a known producer at the limit", write(cluster, (FLOODED, index), 0, 1).await?)?;
+        require(
+            "the producers that a partition accepts",
+            fill(cluster, (FLOODED, index), 0).await?,
+            room(total),
+        )?;
+        require_ok(
+            "a write of a known producer at the limit",
+            write(cluster, (FLOODED, index), 0, 1).await?,
+        )?;
         total += room(total);
     }
     let quiet = room(total);
-    require("the producers that a partition accepts on a full broker", fill(cluster, (QUIET, 0), 0).await?, quiet)?;
+    require(
+        "the producers that a partition accepts on a full broker",
+        fill(cluster, (QUIET, 0), 0).await?,
+        quiet,
+    )?;
     raised_limits(cluster).await?;
     markers(cluster, total + quiet).await?;
 
     cluster.delete_topic(FLOODED).await?;
     cluster.sleep(RECOUNT + cluster.bounds.slack).await;
     let expected = room(other_producers(cluster).await?).max(quiet);
-    require("the producers that a partition accepts after a deletion", fill(cluster, (QUIET, 0), quiet).await?, expected)?;
+    require(
+        "the producers that a partition accepts after a deletion",
+        fill(cluster, (QUIET, 0), quiet).await?,
+        expected,
+    )?;
     cluster.delete_topic(QUIET).await
 }
 
 /// The producers that a partition accepts if the broker has `others` in its other partitions.
 fn room(others: usize) -> usize {
     let in_headroom = (PRODUCERS_PER_BROKER + HEADROOM).saturating_sub(others).min(HEADROOM);
-    PRODUCERS_PER_BROKER.saturating_sub(others).max(in_headroom).clamp(RESERVED, PRODUCERS_PER_PARTITION)
+    PRODUCERS_PER_BROKER
+        .saturating_sub(others)
+        .max(in_headroom)
+        .clamp(RESERVED, PRODUCERS_PER_PARTITION)
 }
 
 /// Higher limits admit a rejected producer, in the order of its batches.
 async fn raised_limits(cluster: &Cluster) -> Outcome {
     let (partition, late, since) = ((FLOODED, 0), 2 * PRODUCERS_PER_BROKER, cluster.now());
-    require("a write of a new producer at the limit", write(cluster, partition, late, 0).await?, E::NOT_ENOUGH_REPLICAS)?;
+    require(
+        "a write of a new producer at the limit",
+        write(cluster, partition, late, 0).await?,
+        E::NOT_ENOUGH_REPLICAS,
+    )?;
     set_producer_limits(cluster, Some("10000")).await?;
-    cluster.eventually(async || require_ok("a write after the limits were raised", write(cluster, partition, late + 1, 0).await?)).await?;
+    cluster
+        .eventually(async || {
+            require_ok(
+                "a write after the limits were raised",
+                write(cluster, partition, late + 1, 0).await?,
+            )
+        })
+        .await?;
     let second = write(cluster, partition, late, 1).await?;
     if cluster.now().since(since) < RETRY_WAIT {
         require("the batch behind a rejected one", second, E::NOT_ENOUGH_REPLICAS)?;
@@ -84,15 +122,26 @@ async fn raised_limits(cluster: &Cluster) -> Outcome {
 }
 
 async fn set_producer_limits(cluster: &Cluster, value: Option<&str>) -> Outcome {
-    let config =
-        |name: &str| AlterableConfig { name: name.to_owned(), config_operation: value.is_none().into(), value: value.map(str::to_owned) };
-    let configs = ["producer.id.max.per.broker", "producer.id.max.per.partition"].map(config).into();
-    let resources = vec![AlterConfigsResource { resource_type: BROKER, resource_name: String::new(), configs }];
-    let response = cluster.call(cluster.entry, IncrementalAlterConfigsRequest { resources, validate_only: false }).await?;
-    response.responses.iter().try_for_each(|it| require_ok("IncrementalAlterConfigs", it.error_code))
+    let config = |name: &str| AlterableConfig {
+        name: name.to_owned(),
+        config_operation: value.is_none().into(),
+        value: value.map(str::to_owned),
+    };
+    let configs =
+        ["producer.id.max.per.broker", "producer.id.max.per.partition"].map(config).into();
+    let resources =
+        vec![AlterConfigsResource { resource_type: BROKER, resource_name: String::new(), configs }];
+    let response = cluster
+        .call(cluster.entry, IncrementalAlterConfigsRequest { resources, validate_only: false })
+        .await?;
+    response
+        .responses
+        .iter()
+        .try_for_each(|it| require_ok("IncrementalAlterConfigs", it.error_code))
 }
 
-/// Transactions end on a full broker with `total` producers. Their markers evict each other, and no producer that has written.
+/// Transactions end on a full broker with `total` producers. Their markers evict each other, and no
+/// producer that has written.
 async fn markers(cluster: &Cluster, total: usize) -> Outcome {
     create(cluster, MARKED, MARKED_PARTITIONS).await?;
     let writers = transaction::producers(cluster, cluster.entry, FLOODED).await?.len();
@@ -104,7 +153,10 @@ async fn markers(cluster: &Cluster, total: usize) -> Outcome {
             v3_and_below_transactional_id: id.to_owned(),
             v3_and_below_producer_id: producer.producer,
             v3_and_below_producer_epoch: producer.epoch,
-            v3_and_below_topics: vec![AddPartitionsToTxnTopic { name: MARKED.to_owned(), partitions }],
+            v3_and_below_topics: vec![AddPartitionsToTxnTopic {
+                name: MARKED.to_owned(),
+                partitions,
+            }],
             ..Default::default()
         };
         // The coordinator may not know the topic yet.
@@ -117,22 +169,41 @@ async fn markers(cluster: &Cluster, total: usize) -> Outcome {
         };
         cluster.eventually(added).await?;
         require_ok("EndTxn at the limit", producer.end(cluster, node, false).await?)?;
-        let is_ending = async || transaction::describe(cluster, node, id).await.map(|it| it.transaction_state == "PrepareAbort");
-        cluster.eventually(async || require("a transaction at the limit still awaits its markers", is_ending().await?, false)).await?;
+        let is_ending = async || {
+            transaction::describe(cluster, node, id)
+                .await
+                .map(|it| it.transaction_state == "PrepareAbort")
+        };
+        cluster
+            .eventually(async || {
+                require(
+                    "a transaction at the limit still awaits its markers",
+                    is_ending().await?,
+                    false,
+                )
+            })
+            .await?;
     }
     // A broker evicts when a fifth of its producers were added beyond its limit.
     if TRANSACTIONAL_IDS.len() * MARKED_PARTITIONS > total / 4 + 2 * MARKED_PARTITIONS {
         let marked = transaction::producers(cluster, cluster.entry, MARKED).await?.len();
         require("markers beyond the limit evict others", marked < TRANSACTIONAL_IDS.len(), true)?;
     }
-    require("the writers after an eviction", transaction::producers(cluster, cluster.entry, FLOODED).await?.len(), writers)?;
+    require(
+        "the writers after an eviction",
+        transaction::producers(cluster, cluster.entry, FLOODED).await?.len(),
+        writers,
+    )?;
     cluster.delete_topic(MARKED).await
 }
 
 /// Creates a topic whose only replicas are on the entry broker.
 async fn create(cluster: &Cluster, name: &str, partitions: usize) -> Outcome {
-    let assignments = (0..partitions as i32).map(|index| assignment(index, &[cluster.entry])).collect();
-    cluster.create(CreatableTopic { assignments, ..topic(name, &[("min.insync.replicas", "1")]) }).await?;
+    let assignments =
+        (0..partitions as i32).map(|index| assignment(index, &[cluster.entry])).collect();
+    cluster
+        .create(CreatableTopic { assignments, ..topic(name, &[("min.insync.replicas", "1")]) })
+        .await?;
     for index in 0..partitions as i32 {
         cluster.await_leader((name, index)).await?;
     }
@@ -141,15 +212,22 @@ async fn create(cluster: &Cluster, name: &str, partitions: usize) -> Outcome {
 
 /// The producers of the replicas that the broker had before this scenario.
 async fn other_producers(cluster: &Cluster) -> Outcome<usize> {
-    let topics = cluster
-        .image
-        .topics()
-        .map(|topic| TopicRequest { name: topic.name.to_string(), partition_indexes: topic.partitions.keys().copied().collect() });
-    let described = cluster.call(cluster.entry, DescribeProducersRequest { topics: topics.collect() }).await?;
-    Ok(described.topics.iter().flat_map(|topic| &topic.partitions).map(|it| it.active_producers.len()).sum())
+    let topics = cluster.image.topics().map(|topic| TopicRequest {
+        name: topic.name.to_string(),
+        partition_indexes: topic.partitions.keys().copied().collect(),
+    });
+    let described =
+        cluster.call(cluster.entry, DescribeProducersRequest { topics: topics.collect() }).await?;
+    Ok(described
+        .topics
+        .iter()
+        .flat_map(|topic| &topic.partitions)
+        .map(|it| it.active_producers.len())
+        .sum())
 }
 
-/// Adds producers to the `known` ones until one is refused. Returns how many the partition then has.
+/// Adds producers to the `known` ones until one is refused. Returns how many the partition then
+/// has.
 async fn fill(cluster: &Cluster, partition: (&str, i32), known: usize) -> Outcome<usize> {
     for producer in known..=PRODUCERS_PER_PARTITION {
         match write(cluster, partition, producer, 0).await? {
@@ -160,10 +238,25 @@ async fn fill(cluster: &Cluster, partition: (&str, i32), known: usize) -> Outcom
     Ok(PRODUCERS_PER_PARTITION + 1)
 }
 
-async fn write(cluster: &Cluster, partition: (&str, i32), producer: usize, sequence: i32) -> Outcome<E> {
+async fn write(
+    cluster: &Cluster,
+    partition: (&str, i32),
+    producer: usize,
+    sequence: i32,
+) -> Outcome<E> {
     // Far above the ids that the controller assigns.
-    let identity = Identity { id: ProducerId((1 << 41) + producer as i64), epoch: ProducerEpoch(0), sequence: Sequence(sequence) };
-    Ok(cluster.try_produce(cluster.entry, produce_request(partition, 1, &batch(cluster.wall(), 1).finish(identity))).await?.error_code)
+    let identity = Identity {
+        id: ProducerId((1 << 41) + producer as i64),
+        epoch: ProducerEpoch(0),
+        sequence: Sequence(sequence),
+    };
+    Ok(cluster
+        .try_produce(
+            cluster.entry,
+            produce_request(partition, 1, &batch(cluster.wall(), 1).finish(identity)),
+        )
+        .await?
+        .error_code)
 }
 
 async fn groups(cluster: &Cluster) -> Outcome {
@@ -183,10 +276,22 @@ async fn groups(cluster: &Cluster) -> Outcome {
             code => require_ok("a commit of a new group", code).map(|()| created.push(name))?,
         }
     };
-    require("the groups at the limit", cluster.call(node, ListGroupsRequest::default()).await?.groups.len(), GROUPS_PER_BROKER)?;
-    let mut member = ClassicMember::new(&refused, &["any"], Duration::from_secs(1), Duration::from_secs(1));
-    require("JoinGroup of a new group at the limit", member.join(cluster, node).await?.error_code, E::GROUP_MAX_SIZE_REACHED)?;
-    require_ok("a commit of a known group at the limit", commit(created.first().ok_or("no group was accepted")?).await?)?;
+    require(
+        "the groups at the limit",
+        cluster.call(node, ListGroupsRequest::default()).await?.groups.len(),
+        GROUPS_PER_BROKER,
+    )?;
+    let mut member =
+        ClassicMember::new(&refused, &["any"], Duration::from_secs(1), Duration::from_secs(1));
+    require(
+        "JoinGroup of a new group at the limit",
+        member.join(cluster, node).await?.error_code,
+        E::GROUP_MAX_SIZE_REACHED,
+    )?;
+    require_ok(
+        "a commit of a known group at the limit",
+        commit(created.first().ok_or("no group was accepted")?).await?,
+    )?;
 
     let deleted = cluster.call(node, DeleteGroupsRequest { groups_names: created }).await?;
     deleted.results.iter().try_for_each(|it| require_ok("DeleteGroups", it.error_code))?;

@@ -1,6 +1,8 @@
-//! Scenarios: short conversations with a healthy, idle cluster, in which the protocol and the configuration determine every response and its time.
+//! Scenarios: short conversations with a healthy, idle cluster, in which the protocol and the
+//! configuration determine every response and its time.
 //!
-//! To add one, write `async fn run(cluster: &Cluster) -> Outcome` in a file of its own, and list it in [`AT_REST`].
+//! To add one, write `async fn run(cluster: &Cluster) ->
+//! Outcome` in a file of its own, and list it in [`AT_REST`].
 
 mod ageing;
 mod classic_group;
@@ -33,7 +35,9 @@ use crate::world::actor::{Actor, ClientId};
 use klamm_metadata::controller::Image;
 use klamm_protocol::id::BrokerId;
 use klamm_protocol::time::Instant;
-use klamm_protocol::wire::api::create_topics::{CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
+use klamm_protocol::wire::api::create_topics::{
+    CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
+};
 use klamm_protocol::wire::api::delete_topics::DeleteTopicsRequest;
 use klamm_protocol::wire::api::elect_leaders::ElectLeadersRequest;
 use std::ops::Deref;
@@ -133,10 +137,20 @@ impl Scenario {
         let (plan, Self(name, run)) = (plan.clone(), self);
         book.borrow_mut().scenarios += 1;
         Box::new(ScriptActor::new(book, TIMEOUT, move |script| async move {
-            let cluster = Cluster { script, client, bounds: plan.bounds(), plan, image, controller, entry, silent };
+            let cluster = Cluster {
+                script,
+                client,
+                bounds: plan.bounds(),
+                plan,
+                image,
+                controller,
+                entry,
+                silent,
+            };
             let outcome = run(&cluster).await;
             let book = &mut *cluster.book().borrow_mut();
-            book.violations.extend(outcome.err().map(|what| format!("{}: {what}", name.replace('_', "-"))));
+            book.violations
+                .extend(outcome.err().map(|what| format!("{}: {what}", name.replace('_', "-"))));
             book.scenarios -= 1;
         }))
     }
@@ -152,8 +166,17 @@ impl Deref for Cluster {
 
 impl Cluster {
     /// Creates a topic, and returns the leader of partition 0 once all leaders serve it.
-    async fn create_topic(&self, name: &str, partitions: i32, configs: &[(&str, &str)]) -> Outcome<u32> {
-        let topic = CreatableTopic { num_partitions: partitions, replication_factor: self.plan.replication, ..topic(name, configs) };
+    async fn create_topic(
+        &self,
+        name: &str,
+        partitions: i32,
+        configs: &[(&str, &str)],
+    ) -> Outcome<u32> {
+        let topic = CreatableTopic {
+            num_partitions: partitions,
+            replication_factor: self.plan.replication,
+            ..topic(name, configs)
+        };
         self.create(topic).await?;
         for index in (1..partitions).rev() {
             self.await_leader((name, index)).await?;
@@ -162,13 +185,30 @@ impl Cluster {
     }
 
     async fn create(&self, topic: CreatableTopic) -> Outcome {
-        let response = self.call(self.entry, CreateTopicsRequest { topics: vec![topic], timeout_ms: 10_000, validate_only: false }).await?;
+        let response = self
+            .call(
+                self.entry,
+                CreateTopicsRequest {
+                    topics: vec![topic],
+                    timeout_ms: 10_000,
+                    validate_only: false,
+                },
+            )
+            .await?;
         response.topics.iter().try_for_each(|topic| require_ok("CreateTopics", topic.error_code))
     }
 
     async fn delete_topic(&self, name: &str) -> Outcome {
-        let request = DeleteTopicsRequest { topic_names: vec![name.to_owned()], timeout_ms: 10_000, ..Default::default() };
-        self.call(self.entry, request).await?.responses.iter().try_for_each(|it| require_ok("DeleteTopics", it.error_code))
+        let request = DeleteTopicsRequest {
+            topic_names: vec![name.to_owned()],
+            timeout_ms: 10_000,
+            ..Default::default()
+        };
+        self.call(self.entry, request)
+            .await?
+            .responses
+            .iter()
+            .try_for_each(|it| require_ok("DeleteTopics", it.error_code))
     }
 
     async fn await_leader(&self, partition: (&str, i32)) -> Outcome<u32> {
@@ -190,7 +230,8 @@ impl Cluster {
         }
     }
 
-    /// Requires that something which a request at `since` has scheduled happens after `timeout`, neither early nor late.
+    /// Requires that something which a request at `since` has scheduled happens after `timeout`,
+    /// neither early nor late.
     async fn expires(
         &self,
         what: &str,
@@ -204,17 +245,23 @@ impl Cluster {
                 return self.took(what, since, timeout, POLL + 2 * self.bounds.slack);
             }
             if asked.since(since) > timeout + 3 * self.bounds.slack {
-                return Err(format!("{what} is late: nothing has happened after {:?}, expected {timeout:?}", asked.since(since)));
+                return Err(format!(
+                    "{what} is late: nothing has happened after {:?}, expected {timeout:?}",
+                    asked.since(since)
+                ));
             }
             self.sleep(POLL).await;
         }
     }
 
-    /// Requires that `expected` has passed since then, and not more than that with `more` and the usual slack.
+    /// Requires that `expected` has passed since then, and not more than that with `more` and the
+    /// usual slack.
     fn took(&self, what: &str, since: Instant, expected: Duration, more: Duration) -> Outcome {
         // A node's clock may be 5% off.
         match self.now().since(since) {
-            took if took < expected.mul_f64(0.94) => Err(format!("{what} was early: {took:?}, expected {expected:?}")),
+            took if took < expected.mul_f64(0.94) => {
+                Err(format!("{what} was early: {took:?}, expected {expected:?}"))
+            }
             took if took > expected.mul_f64(1.06) + more + self.bounds.slack => {
                 Err(format!("{what} was late: {took:?}, expected {expected:?}"))
             }
@@ -224,7 +271,10 @@ impl Cluster {
 }
 
 fn topic(name: &str, configs: &[(&str, &str)]) -> CreatableTopic {
-    let config = |(name, value): &(&str, &str)| CreatableTopicConfig { name: (*name).to_owned(), value: Some((*value).to_owned()) };
+    let config = |(name, value): &(&str, &str)| CreatableTopicConfig {
+        name: (*name).to_owned(),
+        value: Some((*value).to_owned()),
+    };
     CreatableTopic {
         name: name.to_owned(),
         num_partitions: -1,
@@ -236,17 +286,28 @@ fn topic(name: &str, configs: &[(&str, &str)]) -> CreatableTopic {
 
 fn assignment(index: i32, brokers: &[u32]) -> CreatableReplicaAssignment {
     let broker_ids = brokers.iter().map(|node| BrokerId(node.cast_signed())).collect();
-    CreatableReplicaAssignment { partition_index: klamm_protocol::id::PartitionIndex(index), broker_ids }
+    CreatableReplicaAssignment {
+        partition_index: klamm_protocol::id::PartitionIndex(index),
+        broker_ids,
+    }
 }
 
-/// Creates what later scenarios and the canaries need, and elects the preferred leaders, so that no automatic election interferes.
+/// Creates what later scenarios and the canaries need, and elects the preferred leaders, so that no
+/// automatic election interferes.
 async fn set_up(cluster: &Cluster) -> Outcome {
-    cluster.call(cluster.entry, ElectLeadersRequest { election_type: 0, topic_partitions: None, timeout_ms: 10_000 }).await?;
+    cluster
+        .call(
+            cluster.entry,
+            ElectLeadersRequest { election_type: 0, topic_partitions: None, timeout_ms: 10_000 },
+        )
+        .await?;
     if cluster.image.topic(canary::TOPIC).is_none() {
         cluster.create_topic(canary::TOPIC, canary::PARTITIONS.cast_signed(), &[]).await?;
     }
     for key_type in [0, 1] {
-        cluster.eventually(async || cluster.coordinator(cluster.entry, key_type, "setup").await).await?;
+        cluster
+            .eventually(async || cluster.coordinator(cluster.entry, key_type, "setup").await)
+            .await?;
     }
     silent_follower::set_up(cluster).await?;
     cluster.sleep(2 * cluster.bounds.slack).await;

@@ -1,10 +1,13 @@
-//! Byte rate quotas also hold for a client that opens a new connection for each request, and a throttled connection is served again.
+//! Byte rate quotas also hold for a client that opens a new connection for each request, and a
+//! throttled connection is served again.
 
 use super::Cluster;
 use crate::workload::script::{Outcome, Script, batch, require, require_ok};
 use klamm_metadata::security::quota::{CLIENT_ID, CONSUMER_BYTE_RATE, PRODUCER_BYTE_RATE};
 use klamm_protocol::id::Offset;
-use klamm_protocol::wire::api::alter_client_quotas::{AlterClientQuotasRequest, EntityData, EntryData, OpData};
+use klamm_protocol::wire::api::alter_client_quotas::{
+    AlterClientQuotasRequest, EntityData, EntryData, OpData,
+};
 use klamm_protocol::wire::record::Identity;
 use klamm_protocol::wire::value::Float64;
 use std::time::Duration;
@@ -13,13 +16,30 @@ const PARTITION: (&str, i32) = ("scenario-quotas", 0);
 
 pub(super) async fn run(cluster: &Cluster) -> Outcome {
     let record = batch(cluster.wall(), 1000).finish(Identity::NONE);
-    // One batch is the allowance of two seconds for writes, one of which may be used in advance, and of minutes for reads.
-    let rates = [(PRODUCER_BYTE_RATE, f64::from(record.header().bytes / 2)), (CONSUMER_BYTE_RATE, 5.0)];
-    let ops = rates.map(|(key, rate)| OpData { key: key.to_owned(), value: Float64::new(rate), remove: false }).to_vec();
-    let entity = vec![EntityData { entity_type: CLIENT_ID.to_owned(), entity_name: Some(format!("client-{}", cluster.client.0)) }];
-    let altered =
-        cluster.call(cluster.entry, AlterClientQuotasRequest { entries: vec![EntryData { entity, ops }], validate_only: false }).await?;
-    altered.entries.iter().try_for_each(|entry| require_ok("AlterClientQuotas", entry.error_code))?;
+    // One batch is the allowance of two seconds for writes, one of which may be used in advance,
+    // and of minutes for reads.
+    let rates =
+        [(PRODUCER_BYTE_RATE, f64::from(record.header().bytes / 2)), (CONSUMER_BYTE_RATE, 5.0)];
+    let ops = rates
+        .map(|(key, rate)| OpData { key: key.to_owned(), value: Float64::new(rate), remove: false })
+        .to_vec();
+    let entity = vec![EntityData {
+        entity_type: CLIENT_ID.to_owned(),
+        entity_name: Some(format!("client-{}", cluster.client.0)),
+    }];
+    let altered = cluster
+        .call(
+            cluster.entry,
+            AlterClientQuotasRequest {
+                entries: vec![EntryData { entity, ops }],
+                validate_only: false,
+            },
+        )
+        .await?;
+    altered
+        .entries
+        .iter()
+        .try_for_each(|entry| require_ok("AlterClientQuotas", entry.error_code))?;
     // A broker that knows the topic also knows the quotas.
     let leader = cluster.create_topic(PARTITION.0, 1, &[("compression.type", "producer")]).await?;
 
@@ -28,11 +48,22 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
     let throttled = cluster.fork();
     throttled.produce(leader, PARTITION, -1, &record).await?;
     cluster.took("a write over the quota", since, Duration::from_secs(1), super::TIMEOUT)?;
-    throttled.produce(leader, PARTITION, -1, &batch(cluster.wall(), 1).finish(Identity::NONE)).await?;
+    throttled
+        .produce(leader, PARTITION, -1, &batch(cluster.wall(), 1).finish(Identity::NONE))
+        .await?;
     for expected in [(true, false), (false, true)] {
-        let response = cluster.fork().call(leader, Script::fetch_request(PARTITION, Offset::ZERO)).await?;
-        let mut records = response.responses.iter().flat_map(|topic| &topic.partitions).filter_map(|it| it.records.as_ref());
-        require("a fetch has records, and is throttled", (records.any(|it| !it.is_empty()), response.throttle_time_ms > 0), expected)?;
+        let response =
+            cluster.fork().call(leader, Script::fetch_request(PARTITION, Offset::ZERO)).await?;
+        let mut records = response
+            .responses
+            .iter()
+            .flat_map(|topic| &topic.partitions)
+            .filter_map(|it| it.records.as_ref());
+        require(
+            "a fetch has records, and is throttled",
+            (records.any(|it| !it.is_empty()), response.throttle_time_ms > 0),
+            expected,
+        )?;
     }
     cluster.delete_topic(PARTITION.0).await
 }

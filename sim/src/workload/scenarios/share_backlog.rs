@@ -1,4 +1,5 @@
-//! The share group of the workload consumes what is left. It must then have processed every committed record, and seen no aborted one.
+//! The share group of the workload consumes what is left. It must then have processed every
+//! committed record, and seen no aborted one.
 
 use super::Cluster;
 use crate::workload::script::{Outcome, Script, require_ok};
@@ -20,20 +21,33 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
         while start < end {
             let step = async {
                 consumer.poll(false).await?;
-                consumer.member().ok_or("no member")?.progress(cluster.coordinator(cluster.entry, 0, GROUP).await?).await
+                consumer
+                    .member()
+                    .ok_or("no member")?
+                    .progress(cluster.coordinator(cluster.entry, 0, GROUP).await?)
+                    .await
             };
             match step.await {
                 Ok((now, _)) if now > start => (start, since) = (now, cluster.now()),
                 last if cluster.now().since(since) > STALL_MAX => {
-                    return Err(format!("the share group makes no progress [at {start} of {end} in {topic}: {last:?}]"));
+                    return Err(format!(
+                        "the share group makes no progress [at {start} of {end} in {topic}: \
+                         {last:?}]"
+                    ));
                 }
                 _ => cluster.sleep(super::POLL).await,
             }
         }
         // Records that were deleted meanwhile need not be delivered.
-        let remaining: SortedSet<_> = cluster.eventually(async || read_stable(cluster, topic).await).await?.into_iter().collect();
+        let remaining: SortedSet<_> = cluster
+            .eventually(async || read_stable(cluster, topic).await)
+            .await?
+            .into_iter()
+            .collect();
         let mut kept = records.iter().filter(|it| it.1 || remaining.contains(it));
-        kept.try_for_each(|&(offset, is_aborted)| cluster.book().borrow().share.check(topic, offset, is_aborted))?;
+        kept.try_for_each(|&(offset, is_aborted)| {
+            cluster.book().borrow().share.check(topic, offset, is_aborted)
+        })?;
     }
     Ok(())
 }
@@ -43,19 +57,35 @@ async fn read_stable(cluster: &Cluster, topic: &str) -> Outcome<Vec<(i64, bool)>
     let (leader, _) = cluster.leader(cluster.entry, (topic, 0)).await?;
     let (mut from, mut records) = (cluster.list_offset(leader, (topic, 0), -2).await?, Vec::new());
     loop {
-        let (data, batches) = cluster.fetch(leader, FetchRequest { isolation_level: 1, ..Script::fetch_request((topic, 0), from) }).await?;
+        let (data, batches) = cluster
+            .fetch(
+                leader,
+                FetchRequest { isolation_level: 1, ..Script::fetch_request((topic, 0), from) },
+            )
+            .await?;
         require_ok("Fetch", data.error_code)?;
         let Some(last) = batches.last() else { return Ok(records) };
         let mut aborted = data.aborted_transactions.unwrap_or_default();
         for batch in &batches {
             let header = batch.header();
-            let own = aborted.iter().position(|it| it.producer_id == header.producer_id && it.first_offset <= header.base_offset);
+            let own = aborted.iter().position(|it| {
+                it.producer_id == header.producer_id && it.first_offset <= header.base_offset
+            });
             if header.is_control() {
-                aborted.retain(|it| it.producer_id != header.producer_id || it.first_offset > header.base_offset);
+                aborted.retain(|it| {
+                    it.producer_id != header.producer_id || it.first_offset > header.base_offset
+                });
             } else {
-                let decoded: Vec<_> = Records::of(batch, 1 << 24).and_then(Iterator::collect).map_err(|bad| format!("{bad:?}"))?;
-                let offsets = decoded.into_iter().map(|record| record.offset).filter(|offset| *offset >= from);
-                records.extend(offsets.map(|offset| (offset.0, header.is_transactional() && own.is_some())));
+                let decoded: Vec<_> = Records::of(batch, 1 << 24)
+                    .and_then(Iterator::collect)
+                    .map_err(|bad| format!("{bad:?}"))?;
+                let offsets = decoded
+                    .into_iter()
+                    .map(|record| record.offset)
+                    .filter(|offset| *offset >= from);
+                records.extend(
+                    offsets.map(|offset| (offset.0, header.is_transactional() && own.is_some())),
+                );
             }
         }
         from = last.header().next_offset();

@@ -1,11 +1,13 @@
-//! A share group's delivery counts after a closed session, releases and an expired lock, and a reset of its offsets.
+//! A share group's delivery counts after a closed session, releases and an expired lock, and a
+//! reset of its offsets.
 
 use super::Cluster;
 use crate::workload::script::{Ack, Delivery, Outcome, ShareMember, batch, require, require_ok};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{Offset, PartitionIndex};
 use klamm_protocol::wire::api::alter_share_group_offsets::{
-    AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
+    AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsRequestPartition,
+    AlterShareGroupOffsetsRequestTopic,
 };
 use klamm_protocol::wire::api::delete_groups::DeleteGroupsRequest;
 use klamm_protocol::wire::record::{Identity, Payload};
@@ -14,17 +16,23 @@ use std::time::Duration;
 const TOPIC: &str = "jobs";
 const GROUP: &str = "workers";
 const LOCK: Duration = Duration::from_secs(15);
-const CONFIGS: [(&str, &str); 2] = [("share.auto.offset.reset", "earliest"), ("share.record.lock.duration.ms", "15000")];
+const CONFIGS: [(&str, &str); 2] =
+    [("share.auto.offset.reset", "earliest"), ("share.record.lock.duration.ms", "15000")];
 
 pub(super) async fn run(cluster: &Cluster) -> Outcome {
     let leader = cluster.create_topic(TOPIC, 1, &[]).await?;
     let mut records = batch(cluster.wall(), 8);
-    (1..8).for_each(|_| records.push(cluster.wall(), &Payload { key: None, value: None, headers: Vec::new() }));
+    (1..8).for_each(|_| {
+        records.push(cluster.wall(), &Payload { key: None, value: None, headers: Vec::new() })
+    });
     cluster.produce(leader, (TOPIC, 0), -1, &records.finish(Identity::NONE)).await?;
     let topic = (TOPIC, cluster.describe_topic(leader, TOPIC).await?.topic_id);
-    let [mut a, mut b] = ["a", "b"].map(|id| ShareMember::new(cluster.fork(), GROUP, id.to_owned(), topic));
+    let [mut a, mut b] =
+        ["a", "b"].map(|id| ShareMember::new(cluster.fork(), GROUP, id.to_owned(), topic));
     let coordinator = cluster.coordinator(cluster.entry, 0, GROUP).await?;
-    cluster.eventually(async || cluster.require_group_configs(leader, GROUP, &CONFIGS).await).await?;
+    cluster
+        .eventually(async || cluster.require_group_configs(leader, GROUP, &CONFIGS).await)
+        .await?;
     // The first share group creates `__share_group_state`, and waits for its coordinator.
     let deadline = cluster.now().after(LOCK);
     while !a.heartbeat(coordinator).await? {
@@ -35,9 +43,15 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
     expect(cluster, &mut a, (leader, 2), &[(0, 1), (1, 1)]).await?;
     expect(cluster, &mut b, (leader, 2), &[(2, 1), (3, 1)]).await?;
     expect(cluster, &mut a, (leader, 2), &[(4, 1), (5, 1)]).await?;
-    require("accepting another member's record", a.acknowledge(&[(2, Ack::Accept)], true).await?, ErrorCode::INVALID_RECORD_STATE)?;
+    require(
+        "accepting another member's record",
+        a.acknowledge(&[(2, Ack::Accept)], true).await?,
+        ErrorCode::INVALID_RECORD_STATE,
+    )?;
     expect(cluster, &mut b, (leader, 8), &[(0, 2), (1, 2), (4, 2), (5, 2), (6, 1), (7, 1)]).await?;
-    let acks: Vec<_> = (0..8).map(|offset| (offset, if offset < 2 { Ack::Release } else { Ack::Accept })).collect();
+    let acks: Vec<_> = (0..8)
+        .map(|offset| (offset, if offset < 2 { Ack::Release } else { Ack::Accept }))
+        .collect();
     require_ok("ShareAcknowledge", b.acknowledge(&acks, false).await?)?;
 
     // Offset 0 makes its consumer fail. It must not use up the deliveries of offset 1.
@@ -57,7 +71,8 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
     cluster.took("the expiry of a lock", since, LOCK, 2 * cluster.bounds.slack)?;
     require("the delivery after the expiry", deliveries, vec![(1, 5)])?;
 
-    // The expiry is stored in the background. If the reset fenced that write, the leader would drop the lock before the acknowledgement.
+    // The expiry is stored in the background. If the reset fenced that write, the leader would drop
+    // the lock before the acknowledgement.
     cluster.sleep(cluster.bounds.slack).await;
     a.leave(coordinator).await?;
     reset(cluster, coordinator, 6).await?;
@@ -67,14 +82,22 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
         ErrorCode::NOT_LEADER_OR_FOLLOWER,
     )?;
     expect(cluster, &mut a, (leader, 8), &[(6, 1), (7, 1)]).await?;
-    require_ok("ShareAcknowledge", a.acknowledge(&[(6, Ack::Reject), (7, Ack::Accept)], true).await?)?;
+    require_ok(
+        "ShareAcknowledge",
+        a.acknowledge(&[(6, Ack::Reject), (7, Ack::Accept)], true).await?,
+    )?;
     require("the start offset and the lag", a.progress(coordinator).await?, (8, 0))?;
     recreate(cluster, &mut a, (coordinator, leader)).await?;
     cluster.delete_topic(TOPIC).await
 }
 
-/// A group is deleted and created again, with the same state epoch, while a former member holds a lock.
-async fn recreate(cluster: &Cluster, member: &mut ShareMember, (coordinator, leader): (u32, u32)) -> Outcome {
+/// A group is deleted and created again, with the same state epoch, while a former member holds a
+/// lock.
+async fn recreate(
+    cluster: &Cluster,
+    member: &mut ShareMember,
+    (coordinator, leader): (u32, u32),
+) -> Outcome {
     delete(cluster, coordinator).await?;
     reset(cluster, coordinator, 7).await?;
     expect(cluster, member, (leader, 8), &[(7, 1)]).await?;
@@ -90,20 +113,41 @@ async fn recreate(cluster: &Cluster, member: &mut ShareMember, (coordinator, lea
 }
 
 async fn delete(cluster: &Cluster, coordinator: u32) -> Outcome {
-    let deleted = cluster.call(coordinator, DeleteGroupsRequest { groups_names: vec![GROUP.to_owned()] }).await?;
+    let deleted = cluster
+        .call(coordinator, DeleteGroupsRequest { groups_names: vec![GROUP.to_owned()] })
+        .await?;
     deleted.results.iter().try_for_each(|it| require_ok("DeleteGroups", it.error_code))
 }
 
 /// Requires that the next fetch with any records, of at most `records`, has these.
-async fn expect(cluster: &Cluster, member: &mut ShareMember, (leader, records): (u32, i32), expected: &[Delivery]) -> Outcome {
-    let fetch = async || Some(member.fetch(leader, records, true).await??).filter(|it| !it.is_empty()).ok_or("no records".to_owned());
+async fn expect(
+    cluster: &Cluster,
+    member: &mut ShareMember,
+    (leader, records): (u32, i32),
+    expected: &[Delivery],
+) -> Outcome {
+    let fetch = async || {
+        Some(member.fetch(leader, records, true).await??)
+            .filter(|it| !it.is_empty())
+            .ok_or("no records".to_owned())
+    };
     require("the offsets and delivery counts", &cluster.eventually(fetch).await?[..], expected)
 }
 
 async fn reset(cluster: &Cluster, coordinator: u32, start: i64) -> Outcome {
-    let partitions = vec![AlterShareGroupOffsetsRequestPartition { partition_index: PartitionIndex(0), start_offset: Offset(start) }];
-    let topics = vec![AlterShareGroupOffsetsRequestTopic { topic_name: TOPIC.to_owned(), partitions }];
-    let response = cluster.call(coordinator, AlterShareGroupOffsetsRequest { group_id: GROUP.to_owned(), topics }).await?;
+    let partitions = vec![AlterShareGroupOffsetsRequestPartition {
+        partition_index: PartitionIndex(0),
+        start_offset: Offset(start),
+    }];
+    let topics =
+        vec![AlterShareGroupOffsetsRequestTopic { topic_name: TOPIC.to_owned(), partitions }];
+    let response = cluster
+        .call(coordinator, AlterShareGroupOffsetsRequest { group_id: GROUP.to_owned(), topics })
+        .await?;
     require_ok("AlterShareGroupOffsets", response.error_code)?;
-    response.responses.iter().flat_map(|it| &it.partitions).try_for_each(|it| require_ok("AlterShareGroupOffsets", it.error_code))
+    response
+        .responses
+        .iter()
+        .flat_map(|it| &it.partitions)
+        .try_for_each(|it| require_ok("AlterShareGroupOffsets", it.error_code))
 }

@@ -1,4 +1,5 @@
-//! Large writes wait for a follower that has just stopped responding. They must not delay a write that needs only their leader.
+//! Large writes wait for a follower that has just stopped responding. They must not delay a write
+//! that needs only their leader.
 
 use super::{Cluster, assignment, topic};
 use crate::workload::script::{Outcome, batch, both, produce_request};
@@ -14,14 +15,18 @@ const BYTES: usize = 110_000;
 pub(super) async fn set_up(cluster: &Cluster) -> Outcome {
     let Some(follower) = cluster.silent else { return Ok(()) };
     let assignments = vec![assignment(0, &[cluster.entry, follower])];
-    cluster.create(CreatableTopic { assignments, ..topic(TOPIC, &[("min.insync.replicas", "1")]) }).await?;
+    cluster
+        .create(CreatableTopic { assignments, ..topic(TOPIC, &[("min.insync.replicas", "1")]) })
+        .await?;
     cluster.await_leader((TOPIC, 0)).await.map(drop)
 }
 
 pub(super) async fn run(cluster: &Cluster) -> Outcome {
     let large = batch(cluster.wall(), BYTES).finish(Identity::NONE);
     // The `response-time` check sees to their timeouts.
-    let waits = async || cluster.fork().try_produce(cluster.entry, produce_request((TOPIC, 0), -1, &large)).await;
+    let waits = async || {
+        cluster.fork().try_produce(cluster.entry, produce_request((TOPIC, 0), -1, &large)).await
+    };
     let unrelated = async {
         cluster.sleep(cluster.bounds.request).await;
         let since = cluster.now();

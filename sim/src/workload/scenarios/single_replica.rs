@@ -6,7 +6,9 @@ use klamm_protocol::error::ErrorCode as E;
 use klamm_protocol::id::{Offset, PartitionIndex};
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::api::create_topics::CreatableTopic;
-use klamm_protocol::wire::api::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
+use klamm_protocol::wire::api::delete_records::{
+    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
+};
 use klamm_protocol::wire::api::produce::ProduceRequest;
 use klamm_protocol::wire::record::Identity;
 use std::time::Duration;
@@ -17,7 +19,10 @@ const WRITES: [(i16, i64); 5] = [(1, 0), (-1, 30), (1, 10), (0, 10), (1, 20)];
 
 pub(super) async fn run(cluster: &Cluster) -> Outcome {
     let node = cluster.entry;
-    let created = cluster.create(CreatableTopic { assignments: vec![assignment(0, &[node])], ..topic(PARTITION.0, &[]) });
+    let created = cluster.create(CreatableTopic {
+        assignments: vec![assignment(0, &[node])],
+        ..topic(PARTITION.0, &[])
+    });
     let other = cluster.fork();
     both(created, read_at_once(cluster, &other)).await?;
     let wall = cluster.wall().0;
@@ -25,26 +30,49 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
     // Nothing is committed until the controller knows the replica's directory.
     cluster.produce(node, PARTITION, -1, &record(40)).await?;
     for (end, (acks, age)) in (2..).zip(WRITES) {
-        let request = ProduceRequest { timeout_ms: 0, ..produce_request(PARTITION, acks, &record(age)) };
+        let request =
+            ProduceRequest { timeout_ms: 0, ..produce_request(PARTITION, acks, &record(age)) };
         if acks == 0 {
             cluster.send(node, request).await?;
         } else {
-            require_ok("Produce with a timeout of 0", cluster.try_produce(node, request).await?.error_code)?;
+            require_ok(
+                "Produce with a timeout of 0",
+                cluster.try_produce(node, request).await?.error_code,
+            )?;
         }
         // What is acknowledged is visible to other connections too.
         let reader = if acks == 0 { &**cluster } else { &other };
-        require("the end offset after a write", reader.list_offset(node, PARTITION, -1).await?, Offset(end))?;
+        require(
+            "the end offset after a write",
+            reader.list_offset(node, PARTITION, -1).await?,
+            Offset(end),
+        )?;
     }
     for (start, largest) in [(2, 3), (5, 5), (6, -1)] {
-        let partitions = vec![DeleteRecordsPartition { partition_index: PartitionIndex(0), offset: Offset(start) }];
-        let request = DeleteRecordsRequest { topics: vec![DeleteRecordsTopic { name: PARTITION.0.to_owned(), partitions }], timeout_ms: 0 };
-        let results = cluster.call(node, request).await?.topics.into_iter().flat_map(|topic| topic.partitions);
+        let partitions = vec![DeleteRecordsPartition {
+            partition_index: PartitionIndex(0),
+            offset: Offset(start),
+        }];
+        let request = DeleteRecordsRequest {
+            topics: vec![DeleteRecordsTopic { name: PARTITION.0.to_owned(), partitions }],
+            timeout_ms: 0,
+        };
+        let results = cluster
+            .call(node, request)
+            .await?
+            .topics
+            .into_iter()
+            .flat_map(|topic| topic.partitions);
         require(
             "DeleteRecords with a timeout of 0",
             results.map(|it| (it.error_code, it.low_watermark.0)).collect(),
             vec![(E::NONE, start)],
         )?;
-        require("the offset of the largest timestamp", cluster.list_offset(node, PARTITION, -3).await?, Offset(largest))?;
+        require(
+            "the offset of the largest timestamp",
+            cluster.list_offset(node, PARTITION, -3).await?,
+            Offset(largest),
+        )?;
     }
     cluster.delete_topic(PARTITION.0).await
 }
@@ -55,5 +83,9 @@ async fn read_at_once(cluster: &Cluster, reader: &Script) -> Outcome {
     while reader.leader(cluster.entry, PARTITION).await.is_err() && cluster.now() < deadline {
         reader.sleep(Duration::from_millis(2)).await;
     }
-    require("the end offset of a new partition", reader.list_offset(cluster.entry, PARTITION, -1).await?, Offset::ZERO)
+    require(
+        "the end offset of a new partition",
+        reader.list_offset(cluster.entry, PARTITION, -1).await?,
+        Offset::ZERO,
+    )
 }

@@ -1,4 +1,5 @@
-//! Requests of nodes with outdated epochs or of another cluster. Each must be rejected, and the `causes` check sees any effect.
+//! Requests of nodes with outdated epochs or of another cluster. Each must be rejected, and the
+//! `causes` check sees any effect.
 
 use super::Cluster;
 use crate::plan::CLUSTER;
@@ -9,7 +10,9 @@ use klamm_protocol::id::{BrokerId, LeaderEpoch, Offset};
 use klamm_protocol::wire::api::allocate_producer_ids::AllocateProducerIdsRequest;
 use klamm_protocol::wire::api::broker_heartbeat::BrokerHeartbeatRequest;
 use klamm_protocol::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic, ReplicaState};
-use klamm_protocol::wire::api::{alter_partition, begin_quorum_epoch, describe_quorum, end_quorum_epoch, vote};
+use klamm_protocol::wire::api::{
+    alter_partition, begin_quorum_epoch, describe_quorum, end_quorum_epoch, vote,
+};
 
 const METADATA: &str = "__cluster_metadata";
 
@@ -19,11 +22,21 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
         return Ok(());
     }
     stale_broker(cluster).await?;
-    let topics = vec![describe_quorum::TopicData { topic_name: METADATA.to_owned(), partitions: vec![Default::default()] }];
-    let described = cluster.call_controller(cluster.controller, describe_quorum::DescribeQuorumRequest { topics }).await?;
-    let quorum = described.topics.into_iter().flat_map(|topic| topic.partitions).next().unwrap_or_default();
+    let topics = vec![describe_quorum::TopicData {
+        topic_name: METADATA.to_owned(),
+        partitions: vec![Default::default()],
+    }];
+    let described = cluster
+        .call_controller(cluster.controller, describe_quorum::DescribeQuorumRequest { topics })
+        .await?;
+    let quorum =
+        described.topics.into_iter().flat_map(|topic| topic.partitions).next().unwrap_or_default();
     let members = quorum.current_voters.iter().chain(&quorum.observers);
-    let missing: Vec<u32> = cluster.plan.nodes().filter(|node| !members.clone().any(|it| it.replica_id.0 == node.cast_signed())).collect();
+    let missing: Vec<u32> = cluster
+        .plan
+        .nodes()
+        .filter(|node| !members.clone().any(|it| it.replica_id.0 == node.cast_signed()))
+        .collect();
     require(
         "the leader and the missing nodes in DescribeQuorum",
         (quorum.leader_id.0, missing),
@@ -38,15 +51,32 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
 async fn stale_broker(cluster: &Cluster) -> Outcome {
     let topic = cluster.image.topic(canary::TOPIC).ok_or("the canaries' topic does not exist")?;
     let (index, partition) = topic.partitions.first_key_value().expect("a topic has partitions");
-    let (node, broker_id) = (cluster.controller, partition.leader.ok_or("the canaries' topic has no leader")?);
+    let (node, broker_id) =
+        (cluster.controller, partition.leader.ok_or("the canaries' topic has no leader")?);
     let epoch_of = |id: BrokerId| cluster.image.brokers()[&id].epoch;
     let broker_epoch = epoch_of(broker_id) - 1;
-    let heartbeat = BrokerHeartbeatRequest { broker_id, broker_epoch, want_shut_down: true, ..Default::default() };
-    require("a stale BrokerHeartbeat", cluster.call_controller(node, heartbeat).await?.error_code, E::STALE_BROKER_EPOCH)?;
+    let heartbeat = BrokerHeartbeatRequest {
+        broker_id,
+        broker_epoch,
+        want_shut_down: true,
+        ..Default::default()
+    };
+    require(
+        "a stale BrokerHeartbeat",
+        cluster.call_controller(node, heartbeat).await?.error_code,
+        E::STALE_BROKER_EPOCH,
+    )?;
     let allocate = AllocateProducerIdsRequest { broker_id, broker_epoch };
-    require("a stale AllocateProducerIds", cluster.call_controller(node, allocate).await?.error_code, E::STALE_BROKER_EPOCH)?;
+    require(
+        "a stale AllocateProducerIds",
+        cluster.call_controller(node, allocate).await?.error_code,
+        E::STALE_BROKER_EPOCH,
+    )?;
 
-    let member = |broker_id, age| alter_partition::BrokerState { broker_id, broker_epoch: epoch_of(broker_id) - age };
+    let member = |broker_id, age| alter_partition::BrokerState {
+        broker_id,
+        broker_epoch: epoch_of(broker_id) - age,
+    };
     let shrink = alter_partition::PartitionData {
         partition_index: *index,
         leader_epoch: partition.leader_epoch,
@@ -63,7 +93,11 @@ async fn stale_broker(cluster: &Cluster) -> Outcome {
         (member(broker_id, 1), shrink.clone(), E::STALE_BROKER_EPOCH),
         (member(broker_id, 0), changed(&|it| it.leader_epoch.0 -= 1), E::FENCED_LEADER_EPOCH),
         (member(broker_id, 0), changed(&|it| it.partition_epoch -= 1), E::INVALID_UPDATE_VERSION),
-        (member(broker_id, 0), changed(&|it| it.new_isr_with_epochs.push(member(broker_id, 0))), E::INVALID_REQUEST),
+        (
+            member(broker_id, 0),
+            changed(&|it| it.new_isr_with_epochs.push(member(broker_id, 0))),
+            E::INVALID_REQUEST,
+        ),
     ];
     if let Some(follower) = partition.isr.iter().copied().find(|id| *id != broker_id) {
         let topics = vec![FetchTopic {
@@ -71,20 +105,52 @@ async fn stale_broker(cluster: &Cluster) -> Outcome {
             partitions: vec![FetchPartition { partition: *index, ..Default::default() }],
             ..Default::default()
         }];
-        let replica_state = ReplicaState { replica_id: follower, replica_epoch: epoch_of(follower) - 1 };
-        let response =
-            cluster.call(broker_id.0.cast_unsigned(), ReplicaFetch(FetchRequest { replica_state, topics, ..Default::default() })).await?;
-        let code = response.responses.iter().flat_map(|topic| &topic.partitions).next().map(|it| it.error_code);
-        require("a Fetch with an old broker epoch", code.unwrap_or(response.error_code), E::NOT_LEADER_OR_FOLLOWER)?;
+        let replica_state =
+            ReplicaState { replica_id: follower, replica_epoch: epoch_of(follower) - 1 };
+        let response = cluster
+            .call(
+                broker_id.0.cast_unsigned(),
+                ReplicaFetch(FetchRequest { replica_state, topics, ..Default::default() }),
+            )
+            .await?;
+        let code = response
+            .responses
+            .iter()
+            .flat_map(|topic| &topic.partitions)
+            .next()
+            .map(|it| it.error_code);
+        require(
+            "a Fetch with an old broker epoch",
+            code.unwrap_or(response.error_code),
+            E::NOT_LEADER_OR_FOLLOWER,
+        )?;
         cases.push((member(follower, 0), shrink.clone(), E::INVALID_REQUEST));
-        cases.push((member(broker_id, 0), changed(&|it| it.new_isr_with_epochs = vec![member(follower, 0)]), E::INVALID_REQUEST));
-        cases.push((member(broker_id, 0), changed(&|it| it.new_isr_with_epochs.push(member(follower, 1))), E::INELIGIBLE_REPLICA));
+        cases.push((
+            member(broker_id, 0),
+            changed(&|it| it.new_isr_with_epochs = vec![member(follower, 0)]),
+            E::INVALID_REQUEST,
+        ));
+        cases.push((
+            member(broker_id, 0),
+            changed(&|it| it.new_isr_with_epochs.push(member(follower, 1))),
+            E::INELIGIBLE_REPLICA,
+        ));
     }
     for (sender, data, code) in cases {
-        let topics = vec![alter_partition::TopicData { topic_id: topic.id, partitions: vec![data] }];
-        let request = alter_partition::AlterPartitionRequest { broker_id: sender.broker_id, broker_epoch: sender.broker_epoch, topics };
+        let topics =
+            vec![alter_partition::TopicData { topic_id: topic.id, partitions: vec![data] }];
+        let request = alter_partition::AlterPartitionRequest {
+            broker_id: sender.broker_id,
+            broker_epoch: sender.broker_epoch,
+            topics,
+        };
         let response = cluster.call_controller(node, request).await?;
-        let of_partition = response.topics.iter().flat_map(|topic| &topic.partitions).next().map(|it| it.error_code);
+        let of_partition = response
+            .topics
+            .iter()
+            .flat_map(|topic| &topic.partitions)
+            .next()
+            .map(|it| it.error_code);
         require("an invalid AlterPartition", of_partition.unwrap_or(response.error_code), code)?;
     }
     Ok(())
@@ -102,25 +168,57 @@ async fn stale_voter(cluster: &Cluster, node: u32, epoch: LeaderEpoch) -> Outcom
             pre_vote,
             ..Default::default()
         };
-        let topics = vec![vote::TopicData { topic_name: METADATA.to_owned(), partitions: vec![data] }];
+        let topics =
+            vec![vote::TopicData { topic_name: METADATA.to_owned(), partitions: vec![data] }];
         let response = cluster
-            .call_controller(node, vote::VoteRequest { cluster_id: Some(cluster_id.to_owned()), topics, ..Default::default() })
+            .call_controller(
+                node,
+                vote::VoteRequest {
+                    cluster_id: Some(cluster_id.to_owned()),
+                    topics,
+                    ..Default::default()
+                },
+            )
             .await?;
         let result = response.topics.iter().flat_map(|topic| &topic.partitions).next();
-        Ok::<(E, bool), String>(result.map_or((response.error_code, false), |it| (it.error_code, it.vote_granted)))
+        Ok::<(E, bool), String>(
+            result.map_or((response.error_code, false), |it| (it.error_code, it.vote_granted)),
+        )
     };
     require(
         "a vote request of another cluster",
         vote("another", LeaderEpoch(epoch.0 + 1), false).await?,
         (E::INCONSISTENT_CLUSTER_ID, false),
     )?;
-    require("a pre-vote while the leader is alive", vote(CLUSTER, epoch, true).await?, (E::NONE, false))?;
-    require("a pre-vote of an earlier epoch", vote(CLUSTER, stale, true).await?, (E::FENCED_LEADER_EPOCH, false))?;
+    require(
+        "a pre-vote while the leader is alive",
+        vote(CLUSTER, epoch, true).await?,
+        (E::NONE, false),
+    )?;
+    require(
+        "a pre-vote of an earlier epoch",
+        vote(CLUSTER, stale, true).await?,
+        (E::FENCED_LEADER_EPOCH, false),
+    )?;
 
-    let partitions = vec![begin_quorum_epoch::PartitionData { leader_id: rival, leader_epoch: stale, ..Default::default() }];
-    let topics = vec![begin_quorum_epoch::TopicData { topic_name: METADATA.to_owned(), partitions }];
-    let response = cluster.call_controller(node, begin_quorum_epoch::BeginQuorumEpochRequest { topics, ..Default::default() }).await?;
-    let results = response.topics.iter().flat_map(|topic| &topic.partitions).map(|it| (it.error_code, it.leader_epoch));
+    let partitions = vec![begin_quorum_epoch::PartitionData {
+        leader_id: rival,
+        leader_epoch: stale,
+        ..Default::default()
+    }];
+    let topics =
+        vec![begin_quorum_epoch::TopicData { topic_name: METADATA.to_owned(), partitions }];
+    let response = cluster
+        .call_controller(
+            node,
+            begin_quorum_epoch::BeginQuorumEpochRequest { topics, ..Default::default() },
+        )
+        .await?;
+    let results = response
+        .topics
+        .iter()
+        .flat_map(|topic| &topic.partitions)
+        .map(|it| (it.error_code, it.leader_epoch));
     require("a stale BeginQuorumEpoch", results.collect(), vec![(E::FENCED_LEADER_EPOCH, epoch)])?;
 
     let partitions = vec![end_quorum_epoch::PartitionData {
@@ -129,7 +227,16 @@ async fn stale_voter(cluster: &Cluster, node: u32, epoch: LeaderEpoch) -> Outcom
         ..Default::default()
     }];
     let topics = vec![end_quorum_epoch::TopicData { topic_name: METADATA.to_owned(), partitions }];
-    let response = cluster.call_controller(node, end_quorum_epoch::EndQuorumEpochRequest { topics, ..Default::default() }).await?;
-    let results = response.topics.iter().flat_map(|topic| &topic.partitions).map(|it| (it.error_code, it.leader_epoch));
+    let response = cluster
+        .call_controller(
+            node,
+            end_quorum_epoch::EndQuorumEpochRequest { topics, ..Default::default() },
+        )
+        .await?;
+    let results = response
+        .topics
+        .iter()
+        .flat_map(|topic| &topic.partitions)
+        .map(|it| (it.error_code, it.leader_epoch));
     require("a stale EndQuorumEpoch", results.collect(), vec![(E::FENCED_LEADER_EPOCH, epoch)])
 }

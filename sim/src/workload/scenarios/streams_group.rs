@@ -1,10 +1,13 @@
-//! A streams group waits for its source topic, gets its internal topics, spreads its tasks, and stops when the source grows.
+//! A streams group waits for its source topic, gets its internal topics, spreads its tasks, and
+//! stops when the source grows.
 
 use super::Cluster;
 use crate::workload::script::{Outcome, require, require_ok};
 use crate::workload::streams::{StreamsMember, Task};
 use klamm_protocol::error::ErrorCode;
-use klamm_protocol::wire::api::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
+use klamm_protocol::wire::api::create_partitions::{
+    CreatePartitionsRequest, CreatePartitionsTopic,
+};
 use klamm_protocol::wire::api::delete_groups::DeleteGroupsRequest;
 use klamm_protocol::wire::api::streams_group_heartbeat::{Subtopology, TopicInfo, Topology};
 
@@ -19,18 +22,29 @@ const INCORRECTLY_PARTITIONED_TOPICS: i8 = 2;
 
 pub(super) async fn run(cluster: &Cluster) -> Outcome {
     let coordinator = cluster.coordinator(cluster.entry, 0, GROUP).await?;
-    let member = |(name, process): (&str, _)| StreamsMember::new(cluster.fork(), GROUP, (name.to_owned(), process), topology(cluster));
+    let member = |(name, process): (&str, _)| {
+        StreamsMember::new(cluster.fork(), GROUP, (name.to_owned(), process), topology(cluster))
+    };
     let mut members = [("a1", "a"), ("b1", "b"), ("a2", "a")].map(member);
-    require("the source topic is reported missing", members[0].heartbeat(coordinator, true).await?.contains(&MISSING_SOURCE_TOPICS), true)?;
+    require(
+        "the source topic is reported missing",
+        members[0].heartbeat(coordinator, true).await?.contains(&MISSING_SOURCE_TOPICS),
+        true,
+    )?;
     cluster.create_topic(SOURCE, 2, &[]).await?;
     settle(cluster, coordinator, &mut members[..1], 0).await?;
     for topic in [REPARTITION, CHANGELOG] {
-        require("the partitions of an internal topic", cluster.describe_topic(coordinator, topic).await?.partitions.len(), 2)?;
+        require(
+            "the partitions of an internal topic",
+            cluster.describe_topic(coordinator, topic).await?.partitions.len(),
+            2,
+        )?;
     }
 
     let first_epoch = members[0].epoch();
     settle(cluster, coordinator, &mut members[..2], 2).await?;
-    // The first member is slow to stop the standby of a task that moves to the third, which is in its process.
+    // The first member is slow to stop the standby of a task that moves to the third, which is in
+    // its process.
     for at in [2, 0, 1, 1, 2] {
         members[at].heartbeat(coordinator, at != 0).await?;
     }
@@ -39,24 +53,45 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
         let task = Task { subtopology: subtopology.to_owned(), partition: 0, is_active: true };
         for (at, member) in members.iter().enumerate() {
             // Only the first member can have had the task since that epoch.
-            let expected = if at == 0 && member.tasks().contains(&task) { ErrorCode::NONE } else { ErrorCode::STALE_MEMBER_EPOCH };
-            require("a commit with an old epoch", member.commit(coordinator, topic, first_epoch).await?, expected)?;
+            let expected = if at == 0 && member.tasks().contains(&task) {
+                ErrorCode::NONE
+            } else {
+                ErrorCode::STALE_MEMBER_EPOCH
+            };
+            require(
+                "a commit with an old epoch",
+                member.commit(coordinator, topic, first_epoch).await?,
+                expected,
+            )?;
         }
     }
     members[2].leave(coordinator).await?;
     settle(cluster, coordinator, &mut members[..2], 2).await?;
 
-    let topics = vec![CreatePartitionsTopic { name: SOURCE.to_owned(), count: 3, assignments: None }];
-    let grown = cluster.call(cluster.entry, CreatePartitionsRequest { topics, timeout_ms: 10_000, validate_only: false }).await?;
+    let topics =
+        vec![CreatePartitionsTopic { name: SOURCE.to_owned(), count: 3, assignments: None }];
+    let grown = cluster
+        .call(
+            cluster.entry,
+            CreatePartitionsRequest { topics, timeout_ms: 10_000, validate_only: false },
+        )
+        .await?;
     grown.results.iter().try_for_each(|it| require_ok("CreatePartitions", it.error_code))?;
-    let is_reported =
-        async || require("the statuses", members[0].heartbeat(coordinator, true).await?, vec![INCORRECTLY_PARTITIONED_TOPICS]);
+    let is_reported = async || {
+        require(
+            "the statuses",
+            members[0].heartbeat(coordinator, true).await?,
+            vec![INCORRECTLY_PARTITIONED_TOPICS],
+        )
+    };
     cluster.eventually(is_reported).await?;
 
     for member in &mut members[..2] {
         member.leave(coordinator).await?;
     }
-    let deleted = cluster.call(coordinator, DeleteGroupsRequest { groups_names: vec![GROUP.to_owned()] }).await?;
+    let deleted = cluster
+        .call(coordinator, DeleteGroupsRequest { groups_names: vec![GROUP.to_owned()] })
+        .await?;
     deleted.results.iter().try_for_each(|it| require_ok("DeleteGroups", it.error_code))?;
     for topic in [SOURCE, REPARTITION, CHANGELOG] {
         cluster.delete_topic(topic).await?;
@@ -66,27 +101,55 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
 
 /// Subtopology 0 writes to the repartition topic, which the stateful subtopology 1 reads.
 fn topology(cluster: &Cluster) -> Topology {
-    let internal =
-        |name: &str| vec![TopicInfo { name: name.to_owned(), replication_factor: cluster.plan.replication, ..Default::default() }];
-    let (source_topics, repartition_sink_topics) = (vec![SOURCE.to_owned()], vec![REPARTITION.to_owned()]);
-    let (repartition_source_topics, state_changelog_topics) = (internal(REPARTITION), internal(CHANGELOG));
+    let internal = |name: &str| {
+        vec![TopicInfo {
+            name: name.to_owned(),
+            replication_factor: cluster.plan.replication,
+            ..Default::default()
+        }]
+    };
+    let (source_topics, repartition_sink_topics) =
+        (vec![SOURCE.to_owned()], vec![REPARTITION.to_owned()]);
+    let (repartition_source_topics, state_changelog_topics) =
+        (internal(REPARTITION), internal(CHANGELOG));
     let subtopologies = vec![
-        Subtopology { subtopology_id: "0".to_owned(), source_topics, repartition_sink_topics, ..Default::default() },
-        Subtopology { subtopology_id: "1".to_owned(), repartition_source_topics, state_changelog_topics, ..Default::default() },
+        Subtopology {
+            subtopology_id: "0".to_owned(),
+            source_topics,
+            repartition_sink_topics,
+            ..Default::default()
+        },
+        Subtopology {
+            subtopology_id: "1".to_owned(),
+            repartition_source_topics,
+            state_changelog_topics,
+            ..Default::default()
+        },
     ];
     Topology { epoch: 0, subtopologies }
 }
 
-/// Sends heartbeats until the four active tasks are spread evenly, with so many standby tasks, and all members are in one epoch.
-async fn settle(cluster: &Cluster, coordinator: u32, members: &mut [StreamsMember], standbys: usize) -> Outcome {
+/// Sends heartbeats until the four active tasks are spread evenly, with so many standby tasks, and
+/// all members are in one epoch.
+async fn settle(
+    cluster: &Cluster,
+    coordinator: u32,
+    members: &mut [StreamsMember],
+    standbys: usize,
+) -> Outcome {
     let is_settled = async || {
         let mut statuses = Vec::new();
         for member in members.iter_mut() {
             statuses.extend(member.heartbeat(coordinator, true).await?);
         }
-        let count = |member: &StreamsMember, is_active| member.tasks().iter().filter(|task| task.is_active == is_active).count();
-        let total = |is_active| members.iter().map(|member| count(member, is_active)).sum::<usize>();
-        let is_even = members.iter().all(|it| count(it, true) >= 4 / members.len() && it.epoch() == members[0].epoch());
+        let count = |member: &StreamsMember, is_active| {
+            member.tasks().iter().filter(|task| task.is_active == is_active).count()
+        };
+        let total =
+            |is_active| members.iter().map(|member| count(member, is_active)).sum::<usize>();
+        let is_even = members
+            .iter()
+            .all(|it| count(it, true) >= 4 / members.len() && it.epoch() == members[0].epoch());
         require(
             "the statuses, active tasks, standby tasks and balance",
             (statuses, total(true), total(false), is_even),

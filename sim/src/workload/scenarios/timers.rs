@@ -16,7 +16,15 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
     let mut times = Vec::new();
     for _ in 0..FETCHES {
         let since = cluster.now();
-        cluster.fetch(leader, FetchRequest { max_wait_ms: WAIT_MS.into(), ..Script::fetch_request(PARTITION, Offset::ZERO) }).await?;
+        cluster
+            .fetch(
+                leader,
+                FetchRequest {
+                    max_wait_ms: WAIT_MS.into(),
+                    ..Script::fetch_request(PARTITION, Offset::ZERO)
+                },
+            )
+            .await?;
         times.push(cluster.now().since(since));
     }
     times.sort_unstable();

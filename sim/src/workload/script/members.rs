@@ -5,12 +5,18 @@ use bytes::Bytes;
 use klamm_protocol::collections::SharedSort as _;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{PartitionIndex, ProducerEpoch, ProducerId, Sequence, Uuid};
-use klamm_protocol::wire::api::add_partitions_to_txn::{AddPartitionsToTxnRequest, AddPartitionsToTxnTopic};
-use klamm_protocol::wire::api::consumer_group_heartbeat::{ConsumerGroupHeartbeatRequest, TopicPartitions};
+use klamm_protocol::wire::api::add_partitions_to_txn::{
+    AddPartitionsToTxnRequest, AddPartitionsToTxnTopic,
+};
+use klamm_protocol::wire::api::consumer_group_heartbeat::{
+    ConsumerGroupHeartbeatRequest, TopicPartitions,
+};
 use klamm_protocol::wire::api::end_txn::EndTxnRequest;
 use klamm_protocol::wire::api::heartbeat::HeartbeatRequest;
 use klamm_protocol::wire::api::init_producer_id::InitProducerIdRequest;
-use klamm_protocol::wire::api::join_group::{JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse};
+use klamm_protocol::wire::api::join_group::{
+    JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse,
+};
 use klamm_protocol::wire::api::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment};
 use klamm_protocol::wire::record::Identity;
 use std::time::Duration;
@@ -19,7 +25,8 @@ fn millis(duration: Duration) -> i32 {
     i32::try_from(duration.as_millis()).expect("a few seconds")
 }
 
-/// A member of a classic group. Its protocol type is not `consumer`, so that its metadata may be any bytes.
+/// A member of a classic group. Its protocol type is not `consumer`, so that its metadata may be
+/// any bytes.
 #[derive(Clone, Debug)]
 pub(crate) struct ClassicMember {
     pub(crate) request: JoinGroupRequest,
@@ -27,9 +34,16 @@ pub(crate) struct ClassicMember {
 }
 
 impl ClassicMember {
-    pub(crate) fn new(group: &str, protocols: &[&'static str], session: Duration, rebalance: Duration) -> Self {
-        let protocol =
-            |name: &&'static str| JoinGroupRequestProtocol { name: (*name).to_owned(), metadata: Bytes::from_static(name.as_bytes()) };
+    pub(crate) fn new(
+        group: &str,
+        protocols: &[&'static str],
+        session: Duration,
+        rebalance: Duration,
+    ) -> Self {
+        let protocol = |name: &&'static str| JoinGroupRequestProtocol {
+            name: (*name).to_owned(),
+            metadata: Bytes::from_static(name.as_bytes()),
+        };
         let request = JoinGroupRequest {
             group_id: group.to_owned(),
             session_timeout_ms: millis(session),
@@ -53,22 +67,35 @@ impl ClassicMember {
             response = script.call(node, self.request.clone()).await?;
         }
         if response.error_code.is_none() {
-            (self.request.member_id, self.generation) = (response.member_id.clone(), response.generation_id);
+            (self.request.member_id, self.generation) =
+                (response.member_id.clone(), response.generation_id);
         }
         Ok(response)
     }
 
     /// The leader assigns each member its own id. Returns this member's assignment.
-    pub(crate) async fn sync(&self, script: &Script, node: u32, joined: &JoinGroupResponse) -> Outcome<Bytes> {
+    pub(crate) async fn sync(
+        &self,
+        script: &Script,
+        node: u32,
+        joined: &JoinGroupResponse,
+    ) -> Outcome<Bytes> {
         require_ok("JoinGroup", joined.error_code)?;
-        let assignment = |id: &String| SyncGroupRequestAssignment { member_id: id.clone(), assignment: id.clone().into() };
+        let assignment = |id: &String| SyncGroupRequestAssignment {
+            member_id: id.clone(),
+            assignment: id.clone().into(),
+        };
         let request = SyncGroupRequest {
             group_id: self.request.group_id.clone(),
             generation_id: self.generation,
             member_id: self.id().to_owned(),
             protocol_type: joined.protocol_type.clone(),
             protocol_name: joined.protocol_name.clone(),
-            assignments: joined.members.iter().map(|member| assignment(&member.member_id)).collect(),
+            assignments: joined
+                .members
+                .iter()
+                .map(|member| assignment(&member.member_id))
+                .collect(),
             ..Default::default()
         };
         let response = script.call(node, request).await?;
@@ -78,7 +105,15 @@ impl ClassicMember {
     pub(crate) async fn heartbeat(&self, script: &Script, node: u32) -> Outcome<ErrorCode> {
         let (group_id, member_id) = (self.request.group_id.clone(), self.id().to_owned());
         Ok(script
-            .call(node, HeartbeatRequest { group_id, generation_id: self.generation, member_id, group_instance_id: None })
+            .call(
+                node,
+                HeartbeatRequest {
+                    group_id,
+                    generation_id: self.generation,
+                    member_id,
+                    group_instance_id: None,
+                },
+            )
             .await?
             .error_code)
     }
@@ -112,15 +147,24 @@ impl ConsumerMember {
             topic_id: topic[0].0,
             partitions: topic.iter().map(|(_, index)| PartitionIndex(*index)).collect(),
         });
-        let response =
-            script.call(node, ConsumerGroupHeartbeatRequest { topic_partitions: Some(owned.collect()), ..self.request.clone() }).await?;
+        let response = script
+            .call(
+                node,
+                ConsumerGroupHeartbeatRequest {
+                    topic_partitions: Some(owned.collect()),
+                    ..self.request.clone()
+                },
+            )
+            .await?;
         if !response.error_code.is_none() {
             return Ok(response.error_code);
         }
         self.request.member_epoch = response.member_epoch;
         if let Some(assignment) = response.assignment {
             let topics = assignment.topic_partitions.iter();
-            self.assigned = topics.flat_map(|topic| topic.partitions.iter().map(|index| (topic.topic_id, index.0))).collect();
+            self.assigned = topics
+                .flat_map(|topic| topic.partitions.iter().map(|index| (topic.topic_id, index.0)))
+                .collect();
             self.assigned.shared_sort();
         }
         if !self.is_stubborn {
@@ -140,34 +184,66 @@ pub(crate) struct Transactor {
 }
 
 impl Transactor {
-    pub(crate) async fn init(script: &Script, node: u32, id: &str, timeout: Duration) -> Outcome<Result<Self, ErrorCode>> {
-        let request =
-            InitProducerIdRequest { transactional_id: Some(id.to_owned()), transaction_timeout_ms: millis(timeout), ..Default::default() };
+    pub(crate) async fn init(
+        script: &Script,
+        node: u32,
+        id: &str,
+        timeout: Duration,
+    ) -> Outcome<Result<Self, ErrorCode>> {
+        let request = InitProducerIdRequest {
+            transactional_id: Some(id.to_owned()),
+            transaction_timeout_ms: millis(timeout),
+            ..Default::default()
+        };
         let response = script.call(node, request).await?;
-        let started = Self { id: id.to_owned(), producer: response.producer_id, epoch: response.producer_epoch, sequence: 0 };
+        let started = Self {
+            id: id.to_owned(),
+            producer: response.producer_id,
+            epoch: response.producer_epoch,
+            sequence: 0,
+        };
         Ok(if response.error_code.is_none() { Ok(started) } else { Err(response.error_code) })
     }
 
-    /// Repeats the request while the previous transaction completes, as clients do. A coordinator that is cut off never completes it.
+    /// Repeats the request while the previous transaction completes, as clients do. A coordinator
+    /// that is cut off never completes it.
     pub(crate) async fn add(&self, script: &Script, node: u32, topic: &str) -> Outcome<ErrorCode> {
         let request = AddPartitionsToTxnRequest {
             v3_and_below_transactional_id: self.id.clone(),
             v3_and_below_producer_id: self.producer,
             v3_and_below_producer_epoch: self.epoch,
-            v3_and_below_topics: vec![AddPartitionsToTxnTopic { name: topic.to_owned(), partitions: vec![PartitionIndex(0)] }],
+            v3_and_below_topics: vec![AddPartitionsToTxnTopic {
+                name: topic.to_owned(),
+                partitions: vec![PartitionIndex(0)],
+            }],
             ..Default::default()
         };
         let deadline = script.now().after(script.timeout);
         loop {
             let topics = script.call(node, request.clone()).await?.results_by_topic_v3_and_below;
-            match topics.iter().flat_map(|topic| &topic.results_by_partition).next().map(|result| result.partition_error_code) {
-                Some(ErrorCode::CONCURRENT_TRANSACTIONS) if script.now() < deadline => script.sleep(Duration::from_millis(20)).await,
-                code => return code.ok_or_else(|| "the AddPartitionsToTxn response is empty".to_owned()),
+            match topics
+                .iter()
+                .flat_map(|topic| &topic.results_by_partition)
+                .next()
+                .map(|result| result.partition_error_code)
+            {
+                Some(ErrorCode::CONCURRENT_TRANSACTIONS) if script.now() < deadline => {
+                    script.sleep(Duration::from_millis(20)).await
+                }
+                code => {
+                    return code
+                        .ok_or_else(|| "the AddPartitionsToTxn response is empty".to_owned());
+                }
             }
         }
     }
 
-    pub(crate) async fn produce(&mut self, script: &Script, leader: u32, topic: &str) -> Outcome<ErrorCode> {
+    pub(crate) async fn produce(
+        &mut self,
+        script: &Script,
+        leader: u32,
+        topic: &str,
+    ) -> Outcome<ErrorCode> {
         let batch = batch(script.wall(), 8).finish_transactional(Identity {
             id: self.producer,
             epoch: self.epoch,
@@ -180,9 +256,18 @@ impl Transactor {
         Ok(code)
     }
 
-    pub(crate) async fn end(&self, script: &Script, node: u32, committed: bool) -> Outcome<ErrorCode> {
-        let request =
-            EndTxnRequest { transactional_id: self.id.clone(), producer_id: self.producer, producer_epoch: self.epoch, committed };
+    pub(crate) async fn end(
+        &self,
+        script: &Script,
+        node: u32,
+        committed: bool,
+    ) -> Outcome<ErrorCode> {
+        let request = EndTxnRequest {
+            transactional_id: self.id.clone(),
+            producer_id: self.producer,
+            producer_epoch: self.epoch,
+            committed,
+        };
         Ok(script.call(node, request).await?.error_code)
     }
 }

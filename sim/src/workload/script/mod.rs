@@ -53,7 +53,8 @@ impl Io {
     }
 }
 
-/// A script's access to the cluster. It has one connection to each listener, for one request at a time.
+/// A script's access to the cluster. It has one connection to each listener, for one request at a
+/// time.
 pub(crate) struct Script {
     io: Rc<RefCell<Io>>,
     book: Book,
@@ -64,7 +65,12 @@ pub(crate) struct Script {
 impl Script {
     /// Another handle with connections of its own, for concurrent requests.
     pub(crate) fn fork(&self) -> Self {
-        Self { io: self.io.clone(), book: self.book.clone(), connections: RefCell::default(), timeout: self.timeout }
+        Self {
+            io: self.io.clone(),
+            book: self.book.clone(),
+            connections: RefCell::default(),
+            timeout: self.timeout,
+        }
     }
 
     pub(crate) fn book(&self) -> &Book {
@@ -83,7 +89,11 @@ impl Script {
         self.wait(self.now().after(duration), |_| None::<()>).await;
     }
 
-    async fn wait<T>(&self, deadline: Instant, mut ready: impl FnMut(&mut Io) -> Option<T>) -> Option<T> {
+    async fn wait<T>(
+        &self,
+        deadline: Instant,
+        mut ready: impl FnMut(&mut Io) -> Option<T>,
+    ) -> Option<T> {
         poll_fn(|_| {
             let io = &mut *self.io.borrow_mut();
             let value = ready(io);
@@ -102,12 +112,21 @@ impl Script {
     }
 
     /// The same with another version of the request.
-    pub(crate) async fn call_with_version<A: Api>(&self, node: u32, version: i16, request: A) -> Outcome<A::Response> {
+    pub(crate) async fn call_with_version<A: Api>(
+        &self,
+        node: u32,
+        version: i16,
+        request: A,
+    ) -> Outcome<A::Response> {
         A::decode(self.exchange((node, PORTS[0]), (version, request.encode().1)).await?)
     }
 
     /// Like `call`, on a node's controller listener.
-    pub(crate) async fn call_controller<A: Api>(&self, node: u32, request: A) -> Outcome<A::Response> {
+    pub(crate) async fn call_controller<A: Api>(
+        &self,
+        node: u32,
+        request: A,
+    ) -> Outcome<A::Response> {
         A::decode(self.exchange((node, PORTS[1]), request.encode()).await?)
     }
 
@@ -119,7 +138,10 @@ impl Script {
     async fn exchange(&self, to: (u32, u16), request: api::Encoded) -> Outcome<Response> {
         let name = request.1.api().name();
         let (conn, call) = self.write(to, request, true).await?;
-        let ended = |io: &mut Io| Some(io.responses.remove(&call)).filter(|it| it.is_some() || !io.connections.contains_key(&conn));
+        let ended = |io: &mut Io| {
+            Some(io.responses.remove(&call))
+                .filter(|it| it.is_some() || !io.connections.contains_key(&conn))
+        };
         match self.wait(self.now().after(self.timeout), ended).await {
             Some(Some(response)) => Ok(response),
             Some(None) => Err(format!("the connection closed during {name} to node {}", to.0)),
@@ -130,11 +152,22 @@ impl Script {
         }
     }
 
-    async fn write(&self, to: (u32, u16), (version, request): api::Encoded, answered: bool) -> Outcome<(ConnId, CallId)> {
+    async fn write(
+        &self,
+        to: (u32, u16),
+        (version, request): api::Encoded,
+        answered: bool,
+    ) -> Outcome<(ConnId, CallId)> {
         let conn = self.connect(to).await?;
         let io = &mut *self.io.borrow_mut();
         let call = CallId(io.next_id());
-        io.out.push_back(FromClient::Send { conn, call, version, request: Box::new(request), answered });
+        io.out.push_back(FromClient::Send {
+            conn,
+            call,
+            version,
+            request: Box::new(request),
+            answered,
+        });
         Ok((conn, call))
     }
 
@@ -147,8 +180,13 @@ impl Script {
         for _ in 0..CONNECT_ATTEMPTS {
             let conn = ConnId(self.io.borrow_mut().next_id());
             self.io.borrow_mut().connections.insert(conn, false);
-            self.io.borrow_mut().out.push_back(FromClient::Connect { conn, to: Address { host: format!("node-{node}"), port } });
-            let is_open = |io: &mut Io| io.connections.get(&conn).map_or(Some(false), |is_open| is_open.then_some(true));
+            self.io.borrow_mut().out.push_back(FromClient::Connect {
+                conn,
+                to: Address { host: format!("node-{node}"), port },
+            });
+            let is_open = |io: &mut Io| {
+                io.connections.get(&conn).map_or(Some(false), |is_open| is_open.then_some(true))
+            };
             if self.wait(deadline, is_open).await == Some(true) {
                 self.connections.borrow_mut().insert((node, port), conn);
                 return Ok(conn);
@@ -180,9 +218,14 @@ pub(crate) struct ScriptActor {
 
 impl ScriptActor {
     /// Each request of the script fails after `timeout`.
-    pub(crate) fn new<F: Future<Output = ()> + 'static>(book: &Book, timeout: Duration, main: impl FnOnce(Script) -> F) -> Self {
+    pub(crate) fn new<F: Future<Output = ()> + 'static>(
+        book: &Book,
+        timeout: Duration,
+        main: impl FnOnce(Script) -> F,
+    ) -> Self {
         let io = Rc::new(RefCell::new(Io { wake_at: Some(Instant::default()), ..Io::default() }));
-        let script = Script { io: io.clone(), book: book.clone(), connections: RefCell::default(), timeout };
+        let script =
+            Script { io: io.clone(), book: book.clone(), connections: RefCell::default(), timeout };
         Self { io, main: Some(Box::pin(main(script))) }
     }
 }
@@ -194,12 +237,15 @@ impl Actor for ScriptActor {
             (io.now, io.wake_at) = (now, None);
             match input {
                 ToClient::Tick => {}
-                ToClient::Connected { conn } => drop(io.connections.entry(conn).and_modify(|is_open| *is_open = true)),
+                ToClient::Connected { conn } => {
+                    drop(io.connections.entry(conn).and_modify(|is_open| *is_open = true))
+                }
                 ToClient::Closed { conn } => drop(io.connections.remove(&conn)),
                 ToClient::Answer { call, response } => drop(io.responses.insert(call, *response)),
             }
         }
-        self.main.take_if(|main| main.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready());
+        self.main
+            .take_if(|main| main.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready());
     }
 
     fn poll(&mut self) -> Option<FromClient> {
@@ -211,8 +257,12 @@ impl Actor for ScriptActor {
     }
 }
 
-/// Runs two futures of a script concurrently. Every event polls the whole script, so no waker is involved.
-pub(crate) async fn both<A, B>(one: impl Future<Output = Outcome<A>>, other: impl Future<Output = Outcome<B>>) -> Outcome<(A, B)> {
+/// Runs two futures of a script concurrently. Every event polls the whole script, so no waker is
+/// involved.
+pub(crate) async fn both<A, B>(
+    one: impl Future<Output = Outcome<A>>,
+    other: impl Future<Output = Outcome<B>>,
+) -> Outcome<(A, B)> {
     let (mut one, mut other, mut results) = (Box::pin(one), Box::pin(other), (None, None));
     poll_fn(|cx| {
         if results.0.is_none()

@@ -3,9 +3,15 @@
 use super::{Outcome, Script, require_ok};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{Offset, PartitionIndex, Uuid};
-use klamm_protocol::wire::api::describe_share_group_offsets::{DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup};
-use klamm_protocol::wire::api::share_acknowledge::{AcknowledgePartition, AcknowledgeTopic, ShareAcknowledgeRequest};
-use klamm_protocol::wire::api::share_fetch::{AcknowledgementBatch, FetchPartition, FetchTopic, PartitionData, ShareFetchRequest};
+use klamm_protocol::wire::api::describe_share_group_offsets::{
+    DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup,
+};
+use klamm_protocol::wire::api::share_acknowledge::{
+    AcknowledgePartition, AcknowledgeTopic, ShareAcknowledgeRequest,
+};
+use klamm_protocol::wire::api::share_fetch::{
+    AcknowledgementBatch, FetchPartition, FetchTopic, PartitionData, ShareFetchRequest,
+};
 use klamm_protocol::wire::api::share_group_heartbeat::ShareGroupHeartbeatRequest;
 use klamm_protocol::wire::batch::Batch;
 
@@ -33,8 +39,22 @@ pub(crate) struct ShareMember {
 }
 
 impl ShareMember {
-    pub(crate) fn new(script: Script, group: &'static str, id: String, (topic, topic_id): (&'static str, Uuid)) -> Self {
-        Self { script, group, id, topic, topic_id, partition: PartitionIndex(0), member_epoch: 0, session: None }
+    pub(crate) fn new(
+        script: Script,
+        group: &'static str,
+        id: String,
+        (topic, topic_id): (&'static str, Uuid),
+    ) -> Self {
+        Self {
+            script,
+            group,
+            id,
+            topic,
+            topic_id,
+            partition: PartitionIndex(0),
+            member_epoch: 0,
+            session: None,
+        }
     }
 
     pub(crate) fn of_partition(self, index: i32) -> Self {
@@ -65,9 +85,16 @@ impl ShareMember {
         self.session.is_some_and(|(own, _)| own == node)
     }
 
-    /// Acquires up to `records`. Unless `is_strict`, the last batch is acquired whole. The inner error is the broker's.
-    pub(crate) async fn fetch(&mut self, node: u32, records: i32, is_strict: bool) -> Outcome<Outcome<Vec<Delivery>>> {
-        let epoch = self.session.take().filter(|(own, _)| *own == node).map_or(0, |(_, epoch)| epoch);
+    /// Acquires up to `records`. Unless `is_strict`, the last batch is acquired whole. The inner
+    /// error is the broker's.
+    pub(crate) async fn fetch(
+        &mut self,
+        node: u32,
+        records: i32,
+        is_strict: bool,
+    ) -> Outcome<Outcome<Vec<Delivery>>> {
+        let epoch =
+            self.session.take().filter(|(own, _)| *own == node).map_or(0, |(_, epoch)| epoch);
         let request = ShareFetchRequest {
             group_id: Some(self.group.to_owned()),
             member_id: Some(self.id.clone()),
@@ -77,38 +104,71 @@ impl ShareMember {
             share_acquire_mode: is_strict.into(),
             topics: vec![FetchTopic {
                 topic_id: self.topic_id,
-                partitions: vec![FetchPartition { partition_index: self.partition, ..Default::default() }],
+                partitions: vec![FetchPartition {
+                    partition_index: self.partition,
+                    ..Default::default()
+                }],
             }],
             ..Default::default()
         };
         let response = self.script.call(node, request).await?;
         self.session = response.error_code.is_none().then_some((node, epoch + 1));
-        let data = response.responses.into_iter().flat_map(|topic| topic.partitions).next().unwrap_or_default();
-        Ok(require_ok("ShareFetch", response.error_code).and(require_ok("ShareFetch", data.error_code)).map(|()| self.deliveries(&data)))
+        let data = response
+            .responses
+            .into_iter()
+            .flat_map(|topic| topic.partitions)
+            .next()
+            .unwrap_or_default();
+        Ok(require_ok("ShareFetch", response.error_code)
+            .and(require_ok("ShareFetch", data.error_code))
+            .map(|()| self.deliveries(&data)))
     }
 
     fn deliveries(&self, data: &PartitionData) -> Vec<Delivery> {
         let ranges = data.acquired_records.iter();
-        let acquired: Vec<Delivery> =
-            ranges.flat_map(|it| (it.first_offset.0..=it.last_offset.0).map(|offset| (offset, it.delivery_count))).collect();
-        let batches = Batch::readable(&data.records.as_ref().and_then(|records| records.bytes()).unwrap_or_default()).0;
-        let sent = batches.first().zip(batches.last()).map(|(first, last)| first.header().base_offset.0..last.header().next_offset().0);
-        if let Some((offset, _)) = acquired.iter().find(|(offset, _)| sent.as_ref().is_none_or(|sent| !sent.contains(offset))) {
-            let what = format!("share group {}: offset {offset} of {} was acquired, but not sent", self.group, self.topic);
+        let acquired: Vec<Delivery> = ranges
+            .flat_map(|it| {
+                (it.first_offset.0..=it.last_offset.0).map(|offset| (offset, it.delivery_count))
+            })
+            .collect();
+        let batches = Batch::readable(
+            &data.records.as_ref().and_then(|records| records.bytes()).unwrap_or_default(),
+        )
+        .0;
+        let sent = batches
+            .first()
+            .zip(batches.last())
+            .map(|(first, last)| first.header().base_offset.0..last.header().next_offset().0);
+        if let Some((offset, _)) = acquired
+            .iter()
+            .find(|(offset, _)| sent.as_ref().is_none_or(|sent| !sent.contains(offset)))
+        {
+            let what = format!(
+                "share group {}: offset {offset} of {} was acquired, but not sent",
+                self.group, self.topic
+            );
             self.script.book().borrow_mut().violations.push(what);
         }
         acquired
     }
 
-    /// Sends acknowledgements, in the order of their offsets. Returns the error of the request, or else that of the partition.
-    pub(crate) async fn acknowledge(&mut self, acks: &[(i64, Ack)], closes: bool) -> Outcome<ErrorCode> {
+    /// Sends acknowledgements, in the order of their offsets. Returns the error of the request, or
+    /// else that of the partition.
+    pub(crate) async fn acknowledge(
+        &mut self,
+        acks: &[(i64, Ack)],
+        closes: bool,
+    ) -> Outcome<ErrorCode> {
         let (node, epoch) = self.session.take().ok_or("there is no share session")?;
         let batch = |&(offset, ack): &(i64, Ack)| AcknowledgementBatch {
             first_offset: Offset(offset),
             last_offset: Offset(offset),
             acknowledge_types: vec![ack as i8],
         };
-        let partition = AcknowledgePartition { partition_index: self.partition, acknowledgement_batches: acks.iter().map(batch).collect() };
+        let partition = AcknowledgePartition {
+            partition_index: self.partition,
+            acknowledgement_batches: acks.iter().map(batch).collect(),
+        };
         let request = ShareAcknowledgeRequest {
             group_id: Some(self.group.to_owned()),
             member_id: Some(self.id.clone()),
@@ -122,16 +182,35 @@ impl ShareMember {
         }
         self.session = (!closes).then_some((node, epoch + 1));
         let mut partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
-        partitions.next().map(|it| it.error_code).ok_or_else(|| "the ShareAcknowledge response is empty".to_owned())
+        partitions
+            .next()
+            .map(|it| it.error_code)
+            .ok_or_else(|| "the ShareAcknowledge response is empty".to_owned())
     }
 
     /// The start offset and the lag.
     pub(crate) async fn progress(&self, coordinator: u32) -> Outcome<(i64, i64)> {
-        let groups = vec![DescribeShareGroupOffsetsRequestGroup { group_id: self.group.to_owned(), topics: None }];
-        let group = self.script.call(coordinator, DescribeShareGroupOffsetsRequest { groups }).await?.groups.pop().unwrap_or_default();
+        let groups = vec![DescribeShareGroupOffsetsRequestGroup {
+            group_id: self.group.to_owned(),
+            topics: None,
+        }];
+        let group = self
+            .script
+            .call(coordinator, DescribeShareGroupOffsetsRequest { groups })
+            .await?
+            .groups
+            .pop()
+            .unwrap_or_default();
         require_ok("DescribeShareGroupOffsets", group.error_code)?;
-        let mut partitions = group.topics.into_iter().filter(|it| it.topic_id == self.topic_id).flat_map(|it| it.partitions);
-        let own = partitions.find(|it| it.partition_index == self.partition).ok_or("DescribeShareGroupOffsets lacks the partition")?;
-        require_ok("DescribeShareGroupOffsets", own.error_code).map(|()| (own.start_offset.0, own.lag))
+        let mut partitions = group
+            .topics
+            .into_iter()
+            .filter(|it| it.topic_id == self.topic_id)
+            .flat_map(|it| it.partitions);
+        let own = partitions
+            .find(|it| it.partition_index == self.partition)
+            .ok_or("DescribeShareGroupOffsets lacks the partition")?;
+        require_ok("DescribeShareGroupOffsets", own.error_code)
+            .map(|()| (own.start_offset.0, own.lag))
     }
 }

@@ -1,19 +1,32 @@
-//! Single requests that several scripts need. Each names one partition, and fails on an error code unless it returns it.
+//! Single requests that several scripts need. Each names one partition, and fails on an error code
+//! unless it returns it.
 
 use super::{Outcome, Script};
 use bytes::Bytes;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{LeaderEpoch, Offset, PartitionIndex};
 use klamm_protocol::time::Timestamp;
-use klamm_protocol::wire::api::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
+use klamm_protocol::wire::api::describe_configs::{
+    DescribeConfigsRequest, DescribeConfigsResource,
+};
 use klamm_protocol::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
 use klamm_protocol::wire::api::find_coordinator::FindCoordinatorRequest;
-use klamm_protocol::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
-use klamm_protocol::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
-use klamm_protocol::wire::api::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponseTopic};
-use klamm_protocol::wire::api::offset_commit::{OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic};
+use klamm_protocol::wire::api::incremental_alter_configs::{
+    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
+};
+use klamm_protocol::wire::api::list_offsets::{
+    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
+};
+use klamm_protocol::wire::api::metadata::{
+    MetadataRequest, MetadataRequestTopic, MetadataResponseTopic,
+};
+use klamm_protocol::wire::api::offset_commit::{
+    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
 use klamm_protocol::wire::api::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestTopic};
-use klamm_protocol::wire::api::produce::{PartitionProduceData, PartitionProduceResponse, ProduceRequest, TopicProduceData};
+use klamm_protocol::wire::api::produce::{
+    PartitionProduceData, PartitionProduceResponse, ProduceRequest, TopicProduceData,
+};
 use klamm_protocol::wire::batch::Batch;
 use klamm_protocol::wire::batch::Compression;
 use klamm_protocol::wire::record::{BatchBuilder, Payload};
@@ -25,7 +38,11 @@ const GROUP_RESOURCE: i8 = 32;
 type Partition<'a> = (&'a str, i32);
 
 pub(crate) fn require<T: PartialEq + Debug>(what: &str, actual: T, expected: T) -> Outcome {
-    if actual == expected { Ok(()) } else { Err(format!("{what}: got {actual:?}, expected {expected:?}")) }
+    if actual == expected {
+        Ok(())
+    } else {
+        Err(format!("{what}: got {actual:?}, expected {expected:?}"))
+    }
 }
 
 pub(crate) fn require_ok(what: &str, code: ErrorCode) -> Outcome {
@@ -35,13 +52,28 @@ pub(crate) fn require_ok(what: &str, code: ErrorCode) -> Outcome {
 /// One record with the key `k` and a value of `bytes`.
 pub(crate) fn batch(time: Timestamp, bytes: usize) -> BatchBuilder {
     let mut builder = BatchBuilder::new(Compression::None, None);
-    builder.push(time, &Payload { key: Some(Bytes::from_static(b"k")), value: Some(vec![b'v'; bytes].into()), headers: Vec::new() });
+    builder.push(
+        time,
+        &Payload {
+            key: Some(Bytes::from_static(b"k")),
+            value: Some(vec![b'v'; bytes].into()),
+            headers: Vec::new(),
+        },
+    );
     builder
 }
 
-pub(crate) fn produce_request((topic, index): Partition<'_>, acks: i16, batch: &Batch) -> ProduceRequest {
-    let partition_data = vec![PartitionProduceData { index: PartitionIndex(index), records: Some(batch.pieces().cloned().collect()) }];
-    let topic_data = vec![TopicProduceData { name: topic.to_owned(), partition_data, ..Default::default() }];
+pub(crate) fn produce_request(
+    (topic, index): Partition<'_>,
+    acks: i16,
+    batch: &Batch,
+) -> ProduceRequest {
+    let partition_data = vec![PartitionProduceData {
+        index: PartitionIndex(index),
+        records: Some(batch.pieces().cloned().collect()),
+    }];
+    let topic_data =
+        vec![TopicProduceData { name: topic.to_owned(), partition_data, ..Default::default() }];
     ProduceRequest { transactional_id: None, acks, timeout_ms: 4_000, topic_data }
 }
 
@@ -50,97 +82,229 @@ fn first<T>(api: &str, mut items: impl Iterator<Item = T>) -> Outcome<T> {
 }
 
 impl Script {
-    pub(crate) async fn describe_topic(&self, node: u32, topic: &str) -> Outcome<MetadataResponseTopic> {
-        let topics = Some(vec![MetadataRequestTopic { name: Some(topic.to_owned()), ..Default::default() }]);
-        let response = self.call(node, MetadataRequest { topics, allow_auto_topic_creation: false, ..Default::default() }).await?;
+    pub(crate) async fn describe_topic(
+        &self,
+        node: u32,
+        topic: &str,
+    ) -> Outcome<MetadataResponseTopic> {
+        let topics =
+            Some(vec![MetadataRequestTopic { name: Some(topic.to_owned()), ..Default::default() }]);
+        let response = self
+            .call(
+                node,
+                MetadataRequest { topics, allow_auto_topic_creation: false, ..Default::default() },
+            )
+            .await?;
         first("Metadata", response.topics.into_iter())
     }
 
     /// The leader that `node` knows.
-    pub(crate) async fn leader(&self, node: u32, (topic, index): Partition<'_>) -> Outcome<(u32, LeaderEpoch)> {
+    pub(crate) async fn leader(
+        &self,
+        node: u32,
+        (topic, index): Partition<'_>,
+    ) -> Outcome<(u32, LeaderEpoch)> {
         let described = self.describe_topic(node, topic).await?;
         require_ok("Metadata", described.error_code)?;
-        let partition = first("Metadata", described.partitions.into_iter().filter(|it| it.partition_index.0 == index))?;
+        let partition = first(
+            "Metadata",
+            described.partitions.into_iter().filter(|it| it.partition_index.0 == index),
+        )?;
         require_ok("Metadata", partition.error_code)?;
         Ok((partition.leader_id.0.cast_unsigned(), partition.leader_epoch))
     }
 
     /// `key_type` is 0 for a group and 1 for a transactional id.
     pub(crate) async fn coordinator(&self, node: u32, key_type: i8, key: &str) -> Outcome<u32> {
-        let found = self.call(node, FindCoordinatorRequest { key: key.to_owned(), key_type, ..Default::default() }).await?;
+        let found = self
+            .call(
+                node,
+                FindCoordinatorRequest { key: key.to_owned(), key_type, ..Default::default() },
+            )
+            .await?;
         require_ok("FindCoordinator", found.error_code).map(|()| found.node_id.0.cast_unsigned())
     }
 
-    pub(crate) async fn try_produce(&self, node: u32, request: ProduceRequest) -> Outcome<PartitionProduceResponse> {
-        first("Produce", self.call(node, request).await?.responses.into_iter().flat_map(|topic| topic.partition_responses))
+    pub(crate) async fn try_produce(
+        &self,
+        node: u32,
+        request: ProduceRequest,
+    ) -> Outcome<PartitionProduceResponse> {
+        first(
+            "Produce",
+            self.call(node, request)
+                .await?
+                .responses
+                .into_iter()
+                .flat_map(|topic| topic.partition_responses),
+        )
     }
 
-    pub(crate) async fn produce(&self, node: u32, partition: Partition<'_>, acks: i16, batch: &Batch) -> Outcome<Offset> {
+    pub(crate) async fn produce(
+        &self,
+        node: u32,
+        partition: Partition<'_>,
+        acks: i16,
+        batch: &Batch,
+    ) -> Outcome<Offset> {
         let response = self.try_produce(node, produce_request(partition, acks, batch)).await?;
         require_ok("Produce", response.error_code).map(|()| response.base_offset)
     }
 
     /// A fetch without a session that returns at once.
-    pub(crate) fn fetch_request((topic, index): Partition<'_>, fetch_offset: Offset) -> FetchRequest {
-        let partition =
-            FetchPartition { partition: PartitionIndex(index), fetch_offset, partition_max_bytes: 1 << 20, ..Default::default() };
-        let topics = vec![FetchTopic { topic: topic.to_owned(), partitions: vec![partition], ..Default::default() }];
+    pub(crate) fn fetch_request(
+        (topic, index): Partition<'_>,
+        fetch_offset: Offset,
+    ) -> FetchRequest {
+        let partition = FetchPartition {
+            partition: PartitionIndex(index),
+            fetch_offset,
+            partition_max_bytes: 1 << 20,
+            ..Default::default()
+        };
+        let topics = vec![FetchTopic {
+            topic: topic.to_owned(),
+            partitions: vec![partition],
+            ..Default::default()
+        }];
         FetchRequest { min_bytes: 1, max_bytes: 1 << 20, topics, ..Default::default() }
     }
 
     /// The first partition of the response, and its batches.
-    pub(crate) async fn fetch(&self, node: u32, request: FetchRequest) -> Outcome<(PartitionData, Vec<Batch>)> {
+    pub(crate) async fn fetch(
+        &self,
+        node: u32,
+        request: FetchRequest,
+    ) -> Outcome<(PartitionData, Vec<Batch>)> {
         let response = self.call(node, request).await?;
         require_ok("Fetch", response.error_code)?;
-        let data = first("Fetch", response.responses.into_iter().flat_map(|topic| topic.partitions))?;
+        let data =
+            first("Fetch", response.responses.into_iter().flat_map(|topic| topic.partitions))?;
         let bytes = data.records.as_ref().and_then(|records| records.bytes()).unwrap_or_default();
         Ok((data, Batch::readable(&bytes).0))
     }
 
     /// With the time -1, the high watermark; with -2, the log start offset.
-    pub(crate) async fn list_offset(&self, node: u32, (topic, index): Partition<'_>, time: i64) -> Outcome<Offset> {
-        let partitions =
-            vec![ListOffsetsPartition { partition_index: PartitionIndex(index), timestamp: Timestamp(time), ..Default::default() }];
+    pub(crate) async fn list_offset(
+        &self,
+        node: u32,
+        (topic, index): Partition<'_>,
+        time: i64,
+    ) -> Outcome<Offset> {
+        let partitions = vec![ListOffsetsPartition {
+            partition_index: PartitionIndex(index),
+            timestamp: Timestamp(time),
+            ..Default::default()
+        }];
         let topics = vec![ListOffsetsTopic { name: topic.to_owned(), partitions }];
-        let request = ListOffsetsRequest { replica_id: klamm_protocol::id::BrokerId(-1), topics, ..Default::default() };
-        let listed = first("ListOffsets", self.call(node, request).await?.topics.into_iter().flat_map(|topic| topic.partitions))?;
+        let request = ListOffsetsRequest {
+            replica_id: klamm_protocol::id::BrokerId(-1),
+            topics,
+            ..Default::default()
+        };
+        let listed = first(
+            "ListOffsets",
+            self.call(node, request).await?.topics.into_iter().flat_map(|topic| topic.partitions),
+        )?;
         require_ok("ListOffsets", listed.error_code).map(|()| listed.offset)
     }
 
-    /// Commits an offset of partition 0. The empty member id with generation -1 is a client outside the group.
-    pub(crate) async fn commit(&self, node: u32, group: &str, member: (&str, i32), topic: &str, offset: i64) -> Outcome<ErrorCode> {
+    /// Commits an offset of partition 0. The empty member id with generation -1 is a client outside
+    /// the group.
+    pub(crate) async fn commit(
+        &self,
+        node: u32,
+        group: &str,
+        member: (&str, i32),
+        topic: &str,
+        offset: i64,
+    ) -> Outcome<ErrorCode> {
         let request = commit_request(group, member, topic, offset);
-        Ok(first("OffsetCommit", self.call(node, request).await?.topics.into_iter().flat_map(|topic| topic.partitions))?.error_code)
+        Ok(first(
+            "OffsetCommit",
+            self.call(node, request).await?.topics.into_iter().flat_map(|topic| topic.partitions),
+        )?
+        .error_code)
     }
 
     /// The stable committed offset of partition 0, or the error.
-    pub(crate) async fn committed(&self, node: u32, group: &str, topic: &str) -> Outcome<Result<i64, ErrorCode>> {
-        let topics = Some(vec![OffsetFetchRequestTopic { name: topic.to_owned(), partition_indexes: vec![PartitionIndex(0)] }]);
-        let request = OffsetFetchRequest { group_id: group.to_owned(), topics, require_stable: true, ..Default::default() };
+    pub(crate) async fn committed(
+        &self,
+        node: u32,
+        group: &str,
+        topic: &str,
+    ) -> Outcome<Result<i64, ErrorCode>> {
+        let topics = Some(vec![OffsetFetchRequestTopic {
+            name: topic.to_owned(),
+            partition_indexes: vec![PartitionIndex(0)],
+        }]);
+        let request = OffsetFetchRequest {
+            group_id: group.to_owned(),
+            topics,
+            require_stable: true,
+            ..Default::default()
+        };
         let response = self.call(node, request).await?;
         require_ok("OffsetFetch", response.error_code)?;
-        let found = first("OffsetFetch", response.topics.into_iter().flat_map(|topic| topic.partitions))?;
-        Ok(if found.error_code.is_none() { Ok(found.committed_offset.0) } else { Err(found.error_code) })
+        let found =
+            first("OffsetFetch", response.topics.into_iter().flat_map(|topic| topic.partitions))?;
+        Ok(if found.error_code.is_none() {
+            Ok(found.committed_offset.0)
+        } else {
+            Err(found.error_code)
+        })
     }
 
     /// Fails until `node` has these configs of a group, and sets them if it does not.
-    pub(crate) async fn require_group_configs(&self, node: u32, group: &str, configs: &[(&str, &str)]) -> Outcome {
+    pub(crate) async fn require_group_configs(
+        &self,
+        node: u32,
+        group: &str,
+        configs: &[(&str, &str)],
+    ) -> Outcome {
         let (resource_type, resource_name) = (GROUP_RESOURCE, group.to_owned());
-        let resources = vec![DescribeConfigsResource { resource_type, resource_name: resource_name.clone(), configuration_keys: None }];
-        let results = self.call(node, DescribeConfigsRequest { resources, ..Default::default() }).await?.results;
+        let resources = vec![DescribeConfigsResource {
+            resource_type,
+            resource_name: resource_name.clone(),
+            configuration_keys: None,
+        }];
+        let results = self
+            .call(node, DescribeConfigsRequest { resources, ..Default::default() })
+            .await?
+            .results;
         let known = || results.iter().flat_map(|it| &it.configs);
-        let is_set = configs.iter().all(|&(name, value)| known().any(|it| it.name == name && it.value.as_deref() == Some(value)));
+        let is_set = configs.iter().all(|&(name, value)| {
+            known().any(|it| it.name == name && it.value.as_deref() == Some(value))
+        });
         if !is_set {
-            let config =
-                |&(name, value): &(&str, &str)| AlterableConfig { name: name.into(), config_operation: 0, value: Some(value.into()) };
-            let resources = vec![AlterConfigsResource { resource_type, resource_name, configs: configs.iter().map(config).collect() }];
-            let response = self.call(node, IncrementalAlterConfigsRequest { resources, validate_only: false }).await?;
-            response.responses.iter().try_for_each(|it| require_ok("IncrementalAlterConfigs", it.error_code))?;
+            let config = |&(name, value): &(&str, &str)| AlterableConfig {
+                name: name.into(),
+                config_operation: 0,
+                value: Some(value.into()),
+            };
+            let resources = vec![AlterConfigsResource {
+                resource_type,
+                resource_name,
+                configs: configs.iter().map(config).collect(),
+            }];
+            let response = self
+                .call(node, IncrementalAlterConfigsRequest { resources, validate_only: false })
+                .await?;
+            response
+                .responses
+                .iter()
+                .try_for_each(|it| require_ok("IncrementalAlterConfigs", it.error_code))?;
         }
         require("the group's configs are set", is_set, true)
     }
 
-    pub(crate) async fn configure_topic(&self, node: u32, topic: &str, key: &str, value: String) -> Outcome {
+    pub(crate) async fn configure_topic(
+        &self,
+        node: u32,
+        topic: &str,
+        key: &str,
+        value: String,
+    ) -> Outcome {
         self.configure(node, (2, topic), key, value).await
     }
 
@@ -149,22 +313,47 @@ impl Script {
         self.configure(node, (4, ""), key, value).await
     }
 
-    async fn configure(&self, node: u32, (resource_type, name): (i8, &str), key: &str, value: String) -> Outcome {
-        let configs = vec![AlterableConfig { name: key.to_owned(), config_operation: 0, value: Some(value) }];
-        let resources = vec![AlterConfigsResource { resource_type, resource_name: name.to_owned(), configs }];
-        let response = self.call(node, IncrementalAlterConfigsRequest { resources, validate_only: false }).await?;
-        require_ok("IncrementalAlterConfigs", first("IncrementalAlterConfigs", response.responses.into_iter())?.error_code)
+    async fn configure(
+        &self,
+        node: u32,
+        (resource_type, name): (i8, &str),
+        key: &str,
+        value: String,
+    ) -> Outcome {
+        let configs =
+            vec![AlterableConfig { name: key.to_owned(), config_operation: 0, value: Some(value) }];
+        let resources =
+            vec![AlterConfigsResource { resource_type, resource_name: name.to_owned(), configs }];
+        let response = self
+            .call(node, IncrementalAlterConfigsRequest { resources, validate_only: false })
+            .await?;
+        require_ok(
+            "IncrementalAlterConfigs",
+            first("IncrementalAlterConfigs", response.responses.into_iter())?.error_code,
+        )
     }
 }
 
 /// A commit of partition 0, by a member with its generation or epoch.
-pub(crate) fn commit_request(group: &str, member: (&str, i32), topic: &str, offset: i64) -> OffsetCommitRequest {
-    let partitions = vec![OffsetCommitRequestPartition { committed_offset: Offset(offset), ..Default::default() }];
+pub(crate) fn commit_request(
+    group: &str,
+    member: (&str, i32),
+    topic: &str,
+    offset: i64,
+) -> OffsetCommitRequest {
+    let partitions = vec![OffsetCommitRequestPartition {
+        committed_offset: Offset(offset),
+        ..Default::default()
+    }];
     OffsetCommitRequest {
         group_id: group.to_owned(),
         member_id: member.0.to_owned(),
         generation_id_or_member_epoch: member.1,
-        topics: vec![OffsetCommitRequestTopic { name: topic.to_owned(), partitions, ..Default::default() }],
+        topics: vec![OffsetCommitRequestTopic {
+            name: topic.to_owned(),
+            partitions,
+            ..Default::default()
+        }],
         ..Default::default()
     }
 }

@@ -8,7 +8,8 @@ use klamm_spec::{Endpoint, LocalFuture, Transport};
 use std::cell::RefCell;
 use std::time::Duration;
 
-/// Connections are replaced at this age, so that no request meets one that a broker is closing as idle.
+/// Connections are replaced at this age, so that no request meets one that a broker is closing as
+/// idle.
 const AGE_MAX: Duration = Duration::from_secs(8);
 
 pub(crate) struct ScriptTransport {
@@ -42,16 +43,31 @@ impl Transport for ScriptTransport {
         Box::pin(self.script.sleep(duration))
     }
 
-    fn call(&self, to: Option<Endpoint>, version: i16, request: Request) -> LocalFuture<'_, Result<Response, String>> {
+    fn call(
+        &self,
+        to: Option<Endpoint>,
+        version: i16,
+        request: Request,
+    ) -> LocalFuture<'_, Result<Response, String>> {
         Box::pin(async move {
             // A relocated node advertises `node-1.2`.
-            let node = |(host, _): Endpoint| host.split(['-', '.']).find_map(|it| it.parse().ok()).ok_or(format!("unknown host {host}"));
+            let node = |(host, _): Endpoint| {
+                host.split(['-', '.'])
+                    .find_map(|it| it.parse().ok())
+                    .ok_or(format!("unknown host {host}"))
+            };
             let now = self.script.now();
             // A share session ends with its connection, which is in constant use meanwhile.
-            let is_in_session = matches!(request, Request::ShareFetch(_) | Request::ShareAcknowledge(_));
-            self.idle.borrow_mut().retain(|(_, created)| is_in_session || now.since(*created) < AGE_MAX);
-            let (script, created) = self.idle.borrow_mut().pop().unwrap_or_else(|| (self.script.fork(), now));
-            let response = script.exchange((to.map_or(Ok(self.bootstrap), node)?, PORTS[0]), (version, request)).await;
+            let is_in_session =
+                matches!(request, Request::ShareFetch(_) | Request::ShareAcknowledge(_));
+            self.idle
+                .borrow_mut()
+                .retain(|(_, created)| is_in_session || now.since(*created) < AGE_MAX);
+            let (script, created) =
+                self.idle.borrow_mut().pop().unwrap_or_else(|| (self.script.fork(), now));
+            let response = script
+                .exchange((to.map_or(Ok(self.bootstrap), node)?, PORTS[0]), (version, request))
+                .await;
             self.idle.borrow_mut().push((script, created));
             response
         })

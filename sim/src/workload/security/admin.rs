@@ -8,13 +8,17 @@ use crate::workload::Book;
 use crate::workload::connection::Line;
 use crate::workload::task::Task;
 use crate::world::actor::first_error;
-use klamm_metadata::security::acl::{EVERYONE, Operation, PatternType, Permission, ResourceType, WILDCARD};
+use klamm_metadata::security::acl::{
+    EVERYONE, Operation, PatternType, Permission, ResourceType, WILDCARD,
+};
 use klamm_metadata::security::quota::{CLIENT_ID, CONSUMER_BYTE_RATE, PRODUCER_BYTE_RATE, USER};
 use klamm_metadata::security::scram::Scram;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::rng::{self, Rng};
 use klamm_protocol::time::{Instant, Now};
-use klamm_protocol::wire::api::alter_client_quotas::{AlterClientQuotasRequest, EntityData, EntryData, OpData};
+use klamm_protocol::wire::api::alter_client_quotas::{
+    AlterClientQuotasRequest, EntityData, EntryData, OpData,
+};
 use klamm_protocol::wire::api::alter_user_scram_credentials::{
     AlterUserScramCredentialsRequest, ScramCredentialDeletion, ScramCredentialUpsertion,
 };
@@ -24,8 +28,13 @@ use klamm_protocol::wire::value::Float64;
 use klamm_protocol::{Request, Response};
 
 /// Create is never allowed.
-const OPERATIONS: [Operation; 5] =
-    [Operation::READ, Operation::WRITE, Operation::DESCRIBE, Operation::DESCRIBE_CONFIGS, Operation::ALTER_CONFIGS];
+const OPERATIONS: [Operation; 5] = [
+    Operation::READ,
+    Operation::WRITE,
+    Operation::DESCRIBE,
+    Operation::DESCRIBE_CONFIGS,
+    Operation::ALTER_CONFIGS,
+];
 
 pub(super) struct Admin {
     knobs: SecurityKnobs,
@@ -62,10 +71,19 @@ impl Admin {
             resource_type: ResourceType::TOPIC.0,
             resource_name: name.to_owned(),
             resource_pattern_type: pattern.0,
-            principal: if rng.random_ratio(1, 3) { EVERYONE.to_owned() } else { format!("User:{}", pick(rng, &USERS)) },
+            principal: if rng.random_ratio(1, 3) {
+                EVERYONE.to_owned()
+            } else {
+                format!("User:{}", pick(rng, &USERS))
+            },
             // No client has the second address.
             host: pick(rng, &[WILDCARD, WILDCARD, WILDCARD, "192.0.2.1"]).to_owned(),
-            operation: if denies && rng.random_ratio(1, 3) { Operation::ALL } else { pick(rng, &OPERATIONS) }.0,
+            operation: if denies && rng.random_ratio(1, 3) {
+                Operation::ALL
+            } else {
+                pick(rng, &OPERATIONS)
+            }
+            .0,
             permission_type: if denies { Permission::DENY } else { Permission::ALLOW }.0,
         }
     }
@@ -73,7 +91,9 @@ impl Admin {
     fn filter(&mut self) -> DeleteAclsFilter {
         DeleteAclsFilter {
             resource_type_filter: ResourceType::TOPIC.0,
-            resource_name_filter: Some(pick(&mut self.rng, &[&TOPICS[..], &[self.knobs.shared_topic]].concat()).to_owned()),
+            resource_name_filter: Some(
+                pick(&mut self.rng, &[&TOPICS[..], &[self.knobs.shared_topic]].concat()).to_owned(),
+            ),
             pattern_type_filter: pick(&mut self.rng, &[PatternType::LITERAL, PatternType::MATCH]).0,
             principal_filter: None,
             host_filter: None,
@@ -91,7 +111,11 @@ impl Admin {
             salt: salt.to_vec().into(),
             salted_password: salted_password(&salt).expose().to_vec().into(),
         };
-        AlterUserScramCredentialsRequest { upsertions: users.iter().map(upsertion).collect(), deletions: Vec::new() }.into()
+        AlterUserScramCredentialsRequest {
+            upsertions: users.iter().map(upsertion).collect(),
+            deletions: Vec::new(),
+        }
+        .into()
     }
 
     /// Changes the byte rates of an entity that matches none of the other workloads' clients.
@@ -99,17 +123,30 @@ impl Admin {
         let rng = &mut self.rng;
         let client = format!("client-{}", rng.random_range(FIRST_USER..FIRST_CONTROLLER_USER));
         let (user, client) = ((USER, Some(user)), (CLIENT_ID, Some(client.as_str())));
-        let entities = [&[user][..], &[user], &[user], &[user, client], &[user, (CLIENT_ID, None)], &[(USER, None), client], &[client]];
-        let part =
-            |(kind, name): &(&str, Option<&str>)| EntityData { entity_type: (*kind).to_owned(), entity_name: name.map(str::to_owned) };
+        let entities = [
+            &[user][..],
+            &[user],
+            &[user],
+            &[user, client],
+            &[user, (CLIENT_ID, None)],
+            &[(USER, None), client],
+            &[client],
+        ];
+        let part = |(kind, name): &(&str, Option<&str>)| EntityData {
+            entity_type: (*kind).to_owned(),
+            entity_name: name.map(str::to_owned),
+        };
         let entity = pick(rng, &entities).iter().map(part).collect();
         let op = |(key, rates): (&str, [f64; 2])| OpData {
             key: key.to_owned(),
             value: Float64::new(pick(rng, &rates)),
             remove: rng.random_ratio(1, 4),
         };
-        let ops = [(PRODUCER_BYTE_RATE, [50.0, 80.0]), (CONSUMER_BYTE_RATE, [300.0, 1_000.0])].map(op).into();
-        AlterClientQuotasRequest { entries: vec![EntryData { entity, ops }], validate_only: false }.into()
+        let ops = [(PRODUCER_BYTE_RATE, [50.0, 80.0]), (CONSUMER_BYTE_RATE, [300.0, 1_000.0])]
+            .map(op)
+            .into();
+        AlterClientQuotasRequest { entries: vec![EntryData { entity, ops }], validate_only: false }
+            .into()
     }
 
     fn change(&mut self) -> Request {
@@ -117,7 +154,10 @@ impl Admin {
         match if self.changes == 0 { 0 } else { self.rng.random_range(0..12) } {
             0 | 1 => self.passwords(&USERS),
             2 => {
-                let deletions = vec![ScramCredentialDeletion { name: user.to_owned(), mechanism: Scram::Sha256.code() }];
+                let deletions = vec![ScramCredentialDeletion {
+                    name: user.to_owned(),
+                    mechanism: Scram::Sha256.code(),
+                }];
                 AlterUserScramCredentialsRequest { deletions, upsertions: Vec::new() }.into()
             }
             3 | 4 => self.quota(user),
@@ -141,9 +181,13 @@ impl Task for Admin {
 
     fn hear(&mut self, _: Now, _: &mut Line, response: &Response) {
         let code = first_error(*response.api().versions().end(), response);
-        let is_expected = code == ErrorCode::RESOURCE_NOT_FOUND || (code == ErrorCode::SECURITY_DISABLED && self.may_lack_authorizer);
+        let is_expected = code == ErrorCode::RESOURCE_NOT_FOUND
+            || (code == ErrorCode::SECURITY_DISABLED && self.may_lack_authorizer);
         if !(code.is_none() || code.is_retriable() || is_expected) {
-            self.book.borrow_mut().violations.push(format!("security: a change by a super user failed with {code}"));
+            self.book
+                .borrow_mut()
+                .violations
+                .push(format!("security: a change by a super user failed with {code}"));
         }
     }
 }

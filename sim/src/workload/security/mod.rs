@@ -1,6 +1,8 @@
-//! The security workload: an administrator changes ACLs, SCRAM credentials and quotas, while users log in and try operations.
+//! The security workload: an administrator changes ACLs, SCRAM credentials and quotas, while users
+//! log in and try operations.
 //!
-//! `check::access` compares each decision with the metadata log. The users check what a client can see by itself.
+//! `check::access` compares each decision with the metadata log. The users check what a client can
+//! see by itself.
 
 mod admin;
 mod user;
@@ -18,7 +20,8 @@ use klamm_protocol::address::Address;
 use klamm_protocol::rng::Rng;
 use user::User;
 
-/// Stands in for the hash of a password, which would take milliseconds. Each password has a salt of its own.
+/// Stands in for the hash of a password, which would take milliseconds. Each password has a salt of
+/// its own.
 fn salted_password(salt: &[u8]) -> Secret {
     Secret::new(salt.repeat(32 / salt.len()))
 }
@@ -29,12 +32,21 @@ fn pick<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
 
 pub(crate) fn clients(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, Box<dyn Actor>)> {
     let Some(knobs) = plan.security() else { return Vec::new() };
-    let with_sasl: Vec<Address> = at.iter().map(|at| Address { port: SASL_PORT, ..at.clone() }).collect();
-    let controllers = plan.voters().filter(|_| plan.nodes > 1).map(controller_endpoint).map(|it| Address { host: it.host, port: it.port });
+    let with_sasl: Vec<Address> =
+        at.iter().map(|at| Address { port: SASL_PORT, ..at.clone() }).collect();
+    let controllers = plan
+        .voters()
+        .filter(|_| plan.nodes > 1)
+        .map(controller_endpoint)
+        .map(|it| Address { host: it.host, port: it.port });
     let of_brokers = (FIRST_USER..FIRST_CONTROLLER_USER).map(|id| (id, with_sasl.clone()));
-    let users = of_brokers.chain((FIRST_CONTROLLER_USER..).zip(controllers.map(|address| vec![address])));
+    let users =
+        of_brokers.chain((FIRST_CONTROLLER_USER..).zip(controllers.map(|address| vec![address])));
     let mut clients: Vec<(ClientId, Box<dyn Actor>)> = Vec::new();
-    clients.push((ClientId(ADMIN), Box::new(TaskClient::new(at.to_vec(), Admin::new(plan, knobs, book.clone())))));
+    clients.push((
+        ClientId(ADMIN),
+        Box::new(TaskClient::new(at.to_vec(), Admin::new(plan, knobs, book.clone()))),
+    ));
     for (id, at) in users {
         clients.push((ClientId(id), Box::new(User::new(id, at, plan.seed, knobs, book.clone()))));
     }

@@ -1,7 +1,7 @@
 //! A user who logs in, sometimes with a wrong password, and tries operations on topics.
 //!
-//! It checks that a wrong password fails, that an expired session is not served, that a throttle time is enforced, and that a forwarded request
-//! is authorized as its own.
+//! It checks that a wrong password fails, that an expired session is not served, that a throttle
+//! time is enforced, and that a forwarded request is authorized as its own.
 
 use super::{pick, salted_password};
 use crate::plan::security::{BATCH_BYTES, FIRST_CONTROLLER_USER, SecurityKnobs, TOPICS, user_of};
@@ -19,7 +19,9 @@ use klamm_protocol::id::{PartitionIndex, Uuid};
 use klamm_protocol::rng::{self, Rng};
 use klamm_protocol::time::{Instant, Now};
 use klamm_protocol::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
-use klamm_protocol::wire::api::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
+use klamm_protocol::wire::api::describe_configs::{
+    DescribeConfigsRequest, DescribeConfigsResource,
+};
 use klamm_protocol::wire::api::metadata::{MetadataRequest, MetadataRequestTopic};
 use klamm_protocol::wire::api::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use klamm_protocol::wire::api::sasl_authenticate::SaslAuthenticateRequest;
@@ -67,12 +69,38 @@ pub(super) struct User {
 }
 
 impl User {
-    pub(super) fn new(id: u32, at: Vec<Address>, seed: u64, knobs: SecurityKnobs, book: Book) -> Self {
-        let (name, mut rng) = (user_of(id).expect("it is one of the users"), rng::stream(seed, &format!("user {id}")));
-        let (session, zero) = (if id >= FIRST_CONTROLLER_USER { Session::NotNeeded } else { Session::None }, Instant::default());
-        let partitions = TOPICS.into_iter().chain([knobs.shared_topic]).map(|topic| (topic.to_owned(), Uuid::ZERO, PartitionIndex(0)));
+    pub(super) fn new(
+        id: u32,
+        at: Vec<Address>,
+        seed: u64,
+        knobs: SecurityKnobs,
+        book: Book,
+    ) -> Self {
+        let (name, mut rng) = (
+            user_of(id).expect("it is one of the users"),
+            rng::stream(seed, &format!("user {id}")),
+        );
+        let (session, zero) = (
+            if id >= FIRST_CONTROLLER_USER { Session::NotNeeded } else { Session::None },
+            Instant::default(),
+        );
+        let partitions = TOPICS
+            .into_iter()
+            .chain([knobs.shared_topic])
+            .map(|topic| (topic.to_owned(), Uuid::ZERO, PartitionIndex(0)));
         let fetches = sessions::Session::new(partitions.collect(), &mut rng);
-        Self { name, knobs, book, rng, line: Line::new(at), session, fetches, next: zero, sent: zero, throttled_until: zero }
+        Self {
+            name,
+            knobs,
+            book,
+            rng,
+            line: Line::new(at),
+            session,
+            fetches,
+            next: zero,
+            sent: zero,
+            throttled_until: zero,
+        }
     }
 
     fn violation(&self, what: &str) {
@@ -85,13 +113,24 @@ impl User {
             Session::NotNeeded => false,
             Session::None => true,
             // Now and then it lets the session expire.
-            Session::Started { since, lifetime } => now.at >= since.after(lifetime / 2) && self.rng.random_ratio(1, 6),
+            Session::Started { since, lifetime } => {
+                now.at >= since.after(lifetime / 2) && self.rng.random_ratio(1, 6)
+            }
             Session::Starting { .. } => return self.continue_login(now),
         };
         if must_log_in {
-            let login = Login { mechanism: MECHANISM, user: self.name.to_owned(), secret: Secret::default() };
+            let login = Login {
+                mechanism: MECHANISM,
+                user: self.name.to_owned(),
+                secret: Secret::default(),
+            };
             let (client, message) = Client::start(login, self.rng.random());
-            self.session = Session::Starting { client, message, is_honest: self.rng.random_ratio(5, 6), has_sent_handshake: false };
+            self.session = Session::Starting {
+                client,
+                message,
+                is_honest: self.rng.random_ratio(5, 6),
+                has_sent_handshake: false,
+            };
             return self.continue_login(now);
         }
         self.next = now.at.after(THINK_MAX.mul_f64(self.rng.random()));
@@ -100,7 +139,9 @@ impl User {
     }
 
     fn continue_login(&mut self, now: Now) {
-        let Session::Starting { message, has_sent_handshake, .. } = &mut self.session else { return };
+        let Session::Starting { message, has_sent_handshake, .. } = &mut self.session else {
+            return;
+        };
         let request: Request = if std::mem::replace(has_sent_handshake, true) {
             SaslAuthenticateRequest { auth_bytes: message.expose().to_vec().into() }.into()
         } else {
@@ -111,45 +152,87 @@ impl User {
 
     fn operation(&mut self, now: Now) -> (i16, Request) {
         let name = pick(&mut self.rng, &TOPICS).to_owned();
-        match if matches!(self.session, Session::NotNeeded) { 0 } else { self.rng.random_range(0..8) } {
+        match if matches!(self.session, Session::NotNeeded) {
+            0
+        } else {
+            self.rng.random_range(0..8)
+        } {
             0 => {
-                let resources = vec![DescribeConfigsResource { resource_type: 2, resource_name: name, configuration_keys: None }];
+                let resources = vec![DescribeConfigsResource {
+                    resource_type: 2,
+                    resource_name: name,
+                    configuration_keys: None,
+                }];
                 (4, DescribeConfigsRequest { resources, ..Default::default() }.into())
             }
             1 => {
-                let topics = Some(vec![MetadataRequestTopic { name: Some(name), ..Default::default() }]);
-                (12, MetadataRequest { topics, allow_auto_topic_creation: false, ..Default::default() }.into())
+                let topics =
+                    Some(vec![MetadataRequestTopic { name: Some(name), ..Default::default() }]);
+                (
+                    12,
+                    MetadataRequest {
+                        topics,
+                        allow_auto_topic_creation: false,
+                        ..Default::default()
+                    }
+                    .into(),
+                )
             }
             2 | 6 | 7 => self.fetches.request(&mut self.rng),
             3 if !self.knobs.allows_by_default => {
-                let topics = vec![CreatableTopic { name, num_partitions: 1, replication_factor: 1, ..Default::default() }];
+                let topics = vec![CreatableTopic {
+                    name,
+                    num_partitions: 1,
+                    replication_factor: 1,
+                    ..Default::default()
+                }];
                 (7, CreateTopicsRequest { topics, timeout_ms: 3_000, validate_only: true }.into())
             }
             _ => {
                 let mut batch = BatchBuilder::new(Compression::None, None);
-                batch.push(now.wall, &Payload { key: None, value: Some("secret".into()), headers: Vec::new() });
+                batch.push(
+                    now.wall,
+                    &Payload { key: None, value: Some("secret".into()), headers: Vec::new() },
+                );
                 let batch = batch.finish(Identity::NONE);
                 assert_eq!(batch.header().bytes as usize, BATCH_BYTES);
                 let records = Some(batch.pieces().cloned().collect());
-                let partition_data = vec![PartitionProduceData { index: PartitionIndex(0), records }];
-                let topic_data = vec![TopicProduceData { name, partition_data, ..Default::default() }];
-                (11, ProduceRequest { transactional_id: None, acks: 1, timeout_ms: 3_000, topic_data }.into())
+                let partition_data =
+                    vec![PartitionProduceData { index: PartitionIndex(0), records }];
+                let topic_data =
+                    vec![TopicProduceData { name, partition_data, ..Default::default() }];
+                (
+                    11,
+                    ProduceRequest {
+                        transactional_id: None,
+                        acks: 1,
+                        timeout_ms: 3_000,
+                        topic_data,
+                    }
+                    .into(),
+                )
             }
         }
     }
 
     fn on_response(&mut self, now: Now, response: &Response) {
         if now.at < self.throttled_until {
-            self.violation("a request was answered before the throttle time of the previous one had passed");
+            self.violation(
+                "a request was answered before the throttle time of the previous one had passed",
+            );
         }
         match self.session {
             Session::Starting { .. } => return self.on_login_response(now, response),
-            Session::Started { since, lifetime } if self.sent > since.after(lifetime.mul_f64(DRIFT)) => {
+            Session::Started { since, lifetime }
+                if self.sent > since.after(lifetime.mul_f64(DRIFT)) =>
+            {
                 self.violation("a request was answered after its SASL session had expired");
             }
             Session::NotNeeded | Session::None | Session::Started { .. } => {}
         }
-        let throttled_until = |ms: i32| self.sent.after(Duration::from_millis(ms.unsigned_abs().into()).div_f64(DRIFT));
+        let throttled_until = |ms: i32| {
+            self.sent.after(Duration::from_millis(ms.unsigned_abs().into()).div_f64(DRIFT))
+        };
         if let Response::Produce(response) = response {
             self.throttled_until = throttled_until(response.throttle_time_ms);
         } else if let Response::Fetch(response) = response {
@@ -163,7 +246,9 @@ impl User {
     }
 
     fn on_login_response(&mut self, now: Now, response: &Response) {
-        let Session::Starting { client, message, is_honest, .. } = &mut self.session else { return };
+        let Session::Starting { client, message, is_honest, .. } = &mut self.session else {
+            return;
+        };
         let Response::SaslAuthenticate(response) = response else { return };
         if response.error_code != ErrorCode::NONE {
             // The server closes the connection.
@@ -171,7 +256,9 @@ impl User {
             return;
         }
         let is_honest = *is_honest;
-        match client.step_with(&response.auth_bytes, |_, _, salt, _| salted_password(if is_honest { salt } else { b"typo" })) {
+        match client.step_with(&response.auth_bytes, |_, _, salt, _| {
+            salted_password(if is_honest { salt } else { b"typo" })
+        }) {
             Ok(Some(next)) => *message = next,
             Ok(None) if is_honest => {
                 let lifetime = Duration::from_millis(response.session_lifetime_ms.unsigned_abs());
@@ -179,7 +266,9 @@ impl User {
             }
             Ok(None) | Err(_) => {
                 self.session = Session::None;
-                self.violation("a login was accepted with a wrong password, or without the server's proof");
+                self.violation(
+                    "a login was accepted with a wrong password, or without the server's proof",
+                );
             }
         }
     }
@@ -193,7 +282,9 @@ impl Actor for User {
     fn handle(&mut self, now: Now, input: ToClient) {
         match self.line.handle(now, input) {
             Heard::Answer(response) => self.on_response(now, &response),
-            Heard::Ready if !matches!(self.session, Session::NotNeeded) => (self.session, self.throttled_until) = (Session::None, now.at),
+            Heard::Ready if !matches!(self.session, Session::NotNeeded) => {
+                (self.session, self.throttled_until) = (Session::None, now.at)
+            }
             Heard::Ready | Heard::Nothing | Heard::Broken => {}
         }
         if self.line.is_ready() && self.due().is_some_and(|at| at <= now.at) {

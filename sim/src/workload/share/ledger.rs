@@ -44,17 +44,32 @@ impl Ledger {
         *self.unanswered.entry(topic).or_default() += 1;
     }
 
-    /// `sent` has the lowest epoch that the broker may have led in. A deposed leader does not know of later acknowledgements.
-    pub(super) fn on_fetched(&mut self, topic: &'static str, node: u32, sent: Moment, now: Instant, deliveries: &[Delivery]) -> Outcome {
+    /// `sent` has the lowest epoch that the broker may have led in. A deposed leader does not know
+    /// of later acknowledgements.
+    pub(super) fn on_fetched(
+        &mut self,
+        topic: &'static str,
+        node: u32,
+        sent: Moment,
+        now: Instant,
+        deliveries: &[Delivery],
+    ) -> Outcome {
         *self.unanswered.entry(topic).or_default() -= 1;
         for &(offset, count) in deliveries {
             let history = self.records.entry((topic, offset)).or_default();
-            (history.deliveries, history.latest) = (history.deliveries.max(count), Some((node, sent.0, now)));
+            (history.deliveries, history.latest) =
+                (history.deliveries.max(count), Some((node, sent.0, now)));
             if history.confirmed.is_some_and(|(at, epoch)| at < sent.0 && epoch <= sent.1) {
-                return Err(format!("a record was delivered after its acknowledgement had been confirmed [offset {offset} of {topic}]"));
+                return Err(format!(
+                    "a record was delivered after its acknowledgement had been confirmed [offset \
+                     {offset} of {topic}]"
+                ));
             }
             if !(1..=DELIVERIES_MAX).contains(&count) {
-                return Err(format!("a delivery count is outside its limit [{count} for offset {offset} of {topic}]"));
+                return Err(format!(
+                    "a delivery count is outside its limit [{count} for offset {offset} of \
+                     {topic}]"
+                ));
             }
         }
         Ok(())
@@ -63,14 +78,21 @@ impl Ledger {
     /// A record has one holder at a leader. The holder's session was still open at `alive`.
     pub(super) fn check_lock(&self, topic: &'static str, lock: &Lock, alive: Instant) -> Outcome {
         let latest = self.records.get(&(topic, lock.offset)).and_then(|history| history.latest);
-        if latest.is_some_and(|(node, sent, answered)| node == lock.node && lock.from < sent && answered < lock.until.min(alive)) {
-            return Err(format!("a locked record was delivered again [offset {} of {topic}]", lock.offset));
+        if latest.is_some_and(|(node, sent, answered)| {
+            node == lock.node && lock.from < sent && answered < lock.until.min(alive)
+        }) {
+            return Err(format!(
+                "a locked record was delivered again [offset {} of {topic}]",
+                lock.offset
+            ));
         }
         Ok(())
     }
 
     pub(super) fn on_processed(&mut self, topic: &'static str, offsets: &[i64]) {
-        offsets.iter().for_each(|offset| self.records.entry((topic, *offset)).or_default().is_processed = true);
+        offsets.iter().for_each(|offset| {
+            self.records.entry((topic, *offset)).or_default().is_processed = true
+        });
     }
 
     pub(super) fn on_confirmed(&mut self, topic: &'static str, moment: Moment, offsets: &[i64]) {
@@ -80,17 +102,29 @@ impl Ledger {
     }
 
     pub(crate) fn on_compacted(&mut self, topic: &'static str, removable: &[Offset]) {
-        removable.iter().for_each(|offset| self.records.entry((topic, offset.0)).or_default().is_removable = true);
+        removable.iter().for_each(|offset| {
+            self.records.entry((topic, offset.0)).or_default().is_removable = true
+        });
     }
 
     /// Checks a record below the group's start offset.
     pub(crate) fn check(&self, topic: &'static str, offset: i64, is_aborted: bool) -> Outcome {
         let history = self.records.get(&(topic, offset)).copied().unwrap_or_default();
-        let deliveries_max = i64::from(history.deliveries) + self.unanswered.get(topic).unwrap_or(&0);
+        let deliveries_max =
+            i64::from(history.deliveries) + self.unanswered.get(topic).unwrap_or(&0);
         if is_aborted && history.deliveries > 0 {
-            Err(format!("an aborted record was delivered with read_committed [offset {offset} of {topic}]"))
-        } else if !is_aborted && !history.is_processed && !history.is_removable && deliveries_max < DELIVERIES_MAX.into() {
-            Err(format!("a record was skipped [offset {offset} of {topic}, after at most {deliveries_max} deliveries]"))
+            Err(format!(
+                "an aborted record was delivered with read_committed [offset {offset} of {topic}]"
+            ))
+        } else if !is_aborted
+            && !history.is_processed
+            && !history.is_removable
+            && deliveries_max < DELIVERIES_MAX.into()
+        {
+            Err(format!(
+                "a record was skipped [offset {offset} of {topic}, after at most {deliveries_max} \
+                 deliveries]"
+            ))
         } else {
             Ok(())
         }

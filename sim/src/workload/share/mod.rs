@@ -33,7 +33,12 @@ const CONFIGS: [(&str, &str); 5] = [
 pub(crate) fn clients(plan: &Plan, book: &Book) -> Vec<(ClientId, BoxedActor)> {
     let client = |id: u32| -> (ClientId, BoxedActor) {
         let (plan, topic) = (plan.clone(), TOPICS[id as usize % TOPICS.len()]);
-        (ClientId(id), Box::new(ScriptActor::new(book, REQUEST_TIMEOUT, move |script| run(script, plan, id, topic))))
+        (
+            ClientId(id),
+            Box::new(ScriptActor::new(book, REQUEST_TIMEOUT, move |script| {
+                run(script, plan, id, topic)
+            })),
+        )
     };
     (FIRST_CLIENT..FIRST_CLIENT + 4).filter(|_| plan.has_share_group()).map(client).collect()
 }
@@ -64,33 +69,64 @@ pub(crate) struct Consumer {
 
 impl Consumer {
     pub(crate) fn new(script: Script, plan: &Plan, id: u32, topic: &'static str) -> Self {
-        let (brokers, rng) = (plan.brokers().collect(), rng::stream(plan.seed, &format!("share consumer {id}")));
-        Self { script, id, topic, brokers, rng, member: None, leader: None, is_assigned: false, locks: Vec::new() }
+        let (brokers, rng) =
+            (plan.brokers().collect(), rng::stream(plan.seed, &format!("share consumer {id}")));
+        Self {
+            script,
+            id,
+            topic,
+            brokers,
+            rng,
+            member: None,
+            leader: None,
+            is_assigned: false,
+            locks: Vec::new(),
+        }
     }
 
     pub(crate) fn member(&self) -> Option<&ShareMember> {
         self.member.as_ref()
     }
 
-    /// Fetches once, and acknowledges. If it `is_erratic`, it also releases, rejects and abandons records.
+    /// Fetches once, and acknowledges. If it `is_erratic`, it also releases, rejects and abandons
+    /// records.
     pub(crate) async fn poll(&mut self, is_erratic: bool) -> Outcome {
-        let mut locks = if self.leader.is_some() { std::mem::take(&mut self.locks) } else { Vec::new() };
+        let mut locks =
+            if self.leader.is_some() { std::mem::take(&mut self.locks) } else { Vec::new() };
         let (node, epoch) = match self.leader.take() {
             Some(leader) => leader,
             None => self.find_leader().await?,
         };
-        let Self { script, topic, rng, member: Some(member), .. } = self else { unreachable!("`find_leader` has created it") };
+        let Self { script, topic, rng, member: Some(member), .. } = self else {
+            unreachable!("`find_leader` has created it")
+        };
         let (book, sent) = (script.book(), script.now());
         book.borrow_mut().share.on_fetch_sent(topic);
-        let fetched = member.fetch(node, if is_erratic { rng.random_range(1..8) } else { 50 }, rng.random()).await?;
-        let verdict = book.borrow_mut().share.on_fetched(topic, node, (sent, epoch), script.now(), fetched.as_deref().unwrap_or_default());
-        book.borrow_mut().violations.extend(verdict.err().map(|what| format!("share group: {what}")));
+        let fetched = member
+            .fetch(node, if is_erratic { rng.random_range(1..8) } else { 50 }, rng.random())
+            .await?;
+        let verdict = book.borrow_mut().share.on_fetched(
+            topic,
+            node,
+            (sent, epoch),
+            script.now(),
+            fetched.as_deref().unwrap_or_default(),
+        );
+        book.borrow_mut()
+            .violations
+            .extend(verdict.err().map(|what| format!("share group: {what}")));
 
         let (received, earlier) = (script.now(), locks.len());
-        let choose = |(offset, _)| match if is_erratic { rng.random_range(0..12) } else { u32::MAX } {
+        let choose = |(offset, _)| match if is_erratic { rng.random_range(0..12) } else { u32::MAX }
+        {
             0 => {
                 // A node's clock may be fast.
-                locks.push(Lock { offset, node, from: received, until: sent.after(LOCK.mul_f64(0.9)) });
+                locks.push(Lock {
+                    offset,
+                    node,
+                    from: received,
+                    until: sent.after(LOCK.mul_f64(0.9)),
+                });
                 None
             }
             1 => Some((offset, Ack::Release)),
@@ -98,40 +134,60 @@ impl Consumer {
             _ => Some((offset, Ack::Accept)),
         };
         let acks: Vec<_> = fetched?.into_iter().filter_map(choose).collect();
-        let done: Vec<i64> = acks.iter().filter(|(_, ack)| *ack != Ack::Release).map(|(offset, _)| *offset).collect();
+        let done: Vec<i64> = acks
+            .iter()
+            .filter(|(_, ack)| *ack != Ack::Release)
+            .map(|(offset, _)| *offset)
+            .collect();
         if !acks.is_empty() {
             book.borrow_mut().share.on_processed(topic, &done);
-            require_ok("ShareAcknowledge", member.acknowledge(&acks, is_erratic && rng.random_ratio(1, 10)).await?)?;
+            require_ok(
+                "ShareAcknowledge",
+                member.acknowledge(&acks, is_erratic && rng.random_ratio(1, 10)).await?,
+            )?;
         }
         // The node's epoch now is at least the one in which it took the acknowledgements.
         let (leader, latest) = script.leader(node, (topic, 0)).await?;
         book.borrow_mut().share.on_confirmed(topic, (script.now(), latest.max(epoch)), &done);
         if (leader, latest) == (node, epoch) {
-            // The fetch has continued the session, so the earlier locks had not been released when it was sent.
-            let verdict = locks[..earlier].iter().try_for_each(|lock| book.borrow().share.check_lock(topic, lock, sent));
-            book.borrow_mut().violations.extend(verdict.err().map(|what| format!("share group: {what}")));
+            // The fetch has continued the session, so the earlier locks had not been released when
+            // it was sent.
+            let verdict = locks[..earlier]
+                .iter()
+                .try_for_each(|lock| book.borrow().share.check_lock(topic, lock, sent));
+            book.borrow_mut()
+                .violations
+                .extend(verdict.err().map(|what| format!("share group: {what}")));
             self.locks = locks.into_iter().filter(|lock| sent < lock.until).collect();
         }
         self.is_assigned &= !rng.random_ratio(1, 20);
-        self.leader = (leader == node && self.is_assigned && member.has_session(node)).then_some((node, latest));
+        self.leader = (leader == node && self.is_assigned && member.has_session(node))
+            .then_some((node, latest));
         Ok(())
     }
 
     /// Returns a node that leads the partition by its own account, and has the group's configs.
     async fn find_leader(&mut self) -> Outcome<(u32, LeaderEpoch)> {
-        let (script, source) = (&self.script, self.brokers[self.rng.random_range(0..self.brokers.len())]);
+        let (script, source) =
+            (&self.script, self.brokers[self.rng.random_range(0..self.brokers.len())]);
         let member = match &mut self.member {
             Some(member) => member,
             none => {
                 let described = script.describe_topic(source, self.topic).await?;
                 require_ok("Metadata", described.error_code)?;
-                none.insert(ShareMember::new(script.fork(), GROUP, format!("member-{}", self.id), (self.topic, described.topic_id)))
+                none.insert(ShareMember::new(
+                    script.fork(),
+                    GROUP,
+                    format!("member-{}", self.id),
+                    (self.topic, described.topic_id),
+                ))
             }
         };
         let (node, _) = script.leader(source, (self.topic, 0)).await?;
         script.require_group_configs(node, GROUP, &CONFIGS).await?;
         if !self.is_assigned {
-            self.is_assigned = member.heartbeat(script.coordinator(source, 0, GROUP).await?).await?;
+            self.is_assigned =
+                member.heartbeat(script.coordinator(source, 0, GROUP).await?).await?;
         }
         let (leader, epoch) = script.leader(node, (self.topic, 0)).await?;
         (leader == node && self.is_assigned)

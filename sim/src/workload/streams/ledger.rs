@@ -24,20 +24,38 @@ pub(crate) struct Ledger {
 
 impl Ledger {
     /// A task is active on one member at most, and a process has one copy of it at most.
-    pub(super) fn claim(&mut self, now: Instant, key: (&'static str, String), claim: Claim) -> Outcome {
+    pub(super) fn claim(
+        &mut self,
+        now: Instant,
+        key: (&'static str, String),
+        claim: Claim,
+    ) -> Outcome {
         self.claims.retain(|other, it| *other != key && now < it.until);
-        if let Some(task) =
-            claim.tasks.iter().find(|it| it.is_active && claim.tasks.contains(&Task { is_active: false, ..Task::clone(it) }))
-        {
+        if let Some(task) = claim.tasks.iter().find(|it| {
+            it.is_active && claim.tasks.contains(&Task { is_active: false, ..Task::clone(it) })
+        }) {
             return Err(format!("a member has a task and its standby [{task:?} on {}]", key.1));
         }
-        for ((_, other), theirs) in self.claims.iter().filter(|((group, _), _)| *group == key.0 && now < claim.until) {
-            let same = |ours: &&Task| theirs.tasks.iter().find(|it| (&it.subtopology, it.partition) == (&ours.subtopology, ours.partition));
+        for ((_, other), theirs) in
+            self.claims.iter().filter(|((group, _), _)| *group == key.0 && now < claim.until)
+        {
+            let same = |ours: &&Task| {
+                theirs.tasks.iter().find(|it| {
+                    (&it.subtopology, it.partition) == (&ours.subtopology, ours.partition)
+                })
+            };
             for (ours, it) in claim.tasks.iter().filter_map(|ours| Some((ours, same(&ours)?))) {
                 if ours.is_active && it.is_active {
-                    return Err(format!("a task is active on two members [{ours:?} on {} and {other}]", key.1));
+                    return Err(format!(
+                        "a task is active on two members [{ours:?} on {} and {other}]",
+                        key.1
+                    ));
                 } else if claim.process == theirs.process {
-                    return Err(format!("a process has two copies of a task [{ours:?} on {}, and {it:?} on {other}]", key.1));
+                    return Err(format!(
+                        "a process has two copies of a task [{ours:?} on {}, and {it:?} on \
+                         {other}]",
+                        key.1
+                    ));
                 }
             }
         }

@@ -6,10 +6,13 @@ use klamm_protocol::collections::SortedSet;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::PartitionIndex;
 use klamm_protocol::time::Instant;
-use klamm_protocol::wire::api::streams_group_heartbeat::{StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse, TaskIds, Topology};
+use klamm_protocol::wire::api::streams_group_heartbeat::{
+    StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse, TaskIds, Topology,
+};
 use std::time::Duration;
 
-/// No coordinator removes a member sooner after its join: the session and rebalance timeouts are 45 s, on a clock that may be fast.
+/// No coordinator removes a member sooner after its join: the session and rebalance timeouts are 45
+/// s, on a clock that may be fast.
 const LEASE: Duration = Duration::from_secs(40);
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,9 +37,25 @@ pub(crate) struct StreamsMember {
 }
 
 impl StreamsMember {
-    pub(crate) fn new(script: Script, group: &'static str, (name, process): (String, &'static str), topology: Topology) -> Self {
+    pub(crate) fn new(
+        script: Script,
+        group: &'static str,
+        (name, process): (String, &'static str),
+        topology: Topology,
+    ) -> Self {
         let (assigned, running) = Default::default();
-        Self { script, group, name, process, topology, incarnation: 0, epoch: 0, assigned, running, lease_until: None }
+        Self {
+            script,
+            group,
+            name,
+            process,
+            topology,
+            incarnation: 0,
+            epoch: 0,
+            assigned,
+            running,
+            lease_until: None,
+        }
     }
 
     fn id(&self) -> String {
@@ -51,18 +70,23 @@ impl StreamsMember {
         &self.running
     }
 
-    /// Joins or stays in the group, and returns the status codes. Only if it `revokes` does it first stop the tasks that it has lost.
+    /// Joins or stays in the group, and returns the status codes. Only if it `revokes` does it
+    /// first stop the tasks that it has lost.
     pub(crate) async fn heartbeat(&mut self, coordinator: u32, revokes: bool) -> Outcome<Vec<i8>> {
         if revokes {
             self.running.clone_from(&self.assigned);
             self.report();
         }
         let lease_until = *self.lease_until.get_or_insert(self.script.now().after(LEASE));
-        // A request that arrives late may report a task as stopped that the member has got since. The protocol cannot prevent that.
+        // A request that arrives late may report a task as stopped that the member has got since.
+        // The protocol cannot prevent that.
         self.lease_until = Some(if self.epoch == 0 { lease_until } else { Instant::default() });
-        let response = self.script.call(coordinator, self.request()).await.inspect_err(|_| self.report())?;
+        let response =
+            self.script.call(coordinator, self.request()).await.inspect_err(|_| self.report())?;
         self.lease_until = Some(lease_until);
-        if [ErrorCode::UNKNOWN_MEMBER_ID, ErrorCode::FENCED_MEMBER_EPOCH].contains(&response.error_code) {
+        if [ErrorCode::UNKNOWN_MEMBER_ID, ErrorCode::FENCED_MEMBER_EPOCH]
+            .contains(&response.error_code)
+        {
             self.leave(coordinator).await?;
         }
         require_ok("StreamsGroupHeartbeat", response.error_code)?;
@@ -75,7 +99,10 @@ impl StreamsMember {
             let of_role = self.running.iter().filter(|task| task.is_active == is_active);
             Some(
                 of_role
-                    .map(|task| TaskIds { subtopology_id: task.subtopology.clone(), partitions: vec![PartitionIndex(task.partition)] })
+                    .map(|task| TaskIds {
+                        subtopology_id: task.subtopology.clone(),
+                        partitions: vec![PartitionIndex(task.partition)],
+                    })
                     .collect(),
             )
         };
@@ -95,9 +122,15 @@ impl StreamsMember {
 
     fn on_response(&mut self, response: &StreamsGroupHeartbeatResponse) {
         self.epoch = response.member_epoch;
-        let Some((active, standby)) = response.active_tasks.as_ref().zip(response.standby_tasks.as_ref()) else { return };
+        let Some((active, standby)) =
+            response.active_tasks.as_ref().zip(response.standby_tasks.as_ref())
+        else {
+            return;
+        };
         self.assigned.clear();
-        for (it, is_active) in active.iter().map(|it| (it, true)).chain(standby.iter().map(|it| (it, false))) {
+        for (it, is_active) in
+            active.iter().map(|it| (it, true)).chain(standby.iter().map(|it| (it, false)))
+        {
             self.assigned.extend(it.partitions.iter().map(|index| Task {
                 subtopology: it.subtopology_id.clone(),
                 partition: index.0,
@@ -109,7 +142,11 @@ impl StreamsMember {
     }
 
     fn report(&self) {
-        let claim = Claim { process: self.process, tasks: self.running.clone(), until: self.lease_until.unwrap_or_default() };
+        let claim = Claim {
+            process: self.process,
+            tasks: self.running.clone(),
+            until: self.lease_until.unwrap_or_default(),
+        };
         let book = &mut *self.script.book().borrow_mut();
         let verdict = book.streams.claim(self.script.now(), (self.group, self.name.clone()), claim);
         book.violations.extend(verdict.err().map(|what| format!("streams group: {what}")));
@@ -117,18 +154,35 @@ impl StreamsMember {
 
     /// Stops its tasks, and leaves. The next heartbeat joins with another id.
     pub(crate) async fn leave(&mut self, coordinator: u32) -> Outcome {
-        (self.assigned, self.running, self.epoch, self.lease_until) = (SortedSet::new(), SortedSet::new(), -1, None);
+        (self.assigned, self.running, self.epoch, self.lease_until) =
+            (SortedSet::new(), SortedSet::new(), -1, None);
         let request = self.request();
         (self.incarnation, self.epoch) = (self.incarnation + 1, 0);
         self.report();
-        require_ok("StreamsGroupHeartbeat", self.script.call(coordinator, request).await?.error_code)
+        require_ok(
+            "StreamsGroupHeartbeat",
+            self.script.call(coordinator, request).await?.error_code,
+        )
     }
 
     /// Commits an offset of partition 0 with a member epoch.
-    pub(crate) async fn commit(&self, coordinator: u32, topic: &str, epoch: i32) -> Outcome<ErrorCode> {
+    pub(crate) async fn commit(
+        &self,
+        coordinator: u32,
+        topic: &str,
+        epoch: i32,
+    ) -> Outcome<ErrorCode> {
         let request = commit_request(self.group, (&self.id(), epoch.max(0)), topic, epoch.into());
-        let mut partitions =
-            self.script.call(coordinator, MemberCommit(request)).await?.topics.into_iter().flat_map(|topic| topic.partitions);
-        partitions.next().map(|it| it.error_code).ok_or_else(|| "the OffsetCommit response is empty".to_owned())
+        let mut partitions = self
+            .script
+            .call(coordinator, MemberCommit(request))
+            .await?
+            .topics
+            .into_iter()
+            .flat_map(|topic| topic.partitions);
+        partitions
+            .next()
+            .map(|it| it.error_code)
+            .ok_or_else(|| "the OffsetCommit response is empty".to_owned())
     }
 }

@@ -1,4 +1,5 @@
-//! A streams group on the transactional topics, whose members join, commit and leave during the faults.
+//! A streams group on the transactional topics, whose members join, commit and leave during the
+//! faults.
 
 mod ledger;
 mod member;
@@ -25,7 +26,12 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) fn clients(plan: &Plan, book: &Book) -> Vec<(ClientId, BoxedActor)> {
     let client = |(id, process): (u32, &'static str)| -> (ClientId, BoxedActor) {
         let plan = plan.clone();
-        (ClientId(id), Box::new(ScriptActor::new(book, REQUEST_TIMEOUT, move |script| run(script, plan, id, process))))
+        (
+            ClientId(id),
+            Box::new(ScriptActor::new(book, REQUEST_TIMEOUT, move |script| {
+                run(script, plan, id, process)
+            })),
+        )
     };
     (FIRST_CLIENT..).zip(PROCESSES).filter(|_| plan.has_streams_group()).map(client).collect()
 }
@@ -35,17 +41,25 @@ fn topology() -> Topology {
     let subtopology = |topic: &str| Subtopology {
         subtopology_id: topic.to_owned(),
         source_topics: vec![topic.to_owned()],
-        state_changelog_topics: (topic != KEYED).then(|| TopicInfo { name: topic.to_owned(), ..Default::default() }).into_iter().collect(),
+        state_changelog_topics: (topic != KEYED)
+            .then(|| TopicInfo { name: topic.to_owned(), ..Default::default() })
+            .into_iter()
+            .collect(),
         ..Default::default()
     };
     Topology { epoch: 0, subtopologies: [INPUT, OUTPUT, KEYED].map(subtopology).into() }
 }
 
 async fn run(script: Script, plan: Plan, id: u32, process: &'static str) {
-    let (brokers, rng) = (plan.brokers().collect::<Vec<_>>(), &mut rng::stream(plan.seed, &format!("streams member {id}")));
-    let mut member = StreamsMember::new(script.fork(), GROUP, (format!("thread-{id}"), process), topology());
+    let (brokers, rng) = (
+        plan.brokers().collect::<Vec<_>>(),
+        &mut rng::stream(plan.seed, &format!("streams member {id}")),
+    );
+    let mut member =
+        StreamsMember::new(script.fork(), GROUP, (format!("thread-{id}"), process), topology());
     let (mut coordinator, mut has_reset) = (None, id != FIRST_CLIENT);
-    // The others wait for the first member, which sets an offset as a tool would. That puts an offset before the group in its log.
+    // The others wait for the first member, which sets an offset as a tool would. That puts an
+    // offset before the group in its log.
     while !script.book().borrow().draining {
         let source = brokers[rng.random_range(0..brokers.len())];
         let step = async {
@@ -70,7 +84,10 @@ async fn run(script: Script, plan: Plan, id: u32, process: &'static str) {
 async fn step(member: &mut StreamsMember, coordinator: u32, rng: &mut Rng) -> Outcome {
     match rng.random_range(0..16) {
         0 => member.leave(coordinator).await,
-        1..4 => member.commit(coordinator, INPUT, member.epoch() - rng.random_range(0..3)).await.map(drop),
+        1..4 => member
+            .commit(coordinator, INPUT, member.epoch() - rng.random_range(0..3))
+            .await
+            .map(drop),
         _ => member.heartbeat(coordinator, rng.random()).await.map(drop),
     }
 }

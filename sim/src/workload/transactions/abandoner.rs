@@ -14,8 +14,11 @@ const TIMEOUT: Duration = Duration::from_secs(4);
 pub(super) fn client(setting: Setting, plan: &Plan) -> Box<dyn Actor> {
     let (book, brokers) = (setting.book.clone(), plan.brokers().collect::<Vec<_>>());
     let main = move |script: Script| async move {
-        for (number, source) in brokers.into_iter().cycle().enumerate().take_while(|_| !setting.is_draining()) {
-            let has_begun = setting.book.borrow().topics_made && begin(&script, source, &format!("abandoned-{number}")).await.is_ok();
+        for (number, source) in
+            brokers.into_iter().cycle().enumerate().take_while(|_| !setting.is_draining())
+        {
+            let has_begun = setting.book.borrow().topics_made
+                && begin(&script, source, &format!("abandoned-{number}")).await.is_ok();
             script.sleep(if has_begun { TIMEOUT } else { TIMEOUT / 4 }).await;
         }
     };
@@ -25,6 +28,8 @@ pub(super) fn client(setting: Setting, plan: &Plan) -> Box<dyn Actor> {
 /// It writes no record, which would hold back the other clients' `read_committed` consumers.
 async fn begin(script: &Script, source: u32, id: &str) -> Outcome {
     let coordinator = script.coordinator(source, 1, id).await?;
-    let producer = Transactor::init(script, coordinator, id, TIMEOUT).await?.map_err(|code| code.to_string())?;
+    let producer = Transactor::init(script, coordinator, id, TIMEOUT)
+        .await?
+        .map_err(|code| code.to_string())?;
     producer.add(script, coordinator, INPUT).await.map(drop)
 }

@@ -1,19 +1,25 @@
-//! A producer that aborts each transaction without waiting for its batch, by `EndTxn` or by bumping its own epoch (KIP-360).
+//! A producer that aborts each transaction without waiting for its batch, by `EndTxn` or by bumping
+//! its own epoch (KIP-360).
 //!
-//! It has no rival, so little can fence it. The oracle judges its responses, and no `read_committed` reader may see its records.
+//! It has no rival, so little can fence it. The oracle judges its responses, and no
+//! `read_committed` reader may see its records.
 
 use super::Setting;
 use crate::plan::PARTITIONS;
 use crate::plan::current::{Fault, Plan};
 use crate::plan::transactions::{INPUT, KEYED};
 use crate::random::Random as _;
-use crate::workload::script::{Api, Outcome, Script, ScriptActor, batch, both, produce_request, require_ok};
+use crate::workload::script::{
+    Api, Outcome, Script, ScriptActor, batch, both, produce_request, require_ok,
+};
 use crate::world::actor::Actor;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{PartitionIndex, ProducerEpoch, ProducerId, Sequence};
 use klamm_protocol::rng::{self, Rng};
 use klamm_protocol::time::Instant;
-use klamm_protocol::wire::api::add_partitions_to_txn::{AddPartitionsToTxnRequest, AddPartitionsToTxnTopic};
+use klamm_protocol::wire::api::add_partitions_to_txn::{
+    AddPartitionsToTxnRequest, AddPartitionsToTxnTopic,
+};
 use klamm_protocol::wire::api::end_txn::EndTxnRequest;
 use klamm_protocol::wire::api::init_producer_id::InitProducerIdRequest;
 use klamm_protocol::wire::record::Identity;
@@ -22,15 +28,23 @@ use std::time::Duration;
 const ID: &str = "aborter";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const PAUSE: Duration = Duration::from_secs(1);
-/// A transaction begins this long before a `delay-message` fault, and sends its batch at the fault's time.
+/// A transaction begins this long before a `delay-message` fault, and sends its batch at the
+/// fault's time.
 const LEAD: Duration = Duration::from_millis(400);
 const NEW_INSTANCE: (ProducerId, ProducerEpoch) = (ProducerId::NONE, ProducerEpoch(-1));
 
 pub(super) fn client(setting: Setting, plan: &Plan) -> Box<dyn Actor> {
-    let delays = plan.faults.iter().filter(|(_, fault)| matches!(fault, Fault::DelayMessage { .. })).map(|(at, _)| Instant(*at));
+    let delays = plan
+        .faults
+        .iter()
+        .filter(|(_, fault)| matches!(fault, Fault::DelayMessage { .. }))
+        .map(|(at, _)| Instant(*at));
     let (delays, brokers) = (delays.collect(), plan.brokers().collect());
     let (book, rng) = (setting.book.clone(), rng::stream(setting.seed, "transactional aborter"));
-    let main = move |script| Aborter { script, setting, rng, delays, producer: NEW_INSTANCE, is_epoch_unused: false }.run(brokers);
+    let main = move |script| {
+        Aborter { script, setting, rng, delays, producer: NEW_INSTANCE, is_epoch_unused: false }
+            .run(brokers)
+    };
     Box::new(ScriptActor::new(&book, REQUEST_TIMEOUT, main))
 }
 
@@ -48,12 +62,16 @@ impl Aborter {
     async fn run(mut self, brokers: Vec<u32>) {
         let (batches, mut source) = (self.script.fork(), 0);
         while !self.setting.is_draining() {
-            let (has_topics, rest) = (self.setting.book.borrow().topics_made, self.setting.book.borrow().rest);
-            if has_topics && self.transact(&batches, brokers[source % brokers.len()]).await.is_err() {
+            let (has_topics, rest) =
+                (self.setting.book.borrow().topics_made, self.setting.book.borrow().rest);
+            if has_topics && self.transact(&batches, brokers[source % brokers.len()]).await.is_err()
+            {
                 source += 1;
             }
             let pause = (PAUSE + rest).mul_f64(self.rng.random());
-            self.script.sleep(pause.min(self.until_next_delay().saturating_sub(LEAD)).max(PAUSE / 50)).await;
+            self.script
+                .sleep(pause.min(self.until_next_delay().saturating_sub(LEAD)).max(PAUSE / 50))
+                .await;
         }
     }
 
@@ -79,7 +97,11 @@ impl Aborter {
             // A delayed message is overtaken only if the abort has let it be sent.
             head_start = 4 * head_start + LEAD / 8;
         }
-        let batch = batch(self.script.wall(), 8).finish_transactional(Identity { id, epoch, sequence: Sequence(0) });
+        let batch = batch(self.script.wall(), 8).finish_transactional(Identity {
+            id,
+            epoch,
+            sequence: Sequence(0),
+        });
         let mut request = produce_request(partition, -1, &batch);
         request.transactional_id = Some(ID.to_owned());
         let abort = async {
@@ -88,18 +110,31 @@ impl Aborter {
             if self.rng.random_ratio(1, if is_delayed { 4 } else { 2 }) {
                 return self.bump(coordinator).await;
             }
-            let end = EndTxnRequest { transactional_id: ID.to_owned(), producer_id: id, producer_epoch: epoch, committed: false };
+            let end = EndTxnRequest {
+                transactional_id: ID.to_owned(),
+                producer_id: id,
+                producer_epoch: epoch,
+                committed: false,
+            };
             require_ok("EndTxn", self.script.call(coordinator, end).await?.error_code)
         };
         // A failure of one request must not cancel the other.
         both(async { Ok(batches.call(leader, request).await) }, async { Ok(abort.await) }).await?.1
     }
 
-    /// Prefers a partition on another node than the coordinator, because only messages between nodes can overtake each other.
-    async fn choose_partition(&mut self, source: u32, coordinator: u32) -> Outcome<((&'static str, i32), u32)> {
+    /// Prefers a partition on another node than the coordinator, because only messages between
+    /// nodes can overtake each other.
+    async fn choose_partition(
+        &mut self,
+        source: u32,
+        coordinator: u32,
+    ) -> Outcome<((&'static str, i32), u32)> {
         let mut attempts = 3;
         loop {
-            let partition = (if self.rng.random() { INPUT } else { KEYED }, self.rng.random_range(0..PARTITIONS).cast_signed());
+            let partition = (
+                if self.rng.random() { INPUT } else { KEYED },
+                self.rng.random_range(0..PARTITIONS).cast_signed(),
+            );
             let (leader, _) = self.script.leader(source, partition).await?;
             attempts -= 1;
             if leader != coordinator || attempts == 0 {
@@ -113,7 +148,10 @@ impl Aborter {
             v3_and_below_transactional_id: ID.to_owned(),
             v3_and_below_producer_id: self.producer.0,
             v3_and_below_producer_epoch: self.producer.1,
-            v3_and_below_topics: vec![AddPartitionsToTxnTopic { name: topic.to_owned(), partitions: vec![PartitionIndex(index)] }],
+            v3_and_below_topics: vec![AddPartitionsToTxnTopic {
+                name: topic.to_owned(),
+                partitions: vec![PartitionIndex(index)],
+            }],
             ..Default::default()
         }
     }
@@ -122,15 +160,21 @@ impl Aborter {
     async fn bump(&mut self, coordinator: u32) -> Outcome {
         let request = InitProducerIdRequest {
             transactional_id: Some(ID.to_owned()),
-            transaction_timeout_ms: i32::try_from(self.setting.knobs.timeout.as_millis()).expect("a few seconds"),
+            transaction_timeout_ms: i32::try_from(self.setting.knobs.timeout.as_millis())
+                .expect("a few seconds"),
             producer_id: self.producer.0,
             producer_epoch: self.producer.1,
             ..Default::default()
         };
         let response = self.script.call(coordinator, request).await?;
         match response.error_code {
-            ErrorCode::NONE if self.rng.random_ratio(1, 10) => return Err("the response is treated as lost".to_owned()),
-            ErrorCode::NONE => (self.producer, self.is_epoch_unused) = ((response.producer_id, response.producer_epoch), true),
+            ErrorCode::NONE if self.rng.random_ratio(1, 10) => {
+                return Err("the response is treated as lost".to_owned());
+            }
+            ErrorCode::NONE => {
+                (self.producer, self.is_epoch_unused) =
+                    ((response.producer_id, response.producer_epoch), true)
+            }
             ErrorCode::PRODUCER_FENCED => self.producer = NEW_INSTANCE,
             _ => {}
         }

@@ -1,4 +1,5 @@
-//! An operator who switches transaction version 2 off, while the first producers may already use it.
+//! An operator who switches transaction version 2 off, while the first producers may already use
+//! it.
 
 use super::Setting;
 use crate::plan::current::Plan;
@@ -14,11 +15,19 @@ const SAFE_DOWNGRADE: i8 = 2;
 
 pub(super) fn client(setting: Setting, plan: &Plan) -> Box<dyn Actor> {
     let (book, brokers) = (setting.book.clone(), plan.brokers().collect::<Vec<_>>());
-    let update = FeatureUpdateKey { feature: TRANSACTION_FEATURE.to_owned(), upgrade_type: SAFE_DOWNGRADE, ..Default::default() };
+    let update = FeatureUpdateKey {
+        feature: TRANSACTION_FEATURE.to_owned(),
+        upgrade_type: SAFE_DOWNGRADE,
+        ..Default::default()
+    };
     let request = UpdateFeaturesRequest { feature_updates: vec![update], ..Default::default() };
     let main = move |script: Script| async move {
         for broker in brokers.into_iter().cycle().take_while(|_| !setting.is_draining()) {
-            if script.call(broker, request.clone()).await.is_ok_and(|response| response.error_code.is_none()) {
+            if script
+                .call(broker, request.clone())
+                .await
+                .is_ok_and(|response| response.error_code.is_none())
+            {
                 return;
             }
             script.sleep(RETRY).await;

@@ -1,6 +1,8 @@
-//! Sends copies of a client's transactional requests later, on a connection of their own, as a network does that delivers an abandoned request.
+//! Sends copies of a client's transactional requests later, on a connection of their own, as a
+//! network does that delivers an abandoned request.
 //!
-//! In the original protocol a late `EndTxn` or `TxnOffsetCommit` is valid in the next transaction (KAFKA-17754), so only version 2 gets copies of those.
+//! In the original protocol a late `EndTxn` or `TxnOffsetCommit` is valid in the next transaction
+//! (KAFKA-17754), so only version 2 gets copies of those.
 
 use crate::random::Random as _;
 use crate::world::actor::{Actor, FromClient, ToClient};
@@ -36,14 +38,25 @@ pub(super) struct Duplicator<A> {
 impl<A> Duplicator<A> {
     pub(super) fn new(client: A, percent: u32, rng: Rng) -> Self {
         let (addresses, delayed, connecting) = Default::default();
-        Self { client, percent, rng, now: Instant::default(), next: OWN, addresses, delayed, connecting, out: VecDeque::new() }
+        Self {
+            client,
+            percent,
+            rng,
+            now: Instant::default(),
+            next: OWN,
+            addresses,
+            delayed,
+            connecting,
+            out: VecDeque::new(),
+        }
     }
 }
 
 fn is_copied(version: i16, request: &Request) -> bool {
     matches!(
         (request.api(), version),
-        (ApiKey::Produce | ApiKey::AddPartitionsToTxn | ApiKey::AddOffsetsToTxn, _) | (ApiKey::EndTxn | ApiKey::TxnOffsetCommit, 5..)
+        (ApiKey::Produce | ApiKey::AddPartitionsToTxn | ApiKey::AddOffsetsToTxn, _)
+            | (ApiKey::EndTxn | ApiKey::TxnOffsetCommit, 5..)
     )
 }
 
@@ -57,14 +70,25 @@ impl<A: Actor> Actor for Duplicator<A> {
         }
         match input {
             ToClient::Connected { conn } if conn.0 >= OWN => {
-                let Some(Copy { version, request, .. }) = self.connecting.remove(&conn) else { return };
-                self.out.push_back(FromClient::Send { conn, call: CallId(conn.0), version, request, answered: true });
+                let Some(Copy { version, request, .. }) = self.connecting.remove(&conn) else {
+                    return;
+                };
+                self.out.push_back(FromClient::Send {
+                    conn,
+                    call: CallId(conn.0),
+                    version,
+                    request,
+                    answered: true,
+                });
             }
             ToClient::Closed { conn } if conn.0 >= OWN => drop(self.connecting.remove(&conn)),
-            ToClient::Answer { call, .. } if call.0 >= OWN => self.out.push_back(FromClient::Close { conn: ConnId(call.0) }),
-            ToClient::Tick | ToClient::Connected { .. } | ToClient::Closed { .. } | ToClient::Answer { .. } => {
-                self.client.handle(now, input)
+            ToClient::Answer { call, .. } if call.0 >= OWN => {
+                self.out.push_back(FromClient::Close { conn: ConnId(call.0) })
             }
+            ToClient::Tick
+            | ToClient::Connected { .. }
+            | ToClient::Closed { .. }
+            | ToClient::Answer { .. } => self.client.handle(now, input),
         }
     }
 
@@ -72,12 +96,20 @@ impl<A: Actor> Actor for Duplicator<A> {
         let Some(effect) = self.client.poll() else { return self.out.pop_front() };
         match &effect {
             FromClient::Connect { conn, to } => drop(self.addresses.insert(*conn, to.clone())),
-            FromClient::Send { conn, version, request, .. } if is_copied(*version, request) && self.rng.random_ratio(self.percent, 100) => {
+            FromClient::Send { conn, version, request, .. }
+                if is_copied(*version, request) && self.rng.random_ratio(self.percent, 100) =>
+            {
                 let most_ms = if self.rng.random() { 200 } else { 3_000 };
                 let at = self.now.after(Duration::from_millis(self.rng.random_range(1..most_ms)));
                 self.next += 1;
-                self.delayed
-                    .insert((at, self.next), Copy { to: self.addresses[conn].clone(), version: *version, request: request.clone() });
+                self.delayed.insert(
+                    (at, self.next),
+                    Copy {
+                        to: self.addresses[conn].clone(),
+                        version: *version,
+                        request: request.clone(),
+                    },
+                );
             }
             FromClient::Send { .. } | FromClient::Close { .. } => {}
         }
@@ -85,6 +117,10 @@ impl<A: Actor> Actor for Duplicator<A> {
     }
 
     fn deadline(&self) -> Option<Instant> {
-        self.client.deadline().into_iter().chain(self.delayed.keys().next().map(|(at, _)| *at)).min()
+        self.client
+            .deadline()
+            .into_iter()
+            .chain(self.delayed.keys().next().map(|(at, _)| *at))
+            .min()
     }
 }

@@ -1,4 +1,5 @@
-//! What writers know of their transactions, and the rules for what `read_committed` readers see of them.
+//! What writers know of their transactions, and the rules for what `read_committed` readers see of
+//! them.
 
 use crate::plan::transactions::{INPUT, KEYED, OUTPUT};
 use klamm_protocol::collections::{SortedMap, SortedSet};
@@ -85,9 +86,10 @@ impl Ledger {
     /// A writer has learned something about its transaction.
     pub(super) fn set_fate(&mut self, txn: usize, fate: Fate) -> Result<(), String> {
         match (std::mem::replace(&mut self.transactions[txn].fate, fate), fate) {
-            (Fate::Committed, Fate::Aborted) => {
-                Err(format!("aborted read: transaction {txn} was read, but its writer was told that it is aborted"))
-            }
+            (Fate::Committed, Fate::Aborted) => Err(format!(
+                "aborted read: transaction {txn} was read, but its writer was told that it is \
+                 aborted"
+            )),
             _ => Ok(()),
         }
     }
@@ -118,12 +120,25 @@ impl Ledger {
         offset: i64,
         text: &str,
     ) -> Result<(), String> {
-        let is_known = |id: &RecordId| self.transactions.get(id.txn).is_some_and(|txn| id.at < txn.records.len());
-        let id = RecordId::parse(text).filter(is_known).ok_or_else(|| format!("{topic} has the record {text:?}, which nobody wrote"))?;
+        let is_known = |id: &RecordId| {
+            self.transactions.get(id.txn).is_some_and(|txn| id.at < txn.records.len())
+        };
+        let id = RecordId::parse(text)
+            .filter(is_known)
+            .ok_or_else(|| format!("{topic} has the record {text:?}, which nobody wrote"))?;
         let txn = &mut self.transactions[id.txn];
         match txn.fate {
-            Fate::Open => return Err(format!("uncommitted read: {topic} shows record {id}, whose writer has not committed it")),
-            Fate::Aborted => return Err(format!("aborted read: {topic} shows record {id}, whose transaction was aborted")),
+            Fate::Open => {
+                return Err(format!(
+                    "uncommitted read: {topic} shows record {id}, whose writer has not committed \
+                     it"
+                ));
+            }
+            Fate::Aborted => {
+                return Err(format!(
+                    "aborted read: {topic} shows record {id}, whose transaction was aborted"
+                ));
+            }
             Fate::Committing | Fate::Committed => txn.fate = Fate::Committed,
         }
         let is_new = match (topic, txn.records[id.at]) {
@@ -132,12 +147,21 @@ impl Ledger {
             (KEYED, Some(key)) => {
                 reading.keyed.insert(key, offset);
                 self.partitions.insert(key, index);
-                self.keyed.entry(key).and_modify(|highest| *highest = offset.max(*highest)).or_insert(offset);
+                self.keyed
+                    .entry(key)
+                    .and_modify(|highest| *highest = offset.max(*highest))
+                    .or_insert(offset);
                 true
             }
-            _ => return Err(format!("{topic} has record {id}, which was written to another topic")),
+            _ => {
+                return Err(format!("{topic} has record {id}, which was written to another topic"));
+            }
         };
-        if is_new { Ok(()) } else { Err(format!("not exactly once: {topic} shows record {id} twice")) }
+        if is_new {
+            Ok(())
+        } else {
+            Err(format!("not exactly once: {topic} shows record {id} twice"))
+        }
     }
 
     pub(crate) fn on_delete_records(&mut self, index: PartitionIndex, offset: i64) {
@@ -147,8 +171,11 @@ impl Ledger {
 
     /// A key that no reader has seen may be in any partition.
     fn may_be_deleted(&self, key: u32) -> bool {
-        let (partition, highest) = (self.partitions.get(&key), self.keyed.get(&key).copied().unwrap_or(0));
-        self.deleted_below.iter().any(|(index, below)| partition.is_none_or(|it| it == index) && highest < *below)
+        let (partition, highest) =
+            (self.partitions.get(&key), self.keyed.get(&key).copied().unwrap_or(0));
+        self.deleted_below
+            .iter()
+            .any(|(index, below)| partition.is_none_or(|it| it == index) && highest < *below)
     }
 
     /// What a reader has yet to read of the committed transactions.
@@ -156,16 +183,25 @@ impl Ledger {
         if let Some(writer) = self.writers.first() {
             return Some(format!("writer {writer} has not ended its transaction"));
         }
-        let committed = self.transactions.iter().enumerate().filter(|(_, txn)| txn.fate == Fate::Committed);
-        let mut records =
-            committed.flat_map(|(txn, known)| known.records.iter().enumerate().map(move |(at, key)| (RecordId { txn, at }, *key)));
+        let committed =
+            self.transactions.iter().enumerate().filter(|(_, txn)| txn.fate == Fate::Committed);
+        let mut records = committed.flat_map(|(txn, known)| {
+            known.records.iter().enumerate().map(move |(at, key)| (RecordId { txn, at }, *key))
+        });
         records.find_map(|(id, key)| match key {
-            None if !reading.input.contains(&id) => Some(format!("{INPUT} lacks record {id} of a committed transaction")),
-            None if self.is_processed && !reading.output.contains(&id) => Some(format!("{OUTPUT} lacks record {id}")),
+            None if !reading.input.contains(&id) => {
+                Some(format!("{INPUT} lacks record {id} of a committed transaction"))
+            }
+            None if self.is_processed && !reading.output.contains(&id) => {
+                Some(format!("{OUTPUT} lacks record {id}"))
+            }
             Some(key)
                 if !is_trimmed
                     && !self.may_be_deleted(key)
-                    && reading.keyed.get(&key).is_none_or(|last| Some(last) < self.keyed.get(&key)) =>
+                    && reading
+                        .keyed
+                        .get(&key)
+                        .is_none_or(|last| Some(last) < self.keyed.get(&key)) =>
             {
                 Some(format!("{KEYED} lacks the last committed record of key {key}"))
             }
@@ -187,12 +223,19 @@ mod tests {
 
     #[test]
     fn only_transactions_whose_commit_was_requested_may_be_read_and_only_once() {
-        let read = |fate| ledger(fate).on_read(&mut Reading::default(), (INPUT, PartitionIndex(0)), 0, "0.1");
+        let read = |fate| {
+            ledger(fate).on_read(&mut Reading::default(), (INPUT, PartitionIndex(0)), 0, "0.1")
+        };
         assert!(read(Fate::Open).unwrap_err().starts_with("uncommitted read"));
         assert!(read(Fate::Aborted).unwrap_err().starts_with("aborted read"));
         let (mut ledger, mut reading) = (ledger(Fate::Committing), Reading::default());
         ledger.on_read(&mut reading, (OUTPUT, PartitionIndex(0)), 0, "0.1").unwrap();
-        assert!(ledger.on_read(&mut reading, (OUTPUT, PartitionIndex(0)), 1, "0.1").unwrap_err().starts_with("not exactly once"));
+        assert!(
+            ledger
+                .on_read(&mut reading, (OUTPUT, PartitionIndex(0)), 1, "0.1")
+                .unwrap_err()
+                .starts_with("not exactly once")
+        );
         assert!(ledger.set_fate(0, Fate::Aborted).unwrap_err().starts_with("aborted read"));
     }
 
@@ -207,10 +250,16 @@ mod tests {
         ledger.on_read(&mut reading, (KEYED, PartitionIndex(0)), 5, "0.2").unwrap();
         assert_eq!(ledger.missing(&reading, false), None);
         ledger.on_read(&mut Reading::default(), (KEYED, PartitionIndex(0)), 6, "0.2").unwrap();
-        assert!(ledger.missing(&reading, false).is_some() && ledger.missing(&reading, true).is_none());
+        assert!(
+            ledger.missing(&reading, false).is_some() && ledger.missing(&reading, true).is_none()
+        );
         for (index, below, is_missing) in [(1, 9, true), (0, 6, true), (0, 7, false)] {
             ledger.on_delete_records(PartitionIndex(index), below);
-            assert_eq!(ledger.missing(&reading, false).is_some(), is_missing, "partition {index} below {below}");
+            assert_eq!(
+                ledger.missing(&reading, false).is_some(),
+                is_missing,
+                "partition {index} below {below}"
+            );
         }
     }
 

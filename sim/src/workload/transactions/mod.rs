@@ -5,8 +5,9 @@
 //!       └─────► txn-keyed                                    read_committed readers check all three
 //! ```
 //!
-//! Writers commit, abort and abandon transactions, in both protocol versions. Every process crashes now and then, rivals fence them, and some of their
-//! requests are duplicated. The [`Ledger`] has the rules.
+//! Writers commit, abort and abandon transactions, in both protocol versions. Every process crashes
+//! now and then, rivals fence them, and some of their requests are duplicated. The [`Ledger`] has
+//! the rules.
 
 mod abandoner;
 mod aborter;
@@ -62,7 +63,10 @@ impl Setting {
     }
 
     fn rng(&self, it: &Process, role: &str) -> Rng {
-        rng::stream(self.seed, &format!("transactional {role} {} in life {}", self.number, it.life()))
+        rng::stream(
+            self.seed,
+            &format!("transactional {role} {} in life {}", self.number, it.life()),
+        )
     }
 
     fn is_draining(&self) -> bool {
@@ -72,7 +76,8 @@ impl Setting {
     /// Lets `act` use the ledger. What it finds is a violation.
     fn check(&self, act: impl FnOnce(&mut Ledger) -> Result<(), String>) {
         let book = &mut *self.book.borrow_mut();
-        book.violations.extend(act(&mut book.transactions).err().map(|what| format!("transactions: {what}")));
+        book.violations
+            .extend(act(&mut book.transactions).err().map(|what| format!("transactions: {what}")));
     }
 
     fn spawn<F: Future<Output = ()> + 'static>(
@@ -82,9 +87,24 @@ impl Setting {
         at: &[Address],
         main: fn(Process, Self) -> F,
     ) -> Box<dyn Actor> {
-        let (name, seed, percent, gate) = (format!("{role} {}", self.number), self.seed, self.knobs.duplicates, topics_made(&self.book));
-        let process = Supervisor::new(&name, Box::new(move |it| Box::pin(main(it, self.clone()))), (seed, until), at.to_vec(), gate);
-        Box::new(Duplicator::new(process, percent, rng::stream(seed, &format!("duplicates of {name}"))))
+        let (name, seed, percent, gate) = (
+            format!("{role} {}", self.number),
+            self.seed,
+            self.knobs.duplicates,
+            topics_made(&self.book),
+        );
+        let process = Supervisor::new(
+            &name,
+            Box::new(move |it| Box::pin(main(it, self.clone()))),
+            (seed, until),
+            at.to_vec(),
+            gate,
+        );
+        Box::new(Duplicator::new(
+            process,
+            percent,
+            rng::stream(seed, &format!("duplicates of {name}")),
+        ))
     }
 }
 
@@ -96,20 +116,40 @@ async fn pause(it: &Process, rng: &mut Rng, most: Duration) {
 pub(crate) fn clients(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, Box<dyn Actor>)> {
     let count = plan.transactions().map_or(0, |knobs| if knobs.has_rivals { 4 } else { 2 });
     let settings = |count| (0..count).filter_map(|number| Setting::of(plan, book, number));
-    let writers = settings(count).map(|setting| setting.spawn("writer", plan.load, at, writers::write));
-    let processors = settings(count.min(3)).map(|setting| setting.spawn("processor", plan.load, at, writers::process));
+    let writers =
+        settings(count).map(|setting| setting.spawn("writer", plan.load, at, writers::write));
+    let processors = settings(count.min(3))
+        .map(|setting| setting.spawn("processor", plan.load, at, writers::process));
     let readers = settings(2).map(|setting| setting.spawn("reader", 0, at, readers::read_along));
-    let watcher = settings(1).map(|setting| setting.spawn("offset watcher", 0, at, readers::watch_offsets));
+    let watcher =
+        settings(1).map(|setting| setting.spawn("offset watcher", 0, at, readers::watch_offsets));
     let aborter = settings(1).map(|setting| aborter::client(setting, plan));
     let abandoner = settings(1).map(|setting| abandoner::client(setting, plan));
-    let operator = settings(1).filter(|setting| setting.knobs.is_downgraded).map(|setting| downgrade::client(setting, plan));
+    let operator = settings(1)
+        .filter(|setting| setting.knobs.is_downgraded)
+        .map(|setting| downgrade::client(setting, plan));
     (FIRST..)
         .map(ClientId)
-        .zip(readers.chain(writers).chain(processors).chain(watcher).chain(aborter).chain(abandoner).chain(operator))
+        .zip(
+            readers
+                .chain(writers)
+                .chain(processors)
+                .chain(watcher)
+                .chain(aborter)
+                .chain(abandoner)
+                .chain(operator),
+        )
         .collect()
 }
 
 /// The reader that waits until everything that must be visible is.
-pub(crate) fn last_reader(plan: &Plan, at: &[Address], book: &Book) -> Option<(ClientId, Box<dyn Actor>)> {
-    Some((ClientId(LAST_READER), Setting::of(plan, book, 0)?.spawn("last reader", 0, at, readers::read_all)))
+pub(crate) fn last_reader(
+    plan: &Plan,
+    at: &[Address],
+    book: &Book,
+) -> Option<(ClientId, Box<dyn Actor>)> {
+    Some((
+        ClientId(LAST_READER),
+        Setting::of(plan, book, 0)?.spawn("last reader", 0, at, readers::read_all),
+    ))
 }

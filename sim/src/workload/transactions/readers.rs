@@ -16,7 +16,8 @@ use std::pin::pin;
 use std::task::Poll;
 use std::time::Duration;
 
-/// A reader starts again from the beginning after at most this long, so that it also reads what recovery and compaction have left.
+/// A reader starts again from the beginning after at most this long, so that it also reads what
+/// recovery and compaction have left.
 const ROUND: Duration = Duration::from_secs(12);
 /// The last reader goes on for this long after it has read everything, in case there is more.
 const LINGER: Duration = Duration::from_secs(3);
@@ -30,36 +31,61 @@ struct Reader {
 impl Reader {
     fn new(it: &Process, setting: &Setting, rng: &mut Rng) -> Self {
         let mut consumer = it.consumer_with(|config| {
-            (config.isolation, config.rack) = (Isolation::ReadCommitted, setting.rack.clone().unwrap_or_default());
+            (config.isolation, config.rack) =
+                (Isolation::ReadCommitted, setting.rack.clone().unwrap_or_default());
             config.common.request_timeout = Duration::from_secs(3);
             config.common.metadata_max_age = Duration::from_secs(5);
             config.partition_max_bytes = if rng.random() { 1 << 20 } else { 600 };
         });
-        let parts =
-            [INPUT, OUTPUT, KEYED].into_iter().flat_map(|topic| (0..PARTITIONS as i32).map(move |index| TopicPartition::new(topic, index)));
+        let parts = [INPUT, OUTPUT, KEYED].into_iter().flat_map(|topic| {
+            (0..PARTITIONS as i32).map(move |index| TopicPartition::new(topic, index))
+        });
         consumer.tell(Command::Assign { parts: parts.collect() });
         Self { consumer, reading: Reading::default(), is_polling: false }
     }
 
-    /// Reads until `until` of the world's time. Returns the number of records, or `None` if a batch is corrupt.
+    /// Reads until `until` of the world's time. Returns the number of records, or `None` if a batch
+    /// is corrupt.
     async fn read(&mut self, it: &Process, setting: &Setting, until: Duration) -> Option<usize> {
         let mut count = 0;
         loop {
             if !std::mem::replace(&mut self.is_polling, true) {
                 self.consumer.tell(Command::Poll { max_records: 500 });
             }
-            let (mut event, mut timeout) = (pin!(self.consumer.event()), pin!(it.sleep(until.saturating_sub(it.elapsed()))));
-            let event =
-                poll_fn(|cx| if timeout.as_mut().poll(cx).is_ready() { Poll::Ready(None) } else { event.as_mut().poll(cx).map(Some) });
+            let (mut event, mut timeout) =
+                (pin!(self.consumer.event()), pin!(it.sleep(until.saturating_sub(it.elapsed()))));
+            let event = poll_fn(|cx| {
+                if timeout.as_mut().poll(cx).is_ready() {
+                    Poll::Ready(None)
+                } else {
+                    event.as_mut().poll(cx).map(Some)
+                }
+            });
             let Some(event) = event.await else { return Some(count) };
             let Event::Records { records } = event else { return None };
             self.is_polling = false;
-            for (part, record) in records.iter().flat_map(|(part, records)| records.iter().map(move |record| (part, record))) {
-                if record.payload.key.as_ref().is_some_and(|key| key.starts_with(visitor::KEY_PREFIX.as_bytes())) {
+            for (part, record) in records
+                .iter()
+                .flat_map(|(part, records)| records.iter().map(move |record| (part, record)))
+            {
+                if record
+                    .payload
+                    .key
+                    .as_ref()
+                    .is_some_and(|key| key.starts_with(visitor::KEY_PREFIX.as_bytes()))
+                {
                     continue;
                 }
-                let text = String::from_utf8_lossy(record.payload.value.as_deref().unwrap_or_default());
-                setting.check(|ledger| ledger.on_read(&mut self.reading, (&part.topic, part.partition), record.offset.0, &text));
+                let text =
+                    String::from_utf8_lossy(record.payload.value.as_deref().unwrap_or_default());
+                setting.check(|ledger| {
+                    ledger.on_read(
+                        &mut self.reading,
+                        (&part.topic, part.partition),
+                        record.offset.0,
+                        &text,
+                    )
+                });
                 count += 1;
             }
         }
@@ -94,15 +120,20 @@ pub(super) async fn read_all(it: Process, setting: Setting) {
     setting.book.borrow_mut().finished += 1;
 }
 
-/// Starts consumers at the processors' offsets again and again, so that some of them ask while a transaction is committing those.
+/// Starts consumers at the processors' offsets again and again, so that some of them ask while a
+/// transaction is committing those.
 pub(super) async fn watch_offsets(it: Process, setting: Setting) {
     let rng = &mut setting.rng(&it, "offset watcher");
     while !setting.is_draining() {
         let mut consumer = it.consumer_with(|config| {
-            (config.isolation, config.group) =
-                (Isolation::ReadCommitted, Some(GroupConfig { auto_commit: None, ..GroupConfig::new(GROUP) }));
+            (config.isolation, config.group) = (
+                Isolation::ReadCommitted,
+                Some(GroupConfig { auto_commit: None, ..GroupConfig::new(GROUP) }),
+            );
         });
-        consumer.tell(Command::Assign { parts: (0..PARTITIONS as i32).map(|index| TopicPartition::new(INPUT, index)).collect() });
+        consumer.tell(Command::Assign {
+            parts: (0..PARTITIONS as i32).map(|index| TopicPartition::new(INPUT, index)).collect(),
+        });
         consumer.tell(Command::Poll { max_records: 1 });
         pause(&it, rng, Duration::from_secs(1)).await;
     }

@@ -1,4 +1,5 @@
-//! The processes that run transactions: writers, and processors that copy their records exactly once.
+//! The processes that run transactions: writers, and processors that copy their records exactly
+//! once.
 
 use super::ledger::{Fate, RecordId};
 use super::{Setting, pause};
@@ -27,10 +28,14 @@ struct Instance {
 
 impl Instance {
     async fn start(it: &Process, setting: &Setting, rng: &mut Rng, role: &str) -> Option<Self> {
-        let (id, started) = (format!("{role}-{}", setting.number % 2), setting.book.borrow_mut().transactions.tick());
+        let (id, started) = (
+            format!("{role}-{}", setting.number % 2),
+            setting.book.borrow_mut().transactions.tick(),
+        );
         let mut producer = it.transactional_producer_with(&id, |config| {
             (config.transaction_timeout, config.allows_v2) = (setting.knobs.timeout, rng.random());
-            config.producer.common.request_timeout = Duration::from_millis(if rng.random() { 1_000 } else { 3_000 });
+            config.producer.common.request_timeout =
+                Duration::from_millis(if rng.random() { 1_000 } else { 3_000 });
             config.producer.delivery_timeout = Duration::from_secs(10);
             config.producer.linger = Duration::from_millis(rng.random_range(0..3));
         });
@@ -40,11 +45,17 @@ impl Instance {
     }
 
     /// Commits a transaction that has records.
-    async fn commit(&mut self, setting: &Setting, offsets: Option<GroupOffsets>) -> Result<(), TransactionError> {
+    async fn commit(
+        &mut self,
+        setting: &Setting,
+        offsets: Option<GroupOffsets>,
+    ) -> Result<(), TransactionError> {
         let is_fenced = setting.book.borrow().transactions.is_fenced(&self.id, self.ready);
         let outcome = self.producer.commit(offsets).await;
         if is_fenced && outcome.is_ok() {
-            setting.check(|_| Err(format!("a producer of {} committed after its successor was ready", self.id)));
+            setting.check(|_| {
+                Err(format!("a producer of {} committed after its successor was ready", self.id))
+            });
         }
         outcome
     }
@@ -61,7 +72,9 @@ pub(super) async fn write(it: Process, setting: Setting) {
     let rng = &mut setting.rng(&it, "writer");
     setting.book.borrow_mut().transactions.writers.remove(&setting.number);
     while await_start(&it, &setting, rng, false).await {
-        let Some(mut instance) = Instance::start(&it, &setting, rng, "writer").await else { continue };
+        let Some(mut instance) = Instance::start(&it, &setting, rng, "writer").await else {
+            continue;
+        };
         setting.book.borrow_mut().transactions.writers.insert(setting.number);
         while !setting.is_draining() && transact(&it, &setting, rng, &mut instance).await {
             let rest = setting.book.borrow().rest;
@@ -73,14 +86,20 @@ pub(super) async fn write(it: Process, setting: Setting) {
 
 /// Runs one transaction. Returns whether the producer can run another.
 async fn transact(it: &Process, setting: &Setting, rng: &mut Rng, instance: &mut Instance) -> bool {
-    let records: Vec<Option<u32>> = (0..rng.random_range(1..6)).map(|_| rng.random_bool(0.4).then(|| rng.random_range(0..KEYS))).collect();
+    let records: Vec<Option<u32>> = (0..rng.random_range(1..6))
+        .map(|_| rng.random_bool(0.4).then(|| rng.random_range(0..KEYS)))
+        .collect();
     let txn = setting.book.borrow_mut().transactions.begin(records.clone());
     for (at, key) in records.into_iter().enumerate() {
         let value = RecordId { txn, at }.to_string();
         let (topic, key) = key.map_or((INPUT, value.clone()), |key| (KEYED, key.to_string()));
         instance.producer.send(topic, Some(&key), &value);
         // Some transactions span many of the others, and some time out.
-        let most = if rng.random_ratio(1, 40) { setting.knobs.timeout * 3 / 2 } else { Duration::from_millis(20) };
+        let most = if rng.random_ratio(1, 40) {
+            setting.knobs.timeout * 3 / 2
+        } else {
+            Duration::from_millis(20)
+        };
         pause(it, rng, most).await;
     }
     let fate = |fate| setting.check(|ledger| ledger.set_fate(txn, fate));
@@ -107,10 +126,17 @@ pub(super) async fn process(it: Process, setting: Setting) {
     let rng = &mut setting.rng(&it, "processor");
     setting.book.borrow_mut().transactions.is_processed |= setting.number < 2;
     while await_start(&it, &setting, rng, true).await {
-        let Some(mut instance) = Instance::start(&it, &setting, rng, "processor").await else { continue };
+        let Some(mut instance) = Instance::start(&it, &setting, rng, "processor").await else {
+            continue;
+        };
         let mut consumer = it.consumer_with(|config| {
-            let protocol = if setting.has_consumer_protocol { Protocol::Consumer { assignor: None } } else { Protocol::Classic };
-            let (session_timeout, heartbeat_interval) = (Duration::from_secs(2), Duration::from_millis(400));
+            let protocol = if setting.has_consumer_protocol {
+                Protocol::Consumer { assignor: None }
+            } else {
+                Protocol::Classic
+            };
+            let (session_timeout, heartbeat_interval) =
+                (Duration::from_secs(2), Duration::from_millis(400));
             let max_poll_interval = Duration::from_secs(3);
             config.group = Some(GroupConfig {
                 protocol,
@@ -120,7 +146,8 @@ pub(super) async fn process(it: Process, setting: Setting) {
                 auto_commit: None,
                 ..GroupConfig::new(GROUP)
             });
-            (config.isolation, config.common.request_timeout) = (Isolation::ReadCommitted, Duration::from_secs(3));
+            (config.isolation, config.common.request_timeout) =
+                (Isolation::ReadCommitted, Duration::from_secs(3));
         });
         consumer.subscribe(&[INPUT]);
         while copy(&it, &setting, rng, &mut instance, &mut consumer).await {}
@@ -128,14 +155,28 @@ pub(super) async fn process(it: Process, setting: Setting) {
     }
 }
 
-/// Copies one poll's records in a transaction. Returns `false` if the consumer has to go back to the group's offsets.
-async fn copy(it: &Process, setting: &Setting, rng: &mut Rng, instance: &mut Instance, consumer: &mut Consumer) -> bool {
+/// Copies one poll's records in a transaction. Returns `false` if the consumer has to go back to
+/// the group's offsets.
+async fn copy(
+    it: &Process,
+    setting: &Setting,
+    rng: &mut Rng,
+    instance: &mut Instance,
+    consumer: &mut Consumer,
+) -> bool {
     let Ok(records) = consumer.poll().await else { return false };
     let Some(offsets) = consumer.offsets() else { return false };
-    records.iter().map(crate::world::process::Received::text).for_each(|text| instance.producer.send(OUTPUT, Some(&text), &text));
+    records
+        .iter()
+        .map(crate::world::process::Received::text)
+        .for_each(|text| instance.producer.send(OUTPUT, Some(&text), &text));
     if !setting.is_draining() {
         // A pause may outlast its membership, and make it a zombie.
-        let most = if rng.random_ratio(1, 30) { Duration::from_secs(5) } else { Duration::from_millis(20) };
+        let most = if rng.random_ratio(1, 30) {
+            Duration::from_secs(5)
+        } else {
+            Duration::from_millis(20)
+        };
         pause(it, rng, most).await;
     }
     instance.commit(setting, Some(offsets)).await.is_ok()

@@ -26,7 +26,8 @@ impl Disk {
     /// No process may be using the disk.
     pub(crate) fn put_back(&self, copy: DiskCopy) {
         let mut state = self.lock_state();
-        (state.inodes, state.names, state.durable, state.changes) = (copy.inodes, copy.names, copy.durable, copy.changes);
+        (state.inodes, state.names, state.durable, state.changes) =
+            (copy.inodes, copy.names, copy.durable, copy.changes);
         state.used = state.count_used();
         state.watcher = None;
     }

@@ -56,7 +56,8 @@ impl Drop for Descriptor {
     fn drop(&mut self) {
         let table = &mut *self.0.table();
         table.open -= 1;
-        let (count, _) = table.by_inode.get_mut(&self.1).expect("it was counted when it was opened");
+        let (count, _) =
+            table.by_inode.get_mut(&self.1).expect("it was counted when it was opened");
         *count -= 1;
         if *count == 0 {
             table.by_inode.remove(&self.1);

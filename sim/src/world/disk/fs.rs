@@ -64,7 +64,8 @@ impl std::fmt::Debug for Disk {
 impl Disk {
     /// The empty disk of that number of a node.
     pub fn new(chance: Chance, node: u32, disk: u32, pace: Arc<dyn Pace>) -> Self {
-        let (loss, torn) = (chance.about(Matter::Loss { node, disk }), chance.about(Matter::Torn { node, disk }));
+        let (loss, torn) =
+            (chance.about(Matter::Loss { node, disk }), chance.about(Matter::Torn { node, disk }));
         Self {
             state: Arc::new(Mutex::new(State::new(loss, torn))),
             pace,
@@ -75,7 +76,8 @@ impl Disk {
         }
     }
 
-    /// A panic ends the run. A second one, in a destructor, would abort the whole sweep without naming the seed.
+    /// A panic ends the run. A second one, in a destructor, would abort the whole sweep without
+    /// naming the seed.
     pub(super) fn lock_state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -86,12 +88,17 @@ impl Disk {
         self.unstalled(cost).await;
     }
 
-    /// The node dies; with `power` the machine loses power too, and everything unsynced is at chance's mercy.
-    /// Handles of before are dead. Returns the disk for the next life.
+    /// The node dies; with `power` the machine loses power too, and everything unsynced is at
+    /// chance's mercy. Handles of before are dead. Returns the disk for the next life.
     pub fn crash(&self, power: bool) -> Self {
         let mut state = self.lock_state();
         state.crash(!power);
-        Self { life: state.life, descriptors: Descriptors::default(), threads: threads(), ..self.clone() }
+        Self {
+            life: state.life,
+            descriptors: Descriptors::default(),
+            threads: threads(),
+            ..self.clone()
+        }
     }
 
     /// Switches faults on or off.
@@ -99,7 +106,8 @@ impl Disk {
         change(&mut self.lock_state().faults);
     }
 
-    /// Fails the creation of files whose names contain `pattern`, as a full disk would. The metadata log is spared.
+    /// Fails the creation of files whose names contain `pattern`, as a full disk would. The
+    /// metadata log is spared.
     pub(crate) fn deny_space_for(&self, pattern: Option<&'static str>) {
         self.lock_state().no_space_for = pattern;
     }
@@ -150,7 +158,9 @@ impl Disk {
     /// All files, with their sizes, in order of their paths.
     pub fn files(&self) -> Vec<(String, u64)> {
         let state = self.lock_state();
-        let file = |(path, ino): (&String, &Option<Ino>)| Some((path.clone(), state.inodes[(*ino)?].size()));
+        let file = |(path, ino): (&String, &Option<Ino>)| {
+            Some((path.clone(), state.inodes[(*ino)?].size()))
+        };
         state.names.iter().filter_map(file).collect()
     }
 
@@ -163,8 +173,14 @@ impl Disk {
     #[must_use]
     pub fn has_unsynced(&self, folder: &str) -> bool {
         let state = self.lock_state();
-        let is_log = |path: &str| path.ends_with(".log") && path.rsplit_once('/').is_some_and(|(of, _)| of == folder);
-        let mut logs = state.names.iter().filter(|(path, _)| is_log(path)).filter_map(|(_, ino)| state.inodes.get((*ino)?));
+        let is_log = |path: &str| {
+            path.ends_with(".log") && path.rsplit_once('/').is_some_and(|(of, _)| of == folder)
+        };
+        let mut logs = state
+            .names
+            .iter()
+            .filter(|(path, _)| is_log(path))
+            .filter_map(|(_, ino)| state.inodes.get((*ino)?));
         logs.any(|log| log.dirty() > 0)
     }
 
@@ -181,7 +197,9 @@ impl Disk {
     pub fn durable_content(&self, path: &str) -> Option<Bytes> {
         let state = self.lock_state();
         let ino = (*state.names.get(path).filter(|ino| state.durable.get(path) == Some(ino))?)?;
-        Some(&state.inodes[ino]).filter(|file| file.dirty() == 0).map(|file| Bytes::copy_from_slice(file.bytes()))
+        Some(&state.inodes[ino])
+            .filter(|file| file.dirty() == 0)
+            .map(|file| Bytes::copy_from_slice(file.bytes()))
     }
 
     /// A file's bytes as of its last sync.
@@ -190,17 +208,22 @@ impl Disk {
         durable
     }
 
-    /// The synced bytes of the file that has this name, and of the one that a power loss can put back in its place.
+    /// The synced bytes of the file that has this name, and of the one that a power loss can put
+    /// back in its place.
     pub(crate) fn synced_versions(&self, path: &str) -> [Option<Bytes>; 2] {
         let state = self.lock_state();
-        [&state.names, &state.durable].map(|names| Some(Bytes::copy_from_slice(state.inodes[(*names.get(path)?)?].synced_bytes())))
+        [&state.names, &state.durable].map(|names| {
+            Some(Bytes::copy_from_slice(state.inodes[(*names.get(path)?)?].synced_bytes()))
+        })
     }
 
     /// The files of a folder with their bytes, as the running process sees them.
     #[must_use]
     pub fn contents(&self, folder: &str) -> Vec<(String, Bytes)> {
         let state = self.lock_state();
-        let file = |(path, ino): (&String, &Option<Ino>)| Some((path.clone(), Bytes::copy_from_slice(state.inodes[(*ino)?].bytes())));
+        let file = |(path, ino): (&String, &Option<Ino>)| {
+            Some((path.clone(), Bytes::copy_from_slice(state.inodes[(*ino)?].bytes())))
+        };
         below(&state.names, folder).filter_map(file).collect()
     }
 
@@ -213,7 +236,11 @@ impl Disk {
     /// The same for the files of a folder.
     pub(crate) fn written_contents(&self, folder: &str) -> Vec<(String, Bytes)> {
         let state = self.lock_state();
-        below(&state.names, folder).filter_map(|(path, ino)| Some((path.clone(), state.inodes[(*ino)?].written_bytes().into()))).collect()
+        below(&state.names, folder)
+            .filter_map(|(path, ino)| {
+                Some((path.clone(), state.inodes[(*ino)?].written_bytes().into()))
+            })
+            .collect()
     }
 
     /// One bit of the file flips, durably.
@@ -242,7 +269,12 @@ impl Disk {
     /// The positions that `spoil_bit` has changed.
     pub(crate) fn spoilt_bytes(&self, path: &str) -> Vec<usize> {
         let state = self.lock_state();
-        state.file(path).iter().flat_map(|ino| &state.inodes[*ino].spoilt).map(|(at, _)| *at).collect()
+        state
+            .file(path)
+            .iter()
+            .flat_map(|ino| &state.inodes[*ino].spoilt)
+            .map(|(at, _)| *at)
+            .collect()
     }
 
     /// Undoes `spoil_bit` in a file that has not been written since.
@@ -250,11 +282,14 @@ impl Disk {
         let mut state = self.lock_state();
         let ino = state.file(path).expect("a file that is there");
         state.change_file(ino, |inode| {
-            std::mem::take(&mut inode.spoilt).into_iter().for_each(|(at, mask)| inode.edit(|bytes| bytes[at] ^= mask))
+            std::mem::take(&mut inode.spoilt)
+                .into_iter()
+                .for_each(|(at, mask)| inode.edit(|bytes| bytes[at] ^= mask))
         });
     }
 
-    /// Somebody changes a file while no process runs, durably. That does not count as rot, which excuses something.
+    /// Somebody changes a file while no process runs, durably. That does not count as rot, which
+    /// excuses something.
     pub fn edit(&self, path: &str, change: impl FnOnce(&mut Vec<u8>)) {
         let mut state = self.lock_state();
         let ino = state.file(path).expect("a file that is there");
@@ -262,7 +297,8 @@ impl Disk {
         state.notify(path, Change::Tampered);
     }
 
-    /// As after a failed sync without a reboot: the file's unsynced writes stay readable, but never become durable.
+    /// As after a failed sync without a reboot: the file's unsynced writes stay readable, but never
+    /// become durable.
     pub fn forget_writes(&self, path: &str) {
         let mut state = self.lock_state();
         let ino = state.file(path).expect("a file that is there");
@@ -292,7 +328,8 @@ impl Disk {
     /// The files whose paths begin so are as they were written; says whether any had rotted.
     pub fn restore(&self, prefix: &str) -> bool {
         let State { names, inodes, .. } = &mut *self.lock_state();
-        let meant = names.iter().filter(|(path, _)| path.starts_with(prefix)).filter_map(|(_, ino)| *ino);
+        let meant =
+            names.iter().filter(|(path, _)| path.starts_with(prefix)).filter_map(|(_, ino)| *ino);
         meant.filter(|ino| inodes[*ino].restore()).count() > 0
     }
 
@@ -300,14 +337,20 @@ impl Disk {
     #[must_use]
     pub(crate) fn is_rotten(&self) -> bool {
         let state = self.lock_state();
-        state.bites.rotten > 0 && state.names.values().flatten().any(|ino| state.inodes[*ino].is_rotten())
+        state.bites.rotten > 0
+            && state.names.values().flatten().any(|ino| state.inodes[*ino].is_rotten())
     }
 
     /// The paths of the files that hold a bit that flipped.
     #[must_use]
     pub fn flipped(&self) -> Vec<String> {
         let state = self.lock_state();
-        state.names.iter().filter(|(_, ino)| ino.is_some_and(|ino| state.inodes[ino].has_flipped())).map(|(path, _)| path.clone()).collect()
+        state
+            .names
+            .iter()
+            .filter(|(_, ino)| ino.is_some_and(|ino| state.inodes[ino].has_flipped()))
+            .map(|(path, _)| path.clone())
+            .collect()
     }
 
     fn alive(&self) -> Result<MutexGuard<'_, State>> {
@@ -319,7 +362,12 @@ impl Disk {
     }
 
     fn handle(&self, ino: Ino, path: &str) -> Handle {
-        Handle { disk: self.clone(), ino, _descriptor: Arc::new(self.descriptors.open(ino, path)), _lock: None }
+        Handle {
+            disk: self.clone(),
+            ino,
+            _descriptor: Arc::new(self.descriptors.open(ino, path)),
+            _lock: None,
+        }
     }
 }
 
@@ -345,7 +393,9 @@ impl State {
     }
 
     fn find_room_for(&mut self, path: &str) -> Result<()> {
-        let is_denied = self.no_space_for.is_some_and(|pattern| path.contains(pattern) && !path.starts_with(METADATA_FOLDER));
+        let is_denied = self
+            .no_space_for
+            .is_some_and(|pattern| path.contains(pattern) && !path.starts_with(METADATA_FOLDER));
         self.has_denied |= is_denied;
         if self.faults.no_new_files || is_denied {
             self.bites.full += 1;
@@ -399,7 +449,9 @@ impl Fs for Disk {
         let ino = match (how, there) {
             (Open::Existing | Open::Empty, Ok(ino)) => ino,
             (Open::New, Ok(_)) => return Err(ErrorKind::AlreadyExists.into()),
-            (Open::New | Open::Empty, Err(e)) if e.kind() == ErrorKind::NotFound => state.make(path)?,
+            (Open::New | Open::Empty, Err(e)) if e.kind() == ErrorKind::NotFound => {
+                state.make(path)?
+            }
             (_, Err(e)) => return Err(e),
         };
         if how == Open::Empty {
@@ -414,7 +466,9 @@ impl Fs for Disk {
         if !state.names.contains_key(from) {
             return Err(ErrorKind::NotFound.into());
         }
-        if state.names.get(to) == Some(&None) && state.names.keys().any(|path| folder_of(path) == to) {
+        if state.names.get(to) == Some(&None)
+            && state.names.keys().any(|path| folder_of(path) == to)
+        {
             return Err(ErrorKind::DirectoryNotEmpty.into());
         }
         state.change(NameChange::Rename { from: from.to_owned(), to: to.to_owned() });
@@ -463,8 +517,11 @@ impl Fs for Disk {
         if !path.is_empty() && state.names.get(path) != Some(&None) {
             return Err(ErrorKind::NotFound.into());
         }
-        let all: Box<dyn Iterator<Item = _> + Send> =
-            if path.is_empty() { Box::new(state.names.iter()) } else { Box::new(below(&state.names, path)) };
+        let all: Box<dyn Iterator<Item = _> + Send> = if path.is_empty() {
+            Box::new(state.names.iter())
+        } else {
+            Box::new(below(&state.names, path))
+        };
         let inside = all.filter(|(other, _)| folder_of(other) == path);
         let entry = |(other, node): (&String, &Option<Ino>)| Entry {
             name: other.rsplit('/').next().expect("a split has a last part").to_owned(),
@@ -531,7 +588,11 @@ impl File for Handle {
         let growth = (at + bytes.len() as u64).saturating_sub(size);
         let free = state.free();
         // A write of whole sectors does not stop within one.
-        let unit = if (at as usize).is_multiple_of(SECTOR) && bytes.len().is_multiple_of(SECTOR) { SECTOR } else { 1 };
+        let unit = if (at as usize).is_multiple_of(SECTOR) && bytes.len().is_multiple_of(SECTOR) {
+            SECTOR
+        } else {
+            1
+        };
         if growth > free {
             state.bites.full += 1;
             // What fitted is there.

@@ -1,4 +1,5 @@
-//! One file's bytes: what is durable, what the running process sees, and the writes between the two.
+//! One file's bytes: what is durable, what the running process sees, and the writes between the
+//! two.
 
 use super::sectors;
 use crate::random::Random as _;
@@ -29,7 +30,8 @@ pub(crate) struct Inode {
     changes: u64,
     /// The position and mask of each flipped bit.
     rotten: Vec<(u64, u8)>,
-    /// The same for the bits that were flipped while no process ran. They stay listed when they are overwritten, since a node may write back what it read.
+    /// The same for the bits that were flipped while no process ran. They stay listed when they are
+    /// overwritten, since a node may write back what it read.
     pub(super) spoilt: Vec<(usize, u8)>,
     /// So many more reads go astray, if any ever was to.
     pub(super) misreads: Option<u32>,
@@ -55,17 +57,24 @@ fn apply(bytes: &mut Vec<u8>, change: &Change) {
     }
 }
 
-/// How many bytes of a torn `write` survive, given about `kept`. A file can end anywhere, but a hole in it has whole sectors.
+/// How many bytes of a torn `write` survive, given about `kept`. A file can end anywhere, but a
+/// hole in it has whole sectors.
 fn tear(write: Range<usize>, kept: usize, file: &[u8]) -> usize {
     let end = write.start + kept;
     if kept == 0
         || end >= write.end
-        || file.get(end..write.end.min(file.len())).is_none_or(|rest| rest.is_empty() || rest.iter().any(|byte| *byte != 0))
+        || file
+            .get(end..write.end.min(file.len()))
+            .is_none_or(|rest| rest.is_empty() || rest.iter().any(|byte| *byte != 0))
     {
         return kept;
     }
     let boundary = end - end % SECTOR;
-    if boundary + SECTOR <= write.end { boundary - write.start } else { (boundary - SECTOR).saturating_sub(write.start) }
+    if boundary + SECTOR <= write.end {
+        boundary - write.start
+    } else {
+        (boundary - SECTOR).saturating_sub(write.start)
+    }
 }
 
 impl Inode {
@@ -80,7 +89,10 @@ impl Inode {
     /// The bytes without the bits that have rotted.
     pub(crate) fn written_bytes(&self) -> Vec<u8> {
         let mut bytes = self.seen.clone();
-        self.rotten.iter().filter(|(at, _)| *at < self.size()).for_each(|(at, mask)| bytes[*at as usize] ^= mask);
+        self.rotten
+            .iter()
+            .filter(|(at, _)| *at < self.size())
+            .for_each(|(at, mask)| bytes[*at as usize] ^= mask);
         bytes
     }
 
@@ -88,11 +100,18 @@ impl Inode {
         &self.durable
     }
 
-    /// Whether these bytes are at position `at` both with and without the unsynced writes. Bytes that have rotted are not compared.
+    /// Whether these bytes are at position `at` both with and without the unsynced writes. Bytes
+    /// that have rotted are not compared.
     pub(crate) fn keeps(&self, at: usize, bytes: &[u8]) -> bool {
-        let has_rotted = |index: usize| self.rotten.iter().any(|(flipped, _)| *flipped == (at + index) as u64);
-        let matches = |found: &[u8]| found == bytes || (0..bytes.len()).all(|index| found[index] == bytes[index] || has_rotted(index));
-        [&self.durable, &self.seen].into_iter().all(|file| file.get(at..at + bytes.len()).is_some_and(matches))
+        let has_rotted =
+            |index: usize| self.rotten.iter().any(|(flipped, _)| *flipped == (at + index) as u64);
+        let matches = |found: &[u8]| {
+            found == bytes
+                || (0..bytes.len()).all(|index| found[index] == bytes[index] || has_rotted(index))
+        };
+        [&self.durable, &self.seen]
+            .into_iter()
+            .all(|file| file.get(at..at + bytes.len()).is_some_and(matches))
     }
 
     /// Whether a read of it may have returned another sector.
@@ -105,17 +124,23 @@ impl Inode {
         self.is_misdirected() || self.has_flipped() || !self.spoilt.is_empty()
     }
 
-    /// Up to `len` bytes from `at` on. One that goes astray begins a sector later; behind the file's end lie zeros.
+    /// Up to `len` bytes from `at` on. One that goes astray begins a sector later; behind the
+    /// file's end lie zeros.
     pub(super) fn read(&mut self, at: u64, len: usize) -> Vec<u8> {
         let from = usize::try_from(at).unwrap_or(usize::MAX).min(self.seen.len());
         let to = from.saturating_add(len).min(self.seen.len());
-        let Some(left) = self.misreads.as_mut().filter(|left| **left > 0) else { return self.seen[from..to].to_vec() };
+        let Some(left) = self.misreads.as_mut().filter(|left| **left > 0) else {
+            return self.seen[from..to].to_vec();
+        };
         *left -= 1;
         (from..to).map(|at| self.seen.get(at + SECTOR).copied().unwrap_or(0)).collect()
     }
 
     pub(super) fn write(&mut self, at: u64, bytes: Vec<u8>) {
-        let overwritten: Vec<_> = self.rotten.extract_if(.., |(flipped, _)| (at..at + bytes.len() as u64).contains(flipped)).collect();
+        let overwritten: Vec<_> = self
+            .rotten
+            .extract_if(.., |(flipped, _)| (at..at + bytes.len() as u64).contains(flipped))
+            .collect();
         overwritten.into_iter().for_each(|(at, mask)| self.flip(at, mask));
         self.change(Change::Write { at, bytes });
     }
@@ -145,7 +170,8 @@ impl Inode {
         self.unsynced.iter().map(size).sum()
     }
 
-    /// A sync that covered the first `count` changes has ended. Failed: they are readable, but will never be durable.
+    /// A sync that covered the first `count` changes has ended. Failed: they are readable, but will
+    /// never be durable.
     pub(super) fn synced(&mut self, count: u64, failed: bool) {
         let covered = self.unsynced.partition_point(|(number, _)| *number < count);
         for (_, change) in self.unsynced.drain(..covered) {
@@ -161,7 +187,8 @@ impl Inode {
         let mut lost = Lost::default();
         if !changes.is_empty() {
             let rng = &mut chance();
-            // A separate stream, so that this choice does not shift the draws of `keep_some_writes`.
+            // A separate stream, so that this choice does not shift the draws of
+            // `keep_some_writes`.
             let by_sector = &mut rng::stream(rng.clone().random(), "sectors");
             lost = if by_sector.random_ratio(1, 3) {
                 self.keep_some_sectors(&changes, by_sector)
@@ -173,10 +200,16 @@ impl Inode {
         lost
     }
 
-    /// Keeps a prefix of the changes: whole up to its last `SetLen`, and after that only some sectors of each write.
+    /// Keeps a prefix of the changes: whole up to its last `SetLen`, and after that only some
+    /// sectors of each write.
     fn keep_some_sectors(&mut self, changes: &[Change], rng: &mut Rng) -> Lost {
         let begun = &changes[..rng.random_range(1..=changes.len())];
-        let (whole, rest) = begun.split_at(begun.iter().rposition(|change| matches!(change, Change::SetLen(_))).map_or(0, |last| last + 1));
+        let (whole, rest) = begun.split_at(
+            begun
+                .iter()
+                .rposition(|change| matches!(change, Change::SetLen(_)))
+                .map_or(0, |last| last + 1),
+        );
         whole.iter().for_each(|change| apply(&mut self.durable, change));
         let writes = rest.iter().filter_map(|change| match change {
             Change::Write { at, bytes } => Some((*at as usize, &bytes[..])),

@@ -1,9 +1,12 @@
-//! The faulty disk: an `Fs` that forgets what was not synced, tears and reorders what was being written, fails, fills up and is slow.
+//! The faulty disk: an `Fs` that forgets what was not synced, tears and reorders what was being
+//! written, fails, fills up and is slow.
 //!
-//! A write is readable when its future ends, and durable when a sync that began later has ended. A name is durable when its folder was synced.
-//! What a crash leaves is drawn from the disk's own stream. Of each file it is any subset of the unsynced writes, in any order, the last of them torn
-//! at a sector; or any subset of their sectors. Of each folder it is any prefix of the unsynced changes of its names. After a failed sync the bytes it
-//! covered stay readable but never become durable, as in Linux: a caller that trusts a second sync loses them.
+//! A write is readable when its future ends, and durable when a sync that began later has ended. A
+//! name is durable when its folder was synced. What a crash leaves is drawn from the disk's own
+//! stream. Of each file it is any subset of the unsynced writes, in any order, the last of them
+//! torn at a sector; or any subset of their sectors. Of each folder it is any prefix of the
+//! unsynced changes of its names. After a failed sync the bytes it covered stay readable but never
+//! become durable, as in Linux: a caller that trusts a second sync loses them.
 //!
 //! Never knows what a log is.
 
@@ -58,7 +61,8 @@ pub struct Faults {
     pub failing_reads: u32,
     /// Bytes of the whole disk; `None`: without end.
     pub capacity: Option<u64>,
-    /// There is no room for new files, whatever may be written to those that are there: the inodes are used up.
+    /// There is no room for new files, whatever may be written to those that are there: the inodes
+    /// are used up.
     pub no_new_files: bool,
     /// Nothing can be done with it.
     pub broken: bool,
@@ -159,7 +163,10 @@ fn is_below(path: &str, folder: &str) -> bool {
 }
 
 /// Everything below `folder`; without looking at the rest, since a run may have thousands of files.
-fn below<'a, T>(names: &'a SortedMap<String, T>, folder: &str) -> impl Iterator<Item = (&'a String, &'a T)> {
+fn below<'a, T>(
+    names: &'a SortedMap<String, T>,
+    folder: &str,
+) -> impl Iterator<Item = (&'a String, &'a T)> {
     // `0` follows `/`.
     names.range([folder, "/"].concat()..[folder, "0"].concat())
 }
@@ -267,10 +274,15 @@ impl State {
 
     /// A new folder does not inherit the unsynced entries of a removed one with its name.
     fn forget_removed_folder(&mut self, path: &str) {
-        let is_renamed = |change: &NameChange| matches!(change, NameChange::Rename { from, .. } if from == path);
-        if !self.changes.get(folder_of(path)).is_some_and(|changes| changes.iter().any(is_renamed)) {
+        let is_renamed =
+            |change: &NameChange| matches!(change, NameChange::Rename { from, .. } if from == path);
+        if !self.changes.get(folder_of(path)).is_some_and(|changes| changes.iter().any(is_renamed))
+        {
             self.changes.remove(path);
-            from_path(&self.durable, path).iter().filter(|it| *it != path).for_each(|entry| _ = self.durable.remove(entry));
+            from_path(&self.durable, path)
+                .iter()
+                .filter(|it| *it != path)
+                .for_each(|entry| _ = self.durable.remove(entry));
         }
     }
 
@@ -292,7 +304,8 @@ impl State {
         }
     }
 
-    /// Power is lost: only what was durable is left, and of the rest what chance allows. With `keep_all` only the process dies: nothing is lost.
+    /// Power is lost: only what was durable is left, and of the rest what chance allows. With
+    /// `keep_all` only the process dies: nothing is lost.
     fn crash(&mut self, keep_all: bool) {
         self.life += 1;
         self.locked.clear();
@@ -302,8 +315,12 @@ impl State {
         }
         // What becomes of one file or folder does not shift what becomes of another.
         let salt = self.loss.rng().random();
-        let paths: SortedMap<Ino, String> =
-            self.durable.iter().chain(&self.names).filter_map(|(path, ino)| Some(((*ino)?, path.clone()))).collect();
+        let paths: SortedMap<Ino, String> = self
+            .durable
+            .iter()
+            .chain(&self.names)
+            .filter_map(|(path, ino)| Some(((*ino)?, path.clone())))
+            .collect();
         let folders: Vec<String> = self.changes.keys().cloned().collect();
         for folder in folders {
             let mut changes = self.changes.remove(&folder).expect("listed above");
@@ -313,16 +330,23 @@ impl State {
             changes.into_iter().for_each(|change| self.settle(change));
         }
         for (ino, inode) in self.inodes.iter_mut().enumerate() {
-            let lost = inode.crash(|| rng::stream(salt, paths.get(&ino).map_or("", String::as_str)));
+            let lost =
+                inode.crash(|| rng::stream(salt, paths.get(&ino).map_or("", String::as_str)));
             self.bites.lost_writes += u64::from(lost.writes > 0);
             self.bites.torn_writes += lost.torn;
         }
         // A name whose folder is gone is gone.
         let names = std::mem::take(&mut self.durable);
-        self.durable = names.iter().filter(|(path, _)| has_folders(path, &names)).map(|(path, node)| (path.clone(), *node)).collect();
+        self.durable = names
+            .iter()
+            .filter(|(path, _)| has_folders(path, &names))
+            .map(|(path, node)| (path.clone(), *node))
+            .collect();
         self.names = self.durable.clone();
         let alive: SortedSet<Ino> = self.names.values().flatten().copied().collect();
-        (0..self.inodes.len()).filter(|ino| !alive.contains(ino)).for_each(|ino| self.inodes[ino] = Inode::default());
+        (0..self.inodes.len())
+            .filter(|ino| !alive.contains(ino))
+            .for_each(|ino| self.inodes[ino] = Inode::default());
         names.keys().for_each(|path| self.record_path(path));
         self.used = self.count_used();
     }
@@ -337,12 +361,19 @@ fn has_folders(path: &str, names: &SortedMap<String, Option<Ino>>) -> bool {
 fn rename_in_keys(changes: &mut SortedMap<String, Vec<NameChange>>, from: &str, to: &str) {
     for folder in from_path(changes, from) {
         let list = changes.remove(&folder).expect("listed above");
-        let renamed =
-            |path: &str| if path == from || is_below(path, from) { format!("{to}{}", &path[from.len()..]) } else { path.to_owned() };
+        let renamed = |path: &str| {
+            if path == from || is_below(path, from) {
+                format!("{to}{}", &path[from.len()..])
+            } else {
+                path.to_owned()
+            }
+        };
         let list = list.into_iter().map(|change| match change {
             NameChange::Add { path, ino } => NameChange::Add { path: renamed(&path), ino },
             NameChange::Remove { path } => NameChange::Remove { path: renamed(&path) },
-            NameChange::Rename { from, to } => NameChange::Rename { from: renamed(&from), to: renamed(&to) },
+            NameChange::Rename { from, to } => {
+                NameChange::Rename { from: renamed(&from), to: renamed(&to) }
+            }
         });
         changes.insert(renamed(&folder), list.collect());
     }
@@ -404,7 +435,10 @@ mod tests {
             assert!(after.starts_with(b"synced "));
             seen.insert(after);
         }
-        assert!(seen.contains(&Bytes::from_static(b"synced unsynced")) && seen.contains(&Bytes::from_static(b"synced ")));
+        assert!(
+            seen.contains(&Bytes::from_static(b"synced unsynced"))
+                && seen.contains(&Bytes::from_static(b"synced "))
+        );
     }
 
     #[test]
@@ -444,7 +478,11 @@ mod tests {
             let file = now(written(&disk, true));
             assert_eq!(now(content(&disk)), "synced unsynced", "still readable");
             now(file.sync()).unwrap();
-            assert_eq!(now(content(&disk.crash(false))), "synced unsynced", "the page cache outlives the process");
+            assert_eq!(
+                now(content(&disk.crash(false))),
+                "synced unsynced",
+                "the page cache outlives the process"
+            );
             assert_eq!(now(content(&disk.crash(true))), "synced ");
         }
     }
@@ -456,7 +494,8 @@ mod tests {
             let loser = disk(seed);
             now(written(&loser, false));
             now(loser.rename("a", "b")).unwrap();
-            let names: Vec<String> = loser.crash(true).files().into_iter().map(|(name, _)| name).collect();
+            let names: Vec<String> =
+                loser.crash(true).files().into_iter().map(|(name, _)| name).collect();
             assert!(names == ["a"] || names == ["b"], "{names:?}");
             lost += usize::from(names == ["a"]);
             let disk = disk(seed);

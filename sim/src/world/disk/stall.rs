@@ -20,7 +20,9 @@ pub(super) struct Gate {
 
 impl Disk {
     pub(crate) fn set_stall(&self, stall: Option<Stall>) {
-        let waiting = std::mem::replace(&mut self.lock_state().gate, Gate { stall, waiting: Vec::new() }).waiting;
+        let waiting =
+            std::mem::replace(&mut self.lock_state().gate, Gate { stall, waiting: Vec::new() })
+                .waiting;
         waiting.into_iter().for_each(Waker::wake);
     }
 
@@ -28,7 +30,10 @@ impl Disk {
     pub(super) fn unstalled(&self, cost: Cost) -> impl Future<Output = ()> {
         poll_fn(move |cx| {
             let gate = &mut self.lock_state().gate;
-            if gate.stall.is_none_or(|stall| stall == Stall::Syncs && !matches!(cost, Cost::Sync(_))) {
+            if gate
+                .stall
+                .is_none_or(|stall| stall == Stall::Syncs && !matches!(cost, Cost::Sync(_)))
+            {
                 return Poll::Ready(());
             }
             if !gate.waiting.iter().any(|waker| waker.will_wake(cx.waker())) {

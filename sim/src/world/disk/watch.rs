@@ -1,4 +1,5 @@
-//! Shows a checker what a power loss would leave of a disk, and tells it of every change that can destroy data.
+//! Shows a checker what a power loss would leave of a disk, and tells it of every change that can
+//! destroy data.
 
 use super::inode::Inode;
 use super::{Disk, Ino, State, below, has_folders};
@@ -36,7 +37,9 @@ impl<'a> Image<'a> {
 
     /// The file that has this name if all unsynced changes of folders are lost.
     pub(crate) fn durable_file(self, path: &str) -> Option<&'a Inode> {
-        self.0.inodes.get((*self.0.durable.get(path).filter(|_| has_folders(path, &self.0.durable))?)?)
+        self.0
+            .inodes
+            .get((*self.0.durable.get(path).filter(|_| has_folders(path, &self.0.durable))?)?)
     }
 
     /// The file that has this name in both cases.
@@ -68,13 +71,18 @@ impl<W: Watcher> Watched<W> {
 
     pub(crate) fn with<T>(&self, call: impl FnOnce(&mut W, Image<'_>) -> T) -> T {
         let mut state = self.0.lock().expect("no operation panics while it holds the disk");
-        let result = state.with_watcher(|watcher, image| (watcher as &mut dyn Any).downcast_mut().map(|watcher| call(watcher, image)));
+        let result = state.with_watcher(|watcher, image| {
+            (watcher as &mut dyn Any).downcast_mut().map(|watcher| call(watcher, image))
+        });
         result.flatten().expect("a disk has one kind of watcher")
     }
 }
 
 impl State {
-    fn with_watcher<T>(&mut self, call: impl FnOnce(&mut dyn Watcher, Image<'_>) -> T) -> Option<T> {
+    fn with_watcher<T>(
+        &mut self,
+        call: impl FnOnce(&mut dyn Watcher, Image<'_>) -> T,
+    ) -> Option<T> {
         let mut watcher = self.watcher.take()?;
         let result = call(watcher.as_mut(), Image(self));
         self.watcher = Some(watcher);
@@ -86,7 +94,12 @@ impl State {
     }
 
     /// Lets the process change a file from position `from` on.
-    pub(super) fn write_file(&mut self, ino: Ino, from: u64, change: impl FnOnce(&mut Inode)) -> Option<()> {
+    pub(super) fn write_file(
+        &mut self,
+        ino: Ino,
+        from: u64,
+        change: impl FnOnce(&mut Inode),
+    ) -> Option<()> {
         let mut overwritten = None;
         self.change_file(ino, |inode| {
             overwritten = inode.path.clone().filter(|_| from < inode.size());

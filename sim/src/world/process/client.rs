@@ -29,12 +29,18 @@ impl Producer {
         Self { hold: Hold::new(shell, machine), next: Cell::new(0), settled: RefCell::default() }
     }
 
-    /// Writes a record, and says where it stands: `None` where its broker does not remember, or was not asked to say. Several may be under way at once; those
-    /// of one partition are written in the order in which they were first awaited.
+    /// Writes a record, and says where it stands: `None` where its broker does not remember, or was
+    /// not asked to say. Several may be under way at once; those of one partition are written in
+    /// the order in which they were first awaited.
     ///
     /// # Errors
     /// It was given up; it may have been written all the same, if the failure says so.
-    pub async fn send(&self, topic: &str, key: Option<&str>, value: &str) -> Result<Option<Offset>, Failure> {
+    pub async fn send(
+        &self,
+        topic: &str,
+        key: Option<&str>,
+        value: &str,
+    ) -> Result<Option<Offset>, Failure> {
         let token = Token(self.next.replace(self.next.get() + 1));
         self.hold.tell(producer::Command::Send(record(token, topic, key, value)));
         poll_fn(|cx| {
@@ -55,10 +61,15 @@ impl Producer {
         while let Some(event) = self.hold.take_event() {
             match event {
                 producer::Event::Settled { records, outcome, .. } => {
-                    let at = |at: i64| outcome.map(|written| written.base.map(|base| base.plus(at)));
-                    settled.extend(records.into_iter().zip(0..).map(|(token, number)| (token, at(number))));
+                    let at =
+                        |at: i64| outcome.map(|written| written.base.map(|base| base.plus(at)));
+                    settled.extend(
+                        records.into_iter().zip(0..).map(|(token, number)| (token, at(number))),
+                    );
                 }
-                producer::Event::Rejected { record, why } => drop(settled.insert(record, Err(Failure { why, maybe_written: false }))),
+                producer::Event::Rejected { record, why } => {
+                    drop(settled.insert(record, Err(Failure { why, maybe_written: false })))
+                }
                 producer::Event::Flushed { .. } => {}
             }
         }
@@ -105,20 +116,32 @@ impl Consumer {
 
     /// Reads what its group gives it of these topics.
     pub fn subscribe(&mut self, topics: &[&str]) {
-        self.hold.tell(Command::Subscribe { topics: topics.iter().map(|topic| Topic::from(*topic)).collect() });
+        self.hold.tell(Command::Subscribe {
+            topics: topics.iter().map(|topic| Topic::from(*topic)).collect(),
+        });
     }
 
-    /// The next records, at least one. Those of the last call are taken to be done with: a commit from now on says so.
+    /// The next records, at least one. Those of the last call are taken to be done with: a commit
+    /// from now on says so.
     ///
     /// # Errors
-    /// What keeps it from reading: there is no position, a batch is damaged, or the group refuses this member.
+    /// What keeps it from reading: there is no position, a batch is damaged, or the group refuses
+    /// this member.
     pub async fn poll(&mut self) -> Result<Vec<Received>, Event> {
         self.hold.tell(Command::Poll { max_records: RECORDS_MAX });
         loop {
             match self.event().await {
-                Event::Records { records } => return Ok(records.into_iter().flat_map(received).collect()),
-                event @ (Event::NoPosition { .. } | Event::Corrupt { .. } | Event::Refused { .. } | Event::Closed) => return Err(event),
-                Event::Assigned { .. } | Event::Revoked { .. } | Event::Lost { .. } | Event::Committed { .. } => {}
+                Event::Records { records } => {
+                    return Ok(records.into_iter().flat_map(received).collect());
+                }
+                event @ (Event::NoPosition { .. }
+                | Event::Corrupt { .. }
+                | Event::Refused { .. }
+                | Event::Closed) => return Err(event),
+                Event::Assigned { .. }
+                | Event::Revoked { .. }
+                | Event::Lost { .. }
+                | Event::Committed { .. } => {}
             }
         }
     }
@@ -126,7 +149,8 @@ impl Consumer {
     /// Has the group go on behind everything that was polled.
     ///
     /// # Errors
-    /// The coordinator refused that, as where others read these partitions by now, or was not reached in time.
+    /// The coordinator refused that, as where others read these partitions by now, or was not
+    /// reached in time.
     pub async fn commit(&mut self) -> Result<(), ErrorCode> {
         self.next += 1;
         let own = Token(self.next);
@@ -140,7 +164,8 @@ impl Consumer {
         }
     }
 
-    /// The offsets after everything that was polled, for [`TransactionalProducer::commit`](super::TransactionalProducer::commit). Take them right
+    /// The offsets after everything that was polled, for
+    /// [`TransactionalProducer::commit`](super::TransactionalProducer::commit). Take them right
     /// after `poll`. `None` if the member has lost its partitions.
     #[must_use]
     pub fn offsets(&self) -> Option<GroupOffsets> {

@@ -96,7 +96,8 @@ impl Process {
         Producer::new(&self.shell, producer::Producer::new(config, self.another_seed()))
     }
 
-    /// A transactional producer with Kafka's defaults. It fences all earlier producers with this id.
+    /// A transactional producer with Kafka's defaults. It fences all earlier producers with this
+    /// id.
     #[must_use]
     pub fn transactional_producer(&self, transactional_id: &str) -> TransactionalProducer {
         self.transactional_producer_with(transactional_id, |_| {})
@@ -109,37 +110,53 @@ impl Process {
         transactional_id: &str,
         set: impl FnOnce(&mut producer::transactional::Config),
     ) -> TransactionalProducer {
-        let mut config = producer::transactional::Config::new(producer::Config::new(self.common()), transactional_id);
+        let mut config = producer::transactional::Config::new(
+            producer::Config::new(self.common()),
+            transactional_id,
+        );
         set(&mut config);
-        TransactionalProducer::new(&self.shell, producer::transactional::TransactionalProducer::new(config, self.another_seed()))
+        TransactionalProducer::new(
+            &self.shell,
+            producer::transactional::TransactionalProducer::new(config, self.another_seed()),
+        )
     }
 
-    /// A member of a group that reads committed records only, and leaves committing its offsets to a transaction. Otherwise as [`consumer`](Self::consumer).
+    /// A member of a group that reads committed records only, and leaves committing its offsets to
+    /// a transaction. Otherwise as [`consumer`](Self::consumer).
     #[must_use]
     pub fn transactional_consumer(&self, group: &str) -> Consumer {
-        self.consumer_with(|config| (config.group, config.isolation) = (Some(group_config(group)), Isolation::ReadCommitted))
+        self.consumer_with(|config| {
+            (config.group, config.isolation) = (Some(group_config(group)), Isolation::ReadCommitted)
+        })
     }
 
-    /// A member of a group. Where nothing is committed it begins with the oldest record, it commits only when it is told to, and is given up after ten seconds
-    /// of silence; all else is Kafka's default.
+    /// A member of a group. Where nothing is committed it begins with the oldest record, it commits
+    /// only when it is told to, and is given up after ten seconds of silence; all else is Kafka's
+    /// default.
     #[must_use]
     pub fn consumer(&self, group: &str) -> Consumer {
         self.consumer_with(|config| config.group = Some(group_config(group)))
     }
 
-    /// A consumer for which `set` has changed what it wants: without a group as it comes, it is to be told what to read.
+    /// A consumer for which `set` has changed what it wants: without a group as it comes, it is to
+    /// be told what to read.
     #[must_use]
     pub fn consumer_with(&self, set: impl FnOnce(&mut consumer::Config)) -> Consumer {
-        let mut config = consumer::Config { reset: Reset::Earliest, ..consumer::Config::new(self.common()) };
+        let mut config =
+            consumer::Config { reset: Reset::Earliest, ..consumer::Config::new(self.common()) };
         set(&mut config);
         Consumer::new(&self.shell, consumer::Consumer::new(config, self.another_seed()))
     }
 
-    /// A member of a share group that subscribes to `topics`. Set the group's configs with [`World::group_config`](crate::app::World::group_config).
+    /// A member of a share group that subscribes to `topics`. Set the group's configs with
+    /// [`World::group_config`](crate::app::World::group_config).
     #[must_use]
     pub fn share_consumer(&self, group: &str, topics: &[&str]) -> ShareConsumer {
         let config = klamm_client::share::Config::new(self.common(), group, topics.iter().copied());
-        ShareConsumer::new(&self.shell, klamm_client::share::ShareConsumer::new(config, self.another_seed()))
+        ShareConsumer::new(
+            &self.shell,
+            klamm_client::share::ShareConsumer::new(config, self.another_seed()),
+        )
     }
 
     fn common(&self) -> Common {
@@ -152,7 +169,11 @@ impl Process {
 }
 
 fn group_config(group: &str) -> GroupConfig {
-    GroupConfig { auto_commit: None, session_timeout: Duration::from_secs(10), ..GroupConfig::new(group) }
+    GroupConfig {
+        auto_commit: None,
+        session_timeout: Duration::from_secs(10),
+        ..GroupConfig::new(group)
+    }
 }
 
 /// Wakes a process, by a flag.
@@ -188,20 +209,40 @@ pub(crate) struct Supervisor {
 
 impl Supervisor {
     /// One that crashes now and then before `until`, as `seed` has it.
-    pub(crate) fn new(name: &str, main: Main, (seed, until): (u64, u64), at: Vec<Address>, may_start: Gate) -> Self {
+    pub(crate) fn new(
+        name: &str,
+        main: Main,
+        (seed, until): (u64, u64),
+        at: Vec<Address>,
+        may_start: Gate,
+    ) -> Self {
         let mut rng = rng::stream(seed, &format!("process {name}"));
         let count = if until == 0 { 0 } else { rng.random_range(0..=CRASHES_MAX) };
-        let crash = |_| (Instant(rng.random_range(0..until)), Duration::from_millis(rng.random_range(1..5_000)));
+        let crash = |_| {
+            (Instant(rng.random_range(0..until)), Duration::from_millis(rng.random_range(1..5_000)))
+        };
         let mut crashes: Vec<(Instant, Duration)> = (0..count).map(crash).collect();
         crashes.shared_sort_by(|one, other| other.cmp(one));
         let process = Process { shell: Rc::default(), seed: rng.random(), at, life: 0 };
         let bell = Arc::new(Bell(AtomicBool::new(false)));
-        Self { main, may_start, process, state: State::Down(Instant::default()), crashes, bell, out: VecDeque::new() }
+        Self {
+            main,
+            may_start,
+            process,
+            state: State::Down(Instant::default()),
+            crashes,
+            bell,
+            out: VecDeque::new(),
+        }
     }
 
     fn start(&mut self, now: Now) {
         let shell = Shell::new(now, self.process.shell.borrow().next());
-        self.process = Process { shell: Rc::new(RefCell::new(shell)), life: self.process.life + 1, ..self.process.clone() };
+        self.process = Process {
+            shell: Rc::new(RefCell::new(shell)),
+            life: self.process.life + 1,
+            ..self.process.clone()
+        };
         self.state = State::Up((self.main)(self.process.clone()));
         self.bell.0.store(true, Ordering::Relaxed);
     }
@@ -250,7 +291,14 @@ impl Actor for Supervisor {
     fn deadline(&self) -> Option<Instant> {
         match self.state {
             State::Down(at) => Some(at),
-            State::Up(_) => self.process.shell.borrow().deadline().into_iter().chain(self.crashes.last().map(|(at, _)| *at)).min(),
+            State::Up(_) => self
+                .process
+                .shell
+                .borrow()
+                .deadline()
+                .into_iter()
+                .chain(self.crashes.last().map(|(at, _)| *at))
+                .min(),
             State::Over => None,
         }
     }

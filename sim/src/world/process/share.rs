@@ -18,7 +18,8 @@ impl ShareConsumer {
         Self { hold: Hold::new(shell, machine), last_token: 0 }
     }
 
-    /// Waits for up to `max_records`. Those that are not acknowledged before their locks expire are delivered again.
+    /// Waits for up to `max_records`. Those that are not acknowledged before their locks expire are
+    /// delivered again.
     ///
     /// # Errors
     /// The group or a topic cannot be used, or records are corrupt.
@@ -28,7 +29,9 @@ impl ShareConsumer {
             match self.hold.event().await {
                 Event::Records(deliveries) => return Ok(deliveries),
                 Event::Acknowledged { .. } => {}
-                other @ (Event::Corrupt { .. } | Event::Failed(_) | Event::Closed) => return Err(other),
+                other @ (Event::Corrupt { .. } | Event::Failed(_) | Event::Closed) => {
+                    return Err(other);
+                }
             }
         }
     }
@@ -37,7 +40,11 @@ impl ShareConsumer {
     ///
     /// # Errors
     /// Some of them were not confirmed, so their records may be delivered again.
-    pub async fn acknowledge(&mut self, deliveries: &[Delivery], kind: Acknowledgement) -> Result<(), ErrorCode> {
+    pub async fn acknowledge(
+        &mut self,
+        deliveries: &[Delivery],
+        kind: Acknowledgement,
+    ) -> Result<(), ErrorCode> {
         self.last_token += 1;
         let acknowledgements = deliveries.iter().map(|delivery| (delivery.receipt, kind)).collect();
         self.hold.tell(Command::Acknowledge { token: Token(self.last_token), acknowledgements });

@@ -1,6 +1,8 @@
-//! What a process holds while it lives: client machines of the core with their connections, alarms, and the one who waits for them.
+//! What a process holds while it lives: client machines of the core with their connections, alarms,
+//! and the one who waits for them.
 //!
-//! Machines name connections and calls by numbers of their own. Outside each has the number of its machine in front.
+//! Machines name connections and calls by numbers of their own. Outside each has the number of its
+//! machine in front.
 
 use crate::world::actor::{FromClient, ToClient};
 use klamm_client::{Effect, Input};
@@ -114,7 +116,9 @@ impl Shell {
                 ToClient::Tick => ToClient::Tick,
                 ToClient::Connected { conn } => ToClient::Connected { conn: ConnId(own(conn.0)) },
                 ToClient::Closed { conn } => ToClient::Closed { conn: ConnId(own(conn.0)) },
-                ToClient::Answer { call, response } => ToClient::Answer { call: CallId(own(call.0)), response },
+                ToClient::Answer { call, response } => {
+                    ToClient::Answer { call: CallId(own(call.0)), response }
+                }
             },
         );
     }
@@ -122,8 +126,15 @@ impl Shell {
     fn tick(&mut self) {
         let now = self.now.at;
         self.alarms.retain(|at| *at > now);
-        let is_due = |machine: &Rc<RefCell<dyn Runs>>| machine.borrow().deadline().is_some_and(|at| at <= now);
-        let due: Vec<u64> = self.machines.iter().filter(|(_, machine)| is_due(machine)).map(|(number, _)| *number).collect();
+        let is_due = |machine: &Rc<RefCell<dyn Runs>>| {
+            machine.borrow().deadline().is_some_and(|at| at <= now)
+        };
+        let due: Vec<u64> = self
+            .machines
+            .iter()
+            .filter(|(_, machine)| is_due(machine))
+            .map(|(number, _)| *number)
+            .collect();
         due.into_iter().for_each(|number| self.turn(number, ToClient::Tick));
         self.wake();
     }
@@ -138,7 +149,10 @@ impl Shell {
 
     fn drain(&mut self, number: u64) {
         let Some(machine) = self.machines.get(&number).cloned() else { return };
-        let (conn_of, call_of) = (|conn: ConnId| ConnId(number << BITS | conn.0), |call: CallId| CallId(number << BITS | call.0));
+        let (conn_of, call_of) = (
+            |conn: ConnId| ConnId(number << BITS | conn.0),
+            |call: CallId| CallId(number << BITS | call.0),
+        );
         while let Some(effect) = machine.borrow_mut().poll() {
             let effect = match effect {
                 FromClient::Connect { conn, to } => {
@@ -149,9 +163,13 @@ impl Shell {
                     self.conns.remove(&conn_of(conn));
                     FromClient::Close { conn: conn_of(conn) }
                 }
-                FromClient::Send { conn, call, version, request, answered } => {
-                    FromClient::Send { conn: conn_of(conn), call: call_of(call), version, request, answered }
-                }
+                FromClient::Send { conn, call, version, request, answered } => FromClient::Send {
+                    conn: conn_of(conn),
+                    call: call_of(call),
+                    version,
+                    request,
+                    answered,
+                },
             };
             self.out.push_back(effect);
         }
@@ -188,7 +206,8 @@ impl Shell {
     }
 }
 
-/// An application's hold on one of its machines. Dropped, the machine is gone and its connections end.
+/// An application's hold on one of its machines. Dropped, the machine is gone and its connections
+/// end.
 pub(super) struct Hold<M: Machine> {
     shell: Rc<RefCell<Shell>>,
     number: u64,
@@ -197,7 +216,11 @@ pub(super) struct Hold<M: Machine> {
 
 impl<M: Machine + 'static> Hold<M> {
     pub(super) fn new(shell: &Rc<RefCell<Shell>>, machine: M) -> Self {
-        let slot = Rc::new(RefCell::new(Slot { machine, now: shell.borrow().now, events: VecDeque::new() }));
+        let slot = Rc::new(RefCell::new(Slot {
+            machine,
+            now: shell.borrow().now,
+            events: VecDeque::new(),
+        }));
         let number = {
             let mut shell = shell.borrow_mut();
             shell.next += 1;
@@ -251,7 +274,12 @@ impl<M: Machine> Drop for Hold<M> {
         let Ok(mut shell) = self.shell.try_borrow_mut() else { return };
         shell.machines.remove(&self.number);
         let (ends, number) = (self.number << BITS, self.number);
-        let conns: Vec<ConnId> = shell.conns.range(ConnId(ends)..).take_while(|conn| conn.0 >> BITS == number).copied().collect();
+        let conns: Vec<ConnId> = shell
+            .conns
+            .range(ConnId(ends)..)
+            .take_while(|conn| conn.0 >> BITS == number)
+            .copied()
+            .collect();
         for conn in conns {
             shell.conns.remove(&conn);
             shell.out.push_back(FromClient::Close { conn });

@@ -15,11 +15,15 @@ pub struct TransactionalProducer {
 }
 
 impl TransactionalProducer {
-    pub(super) fn new(shell: &Rc<RefCell<Shell>>, machine: transactional::TransactionalProducer) -> Self {
+    pub(super) fn new(
+        shell: &Rc<RefCell<Shell>>,
+        machine: transactional::TransactionalProducer,
+    ) -> Self {
         Self { hold: Hold::new(shell, machine) }
     }
 
-    /// Waits until the earlier producers with this id are fenced, and their transactions have ended. Call it once, before anything else, or not at all.
+    /// Waits until the earlier producers with this id are fenced, and their transactions have
+    /// ended. Call it once, before anything else, or not at all.
     ///
     /// # Errors
     /// The coordinator has rejected this producer, or was not reached in time.
@@ -40,14 +44,18 @@ impl TransactionalProducer {
     /// If the records that are not acknowledged yet fill `buffer.memory`.
     pub fn send(&mut self, topic: &str, key: Option<&str>, value: &str) {
         let room = self.hold.look(transactional::TransactionalProducer::room);
-        assert!(room > 2 * (key.map_or(0, str::len) + value.len()) + 200, "the producer's buffer is full: commit more often");
+        assert!(
+            room > 2 * (key.map_or(0, str::len) + value.len()) + 200,
+            "the producer's buffer is full: commit more often"
+        );
         self.hold.tell(Command::Send(record(Token(0), topic, key, value)));
     }
 
     /// Commits the transaction, together with a consumer's [`offsets`](super::Consumer::offsets).
     ///
     /// # Errors
-    /// It was aborted instead, or the producer has stopped working. Either way the consumer must start again from its group's offsets.
+    /// It was aborted instead, or the producer has stopped working. Either way the consumer must
+    /// start again from its group's offsets.
     pub async fn commit(&mut self, offsets: Option<GroupOffsets>) -> Result<(), TransactionError> {
         self.end(Command::Commit(offsets)).await
     }

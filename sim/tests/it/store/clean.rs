@@ -1,5 +1,6 @@
-//! Keyed records, cleanings and crashes at any disk completion, on one log: the newest record of each key is there, a tombstone for as long as it must be, every
-//! record where it was, and of segments that were being replaced the old ones or the new one, whole.
+//! Keyed records, cleanings and crashes at any disk completion, on one log: the newest record of
+//! each key is there, a tombstone for as long as it must be, every record where it was, and of
+//! segments that were being replaced the old ones or the new one, whole.
 
 use super::pace::Slow;
 use bytes::Bytes;
@@ -8,7 +9,9 @@ use klamm_log::log::clean::Terms;
 use klamm_log::log::producers::Producers;
 use klamm_log::store::Cleaned;
 use klamm_log::store::op::{StoreOp, Stored};
-use klamm_protocol::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, ProducerEpoch, ProducerId, Sequence, Ticket, Uuid};
+use klamm_protocol::id::{
+    BrokerId, DirId, LeaderEpoch, LogId, Offset, ProducerEpoch, ProducerId, Sequence, Ticket, Uuid,
+};
 use klamm_protocol::rng::{Rng, stream};
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::batch::{Batch, Compression};
@@ -22,7 +25,8 @@ use std::collections::{BTreeMap, BTreeSet};
 const DIR: DirId = DirId(0);
 const ALL: Offset = Offset(i64::MAX);
 const RETENTION: i64 = 300;
-const OPTIONS: Options = Options { index_interval_bytes: 150, index_run: 64, open_files: 4, recoveries: 1 };
+const OPTIONS: Options =
+    Options { index_interval_bytes: 150, index_run: 64, open_files: 4, recoveries: 1 };
 
 /// What a run went through.
 #[derive(Debug, Default)]
@@ -64,7 +68,8 @@ struct World {
     active: i64,
     /// What was cleaned before, as the store said.
     dirty: Offset,
-    /// When a cleaning first saw the tombstone at an offset: from then on, plus the retention, it may go.
+    /// When a cleaning first saw the tombstone at an offset: from then on, plus the retention, it
+    /// may go.
     marked: BTreeMap<i64, i64>,
     /// Tombstones that may have gone.
     may_go: BTreeSet<i64>,
@@ -79,7 +84,11 @@ pub(crate) fn run(seed: u64, journal_bytes: u64) -> Result<Seen, String> {
     let slow = Slow::new(seed);
     let disk = Disk::new(Chance::of_seed(seed), 1, 0, slow.pace());
     let owner = Identity { cluster: String::new(), node: BrokerId(1) };
-    slow.block_on(format(&disk, &MetaProperties { owner: owner.clone(), directory: Uuid([1; 16]) })).map_err(|error| error.to_string())?;
+    slow.block_on(format(
+        &disk,
+        &MetaProperties { owner: owner.clone(), directory: Uuid([1; 16]) },
+    ))
+    .map_err(|error| error.to_string())?;
     let mut world = World {
         rng: stream(seed, "world"),
         disk,
@@ -114,13 +123,19 @@ impl World {
             self.disk = self.disk.crash(true);
             self.kept = self.synced;
         }
-        let Opened { mut store, mut dirs } = slow.block_on(open(vec![(DIR, self.disk.clone())], owner, OPTIONS));
+        let Opened { mut store, mut dirs } =
+            slow.block_on(open(vec![(DIR, self.disk.clone())], owner, OPTIONS));
         store.use_journal(self.journal_bytes, self.tickets << 32);
         self.store = Some(store);
         let found = dirs.remove(0).1.map_err(|why| why.to_string())?;
         match found.logs.first() {
             None if life == 0 => {
-                let create = StoreOp::Create { log: self.log, dir: DIR, name: "t-0".to_owned(), topic: Uuid([2; 16]) };
+                let create = StoreOp::Create {
+                    log: self.log,
+                    dir: DIR,
+                    name: "t-0".to_owned(),
+                    topic: Uuid([2; 16]),
+                };
                 self.ask(slow, create)?;
             }
             None => return Err("the log is gone".to_owned()),
@@ -165,7 +180,12 @@ impl World {
         self.ask_within(slow, op, u64::MAX)?.ok_or_else(|| "no answer".to_owned())
     }
 
-    fn ask_within(&mut self, slow: &Slow, op: StoreOp, completions: u64) -> Result<Option<Stored>, String> {
+    fn ask_within(
+        &mut self,
+        slow: &Slow,
+        op: StoreOp,
+        completions: u64,
+    ) -> Result<Option<Stored>, String> {
         self.tickets += 1;
         let store = self.store.as_mut().expect("a store is open");
         let text = format!("{op:?}");
@@ -197,20 +217,34 @@ impl World {
         for record in 0..records {
             self.time += self.rng.random_range(0..20);
             let key = Bytes::from(format!("key {}", self.rng.random_range(0..9)));
-            let value = Bytes::from(format!("{} {record} {}", self.end, "x".repeat(self.rng.random_range(0..60))));
-            let payload = Payload { key: Some(key), value: self.rng.random_bool(0.75).then_some(value), headers: Vec::new() };
+            let value = Bytes::from(format!(
+                "{} {record} {}",
+                self.end,
+                "x".repeat(self.rng.random_range(0..60))
+            ));
+            let payload = Payload {
+                key: Some(key),
+                value: self.rng.random_bool(0.75).then_some(value),
+                headers: Vec::new(),
+            };
             builder.push(Timestamp(self.time), &payload);
         }
         let mut producer = Producer::NONE;
         if self.rng.random_bool(0.3) {
-            producer = Producer { id: ProducerId(1), epoch: ProducerEpoch(0), sequence: Sequence(self.sequence) };
+            producer = Producer {
+                id: ProducerId(1),
+                epoch: ProducerEpoch(0),
+                sequence: Sequence(self.sequence),
+            };
             self.sequence += records;
         }
         builder.finish(producer).stamp(Offset(self.end), LeaderEpoch(1))
     }
 
     fn sync(&mut self, slow: &Slow) -> Result<(), String> {
-        let Stored::Synced { end } = self.ask(slow, StoreOp::Sync { log: self.log })? else { return Err("no sync".to_owned()) };
+        let Stored::Synced { end } = self.ask(slow, StoreOp::Sync { log: self.log })? else {
+            return Err("no sync".to_owned());
+        };
         self.synced = self.synced.max(end.0);
         Ok(())
     }
@@ -241,13 +275,23 @@ impl World {
             segment_bytes: [1, 600, 1 << 20][self.rng.random_range(0..3)],
             key_bytes: if self.rng.random_bool(0.2) { 70 } else { 1 << 20 },
         };
-        for record in self.records().into_iter().filter(|record| record.offset < until && record.payload.value.is_none()) {
+        for record in self
+            .records()
+            .into_iter()
+            .filter(|record| record.offset < until && record.payload.value.is_none())
+        {
             let marked = *self.marked.entry(record.offset.0).or_insert(self.time);
             if self.time >= marked + RETENTION {
                 self.may_go.insert(record.offset.0);
             }
         }
-        let op = StoreOp::Clean { log: self.log, dirty: self.dirty, until, peers_cleaned: Offset(i64::MAX), terms: Box::new(terms) };
+        let op = StoreOp::Clean {
+            log: self.log,
+            dirty: self.dirty,
+            until,
+            peers_cleaned: Offset(i64::MAX),
+            terms: Box::new(terms),
+        };
         match self.ask_within(slow, op, completions)? {
             Some(Stored::Cleaned(cleaned)) => self.cleaned(slow, &cleaned),
             Some(other) => Err(format!("{other:?}")),
@@ -266,9 +310,14 @@ impl World {
         self.dirty = cleaned.dirty;
         let mut keys = BTreeSet::new();
         let left = self.read(slow)?;
-        let twice = left.iter().filter(|record| record.offset < cleaned.dirty).find(|record| !keys.insert(record.payload.key.clone()));
+        let twice = left
+            .iter()
+            .filter(|record| record.offset < cleaned.dirty)
+            .find(|record| !keys.insert(record.payload.key.clone()));
         match twice {
-            Some(record) => Err(format!("{record:?} is not the only one of its key below {}", cleaned.dirty)),
+            Some(record) => {
+                Err(format!("{record:?} is not the only one of its key below {}", cleaned.dirty))
+            }
             None => Ok(()),
         }
     }
@@ -280,20 +329,33 @@ impl World {
     /// What a start found is what there is.
     fn adopt(&mut self, recovered: &Recovered) -> Result<(), String> {
         if recovered.end.0 < self.kept || recovered.end.0 > self.end {
-            return Err(format!("it ends at {}, and {}..={} was synced and written", recovered.end, self.kept, self.end));
+            return Err(format!(
+                "it ends at {}, and {}..={} was synced and written",
+                recovered.end, self.kept, self.end
+            ));
         }
         if recovered.cleaned < self.dirty {
-            return Err(format!("it is said to be clean below {}, and was below {}", recovered.cleaned, self.dirty));
+            return Err(format!(
+                "it is said to be clean below {}, and was below {}",
+                recovered.cleaned, self.dirty
+            ));
         }
         self.end = recovered.end.0;
         self.synced = self.end;
         self.dirty = recovered.cleaned;
         self.history.split_off(&self.end);
         self.active = recovered.segments.last().ok_or("no segment")?.base.0;
-        let last = self.producers().get(ProducerId(1)).and_then(|producer| producer.batches.back().map(|batch| batch.last_sequence));
+        let last = self
+            .producers()
+            .get(ProducerId(1))
+            .and_then(|producer| producer.batches.back().map(|batch| batch.last_sequence));
         self.sequence = last.map_or(0, |last| last.plus(1).0);
         if recovered.producers != self.producers() {
-            return Err(format!("producers {:?} instead of {:?}", recovered.producers, self.producers()));
+            return Err(format!(
+                "producers {:?} instead of {:?}",
+                recovered.producers,
+                self.producers()
+            ));
         }
         Ok(())
     }
@@ -303,7 +365,9 @@ impl World {
         let mut next = Offset::ZERO;
         loop {
             let max_bytes = self.rng.random_range(1..2000);
-            let Stored::Loaded(batches) = self.ask(slow, StoreOp::Load { log: self.log, from: next, until: ALL, max_bytes })? else {
+            let Stored::Loaded(batches) =
+                self.ask(slow, StoreOp::Load { log: self.log, from: next, until: ALL, max_bytes })?
+            else {
                 return Err("nothing was loaded".to_owned());
             };
             if batches.is_empty() {
@@ -311,7 +375,10 @@ impl World {
             }
             for batch in batches {
                 if batch.header().base_offset < next {
-                    return Err(format!("a batch at {} instead of {next}", batch.header().base_offset));
+                    return Err(format!(
+                        "a batch at {} instead of {next}",
+                        batch.header().base_offset
+                    ));
                 }
                 next = batch.header().next_offset();
                 read.push(batch);
@@ -326,19 +393,26 @@ impl World {
     /// Compares the whole log with what was written.
     fn compare(&mut self, slow: &Slow, recovered: Option<&Recovered>) -> Result<(), String> {
         let batches = self.read_batches(slow)?;
-        self.seen.empty_batches += batches.iter().filter(|batch| batch.header().records == 0).count() as u64;
-        let read: BTreeMap<i64, Record> = batches.iter().flat_map(records_of).map(|record| (record.offset.0, record)).collect();
+        self.seen.empty_batches +=
+            batches.iter().filter(|batch| batch.header().records == 0).count() as u64;
+        let read: BTreeMap<i64, Record> =
+            batches.iter().flat_map(records_of).map(|record| (record.offset.0, record)).collect();
         let mut newest: BTreeMap<Option<Bytes>, Record> = BTreeMap::new();
         let (mut gone, mut tombstones_gone) = (0, 0);
         for record in self.records() {
             match read.get(&record.offset.0) {
-                Some(held) if *held != record => return Err(format!("{held:?} stands where {record:?} was written")),
+                Some(held) if *held != record => {
+                    return Err(format!("{held:?} stands where {record:?} was written"));
+                }
                 Some(_) => {}
                 None => gone += 1,
             }
             newest.insert(record.payload.key.clone(), record);
         }
-        if let Some(stray) = read.values().find(|record| self.history.range(..=record.offset.0).next_back().is_none()) {
+        if let Some(stray) = read
+            .values()
+            .find(|record| self.history.range(..=record.offset.0).next_back().is_none())
+        {
             return Err(format!("{stray:?} was never written"));
         }
         for record in newest.values() {
@@ -349,11 +423,13 @@ impl World {
                 return Err(format!("{record:?} is the newest of its key, and gone"));
             }
             tombstones_gone += 1;
-            if let Some(older) = read.values().find(|older| older.payload.key == record.payload.key) {
+            if let Some(older) = read.values().find(|older| older.payload.key == record.payload.key)
+            {
                 return Err(format!("{older:?} is back: {record:?} is gone"));
             }
         }
-        (self.seen.records_gone, self.seen.tombstones_gone) = (gone, self.seen.tombstones_gone.max(tombstones_gone));
+        (self.seen.records_gone, self.seen.tombstones_gone) =
+            (gone, self.seen.tombstones_gone.max(tombstones_gone));
         recovered.map_or(Ok(()), |recovered| segments_are(&batches, recovered))?;
         self.search(slow, &read)
     }
@@ -363,11 +439,18 @@ impl World {
         for _ in 0..3 {
             let time = Timestamp(self.rng.random_range(1000..=self.time + 1));
             let from = Offset(self.rng.random_range(0..=self.end));
-            let expected = read.range(from.0..).map(|(_, record)| record).find(|record| record.timestamp >= time);
-            let Stored::Found(found) = self.ask(slow, StoreOp::FindTime { log: self.log, time, from, until: ALL })? else {
+            let expected = read
+                .range(from.0..)
+                .map(|(_, record)| record)
+                .find(|record| record.timestamp >= time);
+            let Stored::Found(found) =
+                self.ask(slow, StoreOp::FindTime { log: self.log, time, from, until: ALL })?
+            else {
                 return Err("a search failed".to_owned());
             };
-            if found.map(|found| (found.offset, found.time)) != expected.map(|record| (record.offset, record.timestamp)) {
+            if found.map(|found| (found.offset, found.time))
+                != expected.map(|record| (record.offset, record.timestamp))
+            {
                 return Err(format!("{time:?} from {from} is found at {found:?}"));
             }
         }
@@ -383,7 +466,10 @@ fn records_of(batch: &Batch) -> Vec<Record> {
 fn segments_are(batches: &[Batch], recovered: &Recovered) -> Result<(), String> {
     let ends = recovered.segments.iter().skip(1).map(|segment| segment.base).chain([ALL]);
     for (segment, end) in recovered.segments.iter().zip(ends) {
-        let inside = batches.iter().map(Batch::header).filter(|header| (segment.base..end).contains(&header.base_offset));
+        let inside = batches
+            .iter()
+            .map(Batch::header)
+            .filter(|header| (segment.base..end).contains(&header.base_offset));
         let bytes: u64 = inside.map(|header| u64::from(header.bytes)).sum();
         if bytes != segment.bytes {
             return Err(format!("{segment:?} holds {bytes} bytes"));

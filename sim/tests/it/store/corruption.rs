@@ -16,7 +16,9 @@ use klamm_protocol::passes;
 use klamm_sim::world::chance::Chance;
 use klamm_sim::world::disk::Disk;
 use klamm_store::repair::Directory;
-use klamm_store::{BOUNDS_FILE, Identity, MetaProperties, Opened, Options, Store, contract, format, open};
+use klamm_store::{
+    BOUNDS_FILE, Identity, MetaProperties, Opened, Options, Store, contract, format, open,
+};
 use klamm_sys::fs::{File as _, Fs as _, Open};
 
 const DIR: DirId = DirId(0);
@@ -46,10 +48,20 @@ impl Node {
 
     fn empty_on(slow: Slow, folder: &str) -> Self {
         let disk = Disk::new(Chance::of_seed(1), 1, 0, slow.pace());
-        slow.block_on(format(&disk, &MetaProperties { owner: identity(), directory: Uuid([1; 16]) })).expect("a fresh disk");
-        let Opened { store, .. } = slow.block_on(open(vec![(DIR, disk.clone())], &identity(), Options::default()));
+        slow.block_on(format(
+            &disk,
+            &MetaProperties { owner: identity(), directory: Uuid([1; 16]) },
+        ))
+        .expect("a fresh disk");
+        let Opened { store, .. } =
+            slow.block_on(open(vec![(DIR, disk.clone())], &identity(), Options::default()));
         let mut node = Self { slow, disk, store: Some(store), log: LogId(0) };
-        node.ask(StoreOp::Create { log: node.log, dir: DIR, name: folder.to_owned(), topic: TOPIC });
+        node.ask(StoreOp::Create {
+            log: node.log,
+            dir: DIR,
+            name: folder.to_owned(),
+            topic: TOPIC,
+        });
         node
     }
 
@@ -76,7 +88,11 @@ impl Node {
     }
 
     fn append(&mut self, base: i64) {
-        self.ask(StoreOp::Append { log: self.log, at: Offset(base), batches: vec![contract::batch(base, EPOCH, 10, 1000, 2)] });
+        self.ask(StoreOp::Append {
+            log: self.log,
+            at: Offset(base),
+            batches: vec![contract::batch(base, EPOCH, 10, 1000, 2)],
+        });
     }
 
     fn ask(&mut self, op: StoreOp) -> Stored {
@@ -95,23 +111,35 @@ impl Node {
     }
 
     fn start(&mut self) -> FoundLog {
-        let Opened { store, mut dirs } = self.slow.block_on(open(vec![(DIR, self.disk.clone())], &identity(), Options::default()));
+        let Opened { store, mut dirs } = self.slow.block_on(open(
+            vec![(DIR, self.disk.clone())],
+            &identity(),
+            Options::default(),
+        ));
         self.store = Some(store);
         dirs.remove(0).1.expect("the directory opens").logs.remove(0)
     }
 
     fn assert_corrupt(&mut self, what: &str) {
-        let segments = |disk: &Disk| disk.contents("t-0").into_iter().filter(|(path, it)| path.ends_with(".log") && !it.is_empty());
+        let segments = |disk: &Disk| {
+            disk.contents("t-0")
+                .into_iter()
+                .filter(|(path, it)| path.ends_with(".log") && !it.is_empty())
+        };
         let before: Vec<_> = segments(&self.disk).collect();
         for start in ["first", "second"] {
             let state = self.start().state;
-            assert!(matches!(state, Err(StoreFault::Damaged { .. })), "{what}, {start} start: {state:?}");
+            assert!(
+                matches!(state, Err(StoreFault::Damaged { .. })),
+                "{what}, {start} start: {state:?}"
+            );
             self.crash(true);
         }
         assert_eq!(segments(&self.disk).collect::<Vec<_>>(), before, "{what}: the bytes are kept");
     }
 
-    /// Repairs the log, starts, and returns the lost ranges and the base offsets of the batches that can be read.
+    /// Repairs the log, starts, and returns the lost ranges and the base offsets of the batches
+    /// that can be read.
     fn repaired(&mut self, folder: &str) -> (Vec<(i64, i64)>, Vec<i64>) {
         let lost = self.slow.block_on(async {
             let dir = Directory::lock(self.disk.clone()).await.expect("the node is down");
@@ -123,12 +151,14 @@ impl Node {
         (lost, self.readable())
     }
 
-    /// Starts, and returns the base offsets of the batches that can be read, and the log end offset.
+    /// Starts, and returns the base offsets of the batches that can be read, and the log end
+    /// offset.
     fn readable(&mut self) -> Vec<i64> {
         self.crash(true);
         let found = self.start().state.expect("the repaired log opens");
         let (mut from, mut bases) = (found.start, Vec::new());
-        while let Stored::Loaded(batches) = self.ask(StoreOp::Load { log: self.log, from, until: found.end, max_bytes: 1 << 20 })
+        while let Stored::Loaded(batches) =
+            self.ask(StoreOp::Load { log: self.log, from, until: found.end, max_bytes: 1 << 20 })
             && let Some(last) = batches.last()
         {
             from = last.header().next_offset();
@@ -159,16 +189,36 @@ fn any_flipped_byte_of_the_active_segment_is_corruption() {
 fn a_shortened_or_missing_segment_or_folder_is_corruption_and_can_be_repaired() {
     type Case = (&'static str, fn(&Node), &'static [(i64, i64)], &'static [i64]);
     let cases: [Case; 6] = [
-        ("flipped byte", |node| node.disk.edit(&segment(40), |bytes| bytes[70] ^= 1), &[(40, 50)], &[0, 10, 20, 30, 50, 60]),
-        ("shorter by a byte", |node| node.disk.edit(&segment(40), |bytes| _ = bytes.pop()), &[(50, 60)], &[0, 10, 20, 30, 40, 59, 60]),
+        (
+            "flipped byte",
+            |node| node.disk.edit(&segment(40), |bytes| bytes[70] ^= 1),
+            &[(40, 50)],
+            &[0, 10, 20, 30, 50, 60],
+        ),
+        (
+            "shorter by a byte",
+            |node| node.disk.edit(&segment(40), |bytes| _ = bytes.pop()),
+            &[(50, 60)],
+            &[0, 10, 20, 30, 40, 59, 60],
+        ),
         (
             "shorter by a batch",
             |node| node.disk.edit(&segment(40), |it| it.truncate(it.len() / 2)),
             &[(50, 60)],
             &[0, 10, 20, 30, 40, 59, 60],
         ),
-        ("no last segment", |node| node.disk.take_away(&segment(40)), &[(40, 60)], &[0, 10, 20, 30, 59, 60]),
-        ("no first segment", |node| node.disk.take_away(&segment(0)), &[(0, 20)], &[20, 30, 40, 50, 60]),
+        (
+            "no last segment",
+            |node| node.disk.take_away(&segment(40)),
+            &[(40, 60)],
+            &[0, 10, 20, 30, 59, 60],
+        ),
+        (
+            "no first segment",
+            |node| node.disk.take_away(&segment(0)),
+            &[(0, 20)],
+            &[20, 30, 40, 50, 60],
+        ),
         ("no folder", Node::remove_folder, &[(0, 60)], &[59, 60]),
     ];
     for (what, damage, lost, left) in cases {
@@ -183,14 +233,24 @@ fn a_shortened_or_missing_segment_or_folder_is_corruption_and_can_be_repaired() 
 #[test]
 fn a_read_does_not_skip_a_shortened_or_missing_sealed_segment() {
     type Case = (fn(&Node), i64);
-    let cases: [Case; 2] =
-        [(|node| node.disk.take_away(&segment(20)), 20), (|node| node.disk.edit(&segment(20), |it| it.truncate(it.len() / 2)), 30)];
+    let cases: [Case; 2] = [
+        (|node| node.disk.take_away(&segment(20)), 20),
+        (|node| node.disk.edit(&segment(20), |it| it.truncate(it.len() / 2)), 30),
+    ];
     for (damage, from) in cases {
         let mut node = Node::killed();
         damage(&node);
         node.start();
-        let read = node.try_ask(StoreOp::Locate { log: node.log, from: Offset(from), until: Offset(60), max_bytes: 1 << 20 });
-        assert!(matches!(read, Err(StoreFault::Damaged { at, .. }) if at == Offset(from)), "{read:?}");
+        let read = node.try_ask(StoreOp::Locate {
+            log: node.log,
+            from: Offset(from),
+            until: Offset(60),
+            max_bytes: 1 << 20,
+        });
+        assert!(
+            matches!(read, Err(StoreFault::Damaged { at, .. }) if at == Offset(from)),
+            "{read:?}"
+        );
         node.crash(false);
         assert_eq!(node.repaired("t-0").0, [(from, 40)]);
     }
@@ -210,12 +270,23 @@ fn a_missing_segment_is_not_taken_for_a_gap_of_compaction() {
 fn without_bounds_the_checkpointed_high_watermark_protects_what_was_written_with_fsync() {
     for durability in ["Fsync", "PageCache"] {
         let mut node = Node::filled("t-0");
-        node.ask(StoreOp::Save { dir: DIR, name: EPOCH_FILE.to_owned(), bytes: format!("5 {durability}\n").into() });
-        node.ask(StoreOp::Save { dir: DIR, name: HIGHS_FILE.to_owned(), bytes: "0\n1\nt 0 60\n".into() });
+        node.ask(StoreOp::Save {
+            dir: DIR,
+            name: EPOCH_FILE.to_owned(),
+            bytes: format!("5 {durability}\n").into(),
+        });
+        node.ask(StoreOp::Save {
+            dir: DIR,
+            name: HIGHS_FILE.to_owned(),
+            bytes: "0\n1\nt 0 60\n".into(),
+        });
         node.crash(false);
         node.disk.take_away(BOUNDS_FILE);
         node.disk.edit(&segment(40), |bytes| bytes[70] ^= 1);
-        assert_eq!(node.start().state.ok().map(|log| log.end), (durability == "PageCache").then_some(Offset(40)));
+        assert_eq!(
+            node.start().state.ok().map(|log| log.end),
+            (durability == "PageCache").then_some(Offset(40))
+        );
     }
 }
 
@@ -223,12 +294,23 @@ fn without_bounds_the_checkpointed_high_watermark_protects_what_was_written_with
 fn without_bounds_a_missing_folder_makes_the_start_unclean() {
     for (highs, is_clean) in [("0\n1\nt 0 60\n", true), ("0\n2\nt 0 60\nlost 0 5\n", false)] {
         let mut node = Node::filled("t-0");
-        node.ask(StoreOp::Save { dir: DIR, name: EPOCH_FILE.to_owned(), bytes: "5 Fsync\n".into() });
+        node.ask(StoreOp::Save {
+            dir: DIR,
+            name: EPOCH_FILE.to_owned(),
+            bytes: "5 Fsync\n".into(),
+        });
         node.ask(StoreOp::Save { dir: DIR, name: HIGHS_FILE.to_owned(), bytes: highs.into() });
         node.crash(false);
         node.disk.take_away(BOUNDS_FILE);
-        let opened = node.slow.block_on(open(vec![(DIR, node.disk.clone())], &identity(), Options::default()));
-        assert_eq!(!opened.dirs[0].1.as_ref().expect("it opens").saved[EPOCH_FILE].is_empty(), is_clean);
+        let opened = node.slow.block_on(open(
+            vec![(DIR, node.disk.clone())],
+            &identity(),
+            Options::default(),
+        ));
+        assert_eq!(
+            !opened.dirs[0].1.as_ref().expect("it opens").saved[EPOCH_FILE].is_empty(),
+            is_clean
+        );
     }
 }
 
@@ -268,13 +350,19 @@ fn an_unsynced_torn_tail_is_truncated() {
 }
 
 #[test]
-fn a_complete_batch_above_the_bound_is_truncated_only_if_acknowledgements_did_not_depend_on_syncs() {
+fn a_complete_batch_above_the_bound_is_truncated_only_if_acknowledgements_did_not_depend_on_syncs()
+{
     passes!("recovery found corruption above the durable bound");
-    for (durability, is_other_log_repaired) in
-        [Durability::Fsync, Durability::PageCache].into_iter().flat_map(|it| [(it, false), (it, true)])
+    for (durability, is_other_log_repaired) in [Durability::Fsync, Durability::PageCache]
+        .into_iter()
+        .flat_map(|it| [(it, false), (it, true)])
     {
         let mut node = Node::filled("t-0");
-        node.ask(StoreOp::Save { dir: DIR, name: EPOCH_FILE.to_owned(), bytes: encode_epoch(1, durability) });
+        node.ask(StoreOp::Save {
+            dir: DIR,
+            name: EPOCH_FILE.to_owned(),
+            bytes: encode_epoch(1, durability),
+        });
         let earlier = node.disk.content(BOUNDS_FILE).expect("it is there");
         node.append(60);
         node.ask(StoreOp::Sync { log: node.log });
@@ -282,7 +370,10 @@ fn a_complete_batch_above_the_bound_is_truncated_only_if_acknowledgements_did_no
         node.disk.edit(BOUNDS_FILE, |bytes| *bytes = earlier.to_vec());
         node.disk.edit(&segment(40), |bytes| *bytes.iter_mut().nth_back(5).expect("a batch") ^= 1);
         if is_other_log_repaired {
-            let dir = node.slow.block_on(Directory::lock(node.disk.clone())).expect("the node is stopped");
+            let dir = node
+                .slow
+                .block_on(Directory::lock(node.disk.clone()))
+                .expect("the node is stopped");
             node.slow.block_on(dir.forget_broker_epoch()).expect("the disk works");
         }
         if durability == Durability::Fsync {
@@ -300,7 +391,12 @@ fn two_corrupt_base_offsets_in_a_row_are_not_taken_for_gaps() {
     node.ask(StoreOp::Roll { log: node.log, at: Offset(100) });
     let size = node.disk.content(&segment(0)).expect("it is there").len() as u64 / 4;
     [7, size + 7].into_iter().for_each(|at| node.disk.rot(&segment(0), at));
-    let located = node.try_ask(StoreOp::Locate { log: node.log, from: Offset(0), until: Offset(40), max_bytes: 1 });
+    let located = node.try_ask(StoreOp::Locate {
+        log: node.log,
+        from: Offset(0),
+        until: Offset(40),
+        max_bytes: 1,
+    });
     assert!(matches!(located, Err(StoreFault::Damaged { .. })), "{located:?}");
 }
 
@@ -318,7 +414,11 @@ fn a_truncated_log_is_protected_up_to_its_new_end() {
 #[test]
 fn corrupt_checkpoints_and_topic_ids_lose_nothing() {
     let mut node = Node::filled("t-0");
-    let save = |name: &str, text: &'static str| StoreOp::Save { dir: DIR, name: name.to_owned(), bytes: Bytes::from(text) };
+    let save = |name: &str, text: &'static str| StoreOp::Save {
+        dir: DIR,
+        name: name.to_owned(),
+        bytes: Bytes::from(text),
+    };
     node.ask(save(STARTS_FILE, "0\n1\nt 0 10\n"));
     node.ask(save("t-0/leader-epoch-checkpoint", "0\n1\n9 0\n"));
     node.crash(false);
@@ -326,7 +426,10 @@ fn corrupt_checkpoints_and_topic_ids_lose_nothing() {
     node.disk.edit("t-0/partition.metadata", |bytes| bytes[25] = b'x');
     let found = node.start();
     let log = found.state.expect("the segments are intact");
-    assert_eq!((found.topic, log.start, log.end, log.epochs.latest()), (TOPIC, Offset(10), Offset(60), Some(LeaderEpoch(EPOCH))));
+    assert_eq!(
+        (found.topic, log.start, log.end, log.epochs.latest()),
+        (TOPIC, Offset(10), Offset(60), Some(LeaderEpoch(EPOCH)))
+    );
 }
 
 #[test]
@@ -367,7 +470,11 @@ fn the_segments_of_a_dropped_metadata_log_are_kept() {
     let mut node = Node::filled(METADATA_FOLDER);
     let path = format!("{METADATA_FOLDER}/{:020}.log", 0);
     let original = node.disk.content(&path);
-    node.ask(StoreOp::Save { dir: DIR, name: RECOVERY_FLOOR_FILE.to_owned(), bytes: Bytes::from("0\n7 60\n") });
+    node.ask(StoreOp::Save {
+        dir: DIR,
+        name: RECOVERY_FLOOR_FILE.to_owned(),
+        bytes: Bytes::from("0\n7 60\n"),
+    });
     node.ask(StoreOp::Restart { log: node.log, at: Offset(0) });
     node.crash(true);
     assert_eq!(node.start().state.expect("it is empty").end, Offset(0));
@@ -399,9 +506,14 @@ fn a_truncation_that_is_recovered_after_a_failed_sync_survives_a_power_loss() {
     let synced = node.disk.content(&segment(40)).expect("it is there").len();
     node.append(60);
     // The bound stays at offset 60, so the truncation syncs only the segment.
-    node.slow.block_on(async { node.disk.open(&segment(40), Open::Existing).await?.sync().await }).expect("a healthy disk");
+    node.slow
+        .block_on(async { node.disk.open(&segment(40), Open::Existing).await?.sync().await })
+        .expect("a healthy disk");
     node.ask(StoreOp::Space { dir: DIR });
-    assert_eq!(node.fail_sync_and_restart(StoreOp::Truncate { log: node.log, to: Offset(60) }), Offset(60));
+    assert_eq!(
+        node.fail_sync_and_restart(StoreOp::Truncate { log: node.log, to: Offset(60) }),
+        Offset(60)
+    );
     node.crash(true);
     assert_eq!(node.disk.content(&segment(40)).map(|bytes| bytes.len()), Some(synced));
 }
@@ -429,7 +541,11 @@ fn a_corrupt_bound_of_an_intact_log_is_replaced() {
 #[test]
 fn a_corrupt_bound_makes_the_start_unclean() {
     let mut node = Node::filled("t-0");
-    node.ask(StoreOp::Save { dir: DIR, name: EPOCH_FILE.to_owned(), bytes: encode_epoch(1, Durability::Fsync) });
+    node.ask(StoreOp::Save {
+        dir: DIR,
+        name: EPOCH_FILE.to_owned(),
+        bytes: encode_epoch(1, Durability::Fsync),
+    });
     node.crash(false);
     node.disk.edit(BOUNDS_FILE, |bytes| bytes[30] ^= 1);
     assert_eq!(node.start().state.expect("the segments are intact").end, Offset(60));
@@ -444,7 +560,11 @@ fn a_corrupt_bound_gives_a_voter_no_recovery_floor() {
     node.disk.edit(BOUNDS_FILE, |bytes| bytes[30] ^= 1);
     node.disk.edit(&format!("{METADATA_FOLDER}/{:020}.log", 40), |bytes| bytes[70] ^= 1);
     for _ in 0..2 {
-        let mut opened = node.slow.block_on(open(vec![(DIR, node.disk.clone())], &identity(), Options::default()));
+        let mut opened = node.slow.block_on(open(
+            vec![(DIR, node.disk.clone())],
+            &identity(),
+            Options::default(),
+        ));
         let dir = opened.dirs.remove(0).1.expect("it opens");
         assert!(dir.logs[0].state.is_err() && !dir.saved.contains_key(SYNCED_METADATA));
         node.crash(true);
@@ -456,7 +576,15 @@ fn a_read_reports_corruption_only_if_it_keeps_failing() {
     let mut node = Node::filled("t-0");
     for (failures, is_corrupt) in [(2, false), (3, true)] {
         node.disk.faults(|faults| faults.failing_reads = failures);
-        let read = node.try_ask(StoreOp::Load { log: node.log, from: Offset(0), until: Offset(60), max_bytes: 1 << 20 });
-        assert!(if is_corrupt { matches!(read, Err(StoreFault::Damaged { .. })) } else { read.is_ok() }, "{read:?}");
+        let read = node.try_ask(StoreOp::Load {
+            log: node.log,
+            from: Offset(0),
+            until: Offset(60),
+            max_bytes: 1 << 20,
+        });
+        assert!(
+            if is_corrupt { matches!(read, Err(StoreFault::Damaged { .. })) } else { read.is_ok() },
+            "{read:?}"
+        );
     }
 }

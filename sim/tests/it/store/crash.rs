@@ -1,4 +1,5 @@
-//! Random operations on a few logs, with crashes at any disk completion, against a model of what must and what may be there afterwards.
+//! Random operations on a few logs, with crashes at any disk completion, against a model of what
+//! must and what may be there afterwards.
 
 use super::pace::Slow;
 use bytes::Bytes;
@@ -8,7 +9,9 @@ use klamm_log::log::segments::Segment;
 use klamm_log::log::{FoundDir, FoundLog, Recovered};
 use klamm_log::store::StoreFault;
 use klamm_log::store::op::{Outcome, StoreOp, Stored};
-use klamm_protocol::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, ProducerEpoch, ProducerId, Sequence, Ticket, Uuid};
+use klamm_protocol::id::{
+    BrokerId, DirId, LeaderEpoch, LogId, Offset, ProducerEpoch, ProducerId, Sequence, Ticket, Uuid,
+};
 use klamm_protocol::rng::{Rng, stream};
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::batch::{Batch, Compression};
@@ -95,7 +98,8 @@ struct World {
     next_log: u64,
     pending: BTreeMap<Ticket, Pending>,
     logs: Vec<Model>,
-    /// Names and what they may hold: the last acknowledged content first, then what was issued behind it.
+    /// Names and what they may hold: the last acknowledged content first, then what was issued
+    /// behind it.
     saved: BTreeMap<String, Vec<Option<Bytes>>>,
     time: i64,
     seen: Seen,
@@ -147,10 +151,12 @@ impl World {
                 break;
             }
         }
-        let Opened { mut store, mut dirs } = slow.block_on(open(vec![(DIR, self.disk.clone())], identity(), options()));
+        let Opened { mut store, mut dirs } =
+            slow.block_on(open(vec![(DIR, self.disk.clone())], identity(), options()));
         store.use_journal(self.journal_bytes, self.tickets << 32);
         self.store = Some(store);
-        let found = dirs.remove(0).1.map_err(|why| format!("the directory does not open: {why}"))?;
+        let found =
+            dirs.remove(0).1.map_err(|why| format!("the directory does not open: {why}"))?;
         self.compare(slow, found)?;
         for log in 0..self.logs.len() {
             self.search(slow, log)?;
@@ -183,7 +189,9 @@ impl World {
                 if closed.iter().any(|(_, outcome)| outcome.is_err()) {
                     return Err(format!("it does not close: {closed:?}"));
                 }
-                if let Some(left) = JOURNAL_FILES.iter().find(|name| self.disk.content(name).is_some()) {
+                if let Some(left) =
+                    JOURNAL_FILES.iter().find(|name| self.disk.content(name).is_some())
+                {
                     return Err(format!("{left} is left after a clean shutdown"));
                 }
                 for log in &mut self.logs {
@@ -229,35 +237,52 @@ impl World {
         if self.logs.iter().filter(|log| !log.deleting).count() < 2 && op < 30 {
             return self.create();
         }
-        let alive: Vec<usize> = (0..self.logs.len()).filter(|at| !self.logs[*at].deleting).collect();
+        let alive: Vec<usize> =
+            (0..self.logs.len()).filter(|at| !self.logs[*at].deleting).collect();
         if alive.is_empty() {
             return;
         }
         let at = alive[self.rng.random_range(0..alive.len())];
         match op {
             0..50 => self.append(at),
-            50..75 => self.submit(StoreOp::Sync { log: self.logs[at].id }, Pending::Sync { at, cuts: self.logs[at].cuts.len() }),
+            50..75 => self.submit(
+                StoreOp::Sync { log: self.logs[at].id },
+                Pending::Sync { at, cuts: self.logs[at].cuts.len() },
+            ),
             75..83 => self.roll(at),
             83..90 => self.truncate(at),
             90..92 => {
                 let log = &mut self.logs[at];
-                let within: Vec<i64> = log.batches.range(log.start..log.active).map(|(base, _)| *base).collect();
+                let within: Vec<i64> =
+                    log.batches.range(log.start..log.active).map(|(base, _)| *base).collect();
                 let Some(below) = within.get(within.len() / 2).copied() else { return };
                 log.start = below;
-                self.submit(StoreOp::Discard { log: self.logs[at].id, start: Offset(below), below: Offset(below) }, Pending::Other);
+                self.submit(
+                    StoreOp::Discard {
+                        log: self.logs[at].id,
+                        start: Offset(below),
+                        below: Offset(below),
+                    },
+                    Pending::Other,
+                );
             }
             92..98 => self.save(at),
             _ => {
                 self.logs[at].deleting = true;
-                self.submit(StoreOp::Delete { log: self.logs[at].id, aside: false }, Pending::Delete(at));
+                self.submit(
+                    StoreOp::Delete { log: self.logs[at].id, aside: false },
+                    Pending::Delete(at),
+                );
             }
         }
     }
 
     fn create(&mut self) {
         let taken = |name: &String| self.logs.iter().any(|log| !log.deleting && log.name == *name);
-        let name = (0..).map(|n| format!("t-{n}")).find(|name| !taken(name)).expect("names do not end");
-        // A topic that is deleted and made again: the model keeps the old one until it is known to be gone.
+        let name =
+            (0..).map(|n| format!("t-{n}")).find(|name| !taken(name)).expect("names do not end");
+        // A topic that is deleted and made again: the model keeps the old one until it is known to
+        // be gone.
         let at = self.logs.len();
         self.next_log += 1;
         let id = LogId(1000 + self.next_log);
@@ -286,12 +311,15 @@ impl World {
         let log = &self.logs[at];
         let first = batches[0].header().base_offset;
         let pending = Pending::Append { at, cuts: log.cuts.len() };
-        let checkpoint =
-            (before != log.epoch || log.unsaved).then(|| (format!("{}/leader-epoch-checkpoint", log.name), epochs(&log.batches)));
+        let checkpoint = (before != log.epoch || log.unsaved)
+            .then(|| (format!("{}/leader-epoch-checkpoint", log.name), epochs(&log.batches)));
         self.submit(StoreOp::Append { log: log.id, at: first, batches }, pending);
         if let Some((name, epochs)) = checkpoint {
             self.logs[at].unsaved = false;
-            self.submit(StoreOp::Save { dir: DIR, name, bytes: epochs.encode().into() }, Pending::Other);
+            self.submit(
+                StoreOp::Save { dir: DIR, name, bytes: epochs.encode().into() },
+                Pending::Other,
+            );
         }
     }
 
@@ -309,8 +337,12 @@ impl World {
     fn truncate(&mut self, at: usize) {
         let log = &mut self.logs[at];
         let to = self.rng.random_range(log.start..=log.end);
-        let cut =
-            log.batches.range(..=to).next_back().filter(|(_, batch)| batch.header().next_offset().0 > to).map_or(to, |(base, _)| *base);
+        let cut = log
+            .batches
+            .range(..=to)
+            .next_back()
+            .filter(|(_, batch)| batch.header().next_offset().0 > to)
+            .map_or(to, |(base, _)| *base);
         let gone = log.batches.split_off(&cut);
         log.ghosts.extend(gone.into_values());
         log.cuts.push(cut);
@@ -330,10 +362,17 @@ impl World {
     fn save(&mut self, at: usize) {
         let n = self.rng.random_range(0..2);
         // The name of a log that is deleted and made again would hold less than what was saved.
-        let name = if self.rng.random_bool(0.2) && !self.logs[at].name.is_empty() { format!("other-{n}") } else { format!("small-{n}") };
+        let name = if self.rng.random_bool(0.2) && !self.logs[at].name.is_empty() {
+            format!("other-{n}")
+        } else {
+            format!("small-{n}")
+        };
         let bytes = Bytes::from(format!("content {}", self.tickets));
         self.saved.entry(name.clone()).or_insert_with(|| vec![None]).push(Some(bytes.clone()));
-        self.submit(StoreOp::Save { dir: DIR, name: name.clone(), bytes: bytes.clone() }, Pending::Save { name, bytes });
+        self.submit(
+            StoreOp::Save { dir: DIR, name: name.clone(), bytes: bytes.clone() },
+            Pending::Save { name, bytes },
+        );
     }
 
     /// Lets the store work for at most so many disk completions.
@@ -348,7 +387,9 @@ impl World {
             },
             most,
         );
-        while let std::task::Poll::Ready(more) = store.poll_completion(&mut std::task::Context::from_waker(std::task::Waker::noop())) {
+        while let std::task::Poll::Ready(more) =
+            store.poll_completion(&mut std::task::Context::from_waker(std::task::Waker::noop()))
+        {
             done.push(more);
         }
         self.store = Some(store);
@@ -373,12 +414,18 @@ impl World {
             }
             (Pending::Truncate { at, cut }, Ok(Stored::Reopened(recovered))) => {
                 if recovered.end.0 != cut {
-                    return Err(format!("{} was cut to {} instead of {cut}", self.logs[at].name, recovered.end));
+                    return Err(format!(
+                        "{} was cut to {} instead of {cut}",
+                        self.logs[at].name, recovered.end
+                    ));
                 }
             }
             (Pending::Save { name, bytes }, Ok(Stored::Done)) => {
                 let may = self.saved.get_mut(&name).expect("it was issued");
-                let at = may.iter().position(|held| held.as_ref() == Some(&bytes)).ok_or("an older save ended behind a newer one")?;
+                let at = may
+                    .iter()
+                    .position(|held| held.as_ref() == Some(&bytes))
+                    .ok_or("an older save ended behind a newer one")?;
                 may.drain(..at);
             }
             (Pending::Other, Ok(_)) => {}
@@ -399,39 +446,57 @@ impl World {
         }
         let mut models = Vec::new();
         for FoundLog { log: id, name, topic, state } in found.logs {
-            let position = self.logs.iter().position(|log| log.topic == topic).ok_or_else(|| format!("{name} is not known"))?;
+            let position = self
+                .logs
+                .iter()
+                .position(|log| log.topic == topic)
+                .ok_or_else(|| format!("{name} is not known"))?;
             let model = self.logs.remove(position);
             if model.deleted {
                 return Err(format!("{name} was deleted and is back"));
             }
-            let recovered = state.map_err(|fault| format!("{name}, synced to {}: {fault:?}", model.synced))?;
-            models.push((Model { id, name, deleting: false, created: true, cuts: Vec::new(), ..model }, recovered));
+            let recovered =
+                state.map_err(|fault| format!("{name}, synced to {}: {fault:?}", model.synced))?;
+            models.push((
+                Model { id, name, deleting: false, created: true, cuts: Vec::new(), ..model },
+                recovered,
+            ));
         }
         if let Some(lost) = self.logs.iter().find(|log| log.created && !log.deleting) {
             return Err(format!("{} was made and is gone", lost.name));
         }
         self.logs.clear();
         for (mut model, recovered) in models {
-            self.adopt(slow, &mut model, &recovered).map_err(|why| format!("{}: {why}", model.name))?;
+            self.adopt(slow, &mut model, &recovered)
+                .map_err(|why| format!("{}: {why}", model.name))?;
             self.logs.push(model);
         }
         Ok(())
     }
 
     /// Reads the whole log, compares it with what must and may be there, and makes it the model's.
-    fn adopt(&mut self, slow: &Slow, model: &mut Model, recovered: &Recovered) -> Result<(), String> {
+    fn adopt(
+        &mut self,
+        slow: &Slow,
+        model: &mut Model,
+        recovered: &Recovered,
+    ) -> Result<(), String> {
         if recovered.end.0 < model.written {
             return Err(format!("ends at {}, but {} was durable", recovered.end, model.written));
         }
         if recovered.start.0 > model.start {
-            return Err(format!("starts at {}, but was asked to start at {}", recovered.start, model.start));
+            return Err(format!(
+                "starts at {}, but was asked to start at {}",
+                recovered.start, model.start
+            ));
         }
         let read = self.read_all(slow, model.id, recovered)?;
         let must = model.written;
         for batch in &read {
             let base = batch.header().base_offset.0;
             let known = model.batches.get(&base).is_some_and(|known| whole(known) == whole(batch));
-            let ghost = base >= must && model.ghosts.iter().any(|ghost| whole(ghost) == whole(batch));
+            let ghost =
+                base >= must && model.ghosts.iter().any(|ghost| whole(ghost) == whole(batch));
             if !known && !ghost {
                 return Err(format!("the batch at {base} was never written there"));
             }
@@ -449,17 +514,28 @@ impl World {
         derived(model, recovered)
     }
 
-    fn read_all(&mut self, slow: &Slow, log: LogId, recovered: &Recovered) -> Result<Vec<Batch>, String> {
+    fn read_all(
+        &mut self,
+        slow: &Slow,
+        log: LogId,
+        recovered: &Recovered,
+    ) -> Result<Vec<Batch>, String> {
         let store = self.store.as_mut().expect("a store is open");
         let mut read = Vec::new();
         let mut next = recovered.start;
         while next < recovered.end {
-            store.start(Ticket(u64::MAX), StoreOp::Load { log, from: next, until: ALL, max_bytes: 500 });
+            store.start(
+                Ticket(u64::MAX),
+                StoreOp::Load { log, from: next, until: ALL, max_bytes: 500 },
+            );
             match slow.block_on(store.completion()).1 {
                 Ok(Stored::Loaded(batches)) if !batches.is_empty() => {
                     for batch in batches {
                         if batch.header().base_offset != next {
-                            return Err(format!("a batch at {} instead of {next}", batch.header().base_offset));
+                            return Err(format!(
+                                "a batch at {} instead of {next}",
+                                batch.header().base_offset
+                            ));
                         }
                         next = batch.header().next_offset();
                         read.push(batch);
@@ -483,11 +559,19 @@ impl World {
             let some = there[self.rng.random_range(0..there.len())];
             let time = Timestamp(some.header().max_timestamp.0 + self.rng.random_range(-2..3));
             let from = Offset(self.rng.random_range(log.start..log.end));
-            store.start(Ticket(u64::MAX), StoreOp::FindTime { log: log.id, time, from, until: ALL });
-            let Ok(Stored::Found(found)) = slow.block_on(store.completion()).1 else { return Err("a search failed".into()) };
-            let records = there.iter().flat_map(|batch| Records::of(batch, 1 << 20).expect("readable"));
-            let expected = records.map(|record| record.expect("readable")).find(|record| record.offset >= from && record.timestamp >= time);
-            if found.map(|found| (found.offset, found.time)) != expected.map(|record| (record.offset, record.timestamp)) {
+            store
+                .start(Ticket(u64::MAX), StoreOp::FindTime { log: log.id, time, from, until: ALL });
+            let Ok(Stored::Found(found)) = slow.block_on(store.completion()).1 else {
+                return Err("a search failed".into());
+            };
+            let records =
+                there.iter().flat_map(|batch| Records::of(batch, 1 << 20).expect("readable"));
+            let expected = records
+                .map(|record| record.expect("readable"))
+                .find(|record| record.offset >= from && record.timestamp >= time);
+            if found.map(|found| (found.offset, found.time))
+                != expected.map(|record| (record.offset, record.timestamp))
+            {
                 return Err(format!("{}: {time:?} from {from} is found at {found:?}", log.name));
             }
         }
@@ -496,7 +580,8 @@ impl World {
 }
 
 impl Model {
-    /// How far an end that was reported still holds, when `cuts` truncations had been issued before the operation.
+    /// How far an end that was reported still holds, when `cuts` truncations had been issued before
+    /// the operation.
     fn uncut(&self, end: i64, cuts: usize) -> i64 {
         self.cuts[cuts..].iter().copied().fold(end, i64::min)
     }
@@ -507,15 +592,21 @@ fn derived(model: &Model, recovered: &Recovered) -> Result<(), String> {
     let mut expected = epochs(&model.batches);
     expected.cut_end(recovered.end);
     expected.cut_start(recovered.start);
-    // Where nothing is left of what was discarded, only a checkpoint could tell, which may not have been saved in time, or of records that were lost.
+    // Where nothing is left of what was discarded, only a checkpoint could tell, which may not have
+    // been saved in time, or of records that were lost.
     let is_of_last = |(_, at): &(LeaderEpoch, Offset)| *at == recovered.start && *at > Offset::ZERO;
-    let bare = recovered.start == recovered.end && recovered.epochs.entries().iter().all(is_of_last);
+    let bare =
+        recovered.start == recovered.end && recovered.epochs.entries().iter().all(is_of_last);
     if expected != recovered.epochs && !bare {
         return Err(format!("epochs {:?} instead of {expected:?}", recovered.epochs));
     }
     // Of what was discarded a lost snapshot could tell more than a replay.
     if recovered.start.0 == 0 && producers(&model.batches) != recovered.producers {
-        return Err(format!("producers {:?} instead of {:?}", recovered.producers, producers(&model.batches)));
+        return Err(format!(
+            "producers {:?} instead of {:?}",
+            recovered.producers,
+            producers(&model.batches)
+        ));
     }
     for (at, segment) in recovered.segments.iter().enumerate() {
         let end = recovered.segments.get(at + 1).map_or(i64::MAX, |next| next.base.0);
@@ -526,7 +617,8 @@ fn derived(model: &Model, recovered: &Recovered) -> Result<(), String> {
                 expected.first_timestamp = header.max_timestamp;
             }
             if header.max_timestamp > expected.max_timestamp {
-                (expected.max_timestamp, expected.max_timestamp_offset) = (header.max_timestamp, header.last_offset());
+                (expected.max_timestamp, expected.max_timestamp_offset) =
+                    (header.max_timestamp, header.last_offset());
             }
             expected.bytes += u64::from(header.bytes);
         }
@@ -555,11 +647,18 @@ fn make(log: &mut Model, records: i32, bytes: usize, time: i64, idempotent: bool
     let mut builder = BatchBuilder::new(Compression::None, None);
     for record in 0..records {
         let value = Bytes::from(format!("{} {} {record} {}", log.name, log.end, "x".repeat(bytes)));
-        builder.push(Timestamp(time + i64::from(record % 3)), &Payload { key: None, value: Some(value), headers: Vec::new() });
+        builder.push(
+            Timestamp(time + i64::from(record % 3)),
+            &Payload { key: None, value: Some(value), headers: Vec::new() },
+        );
     }
     let mut producer = Producer::NONE;
     if idempotent {
-        producer = Producer { id: ProducerId(1), epoch: ProducerEpoch(0), sequence: Sequence(log.sequence) };
+        producer = Producer {
+            id: ProducerId(1),
+            epoch: ProducerEpoch(0),
+            sequence: Sequence(log.sequence),
+        };
         log.sequence += records;
     }
     builder.finish(producer).stamp(Offset(log.end), LeaderEpoch(log.epoch))
@@ -573,11 +672,16 @@ fn producers(batches: &BTreeMap<i64, Batch>) -> Producers {
 
 fn next_sequence(batches: &BTreeMap<i64, Batch>) -> i32 {
     let producers = producers(batches);
-    producers.get(ProducerId(1)).and_then(|producer| producer.batches.back()).map_or(0, |last| last.last_sequence.plus(1).0)
+    producers
+        .get(ProducerId(1))
+        .and_then(|producer| producer.batches.back())
+        .map_or(0, |last| last.last_sequence.plus(1).0)
 }
 
 fn epochs(batches: &BTreeMap<i64, Batch>) -> Epochs {
     let mut epochs = Epochs::default();
-    batches.values().for_each(|batch| epochs.assign(batch.header().leader_epoch, batch.header().base_offset));
+    batches
+        .values()
+        .for_each(|batch| epochs.assign(batch.header().leader_epoch, batch.header().base_offset));
     epochs
 }

@@ -1,4 +1,5 @@
-//! What a full disk refuses to do with a whole log is done when there is room, and survives a crash then as if nothing had been.
+//! What a full disk refuses to do with a whole log is done when there is room, and survives a crash
+//! then as if nothing had been.
 
 use super::pace::Slow;
 use klamm_log::log::FoundLog;
@@ -33,12 +34,18 @@ impl Full {
     pub(crate) fn new(seed: u64) -> Self {
         let slow = Slow::new(seed);
         let disk = Disk::new(Chance::of_seed(seed), 1, 0, slow.pace());
-        slow.block_on(format(&disk, &MetaProperties { owner: identity(), directory: Uuid([1; 16]) })).expect("a fresh disk");
-        let Opened { store, .. } = slow.block_on(open(vec![(DIR, disk.clone())], &identity(), Options::default()));
+        slow.block_on(format(
+            &disk,
+            &MetaProperties { owner: identity(), directory: Uuid([1; 16]) },
+        ))
+        .expect("a fresh disk");
+        let Opened { store, .. } =
+            slow.block_on(open(vec![(DIR, disk.clone())], &identity(), Options::default()));
         Self { slow, disk, store, next: 0 }
     }
 
-    /// Makes a log of three segments. Where the last begins is its recovery point, which the disk knows.
+    /// Makes a log of three segments. Where the last begins is its recovery point, which the disk
+    /// knows.
     pub(crate) fn fill(&mut self) {
         self.done(create(LOG));
         for base in (0..END).step_by(10) {
@@ -78,7 +85,8 @@ impl Full {
     pub(crate) fn found(self, power: bool) -> FoundLog {
         drop(self.store);
         let disk = self.disk.crash(power);
-        let Opened { mut dirs, .. } = self.slow.block_on(open(vec![(DIR, disk)], &identity(), Options::default()));
+        let Opened { mut dirs, .. } =
+            self.slow.block_on(open(vec![(DIR, disk)], &identity(), Options::default()));
         let mut logs = dirs.remove(0).1.expect("the directory opens").logs;
         assert_eq!(logs.len(), 1, "{logs:?}");
         logs.remove(0)
@@ -87,11 +95,16 @@ impl Full {
 
 #[test]
 fn a_directory_is_not_marked_clean_until_the_files_that_kafka_trusts_are_saved() {
-    for name in [format!("{:020}.txnindex", 30), format!("{END:020}.snapshot"), "leader-epoch-checkpoint".to_owned()] {
+    for name in [
+        format!("{:020}.txnindex", 30),
+        format!("{END:020}.snapshot"),
+        "leader-epoch-checkpoint".to_owned(),
+    ] {
         for is_retried in [false, true] {
             let mut full = Full::new(1);
             full.fill();
-            let save = StoreOp::Save { dir: DIR, name: format!("t-0/{name}"), bytes: vec![0; 34].into() };
+            let save =
+                StoreOp::Save { dir: DIR, name: format!("t-0/{name}"), bytes: vec![0; 34].into() };
             full.refuses(save.clone());
             if is_retried {
                 full.done(save);
@@ -109,9 +122,16 @@ fn segments_stay_if_their_bound_could_not_be_raised_for_another_operation() {
         let mut full = Full::new(seed);
         full.fill();
         full.disk.faults(|faults| faults.failing_writes = 1);
-        let checkpoint = StoreOp::Save { dir: DIR, name: STARTS_FILE.to_owned(), bytes: "0\n1\nt 0 30\n".into() };
+        let checkpoint = StoreOp::Save {
+            dir: DIR,
+            name: STARTS_FILE.to_owned(),
+            bytes: "0\n1\nt 0 30\n".into(),
+        };
         full.store.start(Ticket(1000), checkpoint);
-        full.store.start(Ticket(1001), StoreOp::Discard { log: LOG, start: Offset(30), below: Offset(30) });
+        full.store.start(
+            Ticket(1001),
+            StoreOp::Discard { log: LOG, start: Offset(30), below: Offset(30) },
+        );
         let outcomes = [(); 2].map(|()| full.slow.block_on(full.store.completion()).1);
         assert!(outcomes.iter().any(Result::is_err), "seed {seed}");
         assert_eq!(full.found(false).state.map(|log| log.end), Ok(Offset(END)), "seed {seed}");

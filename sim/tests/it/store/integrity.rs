@@ -1,4 +1,5 @@
-//! Damage to bytes that Kafka's formats leave without a checksum is harmless or reported. It never changes what the store returns.
+//! Damage to bytes that Kafka's formats leave without a checksum is harmless or reported. It never
+//! changes what the store returns.
 
 use super::pace::Slow;
 use klamm_log::log::checkpoint::{HIGHS_FILE, STARTS_FILE};
@@ -18,7 +19,8 @@ use std::collections::BTreeSet;
 
 const DIR: DirId = DirId(0);
 const LOG: LogId = LogId(0);
-const OPTIONS: Options = Options { index_interval_bytes: 100, index_run: 1, open_files: 16, recoveries: 1 };
+const OPTIONS: Options =
+    Options { index_interval_bytes: 100, index_run: 1, open_files: 16, recoveries: 1 };
 const EPOCHS: &str = "t-0/leader-epoch-checkpoint";
 const COMPACTION: &str = "t-0/compaction-checkpoint";
 /// The offsets of two segments of five batches with one record each.
@@ -52,8 +54,17 @@ fn path(base: i64, suffix: &str) -> String {
 fn batches(offsets: Offsets) -> Vec<Batch> {
     let batch = |n: usize| {
         let mut builder = BatchBuilder::new(Compression::None, None);
-        builder.push(Timestamp(TIMES[n]), &Payload { key: Some(n.to_string().into()), value: Some("v".into()), headers: Vec::new() });
-        let stamped = builder.finish(record::Identity::NONE).stamp(Offset(offsets[n]), klamm_protocol::id::LeaderEpoch(BATCH_EPOCHS[n]));
+        builder.push(
+            Timestamp(TIMES[n]),
+            &Payload {
+                key: Some(n.to_string().into()),
+                value: Some("v".into()),
+                headers: Vec::new(),
+            },
+        );
+        let stamped = builder
+            .finish(record::Identity::NONE)
+            .stamp(Offset(offsets[n]), klamm_protocol::id::LeaderEpoch(BATCH_EPOCHS[n]));
         Batch::first(&stamped.pieces().flatten().copied().collect()).expect("a valid batch")
     };
     (0..10).map(batch).collect()
@@ -63,20 +74,40 @@ impl Node {
     fn empty() -> Self {
         let slow = Slow::new(1);
         let disk = Disk::new(Chance::of_seed(1), 1, 0, slow.pace());
-        slow.block_on(format(&disk, &MetaProperties { owner: identity(), directory: Uuid([1; 16]) })).expect("a fresh disk");
+        slow.block_on(format(
+            &disk,
+            &MetaProperties { owner: identity(), directory: Uuid([1; 16]) },
+        ))
+        .expect("a fresh disk");
         let mut node = Self { slow, disk, store: None };
         node.open().expect("it is formatted");
-        node.run(StoreOp::Create { log: LOG, dir: DIR, name: "t-0".to_owned(), topic: Uuid([2; 16]) });
+        node.run(StoreOp::Create {
+            log: LOG,
+            dir: DIR,
+            name: "t-0".to_owned(),
+            topic: Uuid([2; 16]),
+        });
         node
     }
 
     fn filled(offsets: Offsets, stop: Stop) -> Self {
         let (mut node, batches) = (Self::empty(), batches(offsets));
-        node.save(EPOCHS, &format!("0\n4\n2 0\n3 {}\n4 {}\n5 {}\n", offsets[2], offsets[4], offsets[7]));
+        node.save(
+            EPOCHS,
+            &format!("0\n4\n2 0\n3 {}\n4 {}\n5 {}\n", offsets[2], offsets[4], offsets[7]),
+        );
         node.run(StoreOp::Append { log: LOG, at: Offset(0), batches: batches[..5].to_vec() });
         node.run(StoreOp::Roll { log: LOG, at: Offset(offsets[5]) });
-        node.run(StoreOp::Save { dir: DIR, name: path(offsets[5], "snapshot"), bytes: Producers::default().encode() });
-        node.run(StoreOp::Append { log: LOG, at: Offset(offsets[5]), batches: batches[5..].to_vec() });
+        node.run(StoreOp::Save {
+            dir: DIR,
+            name: path(offsets[5], "snapshot"),
+            bytes: Producers::default().encode(),
+        });
+        node.run(StoreOp::Append {
+            log: LOG,
+            at: Offset(offsets[5]),
+            batches: batches[5..].to_vec(),
+        });
         node.run(StoreOp::Sync { log: LOG });
         node.stop(stop);
         node
@@ -99,14 +130,17 @@ impl Node {
     fn stop(&mut self, stop: Stop) {
         match stop {
             Stop::Never => return,
-            Stop::Clean => drop(self.slow.block_on(self.store.take().expect("it runs").close("clean".into()))),
+            Stop::Clean => {
+                drop(self.slow.block_on(self.store.take().expect("it runs").close("clean".into())))
+            }
             Stop::Kill => self.store = None,
         }
         self.disk = self.disk.crash(false);
     }
 
     fn open(&mut self) -> Result<FoundDir, OpenError> {
-        let mut opened = self.slow.block_on(open(vec![(DIR, self.disk.clone())], &identity(), OPTIONS));
+        let mut opened =
+            self.slow.block_on(open(vec![(DIR, self.disk.clone())], &identity(), OPTIONS));
         self.store = Some(opened.store);
         opened.dirs.remove(0).1
     }
@@ -122,28 +156,68 @@ impl Node {
     /// Leaves the files that an older release has.
     fn remove_checksums(&self) {
         let is_new = |path: &str| path.ends_with(".crc.tmp") || path.ends_with(".layout.tmp");
-        self.disk.files().iter().filter(|(path, _)| is_new(path)).for_each(|(path, _)| self.disk.take_away(path));
+        self.disk
+            .files()
+            .iter()
+            .filter(|(path, _)| is_new(path))
+            .for_each(|(path, _)| self.disk.take_away(path));
     }
 
     fn compact(&mut self, until: i64) -> Option<StoreFault> {
         let (wall, producers) = (Timestamp(2000), BTreeSet::new());
-        let terms = Terms { wall, delete_retention_ms: 0, keeps_tombstones: false, producers, segment_bytes: 1 << 20, key_bytes: 1 << 20 };
-        let op =
-            StoreOp::Clean { log: LOG, dirty: Offset(0), until: Offset(until), peers_cleaned: Offset(i64::MAX), terms: Box::new(terms) };
-        let Stored::Cleaned(cleaned) = self.run(op) else { panic!("not the result of a compaction") };
+        let terms = Terms {
+            wall,
+            delete_retention_ms: 0,
+            keeps_tombstones: false,
+            producers,
+            segment_bytes: 1 << 20,
+            key_bytes: 1 << 20,
+        };
+        let op = StoreOp::Clean {
+            log: LOG,
+            dirty: Offset(0),
+            until: Offset(until),
+            peers_cleaned: Offset(i64::MAX),
+            terms: Box::new(terms),
+        };
+        let Stored::Cleaned(cleaned) = self.run(op) else {
+            panic!("not the result of a compaction")
+        };
         cleaned.fault
     }
 
-    /// Looks up each batch by offset and by time. Asserts that no result is wrong, and returns whether corruption was reported.
+    /// Looks up each batch by offset and by time. Asserts that no result is wrong, and returns
+    /// whether corruption was reported.
     fn finds_corruption(&mut self, offsets: Offsets, what: &str) -> bool {
         let (all, until, mut is_found) = (batches(offsets), Offset(offsets[9] + 1), false);
         for n in 0..10 {
-            let loads = [1, 1 << 20].map(|max_bytes| StoreOp::Load { log: LOG, from: Offset(offsets[n]), until, max_bytes });
-            let first = all.iter().map(Batch::header).find(|it| it.max_timestamp.0 >= TIMES[n]).expect("batch n");
-            for op in loads.into_iter().chain([StoreOp::FindTime { log: LOG, time: Timestamp(TIMES[n]), from: Offset(0), until }]) {
+            let loads = [1, 1 << 20].map(|max_bytes| StoreOp::Load {
+                log: LOG,
+                from: Offset(offsets[n]),
+                until,
+                max_bytes,
+            });
+            let first = all
+                .iter()
+                .map(Batch::header)
+                .find(|it| it.max_timestamp.0 >= TIMES[n])
+                .expect("batch n");
+            for op in loads.into_iter().chain([StoreOp::FindTime {
+                log: LOG,
+                time: Timestamp(TIMES[n]),
+                from: Offset(0),
+                until,
+            }]) {
                 match self.try_run(op) {
-                    Ok(Stored::Loaded(read)) => assert!(!read.is_empty() && all[n..].starts_with(&read), "{what}: a read of batch {n}"),
-                    Ok(Stored::Found(Some(it))) => assert_eq!((it.offset, it.epoch), (first.base_offset, first.leader_epoch), "{what}"),
+                    Ok(Stored::Loaded(read)) => assert!(
+                        !read.is_empty() && all[n..].starts_with(&read),
+                        "{what}: a read of batch {n}"
+                    ),
+                    Ok(Stored::Found(Some(it))) => assert_eq!(
+                        (it.offset, it.epoch),
+                        (first.base_offset, first.leader_epoch),
+                        "{what}"
+                    ),
                     Err(StoreFault::Damaged { .. }) => is_found = true,
                     other => panic!("{what}: batch {n}: {other:?}"),
                 }
@@ -155,7 +229,12 @@ impl Node {
 
 /// What retention, truncation and replication depend on.
 fn summary(log: &Recovered) -> impl PartialEq + std::fmt::Debug + use<> {
-    (log.start, log.end, log.epochs.clone(), log.segments.iter().map(|it| (it.base, it.bytes, it.max_timestamp)).collect::<Vec<_>>())
+    (
+        log.start,
+        log.end,
+        log.epochs.clone(),
+        log.segments.iter().map(|it| (it.base, it.bytes, it.max_timestamp)).collect::<Vec<_>>(),
+    )
 }
 
 fn assert_header_flips_are_reported(offsets: Offsets, flips: &[(usize, u8)]) {
@@ -164,13 +243,20 @@ fn assert_header_flips_are_reported(offsets: Offsets, flips: &[(usize, u8)]) {
     for stop in [Stop::Never, Stop::Clean, Stop::Kill] {
         for (n, (at, mask)) in (0..10).flat_map(|n| flips.iter().map(move |flip| (n, *flip))) {
             let what = format!("{stop:?}, batch {n}, byte {at} ^ {mask}");
-            let (mut node, segment) = (Node::filled(offsets, stop), path(offsets[n / 5 * 5], "log"));
+            let (mut node, segment) =
+                (Node::filled(offsets, stop), path(offsets[n / 5 * 5], "log"));
             node.flip(&segment, n % 5 * size + at, mask);
             if stop != Stop::Never {
-                node.start().iter().for_each(|log| assert_eq!(summary(log), summary(&intact), "{what}"));
+                node.start()
+                    .iter()
+                    .for_each(|log| assert_eq!(summary(log), summary(&intact), "{what}"));
             }
             assert!(node.finds_corruption(offsets, &what), "{what}");
-            assert_eq!(node.disk.content(&segment).map(|bytes| bytes.len()), Some(5 * size), "{what}");
+            assert_eq!(
+                node.disk.content(&segment).map(|bytes| bytes.len()),
+                Some(5 * size),
+                "{what}"
+            );
         }
     }
 }
@@ -195,13 +281,24 @@ fn a_base_offset_or_leader_epoch_that_flips_during_a_load_is_not_returned() {
         for completions in 0.. {
             let mut node = Node::filled(SPARSE, Stop::Never);
             let store = node.store.as_mut().expect("it runs");
-            store.start(Ticket(1), StoreOp::Load { log: LOG, from: Offset(0), until: Offset(SPARSE[5]), max_bytes: 1 << 20 });
+            store.start(
+                Ticket(1),
+                StoreOp::Load {
+                    log: LOG,
+                    from: Offset(0),
+                    until: Offset(SPARSE[5]),
+                    max_bytes: 1 << 20,
+                },
+            );
             if node.slow.run(store.completion(), completions).is_some() {
                 break;
             }
             node.disk.edit(&path(0, "log"), |bytes| bytes[3 * size + at] ^= 1);
             match node.slow.block_on(store.completion()).1 {
-                Ok(Stored::Loaded(read)) => assert!(all.starts_with(&read), "byte {at}, after {completions} disk operations"),
+                Ok(Stored::Loaded(read)) => assert!(
+                    all.starts_with(&read),
+                    "byte {at}, after {completions} disk operations"
+                ),
                 Err(StoreFault::Damaged { .. }) => reports += 1,
                 other => panic!("byte {at}, after {completions} disk operations: {other:?}"),
             }
@@ -244,7 +341,10 @@ fn a_truncation_removes_no_more_than_it_was_asked_to() {
         let mut node = Node::filled(SPARSE, Stop::Never);
         node.flip(&path(16, "log"), n * size + at, 1);
         let _ = node.try_run(StoreOp::Truncate { log: LOG, to: Offset(27) });
-        assert!(node.disk.content(&path(16, "log")).expect("it is kept").len() >= 4 * size, "batch {n}, byte {at}");
+        assert!(
+            node.disk.content(&path(16, "log")).expect("it is kept").len() >= 4 * size,
+            "batch {n}, byte {at}"
+        );
     }
 }
 
@@ -267,7 +367,12 @@ fn assert_flips_are_harmless(offsets: Offsets, is_old: bool, suffixes: &[&str]) 
         node
     };
     let intact = prepared().start().expect("intact");
-    for (path, len) in prepared().disk.files().into_iter().filter(|(path, _)| suffixes.iter().any(|it| path.ends_with(it))) {
+    for (path, len) in prepared()
+        .disk
+        .files()
+        .into_iter()
+        .filter(|(path, _)| suffixes.iter().any(|it| path.ends_with(it)))
+    {
         for at in 0..len as usize {
             let (mut node, what) = (prepared(), format!("{path}, byte {at}"));
             node.flip(&path, at, 1);
@@ -312,7 +417,10 @@ fn a_shortened_time_index_does_not_age_a_segment() {
     for value_bytes in [200, 600_000] {
         let mut node = Node::empty();
         let times = [20, 10, 10, 10, 9000, 10, 10, 10];
-        let batches = (0..).zip(times).map(|(base, time)| contract::batch(base, 1, 1, time, value_bytes)).collect();
+        let batches = (0..)
+            .zip(times)
+            .map(|(base, time)| contract::batch(base, 1, 1, time, value_bytes))
+            .collect();
         node.run(StoreOp::Append { log: LOG, at: Offset(0), batches });
         node.run(StoreOp::Roll { log: LOG, at: Offset(8) });
         node.stop(Stop::Clean);
@@ -336,19 +444,29 @@ fn a_lowered_log_start_checkpoint_exposes_no_deleted_records() {
 #[test]
 fn a_flipped_state_file_never_reaches_the_broker() {
     let optional = [HIGHS_FILE, "broker-epoch"].map(|name| (name, true));
-    for (name, opens) in optional.into_iter().chain(["void-logs", "t-0/quorum-state", "t-0/recovery-floor"].map(|name| (name, false))) {
+    for (name, opens) in optional
+        .into_iter()
+        .chain(["void-logs", "t-0/quorum-state", "t-0/recovery-floor"].map(|name| (name, false)))
+    {
         let mut node = Node::empty();
         ["4", "5"].into_iter().for_each(|text| node.save(name, text));
         node.stop(Stop::Kill);
         node.flip(name, 0, 1);
-        assert_eq!(node.open().ok().map(|dir| dir.saved.contains_key(name)), opens.then_some(false), "{name}");
+        assert_eq!(
+            node.open().ok().map(|dir| dir.saved.contains_key(name)),
+            opens.then_some(false),
+            "{name}"
+        );
     }
 }
 
 #[test]
-fn a_flipped_or_lost_catch_up_checkpoint_or_directory_id_file_reaches_the_broker_without_its_content() {
+fn a_flipped_or_lost_catch_up_checkpoint_or_directory_id_file_reaches_the_broker_without_its_content()
+ {
     use klamm_log::files::{CATCH_UP_FILE, DIR_IDS_FILE};
-    for (name, is_lost) in [CATCH_UP_FILE, DIR_IDS_FILE].into_iter().flat_map(|name| [(name, false), (name, true)]) {
+    for (name, is_lost) in
+        [CATCH_UP_FILE, DIR_IDS_FILE].into_iter().flat_map(|name| [(name, false), (name, true)])
+    {
         let mut node = Node::empty();
         node.save(name, "0\nt-0 unknown\n");
         node.stop(Stop::Kill);
@@ -357,7 +475,11 @@ fn a_flipped_or_lost_catch_up_checkpoint_or_directory_id_file_reaches_the_broker
         } else {
             node.flip(name, 4, 1);
         }
-        let checksum = if name == DIR_IDS_FILE { format!("{:08x}", crc32c::crc32c(b"0\nt-0 unknown\n")) } else { String::new() };
+        let checksum = if name == DIR_IDS_FILE {
+            format!("{:08x}", crc32c::crc32c(b"0\nt-0 unknown\n"))
+        } else {
+            String::new()
+        };
         assert_eq!(node.open().expect("the file is not essential").saved[name], checksum);
     }
 }
@@ -365,7 +487,11 @@ fn a_flipped_or_lost_catch_up_checkpoint_or_directory_id_file_reaches_the_broker
 #[test]
 fn a_flipped_directory_id_is_refused() {
     let mut node = Node::filled(DENSE, Stop::Clean);
-    node.flip(MetaProperties::FILE, node.disk.content(MetaProperties::FILE).expect("formatted").len() - 23, 2);
+    node.flip(
+        MetaProperties::FILE,
+        node.disk.content(MetaProperties::FILE).expect("formatted").len() - 23,
+        2,
+    );
     assert!(node.open().is_err());
 }
 
@@ -379,7 +505,8 @@ fn a_misnamed_segment_is_kept() {
     assert_eq!(node.disk.content(&path(15, "log")), bytes);
 }
 
-/// A killed node with one segment of 40 batches and a producer snapshot at offset 30. The batch at offset 24 has the largest timestamp.
+/// A killed node with one segment of 40 batches and a producer snapshot at offset 30. The batch at
+/// offset 24 has the largest timestamp.
 fn crashed_after_a_snapshot() -> Node {
     let mut node = Node::empty();
     node.save(EPOCHS, "0\n1\n1 0\n");
@@ -387,7 +514,11 @@ fn crashed_after_a_snapshot() -> Node {
         let batch = contract::batch(at, 1, 1, if at <= 24 { 1000 + at } else { 1000 }, 10);
         node.run(StoreOp::Append { log: LOG, at: Offset(at), batches: vec![batch] });
     }
-    node.run(StoreOp::Save { dir: DIR, name: path(30, "snapshot"), bytes: Producers::default().encode() });
+    node.run(StoreOp::Save {
+        dir: DIR,
+        name: path(30, "snapshot"),
+        bytes: Producers::default().encode(),
+    });
     node.run(StoreOp::Sync { log: LOG });
     node.stop(Stop::Kill);
     node
@@ -402,24 +533,39 @@ fn after_a_crash_a_read_finds_the_corruption_that_recovery_has_skipped() {
             bytes[last_byte] ^= 1;
         });
         assert_eq!(node.start().is_ok(), is_skipped, "{offset}");
-        let read = node.try_run(StoreOp::Load { log: LOG, from: Offset(offset as i64), until: Offset(40), max_bytes: 1 });
+        let read = node.try_run(StoreOp::Load {
+            log: LOG,
+            from: Offset(offset as i64),
+            until: Offset(40),
+            max_bytes: 1,
+        });
         assert!(matches!(read, Err(StoreFault::Damaged { .. })), "{offset}: {read:?}");
     }
 }
 
 #[test]
 fn a_misdirected_read_that_begins_at_a_batch_does_not_truncate_a_compacted_log() {
-    let sized = |at: i64| (1..128).map(|bytes| contract::batch(at, 1, 1, 1000 + at, bytes)).find(|batch| batch.header().bytes == 128);
+    let sized = |at: i64| {
+        (1..128)
+            .map(|bytes| contract::batch(at, 1, 1, 1000 + at, bytes))
+            .find(|batch| batch.header().bytes == 128)
+    };
     for reads in 1..6 {
         let mut node = Node::empty();
         node.save(EPOCHS, "0\n1\n1 0\n");
         node.save(COMPACTION, "0\n0 0\n");
-        node.run(StoreOp::Append { log: LOG, at: Offset(0), batches: (0..8).map(|at| sized(at).expect("a size fits")).collect() });
+        node.run(StoreOp::Append {
+            log: LOG,
+            at: Offset(0),
+            batches: (0..8).map(|at| sized(at).expect("a size fits")).collect(),
+        });
         node.run(StoreOp::Sync { log: LOG });
         node.stop(Stop::Kill);
         let before = node.disk.content(&path(0, "log"));
         node.disk.misdirect(&path(0, "log"), reads);
-        node.start().iter().for_each(|log| assert_eq!(log.segments[0].bytes, 1024, "{reads} reads"));
+        node.start()
+            .iter()
+            .for_each(|log| assert_eq!(log.segments[0].bytes, 1024, "{reads} reads"));
         assert_eq!(node.disk.content(&path(0, "log")), before, "{reads} reads");
     }
 }
@@ -430,7 +576,11 @@ fn the_rest_of_an_indexed_batch_whose_length_is_too_small_is_no_torn_write() {
     node.save(EPOCHS, "0\n1\n1 0\n");
     let batches = (0..40).map(|at| contract::batch(at, 1, 1, 1000 + at, 50)).collect();
     node.run(StoreOp::Append { log: LOG, at: Offset(0), batches });
-    node.run(StoreOp::Save { dir: DIR, name: path(40, "snapshot"), bytes: Producers::default().encode() });
+    node.run(StoreOp::Save {
+        dir: DIR,
+        name: path(40, "snapshot"),
+        bytes: Producers::default().encode(),
+    });
     node.run(StoreOp::Sync { log: LOG });
     node.stop(Stop::Kill);
     let size = node.disk.content(&path(0, "log")).expect("it is there").len();
@@ -444,10 +594,15 @@ fn misleading_index_damage() -> Option<String> {
     let intact = crashed_after_a_snapshot().start().expect("it is intact");
     assert_eq!((intact.end, intact.segments[0].max_timestamp), (Offset(40), Timestamp(1024)));
     let files = crashed_after_a_snapshot().disk.files();
-    let lengths = files.iter().filter(|(path, _)| path.ends_with("index")).map(|(path, len)| (path, *len as usize));
-    let damages: [fn(&mut Vec<u8>, usize); 3] = [Vec::truncate, |bytes, at| bytes[at..].fill(0), |bytes, at| bytes[at] ^= 4];
-    let mut cases =
-        lengths.flat_map(|(path, len)| (0..len).step_by(5).flat_map(move |at| (0..damages.len()).map(move |kind| (path, at, kind))));
+    let lengths = files
+        .iter()
+        .filter(|(path, _)| path.ends_with("index"))
+        .map(|(path, len)| (path, *len as usize));
+    let damages: [fn(&mut Vec<u8>, usize); 3] =
+        [Vec::truncate, |bytes, at| bytes[at..].fill(0), |bytes, at| bytes[at] ^= 4];
+    let mut cases = lengths.flat_map(|(path, len)| {
+        (0..len).step_by(5).flat_map(move |at| (0..damages.len()).map(move |kind| (path, at, kind)))
+    });
     let found = cases.find(|(path, at, kind)| {
         let mut node = crashed_after_a_snapshot();
         node.disk.edit(path, |bytes| damages[*kind](bytes, *at));
@@ -471,9 +626,25 @@ fn a_segment_that_compaction_does_not_change_is_not_copied() {
     let mut node = Node::filled(DENSE, Stop::Never);
     let bytes: u64 = batches(DENSE)[..5].iter().map(|batch| u64::from(batch.header().bytes)).sum();
     let (wall, producers) = (Timestamp(2000), BTreeSet::new());
-    let terms = Terms { wall, delete_retention_ms: 0, keeps_tombstones: false, producers, segment_bytes: 1 << 20, key_bytes: 1 << 20 };
-    let cleaned =
-        node.run(StoreOp::Clean { log: LOG, dirty: Offset(0), until: Offset(5), peers_cleaned: Offset(i64::MAX), terms: Box::new(terms) });
+    let terms = Terms {
+        wall,
+        delete_retention_ms: 0,
+        keeps_tombstones: false,
+        producers,
+        segment_bytes: 1 << 20,
+        key_bytes: 1 << 20,
+    };
+    let cleaned = node.run(StoreOp::Clean {
+        log: LOG,
+        dirty: Offset(0),
+        until: Offset(5),
+        peers_cleaned: Offset(i64::MAX),
+        terms: Box::new(terms),
+    });
     let Stored::Cleaned(cleaned) = cleaned else { panic!("{cleaned:?}") };
-    assert_eq!((cleaned.dirty, cleaned.bytes), (Offset(5), 2 * bytes), "it is read for its keys, and compared with them");
+    assert_eq!(
+        (cleaned.dirty, cleaned.bytes),
+        (Offset(5), 2 * bytes),
+        "it is read for its keys, and compared with them"
+    );
 }

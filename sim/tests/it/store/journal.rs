@@ -1,4 +1,5 @@
-//! The journal: what a commit costs, and what happens when the journal is corrupt, stale or does not fit the disk. `crash` covers random crashes.
+//! The journal: what a commit costs, and what happens when the journal is corrupt, stale or does
+//! not fit the disk. `crash` covers random crashes.
 
 use super::pace::Slow;
 use bytes::Bytes;
@@ -10,7 +11,10 @@ use klamm_sim::world::chance::Chance;
 use klamm_sim::world::disk::Disk;
 use klamm_store::repair::Directory;
 use klamm_store::takeover::take_over;
-use klamm_store::{BOUNDS_FILE, Identity, JOURNAL_FILES, MetaProperties, OpenError, Opened, Options, Store, contract, format, open};
+use klamm_store::{
+    BOUNDS_FILE, Identity, JOURNAL_FILES, MetaProperties, OpenError, Opened, Options, Store,
+    contract, format, open,
+};
 use klamm_sys::fs::{Fs as _, Open};
 
 const DIR: DirId = DirId(0);
@@ -36,19 +40,38 @@ impl Node {
     fn new(seed: u64, logs: u64) -> Self {
         let slow = Slow::new(seed);
         let disk = Disk::new(Chance::of_seed(seed), 1, 0, slow.pace());
-        slow.block_on(format(&disk, &MetaProperties { owner: identity(), directory: Uuid([1; 16]) })).expect("a fresh disk");
+        slow.block_on(format(
+            &disk,
+            &MetaProperties { owner: identity(), directory: Uuid([1; 16]) },
+        ))
+        .expect("a fresh disk");
         let mut node = Self { slow, disk, store: None, ends: vec![0; logs as usize] };
         node.start().expect("the directory opens");
-        node.run((0..logs).map(|log| StoreOp::Create { log: LogId(log), dir: DIR, name: format!("t-{log}"), topic: Uuid([2; 16]) }));
+        node.run((0..logs).map(|log| StoreOp::Create {
+            log: LogId(log),
+            dir: DIR,
+            name: format!("t-{log}"),
+            topic: Uuid([2; 16]),
+        }));
         node
     }
 
     /// Returns the end offset of each log, or why it is offline.
     fn start(&mut self) -> Result<Vec<Result<i64, StoreFault>>, OpenError> {
-        let Opened { mut store, mut dirs } = self.slow.block_on(open(vec![(DIR, self.disk.clone())], &identity(), Options::default()));
+        let Opened { mut store, mut dirs } = self.slow.block_on(open(
+            vec![(DIR, self.disk.clone())],
+            &identity(),
+            Options::default(),
+        ));
         store.use_journal(JOURNAL_BYTES, 7);
         self.store = Some(store);
-        Ok(dirs.remove(0).1?.logs.into_iter().map(|log| log.state.map(|found| found.end.0)).collect())
+        Ok(dirs
+            .remove(0)
+            .1?
+            .logs
+            .into_iter()
+            .map(|log| log.state.map(|found| found.end.0))
+            .collect())
     }
 
     fn crash(&mut self, power: bool) {
@@ -115,7 +138,11 @@ fn the_journal_stays_within_its_size_and_its_reused_files_lose_nothing() {
         let mut node = Node::new(seed, 8);
         for round in 0..20 + 7 * seed {
             node.commit(50 * (round as usize % 11));
-            let bytes: usize = JOURNAL_FILES.iter().filter_map(|name| node.disk.content(name)).map(|file| file.len()).sum();
+            let bytes: usize = JOURNAL_FILES
+                .iter()
+                .filter_map(|name| node.disk.content(name))
+                .map(|file| file.len())
+                .sum();
             assert!(bytes as u64 <= JOURNAL_BYTES, "{bytes}");
         }
         assert!(node.disk.content(JOURNAL_FILES[1]).is_some(), "there was no checkpoint");
@@ -136,7 +163,14 @@ fn a_corrupt_journal_is_harmless_if_the_segments_are_intact_and_is_reported_othe
         }
         node.disk.edit(JOURNAL_FILES[0], |bytes| bytes[at] ^= 1);
         let end = node.start().expect("the directory opens").remove(0);
-        assert!(if are_segments_lost { matches!(end, Err(StoreFault::Damaged { .. })) } else { end == Ok(3) }, "byte {at}: {end:?}");
+        assert!(
+            if are_segments_lost {
+                matches!(end, Err(StoreFault::Damaged { .. }))
+            } else {
+                end == Ok(3)
+            },
+            "byte {at}: {end:?}"
+        );
     }
 }
 
@@ -162,7 +196,9 @@ fn a_replay_that_does_not_fit_the_disk_keeps_the_journal_for_the_next_start() {
     node.commit(10);
     node.lose_segments();
     node.disk.faults(|faults| faults.capacity = Some(0));
-    assert!(matches!(node.start(), Err(OpenError::Disk(why)) if why.contains(&segment(0)) && why.contains("keep journal-*.wal")));
+    assert!(
+        matches!(node.start(), Err(OpenError::Disk(why)) if why.contains(&segment(0)) && why.contains("keep journal-*.wal"))
+    );
     node.crash(true);
     node.disk.faults(|faults| faults.make_room());
     node.assert_recovers();
@@ -212,7 +248,8 @@ fn a_repair_sees_the_records_that_only_the_journal_has() {
     let mut node = Node::new(1, 1);
     node.commit(10);
     node.lose_segments();
-    let damage = node.slow.block_on(async { Directory::lock(node.disk.clone()).await?.check("t-0").await });
+    let damage =
+        node.slow.block_on(async { Directory::lock(node.disk.clone()).await?.check("t-0").await });
     assert!(damage.expect("the log is readable").is_none());
     node.assert_recovers();
 }
@@ -224,12 +261,18 @@ fn a_journal_is_not_replayed_over_what_kafka_has_written_since() {
     node.crash(false);
     let kafkas: Vec<u8> = contract::batch(0, 2, 5, 2000, 10).pieces().flatten().copied().collect();
     node.disk.edit(&segment(0), |bytes| bytes.clone_from(&kafkas));
-    node.slow.block_on(take_over(&[node.disk.clone()], DIR, &|_| false)).expect("the takeover succeeds");
-    assert_eq!((node.start(), node.disk.content(&segment(0))), (Ok(vec![Ok(5)]), Some(kafkas.into())));
+    node.slow
+        .block_on(take_over(&[node.disk.clone()], DIR, &|_| false))
+        .expect("the takeover succeeds");
+    assert_eq!(
+        (node.start(), node.disk.content(&segment(0))),
+        (Ok(vec![Ok(5)]), Some(kafkas.into()))
+    );
 }
 
 impl Node {
-    /// The first log has one synced record, and two that only the journal has. Then its files disappear, and are returned.
+    /// The first log has one synced record, and two that only the journal has. Then its files
+    /// disappear, and are returned.
     fn unmounted() -> (Self, Vec<(String, Bytes)>) {
         let mut node = Self::new(1, 2);
         node.commit(JOURNAL_BYTES as usize / 4);
@@ -254,7 +297,12 @@ impl Node {
     }
 
     fn files(&self, is_wanted: impl Fn(&str) -> bool) -> Vec<Bytes> {
-        self.disk.files().iter().filter(|(path, _)| is_wanted(path)).filter_map(|(path, _)| self.disk.content(path)).collect()
+        self.disk
+            .files()
+            .iter()
+            .filter(|(path, _)| is_wanted(path))
+            .filter_map(|(path, _)| self.disk.content(path))
+            .collect()
     }
 }
 
@@ -262,7 +310,8 @@ impl Node {
 fn a_check_changes_no_file() {
     let (mut node, files) = Node::unmounted();
     let before = node.files(|_| true);
-    let damage = node.slow.block_on(async { Directory::lock(node.disk.clone()).await?.check("t-0").await });
+    let damage =
+        node.slow.block_on(async { Directory::lock(node.disk.clone()).await?.check("t-0").await });
     assert!(damage.expect("the log is readable").is_some());
     assert!(node.files(|_| true) == before);
     node.mount(&files);
@@ -293,7 +342,9 @@ fn waiting_entries_are_not_replayed_into_a_log_that_has_been_replaced() {
         |node| node.run([StoreOp::Delete { log: LogId(0), aside: false }]),
         |node| {
             node.crash(false);
-            node.slow.block_on(take_over(std::slice::from_ref(&node.disk), DIR, &|_| false)).expect("the takeover succeeds");
+            node.slow
+                .block_on(take_over(std::slice::from_ref(&node.disk), DIR, &|_| false))
+                .expect("the takeover succeeds");
         },
     ];
     for replace in replacements {
@@ -353,7 +404,8 @@ fn a_checkpoint_that_erases_part_of_a_header_leaves_no_corrupt_journal() {
         let mut node = Node::new(seed, 1);
         (0..2).for_each(|_| node.commit(10));
         node.disk.faults(|faults| faults.failing_writes = 1);
-        let closed = node.slow.block_on(node.store.take().expect("it runs").close(Default::default()));
+        let closed =
+            node.slow.block_on(node.store.take().expect("it runs").close(Default::default()));
         assert!(format!("{closed:?}").contains("resetting journal-0"), "{closed:?}");
         node.crash(false);
         node.assert_recovers();
@@ -376,14 +428,18 @@ fn a_corrupt_frame_is_reported_even_if_a_power_loss_has_taken_the_bound() {
     for (frame, is_bound_flushed) in [(0, false), (1, false), (1, true)] {
         let mut node = Node::new(1, 1);
         node.commit(1000);
-        let bounds = node.disk.content(BOUNDS_FILE).filter(|_| is_bound_flushed).unwrap_or_default();
+        let bounds =
+            node.disk.content(BOUNDS_FILE).filter(|_| is_bound_flushed).unwrap_or_default();
         (0..2).for_each(|_| node.commit(1000));
         node.lose_segments();
         node.disk.edit(BOUNDS_FILE, |bytes| *bytes = bounds.to_vec());
         node.disk.edit(JOURNAL_FILES[0], |bytes| bytes[1100 * frame + 500] ^= 1);
         for _ in 0..2 {
             let end = node.start().expect("the directory opens").remove(0);
-            assert!(matches!(end, Err(StoreFault::Damaged { at, .. }) if at == Offset(frame as i64)), "frame {frame}: {end:?}");
+            assert!(
+                matches!(end, Err(StoreFault::Damaged { at, .. }) if at == Offset(frame as i64)),
+                "frame {frame}: {end:?}"
+            );
             node.crash(true);
         }
     }

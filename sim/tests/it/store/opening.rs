@@ -1,4 +1,5 @@
-//! A directory that fails while its logs are recovered is offline, and its logs are nobody's: their numbers are given anew.
+//! A directory that fails while its logs are recovered is offline, and its logs are nobody's: their
+//! numbers are given anew.
 
 use super::pace::Slow;
 use klamm_log::store::op::{StoreOp, Stored};
@@ -13,13 +14,22 @@ fn numbers_of_logs_in_a_directory_that_fails_at_the_start_are_given_anew() {
     let disks = [0, 1].map(|disk| Disk::new(Chance::of_seed(7), 1, disk, slow.pace()));
     let identity = Identity { cluster: "cluster".to_owned(), node: BrokerId(1) };
     for disk in &disks {
-        slow.block_on(format(disk, &MetaProperties { owner: identity.clone(), directory: Uuid([1; 16]) })).expect("a fresh disk");
+        slow.block_on(format(
+            disk,
+            &MetaProperties { owner: identity.clone(), directory: Uuid([1; 16]) },
+        ))
+        .expect("a fresh disk");
     }
     let started = |disks: &[Disk; 2]| {
         let dirs = disks.iter().cloned().zip(0..).map(|(disk, at)| (DirId(at), disk)).collect();
         slow.block_on(open(dirs, &identity, Options::default()))
     };
-    let create = |name: &str, dir| StoreOp::Create { log: LogId(0), dir, name: name.to_owned(), topic: Uuid([2; 16]) };
+    let create = |name: &str, dir| StoreOp::Create {
+        log: LogId(0),
+        dir,
+        name: name.to_owned(),
+        topic: Uuid([2; 16]),
+    };
     let Opened { mut store, .. } = started(&disks);
     store.start(Ticket(1), create("t-0", DirId(1)));
     slow.block_on(store.completion()).1.expect("a healthy disk");

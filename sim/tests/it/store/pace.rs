@@ -22,7 +22,12 @@ struct Clock {
 
 impl Slow {
     pub(crate) fn new(seed: u64) -> Self {
-        Self(Arc::new(Mutex::new(Clock { rng: stream(seed, "pace"), now: 0, serial: 0, waiting: BTreeMap::new() })))
+        Self(Arc::new(Mutex::new(Clock {
+            rng: stream(seed, "pace"),
+            now: 0,
+            serial: 0,
+            waiting: BTreeMap::new(),
+        })))
     }
 
     /// For a disk.
@@ -48,7 +53,8 @@ impl Slow {
             completions -= 1;
             let first = {
                 let mut clock = self.0.lock().expect("one thread");
-                let ((at, _), waker) = clock.waiting.pop_first().expect("work that waits, waits for the disk");
+                let ((at, _), waker) =
+                    clock.waiting.pop_first().expect("work that waits, waits for the disk");
                 clock.now = at;
                 waker
             };
@@ -68,12 +74,14 @@ impl Pace for Slow {
             key
         };
         let slow = self.clone();
-        Box::pin(poll_fn(move |cx| match slow.0.lock().expect("one thread").waiting.get_mut(&key) {
-            Some(waker) => {
-                *waker = Some(cx.waker().clone());
-                Poll::Pending
+        Box::pin(poll_fn(move |cx| {
+            match slow.0.lock().expect("one thread").waiting.get_mut(&key) {
+                Some(waker) => {
+                    *waker = Some(cx.waker().clone());
+                    Poll::Pending
+                }
+                None => Poll::Ready(()),
             }
-            None => Poll::Ready(()),
         }))
     }
 }

@@ -37,7 +37,11 @@ fn without_first_snapshot(snapshot: i64) -> Full {
     let (mut store, mut producers) = (Full::new(1), Producers::default());
     store.done(create(LOG));
     for at in [0, 2] {
-        store.done(StoreOp::Append { log: LOG, at: Offset(at), batches: vec![batch(at), batch(at + 1)] });
+        store.done(StoreOp::Append {
+            log: LOG,
+            at: Offset(at),
+            batches: vec![batch(at), batch(at + 1)],
+        });
         store.done(StoreOp::Roll { log: LOG, at: Offset(at + 2) });
     }
     store.done(StoreOp::Sync { log: LOG });
@@ -48,23 +52,30 @@ fn without_first_snapshot(snapshot: i64) -> Full {
 }
 
 fn duplicates(producers: &Producers) -> Vec<i64> {
-    (0..6).filter(|at| matches!(producers.judge(batch(*at).header()), Ok(Verdict::Duplicate { .. }))).collect()
+    (0..6)
+        .filter(|at| matches!(producers.judge(batch(*at).header()), Ok(Verdict::Duplicate { .. })))
+        .collect()
 }
 
 #[test]
 fn a_truncation_below_all_snapshots_keeps_the_producers_of_deleted_segments() {
     passes!("the producer snapshot of the first segment is derived from a later one");
     let mut store = without_first_snapshot(4);
-    let Ok(Stored::Reopened(log)) = store.ask(StoreOp::Truncate { log: LOG, to: Offset(3) }) else { panic!("not truncated") };
+    let Ok(Stored::Reopened(log)) = store.ask(StoreOp::Truncate { log: LOG, to: Offset(3) }) else {
+        panic!("not truncated")
+    };
     assert_eq!(duplicates(&log.producers), [0, 1, 2]);
     assert_eq!(duplicates(&store.found(true).state.expect("it is intact").producers), [0, 1, 2]);
 }
 
 #[test]
 fn a_truncation_without_space_for_the_first_snapshot_changes_nothing_and_can_be_repeated() {
-    let (mut store, truncate) = (without_first_snapshot(4), StoreOp::Truncate { log: LOG, to: Offset(3) });
+    let (mut store, truncate) =
+        (without_first_snapshot(4), StoreOp::Truncate { log: LOG, to: Offset(3) });
     store.refuses(truncate.clone());
-    let Ok(Stored::Reopened(log)) = store.ask_full(StoreOp::Reopen { log: LOG }) else { panic!("not reopened") };
+    let Ok(Stored::Reopened(log)) = store.ask_full(StoreOp::Reopen { log: LOG }) else {
+        panic!("not reopened")
+    };
     assert_eq!((log.end, duplicates(&log.producers)), (Offset(4), vec![0, 1, 2, 3]));
     store.done(truncate);
     assert_eq!(duplicates(&store.found(true).state.expect("it is intact").producers), [0, 1, 2]);
@@ -77,7 +88,8 @@ fn a_log_that_lost_its_tail_keeps_the_producers_of_deleted_segments() {
     assert_eq!(duplicates(&store.found(true).state.expect("it is intact").producers), [0, 1, 2, 3]);
 }
 
-/// The snapshot of format version 5 after one aborted transaction of producer 7, which compaction has removed from its list.
+/// The snapshot of format version 5 after one aborted transaction of producer 7, which compaction
+/// has removed from its list.
 const SHORTENED: &[u8] = include_bytes!("shortened.snapshot");
 
 #[test]
@@ -90,24 +102,45 @@ fn lost_aborts_are_found_again_after_their_producer_has_expired() {
     let (moved, upgraded) = (("void-logs", ""), ("t-0/leader-epoch-checkpoint", "0\n1\n0 0\n"));
     assert_eq!(recovered_aborts(Producers::default().encode(), &[moved]), [(0, 1)]);
     for files in [&[][..], &[moved, upgraded]] {
-        assert_eq!(recovered_aborts(Producers::default().encode(), files), [], "the log is not searched with {files:?}");
+        assert_eq!(
+            recovered_aborts(Producers::default().encode(), files),
+            [],
+            "the log is not searched with {files:?}"
+        );
     }
 }
 
-/// What recovery finds in a log with one aborted transaction, this snapshot at its end, and these small files.
+/// What recovery finds in a log with one aborted transaction, this snapshot at its end, and these
+/// small files.
 fn recovered_aborts(snapshot: Bytes, files: &[(&str, &'static str)]) -> Vec<(i64, i64)> {
     let mut store = Full::new(1);
     store.done(create(LOG));
-    let marker = Marker { producer: ProducerId(7), epoch: ProducerEpoch(0), is_commit: false, coordinator_epoch: 0 };
+    let marker = Marker {
+        producer: ProducerId(7),
+        epoch: ProducerEpoch(0),
+        is_commit: false,
+        coordinator_epoch: 0,
+    };
     let batches = [record().finish_transactional(identity(7)), marker.batch(Timestamp(1))];
-    let batches = batches.iter().zip(0..).map(|(batch, at)| batch.stamp(Offset(at), LeaderEpoch(0))).collect();
+    let batches = batches
+        .iter()
+        .zip(0..)
+        .map(|(batch, at)| batch.stamp(Offset(at), LeaderEpoch(0)))
+        .collect();
     store.done(StoreOp::Append { log: LOG, at: Offset(0), batches });
     store.done(StoreOp::Sync { log: LOG });
     save_snapshot(&mut store, 2, snapshot);
-    files.iter().for_each(|(name, text)| store.done(StoreOp::Save { dir: DirId(0), name: (*name).to_owned(), bytes: (*text).into() }));
+    files.iter().for_each(|(name, text)| {
+        store.done(StoreOp::Save { dir: DirId(0), name: (*name).to_owned(), bytes: (*text).into() })
+    });
     let log = store.found(false).state.expect("it is intact");
     assert_eq!(log.snapshot, Some(Offset(2)));
-    log.producers.transactions().aborted().iter().map(|entry| (entry.first.0, entry.last.0)).collect()
+    log.producers
+        .transactions()
+        .aborted()
+        .iter()
+        .map(|entry| (entry.first.0, entry.last.0))
+        .collect()
 }
 
 #[test]
@@ -120,8 +153,12 @@ fn a_log_that_has_lost_its_only_snapshot_opens_only_at_the_second_attempt() {
     };
     assert!(without_snapshots().found(true).state.is_err_and(|fault| fault.is_loss_of_snapshots()));
     let mut store = without_snapshots();
-    assert!(store.ask(StoreOp::Reopen { log: LOG }).is_err_and(|fault| fault.is_loss_of_snapshots()));
-    let Ok(Stored::Reopened(log)) = store.ask(StoreOp::Reopen { log: LOG }) else { panic!("not reopened") };
+    assert!(
+        store.ask(StoreOp::Reopen { log: LOG }).is_err_and(|fault| fault.is_loss_of_snapshots())
+    );
+    let Ok(Stored::Reopened(log)) = store.ask(StoreOp::Reopen { log: LOG }) else {
+        panic!("not reopened")
+    };
     assert_eq!((log.end, duplicates(&log.producers)), (Offset(4), vec![2, 3]));
     assert!(store.found(true).state.is_ok());
 }

@@ -1,4 +1,5 @@
-//! What chance seldom brings about: files that are not as they were left, and a read or a cleaning that something else overtakes.
+//! What chance seldom brings about: files that are not as they were left, and a read or a cleaning
+//! that something else overtakes.
 
 use super::pace::Slow;
 use bytes::Bytes;
@@ -24,7 +25,8 @@ const DIR: DirId = DirId(0);
 const LOG: LogId = LogId(0);
 const POINTS_FILE: &str = "recovery-point-offset-checkpoint";
 /// No file is kept open: what is unlinked is gone.
-const OPTIONS: Options = Options { index_interval_bytes: 4096, index_run: 64, open_files: 0, recoveries: 1 };
+const OPTIONS: Options =
+    Options { index_interval_bytes: 4096, index_run: 64, open_files: 0, recoveries: 1 };
 
 /// A disk on which one read takes longer than all the syncs of a cut.
 struct SlowReads(Slow);
@@ -40,7 +42,8 @@ impl Pace for SlowReads {
     }
 }
 
-/// A store with one log of six batches of ten records, in segments that begin at 0, 20 and 40; all of it durable.
+/// A store with one log of six batches of ten records, in segments that begin at 0, 20 and 40; all
+/// of it durable.
 struct Scene {
     slow: Slow,
     disk: Disk,
@@ -52,7 +55,11 @@ fn identity() -> Identity {
 }
 
 fn append(base: i64) -> StoreOp {
-    StoreOp::Append { log: LOG, at: Offset(base), batches: vec![contract::batch(base, 7, 10, 1000 + base, 20)] }
+    StoreOp::Append {
+        log: LOG,
+        at: Offset(base),
+        batches: vec![contract::batch(base, 7, 10, 1000 + base, 20)],
+    }
 }
 
 fn save(name: &str, bytes: impl Into<Bytes>) -> StoreOp {
@@ -77,10 +84,20 @@ impl Scene {
     fn new() -> Self {
         let slow = Slow::new(0);
         let disk = Disk::new(Chance::of_seed(0), 1, 0, Arc::new(SlowReads(slow.clone())));
-        slow.block_on(format(&disk, &MetaProperties { owner: identity(), directory: Uuid([1; 16]) })).expect("a fresh disk");
-        let Opened { store, .. } = slow.block_on(open(vec![(DIR, disk.clone())], &identity(), OPTIONS));
+        slow.block_on(format(
+            &disk,
+            &MetaProperties { owner: identity(), directory: Uuid([1; 16]) },
+        ))
+        .expect("a fresh disk");
+        let Opened { store, .. } =
+            slow.block_on(open(vec![(DIR, disk.clone())], &identity(), OPTIONS));
         let mut scene = Self { slow, disk, store };
-        scene.done(StoreOp::Create { log: LOG, dir: DIR, name: "t-0".to_owned(), topic: Uuid([2; 16]) });
+        scene.done(StoreOp::Create {
+            log: LOG,
+            dir: DIR,
+            name: "t-0".to_owned(),
+            topic: Uuid([2; 16]),
+        });
         for base in (0..60).step_by(10) {
             if [20, 40].contains(&base) {
                 scene.done(StoreOp::Roll { log: LOG, at: Offset(base) });
@@ -105,7 +122,8 @@ impl Scene {
         self.store.start(Ticket(1), first);
         assert_eq!(self.slow.run(self.store.completion(), 100), None, "it has read nothing yet");
         self.store.start(Ticket(2), second);
-        let mut outcomes: BTreeMap<Ticket, Outcome> = (0..2).map(|_| self.slow.block_on(self.store.completion())).collect();
+        let mut outcomes: BTreeMap<Ticket, Outcome> =
+            (0..2).map(|_| self.slow.block_on(self.store.completion())).collect();
         assert!(outcomes[&Ticket(2)].is_ok(), "{outcomes:?}");
         outcomes.remove(&Ticket(1)).expect("each is answered")
     }
@@ -125,7 +143,8 @@ impl Scene {
     /// The process is killed, or has stopped, and starts again: what it finds of the log.
     fn start(&mut self) -> Result<Recovered, StoreFault> {
         self.disk = self.disk.crash(false);
-        let Opened { store, mut dirs } = self.slow.block_on(open(vec![(DIR, self.disk.clone())], &identity(), OPTIONS));
+        let Opened { store, mut dirs } =
+            self.slow.block_on(open(vec![(DIR, self.disk.clone())], &identity(), OPTIONS));
         self.store = store;
         dirs.remove(0).1.expect("the directory opens").logs.remove(0).state
     }
@@ -154,7 +173,8 @@ fn a_log_that_ends_below_its_start_begins_anew_there() {
     assert_eq!(scene.start().as_ref().map(shape), Ok((100, 110, vec![100])));
 }
 
-/// Each batch that is left is whole, and behind the point the segments that follow would be dropped.
+/// Each batch that is left is whole, and behind the point the segments that follow would be
+/// dropped.
 #[test]
 fn a_segment_that_has_lost_its_last_batch_below_the_recovery_point_is_damage() {
     passes!("a segment ended below the recovery point");
@@ -188,7 +208,9 @@ fn a_log_that_is_cut_below_its_first_segment_begins_there() {
     passes!("a truncation removed the whole log");
     let mut scene = Scene::new();
     scene.done(StoreOp::Discard { log: LOG, start: Offset(20), below: Offset(20) });
-    let Stored::Reopened(cut) = scene.done(StoreOp::Truncate { log: LOG, to: Offset(10) }) else { panic!("another answer") };
+    let Stored::Reopened(cut) = scene.done(StoreOp::Truncate { log: LOG, to: Offset(10) }) else {
+        panic!("another answer")
+    };
     assert_eq!(shape(&cut), (10, 10, vec![10]));
     scene.done(append(10));
     assert_eq!(scene.start().as_ref().map(shape), Ok((10, 20, vec![10])));
@@ -200,7 +222,10 @@ fn no_producer_snapshot_is_saved_until_the_epochs_are_that_a_full_disk_refused()
     passes!("a snapshot shares the fate of the epochs before it");
     const SNAPSHOT: &str = "t-0/00000000000000000060.snapshot";
     let mut scene = Scene::new();
-    let (epochs, snapshot) = (save("t-0/leader-epoch-checkpoint", "0\n1\n7 0\n"), save(SNAPSHOT, Producers::default().encode()));
+    let (epochs, snapshot) = (
+        save("t-0/leader-epoch-checkpoint", "0\n1\n7 0\n"),
+        save(SNAPSHOT, Producers::default().encode()),
+    );
     scene.disk.faults(|faults| faults.capacity = Some(0));
     assert_eq!(scene.ask(epochs.clone()), Err(StoreFault::Full));
     scene.disk.faults(|faults| faults.capacity = None);
@@ -211,13 +236,17 @@ fn no_producer_snapshot_is_saved_until_the_epochs_are_that_a_full_disk_refused()
     assert!(scene.disk.durable_content(SNAPSHOT).is_some());
 }
 
-/// The checkpoint is from before a truncation to offset 10, because a full disk refused the newer one.
+/// The checkpoint is from before a truncation to offset 10, because a full disk refused the newer
+/// one.
 #[test]
 fn replayed_batches_correct_an_outdated_epoch_checkpoint() {
     let mut scene = Scene::new();
     scene.done(save("t-0/leader-epoch-checkpoint", "0\n2\n7 0\n8 10\n"));
     scene.overwrite(POINTS_FILE, checkpoint_at(40));
-    assert_eq!(scene.start().expect("the log is intact").epochs.entries(), [(LeaderEpoch(7), Offset(0))]);
+    assert_eq!(
+        scene.start().expect("the log is intact").epochs.entries(),
+        [(LeaderEpoch(7), Offset(0))]
+    );
 }
 
 #[test]
@@ -234,10 +263,14 @@ fn a_small_file_whose_folder_somebody_has_moved_takes_no_directory_offline() {
 fn a_read_of_what_is_cut_meanwhile_finds_it_gone_and_not_damaged() {
     passes!("a read saw both sides of a cut");
     let load = StoreOp::Load { log: LOG, from: Offset(50), until: Offset(60), max_bytes: 1 };
-    assert_eq!(Scene::new().overtaken(load, StoreOp::Truncate { log: LOG, to: Offset(40) }), Err(StoreFault::Gone));
+    assert_eq!(
+        Scene::new().overtaken(load, StoreOp::Truncate { log: LOG, to: Offset(40) }),
+        Err(StoreFault::Gone)
+    );
 }
 
-/// A cleaning of both sealed segments that `other` overtakes ends without having done anything; the log as the next start finds it.
+/// A cleaning of both sealed segments that `other` overtakes ends without having done anything; the
+/// log as the next start finds it.
 fn cleaning_overtaken_by(other: StoreOp) -> Recovered {
     let terms = Terms {
         wall: Timestamp(2000),
@@ -249,7 +282,13 @@ fn cleaning_overtaken_by(other: StoreOp) -> Recovered {
     };
     let mut scene = Scene::new();
     let outcome = scene.overtaken(
-        StoreOp::Clean { log: LOG, dirty: Offset(0), until: Offset(40), peers_cleaned: Offset(i64::MAX), terms: Box::new(terms) },
+        StoreOp::Clean {
+            log: LOG,
+            dirty: Offset(0),
+            until: Offset(40),
+            peers_cleaned: Offset(i64::MAX),
+            terms: Box::new(terms),
+        },
         other,
     );
     let Ok(Stored::Cleaned(cleaned)) = outcome else { panic!("{outcome:?}") };
@@ -261,7 +300,8 @@ fn cleaning_overtaken_by(other: StoreOp) -> Recovered {
 #[test]
 fn a_cleaning_ends_without_harm_when_its_next_segment_is_discarded() {
     passes!("a segment goes while it is cleaned");
-    let found = cleaning_overtaken_by(StoreOp::Discard { log: LOG, start: Offset(40), below: Offset(40) });
+    let found =
+        cleaning_overtaken_by(StoreOp::Discard { log: LOG, start: Offset(40), below: Offset(40) });
     assert_eq!(shape(&found), (40, 60, vec![40]));
 }
 
@@ -277,7 +317,13 @@ fn a_log_that_is_set_aside_is_durable() {
     let mut scene = Scene::new();
     scene.done(append(60));
     scene.done(StoreOp::Delete { log: LOG, aside: true });
-    let paths: Vec<String> = scene.disk.files().into_iter().map(|(path, _)| path).filter(|path| path.contains("-stray/")).collect();
+    let paths: Vec<String> = scene
+        .disk
+        .files()
+        .into_iter()
+        .map(|(path, _)| path)
+        .filter(|path| path.contains("-stray/"))
+        .collect();
     assert_eq!(paths.iter().filter(|path| path.contains(".log")).count(), 3, "{paths:?}");
     paths.iter().for_each(|path| assert!(scene.disk.durable_content(path).is_some(), "{path}"));
 }
@@ -286,9 +332,15 @@ fn a_log_that_is_set_aside_is_durable() {
 fn setting_many_logs_aside_keeps_few_files_open() {
     let (mut scene, logs) = (Scene::new(), (1..=200).map(LogId));
     for log in logs.clone() {
-        scene.done(StoreOp::Create { log, dir: DIR, name: format!("u-{log}"), topic: Uuid([3; 16]) });
+        scene.done(StoreOp::Create {
+            log,
+            dir: DIR,
+            name: format!("u-{log}"),
+            topic: Uuid([3; 16]),
+        });
     }
-    logs.clone().for_each(|log| scene.store.start(Ticket(log.0), StoreOp::Delete { log, aside: true }));
+    logs.clone()
+        .for_each(|log| scene.store.start(Ticket(log.0), StoreOp::Delete { log, aside: true }));
     for _ in logs {
         assert_eq!(scene.slow.block_on(scene.store.completion()).1, Ok(Stored::Done));
     }

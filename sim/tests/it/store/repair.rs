@@ -1,8 +1,11 @@
-//! A repair of a compacted log with transactions drops only what the corrupt bytes can have affected.
+//! A repair of a compacted log with transactions drops only what the corrupt bytes can have
+//! affected.
 
 use super::pace::Slow;
 use klamm_log::store::op::StoreOp;
-use klamm_protocol::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, ProducerEpoch, ProducerId, Sequence, Ticket, Uuid};
+use klamm_protocol::id::{
+    BrokerId, DirId, LeaderEpoch, LogId, Offset, ProducerEpoch, ProducerId, Sequence, Ticket, Uuid,
+};
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::batch::{Batch, Compression};
 use klamm_protocol::wire::record::{self, BatchBuilder, Payload};
@@ -22,27 +25,42 @@ fn batches() -> Vec<Batch> {
     let (id, epoch, time) = (ProducerId(1), ProducerEpoch(0), Timestamp(1000));
     let batch = |n: i32| {
         if n % 3 == 2 {
-            return Marker { producer: id, epoch, is_commit: true, coordinator_epoch: 0 }.batch(time);
+            return Marker { producer: id, epoch, is_commit: true, coordinator_epoch: 0 }
+                .batch(time);
         }
         let mut builder = BatchBuilder::new(Compression::None, None);
-        builder.push(time, &Payload { key: Some("key".into()), value: Some(vec![b'v'; 20].into()), headers: Vec::new() });
+        builder.push(
+            time,
+            &Payload {
+                key: Some("key".into()),
+                value: Some(vec![b'v'; 20].into()),
+                headers: Vec::new(),
+            },
+        );
         builder.finish_transactional(record::Identity { id, epoch, sequence: Sequence(n) })
     };
     (0..15).map(|n| batch(n).stamp(Offset(10 * i64::from(n)), LeaderEpoch(5))).collect()
 }
 
 fn bytes_of(batch: usize) -> Range<usize> {
-    let position = |n: usize| batches()[..n].iter().map(|batch| batch.header().bytes as usize).sum();
+    let position =
+        |n: usize| batches()[..n].iter().map(|batch| batch.header().bytes as usize).sum();
     position(batch)..position(batch + 1)
 }
 
-/// Damages the first segment and repairs the log. Returns the offsets that are reported as lost, and the numbers of the batches that are gone.
+/// Damages the first segment and repairs the log. Returns the offsets that are reported as lost,
+/// and the numbers of the batches that are gone.
 fn repair(damage: impl FnOnce(&mut Vec<u8>)) -> (Vec<(i64, i64)>, Vec<usize>) {
     let (slow, dir, log) = (Slow::new(1), DirId(0), LogId(0));
     let disk = Disk::new(Chance::of_seed(1), 1, 0, slow.pace());
     let owner = Identity { cluster: "cluster".to_owned(), node: BrokerId(1) };
-    slow.block_on(format(&disk, &MetaProperties { owner: owner.clone(), directory: Uuid([1; 16]) })).expect("a fresh disk");
-    let mut store = slow.block_on(open(vec![(dir, disk.clone())], &owner, Options::default())).store;
+    slow.block_on(format(
+        &disk,
+        &MetaProperties { owner: owner.clone(), directory: Uuid([1; 16]) },
+    ))
+    .expect("a fresh disk");
+    let mut store =
+        slow.block_on(open(vec![(dir, disk.clone())], &owner, Options::default())).store;
     for op in [
         StoreOp::Create { log, dir, name: "t-0".to_owned(), topic: Uuid([2; 16]) },
         StoreOp::Append { log, at: Offset(0), batches: batches()[..BATCHES_IN_SEGMENT].to_vec() },
@@ -65,11 +83,23 @@ fn repair(damage: impl FnOnce(&mut Vec<u8>)) -> (Vec<(i64, i64)>, Vec<usize>) {
         assert!(dir.check("t-0").await.expect("readable").is_none(), "still corrupt");
         damage.lost().iter().map(|lost| (lost.start.0, lost.end.0)).collect()
     });
-    let found = slow.block_on(open(vec![(dir, disk.clone())], &owner, Options::default())).dirs.remove(0).1;
+    let found =
+        slow.block_on(open(vec![(dir, disk.clone())], &owner, Options::default())).dirs.remove(0).1;
     found.expect("the directory opens").logs.remove(0).state.expect("the log opens");
     let segments = disk.contents("t-0").into_iter().filter(|(path, _)| path.ends_with(".log"));
-    let left: Vec<_> = segments.flat_map(|(_, bytes)| Batch::readable(&bytes).0).map(|batch| *batch.header()).collect();
-    (lost, batches().iter().enumerate().filter(|(_, batch)| !left.contains(batch.header())).map(|(n, _)| n).collect())
+    let left: Vec<_> = segments
+        .flat_map(|(_, bytes)| Batch::readable(&bytes).0)
+        .map(|batch| *batch.header())
+        .collect();
+    (
+        lost,
+        batches()
+            .iter()
+            .enumerate()
+            .filter(|(_, batch)| !left.contains(batch.header()))
+            .map(|(n, _)| n)
+            .collect(),
+    )
 }
 
 #[test]
@@ -85,13 +115,20 @@ fn a_corrupt_data_batch_costs_no_other() {
 #[test]
 fn a_corrupt_marker_costs_its_transaction_even_if_it_looks_like_data() {
     for at in [0, 11, 22, 70] {
-        assert_eq!(repair(|bytes| bytes[bytes_of(5).start + at] ^= 0x20), (vec![(41, 60)], vec![3, 4, 5]), "byte {at}");
+        assert_eq!(
+            repair(|bytes| bytes[bytes_of(5).start + at] ^= 0x20),
+            (vec![(41, 60)], vec![3, 4, 5]),
+            "byte {at}"
+        );
     }
 }
 
 #[test]
 fn bytes_that_may_have_held_a_marker_cost_the_open_transaction() {
-    assert_eq!(repair(|bytes| bytes[bytes_of(4).end - 5..bytes_of(5).end].fill(0)), (vec![(31, 60)], vec![3, 4, 5]));
+    assert_eq!(
+        repair(|bytes| bytes[bytes_of(4).end - 5..bytes_of(5).end].fill(0)),
+        (vec![(31, 60)], vec![3, 4, 5])
+    );
     let flip_and_cut = |bytes: &mut Vec<u8>| {
         bytes[bytes_of(7).end - 5] ^= 1;
         bytes.truncate(bytes_of(7).end);
@@ -102,6 +139,10 @@ fn bytes_that_may_have_held_a_marker_cost_the_open_transaction() {
 #[test]
 fn a_batch_that_has_moved_within_a_gap_is_corrupt() {
     for bit in [1, 8] {
-        assert_eq!(repair(|bytes| bytes[bytes_of(4).start + 7] ^= bit), (vec![(31, 50)], vec![4]), "bit {bit}");
+        assert_eq!(
+            repair(|bytes| bytes[bytes_of(4).start + 7] ^= bit),
+            (vec![(31, 50)], vec![4]),
+            "bit {bit}"
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! A restart that a crash cuts short, at each disk completion: what is left is all of the old log, or the new one.
+//! A restart that a crash cuts short, at each disk completion: what is left is all of the old log,
+//! or the new one.
 
 use super::pace::Slow;
 use klamm_log::store::op::{StoreOp, Stored};
@@ -26,11 +27,23 @@ pub(crate) fn run(seed: u64, completions: u64, power: bool) -> (Left, bool) {
     let slow = Slow::new(seed);
     let disk = Disk::new(Chance::of_seed(seed), 1, 0, slow.pace());
     let identity = Identity { cluster: "cluster".to_owned(), node: BrokerId(1) };
-    slow.block_on(format(&disk, &MetaProperties { owner: identity.clone(), directory: Uuid([1; 16]) })).expect("a fresh disk");
-    let Opened { mut store, .. } = slow.block_on(open(vec![(DIR, disk.clone())], &identity, Options::default()));
-    let mut ops = vec![StoreOp::Create { log: LOG, dir: DIR, name: "t-0".to_owned(), topic: Uuid([2; 16]) }];
+    slow.block_on(format(
+        &disk,
+        &MetaProperties { owner: identity.clone(), directory: Uuid([1; 16]) },
+    ))
+    .expect("a fresh disk");
+    let Opened { mut store, .. } =
+        slow.block_on(open(vec![(DIR, disk.clone())], &identity, Options::default()));
+    let mut ops =
+        vec![StoreOp::Create { log: LOG, dir: DIR, name: "t-0".to_owned(), topic: Uuid([2; 16]) }];
     for base in (0..OLD_END).step_by(10) {
-        let batches = vec![klamm_store::contract::batch(base, i32::try_from(base).expect("small"), 10, 1000 + base, 20)];
+        let batches = vec![klamm_store::contract::batch(
+            base,
+            i32::try_from(base).expect("small"),
+            10,
+            1000 + base,
+            20,
+        )];
         ops.push(StoreOp::Append { log: LOG, at: Offset(base), batches });
         ops.push(StoreOp::Sync { log: LOG });
         if base == 20 || base == 40 {
@@ -42,17 +55,27 @@ pub(crate) fn run(seed: u64, completions: u64, power: bool) -> (Left, bool) {
         slow.block_on(store.completion()).1.expect("a healthy disk");
     }
     store.start(Ticket(99), StoreOp::Restart { log: LOG, at: Offset(NEW) });
-    let acknowledged = slow.run(store.completion(), completions).is_some_and(|(_, outcome)| matches!(outcome, Ok(Stored::Reopened(_))));
+    let acknowledged = slow
+        .run(store.completion(), completions)
+        .is_some_and(|(_, outcome)| matches!(outcome, Ok(Stored::Reopened(_))));
     drop(store);
     let disk = disk.crash(power);
-    let Opened { mut dirs, .. } = slow.block_on(open(vec![(DIR, disk)], &identity, Options::default()));
+    let Opened { mut dirs, .. } =
+        slow.block_on(open(vec![(DIR, disk)], &identity, Options::default()));
     let found = dirs.remove(0).1.expect("the directory opens");
-    let log = found.logs[0].state.as_ref().unwrap_or_else(|fault| panic!("after {completions} completions: {fault:?}"));
+    let log = found.logs[0]
+        .state
+        .as_ref()
+        .unwrap_or_else(|fault| panic!("after {completions} completions: {fault:?}"));
     let left = match (log.start.0, log.end.0) {
         (NEW, NEW) => Left::New,
         (0, OLD_END) => Left::Old,
         other => panic!("after {completions} completions the log is {other:?}"),
     };
-    assert!(log.epochs.entries().iter().all(|(_, start)| *start < log.end), "epochs of records that are gone: {:?}", log.epochs);
+    assert!(
+        log.epochs.entries().iter().all(|(_, start)| *start < log.end),
+        "epochs of records that are gone: {:?}",
+        log.epochs
+    );
     (left, acknowledged)
 }

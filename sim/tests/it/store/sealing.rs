@@ -1,5 +1,5 @@
-//! Logs that are rolled and cleaned as soon as a start has found them: what they held is durable already, so that a segment may be replaced before its turn has
-//! come to be synced once more.
+//! Logs that are rolled and cleaned as soon as a start has found them: what they held is durable
+//! already, so that a segment may be replaced before its turn has come to be synced once more.
 
 use super::pace::Slow;
 use klamm_log::log::checkpoint;
@@ -18,7 +18,8 @@ const DIR: DirId = DirId(0);
 const LOGS: u64 = 4;
 const END: i64 = 40;
 /// No file is kept open until its sync.
-const OPTIONS: Options = Options { index_interval_bytes: 150, index_run: 64, open_files: 0, recoveries: 1 };
+const OPTIONS: Options =
+    Options { index_interval_bytes: 150, index_run: 64, open_files: 0, recoveries: 1 };
 
 fn identity() -> Identity {
     Identity { cluster: "cluster".to_owned(), node: BrokerId(1) }
@@ -31,13 +32,19 @@ fn started(slow: &Slow, disk: &Disk) -> Store<Disk> {
 /// Logs of four segments, which nobody has asked to sync.
 fn filled(slow: &Slow, seed: u64) -> (Disk, Store<Disk>) {
     let disk = Disk::new(Chance::of_seed(seed), 1, 0, slow.pace());
-    slow.block_on(format(&disk, &MetaProperties { owner: identity(), directory: Uuid([1; 16]) })).expect("a fresh disk");
+    slow.block_on(format(&disk, &MetaProperties { owner: identity(), directory: Uuid([1; 16]) }))
+        .expect("a fresh disk");
     let mut store = started(slow, &disk);
     for log in (0..LOGS).map(LogId) {
-        let mut ops = vec![StoreOp::Create { log, dir: DIR, name: format!("t-{log}"), topic: Uuid([2; 16]) }];
+        let mut ops =
+            vec![StoreOp::Create { log, dir: DIR, name: format!("t-{log}"), topic: Uuid([2; 16]) }];
         for base in (0..END).step_by(10) {
             ops.extend((base > 0).then_some(StoreOp::Roll { log, at: Offset(base) }));
-            ops.push(StoreOp::Append { log, at: Offset(base), batches: vec![contract::batch(base, 7, 10, 1000 + base, 20)] });
+            ops.push(StoreOp::Append {
+                log,
+                at: Offset(base),
+                batches: vec![contract::batch(base, 7, 10, 1000 + base, 20)],
+            });
         }
         for op in ops {
             store.start(Ticket(0), op);
@@ -47,7 +54,8 @@ fn filled(slow: &Slow, seed: u64) -> (Disk, Store<Disk>) {
     (disk, store)
 }
 
-/// Seed 8204: a follower caught up by many segments and lost its power. One of them rotted, and was cut as a torn tail.
+/// Seed 8204: a follower caught up by many segments and lost its power. One of them rotted, and was
+/// cut as a torn tail.
 #[test]
 fn sealed_segments_lie_below_the_recovery_point_once_a_sync_is_answered() {
     for seed in 0..50 {
@@ -55,13 +63,18 @@ fn sealed_segments_lie_below_the_recovery_point_once_a_sync_is_answered() {
         let (disk, mut store) = filled(&slow, seed);
         store.start(Ticket(0), StoreOp::Sync { log });
         slow.block_on(store.completion()).1.expect("a disk without faults");
-        let file = disk.crash(true).content("recovery-point-offset-checkpoint").expect("a start writes it");
-        let points = checkpoint::decode(&String::from_utf8_lossy(&file)).expect("it is replaced whole");
+        let file = disk
+            .crash(true)
+            .content("recovery-point-offset-checkpoint")
+            .expect("a start writes it");
+        let points =
+            checkpoint::decode(&String::from_utf8_lossy(&file)).expect("it is replaced whole");
         assert_eq!(points.get(&format!("t-{log}")), Some(&Offset(END - 10)), "seed {seed}");
     }
 }
 
-/// Seed 691: a follower began many segments behind its last sync and was killed. The one in which that sync had ended rotted, and was cut as a torn tail.
+/// Seed 691: a follower began many segments behind its last sync and was killed. The one in which
+/// that sync had ended rotted, and was cut as a torn tail.
 #[test]
 fn rot_in_what_was_synced_is_not_cut_once_three_segments_follow() {
     const RECORDS_AT: u64 = 70;
@@ -82,10 +95,16 @@ fn rot_in_what_was_synced_is_not_cut_once_three_segments_follow() {
         }
         let disk = disk.crash(false);
         disk.rot(&format!("t-0/{:020}.log", END - 10), RECORDS_AT);
-        let (_, found) = slow.block_on(open(vec![(DIR, disk)], &identity(), OPTIONS)).dirs.remove(0);
-        // Below the point a start reads headers only: it is a read, or the scrub, that finds the rot.
+        let (_, found) =
+            slow.block_on(open(vec![(DIR, disk)], &identity(), OPTIONS)).dirs.remove(0);
+        // Below the point a start reads headers only: it is a read, or the scrub, that finds the
+        // rot.
         let state = found.expect("it opens").logs.remove(0).state;
-        assert_eq!(state.map(|state| state.end), Ok(Offset(END + 30)), "seed {seed}, waiting for the sync: {waits_for_sync}");
+        assert_eq!(
+            state.map(|state| state.end),
+            Ok(Offset(END + 30)),
+            "seed {seed}, waiting for the sync: {waits_for_sync}"
+        );
     }
 }
 
@@ -96,8 +115,13 @@ fn a_log_in_which_the_epoch_goes_back_is_damaged() {
     let slow = Slow::new(0);
     let (disk, _) = filled(&slow, 0);
     disk.rot("t-0/00000000000000000010.log", EPOCH_AT);
-    let (_, found) = slow.block_on(open(vec![(DIR, disk.crash(false))], &identity(), OPTIONS)).dirs.remove(0);
-    let damaged = found.expect("it opens").logs.into_iter().filter(|log| matches!(log.state, Err(StoreFault::Damaged { .. })));
+    let (_, found) =
+        slow.block_on(open(vec![(DIR, disk.crash(false))], &identity(), OPTIONS)).dirs.remove(0);
+    let damaged = found
+        .expect("it opens")
+        .logs
+        .into_iter()
+        .filter(|log| matches!(log.state, Err(StoreFault::Damaged { .. })));
     assert_eq!(damaged.map(|log| log.name).collect::<Vec<_>>(), ["t-0"]);
 }
 
@@ -108,7 +132,8 @@ fn an_index_that_cannot_be_rebuilt_on_a_full_disk_does_not_stay() {
     let (disk, _) = filled(&slow, 0);
     let disk = disk.crash(false);
     slow.block_on(async {
-        let index = disk.open("t-0/00000000000000000030.index", Open::Empty).await.expect("there is room");
+        let index =
+            disk.open("t-0/00000000000000000030.index", Open::Empty).await.expect("there is room");
         index.write_at(0, &[vec![7; 16].into()]).await.expect("there is room");
     });
     assert_eq!(klamm_sim::check::derived::wrong(&disk).len(), 1);
@@ -134,13 +159,21 @@ pub(crate) fn run(seed: u64) -> Result<(), String> {
         store.start(Ticket(log.0), StoreOp::Roll { log, at: Offset(END) });
         store.start(
             Ticket(log.0),
-            StoreOp::Clean { log, dirty: Offset(0), until: Offset(END), peers_cleaned: Offset(i64::MAX), terms: Box::new(terms.clone()) },
+            StoreOp::Clean {
+                log,
+                dirty: Offset(0),
+                until: Offset(END),
+                peers_cleaned: Offset(i64::MAX),
+                terms: Box::new(terms.clone()),
+            },
         );
     }
     for _ in 0..2 * LOGS {
         let (log, outcome) = slow.block_on(store.completion());
         if let Stored::Cleaned(cleaned) = outcome.map_err(|fault| format!("{log:?}: {fault:?}"))? {
-            cleaned.fault.map_or(Ok(()), |fault| Err(format!("{log:?} cannot be cleaned: {fault:?}")))?;
+            cleaned
+                .fault
+                .map_or(Ok(()), |fault| Err(format!("{log:?} cannot be cleaned: {fault:?}")))?;
         }
     }
     for log in (0..LOGS).map(LogId) {

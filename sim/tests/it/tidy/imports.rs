@@ -1,6 +1,8 @@
-//! Finds the imports between the modules of a crate by parsing its source. Code under `#[cfg(test)]` is skipped.
+//! Finds the imports between the modules of a crate by parsing its source. Code under
+//! `#[cfg(test)]` is skipped.
 //!
-//! Only paths are followed. Calling a method of a type that is never named is not seen as an import.
+//! Only paths are followed. Calling a method of a type that is never named is not seen as an
+//! import.
 
 use proc_macro2::{TokenStream, TokenTree};
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +20,8 @@ pub(super) type Segments = Vec<String>;
 /// Returns the contents of a source file, if it exists.
 type Read<'a> = &'a dyn Fn(&Path) -> Option<String>;
 
-/// How many `use` declarations are followed to resolve one name. Glob imports can refer to each other in a loop.
+/// How many `use` declarations are followed to resolve one name. Glob imports can refer to each
+/// other in a loop.
 const MAX_HOPS: usize = 4;
 
 /// The paths in one module, as written.
@@ -37,14 +40,21 @@ impl Crate {
     /// Parses the root file and every module file that it declares.
     pub(crate) fn parse(root: &Path, read: Read<'_>) -> Self {
         let dir = root.parent().expect("a file has a parent directory").to_owned();
-        let mut parser = Parser { read, modules: BTreeMap::from([(Vec::new(), Module::default())]), current: Vec::new(), dir };
+        let mut parser = Parser {
+            read,
+            modules: BTreeMap::from([(Vec::new(), Module::default())]),
+            current: Vec::new(),
+            dir,
+        };
         parser.file(&[root.to_owned()]);
         Self(parser.modules)
     }
 
-    /// The imports between the children of `parent`: `&[]` for the crate root, `&["broker"]` for `crate::broker`.
+    /// The imports between the children of `parent`: `&[]` for the crate root, `&["broker"]` for
+    /// `crate::broker`.
     ///
-    /// A name that `parent` re-exports counts as an import of the child it comes from. Items that `parent` defines itself do not count.
+    /// A name that `parent` re-exports counts as an import of the child it comes from. Items that
+    /// `parent` defines itself do not count.
     pub(crate) fn imports(&self, parent: &[&str]) -> Imports {
         let parent: Segments = parent.iter().map(|&segment| segment.to_owned()).collect();
         assert!(self.0.contains_key(&parent), "there is no module {}", parent.join("::"));
@@ -52,27 +62,40 @@ impl Crate {
         let mut imports = Imports::new();
         for (at, module) in &self.0 {
             let Some(child) = name_in_parent(at) else { continue };
-            let names = module.paths.iter().filter_map(|path| name_in_parent(&self.resolve(at, path, MAX_HOPS)?));
-            let targets = names.filter_map(|name| name_in_parent(&self.resolve(&parent, &[name], MAX_HOPS)?));
-            imports.entry(child.clone()).or_default().extend(targets.filter(|target| *target != child));
+            let names = module
+                .paths
+                .iter()
+                .filter_map(|path| name_in_parent(&self.resolve(at, path, MAX_HOPS)?));
+            let targets = names
+                .filter_map(|name| name_in_parent(&self.resolve(&parent, &[name], MAX_HOPS)?));
+            imports
+                .entry(child.clone())
+                .or_default()
+                .extend(targets.filter(|target| *target != child));
         }
         imports
     }
 
-    /// The path from the crate root for a path written in module `at`. `None` for other crates and for items of `at` itself.
+    /// The path from the crate root for a path written in module `at`. `None` for other crates and
+    /// for items of `at` itself.
     fn resolve(&self, at: &[String], path: &[String], hops: usize) -> Option<Segments> {
         let (first, rest) = path.split_first()?;
         match first.as_str() {
             "crate" => Some(rest.to_vec()),
             "self" => Some([at, rest].concat()),
-            "super" if rest.first().is_some_and(|next| next == "super") => self.resolve(at.split_last()?.1, rest, hops),
+            "super" if rest.first().is_some_and(|next| next == "super") => {
+                self.resolve(at.split_last()?.1, rest, hops)
+            }
             "super" => Some([at.split_last()?.1, rest].concat()),
             _ if self.0.contains_key(&[at, &path[..1]].concat()) => Some([at, path].concat()),
             _ => {
                 let (module, hops) = (self.0.get(at)?, hops.checked_sub(1)?);
                 match module.aliases.get(first) {
                     Some(target) => self.resolve(at, &[target, rest].concat(), hops),
-                    None => module.globs.iter().find_map(|glob| self.resolve(&self.resolve(at, glob, hops)?, path, hops)),
+                    None => module
+                        .globs
+                        .iter()
+                        .find_map(|glob| self.resolve(&self.resolve(at, glob, hops)?, path, hops)),
                 }
             }
         }
@@ -91,8 +114,14 @@ impl Parser<'_> {
     /// Parses the first of `candidates` that exists.
     fn file(&mut self, candidates: &[PathBuf]) {
         let name = candidates[0].display();
-        let source = candidates.iter().find_map(|path| (self.read)(path)).unwrap_or_else(|| panic!("cannot read {name}"));
-        self.visit_file(&syn::parse_file(&source).unwrap_or_else(|error| panic!("cannot parse {name}: {error}")));
+        let source = candidates
+            .iter()
+            .find_map(|path| (self.read)(path))
+            .unwrap_or_else(|| panic!("cannot read {name}"));
+        self.visit_file(
+            &syn::parse_file(&source)
+                .unwrap_or_else(|error| panic!("cannot parse {name}: {error}")),
+        );
     }
 
     fn module(&mut self) -> &mut Module {
@@ -101,11 +130,17 @@ impl Parser<'_> {
 
     fn use_tree(&mut self, prefix: &[String], tree: &UseTree) {
         let with = |ident: &syn::Ident| {
-            if ident == "self" && !prefix.is_empty() { prefix.to_vec() } else { [prefix, &[ident.to_string()]].concat() }
+            if ident == "self" && !prefix.is_empty() {
+                prefix.to_vec()
+            } else {
+                [prefix, &[ident.to_string()]].concat()
+            }
         };
         let (path, rename) = match tree {
             UseTree::Path(path) => return self.use_tree(&with(&path.ident), &path.tree),
-            UseTree::Group(group) => return group.items.iter().for_each(|tree| self.use_tree(prefix, tree)),
+            UseTree::Group(group) => {
+                return group.items.iter().for_each(|tree| self.use_tree(prefix, tree));
+            }
             UseTree::Glob(_) => {
                 self.module().paths.insert(prefix.to_vec());
                 return self.module().globs.push(prefix.to_vec());
@@ -113,7 +148,9 @@ impl Parser<'_> {
             UseTree::Name(name) => (with(&name.ident), None),
             UseTree::Rename(rename) => (with(&rename.ident), Some(rename.rename.to_string())),
         };
-        self.module().aliases.insert(rename.unwrap_or_else(|| path[path.len() - 1].clone()), path.clone());
+        self.module()
+            .aliases
+            .insert(rename.unwrap_or_else(|| path[path.len() - 1].clone()), path.clone());
         self.module().paths.insert(path);
     }
 
@@ -122,12 +159,18 @@ impl Parser<'_> {
         let (mut paths, mut colons): (Vec<Segments>, usize) = (Vec::new(), 0);
         for token in tokens {
             match (&token, paths.last_mut()) {
-                (TokenTree::Ident(ident), Some(path)) if colons == 2 => path.push(ident.to_string()),
+                (TokenTree::Ident(ident), Some(path)) if colons == 2 => {
+                    path.push(ident.to_string())
+                }
                 (TokenTree::Ident(ident), _) => paths.push(vec![ident.to_string()]),
                 (TokenTree::Group(group), _) => self.tokens(group.stream()),
                 (TokenTree::Punct(_) | TokenTree::Literal(_), _) => {}
             }
-            colons = if matches!(&token, TokenTree::Punct(punct) if punct.as_char() == ':') { colons + 1 } else { 0 };
+            colons = if matches!(&token, TokenTree::Punct(punct) if punct.as_char() == ':') {
+                colons + 1
+            } else {
+                0
+            };
         }
         self.module().paths.extend(paths.into_iter().filter(|path| path.len() > 1));
     }
@@ -138,7 +181,8 @@ fn is_test_only(attributes: &[Attribute]) -> bool {
     fn requires_test(meta: &Meta) -> bool {
         let Meta::List(list) = meta else { return meta.path().is_ident("test") };
         let inner = || list.parse_args_with(Punctuated::<Meta, Token![,]>::parse_terminated);
-        (list.path.is_ident("cfg") || list.path.is_ident("all")) && inner().is_ok_and(|all| all.iter().any(requires_test))
+        (list.path.is_ident("cfg") || list.path.is_ident("all"))
+            && inner().is_ok_and(|all| all.iter().any(requires_test))
     }
     attributes.iter().any(|attribute| requires_test(&attribute.meta))
 }
@@ -166,7 +210,10 @@ impl Visit<'_> for Parser<'_> {
             return;
         }
         let name = item.ident.to_string();
-        assert!(!item.attrs.iter().any(|attribute| attribute.path().is_ident("path")), "#[path] on module {name} is not supported");
+        assert!(
+            !item.attrs.iter().any(|attribute| attribute.path().is_ident("path")),
+            "#[path] on module {name} is not supported"
+        );
         self.dir.push(&name);
         self.current.push(name);
         self.modules.entry(self.current.clone()).or_default();
@@ -186,9 +233,12 @@ impl Visit<'_> for Parser<'_> {
 
     fn visit_path(&mut self, path: &syn::Path) {
         // A single lower-case name is a variable or a function, even if a module has the same name.
-        let is_value = path.get_ident().is_some_and(|name| name.to_string().starts_with(char::is_lowercase));
+        let is_value =
+            path.get_ident().is_some_and(|name| name.to_string().starts_with(char::is_lowercase));
         if path.leading_colon.is_none() && !is_value {
-            self.module().paths.insert(path.segments.iter().map(|segment| segment.ident.to_string()).collect());
+            self.module()
+                .paths
+                .insert(path.segments.iter().map(|segment| segment.ident.to_string()).collect());
         }
         visit::visit_path(self, path);
     }

@@ -1,4 +1,5 @@
-//! The transactional producer's requests to its coordinator and to the group's. One is in flight at a time, and the state decides which.
+//! The transactional producer's requests to its coordinator and to the group's. One is in flight at
+//! a time, and the state decides which.
 
 use super::super::{Note, Why};
 use super::TransactionalProducer;
@@ -11,11 +12,17 @@ use klamm_protocol::id::{BrokerId, ProducerEpoch, ProducerId};
 use klamm_protocol::time::Instant;
 use klamm_protocol::topic::TopicPartition;
 use klamm_protocol::wire::api::add_offsets_to_txn::AddOffsetsToTxnRequest;
-use klamm_protocol::wire::api::add_partitions_to_txn::{AddPartitionsToTxnRequest, AddPartitionsToTxnTopic};
+use klamm_protocol::wire::api::add_partitions_to_txn::{
+    AddPartitionsToTxnRequest, AddPartitionsToTxnTopic,
+};
 use klamm_protocol::wire::api::end_txn::EndTxnRequest;
-use klamm_protocol::wire::api::find_coordinator::{FindCoordinatorRequest, FindCoordinatorResponse};
+use klamm_protocol::wire::api::find_coordinator::{
+    FindCoordinatorRequest, FindCoordinatorResponse,
+};
 use klamm_protocol::wire::api::init_producer_id::InitProducerIdRequest;
-use klamm_protocol::wire::api::txn_offset_commit::{TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic};
+use klamm_protocol::wire::api::txn_offset_commit::{
+    TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
+};
 use klamm_protocol::{Request, Response};
 use std::time::Duration;
 
@@ -50,7 +57,10 @@ pub(super) struct Retries {
 
 impl Retries {
     pub(super) fn deadline(&self, now: Instant) -> Option<(Instant, &'static str)> {
-        let times = [Some(self.not_before), self.until].into_iter().flatten().filter(|at| *at > now && !self.is_in_flight);
+        let times = [Some(self.not_before), self.until]
+            .into_iter()
+            .flatten()
+            .filter(|at| *at > now && !self.is_in_flight);
         times.min().map(|at| (at, "retry a request to a coordinator"))
     }
 }
@@ -66,7 +76,9 @@ impl TransactionalProducer {
             self.finish(None);
             return self.call_coordinator(now);
         }
-        if *self.retries.until.get_or_insert(now.after(self.producer.config.delivery_timeout)) <= now {
+        if *self.retries.until.get_or_insert(now.after(self.producer.config.delivery_timeout))
+            <= now
+        {
             return self.fail(ErrorCode::REQUEST_TIMED_OUT, true);
         }
         if now < self.retries.not_before {
@@ -77,18 +89,32 @@ impl TransactionalProducer {
         let version = match self.producer.cluster.ready(now, peer, api) {
             Some(Ok(version)) => version,
             Some(Err(_)) => return self.fail(ErrorCode::UNSUPPORTED_VERSION, true),
-            None if matches!(peer, Peer::Coordinator(_)) && self.producer.cluster.is_resting(now, peer) => {
+            None if matches!(peer, Peer::Coordinator(_))
+                && self.producer.cluster.is_resting(now, peer) =>
+            {
                 return self.retry(now, &step, ErrorCode::NOT_COORDINATOR);
             }
             None => return,
         };
         if step == Step::Init {
-            self.scope().is_v2 = self.allows_v2 && matches!(self.producer.cluster.ready(now, peer, Versions::TRANSACTIONS_V2), Some(Ok(_)));
+            self.scope().is_v2 = self.allows_v2
+                && matches!(
+                    self.producer.cluster.ready(now, peer, Versions::TRANSACTIONS_V2),
+                    Some(Ok(_))
+                );
         }
-        self.transaction.has_begun |= matches!(step, Step::AddPartitions(_) | Step::AddGroup | Step::CommitOffsets);
+        self.transaction.has_begun |=
+            matches!(step, Step::AddPartitions(_) | Step::AddGroup | Step::CommitOffsets);
         let request = self.request(&step);
         self.retries.is_in_flight = true;
-        self.producer.cluster.send(now, peer, version, request, Duration::ZERO, Note::Transaction(Call { step }));
+        self.producer.cluster.send(
+            now,
+            peer,
+            version,
+            request,
+            Duration::ZERO,
+            Note::Transaction(Call { step }),
+        );
     }
 
     fn next_step(&self) -> Option<Step> {
@@ -97,34 +123,57 @@ impl TransactionalProducer {
             return Some(Step::Init);
         }
         if !transaction.is_aborting() {
-            let new = self.producer.queues.iter().filter(|(part, queue)| !scope.is_v2 && !queue.is_empty() && !scope.added.contains(part));
+            let new = self.producer.queues.iter().filter(|(part, queue)| {
+                !scope.is_v2 && !queue.is_empty() && !scope.added.contains(part)
+            });
             let new: Vec<TopicPartition> = new.map(|(part, _)| part.clone()).collect();
             if !new.is_empty() {
                 return Some(Step::AddPartitions(new));
             }
             if transaction.offsets.is_some() {
-                return Some(if scope.is_v2 || transaction.is_group_added { Step::CommitOffsets } else { Step::AddGroup });
+                return Some(if scope.is_v2 || transaction.is_group_added {
+                    Step::CommitOffsets
+                } else {
+                    Step::AddGroup
+                });
             }
         }
-        transaction.is_commit.filter(|_| self.producer.outstanding() == 0).map(|_| Step::End { is_commit: !transaction.is_aborting() })
+        transaction
+            .is_commit
+            .filter(|_| self.producer.outstanding() == 0)
+            .map(|_| Step::End { is_commit: !transaction.is_aborting() })
     }
 
     /// Where a step goes, or else the lookup that must come first.
     fn route(&mut self, now: Instant, step: Step) -> Option<(Step, Peer)> {
-        let group = self.transaction.offsets.as_ref().filter(|_| step == Step::CommitOffsets).map(|offsets| &offsets.group);
+        let group = self
+            .transaction
+            .offsets
+            .as_ref()
+            .filter(|_| step == Step::CommitOffsets)
+            .map(|offsets| &offsets.group);
         let known = match group {
-            Some(group) => self.group_coordinator.as_ref().filter(|(known, _)| known == group).map(|(_, broker)| *broker),
+            Some(group) => self
+                .group_coordinator
+                .as_ref()
+                .filter(|(known, _)| known == group)
+                .map(|(_, broker)| *broker),
             None => self.coordinator,
         };
         match known {
             Some(broker) => Some((step, Peer::Coordinator(broker))),
-            None => Some((group.cloned().map_or(Step::FindCoordinator, Step::FindGroupCoordinator), self.producer.cluster.anyone(now)?)),
+            None => Some((
+                group.cloned().map_or(Step::FindCoordinator, Step::FindGroupCoordinator),
+                self.producer.cluster.anyone(now)?,
+            )),
         }
     }
 
     fn api(&mut self, step: &Step) -> Api {
         match (step, self.scope().is_v2) {
-            (Step::FindCoordinator | Step::FindGroupCoordinator(_), _) => Versions::FIND_TRANSACTION_COORDINATOR,
+            (Step::FindCoordinator | Step::FindGroupCoordinator(_), _) => {
+                Versions::FIND_TRANSACTION_COORDINATOR
+            }
             (Step::Init, _) => Versions::INIT_PRODUCER_ID,
             (Step::AddPartitions(_), _) => Versions::ADD_PARTITIONS_TO_TXN,
             (Step::AddGroup, _) => Versions::ADD_OFFSETS_TO_TXN,
@@ -137,14 +186,28 @@ impl TransactionalProducer {
 
     fn request(&mut self, step: &Step) -> Request {
         let transactional_id = self.scope().transactional_id.clone();
-        let (producer_id, producer_epoch) = self.current.unwrap_or((ProducerId::NONE, ProducerEpoch(-1)));
+        let (producer_id, producer_epoch) =
+            self.current.unwrap_or((ProducerId::NONE, ProducerEpoch(-1)));
         let offsets = || self.transaction.offsets.as_ref().expect("the step has offsets");
         match step {
-            Step::FindCoordinator => FindCoordinatorRequest { key: transactional_id, key_type: 1, ..Default::default() }.into(),
-            Step::FindGroupCoordinator(group) => FindCoordinatorRequest { key: group.clone(), ..Default::default() }.into(),
+            Step::FindCoordinator => {
+                FindCoordinatorRequest { key: transactional_id, key_type: 1, ..Default::default() }
+                    .into()
+            }
+            Step::FindGroupCoordinator(group) => {
+                FindCoordinatorRequest { key: group.clone(), ..Default::default() }.into()
+            }
             Step::Init => {
-                let (transactional_id, transaction_timeout_ms) = (Some(transactional_id), self.timeout_ms);
-                InitProducerIdRequest { transactional_id, transaction_timeout_ms, producer_id, producer_epoch, ..Default::default() }.into()
+                let (transactional_id, transaction_timeout_ms) =
+                    (Some(transactional_id), self.timeout_ms);
+                InitProducerIdRequest {
+                    transactional_id,
+                    transaction_timeout_ms,
+                    producer_id,
+                    producer_epoch,
+                    ..Default::default()
+                }
+                .into()
             }
             Step::AddPartitions(parts) => {
                 let topic = |parts: &[TopicPartition]| AddPartitionsToTxnTopic {
@@ -156,30 +219,54 @@ impl TransactionalProducer {
                     v3_and_below_transactional_id: transactional_id,
                     v3_and_below_producer_id: producer_id,
                     v3_and_below_producer_epoch: producer_epoch,
-                    v3_and_below_topics: parts.chunk_by(|a, b| a.topic == b.topic).map(topic).collect(),
+                    v3_and_below_topics: parts
+                        .chunk_by(|a, b| a.topic == b.topic)
+                        .map(topic)
+                        .collect(),
                 }
                 .into()
             }
-            Step::AddGroup => {
-                AddOffsetsToTxnRequest { transactional_id, producer_id, producer_epoch, group_id: offsets().group.clone() }.into()
+            Step::AddGroup => AddOffsetsToTxnRequest {
+                transactional_id,
+                producer_id,
+                producer_epoch,
+                group_id: offsets().group.clone(),
             }
-            Step::CommitOffsets => {
-                TxnOffsetCommitRequest { transactional_id, producer_id, producer_epoch, ..offset_commit(offsets()) }.into()
+            .into(),
+            Step::CommitOffsets => TxnOffsetCommitRequest {
+                transactional_id,
+                producer_id,
+                producer_epoch,
+                ..offset_commit(offsets())
             }
-            Step::End { is_commit } => EndTxnRequest { transactional_id, producer_id, producer_epoch, committed: *is_commit }.into(),
+            .into(),
+            Step::End { is_commit } => EndTxnRequest {
+                transactional_id,
+                producer_id,
+                producer_epoch,
+                committed: *is_commit,
+            }
+            .into(),
         }
     }
 
     /// `response` is `None` if the request went unanswered.
-    pub(super) fn on_response(&mut self, now: Instant, Call { step }: Call, response: Option<&Response>) {
+    pub(super) fn on_response(
+        &mut self,
+        now: Instant,
+        Call { step }: Call,
+        response: Option<&Response>,
+    ) {
         self.retries.is_in_flight = false;
-        if let Some(Response::FindCoordinator(found)) = response.filter(|response| error_of(response).0 == ErrorCode::NONE) {
+        if let Some(Response::FindCoordinator(found)) =
+            response.filter(|response| error_of(response).0 == ErrorCode::NONE)
+        {
             return self.on_found(now, step, found);
         }
         let (code, identity) = response.map_or((ErrorCode::NETWORK_EXCEPTION, None), error_of);
         // Such a request may still be on its way, or be verified, after the transaction has ended.
-        self.transaction.needs_new_epoch |=
-            response.is_none() && !matches!(step, Step::FindCoordinator | Step::FindGroupCoordinator(_) | Step::Init);
+        self.transaction.needs_new_epoch |= response.is_none()
+            && !matches!(step, Step::FindCoordinator | Step::FindGroupCoordinator(_) | Step::Init);
         if code.is_retriable() {
             return self.retry(now, &step, code);
         }
@@ -202,24 +289,38 @@ impl TransactionalProducer {
                 self.finish(None);
             }
             // The transaction has timed out.
-            (Step::End { is_commit: true }, ErrorCode::INVALID_TXN_STATE) if is_v2 => self.transaction.failure = Some(Why::Refused(code)),
+            (Step::End { is_commit: true }, ErrorCode::INVALID_TXN_STATE) if is_v2 => {
+                self.transaction.failure = Some(Why::Refused(code))
+            }
             (Step::FindCoordinator | Step::Init | Step::End { .. }, _) => self.fail(code, true),
             // If the producer is fenced, the abort says so.
-            (Step::FindGroupCoordinator(_) | Step::AddPartitions(_) | Step::AddGroup | Step::CommitOffsets, _) => {
+            (
+                Step::FindGroupCoordinator(_)
+                | Step::AddPartitions(_)
+                | Step::AddGroup
+                | Step::CommitOffsets,
+                _,
+            ) => {
                 self.transaction.failure.get_or_insert(Why::Refused(code));
             }
         }
     }
 
     fn on_found(&mut self, now: Instant, step: Step, found: &FindCoordinatorResponse) {
-        let (broker, address): (BrokerId, _) =
-            (found.node_id, Address { host: found.host.clone(), port: u16::try_from(found.port).unwrap_or(0) });
+        let (broker, address): (BrokerId, _) = (
+            found.node_id,
+            Address { host: found.host.clone(), port: u16::try_from(found.port).unwrap_or(0) },
+        );
         if let Step::FindGroupCoordinator(group) = step {
             self.group_coordinator = Some((group, broker));
         } else {
             self.coordinator = Some(broker);
         }
-        self.producer.cluster.set_address(now, Peer::Coordinator(broker), address).into_iter().for_each(|lost| self.on_outcome(now, lost));
+        self.producer
+            .cluster
+            .set_address(now, Peer::Coordinator(broker), address)
+            .into_iter()
+            .for_each(|lost| self.on_outcome(now, lost));
     }
 
     fn retry(&mut self, now: Instant, step: &Step, code: ErrorCode) {
@@ -232,8 +333,13 @@ impl TransactionalProducer {
             self.coordinator = None;
         }
         self.retries.failures += 1;
-        self.retries.not_before =
-            now.after(self.producer.config.common.retry_backoff.after(self.retries.failures, self.producer.cluster.rng()));
+        self.retries.not_before = now.after(
+            self.producer
+                .config
+                .common
+                .retry_backoff
+                .after(self.retries.failures, self.producer.cluster.rng()),
+        );
     }
 }
 
@@ -241,10 +347,16 @@ fn offset_commit(offsets: &GroupOffsets) -> TxnOffsetCommitRequest {
     let mut topics: Vec<TxnOffsetCommitRequestTopic> = Vec::new();
     for (part, offset) in &offsets.offsets {
         if topics.last().is_none_or(|topic| *topic.name != *part.topic) {
-            topics.push(TxnOffsetCommitRequestTopic { name: part.topic.to_string(), partitions: Vec::new() });
+            topics.push(TxnOffsetCommitRequestTopic {
+                name: part.topic.to_string(),
+                partitions: Vec::new(),
+            });
         }
-        let partition =
-            TxnOffsetCommitRequestPartition { partition_index: part.partition, committed_offset: *offset, ..Default::default() };
+        let partition = TxnOffsetCommitRequestPartition {
+            partition_index: part.partition,
+            committed_offset: *offset,
+            ..Default::default()
+        };
         topics.last_mut().expect("one was just pushed").partitions.push(partition);
     }
     TxnOffsetCommitRequest {
@@ -262,8 +374,12 @@ fn offset_commit(offsets: &GroupOffsets) -> TxnOffsetCommitRequest {
 fn error_of(response: &Response) -> (ErrorCode, Option<(ProducerId, ProducerEpoch)>) {
     let codes: Vec<ErrorCode> = match response {
         Response::FindCoordinator(body) => return (body.error_code, None),
-        Response::InitProducerId(body) => return (body.error_code, Some((body.producer_id, body.producer_epoch))),
-        Response::EndTxn(body) => return (body.error_code, Some((body.producer_id, body.producer_epoch))),
+        Response::InitProducerId(body) => {
+            return (body.error_code, Some((body.producer_id, body.producer_epoch)));
+        }
+        Response::EndTxn(body) => {
+            return (body.error_code, Some((body.producer_id, body.producer_epoch)));
+        }
         Response::AddOffsetsToTxn(body) => vec![body.error_code],
         Response::AddPartitionsToTxn(body) => body
             .results_by_topic_v3_and_below
@@ -271,10 +387,17 @@ fn error_of(response: &Response) -> (ErrorCode, Option<(ProducerId, ProducerEpoc
             .flat_map(|topic| &topic.results_by_partition)
             .map(|p| p.partition_error_code)
             .collect(),
-        Response::TxnOffsetCommit(body) => body.topics.iter().flat_map(|topic| &topic.partitions).map(|p| p.error_code).collect(),
+        Response::TxnOffsetCommit(body) => {
+            body.topics.iter().flat_map(|topic| &topic.partitions).map(|p| p.error_code).collect()
+        }
         _ => vec![ErrorCode::UNKNOWN_SERVER_ERROR],
     };
     // The partitions that were not attempted follow from the one that failed.
     let errors = codes.into_iter().filter(|code| *code != ErrorCode::NONE);
-    (errors.min_by_key(|code| *code == ErrorCode::OPERATION_NOT_ATTEMPTED).unwrap_or(ErrorCode::NONE), None)
+    (
+        errors
+            .min_by_key(|code| *code == ErrorCode::OPERATION_NOT_ATTEMPTED)
+            .unwrap_or(ErrorCode::NONE),
+        None,
+    )
 }

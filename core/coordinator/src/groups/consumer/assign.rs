@@ -1,4 +1,5 @@
-//! The server-side assignors: who shall read what. Pure; the algorithms are those of the client's assignors, which work alike.
+//! The server-side assignors: who shall read what. Pure; the algorithms are those of the client's
+//! assignors, which work alike.
 
 use super::member::{Parts, Subscription};
 use super::wanted::Matches;
@@ -38,7 +39,8 @@ impl Assignor {
         Self::ALL.into_iter().find(|assignor| assignor.name() == name)
     }
 
-    /// Assigns all partitions of the topics that are there and wanted. `before` is the last target of each member.
+    /// Assigns all partitions of the topics that are there and wanted. `before` is the last target
+    /// of each member.
     #[must_use]
     pub fn assign<'a>(
         self,
@@ -47,11 +49,13 @@ impl Assignor {
     ) -> BTreeMap<MemberId, Parts> {
         let members: Vec<_> = members.into_iter().collect();
         let matches = Matches::of(members.iter().map(|(_, subscription, _)| *subscription), topics);
-        let wants: Vec<SortedSet<&str>> = members.iter().map(|(_, subscription, _)| matches.wanted(subscription)).collect();
+        let wants: Vec<SortedSet<&str>> =
+            members.iter().map(|(_, subscription, _)| matches.wanted(subscription)).collect();
         let known = Known::of(wants.iter().flatten().copied(), topics);
-        let ask = |((id, subscription, before), wants): (&(&MemberId, &Subscription, Option<&Parts>), &SortedSet<&str>)| {
-            (id.to_string(), known.member(subscription, wants, *before))
-        };
+        let ask = |((id, subscription, before), wants): (
+            &(&MemberId, &Subscription, Option<&Parts>),
+            &SortedSet<&str>,
+        )| { (id.to_string(), known.member(subscription, wants, *before)) };
         let asked = members.iter().zip(&wants).map(ask).collect();
         let algorithm = match self {
             // Balance above all, then stickiness, also where subscriptions differ.
@@ -59,7 +63,12 @@ impl Assignor {
             Self::Range => Algorithm::Range,
         };
         let mut found = algorithm.assign(&known.counts, &asked);
-        members.iter().map(|(id, _, _)| ((*id).clone(), known.parts(found.remove(&*id.0).unwrap_or_default()))).collect()
+        members
+            .iter()
+            .map(|(id, _, _)| {
+                ((*id).clone(), known.parts(found.remove(&*id.0).unwrap_or_default()))
+            })
+            .collect()
     }
 }
 
@@ -72,7 +81,8 @@ struct Known {
 
 impl Known {
     fn of<'a>(wanted: impl Iterator<Item = &'a str>, topics: &dyn Topics) -> Self {
-        let mut known = Self { counts: BTreeMap::new(), ids: SortedMap::new(), names: SortedMap::new() };
+        let mut known =
+            Self { counts: BTreeMap::new(), ids: SortedMap::new(), names: SortedMap::new() };
         for name in wanted.collect::<SortedSet<_>>() {
             let Some((id, count)) = topics.by_name(name) else { continue };
             let topic = Topic::from(name);
@@ -83,15 +93,26 @@ impl Known {
         known
     }
 
-    fn member(&self, subscription: &Subscription, wants: &SortedSet<&str>, before: Option<&Parts>) -> Member {
+    fn member(
+        &self,
+        subscription: &Subscription,
+        wants: &SortedSet<&str>,
+        before: Option<&Parts>,
+    ) -> Member {
         let wanted = wants.iter().filter_map(|name| self.ids.get_key_value(*name));
         // A topic that was deleted and made again is another one: nobody has had anything of it.
-        let had = before.into_iter().flatten().filter_map(|(id, indexes)| self.names.get(id).map(|topic| (topic, indexes)));
-        let part = |topic: &Topic, partition| TopicPartition { topic: Topic::clone(topic), partition };
+        let had = before
+            .into_iter()
+            .flatten()
+            .filter_map(|(id, indexes)| self.names.get(id).map(|topic| (topic, indexes)));
+        let part =
+            |topic: &Topic, partition| TopicPartition { topic: Topic::clone(topic), partition };
         Member {
             topics: wanted.map(|(topic, _)| Topic::clone(topic)).collect(),
             instance: subscription.instance.clone(),
-            owned: had.flat_map(|(topic, indexes)| indexes.iter().map(move |index| part(topic, *index))).collect(),
+            owned: had
+                .flat_map(|(topic, indexes)| indexes.iter().map(move |index| part(topic, *index)))
+                .collect(),
             // Their last targets are of one assignment, so no claim is older than another.
             generation: 0,
         }
@@ -106,12 +127,19 @@ impl Known {
     }
 }
 
-/// A number that differs, most likely, when one of these topics comes, goes, grows or is made anew: FNV-1a over their names, ids and sizes, and 0 for
-/// none. Kafka has another function here; all that counts is that it changes when they do.
+/// A number that differs, most likely, when one of these topics comes, goes, grows or is made anew:
+/// FNV-1a over their names, ids and sizes, and 0 for none. Kafka has another function here; all
+/// that counts is that it changes when they do.
 #[must_use]
-pub(in crate::groups) fn metadata_hash<'a>(wanted: impl IntoIterator<Item = &'a str>, topics: &dyn Topics) -> i64 {
+pub(in crate::groups) fn metadata_hash<'a>(
+    wanted: impl IntoIterator<Item = &'a str>,
+    topics: &dyn Topics,
+) -> i64 {
     let wanted: SortedSet<&str> = wanted.into_iter().collect();
-    let found: Vec<_> = wanted.into_iter().filter_map(|name| topics.by_name(name).map(|topic| (name, topic))).collect();
+    let found: Vec<_> = wanted
+        .into_iter()
+        .filter_map(|name| topics.by_name(name).map(|topic| (name, topic)))
+        .collect();
     if found.is_empty() {
         return 0;
     }

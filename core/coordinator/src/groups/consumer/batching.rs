@@ -1,8 +1,10 @@
 //! Batches the target assignments of large groups (KIP-1263).
 //!
-//! An assignment reads every member, so one for each join would make filling a group quadratic. In a large group, members that join or leave within
-//! [`INTERVAL`] of the last assignment only raise the group epoch. The first heartbeat after the interval computes one assignment for all of them;
-//! until then a new member has the current assignment epoch and no partitions. Changes of topics or subscriptions are never delayed.
+//! An assignment reads every member, so one for each join would make filling a group quadratic. In
+//! a large group, members that join or leave within [`INTERVAL`] of the last assignment only raise
+//! the group epoch. The first heartbeat after the interval computes one assignment for all of them;
+//! until then a new member has the current assignment epoch and no partitions. Changes of topics or
+//! subscriptions are never delayed.
 
 use super::heartbeat::wants;
 use super::member::Subscription;
@@ -16,12 +18,14 @@ pub(super) const SMALL_GROUP_MAX: usize = 100;
 /// The default of Kafka's `group.consumer.assignment.interval.ms`.
 pub(super) const INTERVAL: Duration = Duration::from_secs(1);
 
-/// The latest target assignment of a large group. It is not stored, so the first assignment after a failover is not delayed.
+/// The latest target assignment of a large group. It is not stored, so the first assignment after a
+/// failover is not delayed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct LastAssignment {
     at: Instant,
     metadata_hash: i64,
-    /// Estimated bytes of the targets of members that have left since. The next assignment needs them again.
+    /// Estimated bytes of the targets of members that have left since. The next assignment needs
+    /// them again.
     pub(super) unassigned_bytes: usize,
 }
 
@@ -29,21 +33,40 @@ impl Group {
     /// Starts the interval if the group is large and has a new assignment.
     pub(super) fn note_assignment(&mut self, now: Instant) {
         if self.members.len() > SMALL_GROUP_MAX && self.assignment_epoch == self.epoch.epoch {
-            self.last_assignment.get_or_insert(LastAssignment { at: now, metadata_hash: self.epoch.metadata_hash, unassigned_bytes: 0 });
+            self.last_assignment.get_or_insert(LastAssignment {
+                at: now,
+                metadata_hash: self.epoch.metadata_hash,
+                unassigned_bytes: 0,
+            });
         }
     }
 
     /// Whether the assignment of the topics with this hash should wait.
-    pub(in crate::groups) fn delays_assignment(&self, metadata_hash: i64, now: Instant, interval: Duration) -> bool {
+    pub(in crate::groups) fn delays_assignment(
+        &self,
+        metadata_hash: i64,
+        now: Instant,
+        interval: Duration,
+    ) -> bool {
         self.members.len() > SMALL_GROUP_MAX
-            && self.last_assignment.is_some_and(|last| now.since(last.at) < interval && last.metadata_hash == metadata_hash)
+            && self.last_assignment.is_some_and(|last| {
+                now.since(last.at) < interval && last.metadata_hash == metadata_hash
+            })
     }
 
-    /// Whether `member` can join or leave with `subscription` and leave the metadata hash as it is. In a large group another member usually subscribes
-    /// to the same topics, which is found without reading all of them.
-    pub(super) fn keeps_metadata_hash(&self, member: &MemberId, subscription: &Subscription, turn: Turn<'_>) -> bool {
+    /// Whether `member` can join or leave with `subscription` and leave the metadata hash as it is.
+    /// In a large group another member usually subscribes to the same topics, which is found
+    /// without reading all of them.
+    pub(super) fn keeps_metadata_hash(
+        &self,
+        member: &MemberId,
+        subscription: &Subscription,
+        turn: Turn<'_>,
+    ) -> bool {
         self.members.len() > SMALL_GROUP_MAX
             && self.topics_seen == Some(turn.topics_version)
-            && self.subscriptions(None, Some(member)).any(|(_, other)| wants(other) == wants(subscription))
+            && self
+                .subscriptions(None, Some(member))
+                .any(|(_, other)| wants(other) == wants(subscription))
     }
 }

@@ -1,4 +1,5 @@
-//! What can happen to a consumer group, one record each, and how it changes the state. Decides nothing, and believes what the log says.
+//! What can happen to a consumer group, one record each, and how it changes the state. Decides
+//! nothing, and believes what the log says.
 
 use super::Group;
 use super::member::{Current, Parts, Subscription};
@@ -12,7 +13,8 @@ use klamm_protocol::id::{PartitionIndex, Uuid};
 pub enum Change {
     /// The group has a new epoch; or is gone.
     Epoch(Option<Epoch>),
-    /// The topics as groups of Kafka before 4.1 saw them: only whether there is such a record, so that it can be deleted.
+    /// The topics as groups of Kafka before 4.1 saw them: only whether there is such a record, so
+    /// that it can be deleted.
     Topics(Option<()>),
     /// A member said something new of itself; or is gone.
     Member(MemberId, Option<Subscription>),
@@ -51,9 +53,15 @@ impl Change {
 impl Group {
     /// Takes over what a record says. In a compacted log a member's records may come in any order.
     pub fn replay(&mut self, change: &Change) {
-        let (Change::Member(id, _) | Change::Target(id, _) | Change::Current(id, _)) = change else { return self.apply(change) };
+        let (Change::Member(id, _) | Change::Target(id, _) | Change::Current(id, _)) = change
+        else {
+            return self.apply(change);
+        };
         if let (Change::Target(_, new), Some(last)) = (change, &mut self.last_assignment) {
-            let (old, new) = (self.targets.get(id).map_or(0, target_bytes), new.as_ref().map_or(0, target_bytes));
+            let (old, new) = (
+                self.targets.get(id).map_or(0, target_bytes),
+                new.as_ref().map_or(0, target_bytes),
+            );
             last.unassigned_bytes = (last.unassigned_bytes + old).saturating_sub(new);
         }
         let before = self.bytes_of(id);
@@ -63,9 +71,14 @@ impl Group {
 
     /// The changes that rebuild it.
     pub(in crate::groups) fn dump(&self) -> Vec<Change> {
-        let mut changes = vec![Change::Epoch(Some(self.epoch)), Change::AssignmentEpoch(Some(self.assignment_epoch))];
+        let mut changes = vec![
+            Change::Epoch(Some(self.epoch)),
+            Change::AssignmentEpoch(Some(self.assignment_epoch)),
+        ];
         changes.extend(self.has_topics_record.then_some(Change::Topics(Some(()))));
-        changes.extend(self.targets.iter().map(|(id, parts)| Change::Target(id.clone(), Some(parts.clone()))));
+        changes.extend(
+            self.targets.iter().map(|(id, parts)| Change::Target(id.clone(), Some(parts.clone()))),
+        );
         for (id, member) in &self.members {
             changes.push(Change::Member(id.clone(), Some(member.subscription.clone())));
             changes.push(Change::Current(id.clone(), Some(member.current.clone())));
@@ -77,19 +90,25 @@ impl Group {
         match change {
             Change::Epoch(epoch) => {
                 let before = std::mem::replace(&mut self.epoch, epoch.unwrap_or_default());
-                // After a removal, the hash may cover topics that the remaining members may not describe.
+                // After a removal, the hash may cover topics that the remaining members may not
+                // describe.
                 self.topics_seen.take_if(|_| before.metadata_hash != self.epoch.metadata_hash);
             }
             Change::Topics(topics) => self.has_topics_record = topics.is_some(),
             Change::Member(id, Some(subscription)) => self.set_subscription(id, subscription),
             Change::Member(id, None) => self.remove(id),
-            Change::AssignmentEpoch(epoch) => (self.assignment_epoch, self.last_assignment) = (epoch.unwrap_or_default(), None),
+            Change::AssignmentEpoch(epoch) => {
+                (self.assignment_epoch, self.last_assignment) = (epoch.unwrap_or_default(), None)
+            }
             Change::Target(id, Some(parts)) => drop(self.targets.insert(id.clone(), parts.clone())),
             Change::Target(id, None) => drop(self.targets.remove(id)),
             Change::Current(id, Some(current)) => self.set_current(id, current.clone()),
             Change::Current(id, None) => {
                 if self.members.contains_key(id) {
-                    self.set_current(id, Current { epoch: super::member::GONE, ..Current::default() });
+                    self.set_current(
+                        id,
+                        Current { epoch: super::member::GONE, ..Current::default() },
+                    );
                 }
             }
         }
@@ -132,7 +151,8 @@ impl Group {
     }
 }
 
-/// How many members hold each partition. More than one is a mistake of whoever wrote the log; it must not make the partition free too early.
+/// How many members hold each partition. More than one is a mistake of whoever wrote the log; it
+/// must not make the partition free too early.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Holders(SortedMap<(Uuid, PartitionIndex), usize>);
 
@@ -143,7 +163,12 @@ impl Holders {
     }
 
     pub(super) fn most(&self, is_counted: fn(Uuid) -> bool) -> usize {
-        self.0.iter().filter(|((topic, _), _)| is_counted(*topic)).map(|(_, holders)| *holders).max().unwrap_or(0)
+        self.0
+            .iter()
+            .filter(|((topic, _), _)| is_counted(*topic))
+            .map(|(_, holders)| *holders)
+            .max()
+            .unwrap_or(0)
     }
 
     fn take(&mut self, current: &Current) {

@@ -1,21 +1,26 @@
-//! A group that goes from one protocol to the other while its members live (KIP-848, online migration). Source: Kafka's `fromClassicGroup` and
-//! `fromConsumerGroup`. Pure, and decides nothing: who may convert a group is decided in `mixed.rs`.
+//! A group that goes from one protocol to the other while its members live (KIP-848, online
+//! migration). Source: Kafka's `fromClassicGroup` and `fromConsumerGroup`. Pure, and decides
+//! nothing: who may convert a group is decided in `mixed.rs`.
 
 use super::assign::metadata_hash;
 use super::heartbeat::removal;
 use super::member::{Classic, Current, Holding, Member, Parts, Progress, Subscription, parts};
 use super::{Change, Epoch, Group};
 use crate::groups::Topics;
-use crate::groups::group::{CONSUMER, Group as ClassicGroup, Member as ClassicMember, MemberId, Snapshot, SnapshotMember};
+use crate::groups::group::{
+    CONSUMER, Group as ClassicGroup, Member as ClassicMember, MemberId, Snapshot, SnapshotMember,
+};
 use bytes::{Buf as _, Bytes};
 use klamm_protocol::collections::SortedSet;
 use klamm_protocol::id::{PartitionIndex, Uuid};
 use klamm_protocol::time::Timestamp;
-use klamm_protocol::wire::records::consumer::{ConsumerProtocolAssignment, ConsumerProtocolSubscription, TopicPartition};
+use klamm_protocol::wire::records::consumer::{
+    ConsumerProtocolAssignment, ConsumerProtocolSubscription, TopicPartition,
+};
 use std::collections::BTreeSet;
 
-/// The records of a consumer group that is as this classic one, whose generation is complete. `None` where its members' metadata cannot be read,
-/// or two members have the same partition.
+/// The records of a consumer group that is as this classic one, whose generation is complete.
+/// `None` where its members' metadata cannot be read, or two members have the same partition.
 #[must_use]
 pub(crate) fn from_classic(group: &ClassicGroup, topics: &dyn Topics) -> Option<Vec<Change>> {
     let epoch = group.generation();
@@ -25,15 +30,22 @@ pub(crate) fn from_classic(group: &ClassicGroup, topics: &dyn Topics) -> Option<
         let owned = by_id(&said.owned_partitions, topics);
         members.push((id.clone(), subscription(member, said), assigned(member, topics)?, owned));
     }
-    // What a cooperative member had when it joined, and was given no more, it may have still: until it joins again without it.
-    let mut taken: SortedSet<(Uuid, PartitionIndex)> = members.iter().flat_map(|(_, _, assigned, _)| flat(assigned)).collect();
+    // What a cooperative member had when it joined, and was given no more, it may have still: until
+    // it joins again without it.
+    let mut taken: SortedSet<(Uuid, PartitionIndex)> =
+        members.iter().flat_map(|(_, _, assigned, _)| flat(assigned)).collect();
     // Kafka could not load such records, nor any other group of their partition.
     if taken.len() < members.iter().map(|(_, _, assigned, _)| flat(assigned).count()).sum() {
         return None;
     }
-    let wanted: SortedSet<&str> = members.iter().flat_map(|(_, subscription, ..)| subscription.topics.iter().map(String::as_str)).collect();
-    let mut changes =
-        vec![Change::Epoch(Some(Epoch { epoch, metadata_hash: metadata_hash(wanted, topics) })), Change::AssignmentEpoch(Some(epoch))];
+    let wanted: SortedSet<&str> = members
+        .iter()
+        .flat_map(|(_, subscription, ..)| subscription.topics.iter().map(String::as_str))
+        .collect();
+    let mut changes = vec![
+        Change::Epoch(Some(Epoch { epoch, metadata_hash: metadata_hash(wanted, topics) })),
+        Change::AssignmentEpoch(Some(epoch)),
+    ];
     for (id, subscription, parts, owned) in members {
         let hold = |parts: Vec<(Uuid, PartitionIndex)>| {
             let mut holding = Holding::new();
@@ -47,7 +59,10 @@ pub(crate) fn from_classic(group: &ClassicGroup, topics: &dyn Topics) -> Option<
         let assigned = hold(flat(&parts).collect());
         changes.push(Change::Member(id.clone(), Some(subscription)));
         changes.push(Change::Target(id.clone(), Some(parts)));
-        changes.push(Change::Current(id, Some(Current { epoch, previous: epoch, progress, assigned, revoking })));
+        changes.push(Change::Current(
+            id,
+            Some(Current { epoch, previous: epoch, progress, assigned, revoking }),
+        ));
     }
     Some(changes)
 }
@@ -57,7 +72,8 @@ fn flat(parts: &Parts) -> impl Iterator<Item = (Uuid, PartitionIndex)> + '_ {
 }
 
 fn subscription(member: &ClassicMember, said: ConsumerProtocolSubscription) -> Subscription {
-    let ms = |duration: std::time::Duration| i32::try_from(duration.as_millis()).unwrap_or(i32::MAX);
+    let ms =
+        |duration: std::time::Duration| i32::try_from(duration.as_millis()).unwrap_or(i32::MAX);
     Subscription {
         instance: member.instance.clone(),
         rack: said.rack_id,
@@ -66,7 +82,10 @@ fn subscription(member: &ClassicMember, said: ConsumerProtocolSubscription) -> S
         regex: None,
         rebalance_ms: ms(member.rebalance),
         assignor: None,
-        classic: Some(Classic { session_ms: ms(member.session), protocols: member.protocols.clone() }),
+        classic: Some(Classic {
+            session_ms: ms(member.session),
+            protocols: member.protocols.clone(),
+        }),
     }
 }
 
@@ -75,7 +94,9 @@ fn assigned(member: &ClassicMember, topics: &dyn Topics) -> Option<Parts> {
     if member.assignment.is_empty() {
         return Some(Parts::new());
     }
-    ConsumerProtocolAssignment::decode(member.assignment.clone()).ok().map(|assignment| by_id(&assignment.assigned_partitions, topics))
+    ConsumerProtocolAssignment::decode(member.assignment.clone())
+        .ok()
+        .map(|assignment| by_id(&assignment.assigned_partitions, topics))
 }
 
 /// Partitions by the ids that their topics have now; of those that are gone nobody holds anything.
@@ -93,23 +114,40 @@ pub fn by_id(named: &[TopicPartition], topics: &dyn Topics) -> Parts {
 /// What a classic member is told to read, in the version that it speaks itself.
 #[must_use]
 pub fn assignment(parts: &Parts, classic: &Classic, topics: &dyn Topics) -> Bytes {
-    let version = classic.protocols.first().and_then(|protocol| protocol.metadata.clone().try_get_i16().ok()).unwrap_or(0);
+    let version = classic
+        .protocols
+        .first()
+        .and_then(|protocol| protocol.metadata.clone().try_get_i16().ok())
+        .unwrap_or(0);
     let named = |(id, indexes): (&_, &BTreeSet<PartitionIndex>)| {
         let (name, _) = topics.by_id(*id)?;
-        Some(TopicPartition { topic: name.to_owned(), partitions: indexes.iter().copied().collect() })
+        Some(TopicPartition {
+            topic: name.to_owned(),
+            partitions: indexes.iter().copied().collect(),
+        })
     };
-    ConsumerProtocolAssignment { assigned_partitions: parts.iter().filter_map(named).collect(), user_data: None }
-        .encode(version.clamp(0, 3))
+    ConsumerProtocolAssignment {
+        assigned_partitions: parts.iter().filter_map(named).collect(),
+        user_data: None,
+    }
+    .encode(version.clamp(0, 3))
 }
 
 impl Group {
-    /// The classic group that this one is without members of the newer protocol. `None` where it has some, or where its members have no protocol in common.
+    /// The classic group that this one is without members of the newer protocol. `None` where it
+    /// has some, or where its members have no protocol in common.
     #[must_use]
     pub(crate) fn to_classic(&self, now: Timestamp, topics: &dyn Topics) -> Option<Snapshot> {
         let brought = |member: &Member| member.subscription.classic.clone();
         let classics: Vec<Classic> = self.members.values().map(brought).collect::<Option<_>>()?;
-        let knows = |classic: &Classic, name: &str| classic.protocols.iter().any(|protocol| protocol.name == name);
-        let protocol = classics.first()?.protocols.iter().find(|protocol| classics.iter().all(|classic| knows(classic, &protocol.name)))?;
+        let knows = |classic: &Classic, name: &str| {
+            classic.protocols.iter().any(|protocol| protocol.name == name)
+        };
+        let protocol = classics
+            .first()?
+            .protocols
+            .iter()
+            .find(|protocol| classics.iter().all(|classic| knows(classic, &protocol.name)))?;
         let member = |((id, member), classic): ((&MemberId, &Member), &Classic)| SnapshotMember {
             id: id.to_string(),
             instance: member.subscription.instance.clone(),
@@ -138,7 +176,9 @@ impl Group {
     #[must_use]
     pub fn end(&self) -> Vec<Change> {
         let mut changes: Vec<Change> = self.members.keys().flat_map(removal).collect();
-        changes.extend(self.tombstones().into_iter().filter(|change| !matches!(change, Change::Target(..))));
+        changes.extend(
+            self.tombstones().into_iter().filter(|change| !matches!(change, Change::Target(..))),
+        );
         changes
     }
 }

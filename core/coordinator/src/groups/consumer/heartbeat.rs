@@ -1,8 +1,11 @@
-//! A member's heartbeat: it joins, says what is new, and is told the next step towards its target. Plans only.
+//! A member's heartbeat: it joins, says what is new, and is told the next step towards its target.
+//! Plans only.
 
 use super::assign::metadata_hash;
 use super::batching::INTERVAL;
-use super::member::{AWAY, Classic, Current, Member, Parts, Progress, Subscription, is_within, parts};
+use super::member::{
+    AWAY, Classic, Current, Member, Parts, Progress, Subscription, is_within, parts,
+};
 use super::reconcile::{MustRejoin, Target, reconcile, revoke_unsubscribed};
 use super::wanted::{validate, wanted};
 use super::{Change, Epoch, Group, Refused, Turn, preferred};
@@ -36,7 +39,8 @@ pub struct Beat {
     pub owned: Option<Parts>,
     /// Who connected.
     pub client: Client,
-    /// Set where it came as a `JoinGroup`. Then the epoch says only whether its sender has an id: 0 without.
+    /// Set where it came as a `JoinGroup`. Then the epoch says only whether its sender has an id: 0
+    /// without.
     pub classic: Option<Classic>,
 }
 
@@ -63,9 +67,13 @@ pub(super) struct Subject {
 }
 
 impl Beat {
-    /// A heartbeat that says everything: its sender has joined, or does not know what has been heard of it.
+    /// A heartbeat that says everything: its sender has joined, or does not know what has been
+    /// heard of it.
     fn is_full(&self) -> bool {
-        self.epoch == 0 || (self.rebalance_ms.is_some() && (self.topics.is_some() || self.regex.is_some()) && self.owned.is_some())
+        self.epoch == 0
+            || (self.rebalance_ms.is_some()
+                && (self.topics.is_some() || self.regex.is_some())
+                && self.owned.is_some())
     }
 
     pub(in crate::groups) fn update(&self, before: &Subscription) -> Subscription {
@@ -74,7 +82,11 @@ impl Beat {
             rack: self.rack.clone().or_else(|| before.rack.clone()),
             client: self.client.clone(),
             topics: self.topics.clone().unwrap_or_else(|| before.topics.clone()),
-            regex: self.regex.clone().or_else(|| before.regex.clone()).filter(|regex| !regex.is_empty()),
+            regex: self
+                .regex
+                .clone()
+                .or_else(|| before.regex.clone())
+                .filter(|regex| !regex.is_empty()),
             rebalance_ms: self.rebalance_ms.unwrap_or(before.rebalance_ms),
             assignor: self.assignor.clone().or_else(|| before.assignor.clone()),
             classic: self.classic.clone(),
@@ -83,14 +95,18 @@ impl Beat {
 }
 
 impl Group {
-    /// Nothing tells a late join from a new one, and members name their topics only when those change, or after an error. So where a join has changed what a
-    /// member wants, its next heartbeat must name them.
+    /// Nothing tells a late join from a new one, and members name their topics only when those
+    /// change, or after an error. So where a join has changed what a member wants, its next
+    /// heartbeat must name them.
     ///
     /// # Errors
-    /// `NotCoordinator` where it does not: its sender keeps what it has, looks for its coordinator, and tells that one everything.
+    /// `NotCoordinator` where it does not: its sender keeps what it has, looks for its coordinator,
+    /// and tells that one everything.
     pub(crate) fn confirm_subscription(&mut self, beat: &Beat) -> Result<(), Refused> {
         if beat.epoch == 0 {
-            let changes = |known: &Member| wants(&beat.update(&known.subscription)) != wants(&known.subscription);
+            let changes = |known: &Member| {
+                wants(&beat.update(&known.subscription)) != wants(&known.subscription)
+            };
             if self.members.get(&beat.member).is_some_and(changes) {
                 self.doubted.insert(beat.member.clone());
             }
@@ -98,7 +114,10 @@ impl Group {
             self.doubted.remove(&beat.member);
         } else if self.doubted.contains(&beat.member) {
             probe!("a consumer is asked whether it wants what its join said");
-            return Err(Refused::new(ErrorCode::NOT_COORDINATOR, "The member must send its whole subscription again."));
+            return Err(Refused::new(
+                ErrorCode::NOT_COORDINATOR,
+                "The member must send its whole subscription again.",
+            ));
         }
         Ok(())
     }
@@ -107,23 +126,36 @@ impl Group {
     ///
     /// # Errors
     /// Where it is not let in, or fenced.
-    pub(crate) fn plan_heartbeat(&self, beat: &Beat, turn: Turn<'_>) -> Result<(Vec<Change>, Beaten), Refused> {
+    pub(crate) fn plan_heartbeat(
+        &self,
+        beat: &Beat,
+        turn: Turn<'_>,
+    ) -> Result<(Vec<Change>, Beaten), Refused> {
         let Subject { member, replaces, mut changes } = match &beat.classic {
             Some(_) => self.classic_subject(beat)?,
             None => self.subject(beat)?,
         };
         let is_new = replaces.is_none() && !self.members.contains_key(&beat.member);
         if is_new && self.members.len() >= turn.config.consumer_max_size {
-            let words = format!("The consumer group has reached its maximum capacity of {} members.", turn.config.consumer_max_size);
+            let words = format!(
+                "The consumer group has reached its maximum capacity of {} members.",
+                turn.config.consumer_max_size
+            );
             return Err(Refused::new(ErrorCode::GROUP_MAX_SIZE_REACHED, words));
         }
-        let others = self.subscriptions(None, Some(&beat.member)).map(|(_, subscription)| subscription);
-        let differs =
-            |regex: &&str| self.members.get(&beat.member).is_none_or(|member| member.subscription.regex.as_deref() != Some(regex));
+        let others =
+            self.subscriptions(None, Some(&beat.member)).map(|(_, subscription)| subscription);
+        let differs = |regex: &&str| {
+            self.members
+                .get(&beat.member)
+                .is_none_or(|member| member.subscription.regex.as_deref() != Some(regex))
+        };
         let new_regex = beat.regex.as_deref().filter(|regex| !regex.is_empty()).filter(differs);
         if let Some(bad) = new_regex.and_then(|regex| validate(regex, others, turn.topics).err()) {
-            let words =
-                format!("SubscribedTopicRegex `{}` is not a valid regular expression: {bad}.", beat.regex.as_deref().unwrap_or_default());
+            let words = format!(
+                "SubscribedTopicRegex `{}` is not a valid regular expression: {bad}.",
+                beat.regex.as_deref().unwrap_or_default()
+            );
             return Err(Refused::new(ErrorCode::INVALID_REGULAR_EXPRESSION, words));
         }
         let subscription = beat.update(&member.subscription);
@@ -131,29 +163,52 @@ impl Group {
             changes.push(Change::Member(beat.member.clone(), Some(subscription.clone())));
         }
         let has_changed = is_new || wants(&subscription) != wants(&member.subscription);
-        let as_updated = Updated { id: &beat.member, subscription: &subscription, replaces: replaces.as_ref() };
-        let Epoch { epoch, metadata_hash } = self.plan_epoch(has_changed, &as_updated, turn, &mut changes);
-        // A member must not keep a topic that it has unsubscribed from, and a classic member would rejoin until it has reached the group epoch.
+        let as_updated =
+            Updated { id: &beat.member, subscription: &subscription, replaces: replaces.as_ref() };
+        let Epoch { epoch, metadata_hash } =
+            self.plan_epoch(has_changed, &as_updated, turn, &mut changes);
+        // A member must not keep a topic that it has unsubscribed from, and a classic member would
+        // rejoin until it has reached the group epoch.
         let may_wait = (is_new || !has_changed) && beat.classic.is_none();
-        let epoch = if may_wait && self.delays_assignment(metadata_hash, turn.now.at, INTERVAL) { self.assignment_epoch } else { epoch };
+        let epoch = if may_wait && self.delays_assignment(metadata_hash, turn.now.at, INTERVAL) {
+            self.assignment_epoch
+        } else {
+            epoch
+        };
         let target = self.plan_targets(epoch, &as_updated, turn, &mut changes);
         let is_free = |topic, index| self.is_free(topic, index);
-        let mut current = self.plan_step(beat, &member.current, epoch.max(self.assignment_epoch), &target, &is_free)?;
+        let mut current = self.plan_step(
+            beat,
+            &member.current,
+            epoch.max(self.assignment_epoch),
+            &target,
+            &is_free,
+        )?;
         if has_changed && current.progress == Progress::Unrevoked {
             let names = wanted(std::iter::once(&subscription), turn.topics);
-            revoke_unsubscribed(&mut current, |topic| turn.topics.by_id(topic).is_some_and(|(name, _)| names.contains(name)));
+            revoke_unsubscribed(&mut current, |topic| {
+                turn.topics.by_id(topic).is_some_and(|(name, _)| names.contains(name))
+            });
         }
         let outcome = self.finish_plan(beat, &member.current, current, &mut changes);
         Ok((changes, outcome))
     }
 
-    /// Adds the record of a member's next assignment, and decides whether the response carries that assignment.
-    pub(in crate::groups) fn finish_plan(&self, beat: &Beat, before: &Current, current: Current, changes: &mut Vec<Change>) -> Beaten {
+    /// Adds the record of a member's next assignment, and decides whether the response carries that
+    /// assignment.
+    pub(in crate::groups) fn finish_plan(
+        &self,
+        beat: &Beat,
+        before: &Current,
+        current: Current,
+        changes: &mut Vec<Change>,
+    ) -> Beaten {
         if current != *before {
             changes.push(Change::Current(beat.member.clone(), Some(current.clone())));
         }
         let has_heard = beat.epoch != 0 && beat.owned.as_ref() == Some(&parts(&current.assigned));
-        let is_unheard = current.assigned != before.assigned || (self.unheard.contains(&beat.member) && !has_heard);
+        let is_unheard = current.assigned != before.assigned
+            || (self.unheard.contains(&beat.member) && !has_heard);
         let is_repeated = (is_unheard || self.untold.contains(&beat.member)) && !mutant!(ToldOnce);
         let is_news = beat.is_full() || current.assigned != before.assigned || is_repeated;
         let assignment = is_news.then(|| parts(&current.assigned));
@@ -162,12 +217,25 @@ impl Group {
 
     fn subject(&self, beat: &Beat) -> Result<Subject, Refused> {
         let Some(instance) = beat.instance.as_deref() else {
-            return Ok(Subject { member: self.validate_dynamic_member(beat)?, replaces: None, changes: Vec::new() });
+            return Ok(Subject {
+                member: self.validate_dynamic_member(beat)?,
+                replaces: None,
+                changes: Vec::new(),
+            });
         };
-        let plain = |member: &Member| Subject { member: member.clone(), replaces: None, changes: Vec::new() };
-        let Some((holder, held)) = self.statics.get(instance).and_then(|id| self.members.get_key_value(id)) else {
+        let plain = |member: &Member| Subject {
+            member: member.clone(),
+            replaces: None,
+            changes: Vec::new(),
+        };
+        let Some((holder, held)) =
+            self.statics.get(instance).and_then(|id| self.members.get_key_value(id))
+        else {
             if beat.epoch != 0 {
-                return Err(Refused::new(ErrorCode::UNKNOWN_MEMBER_ID, format!("Instance id {instance} is unknown.")));
+                return Err(Refused::new(
+                    ErrorCode::UNKNOWN_MEMBER_ID,
+                    format!("Instance id {instance} is unknown."),
+                ));
             }
             return Ok(plain(&Member::default()));
         };
@@ -176,7 +244,10 @@ impl Group {
             validate_epoch(held, beat)?;
             return Ok(plain(held));
         }
-        if held.current.epoch == AWAY || held.subscription.classic.is_some() || (mutant!(UnreleasedReplaced) && *holder != beat.member) {
+        if held.current.epoch == AWAY
+            || held.subscription.classic.is_some()
+            || (mutant!(UnreleasedReplaced) && *holder != beat.member)
+        {
             return Ok(self.replace(holder, held, &beat.member));
         }
         if *holder == beat.member {
@@ -185,16 +256,21 @@ impl Group {
         }
         probe!("a static consumer's place was not free yet");
         let words = format!(
-            "Static member {} with instance id {instance} cannot join the group because the instance id is owned by {holder} member.",
+            "Static member {} with instance id {instance} cannot join the group because the \
+             instance id is owned by {holder} member.",
             beat.member
         );
         Err(Refused::new(ErrorCode::UNRELEASED_INSTANCE_ID, words))
     }
 
     /// The member without an instance id that sent a heartbeat, or a new one if it joins.
-    pub(in crate::groups) fn validate_dynamic_member(&self, beat: &Beat) -> Result<Member, Refused> {
+    pub(in crate::groups) fn validate_dynamic_member(
+        &self,
+        beat: &Beat,
+    ) -> Result<Member, Refused> {
         Ok(match self.members.get(&beat.member) {
-            // An id that is known already is that of a member that was fenced, or did not hear the answer to its join (KAFKA-19233).
+            // An id that is known already is that of a member that was fenced, or did not hear the
+            // answer to its join (KAFKA-19233).
             Some(known) if beat.epoch == 0 => known.clone(),
             Some(known) => {
                 validate_epoch(known, beat)?;
@@ -202,34 +278,55 @@ impl Group {
             }
             None if beat.epoch == 0 => Member::default(),
             None => {
-                return Err(Refused::new(ErrorCode::UNKNOWN_MEMBER_ID, format!("Member {} is not a member of the group.", beat.member)));
+                return Err(Refused::new(
+                    ErrorCode::UNKNOWN_MEMBER_ID,
+                    format!("Member {} is not a member of the group.", beat.member),
+                ));
             }
         })
     }
 
-    /// A static member is back: it takes over what its former self had, under a new id, and nobody else notices.
+    /// A static member is back: it takes over what its former self had, under a new id, and nobody
+    /// else notices.
     pub(super) fn replace(&self, former: &MemberId, held: &Member, id: &MemberId) -> Subject {
         probe!("a static consumer came back to its place");
         let current = Current { epoch: 0, previous: 0, ..held.current.clone() };
         let mut changes = removal(former);
         changes.push(Change::Member(id.clone(), Some(held.subscription.clone())));
-        changes.push(Change::Target(id.clone(), Some(self.targets.get(former).cloned().unwrap_or_default())));
+        changes.push(Change::Target(
+            id.clone(),
+            Some(self.targets.get(former).cloned().unwrap_or_default()),
+        ));
         changes.push(Change::Current(id.clone(), Some(current.clone())));
-        Subject { member: Member { subscription: held.subscription.clone(), current }, replaces: Some(former.clone()), changes }
+        Subject {
+            member: Member { subscription: held.subscription.clone(), current },
+            replaces: Some(former.clone()),
+            changes,
+        }
     }
 
-    /// The group epoch: one more where members or subscriptions have changed, or the topics that are wanted.
-    fn plan_epoch(&self, has_changed: bool, updated: &Updated<'_>, turn: Turn<'_>, changes: &mut Vec<Change>) -> Epoch {
+    /// The group epoch: one more where members or subscriptions have changed, or the topics that
+    /// are wanted.
+    fn plan_epoch(
+        &self,
+        has_changed: bool,
+        updated: &Updated<'_>,
+        turn: Turn<'_>,
+        changes: &mut Vec<Change>,
+    ) -> Epoch {
         if !has_changed && self.topics_seen == Some(turn.topics_version) {
             return self.epoch;
         }
         let is_new = updated.replaces.is_none() && !self.members.contains_key(updated.id);
-        let metadata_hash = if is_new && self.keeps_metadata_hash(updated.id, updated.subscription, turn) {
-            self.epoch.metadata_hash
-        } else {
-            let subscriptions = self.subscriptions(updated.own(), updated.without()).map(|(_, subscription)| subscription);
-            metadata_hash(wanted(subscriptions, turn.topics), turn.topics)
-        };
+        let metadata_hash =
+            if is_new && self.keeps_metadata_hash(updated.id, updated.subscription, turn) {
+                self.epoch.metadata_hash
+            } else {
+                let subscriptions = self
+                    .subscriptions(updated.own(), updated.without())
+                    .map(|(_, subscription)| subscription);
+                metadata_hash(wanted(subscriptions, turn.topics), turn.topics)
+            };
         if !has_changed && metadata_hash == self.epoch.metadata_hash {
             return self.epoch;
         }
@@ -240,7 +337,13 @@ impl Group {
     }
 
     /// The targets of a new group epoch. Returns that of the member.
-    fn plan_targets(&self, epoch: i32, updated: &Updated<'_>, turn: Turn<'_>, changes: &mut Vec<Change>) -> Parts {
+    fn plan_targets(
+        &self,
+        epoch: i32,
+        updated: &Updated<'_>,
+        turn: Turn<'_>,
+        changes: &mut Vec<Change>,
+    ) -> Parts {
         let before = |id: &MemberId| match updated.replaces {
             Some(former) if id == updated.id => self.targets.get(former),
             _ => self.targets.get(id),
@@ -249,8 +352,10 @@ impl Group {
             return before(updated.id).cloned().unwrap_or_default();
         }
         let members = self.subscriptions(updated.own(), updated.without());
-        let assignor = preferred(members.clone().map(|(_, subscription)| subscription), turn.config);
-        let targets = assignor.assign(members.map(|(id, subscription)| (id, subscription, before(id))), turn.topics);
+        let assignor =
+            preferred(members.clone().map(|(_, subscription)| subscription), turn.config);
+        let targets = assignor
+            .assign(members.map(|(id, subscription)| (id, subscription, before(id))), turn.topics);
         for (id, parts) in &targets {
             if before(id) != Some(parts) {
                 changes.push(Change::Target(id.clone(), Some(parts.clone())));
@@ -272,33 +377,55 @@ impl Group {
         let none = Parts::new();
         let owned = match beat.epoch {
             _ if beat.classic.is_some() => beat.owned.as_ref(),
-            // A join may have been long on its way, and its sender have joined by another: what that one is to give up it says with its epoch.
-            0 if current.epoch > 0 && current.progress != Progress::Unknown && !mutant!(LateJoinRevokes) => None,
+            // A join may have been long on its way, and its sender have joined by another: what
+            // that one is to give up it says with its epoch.
+            0 if current.epoch > 0
+                && current.progress != Progress::Unknown
+                && !mutant!(LateJoinRevokes) =>
+            {
+                None
+            }
             // Who joins has nothing, whatever it forgot to say.
             0 => Some(&none),
             _ => beat.owned.as_ref(),
         };
         reconcile(current, &Target { epoch, parts }, owned, is_free).map_err(|MustRejoin| {
-            let words = "The consumer group member is in a unknown state. The member must abandon all its partitions and rejoin.";
+            let words = "The consumer group member is in a unknown state. The member must abandon \
+                         all its partitions and rejoin.";
             Refused::new(ErrorCode::FENCED_MEMBER_EPOCH, words)
         })
     }
 
     /// Only who holds the instance may speak for it.
-    pub(super) fn validate_instance(&self, holder: &MemberId, member: &MemberId, instance: &str) -> Result<(), Refused> {
+    pub(super) fn validate_instance(
+        &self,
+        holder: &MemberId,
+        member: &MemberId,
+        instance: &str,
+    ) -> Result<(), Refused> {
         if holder == member {
             return Ok(());
         }
         probe!("a static consumer was fenced by its successor");
-        let words = format!("Static member {member} with instance id {instance} was fenced by member {holder}.");
+        let words = format!(
+            "Static member {member} with instance id {instance} was fenced by member {holder}."
+        );
         Err(Refused::new(ErrorCode::FENCED_INSTANCE_ID, words))
     }
 
-    /// Takes note of a heartbeat whose plan was replayed: its sender lives, and where it `is_told` something new, has all its time again to say that it has given
-    /// up what it must. Who joined is told anew: it does not know how long the coordinator had been waiting for its former self.
+    /// Takes note of a heartbeat whose plan was replayed: its sender lives, and where it `is_told`
+    /// something new, has all its time again to say that it has given up what it must. Who joined
+    /// is told anew: it does not know how long the coordinator had been waiting for its former
+    /// self.
     ///
-    /// What `is_unheard` it is told again, until it says that it has just that: the heartbeat may have been long on its way, and the answer have reached nobody.
-    pub fn beaten(&mut self, Beaten { member: id, is_unheard, .. }: &Beaten, is_told: bool, turn: Turn<'_>) {
+    /// What `is_unheard` it is told again, until it says that it has just that: the heartbeat may
+    /// have been long on its way, and the answer have reached nobody.
+    pub fn beaten(
+        &mut self,
+        Beaten { member: id, is_unheard, .. }: &Beaten,
+        is_told: bool,
+        turn: Turn<'_>,
+    ) {
         self.topics_seen = Some(turn.topics_version);
         self.note_assignment(turn.now.at);
         self.untold.remove(id);
@@ -314,7 +441,9 @@ impl Group {
         match member.current.progress {
             Progress::Unrevoked if is_told => self.begin_revocation(id, turn.now.at),
             Progress::Unrevoked => {}
-            Progress::Stable | Progress::Unreleased | Progress::Unknown => self.revocations.cancel(&id.0),
+            Progress::Stable | Progress::Unreleased | Progress::Unknown => {
+                self.revocations.cancel(&id.0)
+            }
         }
     }
 }
@@ -342,7 +471,11 @@ pub(super) fn wants(subscription: &Subscription) -> (&BTreeSet<String>, Option<&
 
 /// The records that take a member out.
 pub(in crate::groups) fn removal(id: &MemberId) -> Vec<Change> {
-    vec![Change::Current(id.clone(), None), Change::Target(id.clone(), None), Change::Member(id.clone(), None)]
+    vec![
+        Change::Current(id.clone(), None),
+        Change::Target(id.clone(), None),
+        Change::Member(id.clone(), None),
+    ]
 }
 
 fn validate_epoch(member: &Member, beat: &Beat) -> Result<(), Refused> {
@@ -350,9 +483,10 @@ fn validate_epoch(member: &Member, beat: &Beat) -> Result<(), Refused> {
     if beat.epoch == known {
         return Ok(());
     }
-    // Who comes with the epoch before, and has no more than it was given, has not heard the answer that told it of its own.
-    let is_behind =
-        beat.epoch == member.current.previous && beat.owned.as_ref().is_some_and(|owned| is_within(owned, &member.current.assigned));
+    // Who comes with the epoch before, and has no more than it was given, has not heard the answer
+    // that told it of its own.
+    let is_behind = beat.epoch == member.current.previous
+        && beat.owned.as_ref().is_some_and(|owned| is_within(owned, &member.current.assigned));
     if is_behind && beat.epoch < known {
         probe!("a consumer came with its former epoch, because an answer was lost");
         return Ok(());
@@ -360,7 +494,8 @@ fn validate_epoch(member: &Member, beat: &Beat) -> Result<(), Refused> {
     probe!("a consumer was fenced by its epoch");
     let than = if beat.epoch > known { "greater" } else { "smaller" };
     let words = format!(
-        "The consumer group member has a {than} member epoch ({}) than the one known by the group coordinator ({known}). The member must abandon all its partitions and rejoin.",
+        "The consumer group member has a {than} member epoch ({}) than the one known by the group \
+         coordinator ({known}). The member must abandon all its partitions and rejoin.",
         beat.epoch
     );
     Err(Refused::new(ErrorCode::FENCED_MEMBER_EPOCH, words))

@@ -28,11 +28,21 @@ impl Group {
     /// `UnknownMemberId`, or `FencedInstanceId` where another holds the instance.
     pub(crate) fn plan_leave(&self, leave: &Leave, turn: Turn<'_>) -> Result<Vec<Change>, Refused> {
         if let Some(instance) = leave.instance.as_deref() {
-            let unknown = || Refused::new(ErrorCode::UNKNOWN_MEMBER_ID, format!("Instance id {instance} is unknown."));
+            let unknown = || {
+                Refused::new(
+                    ErrorCode::UNKNOWN_MEMBER_ID,
+                    format!("Instance id {instance} is unknown."),
+                )
+            };
             let holder = self.statics.get(instance).ok_or_else(unknown)?;
             self.validate_instance(holder, &leave.member, instance)?;
         }
-        let unknown = || Refused::new(ErrorCode::UNKNOWN_MEMBER_ID, format!("Member {} is not a member of the group.", leave.member));
+        let unknown = || {
+            Refused::new(
+                ErrorCode::UNKNOWN_MEMBER_ID,
+                format!("Member {} is not a member of the group.", leave.member),
+            )
+        };
         let member = self.members.get(&leave.member).ok_or_else(unknown)?;
         if !leave.for_a_while {
             return Ok(self.plan_removal(std::slice::from_ref(&leave.member), turn));
@@ -50,13 +60,19 @@ impl Group {
         }
         let mut changes: Vec<Change> = gone.iter().flat_map(removal).collect();
         let metadata_hash = if let [id] = gone
-            && self.members.get(id).is_some_and(|member| self.keeps_metadata_hash(id, &member.subscription, turn))
+            && self
+                .members
+                .get(id)
+                .is_some_and(|member| self.keeps_metadata_hash(id, &member.subscription, turn))
         {
             self.epoch.metadata_hash
         } else {
             let gone: SortedSet<&MemberId> = gone.iter().collect();
             let left = self.subscriptions(None, None).filter(|(id, _)| !gone.contains(id));
-            metadata_hash(wanted(left.map(|(_, subscription)| subscription), turn.topics), turn.topics)
+            metadata_hash(
+                wanted(left.map(|(_, subscription)| subscription), turn.topics),
+                turn.topics,
+            )
         };
         let epoch = self.epoch.epoch.saturating_add(1);
         changes.push(Change::Epoch(Some(Epoch { epoch, metadata_hash })));

@@ -1,4 +1,5 @@
-//! One member of a consumer group: what it said of itself, and what it holds. Never decides what it shall hold.
+//! One member of a consumer group: what it said of itself, and what it holds. Never decides what it
+//! shall hold.
 
 use crate::groups::Client;
 use crate::groups::group::Protocol;
@@ -8,7 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Partitions by the id of their topic. No topic is there without any.
 pub type Parts = BTreeMap<Uuid, BTreeSet<PartitionIndex>>;
 
-/// Partitions that a member holds, each with the member epoch in which it was given them (KIP-1251).
+/// Partitions that a member holds, each with the member epoch in which it was given them
+/// (KIP-1251).
 pub type Holding = BTreeMap<Uuid, BTreeMap<PartitionIndex, i32>>;
 
 /// The epoch of a member that was taken out.
@@ -77,7 +79,13 @@ pub struct Current {
 
 impl Default for Current {
     fn default() -> Self {
-        Self { epoch: 0, previous: GONE, progress: Progress::Stable, assigned: Holding::new(), revoking: Holding::new() }
+        Self {
+            epoch: 0,
+            previous: GONE,
+            progress: Progress::Stable,
+            assigned: Holding::new(),
+            revoking: Holding::new(),
+        }
     }
 }
 
@@ -123,19 +131,27 @@ pub struct Member {
 /// The partitions of a holding, without their epochs.
 #[must_use]
 pub fn parts(holding: &Holding) -> Parts {
-    holding.iter().map(|(topic, partitions)| (*topic, partitions.keys().copied().collect())).collect()
+    holding
+        .iter()
+        .map(|(topic, partitions)| (*topic, partitions.keys().copied().collect()))
+        .collect()
 }
 
 /// Whether all of `some` are among the partitions held.
 pub(super) fn is_within(some: &Parts, holding: &Holding) -> bool {
     some.iter().all(|(topic, indexes)| {
         let of_topic = holding.get(topic);
-        indexes.iter().all(|index| of_topic.is_some_and(|partitions| partitions.contains_key(index)))
+        indexes
+            .iter()
+            .all(|index| of_topic.is_some_and(|partitions| partitions.contains_key(index)))
     })
 }
 
 /// Whether any of `some` is among the partitions held.
 pub(super) fn overlaps(some: &Parts, holding: &Holding) -> bool {
-    some.iter()
-        .any(|(topic, indexes)| holding.get(topic).is_some_and(|partitions| indexes.iter().any(|index| partitions.contains_key(index))))
+    some.iter().any(|(topic, indexes)| {
+        holding
+            .get(topic)
+            .is_some_and(|partitions| indexes.iter().any(|index| partitions.contains_key(index)))
+    })
 }

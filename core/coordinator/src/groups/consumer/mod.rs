@@ -1,15 +1,17 @@
-//! A consumer group (KIP-848): its members, what each shall read, and what each holds. Source: Kafka's `ConsumerGroup` and `GroupMetadataManager`.
+//! A consumer group (KIP-848): its members, what each shall read, and what each holds. Source:
+//! Kafka's `ConsumerGroup` and `GroupMetadataManager`.
 //!
-//! Three epochs follow each other. The **group epoch** grows when members, subscriptions or topics change; the **assignment epoch** is the group epoch
-//! for which targets were last computed; each **member epoch** is the assignment epoch that the member has come to. Each member goes its way to its target
-//! alone, by its own heartbeats: no barrier stops the others.
+//! Three epochs follow each other. The **group epoch** grows when members, subscriptions or topics
+//! change; the **assignment epoch** is the group epoch for which targets were last computed; each
+//! **member epoch** is the assignment epoch that the member has come to. Each member goes its way
+//! to its target alone, by its own heartbeats: no barrier stops the others.
 //!
 //! ```text
 //!   group epoch ──assignor──► assignment epoch ──reconcile, member by member──► member epochs
 //! ```
 //!
-//! Pure, and everything but timers is what the records say: a plan is made against the state, and changes it only when it is replayed.
-//! Never sees the wire, a log or an offset.
+//! Pure, and everything but timers is what the records say: a plan is made against the state, and
+//! changes it only when it is replayed. Never sees the wire, a log or an offset.
 
 mod assign;
 mod batching;
@@ -86,7 +88,8 @@ impl Refused {
 pub enum State {
     /// No members. May hold offsets.
     Empty,
-    /// Targets are to be computed by the next heartbeat, or in a large group by one after the assignment interval.
+    /// Targets are to be computed by the next heartbeat, or in a large group by one after the
+    /// assignment interval.
     Assigning,
     /// Some members are on the way to their targets.
     Reconciling,
@@ -121,15 +124,18 @@ pub struct Group {
     bytes: usize,
     /// Kafka before 4.1 has written what the topics were.
     has_topics_record: bool,
-    /// The version of the topics that the epoch's hash was last compared with; `None` after loading.
+    /// The version of the topics that the epoch's hash was last compared with; `None` after
+    /// loading.
     topics_seen: Option<u64>,
     /// `None` after loading, and if the last assignment was that of a small group.
     last_assignment: Option<LastAssignment>,
     /// Members that have not said yet that they heard of their last assignment.
     unheard: BTreeSet<MemberId>,
-    /// Members that were told nothing since the group was loaded: who had not heard of its assignment then is in no record.
+    /// Members that were told nothing since the group was loaded: who had not heard of its
+    /// assignment then is in no record.
     untold: BTreeSet<MemberId>,
-    /// Members whose subscription was last changed by a join when they were in already. It may be an old one that was long on its way.
+    /// Members whose subscription was last changed by a join when they were in already. It may be
+    /// an old one that was long on its way.
     doubted: BTreeSet<MemberId>,
     /// When members that are not heard of are taken out.
     sessions: Sessions,
@@ -140,8 +146,8 @@ pub struct Group {
 }
 
 impl Group {
-    /// A group without members, that takes the place of one whose last epoch or generation was this: it goes on counting, so that nobody of before is taken for
-    /// one of its members.
+    /// A group without members, that takes the place of one whose last epoch or generation was
+    /// this: it goes on counting, so that nobody of before is taken for one of its members.
     #[must_use]
     pub fn after(epoch: i32) -> Self {
         Self { epoch: Epoch { epoch, ..Epoch::default() }, ..Self::default() }
@@ -192,7 +198,11 @@ impl Group {
             State::Empty
         } else if self.epoch.epoch > self.assignment_epoch {
             State::Assigning
-        } else if self.members.values().all(|member| member.current.is_reconciled_to(self.assignment_epoch)) {
+        } else if self
+            .members
+            .values()
+            .all(|member| member.current.is_reconciled_to(self.assignment_epoch))
+        {
             State::Stable
         } else {
             State::Reconciling
@@ -216,18 +226,29 @@ impl Group {
         wanted::covered(self.members.values().map(|member| &member.subscription), topics)
     }
 
-    /// Whether a member may commit at all. Where its epoch is an older one, `may_commit_of` says of which partitions.
+    /// Whether a member may commit at all. Where its epoch is an older one, `may_commit_of` says of
+    /// which partitions.
     ///
     /// # Errors
-    /// `UnknownMemberId`, `StaleMemberEpoch`, or `UnsupportedVersion` for a client that cannot know the latter.
-    pub(crate) fn validate_commit(&self, member: &str, epoch: i32, version: i16) -> Result<(), ErrorCode> {
+    /// `UnknownMemberId`, `StaleMemberEpoch`, or `UnsupportedVersion` for a client that cannot know
+    /// the latter.
+    pub(crate) fn validate_commit(
+        &self,
+        member: &str,
+        epoch: i32,
+        version: i16,
+    ) -> Result<(), ErrorCode> {
         // Admin tools may write where no member's progress can be overwritten.
         if (epoch < 0 && self.members.is_empty()) || mutant!(StaleEpochCommit) {
             return Ok(());
         }
         let known = self.members.get(member).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
         if known.subscription.classic.is_some() {
-            return if epoch == known.current.epoch { Ok(()) } else { Err(ErrorCode::ILLEGAL_GENERATION) };
+            return if epoch == known.current.epoch {
+                Ok(())
+            } else {
+                Err(ErrorCode::ILLEGAL_GENERATION)
+            };
         }
         if version < 9 {
             return Err(ErrorCode::UNSUPPORTED_VERSION);
@@ -235,21 +256,33 @@ impl Group {
         if epoch > known.current.epoch { Err(ErrorCode::STALE_MEMBER_EPOCH) } else { Ok(()) }
     }
 
-    /// Whether a commit that may be made covers this partition. Who has gone on to a newer epoch since, and held the partition all the time, still speaks
-    /// for it: nobody else can have read it (KIP-1251).
+    /// Whether a commit that may be made covers this partition. Who has gone on to a newer epoch
+    /// since, and held the partition all the time, still speaks for it: nobody else can have read
+    /// it (KIP-1251).
     ///
     /// # Errors
     /// `StaleMemberEpoch` where it has not.
-    pub(crate) fn may_commit_of(&self, member: &str, epoch: i32, topic: Uuid, index: PartitionIndex) -> Result<(), ErrorCode> {
-        let Some(member) = self.members.get(member).filter(|_| !mutant!(StaleEpochCommit)) else { return Ok(()) };
-        if epoch == member.current.epoch || member.current.given(topic, index).is_some_and(|given| given <= epoch) {
+    pub(crate) fn may_commit_of(
+        &self,
+        member: &str,
+        epoch: i32,
+        topic: Uuid,
+        index: PartitionIndex,
+    ) -> Result<(), ErrorCode> {
+        let Some(member) = self.members.get(member).filter(|_| !mutant!(StaleEpochCommit)) else {
+            return Ok(());
+        };
+        if epoch == member.current.epoch
+            || member.current.given(topic, index).is_some_and(|given| given <= epoch)
+        {
             return Ok(());
         }
         probe!("a commit of a partition that a consumer no longer holds was refused");
         Err(ErrorCode::STALE_MEMBER_EPOCH)
     }
 
-    /// Whether offsets may be told to whoever asks: a member must be of its epoch; an admin tool names none.
+    /// Whether offsets may be told to whoever asks: a member must be of its epoch; an admin tool
+    /// names none.
     ///
     /// # Errors
     /// `UnknownMemberId` or `StaleMemberEpoch`.
@@ -257,21 +290,24 @@ impl Group {
         if member.is_none() && epoch < 0 {
             return Ok(());
         }
-        let known = self.members.get(member.unwrap_or_default()).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
+        let known =
+            self.members.get(member.unwrap_or_default()).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
         if known.current.epoch == epoch { Ok(()) } else { Err(ErrorCode::STALE_MEMBER_EPOCH) }
     }
 
     /// The records that end a group without members.
     #[must_use]
     pub fn tombstones(&self) -> Vec<Change> {
-        let mut changes: Vec<Change> = self.targets.keys().map(|id| Change::Target(id.clone(), None)).collect();
+        let mut changes: Vec<Change> =
+            self.targets.keys().map(|id| Change::Target(id.clone(), None)).collect();
         changes.push(Change::AssignmentEpoch(None));
         changes.extend(self.has_topics_record.then_some(Change::Topics(None)));
         changes.push(Change::Epoch(None));
         changes
     }
 
-    /// What must hold between calls. It reads every member, so tests and simulations only ask: groups may be large, and heartbeats many.
+    /// What must hold between calls. It reads every member, so tests and simulations only ask:
+    /// groups may be large, and heartbeats many.
     ///
     /// # Panics
     /// If it does not.
@@ -279,7 +315,8 @@ impl Group {
         self.check_with(|_| true);
     }
 
-    /// `is_exclusive` says whether the partitions of a topic have one holder at a time. Standby tasks can have several.
+    /// `is_exclusive` says whether the partitions of a topic have one holder at a time. Standby
+    /// tasks can have several.
     fn check_with(&self, is_exclusive: fn(Uuid) -> bool) {
         if !cfg!(debug_assertions) && !IS_SIMULATED {
             return;
@@ -290,12 +327,24 @@ impl Group {
             let current = &member.current;
             assert!(current.epoch <= self.assignment_epoch, "{id} is ahead of the targets");
             let may_revoke = matches!(current.progress, Progress::Unrevoked | Progress::Unknown);
-            assert!(may_revoke || current.revoking.is_empty(), "{id} gives up partitions, and nobody waits for it");
+            assert!(
+                may_revoke || current.revoking.is_empty(),
+                "{id} gives up partitions, and nobody waits for it"
+            );
             let instance = member.subscription.instance.as_ref();
-            assert!(instance.is_none_or(|instance| self.statics.get(instance) == Some(id)), "{id} holds its instance");
+            assert!(
+                instance.is_none_or(|instance| self.statics.get(instance) == Some(id)),
+                "{id} holds its instance"
+            );
         }
-        assert!(self.statics.values().all(|id| self.members.contains_key(id)), "an instance is held by a member");
-        assert!(self.targets.keys().all(|id| self.members.contains_key(id)), "a target is a member's");
+        assert!(
+            self.statics.values().all(|id| self.members.contains_key(id)),
+            "an instance is held by a member"
+        );
+        assert!(
+            self.targets.keys().all(|id| self.members.contains_key(id)),
+            "a target is a member's"
+        );
     }
 
     /// The subscriptions as they will be when `updated` is the member's, and `without` is gone.
@@ -304,18 +353,33 @@ impl Group {
         updated: Option<(&'a MemberId, &'a Subscription)>,
         without: Option<&'a MemberId>,
     ) -> impl Iterator<Item = (&'a MemberId, &'a Subscription)> + Clone {
-        let is_as_it_was = move |id: &MemberId| Some(id) != without && updated.is_none_or(|(of, _)| of != id);
-        let others = self.members.iter().filter(move |(id, _)| is_as_it_was(id)).map(|(id, member)| (id, &member.subscription));
+        let is_as_it_was =
+            move |id: &MemberId| Some(id) != without && updated.is_none_or(|(of, _)| of != id);
+        let others = self
+            .members
+            .iter()
+            .filter(move |(id, _)| is_as_it_was(id))
+            .map(|(id, member)| (id, &member.subscription));
         others.chain(updated)
     }
 }
 
-fn preferred<'a>(subscriptions: impl Iterator<Item = &'a Subscription>, config: &GroupConfig) -> Assignor {
+fn preferred<'a>(
+    subscriptions: impl Iterator<Item = &'a Subscription>,
+    config: &GroupConfig,
+) -> Assignor {
     let mut wishes: SortedMap<Assignor, usize> = SortedMap::new();
-    for wish in subscriptions.filter_map(|subscription| Assignor::named(subscription.assignor.as_deref()?)) {
+    for wish in
+        subscriptions.filter_map(|subscription| Assignor::named(subscription.assignor.as_deref()?))
+    {
         *wishes.entry(wish).or_default() += 1;
     }
     let wanted = |assignor: &Assignor| wishes.get(assignor).copied().unwrap_or(0);
     let most = config.assignors.iter().map(wanted).max().unwrap_or(0);
-    config.assignors.iter().copied().find(|assignor| wanted(assignor) == most).unwrap_or(Assignor::Uniform)
+    config
+        .assignors
+        .iter()
+        .copied()
+        .find(|assignor| wanted(assignor) == most)
+        .unwrap_or(Assignor::Uniform)
 }

@@ -9,7 +9,8 @@
 //!     └──────────────────────── Unreleased ◄────────────────┘
 //! ```
 //!
-//! A partition goes from one member to another only by way of nobody: the one says that it no longer has it, and then the other is told of it.
+//! A partition goes from one member to another only by way of nobody: the one says that it no
+//! longer has it, and then the other is told of it.
 
 use super::member::{Current, Holding, Parts, Progress, overlaps};
 use klamm_protocol::id::{PartitionIndex, Uuid};
@@ -27,7 +28,8 @@ pub(super) struct Target<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct MustRejoin;
 
-/// Where a member is after this heartbeat. `owned` is what it says it has; nothing, where it does not say. `is_free` tells whether nobody holds a partition.
+/// Where a member is after this heartbeat. `owned` is what it says it has; nothing, where it does
+/// not say. `is_free` tells whether nobody holds a partition.
 pub(super) fn reconcile(
     current: &Current,
     target: &Target<'_>,
@@ -38,8 +40,11 @@ pub(super) fn reconcile(
     let epoch = match current.progress {
         Progress::Stable if current.epoch == target.epoch => return Ok(current.clone()),
         Progress::Stable | Progress::Unreleased => current.epoch,
-        Progress::Unrevoked if owns(&current.revoking) && !mutant!(RevokedUnheard) => return Ok(current.clone()),
-        // If it must revoke more, the next epoch fences its delayed commits for what it has just revoked.
+        Progress::Unrevoked if owns(&current.revoking) && !mutant!(RevokedUnheard) => {
+            return Ok(current.clone());
+        }
+        // If it must revoke more, the next epoch fences its delayed commits for what it has just
+        // revoked.
         Progress::Unrevoked => current.epoch + 1,
         Progress::Unknown if owned.is_none_or(|owned| !owned.is_empty()) => return Err(MustRejoin),
         Progress::Unknown => target.epoch,
@@ -61,7 +66,13 @@ pub(super) fn reconcile(
         split.kept.entry(topic).or_default().insert(index, target.epoch);
     }
     let progress = if split.waits { Progress::Unreleased } else { Progress::Stable };
-    Ok(Current { epoch: target.epoch, previous: current.epoch, progress, assigned: split.kept, revoking: Holding::new() })
+    Ok(Current {
+        epoch: target.epoch,
+        previous: current.epoch,
+        progress,
+        assigned: split.kept,
+        revoking: Holding::new(),
+    })
 }
 
 /// Extends a revocation in progress to the topics that the member no longer subscribes to.
@@ -89,8 +100,13 @@ struct Split {
 }
 
 impl Split {
-    fn of(assigned: &Holding, target: &Target<'_>, is_free: impl Fn(Uuid, PartitionIndex) -> bool) -> Self {
-        let mut split = Self { kept: Holding::new(), revoking: Holding::new(), free: Vec::new(), waits: false };
+    fn of(
+        assigned: &Holding,
+        target: &Target<'_>,
+        is_free: impl Fn(Uuid, PartitionIndex) -> bool,
+    ) -> Self {
+        let mut split =
+            Self { kept: Holding::new(), revoking: Holding::new(), free: Vec::new(), waits: false };
         for (topic, partitions) in assigned {
             let wanted = target.parts.get(topic);
             for (index, given) in partitions {
@@ -101,7 +117,9 @@ impl Split {
         }
         for (topic, wanted) in target.parts {
             let has = assigned.get(topic);
-            for index in wanted.iter().filter(|index| has.is_none_or(|has| !has.contains_key(index))) {
+            for index in
+                wanted.iter().filter(|index| has.is_none_or(|has| !has.contains_key(index)))
+            {
                 if is_free(*topic, *index) {
                     split.free.push((*topic, *index));
                 } else {
@@ -121,7 +139,11 @@ mod tests {
     const T: Uuid = Uuid([1; 16]);
 
     fn parts(indexes: &[i32]) -> Parts {
-        if indexes.is_empty() { Parts::new() } else { Parts::from([(T, indexes.iter().map(|i| PartitionIndex(*i)).collect())]) }
+        if indexes.is_empty() {
+            Parts::new()
+        } else {
+            Parts::from([(T, indexes.iter().map(|i| PartitionIndex(*i)).collect())])
+        }
     }
 
     fn holding(indexes: &[i32], epoch: i32) -> Holding {
@@ -136,10 +158,17 @@ mod tests {
         Current { epoch, previous: epoch, assigned: holding(assigned, epoch), ..Current::default() }
     }
 
-    fn step(current: &Current, epoch: i32, target: &[i32], owned: Option<&[i32]>, busy: &[i32]) -> Current {
+    fn step(
+        current: &Current,
+        epoch: i32,
+        target: &[i32],
+        owned: Option<&[i32]>,
+        busy: &[i32],
+    ) -> Current {
         let (target, owned) = (parts(target), owned.map(parts));
         let is_free = |_, index: PartitionIndex| !busy.contains(&index.0);
-        reconcile(current, &Target { epoch, parts: &target }, owned.as_ref(), is_free).expect("a known state")
+        reconcile(current, &Target { epoch, parts: &target }, owned.as_ref(), is_free)
+            .expect("a known state")
     }
 
     #[test]
@@ -152,7 +181,10 @@ mod tests {
     fn new_partitions_are_given_with_the_new_epoch() {
         let next = step(&stable(5, &[1]), 6, &[1, 2], None, &[]);
         assert_eq!((next.epoch, next.previous, next.progress), (6, 5, Progress::Stable));
-        assert_eq!(next.assigned, Holding::from([(T, [(PartitionIndex(1), 5), (PartitionIndex(2), 6)].into())]));
+        assert_eq!(
+            next.assigned,
+            Holding::from([(T, [(PartitionIndex(1), 5), (PartitionIndex(2), 6)].into())])
+        );
     }
 
     #[test]
@@ -163,7 +195,10 @@ mod tests {
         assert_eq!(step(&told, 6, &[2, 3], None, &[]), told, "silence gives nothing up");
         assert_eq!(step(&told, 6, &[2, 3], Some(&[1]), &[]), told);
         let done = step(&told, 6, &[2, 3], Some(&[2]), &[]);
-        assert_eq!((done.epoch, done.progress, done.revoking.is_empty()), (6, Progress::Stable, true));
+        assert_eq!(
+            (done.epoch, done.progress, done.revoking.is_empty()),
+            (6, Progress::Stable, true)
+        );
         assert_eq!(super::super::member::parts(&done.assigned), parts(&[2, 3]));
     }
 
@@ -182,22 +217,33 @@ mod tests {
         assert_eq!(super::super::member::parts(&waits.assigned), parts(&[1, 3]));
         assert_eq!(step(&waits, 6, &[1, 2, 3], None, &[2]).assigned, waits.assigned);
         let done = step(&waits, 6, &[1, 2, 3], None, &[]);
-        assert_eq!((done.progress, super::super::member::parts(&done.assigned)), (Progress::Stable, parts(&[1, 2, 3])));
+        assert_eq!(
+            (done.progress, super::super::member::parts(&done.assigned)),
+            (Progress::Stable, parts(&[1, 2, 3]))
+        );
     }
 
     #[test]
     fn who_says_it_owns_nothing_has_given_up_all() {
         let next = step(&stable(5, &[1]), 6, &[2], Some(&[]), &[]);
-        assert_eq!((next.epoch, next.progress, next.assigned), (6, Progress::Stable, holding(&[2], 6)));
+        assert_eq!(
+            (next.epoch, next.progress, next.assigned),
+            (6, Progress::Stable, holding(&[2], 6))
+        );
     }
 
     #[test]
     fn a_state_of_the_future_makes_the_member_come_back_with_nothing() {
         let unknown = Current { progress: Progress::Unknown, ..stable(5, &[1]) };
         let target = parts(&[1]);
-        let at = |owned: Option<&Parts>| reconcile(&unknown, &Target { epoch: 7, parts: &target }, owned, |_, _| true);
+        let at = |owned: Option<&Parts>| {
+            reconcile(&unknown, &Target { epoch: 7, parts: &target }, owned, |_, _| true)
+        };
         assert_eq!(at(None), Err(MustRejoin));
         assert_eq!(at(Some(&parts(&[1]))), Err(MustRejoin));
-        assert_eq!(at(Some(&Parts::new())).map(|next| (next.epoch, next.progress)), Ok((7, Progress::Stable)));
+        assert_eq!(
+            at(Some(&Parts::new())).map(|next| (next.epoch, next.progress)),
+            Ok((7, Progress::Stable))
+        );
     }
 }

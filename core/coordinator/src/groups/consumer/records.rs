@@ -18,10 +18,16 @@ const UNKNOWN: i8 = 127;
 #[must_use]
 pub fn encode(group_id: String, change: Change) -> Record {
     match change {
-        Change::Epoch(epoch) => Record::ConsumerGroupMetadata(wire::ConsumerGroupMetadataKey { group_id }, epoch.map(epoch_value)),
+        Change::Epoch(epoch) => Record::ConsumerGroupMetadata(
+            wire::ConsumerGroupMetadataKey { group_id },
+            epoch.map(epoch_value),
+        ),
         Change::Topics(topics) => {
             let value = topics.map(|()| wire::ConsumerGroupPartitionMetadataValue::default());
-            Record::ConsumerGroupPartitionMetadata(wire::ConsumerGroupPartitionMetadataKey { group_id }, value)
+            Record::ConsumerGroupPartitionMetadata(
+                wire::ConsumerGroupPartitionMetadataKey { group_id },
+                value,
+            )
         }
         Change::Member(id, subscription) => {
             let key = wire::ConsumerGroupMemberMetadataKey { group_id, member_id: id.to_string() };
@@ -29,26 +35,43 @@ pub fn encode(group_id: String, change: Change) -> Record {
         }
         Change::AssignmentEpoch(epoch) => {
             let epoch = epoch.map(|epoch| if mutant!(TargetsUndated) { 0 } else { epoch });
-            let value = |assignment_epoch| wire::ConsumerGroupTargetAssignmentMetadataValue { assignment_epoch, ..Default::default() };
-            Record::ConsumerGroupTargetAssignmentMetadata(wire::ConsumerGroupTargetAssignmentMetadataKey { group_id }, epoch.map(value))
+            let value = |assignment_epoch| wire::ConsumerGroupTargetAssignmentMetadataValue {
+                assignment_epoch,
+                ..Default::default()
+            };
+            Record::ConsumerGroupTargetAssignmentMetadata(
+                wire::ConsumerGroupTargetAssignmentMetadataKey { group_id },
+                epoch.map(value),
+            )
         }
         Change::Target(id, parts) => {
-            let key = wire::ConsumerGroupTargetAssignmentMemberKey { group_id, member_id: id.to_string() };
+            let key = wire::ConsumerGroupTargetAssignmentMemberKey {
+                group_id,
+                member_id: id.to_string(),
+            };
             Record::ConsumerGroupTargetAssignmentMember(key, parts.map(target_value))
         }
         Change::Current(id, current) => {
-            let key = wire::ConsumerGroupCurrentMemberAssignmentKey { group_id, member_id: id.to_string() };
+            let key = wire::ConsumerGroupCurrentMemberAssignmentKey {
+                group_id,
+                member_id: id.to_string(),
+            };
             Record::ConsumerGroupCurrentMemberAssignment(key, current.map(current_value))
         }
     }
 }
 
-/// The group and the change that a record tells; `None` where it is not of a consumer group, or of no use here.
+/// The group and the change that a record tells; `None` where it is not of a consumer group, or of
+/// no use here.
 #[must_use]
 pub fn decode(record: Record) -> Option<(String, Change)> {
     Some(match record {
-        Record::ConsumerGroupMetadata(key, value) => (key.group_id, Change::Epoch(value.map(read_epoch))),
-        Record::ConsumerGroupPartitionMetadata(key, value) => (key.group_id, Change::Topics(value.map(drop))),
+        Record::ConsumerGroupMetadata(key, value) => {
+            (key.group_id, Change::Epoch(value.map(read_epoch)))
+        }
+        Record::ConsumerGroupPartitionMetadata(key, value) => {
+            (key.group_id, Change::Topics(value.map(drop)))
+        }
         Record::ConsumerGroupMemberMetadata(key, value) => {
             (key.group_id, Change::Member(MemberId::new(&key.member_id), value.map(read_member)))
         }
@@ -61,7 +84,9 @@ pub fn decode(record: Record) -> Option<(String, Change)> {
         Record::ConsumerGroupCurrentMemberAssignment(key, value) => {
             (key.group_id, Change::Current(MemberId::new(&key.member_id), value.map(read_current)))
         }
-        Record::OffsetCommit(..) | Record::GroupMetadata(..) | Record::ConsumerGroupRegularExpression(..) => return None,
+        Record::OffsetCommit(..)
+        | Record::GroupMetadata(..)
+        | Record::ConsumerGroupRegularExpression(..) => return None,
     })
 }
 
@@ -96,26 +121,36 @@ fn read_member(value: wire::ConsumerGroupMemberMetadataValue) -> Subscription {
         regex: value.subscribed_topic_regex.filter(|regex| !regex.is_empty()),
         rebalance_ms: value.rebalance_timeout_ms,
         assignor: value.server_assignor,
-        classic: value.classic_member_metadata.filter(|classic| !classic.supported_protocols.is_empty()).map(read_classic),
+        classic: value
+            .classic_member_metadata
+            .filter(|classic| !classic.supported_protocols.is_empty())
+            .map(read_classic),
     }
 }
 
 fn classic_value(Classic { session_ms, protocols }: Classic) -> wire::ClassicMemberMetadata {
     let protocol = |Protocol { name, metadata }| wire::ClassicProtocol { name, metadata };
-    wire::ClassicMemberMetadata { session_timeout_ms: session_ms, supported_protocols: protocols.into_iter().map(protocol).collect() }
+    wire::ClassicMemberMetadata {
+        session_timeout_ms: session_ms,
+        supported_protocols: protocols.into_iter().map(protocol).collect(),
+    }
 }
 
 fn read_classic(value: wire::ClassicMemberMetadata) -> Classic {
     let protocol = |wire::ClassicProtocol { name, metadata }| Protocol::detached(name, &metadata);
-    Classic { session_ms: value.session_timeout_ms, protocols: value.supported_protocols.into_iter().map(protocol).collect() }
+    Classic {
+        session_ms: value.session_timeout_ms,
+        protocols: value.supported_protocols.into_iter().map(protocol).collect(),
+    }
 }
 
 fn target_value(parts: Parts) -> wire::ConsumerGroupTargetAssignmentMemberValue {
-    let topic = |(topic_id, partitions): (_, std::collections::BTreeSet<PartitionIndex>)| wire::TopicPartition {
-        topic_id,
-        partitions: partitions.into_iter().collect(),
+    let topic = |(topic_id, partitions): (_, std::collections::BTreeSet<PartitionIndex>)| {
+        wire::TopicPartition { topic_id, partitions: partitions.into_iter().collect() }
     };
-    wire::ConsumerGroupTargetAssignmentMemberValue { topic_partitions: parts.into_iter().map(topic).collect() }
+    wire::ConsumerGroupTargetAssignmentMemberValue {
+        topic_partitions: parts.into_iter().map(topic).collect(),
+    }
 }
 
 fn read_target(value: wire::ConsumerGroupTargetAssignmentMemberValue) -> Parts {
@@ -144,10 +179,12 @@ fn current_value(current: Current) -> wire::ConsumerGroupCurrentMemberAssignment
 
 fn holding_value(holding: Holding) -> Vec<wire::TopicPartitions> {
     let holding = if mutant!(HoldingUnwritten) { Holding::new() } else { holding };
-    let topic = |(topic_id, partitions): (_, std::collections::BTreeMap<PartitionIndex, i32>)| wire::TopicPartitions {
-        topic_id,
-        partitions: partitions.keys().copied().collect(),
-        assignment_epochs: Some(partitions.into_values().collect()),
+    let topic = |(topic_id, partitions): (_, std::collections::BTreeMap<PartitionIndex, i32>)| {
+        wire::TopicPartitions {
+            topic_id,
+            partitions: partitions.keys().copied().collect(),
+            assignment_epochs: Some(partitions.into_values().collect()),
+        }
     };
     holding.into_iter().map(topic).collect()
 }
@@ -168,11 +205,13 @@ fn read_current(value: wire::ConsumerGroupCurrentMemberAssignmentValue) -> Curre
     }
 }
 
-/// Kafka before KIP-1251 does not say when a partition was given: then it counts from the member's epoch, so that older commits are refused as there.
+/// Kafka before KIP-1251 does not say when a partition was given: then it counts from the member's
+/// epoch, so that older commits are refused as there.
 fn read_holding(topics: Vec<wire::TopicPartitions>, member_epoch: i32) -> Holding {
     let mut holding = Holding::new();
     for topic in topics.into_iter().filter(|topic| !topic.partitions.is_empty()) {
-        let epochs = topic.assignment_epochs.filter(|epochs| epochs.len() == topic.partitions.len());
+        let epochs =
+            topic.assignment_epochs.filter(|epochs| epochs.len() == topic.partitions.len());
         let epochs = epochs.unwrap_or_else(|| vec![member_epoch; topic.partitions.len()]);
         holding.entry(topic.topic_id).or_default().extend(topic.partitions.into_iter().zip(epochs));
     }

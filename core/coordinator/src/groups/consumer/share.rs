@@ -1,5 +1,6 @@
-//! The membership of a share group (KIP-932). It uses the epochs, records and sessions of a consumer group, but members can have the same
-//! partition, so each gets its target at once and revokes nothing.
+//! The membership of a share group (KIP-932). It uses the epochs, records and sessions of a
+//! consumer group, but members can have the same partition, so each gets its target at once and
+//! revokes nothing.
 
 use super::assign::metadata_hash;
 use super::member::{Current, Holding, Parts, Subscription};
@@ -40,7 +41,10 @@ impl Group {
         let (id, known) = (&heartbeat.member, self.members.get(&heartbeat.member));
         let subscription = Subscription {
             rack: heartbeat.rack.or_else(|| known?.subscription.rack.clone()),
-            topics: heartbeat.topics.or_else(|| Some(known?.subscription.topics.clone())).unwrap_or_default(),
+            topics: heartbeat
+                .topics
+                .or_else(|| Some(known?.subscription.topics.clone()))
+                .unwrap_or_default(),
             client: heartbeat.client,
             ..Subscription::default()
         };
@@ -48,40 +52,70 @@ impl Group {
         if known.is_none_or(|member| member.subscription != subscription) {
             changes.push(Change::Member(id.clone(), Some(subscription.clone())));
         }
-        let (subscriptions, mut epoch) = (self.subscriptions(Some((id, &subscription)), None), self.epoch);
-        let has_changed = known.is_none_or(|member| member.subscription.topics != subscription.topics);
+        let (subscriptions, mut epoch) =
+            (self.subscriptions(Some((id, &subscription)), None), self.epoch);
+        let has_changed =
+            known.is_none_or(|member| member.subscription.topics != subscription.topics);
         if has_changed || self.topics_seen != Some(turn.topics_version) {
-            let metadata_hash = metadata_hash(wanted(subscriptions.clone().map(|(_, it)| it), turn.topics), turn.topics);
+            let metadata_hash = metadata_hash(
+                wanted(subscriptions.clone().map(|(_, it)| it), turn.topics),
+                turn.topics,
+            );
             if has_changed || metadata_hash != epoch.metadata_hash {
                 epoch = Epoch { epoch: epoch.epoch.saturating_add(1), metadata_hash };
                 changes.push(Change::Epoch(Some(epoch)));
             }
         }
-        let targets = (epoch.epoch > self.assignment_epoch).then(|| assign(subscriptions, assignable, turn));
+        let targets =
+            (epoch.epoch > self.assignment_epoch).then(|| assign(subscriptions, assignable, turn));
         if let Some(targets) = &targets {
-            let changed = targets.iter().filter(|(id, parts)| self.targets.get(**id) != Some(parts));
-            changes.extend(changed.map(|(id, parts)| Change::Target((*id).clone(), Some(parts.clone()))));
+            let changed =
+                targets.iter().filter(|(id, parts)| self.targets.get(**id) != Some(parts));
+            changes.extend(
+                changed.map(|(id, parts)| Change::Target((*id).clone(), Some(parts.clone()))),
+            );
             changes.push(Change::AssignmentEpoch(Some(epoch.epoch)));
         }
         let previous = known.map_or(0, |member| member.current.epoch);
         if previous != epoch.epoch {
-            let target = targets.as_ref().map_or_else(|| self.targets.get(id), |targets| targets.get(id));
-            let assigned = holding(target.into_iter().flatten().map(|(topic, indexes)| (*topic, indexes.iter().copied())));
-            changes.push(Change::Current(id.clone(), Some(Current { epoch: epoch.epoch, previous, assigned, ..Current::default() })));
+            let target =
+                targets.as_ref().map_or_else(|| self.targets.get(id), |targets| targets.get(id));
+            let assigned = holding(
+                target
+                    .into_iter()
+                    .flatten()
+                    .map(|(topic, indexes)| (*topic, indexes.iter().copied())),
+            );
+            changes.push(Change::Current(
+                id.clone(),
+                Some(Current { epoch: epoch.epoch, previous, assigned, ..Current::default() }),
+            ));
         }
         Ok(changes)
     }
 
-    fn validate_share_member(&self, ShareHeartbeat { member: id, epoch, .. }: &ShareHeartbeat, members_max: usize) -> Result<(), Refused> {
+    fn validate_share_member(
+        &self,
+        ShareHeartbeat { member: id, epoch, .. }: &ShareHeartbeat,
+        members_max: usize,
+    ) -> Result<(), Refused> {
         match self.members.get(id).map(|member| &member.current) {
-            None if *epoch != 0 => Err(Refused::new(ErrorCode::UNKNOWN_MEMBER_ID, format!("Member {id} is not a member of the group."))),
+            None if *epoch != 0 => Err(Refused::new(
+                ErrorCode::UNKNOWN_MEMBER_ID,
+                format!("Member {id} is not a member of the group."),
+            )),
             None if self.members.len() >= members_max => {
-                let message = format!("The share group has reached its maximum capacity of {members_max} members.");
+                let message = format!(
+                    "The share group has reached its maximum capacity of {members_max} members."
+                );
                 Err(Refused::new(ErrorCode::GROUP_MAX_SIZE_REACHED, message))
             }
             // A member with its previous epoch has missed a response.
             Some(current) if ![0, current.epoch, current.previous].contains(epoch) => {
-                let message = format!("The share group member has the epoch {epoch} instead of {}, and must rejoin.", current.epoch);
+                let message = format!(
+                    "The share group member has the epoch {epoch} instead of {}, and must rejoin.",
+                    current.epoch
+                );
                 Err(Refused::new(ErrorCode::FENCED_MEMBER_EPOCH, message))
             }
             Some(_) | None => Ok(()),
@@ -89,7 +123,13 @@ impl Group {
     }
 
     /// Call this after the plan of a heartbeat has been replayed.
-    pub(in crate::groups) fn on_share_heartbeat(&mut self, id: &MemberId, now: Instant, session: Duration, topics_version: u64) {
+    pub(in crate::groups) fn on_share_heartbeat(
+        &mut self,
+        id: &MemberId,
+        now: Instant,
+        session: Duration,
+        topics_version: u64,
+    ) {
         self.topics_seen = Some(topics_version);
         self.extend_session(id, now, session);
     }
@@ -101,28 +141,40 @@ impl Group {
 }
 
 /// A share group has no epochs for single partitions.
-pub(in crate::groups) fn holding<I: Iterator<Item = PartitionIndex>>(topics: impl Iterator<Item = (Uuid, I)>) -> Holding {
+pub(in crate::groups) fn holding<I: Iterator<Item = PartitionIndex>>(
+    topics: impl Iterator<Item = (Uuid, I)>,
+) -> Holding {
     topics.map(|(topic, indexes)| (topic, indexes.map(|index| (index, 0)).collect())).collect()
 }
 
-/// Deals out each topic's partitions to its subscribers, as many times as it takes to give each of them one. Every partition then has the same
-/// number of members. Moving a partition costs nothing, so the previous assignment does not matter.
+/// Deals out each topic's partitions to its subscribers, as many times as it takes to give each of
+/// them one. Every partition then has the same number of members. Moving a partition costs nothing,
+/// so the previous assignment does not matter.
 fn assign<'a>(
     members: impl Iterator<Item = (&'a MemberId, &'a Subscription)>,
     assignable: Assignable<'_>,
     turn: Turn<'_>,
 ) -> SortedMap<&'a MemberId, Parts> {
-    let (mut targets, mut subscribers) = (SortedMap::new(), SortedMap::<&str, Vec<&MemberId>>::new());
+    let (mut targets, mut subscribers) =
+        (SortedMap::new(), SortedMap::<&str, Vec<&MemberId>>::new());
     for (id, subscription) in members {
         targets.insert(id, Parts::new());
         subscription.topics.iter().for_each(|name| subscribers.entry(name).or_default().push(id));
     }
     let mut dealt = 0;
-    for (topic, members) in subscribers.iter().filter_map(|(name, members)| Some((turn.topics.by_name(name)?.0, members))) {
+    for (topic, members) in subscribers
+        .iter()
+        .filter_map(|(name, members)| Some((turn.topics.by_name(name)?.0, members)))
+    {
         let partitions = assignable(topic);
         let rounds = members.len().div_ceil(partitions.len().max(1));
         for index in partitions.iter().cycle().take(rounds * partitions.len()) {
-            targets.entry(members[dealt % members.len()]).or_default().entry(topic).or_default().insert(*index);
+            targets
+                .entry(members[dealt % members.len()])
+                .or_default()
+                .entry(topic)
+                .or_default()
+                .insert(*index);
             dealt += 1;
         }
     }

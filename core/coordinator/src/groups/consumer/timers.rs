@@ -15,7 +15,8 @@ impl Group {
         [self.sessions.first(), self.revocations.first()].into_iter().flatten().min()
     }
 
-    /// Begins the sessions of a loaded group, for the first time as long as those of all groups, and the time in which its members are to give up what they must.
+    /// Begins the sessions of a loaded group, for the first time as long as those of all groups,
+    /// and the time in which its members are to give up what they must.
     pub fn resume(&mut self, now: Instant, config: &GroupConfig) {
         self.check();
         self.start_timers(now, config);
@@ -26,7 +27,8 @@ impl Group {
         if mutant!(SessionsUnresumed) {
             return;
         }
-        let ids: Vec<(MemberId, Progress)> = self.members.iter().map(|(id, member)| (id.clone(), member.current.progress)).collect();
+        let ids: Vec<(MemberId, Progress)> =
+            self.members.iter().map(|(id, member)| (id.clone(), member.current.progress)).collect();
         for (id, progress) in ids {
             self.extend_session(&id, now, config.consumer_session);
             if progress == Progress::Unrevoked {
@@ -35,17 +37,30 @@ impl Group {
         }
     }
 
-    /// Resumes a group whose own configs are not at hand. [`Self::apply_session_timeout`] must precede its next request or timer.
-    pub(crate) fn on_loaded(&mut self, now: Instant, config: &GroupConfig, is_exclusive: fn(Uuid) -> bool) {
+    /// Resumes a group whose own configs are not at hand. [`Self::apply_session_timeout`] must
+    /// precede its next request or timer.
+    pub(crate) fn on_loaded(
+        &mut self,
+        now: Instant,
+        config: &GroupConfig,
+        is_exclusive: fn(Uuid) -> bool,
+    ) {
         self.check_with(is_exclusive);
         self.start_timers(now, config);
         self.loaded_at = Some(now);
     }
 
-    /// Gives the sessions that began with a load the group's `consumer.session.timeout.ms` instead of the broker's.
+    /// Gives the sessions that began with a load the group's `consumer.session.timeout.ms` instead
+    /// of the broker's.
     pub(crate) fn apply_session_timeout(&mut self, turn: &Turn<'_>) {
-        let Some(loaded_at) = self.loaded_at.take().filter(|_| turn.session != turn.config.consumer_session) else { return };
-        for (id, _) in self.members.iter().filter(|(_, member)| member.subscription.classic.is_none()) {
+        let Some(loaded_at) =
+            self.loaded_at.take().filter(|_| turn.session != turn.config.consumer_session)
+        else {
+            return;
+        };
+        for (id, _) in
+            self.members.iter().filter(|(_, member)| member.subscription.classic.is_none())
+        {
             self.sessions.set(id.clone(), loaded_at.after(turn.session).max(turn.now.at));
         }
     }
@@ -68,13 +83,17 @@ impl Group {
     /// A classic member has chosen its session itself.
     pub(super) fn extend_session(&mut self, id: &MemberId, now: Instant, session: Duration) {
         let Some(member) = self.members.get(id) else { return };
-        let own = member.subscription.classic.as_ref().map(|classic| Duration::from_millis(u64::try_from(classic.session_ms).unwrap_or(0)));
+        let own =
+            member.subscription.classic.as_ref().map(|classic| {
+                Duration::from_millis(u64::try_from(classic.session_ms).unwrap_or(0))
+            });
         self.sessions.set(id.clone(), now.after(own.unwrap_or(session)));
     }
 
     pub(super) fn begin_revocation(&mut self, id: &MemberId, now: Instant) {
         let Some(member) = self.members.get(id) else { return };
-        let time = Duration::from_millis(u64::try_from(member.subscription.rebalance_ms).unwrap_or(0));
+        let time =
+            Duration::from_millis(u64::try_from(member.subscription.rebalance_ms).unwrap_or(0));
         self.revocations.set(id.clone(), now.after(time));
     }
 }

@@ -1,4 +1,5 @@
-//! Which topics members want: those that they name, and those whose whole names match their expression.
+//! Which topics members want: those that they name, and those whose whole names match their
+//! expression.
 //!
 //! Matches are not cached: the caller passes the current topics.
 
@@ -16,7 +17,11 @@ const TEXT_BYTES_MAX: usize = 64 << 10;
 ///
 /// # Errors
 /// Why not.
-pub(super) fn validate<'a>(expression: &'a str, others: impl Iterator<Item = &'a Subscription>, topics: &dyn Topics) -> Result<(), String> {
+pub(super) fn validate<'a>(
+    expression: &'a str,
+    others: impl Iterator<Item = &'a Subscription>,
+    topics: &dyn Topics,
+) -> Result<(), String> {
     let mut all = SortedSet::from([expression]);
     for other in others.filter_map(|subscription| subscription.regex.as_deref()) {
         if other == expression {
@@ -24,24 +29,42 @@ pub(super) fn validate<'a>(expression: &'a str, others: impl Iterator<Item = &'a
         }
         all.insert(other);
     }
-    if all.len() > EXPRESSIONS_MAX || all.iter().map(|one| one.len()).sum::<usize>() > TEXT_BYTES_MAX {
-        return Err(format!("a group can have at most {EXPRESSIONS_MAX} different expressions, of {TEXT_BYTES_MAX} bytes together"));
+    if all.len() > EXPRESSIONS_MAX
+        || all.iter().map(|one| one.len()).sum::<usize>() > TEXT_BYTES_MAX
+    {
+        return Err(format!(
+            "a group can have at most {EXPRESSIONS_MAX} different expressions, of \
+             {TEXT_BYTES_MAX} bytes together"
+        ));
     }
     let fits = |mut matcher: Matcher| topics.names().all(|name| matcher.is_match(name).is_some());
     // The others get a smaller share, and must still fit into it.
-    let other_fits = |other: &&str| *other == expression || Matcher::new(other, all.len()).is_ok_and(fits);
-    if fits(Matcher::new(expression, all.len())?) && all.iter().all(other_fits) { Ok(()) } else { Err(TOO_COMPLEX.to_owned()) }
+    let other_fits =
+        |other: &&str| *other == expression || Matcher::new(other, all.len()).is_ok_and(fits);
+    if fits(Matcher::new(expression, all.len())?) && all.iter().all(other_fits) {
+        Ok(())
+    } else {
+        Err(TOO_COMPLEX.to_owned())
+    }
 }
 
 fn expressions<'a>(subscriptions: impl Iterator<Item = &'a Subscription>) -> SortedSet<&'a str> {
     subscriptions.filter_map(|subscription| subscription.regex.as_deref()).collect()
 }
 
-/// Those of `names` that match one of a group's `count` expressions. A stored expression that this version cannot compile matches none; one that has
-/// outgrown its share since it was validated matches none after the name at which it does.
-fn matching<'a>(expression: &str, count: usize, names: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
+/// Those of `names` that match one of a group's `count` expressions. A stored expression that this
+/// version cannot compile matches none; one that has outgrown its share since it was validated
+/// matches none after the name at which it does.
+fn matching<'a>(
+    expression: &str,
+    count: usize,
+    names: impl Iterator<Item = &'a str>,
+) -> Vec<&'a str> {
     let Ok(mut matcher) = Matcher::new(expression, count) else { return Vec::new() };
-    names.map_while(|name| matcher.is_match(name).map(|is_match| is_match.then_some(name))).flatten().collect()
+    names
+        .map_while(|name| matcher.is_match(name).map(|is_match| is_match.then_some(name)))
+        .flatten()
+        .collect()
 }
 
 /// Those of `topics` that any of the subscriptions covers.
@@ -53,28 +76,51 @@ pub(super) fn covered<'a, 't>(
         return SortedSet::new();
     }
     let all = expressions(subscriptions.clone());
-    let named = subscriptions.flat_map(|subscription| &subscription.topics).filter_map(|name| topics.get(name.as_str()).copied());
-    named.chain(all.iter().flat_map(|expression| matching(expression, all.len(), topics.iter().copied()))).collect()
+    let named = subscriptions
+        .flat_map(|subscription| &subscription.topics)
+        .filter_map(|name| topics.get(name.as_str()).copied());
+    named
+        .chain(
+            all.iter()
+                .flat_map(|expression| matching(expression, all.len(), topics.iter().copied())),
+        )
+        .collect()
 }
 
 /// The topics that match each expression of some subscriptions.
 pub(super) struct Matches<'a>(SortedMap<&'a str, Vec<&'a str>>);
 
 impl<'a> Matches<'a> {
-    pub(super) fn of(subscriptions: impl Iterator<Item = &'a Subscription>, topics: &'a dyn Topics) -> Self {
+    pub(super) fn of(
+        subscriptions: impl Iterator<Item = &'a Subscription>,
+        topics: &'a dyn Topics,
+    ) -> Self {
         let all = expressions(subscriptions);
-        Self(all.iter().map(|expression| (*expression, matching(expression, all.len(), topics.names()))).collect())
+        Self(
+            all.iter()
+                .map(|expression| (*expression, matching(expression, all.len(), topics.names())))
+                .collect(),
+        )
     }
 
     /// What one member wants, whether it is there or not.
     pub(super) fn wanted(&self, subscription: &'a Subscription) -> SortedSet<&'a str> {
-        let matching = subscription.regex.as_deref().and_then(|regex| self.0.get(regex)).into_iter().flatten().copied();
+        let matching = subscription
+            .regex
+            .as_deref()
+            .and_then(|regex| self.0.get(regex))
+            .into_iter()
+            .flatten()
+            .copied();
         subscription.topics.iter().map(String::as_str).chain(matching).collect()
     }
 }
 
 /// What any of them wants.
-pub(super) fn wanted<'a>(subscriptions: impl Iterator<Item = &'a Subscription> + Clone, topics: &'a dyn Topics) -> SortedSet<&'a str> {
+pub(super) fn wanted<'a>(
+    subscriptions: impl Iterator<Item = &'a Subscription> + Clone,
+    topics: &'a dyn Topics,
+) -> SortedSet<&'a str> {
     let matches = Matches::of(subscriptions.clone(), topics);
     let named = subscriptions.flat_map(|subscription| &subscription.topics).map(String::as_str);
     named.chain(matches.0.into_values().flatten()).collect()
@@ -86,7 +132,9 @@ mod tests {
 
     #[test]
     fn a_long_list_of_names_fits_and_an_exponential_expression_does_not() {
-        let names: Vec<String> = (0..300_u64).map(|n| format!("{:064b}", n.wrapping_mul(0x9e37_79b9_7f4a_7c15))).collect();
+        let names: Vec<String> = (0..300_u64)
+            .map(|n| format!("{:064b}", n.wrapping_mul(0x9e37_79b9_7f4a_7c15)))
+            .collect();
         let all = || names.iter().map(String::as_str);
         assert_eq!(matching(&names.join("|"), 1, all()).len(), names.len());
         let mut matcher = Matcher::new(".*1.{20}", EXPRESSIONS_MAX).expect("it is one");

@@ -37,7 +37,8 @@ pub struct Join {
 }
 
 impl Join {
-    /// KIP-394: a dynamic member first gets an id and comes back with it, so that a client that vanishes leaves no ghost.
+    /// KIP-394: a dynamic member first gets an id and comes back with it, so that a client that
+    /// vanishes leaves no ghost.
     fn needs_id_first(&self) -> bool {
         self.version >= 4
     }
@@ -77,13 +78,19 @@ impl Group {
         if join.member.is_empty() { self.join_new(join, turn) } else { self.join_known(join, turn) }
     }
 
-    /// Whether one more fits. While members join, those count that have; so the last ones to come back are sent away.
+    /// Whether one more fits. While members join, those count that have; so the last ones to come
+    /// back are sent away.
     fn has_room_for(&self, member: &str, turn: &Turn<'_>) -> bool {
         let found = self.members.get(member);
         match self.state {
             State::Empty => true,
-            State::Preparing(_) => found.is_some_and(|m| m.joining.is_some()) || self.members.joining() < turn.config.max_size,
-            State::Completing(_) | State::Stable(_) => found.is_some() || self.members.len() < turn.config.max_size,
+            State::Preparing(_) => {
+                found.is_some_and(|m| m.joining.is_some())
+                    || self.members.joining() < turn.config.max_size
+            }
+            State::Completing(_) | State::Stable(_) => {
+                found.is_some() || self.members.len() < turn.config.max_size
+            }
         }
     }
 
@@ -92,14 +99,17 @@ impl Group {
         if self.state == State::Empty {
             return !join.protocol_type.is_empty() && !join.protocols.is_empty();
         }
-        self.protocol_type.as_deref() == Some(&join.protocol_type) && join.protocols.iter().any(|p| self.members.all_support(&p.name))
+        self.protocol_type.as_deref() == Some(&join.protocol_type)
+            && join.protocols.iter().any(|p| self.members.all_support(&p.name))
     }
 
     fn join_new(&mut self, join: Join, turn: &mut Turn<'_>) {
         let id = new_id(join.instance.as_deref().unwrap_or(&join.client.id), turn.rng);
         if let Some(instance) = &join.instance {
             return match self.members.holder(instance).cloned() {
-                Some(old) if mutant!(StaticNotFenced) => self.replace_static(&old, old.clone(), join, turn),
+                Some(old) if mutant!(StaticNotFenced) => {
+                    self.replace_static(&old, old.clone(), join, turn)
+                }
                 Some(old) => self.replace_static(&old, id, join, turn),
                 None => self.add(id, join, turn),
             };
@@ -163,12 +173,14 @@ impl Group {
         });
         if let Some(token) = before.expect("the caller found it") {
             probe!("a member joined again while its join waited");
-            let refused = Refused { error: ErrorCode::REBALANCE_IN_PROGRESS, member: id.to_string() };
+            let refused =
+                Refused { error: ErrorCode::REBALANCE_IN_PROGRESS, member: id.to_string() };
             turn.out.answers.push((token, Answer::Join(Err(refused))));
         }
     }
 
-    /// A static member came back without its id (KIP-345): it takes its own place under a new id, and the old id is fenced from now on.
+    /// A static member came back without its id (KIP-345): it takes its own place under a new id,
+    /// and the old id is fenced from now on.
     fn replace_static(&mut self, old: &MemberId, id: MemberId, join: Join, turn: &mut Turn<'_>) {
         probe!("a static member took its place under a new id");
         let led = self.leader.clone().expect("a group with members has a leader");
@@ -187,17 +199,34 @@ impl Group {
         turn.out.store = true;
         let joined = self.joined(&id);
         let leads = joined.leader == id;
-        // An old client that hears it leads would assign, and be refused; so it hears of the leader that was.
-        let joined =
-            if skips { Joined { skip_assignment: leads, ..joined } } else { Joined { leader: led, members: Vec::new(), ..joined } };
+        // An old client that hears it leads would assign, and be refused; so it hears of the leader
+        // that was.
+        let joined = if skips {
+            Joined { skip_assignment: leads, ..joined }
+        } else {
+            Joined { leader: led, members: Vec::new(), ..joined }
+        };
         turn.out.answers.push((token, Answer::Join(Ok(joined))));
     }
 
-    fn rename_member(&mut self, old: &MemberId, new: &MemberId, client: &Client, turn: &mut Turn<'_>) {
+    fn rename_member(
+        &mut self,
+        old: &MemberId,
+        new: &MemberId,
+        client: &Client,
+        turn: &mut Turn<'_>,
+    ) {
         let mut member = self.members.remove(&old.0).expect("it holds its instance");
         let refused = Refused { error: ErrorCode::FENCED_INSTANCE_ID, member: old.to_string() };
-        turn.out.answers.extend(member.joining.take().map(|token| (token, Answer::Join(Err(refused)))));
-        turn.out.answers.extend(member.syncing.take().map(|token| (token, Answer::Sync(Err(ErrorCode::FENCED_INSTANCE_ID)))));
+        turn.out
+            .answers
+            .extend(member.joining.take().map(|token| (token, Answer::Join(Err(refused)))));
+        turn.out.answers.extend(
+            member
+                .syncing
+                .take()
+                .map(|token| (token, Answer::Sync(Err(ErrorCode::FENCED_INSTANCE_ID)))),
+        );
         member.client = client.clone();
         self.members.insert(new.clone(), member);
         if self.is_leader(&old.0) {
@@ -220,7 +249,9 @@ impl Group {
 }
 
 fn refuse(join: &Join, error: ErrorCode, member: &str, turn: &mut Turn<'_>) {
-    turn.out.answers.push((join.token, Answer::Join(Err(Refused { error, member: member.to_owned() }))));
+    turn.out
+        .answers
+        .push((join.token, Answer::Join(Err(Refused { error, member: member.to_owned() }))));
 }
 
 /// Kafka's form: the client's or instance's name, a dash, and a random UUID (version 4) in hex.

@@ -4,9 +4,17 @@ use super::{Group, State, Turn};
 use klamm_protocol::error::ErrorCode;
 
 impl Group {
-    /// Takes members out: each is a member id, an instance id, or both. In order, the outcome for each.
-    pub fn leave(&mut self, leavers: &[(String, Option<String>)], turn: &mut Turn<'_>) -> Vec<Result<(), ErrorCode>> {
-        let outcomes: Vec<_> = leavers.iter().map(|(member, instance)| self.leave_one(member, instance.as_deref(), turn)).collect();
+    /// Takes members out: each is a member id, an instance id, or both. In order, the outcome for
+    /// each.
+    pub fn leave(
+        &mut self,
+        leavers: &[(String, Option<String>)],
+        turn: &mut Turn<'_>,
+    ) -> Vec<Result<(), ErrorCode>> {
+        let outcomes: Vec<_> = leavers
+            .iter()
+            .map(|(member, instance)| self.leave_one(member, instance.as_deref(), turn))
+            .collect();
         if outcomes.iter().any(Result::is_ok) {
             match self.state {
                 State::Stable(_) | State::Completing(_) => self.prepare_rebalance(turn),
@@ -17,10 +25,18 @@ impl Group {
         outcomes
     }
 
-    fn leave_one(&mut self, member: &str, instance: Option<&str>, turn: &mut Turn<'_>) -> Result<(), ErrorCode> {
+    fn leave_one(
+        &mut self,
+        member: &str,
+        instance: Option<&str>,
+        turn: &mut Turn<'_>,
+    ) -> Result<(), ErrorCode> {
         if member.is_empty() {
             // An operator removes a static member without knowing its id.
-            let id = instance.and_then(|i| self.members.holder(i)).cloned().ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
+            let id = instance
+                .and_then(|i| self.members.holder(i))
+                .cloned()
+                .ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
             self.remove_member(&id.0, turn);
             return Ok(());
         }

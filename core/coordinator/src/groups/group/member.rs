@@ -1,4 +1,5 @@
-//! One member of a classic group, and all members with what is counted over them. Never decides when a rebalance begins or ends.
+//! One member of a classic group, and all members with what is counted over them. Never decides
+//! when a rebalance begins or ends.
 
 use super::size::Size;
 use crate::groups::Client;
@@ -72,13 +73,17 @@ impl Member {
     /// What it brought for `protocol`; empty if it does not know it.
     #[must_use]
     pub fn metadata(&self, protocol: &str) -> Bytes {
-        self.protocols.iter().find(|p| p.name == protocol).map_or_else(Bytes::new, |p| p.metadata.clone())
+        self.protocols
+            .iter()
+            .find(|p| p.name == protocol)
+            .map_or_else(Bytes::new, |p| p.metadata.clone())
     }
 
     /// Whether it needs no heartbeat now, because a request of it waits here.
     #[must_use]
     pub fn is_waiting(&self) -> bool {
-        // A new member's client may have gone without ever hearing its id; so it can expire even while its join waits.
+        // A new member's client may have gone without ever hearing its id; so it can expire even
+        // while its join waits.
         !self.new && (self.joining.is_some() || self.syncing.is_some())
     }
 
@@ -204,8 +209,8 @@ impl Members {
         self.support.get(protocol).copied().unwrap_or(0) == self.len()
     }
 
-    /// The protocol with the most votes: each member votes for the first in its list that all members support.
-    /// Ties go to the protocol whose name comes first.
+    /// The protocol with the most votes: each member votes for the first in its list that all
+    /// members support. Ties go to the protocol whose name comes first.
     ///
     /// # Panics
     /// If the members have nothing in common: they would not have been accepted.
@@ -214,10 +219,17 @@ impl Members {
         let mut votes: SortedMap<&str, usize> = SortedMap::new();
         for member in self.all.values() {
             let vote = member.protocols.iter().find(|p| self.all_support(&p.name));
-            *votes.entry(&vote.expect("each member was accepted for a protocol that all support").name).or_default() += 1;
+            *votes
+                .entry(
+                    &vote.expect("each member was accepted for a protocol that all support").name,
+                )
+                .or_default() += 1;
         }
         let most = votes.values().copied().max().expect("a group that elects has members");
-        let (winner, _) = votes.into_iter().find(|(_, count)| *count == most).expect("the largest is one of them");
+        let (winner, _) = votes
+            .into_iter()
+            .find(|(_, count)| *count == most)
+            .expect("the largest is one of them");
         winner.to_owned()
     }
 
@@ -248,8 +260,10 @@ impl Members {
 impl Member {
     pub(super) fn restore(member: &SnapshotMember, protocol: Option<&str>) -> Self {
         let ms = |ms: i32| Duration::from_millis(u64::try_from(ms).unwrap_or(0));
-        let rebalance_ms = if member.rebalance_ms < 0 { member.session_ms } else { member.rebalance_ms };
-        let protocol = protocol.map(|name| Protocol::detached(name.to_owned(), &member.subscription));
+        let rebalance_ms =
+            if member.rebalance_ms < 0 { member.session_ms } else { member.rebalance_ms };
+        let protocol =
+            protocol.map(|name| Protocol::detached(name.to_owned(), &member.subscription));
         Self {
             instance: member.instance.clone(),
             client: member.client.clone(),
@@ -277,7 +291,8 @@ impl Member {
     }
 }
 
-/// The topics in a consumer's subscription: version, then an array of strings (version 0, the prefix of all later ones). `None` if it is no such thing.
+/// The topics in a consumer's subscription: version, then an array of strings (version 0, the
+/// prefix of all later ones). `None` if it is no such thing.
 pub(super) fn subscribed_topics(metadata: &[u8]) -> Option<BTreeSet<String>> {
     let mut rest = metadata;
     rest.try_get_i16().ok()?;

@@ -1,6 +1,8 @@
-//! A classic group: who is in it, in which generation, and how far its rebalance is. Source: Kafka's `ClassicGroup` and KIP-62, 134, 345, 394, 814.
+//! A classic group: who is in it, in which generation, and how far its rebalance is. Source:
+//! Kafka's `ClassicGroup` and KIP-62, 134, 345, 394, 814.
 //!
-//! Pure: time and chance come with each call, answers and the wish to be written go out by `Outcome`. Never sees the wire, a log or an offset.
+//! Pure: time and chance come with each call, answers and the wish to be written go out by
+//! `Outcome`. Never sees the wire, a log or an offset.
 //!
 //! ```text
 //!            first join             all joined, or time is up       the leader's sync
@@ -10,8 +12,8 @@
 //!       nobody is left          a member comes, goes, or changes what it supports
 //! ```
 //!
-//! Only `Empty` and `Stable` are written, so only they survive a restart. What lies between promises nobody a partition:
-//! assignments are handed out when the record of `Stable` is safe.
+//! Only `Empty` and `Stable` are written, so only they survive a restart. What lies between
+//! promises nobody a partition: assignments are handed out when the record of `Stable` is safe.
 
 mod join;
 mod leave;
@@ -38,7 +40,8 @@ use klamm_protocol::{mutant, probe};
 use std::collections::{BTreeMap, BTreeSet};
 pub(super) use timers::Sessions;
 
-/// What the clients of Kafka call themselves; other types are free text, and their metadata is opaque.
+/// What the clients of Kafka call themselves; other types are free text, and their metadata is
+/// opaque.
 pub const CONSUMER: &str = "consumer";
 
 /// What every call on a group is given.
@@ -56,7 +59,8 @@ pub struct Turn<'a> {
 /// What a call decided.
 #[derive(Debug, Default)]
 pub struct Outcome {
-    /// Requests that can be answered now; what is good news waits until the group's last record is safe.
+    /// Requests that can be answered now; what is good news waits until the group's last record is
+    /// safe.
     pub answers: Vec<(Token, Answer)>,
     /// The group is to be written as it is now.
     pub store: bool,
@@ -156,7 +160,8 @@ pub struct Preparing {
     initial: Option<Initial>,
 }
 
-/// `group.initial.rebalance.delay.ms`, prolonged while members come, at most to the rebalance time-out.
+/// `group.initial.rebalance.delay.ms`, prolonged while members come, at most to the rebalance
+/// time-out.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Initial {
     delay: std::time::Duration,
@@ -218,7 +223,8 @@ pub struct Group {
     protocol_type: Option<String>,
     protocol: Option<String>,
     generation: i32,
-    /// The epochs of members that came from a consumer group: by those they are known until the next generation begins.
+    /// The epochs of members that came from a consumer group: by those they are known until the
+    /// next generation begins.
     former: BTreeMap<String, i32>,
     leader: Option<MemberId>,
     members: Members,
@@ -252,17 +258,24 @@ impl Group {
     #[must_use]
     pub fn restore(snapshot: &Snapshot) -> Self {
         let mut group = Self::new(snapshot.since);
-        group.protocol_type = (!snapshot.protocol_type.is_empty()).then(|| snapshot.protocol_type.clone());
+        group.protocol_type =
+            (!snapshot.protocol_type.is_empty()).then(|| snapshot.protocol_type.clone());
         group.protocol.clone_from(&snapshot.protocol);
         group.generation = snapshot.generation;
         for member in &snapshot.members {
             let id = MemberId::new(&member.id);
-            if group.members.get(&id.0).is_some() || member.instance.as_deref().is_some_and(|i| group.members.holder(i).is_some()) {
+            if group.members.get(&id.0).is_some()
+                || member.instance.as_deref().is_some_and(|i| group.members.holder(i).is_some())
+            {
                 continue;
             }
             group.members.insert(id, Member::restore(member, snapshot.protocol.as_deref()));
         }
-        group.leader = snapshot.leader.as_deref().filter(|id| group.members.get(id).is_some()).map(MemberId::new);
+        group.leader = snapshot
+            .leader
+            .as_deref()
+            .filter(|id| group.members.get(id).is_some())
+            .map(MemberId::new);
         if !group.members.is_empty() {
             group.state = State::Stable(Unsynced::default());
         }
@@ -280,7 +293,11 @@ impl Group {
             protocol: self.protocol.clone(),
             leader: self.leader.as_ref().map(ToString::to_string),
             since: self.since,
-            members: self.members.iter().map(|(id, member)| member.snapshot(id, protocol)).collect(),
+            members: self
+                .members
+                .iter()
+                .map(|(id, member)| member.snapshot(id, protocol))
+                .collect(),
         }
     }
 
@@ -320,10 +337,13 @@ impl Group {
         self.state == State::Empty && self.pending.is_empty()
     }
 
-    /// Whether it reads `topic` now. A group of consumers whose subscriptions cannot be read may read anything.
+    /// Whether it reads `topic` now. A group of consumers whose subscriptions cannot be read may
+    /// read anything.
     #[must_use]
     pub fn reads(&self, topic: &str) -> bool {
-        self.subscribed.as_ref().map_or_else(|| self.is_of_consumers(), |topics| topics.contains(topic))
+        self.subscribed
+            .as_ref()
+            .map_or_else(|| self.is_of_consumers(), |topics| topics.contains(topic))
     }
 
     /// Since when offsets may expire: `None` while they may not at all.
@@ -336,9 +356,13 @@ impl Group {
             return Some(Age::OfCommit);
         }
         match self.state {
-            State::Empty if self.since == Timestamp::NONE || mutant!(EmptiedExpires) => Some(Age::OfCommit),
+            State::Empty if self.since == Timestamp::NONE || mutant!(EmptiedExpires) => {
+                Some(Age::OfCommit)
+            }
             State::Empty => Some(Age::Since(self.since)),
-            State::Stable(_) if self.is_of_consumers() && self.subscribed.is_some() => Some(Age::OfCommit),
+            State::Stable(_) if self.is_of_consumers() && self.subscribed.is_some() => {
+                Some(Age::OfCommit)
+            }
             State::Preparing(_) | State::Completing(_) | State::Stable(_) => None,
         }
     }
@@ -352,23 +376,32 @@ impl Group {
     /// Every request that waits here, to be answered elsewhere because the group is given up.
     #[must_use]
     pub fn waiting(&self) -> Vec<(Token, Answer)> {
-        let refuse = |member: &MemberId| Refused { error: ErrorCode::NOT_COORDINATOR, member: member.to_string() };
+        let refuse = |member: &MemberId| Refused {
+            error: ErrorCode::NOT_COORDINATOR,
+            member: member.to_string(),
+        };
         let mut waiting = Vec::new();
         for (id, member) in self.members.iter() {
             waiting.extend(member.joining.map(|token| (token, Answer::Join(Err(refuse(id))))));
-            waiting.extend(member.syncing.map(|token| (token, Answer::Sync(Err(ErrorCode::NOT_COORDINATOR)))));
+            waiting.extend(
+                member.syncing.map(|token| (token, Answer::Sync(Err(ErrorCode::NOT_COORDINATOR)))),
+            );
         }
         waiting
     }
 
-    /// What must hold between calls. Who is where is counted in tests and simulations only: groups may be large, and heartbeats many.
+    /// What must hold between calls. Who is where is counted in tests and simulations only: groups
+    /// may be large, and heartbeats many.
     ///
     /// # Panics
     /// If it does not.
     pub fn check(&self) {
         let members = self.members.len();
         assert_eq!(self.leader.is_some(), members > 0, "a group with members has a leader");
-        assert!(self.leader.as_ref().is_none_or(|id| self.members.get(&id.0).is_some()), "the leader is a member");
+        assert!(
+            self.leader.as_ref().is_none_or(|id| self.members.get(&id.0).is_some()),
+            "the leader is a member"
+        );
         match &self.state {
             State::Empty => assert_eq!(members, 0, "an empty group has no members"),
             State::Preparing(_) => {}
@@ -383,12 +416,25 @@ impl Group {
     }
 
     fn check_members(&self) {
-        assert_eq!(self.members.iter().filter(|(_, m)| m.joining.is_some()).count(), self.members.joining(), "joins are counted");
-        assert!(self.pending.iter().all(|id| self.members.get(&id.0).is_none()), "a member is not pending");
+        assert_eq!(
+            self.members.iter().filter(|(_, m)| m.joining.is_some()).count(),
+            self.members.joining(),
+            "joins are counted"
+        );
+        assert!(
+            self.pending.iter().all(|id| self.members.get(&id.0).is_none()),
+            "a member is not pending"
+        );
         let syncing = self.members.iter().any(|(_, m)| m.syncing.is_some());
-        assert!(!syncing || matches!(self.state, State::Completing(_)), "syncs wait for the leader's only");
+        assert!(
+            !syncing || matches!(self.state, State::Completing(_)),
+            "syncs wait for the leader's only"
+        );
         if let State::Completing(unsynced) | State::Stable(unsynced) = &self.state {
-            assert!(unsynced.members.iter().all(|id| self.members.get(&id.0).is_some()), "who is to sync is a member");
+            assert!(
+                unsynced.members.iter().all(|id| self.members.get(&id.0).is_some()),
+                "who is to sync is a member"
+            );
         }
     }
 
@@ -405,7 +451,11 @@ impl Group {
     ///
     /// # Errors
     /// `UnknownMemberId`, or `FencedInstanceId` where another member holds the instance.
-    pub(crate) fn validate_member(&self, member: &str, instance: Option<&str>) -> Result<(), ErrorCode> {
+    pub(crate) fn validate_member(
+        &self,
+        member: &str,
+        instance: Option<&str>,
+    ) -> Result<(), ErrorCode> {
         if let Some(instance) = instance {
             let holder = self.members.holder(instance).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
             if &*holder.0 != member {
@@ -419,13 +469,20 @@ impl Group {
     /// Whether a commit by this member of this generation may be written.
     ///
     /// # Errors
-    /// `UnknownMemberId`, `FencedInstanceId`, `IllegalGeneration`, or `RebalanceInProgress` between join and sync.
-    pub(crate) fn validate_commit(&self, member: &str, instance: Option<&str>, generation: i32) -> Result<(), ErrorCode> {
+    /// `UnknownMemberId`, `FencedInstanceId`, `IllegalGeneration`, or `RebalanceInProgress` between
+    /// join and sync.
+    pub(crate) fn validate_commit(
+        &self,
+        member: &str,
+        instance: Option<&str>,
+        generation: i32,
+    ) -> Result<(), ErrorCode> {
         if generation < 0 && self.state == State::Empty {
             return Ok(());
         }
         if generation < 0 && member.is_empty() && instance.is_none() {
-            // Admin tools and consumers without a group may only write where no member's progress can be overwritten.
+            // Admin tools and consumers without a group may only write where no member's progress
+            // can be overwritten.
             return Err(ErrorCode::UNKNOWN_MEMBER_ID);
         }
         self.validate_member(member, instance)?;

@@ -1,6 +1,9 @@
 //! A rebalance from its beginning to the new generation. Never reads a request.
 
-use super::{Answer, Group, Initial, Joined, JoinedMember, Member, MemberId, Preparing, Refused, State, Synced, Turn, Unsynced};
+use super::{
+    Answer, Group, Initial, Joined, JoinedMember, Member, MemberId, Preparing, Refused, State,
+    Synced, Turn, Unsynced,
+};
 use bytes::Bytes;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::probe;
@@ -10,7 +13,8 @@ use std::time::Duration;
 pub(super) const NEW_MEMBER_JOIN: Duration = Duration::from_secs(5 * 60);
 
 impl Group {
-    /// Something changed that a rebalance must take up: begins one, or goes on with the one under way.
+    /// Something changed that a rebalance must take up: begins one, or goes on with the one under
+    /// way.
     pub(super) fn rebalance(&mut self, turn: &mut Turn<'_>) {
         match self.state {
             State::Preparing(_) => self.go_on_after_initial(turn),
@@ -87,7 +91,9 @@ impl Group {
 
     /// The time to sync is up: those who have not are removed.
     pub(super) fn syncing_over(&mut self, turn: &mut Turn<'_>) {
-        let (State::Completing(unsynced) | State::Stable(unsynced)) = &mut self.state else { return };
+        let (State::Completing(unsynced) | State::Stable(unsynced)) = &mut self.state else {
+            return;
+        };
         probe!("members that never synced were removed");
         for id in std::mem::take(&mut unsynced.members) {
             self.remove_member(&id.0, turn);
@@ -95,7 +101,8 @@ impl Group {
         self.prepare_rebalance(turn);
     }
 
-    /// Ends `Preparing`: who has not joined is out (static members stay), and a new generation begins.
+    /// Ends `Preparing`: who has not joined is out (static members stay), and a new generation
+    /// begins.
     fn complete_join(&mut self, turn: &mut Turn<'_>) {
         let late = self.members.iter().filter(|(_, m)| m.joining.is_none() && m.instance.is_none());
         for id in late.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
@@ -104,7 +111,8 @@ impl Group {
         if !self.members.is_empty() && !self.elect_joined_leader() {
             probe!("nobody joined but absent static members");
             // Their sessions will end, or they come: the rebalance stays open until then.
-            let until = turn.now.at.after(self.members.longest_rebalance().max(Duration::from_millis(1)));
+            let until =
+                turn.now.at.after(self.members.longest_rebalance().max(Duration::from_millis(1)));
             self.state = State::Preparing(Preparing { until, initial: None });
             return;
         }
@@ -120,13 +128,16 @@ impl Group {
         self.begin_generation(turn);
     }
 
-    /// A leader that did not join leads no more, if anybody did. Whether there is a leader that joined.
+    /// A leader that did not join leads no more, if anybody did. Whether there is a leader that
+    /// joined.
     fn elect_joined_leader(&mut self) -> bool {
         let joined = |member: Option<&Member>| member.is_some_and(|m| m.joining.is_some());
         if self.leader.as_ref().is_some_and(|id| joined(self.members.get(&id.0))) {
             return true;
         }
-        let Some((next, _)) = self.members.iter().find(|(_, m)| m.joining.is_some()) else { return false };
+        let Some((next, _)) = self.members.iter().find(|(_, m)| m.joining.is_some()) else {
+            return false;
+        };
         self.leader = Some(next.clone());
         true
     }
@@ -136,7 +147,10 @@ impl Group {
         self.subscribed = self.subscriptions();
         let ids = self.members.ids();
         let until = turn.now.at.after(self.members.longest_rebalance());
-        self.enter(State::Completing(Unsynced { members: ids.iter().cloned().collect(), until }), turn.now);
+        self.enter(
+            State::Completing(Unsynced { members: ids.iter().cloned().collect(), until }),
+            turn.now,
+        );
         for id in &ids {
             let token = self.members.change(&id.0, |member| {
                 member.new = false;
@@ -166,16 +180,24 @@ impl Group {
 
     fn joined_members(&self) -> Vec<JoinedMember> {
         let protocol = self.protocol();
-        let member =
-            |(id, m): (&MemberId, &Member)| JoinedMember { id: id.clone(), instance: m.instance.clone(), metadata: m.metadata(protocol) };
+        let member = |(id, m): (&MemberId, &Member)| JoinedMember {
+            id: id.clone(),
+            instance: m.instance.clone(),
+            metadata: m.metadata(protocol),
+        };
         self.members.iter().map(member).collect()
     }
 
     pub(super) fn synced(&self, member: &Member) -> Synced {
-        Synced { protocol_type: self.protocol_type.clone(), protocol: self.protocol.clone(), assignment: member.assignment.clone() }
+        Synced {
+            protocol_type: self.protocol_type.clone(),
+            protocol: self.protocol.clone(),
+            assignment: member.assignment.clone(),
+        }
     }
 
-    /// Takes a member or pending id away, answers what waits for it, and passes on the lead. Begins no rebalance.
+    /// Takes a member or pending id away, answers what waits for it, and passes on the lead. Begins
+    /// no rebalance.
     pub(super) fn remove_member(&mut self, id: &str, turn: &mut Turn<'_>) {
         self.sessions.cancel(id);
         self.pending.remove(id);
@@ -186,7 +208,9 @@ impl Group {
         // If its client is still there, it begins again.
         let refused = Refused { error: ErrorCode::UNKNOWN_MEMBER_ID, member: String::new() };
         turn.out.answers.extend(member.joining.map(|token| (token, Answer::Join(Err(refused)))));
-        turn.out.answers.extend(member.syncing.map(|token| (token, Answer::Sync(Err(ErrorCode::UNKNOWN_MEMBER_ID)))));
+        turn.out.answers.extend(
+            member.syncing.map(|token| (token, Answer::Sync(Err(ErrorCode::UNKNOWN_MEMBER_ID)))),
+        );
         if self.is_leader(id) {
             self.leader = self.members.iter().next().map(|(next, _)| next.clone());
         }

@@ -1,4 +1,5 @@
-//! Estimated memory of a classic group and of the requests that grow it; see `coordinator::capacity`.
+//! Estimated memory of a classic group and of the requests that grow it; see
+//! `coordinator::capacity`.
 
 use super::{CONSUMER, Group, Join, Member, MemberId, Protocol, State, Sync};
 use crate::groups::capacity::{ENTRY_BYTES, MEMBER_BYTES};
@@ -19,13 +20,16 @@ impl Protocol {
 
     /// Memory of the topics in the metadata once it is parsed as a consumer's subscription.
     fn topic_bytes(&self) -> usize {
-        let count = self.metadata.get(2..).and_then(|mut rest| rest.try_get_u32().ok()).unwrap_or(0);
-        // Each topic takes at least its two length bytes; with a larger count it is no subscription, but is parsed up to its end.
+        let count =
+            self.metadata.get(2..).and_then(|mut rest| rest.try_get_u32().ok()).unwrap_or(0);
+        // Each topic takes at least its two length bytes; with a larger count it is no
+        // subscription, but is parsed up to its end.
         usize::try_from(count).unwrap_or(usize::MAX).min(self.metadata.len() / 2) * ENTRY_BYTES
     }
 }
 
-/// The estimated bytes of members, in two parts: the metadata of other protocol types than `consumer` is never parsed.
+/// The estimated bytes of members, in two parts: the metadata of other protocol types than
+/// `consumer` is never parsed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Size {
     plain: usize,
@@ -34,11 +38,21 @@ pub(super) struct Size {
 
 impl Size {
     pub(super) fn of(id: &MemberId, member: &Member) -> Self {
-        let size = Self::joined(id.0.len(), &member.client.id, member.instance.as_deref(), &member.protocols);
+        let size = Self::joined(
+            id.0.len(),
+            &member.client.id,
+            member.instance.as_deref(),
+            &member.protocols,
+        );
         Self { plain: size.plain + member.assignment.len(), ..size }
     }
 
-    fn joined(id_bytes: usize, client: &str, instance: Option<&str>, protocols: &[Protocol]) -> Self {
+    fn joined(
+        id_bytes: usize,
+        client: &str,
+        instance: Option<&str>,
+        protocols: &[Protocol],
+    ) -> Self {
         let texts = id_bytes + client.len() + 2 * instance.map_or(0, str::len);
         Self {
             plain: MEMBER_BYTES + texts + protocols.iter().map(Protocol::bytes).sum::<usize>(),
@@ -65,7 +79,10 @@ impl Group {
     pub(in crate::groups) fn bytes(&self) -> usize {
         // Each member's response has a copy of the protocol type and of the leader's id.
         let copied = self.protocol_type().len() + self.members.longest_id();
-        self.members.size().bytes(self.protocol_type()) + self.members.len() * copied + self.sessions.bytes() + self.protocol_type().len()
+        self.members.size().bytes(self.protocol_type())
+            + self.members.len() * copied
+            + self.sessions.bytes()
+            + self.protocol_type().len()
     }
 
     /// By how many bytes a join grows it. A member that rejoins as it was adds nothing.
@@ -74,13 +91,22 @@ impl Group {
             0 => join.instance.as_ref().unwrap_or(&join.client.id).len() + ID_SUFFIX,
             given => given,
         };
-        let new = Size::joined(id_bytes, &join.client.id, join.instance.as_deref(), &join.protocols).bytes(&join.protocol_type);
-        let id = join.instance.as_deref().and_then(|instance| self.members.holder(instance)).map_or(join.member.as_str(), |id| &*id.0);
+        let new =
+            Size::joined(id_bytes, &join.client.id, join.instance.as_deref(), &join.protocols)
+                .bytes(&join.protocol_type);
+        let id = join
+            .instance
+            .as_deref()
+            .and_then(|instance| self.members.holder(instance))
+            .map_or(join.member.as_str(), |id| &*id.0);
         if let Some(old) = self.members.get(id) {
-            let old = Size::joined(id.len(), &old.client.id, old.instance.as_deref(), &old.protocols);
+            let old =
+                Size::joined(id.len(), &old.client.id, old.instance.as_deref(), &old.protocols);
             return new.saturating_sub(old.bytes(self.protocol_type()));
         }
-        new + join.protocol_type.len() + id_bytes + self.members.len() * id_bytes.saturating_sub(self.members.longest_id())
+        new + join.protocol_type.len()
+            + id_bytes
+            + self.members.len() * id_bytes.saturating_sub(self.members.longest_id())
     }
 
     /// By how many bytes the leader's assignments grow it. Those of any other sync are ignored.
@@ -88,7 +114,12 @@ impl Group {
         if !matches!(self.state, State::Completing(_)) || !self.is_leader(&sync.member) {
             return 0;
         }
-        let new: usize = self.members.iter().filter_map(|(id, _)| sync.assignments.get(&*id.0)).map(Bytes::len).sum();
+        let new: usize = self
+            .members
+            .iter()
+            .filter_map(|(id, _)| sync.assignments.get(&*id.0))
+            .map(Bytes::len)
+            .sum();
         new.saturating_sub(self.members.iter().map(|(_, member)| member.assignment.len()).sum())
     }
 }

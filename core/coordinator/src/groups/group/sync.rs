@@ -1,4 +1,5 @@
-//! `SyncGroup` and `Heartbeat`: members of a generation ask for their assignment, and show that they live. Never begins a rebalance.
+//! `SyncGroup` and `Heartbeat`: members of a generation ask for their assignment, and show that
+//! they live. Never begins a rebalance.
 
 use super::{Answer, Group, MemberId, State, Turn};
 use bytes::Bytes;
@@ -62,8 +63,12 @@ impl Group {
         if sync.generation != self.generation {
             return Err(ErrorCode::ILLEGAL_GENERATION);
         }
-        let differs = |said: &Option<String>, is: &Option<String>| said.is_some() && is.is_some() && said != is;
-        if differs(&sync.protocol_type, &self.protocol_type) || differs(&sync.protocol, &self.protocol) {
+        let differs = |said: &Option<String>, is: &Option<String>| {
+            said.is_some() && is.is_some() && said != is
+        };
+        if differs(&sync.protocol_type, &self.protocol_type)
+            || differs(&sync.protocol, &self.protocol)
+        {
             return Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
         }
         match self.state {
@@ -77,13 +82,18 @@ impl Group {
     fn assign(&mut self, assignments: &mut BTreeMap<String, Bytes>) {
         for id in self.members.ids() {
             // A slice would keep the whole request alive.
-            let assignment = Bytes::copy_from_slice(&assignments.remove(&*id.0).unwrap_or_default());
+            let assignment =
+                Bytes::copy_from_slice(&assignments.remove(&*id.0).unwrap_or_default());
             self.members.change(&id.0, |member| member.assignment = assignment);
         }
     }
 
     fn answer_sync(&mut self, id: &MemberId, turn: &mut Turn<'_>) {
-        let token = self.members.change(&id.0, |member| member.syncing.take()).flatten().expect("its sync waits");
+        let token = self
+            .members
+            .change(&id.0, |member| member.syncing.take())
+            .flatten()
+            .expect("its sync waits");
         let synced = self.synced(self.members.get(&id.0).expect("changed above"));
         turn.out.answers.push((token, Answer::Sync(Ok(synced))));
         // Its session may have ended unnoticed while it waited.
@@ -93,8 +103,15 @@ impl Group {
     /// Decides a heartbeat.
     ///
     /// # Errors
-    /// `RebalanceInProgress` asks the member to join again; all others say that it is no member of this generation.
-    pub fn heartbeat(&mut self, member: &str, instance: Option<&str>, generation: i32, turn: &Turn<'_>) -> Result<(), ErrorCode> {
+    /// `RebalanceInProgress` asks the member to join again; all others say that it is no member of
+    /// this generation.
+    pub fn heartbeat(
+        &mut self,
+        member: &str,
+        instance: Option<&str>,
+        generation: i32,
+        turn: &Turn<'_>,
+    ) -> Result<(), ErrorCode> {
         self.validate_member(member, instance)?;
         if !self.is_current(member, generation) {
             return Err(ErrorCode::ILLEGAL_GENERATION);
@@ -107,7 +124,8 @@ impl Group {
         }
     }
 
-    /// A commit keeps the session alive where it is not the sign that the member missed a rebalance.
+    /// A commit keeps the session alive where it is not the sign that the member missed a
+    /// rebalance.
     pub fn committed(&mut self, member: &str, turn: &Turn<'_>) {
         if matches!(self.state, State::Stable(_) | State::Preparing(_)) {
             self.extend_session(&MemberId::new(member), turn);

@@ -1,4 +1,5 @@
-//! When a group must be looked at again: sessions by member, and the one deadline of its state. Never reads a clock.
+//! When a group must be looked at again: sessions by member, and the one deadline of its state.
+//! Never reads a clock.
 
 use super::rebalance::NEW_MEMBER_JOIN;
 use super::{Group, MemberId, State, Turn};
@@ -52,7 +53,8 @@ impl Sessions {
         Some(member)
     }
 
-    /// Estimated memory: each id is in both collections here, and in the group's members or pending ids.
+    /// Estimated memory: each id is in both collections here, and in the group's members or pending
+    /// ids.
     pub(super) fn bytes(&self) -> usize {
         self.by_member.len() * 3 * ENTRY_BYTES + self.id_bytes
     }
@@ -65,7 +67,9 @@ impl Group {
         let state = match &self.state {
             State::Empty => None,
             State::Preparing(preparing) => Some(preparing.until),
-            State::Completing(unsynced) | State::Stable(unsynced) => (!unsynced.members.is_empty()).then_some(unsynced.until),
+            State::Completing(unsynced) | State::Stable(unsynced) => {
+                (!unsynced.members.is_empty()).then_some(unsynced.until)
+            }
         };
         [state, self.sessions.first()].into_iter().flatten().min()
     }
@@ -76,15 +80,20 @@ impl Group {
             self.session_over(&member, turn);
         }
         match &self.state {
-            State::Preparing(preparing) if preparing.until <= turn.now.at => self.joining_over(turn),
-            State::Completing(unsynced) | State::Stable(unsynced) if !unsynced.members.is_empty() && unsynced.until <= turn.now.at => {
+            State::Preparing(preparing) if preparing.until <= turn.now.at => {
+                self.joining_over(turn)
+            }
+            State::Completing(unsynced) | State::Stable(unsynced)
+                if !unsynced.members.is_empty() && unsynced.until <= turn.now.at =>
+            {
                 self.syncing_over(turn);
             }
             State::Empty | State::Preparing(_) | State::Completing(_) | State::Stable(_) => {}
         }
     }
 
-    /// Begins the sessions of a restored group. One that has outgrown its limit rebalances, so that members can commit before they are sent away.
+    /// Begins the sessions of a restored group. One that has outgrown its limit rebalances, so that
+    /// members can commit before they are sent away.
     pub fn resume(&mut self, turn: &mut Turn<'_>) {
         for id in self.members.ids() {
             self.extend_session(&id, turn);
@@ -95,7 +104,8 @@ impl Group {
         }
     }
 
-    /// Goes on with the members of a consumer group that is no more: they join anew. Until then they commit by the epochs that they had there.
+    /// Goes on with the members of a consumer group that is no more: they join anew. Until then
+    /// they commit by the epochs that they had there.
     pub fn take_over(&mut self, epochs: BTreeMap<String, i32>, turn: &mut Turn<'_>) {
         self.former = epochs;
         for id in self.members.ids() {
@@ -110,12 +120,18 @@ impl Group {
         self.sessions.set(member.clone(), turn.now.at.after(found.session));
     }
 
-    /// A new member cannot send heartbeats before it knows its id; so its join may wait long, but not for ever.
+    /// A new member cannot send heartbeats before it knows its id; so its join may wait long, but
+    /// not for ever.
     pub(super) fn begin_new_session(&mut self, member: MemberId, turn: &Turn<'_>) {
         self.sessions.set(member, turn.now.at.after(NEW_MEMBER_JOIN));
     }
 
-    pub(super) fn begin_pending_session(&mut self, member: MemberId, session: Duration, turn: &Turn<'_>) {
+    pub(super) fn begin_pending_session(
+        &mut self,
+        member: MemberId,
+        session: Duration,
+        turn: &Turn<'_>,
+    ) {
         self.sessions.set(member, turn.now.at.after(session));
     }
 

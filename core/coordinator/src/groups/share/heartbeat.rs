@@ -18,22 +18,45 @@ use klamm_protocol::time::Now;
 use klamm_protocol::wire::api::share_group_describe::{
     self as describe, DescribedGroup, ShareGroupDescribeRequest, ShareGroupDescribeResponse,
 };
-use klamm_protocol::wire::api::share_group_heartbeat::{Assignment, ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
+use klamm_protocol::wire::api::share_group_heartbeat::{
+    Assignment, ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse,
+};
 
 const JOIN: i32 = 0;
 const LEAVE: i32 = -1;
 
 impl Coordinator {
-    pub fn share_heartbeat(&mut self, now: Now, caller: Caller, body: ShareGroupHeartbeatRequest, topics: &dyn Topics) {
+    pub fn share_heartbeat(
+        &mut self,
+        now: Now,
+        caller: Caller,
+        body: ShareGroupHeartbeatRequest,
+        topics: &dyn Topics,
+    ) {
         let (token, group) = (caller.token, body.group_id.clone());
-        let outcome = validate(&body).and_then(|()| self.locate_share_group(&group)).and_then(|at| match body.member_epoch {
-            LEAVE => Ok((at, self.leave_share_group(now, at, body, topics)?)),
-            _ => Ok((at, self.on_share_heartbeat(now, at, caller, body, topics)?)),
-        });
+        let outcome = validate(&body).and_then(|()| self.locate_share_group(&group)).and_then(
+            |at| match body.member_epoch {
+                LEAVE => Ok((at, self.leave_share_group(now, at, body, topics)?)),
+                _ => Ok((at, self.on_share_heartbeat(now, at, caller, body, topics)?)),
+            },
+        );
         match outcome {
-            Ok((at, response)) => self.hold(now, token, Body::ShareHeartbeat(response), [(at, self.shard(at).touched(&group))]),
+            Ok((at, response)) => self.hold(
+                now,
+                token,
+                Body::ShareHeartbeat(response),
+                [(at, self.shard(at).touched(&group))],
+            ),
             Err(Refused { error: error_code, words }) => {
-                self.reply(token, ShareGroupHeartbeatResponse { error_code, error_message: Some(words), ..Default::default() }.into());
+                self.reply(
+                    token,
+                    ShareGroupHeartbeatResponse {
+                        error_code,
+                        error_message: Some(words),
+                        ..Default::default()
+                    }
+                    .into(),
+                );
             }
         }
     }
@@ -46,28 +69,54 @@ impl Coordinator {
         body: ShareGroupHeartbeatRequest,
         topics: &dyn Topics,
     ) -> Result<ShareGroupHeartbeatResponse, Refused> {
-        let ShareGroupHeartbeatRequest { group_id: group, member_id, member_epoch: epoch, rack_id: rack, subscribed_topic_names } = body;
-        let (id, new, is_full) = (MemberId::new(&member_id), ShareGroup::default(), subscribed_topic_names.is_some());
-        let share = if epoch == JOIN { self.share_group(at, &group).unwrap_or(&new) } else { self.existing_share_group(at, &group)? };
+        let ShareGroupHeartbeatRequest {
+            group_id: group,
+            member_id,
+            member_epoch: epoch,
+            rack_id: rack,
+            subscribed_topic_names,
+        } = body;
+        let (id, new, is_full) =
+            (MemberId::new(&member_id), ShareGroup::default(), subscribed_topic_names.is_some());
+        let share = if epoch == JOIN {
+            self.share_group(at, &group).unwrap_or(&new)
+        } else {
+            self.existing_share_group(at, &group)?
+        };
         self.share_operations.check_no_admin_request(&group)?;
         let subscribed = subscribed_topic_names.map(|names| names.into_iter().collect());
-        let heartbeat = ShareHeartbeat { member: id.clone(), epoch, rack, topics: subscribed, client: caller.client };
+        let heartbeat = ShareHeartbeat {
+            member: id.clone(),
+            epoch,
+            rack,
+            topics: subscribed,
+            client: caller.client,
+        };
         let assignable = |topic| share.initialized(topic).into_iter().flatten().copied().collect();
         let turn = self.turn_of(now, &group, topics);
-        let (changes, topics_version) =
-            (share.members.plan_share_heartbeat(heartbeat, self.share.members_max, &assignable, turn)?, turn.topics_version);
+        let (changes, topics_version) = (
+            share.members.plan_share_heartbeat(
+                heartbeat,
+                self.share.members_max,
+                &assignable,
+                turn,
+            )?,
+            turn.topics_version,
+        );
         let growth = share.members.growth(&group, &changes);
         self.admit(now, at, &group, growth)?;
         self.write_share(now, at, &group, changes.into_iter().map(ShareChange::Membership));
 
-        let (settings, members) = (self.share.of(topics.set_for(&group)), self.share_members_mut(at, &group));
+        let (settings, members) =
+            (self.share.of(topics.set_for(&group)), self.share_members_mut(at, &group));
         members.on_share_heartbeat(&id, now.at, settings.session, topics_version);
         let current = &members.members()[&id].current;
         let response = ShareGroupHeartbeatResponse {
             member_id: Some(member_id),
             member_epoch: current.epoch,
             heartbeat_interval_ms: settings.heartbeat_ms,
-            assignment: (is_full || epoch != current.epoch).then(|| Assignment { topic_partitions: records::assigned(current) }),
+            assignment: (is_full || epoch != current.epoch)
+                .then(|| Assignment { topic_partitions: records::assigned(current) }),
             ..Default::default()
         };
         self.schedule(at, &group);
@@ -75,7 +124,8 @@ impl Coordinator {
         Ok(response)
     }
 
-    /// Starts to initialize the partitions of a member's topics that have no state yet. If that fails, a later heartbeat tries again.
+    /// Starts to initialize the partitions of a member's topics that have no state yet. If that
+    /// fails, a later heartbeat tries again.
     fn initialize_subscribed(
         &mut self,
         now: Now,
@@ -84,12 +134,24 @@ impl Coordinator {
         topics: &dyn Topics,
     ) -> Result<(), Refused> {
         let (share, mut missing) = (self.existing_share_group(at, group)?, Vec::new());
-        for (topic, count) in share.members.members()[id].subscription.topics.iter().filter_map(|name| topics.by_name(name)) {
+        for (topic, count) in share.members.members()[id]
+            .subscription
+            .topics
+            .iter()
+            .filter_map(|name| topics.by_name(name))
+        {
             let known = share.initialized(topic);
             if known.map_or(0, |known| known.len()) < count as usize {
-                let indexes = (0..count).map(PartitionIndex).filter(|index| known.is_none_or(|known| !known.contains(index)));
-                // `share.auto.offset.reset` decides only where a group begins with a topic. From then on, it skips no record.
-                let start = if known.is_some() && !mutant!(ShareSkipsNewPartition) { Offset::ZERO } else { Offset::UNKNOWN };
+                let indexes = (0..count)
+                    .map(PartitionIndex)
+                    .filter(|index| known.is_none_or(|known| !known.contains(index)));
+                // `share.auto.offset.reset` decides only where a group begins with a topic. From
+                // then on, it skips no record.
+                let start = if known.is_some() && !mutant!(ShareSkipsNewPartition) {
+                    Offset::ZERO
+                } else {
+                    Offset::UNKNOWN
+                };
                 missing.extend(indexes.map(|index| (PartitionId { topic, index }, start)));
             }
         }
@@ -109,38 +171,84 @@ impl Coordinator {
         body: ShareGroupHeartbeatRequest,
         topics: &dyn Topics,
     ) -> Result<ShareGroupHeartbeatResponse, Refused> {
-        let (group, leave) = (&body.group_id, Leave { member: MemberId::new(&body.member_id), instance: None, for_a_while: false });
-        let changes = self.existing_share_group(at, group)?.members.plan_leave(&leave, self.turn_of(now, group, topics))?;
+        let (group, leave) = (
+            &body.group_id,
+            Leave { member: MemberId::new(&body.member_id), instance: None, for_a_while: false },
+        );
+        let changes = self
+            .existing_share_group(at, group)?
+            .members
+            .plan_leave(&leave, self.turn_of(now, group, topics))?;
         self.write_share(now, at, group, changes.into_iter().map(ShareChange::Membership));
         self.schedule(at, group);
-        Ok(ShareGroupHeartbeatResponse { member_id: Some(body.member_id), member_epoch: LEAVE, ..Default::default() })
+        Ok(ShareGroupHeartbeatResponse {
+            member_id: Some(body.member_id),
+            member_epoch: LEAVE,
+            ..Default::default()
+        })
     }
 
     /// Removes the members whose sessions have expired.
-    pub(in crate::groups) fn expire_share_members(&mut self, now: Now, at: PartitionIndex, group: &str, topics: &dyn Topics) {
+    pub(in crate::groups) fn expire_share_members(
+        &mut self,
+        now: Now,
+        at: PartitionIndex,
+        group: &str,
+        topics: &dyn Topics,
+    ) {
         let expired = self.share_members_mut(at, group).overdue(now.at);
-        let changes = self.share_group(at, group).map(|share| share.members.plan_removal(&expired, self.turn_of(now, group, topics)));
-        self.write_share(now, at, group, changes.into_iter().flatten().map(ShareChange::Membership));
+        let changes = self
+            .share_group(at, group)
+            .map(|share| share.members.plan_removal(&expired, self.turn_of(now, group, topics)));
+        self.write_share(
+            now,
+            at,
+            group,
+            changes.into_iter().flatten().map(ShareChange::Membership),
+        );
         self.schedule(at, group);
     }
 
-    pub fn describe_share_groups(&mut self, now: Now, caller: &Caller, body: ShareGroupDescribeRequest, topics: &dyn Topics) {
-        let (mut needs, mut groups, mut allowance) = (Vec::new(), Vec::new(), self.allowance(body.group_ids.iter()));
-        let authorized_operations = if body.include_authorized_operations { ALL_OPERATIONS } else { i32::MIN };
+    pub fn describe_share_groups(
+        &mut self,
+        now: Now,
+        caller: &Caller,
+        body: ShareGroupDescribeRequest,
+        topics: &dyn Topics,
+    ) {
+        let (mut needs, mut groups, mut allowance) =
+            (Vec::new(), Vec::new(), self.allowance(body.group_ids.iter()));
+        let authorized_operations =
+            if body.include_authorized_operations { ALL_OPERATIONS } else { i32::MIN };
         for group_id in not_too_often(body.group_ids) {
-            needs.extend(self.ready(&group_id).ok().map(|at| (at, self.shard(at).touched(&group_id))));
+            needs.extend(
+                self.ready(&group_id).ok().map(|at| (at, self.shard(at).touched(&group_id))),
+            );
             let found = self.locate_share_group(&group_id).and_then(|at| {
-                self.allow_description(at, &group_id, &mut allowance).map_err(|error| Refused::new(error, error.message()))?;
+                self.allow_description(at, &group_id, &mut allowance)
+                    .map_err(|error| Refused::new(error, error.message()))?;
                 self.existing_share_group(at, &group_id)
             });
             groups.push(match found {
-                Ok(share) => DescribedGroup { group_id, authorized_operations, ..describe_group(share, topics) },
-                Err(Refused { error, words }) => {
-                    DescribedGroup { group_id, error_code: error, error_message: Some(words), ..Default::default() }
-                }
+                Ok(share) => DescribedGroup {
+                    group_id,
+                    authorized_operations,
+                    ..describe_group(share, topics)
+                },
+                Err(Refused { error, words }) => DescribedGroup {
+                    group_id,
+                    error_code: error,
+                    error_message: Some(words),
+                    ..Default::default()
+                },
             });
         }
-        self.hold(now, caller.token, Body::DescribeShareGroups(ShareGroupDescribeResponse { groups, ..Default::default() }), needs);
+        self.hold(
+            now,
+            caller.token,
+            Body::DescribeShareGroups(ShareGroupDescribeResponse { groups, ..Default::default() }),
+            needs,
+        );
     }
 }
 
@@ -151,7 +259,9 @@ fn validate(body: &ShareGroupHeartbeatRequest) -> Result<(), Refused> {
         "GroupId can't be empty."
     } else if body.rack_id.as_ref().is_some_and(|rack| rack.trim().is_empty()) {
         "RackId can't be empty."
-    } else if body.member_epoch == JOIN && body.subscribed_topic_names.as_ref().is_none_or(Vec::is_empty) {
+    } else if body.member_epoch == JOIN
+        && body.subscribed_topic_names.as_ref().is_none_or(Vec::is_empty)
+    {
         "SubscribedTopicNames must be set in first request."
     } else if body.member_epoch < LEAVE {
         "MemberEpoch is invalid."

@@ -1,7 +1,8 @@
-//! Share groups (KIP-932) in the group coordinator: their members, and which of their partitions have state in a share coordinator.
+//! Share groups (KIP-932) in the group coordinator: their members, and which of their partitions
+//! have state in a share coordinator.
 //!
-//! A partition is assigned only when its state is initialized. `heartbeat` handles members, `offsets` the requests of operators, and `operations`
-//! the steps that involve share coordinators.
+//! A partition is assigned only when its state is initialized. `heartbeat` handles members,
+//! `offsets` the requests of operators, and `operations` the steps that involve share coordinators.
 
 mod heartbeat;
 mod offsets;
@@ -41,7 +42,8 @@ pub(super) struct Partitions {
 impl Partitions {
     fn bytes(&self) -> usize {
         let topics = self.initializing.values().chain(self.initialized.values());
-        topics.map(|(_, indexes)| TOPIC_BYTES + indexes.len() * ENTRY_BYTES).sum::<usize>() + self.deleting.len() * TOPIC_BYTES
+        topics.map(|(_, indexes)| TOPIC_BYTES + indexes.len() * ENTRY_BYTES).sum::<usize>()
+            + self.deleting.len() * TOPIC_BYTES
     }
 
     fn is_empty(&self) -> bool {
@@ -59,13 +61,21 @@ impl Partitions {
 
     fn start_initializing(&mut self, (topic, name): (Uuid, &str), index: PartitionIndex) {
         self.deleting.remove(&topic);
-        self.initializing.entry(topic).or_insert_with(|| (name.to_owned(), SortedSet::new())).1.insert(index);
+        self.initializing
+            .entry(topic)
+            .or_insert_with(|| (name.to_owned(), SortedSet::new()))
+            .1
+            .insert(index);
     }
 
     fn finish_initializing(&mut self, topic: Uuid, index: PartitionIndex) {
         let Some((name, indexes)) = self.initializing.get_mut(&topic) else { return };
         if indexes.remove(&index) {
-            self.initialized.entry(topic).or_insert_with(|| (name.clone(), SortedSet::new())).1.insert(index);
+            self.initialized
+                .entry(topic)
+                .or_insert_with(|| (name.clone(), SortedSet::new()))
+                .1
+                .insert(index);
         }
         if indexes.is_empty() {
             self.initializing.remove(&topic);
@@ -109,7 +119,11 @@ impl ShareGroup {
 
     /// The topics in which it has a position, or is about to.
     pub(super) fn topics(&self) -> SortedSet<Uuid> {
-        self.partitions.iter().flat_map(|it| it.initializing.keys().chain(it.initialized.keys())).copied().collect()
+        self.partitions
+            .iter()
+            .flat_map(|it| it.initializing.keys().chain(it.initialized.keys()))
+            .copied()
+            .collect()
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -130,8 +144,11 @@ impl ShareGroup {
     /// The changes that rebuild it.
     pub(super) fn dump(&self) -> impl Iterator<Item = ShareChange> {
         let is_written = |change: &Change| *change != Change::AssignmentEpoch(Some(0));
-        let membership = self.members.dump().into_iter().filter(is_written).map(ShareChange::Membership);
-        membership.chain(self.partitions.clone().map(|partitions| ShareChange::Partitions(Some(partitions))))
+        let membership =
+            self.members.dump().into_iter().filter(is_written).map(ShareChange::Membership);
+        membership.chain(
+            self.partitions.clone().map(|partitions| ShareChange::Partitions(Some(partitions))),
+        )
     }
 
     fn initialized(&self, topic: Uuid) -> Option<&SortedSet<PartitionIndex>> {
@@ -143,11 +160,17 @@ impl Coordinator {
     /// The partition of `__consumer_offsets` for a share group, which need not exist.
     fn locate_share_group(&self, group: &str) -> Result<PartitionIndex, Refused> {
         if group.is_empty() || group.len() > GROUP_ID_MAX {
-            return Err(Refused::new(ErrorCode::INVALID_GROUP_ID, format!("The id of a share group must have 1 to {GROUP_ID_MAX} bytes.")));
+            return Err(Refused::new(
+                ErrorCode::INVALID_GROUP_ID,
+                format!("The id of a share group must have 1 to {GROUP_ID_MAX} bytes."),
+            ));
         }
         let at = self.ready(group).map_err(|error| Refused::new(error, error.message()))?;
         if self.kept(at, group).is_some_and(|kept| kept.share().is_none()) {
-            return Err(Refused::new(ErrorCode::GROUP_ID_NOT_FOUND, format!("Group {group} is not a share group.")));
+            return Err(Refused::new(
+                ErrorCode::GROUP_ID_NOT_FOUND,
+                format!("Group {group} is not a share group."),
+            ));
         }
         Ok(at)
     }
@@ -156,12 +179,20 @@ impl Coordinator {
         self.kept(at, group).and_then(Kept::share)
     }
 
-    fn existing_share_group(&self, at: PartitionIndex, group: &str) -> Result<&ShareGroup, Refused> {
-        self.share_group(at, group).ok_or_else(|| Refused::new(ErrorCode::GROUP_ID_NOT_FOUND, format!("Group {group} not found.")))
+    fn existing_share_group(
+        &self,
+        at: PartitionIndex,
+        group: &str,
+    ) -> Result<&ShareGroup, Refused> {
+        self.share_group(at, group).ok_or_else(|| {
+            Refused::new(ErrorCode::GROUP_ID_NOT_FOUND, format!("Group {group} not found."))
+        })
     }
 
     fn share_members_mut(&mut self, at: PartitionIndex, group: &str) -> &mut consumer::Group {
-        let Some(Kept { group: AnyGroup::Share(share), .. }) = self.shard_mut(at).groups.get_mut(group) else {
+        let Some(Kept { group: AnyGroup::Share(share), .. }) =
+            self.shard_mut(at).groups.get_mut(group)
+        else {
             unreachable!("the caller found a share group")
         };
         &mut share.members
@@ -169,19 +200,35 @@ impl Coordinator {
 
     /// A copy of a group's partitions, to plan their next record.
     fn share_partitions(&self, at: PartitionIndex, group: &str, topics: &dyn Topics) -> Partitions {
-        self.share_group(at, group).and_then(|share| share.partitions.as_ref()).map(|it| it.current(topics)).unwrap_or_default()
+        self.share_group(at, group)
+            .and_then(|share| share.partitions.as_ref())
+            .map(|it| it.current(topics))
+            .unwrap_or_default()
     }
 
     /// Replays changes, and appends their records.
-    fn write_share(&mut self, now: Now, partition: PartitionIndex, group: &str, changes: impl IntoIterator<Item = ShareChange>) {
+    fn write_share(
+        &mut self,
+        now: Now,
+        partition: PartitionIndex,
+        group: &str,
+        changes: impl IntoIterator<Item = ShareChange>,
+    ) {
         let changes: Vec<_> = changes.into_iter().collect();
         if changes.is_empty() {
             return;
         }
-        let (shard, mut builder) = (self.shard_mut(partition), BatchBuilder::new(Compression::None, None));
+        let (shard, mut builder) =
+            (self.shard_mut(partition), BatchBuilder::new(Compression::None, None));
         let mark = shard.flights.plan();
         shard.replay_share(group, &changes, mark);
-        changes.into_iter().for_each(|change| builder.push(now.wall, &records::encode(group, change)));
-        self.decisions.push_back(Decision::Append { partition, mark, batch: builder.finish(Identity::NONE) });
+        changes
+            .into_iter()
+            .for_each(|change| builder.push(now.wall, &records::encode(group, change)));
+        self.decisions.push_back(Decision::Append {
+            partition,
+            mark,
+            batch: builder.finish(Identity::NONE),
+        });
     }
 }

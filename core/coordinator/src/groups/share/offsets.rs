@@ -11,20 +11,30 @@ use klamm_protocol::id::{PartitionIndex, Uuid};
 use klamm_protocol::request::Token;
 use klamm_protocol::time::Now;
 use klamm_protocol::wire::api::alter_share_group_offsets::{
-    AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse, AlterShareGroupOffsetsResponsePartition as AlteredPartition,
+    AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse,
+    AlterShareGroupOffsetsResponsePartition as AlteredPartition,
     AlterShareGroupOffsetsResponseTopic as AlteredTopic,
 };
-use klamm_protocol::wire::api::delete_groups::{DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse};
+use klamm_protocol::wire::api::delete_groups::{
+    DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse,
+};
 use klamm_protocol::wire::api::delete_share_group_offsets::{
-    DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsResponse, DeleteShareGroupOffsetsResponseTopic as DeletedTopic,
+    DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsResponse,
+    DeleteShareGroupOffsetsResponseTopic as DeletedTopic,
 };
 
 impl Coordinator {
     /// The partitions for which a share group has offsets.
-    pub fn initialized_partitions(&self, group: &str) -> Result<impl Iterator<Item = PartitionId>, ErrorCode> {
-        let partitions = self.share_group(self.ready(group)?, group).and_then(|share| share.partitions.as_ref());
+    pub fn initialized_partitions(
+        &self,
+        group: &str,
+    ) -> Result<impl Iterator<Item = PartitionId>, ErrorCode> {
+        let partitions =
+            self.share_group(self.ready(group)?, group).and_then(|share| share.partitions.as_ref());
         let topics = partitions.into_iter().flat_map(|partitions| &partitions.initialized);
-        Ok(topics.flat_map(|(&topic, (_, indexes))| indexes.iter().map(move |&index| PartitionId { topic, index })))
+        Ok(topics.flat_map(|(&topic, (_, indexes))| {
+            indexes.iter().map(move |&index| PartitionId { topic, index })
+        }))
     }
 
     /// Like `locate_share_group`, for a group that must have no members and no operation.
@@ -37,17 +47,41 @@ impl Coordinator {
     }
 
     /// `AlterShareGroupOffsets`. It creates the group if necessary.
-    pub fn alter_share_offsets(&mut self, now: Now, token: Token, body: &AlterShareGroupOffsetsRequest, topics: &dyn Topics) {
-        if let Err(Refused { error: error_code, words }) = self.start_altering(now, token, body, topics) {
-            self.reply(token, AlterShareGroupOffsetsResponse { error_code, error_message: Some(words), ..Default::default() }.into());
+    pub fn alter_share_offsets(
+        &mut self,
+        now: Now,
+        token: Token,
+        body: &AlterShareGroupOffsetsRequest,
+        topics: &dyn Topics,
+    ) {
+        if let Err(Refused { error: error_code, words }) =
+            self.start_altering(now, token, body, topics)
+        {
+            self.reply(
+                token,
+                AlterShareGroupOffsetsResponse {
+                    error_code,
+                    error_message: Some(words),
+                    ..Default::default()
+                }
+                .into(),
+            );
         }
     }
 
-    fn start_altering(&mut self, now: Now, token: Token, body: &AlterShareGroupOffsetsRequest, topics: &dyn Topics) -> Result<(), Refused> {
+    fn start_altering(
+        &mut self,
+        now: Now,
+        token: Token,
+        body: &AlterShareGroupOffsetsRequest,
+        topics: &dyn Topics,
+    ) -> Result<(), Refused> {
         let (group, at) = (&body.group_id, self.locate_idle_share_group(&body.group_id)?);
-        let (mut response, mut starts, mut seen) = (AlterShareGroupOffsetsResponse::default(), Vec::new(), SortedSet::new());
+        let (mut response, mut starts, mut seen) =
+            (AlterShareGroupOffsetsResponse::default(), Vec::new(), SortedSet::new());
         for topic in &body.topics {
-            let ((topic_id, count), mut partitions) = (topics.by_name(&topic.topic_name).unwrap_or((Uuid::ZERO, 0)), Vec::new());
+            let ((topic_id, count), mut partitions) =
+                (topics.by_name(&topic.topic_name).unwrap_or((Uuid::ZERO, 0)), Vec::new());
             for it in &topic.partitions {
                 let id = PartitionId { topic: topic_id, index: it.partition_index };
                 let error_code = if !(0..count).contains(&id.index.0) {
@@ -58,10 +92,19 @@ impl Coordinator {
                 } else {
                     ErrorCode::INVALID_REQUEST
                 };
-                let error_message = (!error_code.is_none()).then(|| error_code.message().to_owned());
-                partitions.push(AlteredPartition { partition_index: id.index, error_code, error_message });
+                let error_message =
+                    (!error_code.is_none()).then(|| error_code.message().to_owned());
+                partitions.push(AlteredPartition {
+                    partition_index: id.index,
+                    error_code,
+                    error_message,
+                });
             }
-            response.responses.push(AlteredTopic { topic_name: topic.topic_name.clone(), topic_id, partitions });
+            response.responses.push(AlteredTopic {
+                topic_name: topic.topic_name.clone(),
+                topic_id,
+                partitions,
+            });
         }
         if starts.is_empty() {
             self.reply(token, response.into());
@@ -69,39 +112,67 @@ impl Coordinator {
         }
         // The new state epoch fences leaders that still have the old state (KAFKA-20910).
         let partitions = self.plan_initializing(now, at, group, &starts, topics)?;
-        let epoch = self.share_group(at, group).unwrap_or(&ShareGroup::default()).members.next_epoch();
+        let epoch =
+            self.share_group(at, group).unwrap_or(&ShareGroup::default()).members.next_epoch();
         self.write_share(now, at, group, [ShareChange::Membership(epoch), partitions]);
         self.start_initializing(now, at, group, starts, Request::Alter(token, response));
         Ok(())
     }
 
     /// `DeleteShareGroupOffsets`
-    pub fn delete_share_offsets(&mut self, now: Now, token: Token, body: DeleteShareGroupOffsetsRequest, topics: &dyn Topics) {
+    pub fn delete_share_offsets(
+        &mut self,
+        now: Now,
+        token: Token,
+        body: DeleteShareGroupOffsetsRequest,
+        topics: &dyn Topics,
+    ) {
         let group = &body.group_id;
-        let at = match self.locate_idle_share_group(group).and_then(|at| self.existing_share_group(at, group).map(|_| at)) {
+        let at = match self
+            .locate_idle_share_group(group)
+            .and_then(|at| self.existing_share_group(at, group).map(|_| at))
+        {
             Ok(at) => at,
             Err(Refused { error: error_code, words }) => {
-                let response = DeleteShareGroupOffsetsResponse { error_code, error_message: Some(words), ..Default::default() };
+                let response = DeleteShareGroupOffsetsResponse {
+                    error_code,
+                    error_message: Some(words),
+                    ..Default::default()
+                };
                 return self.reply(token, response.into());
             }
         };
-        let (mut partitions, mut deleted, mut responses) = (self.share_partitions(at, group, topics), SortedSet::new(), Vec::new());
+        let (mut partitions, mut deleted, mut responses) =
+            (self.share_partitions(at, group, topics), SortedSet::new(), Vec::new());
         for topic_name in body.topics.into_iter().map(|topic| topic.topic_name) {
-            let found = topics.by_name(&topic_name).map(|(id, _)| id).filter(|id| partitions.start_deleting(*id));
+            let found = topics
+                .by_name(&topic_name)
+                .map(|(id, _)| id)
+                .filter(|id| partitions.start_deleting(*id));
             deleted.extend(found);
             responses.push(match found {
                 Some(topic_id) => DeletedTopic { topic_name, topic_id, ..Default::default() },
                 None => {
-                    let error_message = Some("There is no offset information to delete.".to_owned());
-                    DeletedTopic { topic_name, error_code: ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, error_message, ..Default::default() }
+                    let error_message =
+                        Some("There is no offset information to delete.".to_owned());
+                    DeletedTopic {
+                        topic_name,
+                        error_code: ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
+                        error_message,
+                        ..Default::default()
+                    }
                 }
             });
         }
-        let request = Request::DeleteOffsets(token, DeleteShareGroupOffsetsResponse { responses, ..Default::default() });
+        let request = Request::DeleteOffsets(
+            token,
+            DeleteShareGroupOffsetsResponse { responses, ..Default::default() },
+        );
         self.start_deleting(now, at, group, (partitions, deleted.into_iter().collect()), request);
     }
 
-    /// The first step of `DeleteGroups`: deletes the state of its share groups. Returns the request if none has any.
+    /// The first step of `DeleteGroups`: deletes the state of its share groups. Returns the request
+    /// if none has any.
     pub(in crate::groups) fn delete_share_state(
         &mut self,
         now: Now,
@@ -111,15 +182,30 @@ impl Coordinator {
         let mut started = 0;
         for group in &body.groups_names {
             let Ok(at) = self.locate_idle_share_group(group) else { continue };
-            let Some(mut partitions) = self.share_group(at, group).and_then(|it| it.partitions.clone()).filter(|it| !it.is_empty()) else {
+            let Some(mut partitions) = self
+                .share_group(at, group)
+                .and_then(|it| it.partitions.clone())
+                .filter(|it| !it.is_empty())
+            else {
                 continue;
             };
-            let known: Vec<Uuid> = partitions.initializing.keys().chain(partitions.initialized.keys()).copied().collect();
+            let known: Vec<Uuid> = partitions
+                .initializing
+                .keys()
+                .chain(partitions.initialized.keys())
+                .copied()
+                .collect();
             for topic in known {
                 partitions.start_deleting(topic);
             }
             let topics = partitions.deleting.keys().copied().collect();
-            self.start_deleting(now, at, group, (partitions, topics), Request::DeleteGroups(caller.token));
+            self.start_deleting(
+                now,
+                at,
+                group,
+                (partitions, topics),
+                Request::DeleteGroups(caller.token),
+            );
             started += 1;
         }
         if started == 0 {
@@ -133,7 +219,8 @@ impl Coordinator {
         let Some((.., remaining)) = self.share_operations.deletions.get_mut(&token) else { return };
         *remaining -= 1;
         if *remaining == 0 {
-            let (caller, body, _) = self.share_operations.deletions.remove(&token).expect("it was found");
+            let (caller, body, _) =
+                self.share_operations.deletions.remove(&token).expect("it was found");
             self.delete_stateless_groups(now, &caller, body);
         }
     }
@@ -141,18 +228,33 @@ impl Coordinator {
     pub(super) fn fail_group_deletion(&mut self, token: Token, error_code: ErrorCode) {
         let Some((_, body, _)) = self.share_operations.deletions.remove(&token) else { return };
         let groups: SortedSet<String> = body.groups_names.into_iter().collect();
-        let results = groups.into_iter().map(|group_id| DeletableGroupResult { group_id, error_code }).collect();
+        let results = groups
+            .into_iter()
+            .map(|group_id| DeletableGroupResult { group_id, error_code })
+            .collect();
         self.reply(token, DeleteGroupsResponse { results, ..Default::default() }.into());
     }
 
     /// Deletes an empty share group, unless its state could not be deleted.
-    pub(in crate::groups) fn delete_share_group(&mut self, now: Now, at: PartitionIndex, group: &str) -> Result<(), ErrorCode> {
+    pub(in crate::groups) fn delete_share_group(
+        &mut self,
+        now: Now,
+        at: PartitionIndex,
+        group: &str,
+    ) -> Result<(), ErrorCode> {
         let share = self.share_group(at, group).ok_or(ErrorCode::GROUP_ID_NOT_FOUND)?;
-        if self.share_operations.is_running(group) || share.partitions.as_ref().is_some_and(|it| !it.is_empty()) {
+        if self.share_operations.is_running(group)
+            || share.partitions.as_ref().is_some_and(|it| !it.is_empty())
+        {
             return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
         }
         let membership = share.members.tombstones().into_iter().map(ShareChange::Membership);
-        self.write_share(now, at, group, std::iter::once(ShareChange::Partitions(None)).chain(membership));
+        self.write_share(
+            now,
+            at,
+            group,
+            std::iter::once(ShareChange::Partitions(None)).chain(membership),
+        );
         Ok(())
     }
 }

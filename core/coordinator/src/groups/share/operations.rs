@@ -4,7 +4,8 @@
 //!   record the intent ──committed──► `ShareTask` ──results──► record the outcome ──committed──► respond
 //! ```
 //!
-//! If the group coordinator fails in between, the intent stays in the log, and the next heartbeat or deletion repeats the operation.
+//! If the group coordinator fails in between, the intent stays in the log, and the next heartbeat
+//! or deletion repeats the operation.
 
 use super::{Partitions, ShareChange};
 use crate::groups::capacity::Growth;
@@ -24,7 +25,8 @@ use klamm_protocol::wire::api::delete_share_group_offsets::DeleteShareGroupOffse
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// What the broker has to ask of a group's share coordinators. It returns the results with `Coordinator::on_share_results`.
+/// What the broker has to ask of a group's share coordinators. It returns the results with
+/// `Coordinator::on_share_results`.
 #[derive(Clone, Debug)]
 pub enum ShareTask {
     Initialize {
@@ -33,7 +35,8 @@ pub enum ShareTask {
     },
     /// All partitions of these topics.
     Delete(Vec<Uuid>),
-    /// Abandons the group's task, which must not be retried after another coordinator has taken over.
+    /// Abandons the group's task, which must not be retried after another coordinator has taken
+    /// over.
     Cancel,
 }
 
@@ -72,13 +75,20 @@ impl Operations {
 
     /// An operator's request needs the group to stay empty.
     pub(super) fn check_no_admin_request(&self, group: &str) -> Result<(), Refused> {
-        if self.by_group.get(group).is_some_and(|it| !matches!(it.request, Request::None)) { Err(busy()) } else { Ok(()) }
+        if self.by_group.get(group).is_some_and(|it| !matches!(it.request, Request::None)) {
+            Err(busy())
+        } else {
+            Ok(())
+        }
     }
 }
 
 /// Clients retry this error.
 pub(super) fn busy() -> Refused {
-    Refused::new(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS, "The state of the share group is being changed.")
+    Refused::new(
+        ErrorCode::COORDINATOR_LOAD_IN_PROGRESS,
+        "The state of the share group is being changed.",
+    )
 }
 
 impl Coordinator {
@@ -94,9 +104,19 @@ impl Coordinator {
         let mut partitions = self.share_partitions(at, group, topics);
         let before = partitions.bytes();
         for (id, _) in starts {
-            partitions.start_initializing((id.topic, topics.by_id(id.topic).map_or("", |(name, _)| name)), id.index);
+            partitions.start_initializing(
+                (id.topic, topics.by_id(id.topic).map_or("", |(name, _)| name)),
+                id.index,
+            );
         }
-        self.admit(now, at, group, Growth::Members(partitions.bytes().saturating_sub(before).max(usize::from(before == 0))))?;
+        self.admit(
+            now,
+            at,
+            group,
+            Growth::Members(
+                partitions.bytes().saturating_sub(before).max(usize::from(before == 0)),
+            ),
+        )?;
         Ok(ShareChange::Partitions(Some(partitions)))
     }
 
@@ -127,17 +147,36 @@ impl Coordinator {
         self.start(now, at, group, ShareTask::Delete(topics), request);
     }
 
-    fn start(&mut self, now: Now, at: PartitionIndex, group: &str, task: ShareTask, request: Request) {
+    fn start(
+        &mut self,
+        now: Now,
+        at: PartitionIndex,
+        group: &str,
+        task: ShareTask,
+        request: Request,
+    ) {
         let (group, deadline) = (Arc::<str>::from(group), now.at.after(self.config.commit_timeout));
         self.timers.insert((deadline, Due::ShareOperation(group.clone())));
-        self.share_operations.uncommitted.insert((at, self.shard(at).touched(&group), group.clone()));
+        self.share_operations.uncommitted.insert((
+            at,
+            self.shard(at).touched(&group),
+            group.clone(),
+        ));
         self.share_operations.by_group.insert(group, Operation { at, task, request, deadline });
     }
 
     /// Queues the tasks of a shard whose intents are committed.
     pub(in crate::groups) fn release_share_tasks(&mut self, at: PartitionIndex) {
-        let first = |it: &Self| it.share_operations.uncommitted.range((at, Mark::LOADED, Arc::default())..).next().cloned();
-        while let Some(entry) = first(self).filter(|(shard, mark, _)| *shard == at && self.shard(at).flights.is_safe(*mark)) {
+        let first = |it: &Self| {
+            it.share_operations
+                .uncommitted
+                .range((at, Mark::LOADED, Arc::default())..)
+                .next()
+                .cloned()
+        };
+        while let Some(entry) = first(self)
+            .filter(|(shard, mark, _)| *shard == at && self.shard(at).flights.is_safe(*mark))
+        {
             self.share_operations.uncommitted.remove(&entry);
             let (.., group) = entry;
             let Operation { task, deadline, .. } = &self.share_operations.by_group[&group];
@@ -150,59 +189,121 @@ impl Coordinator {
         self.share_operations.tasks.pop_front()
     }
 
-    pub fn on_share_results(&mut self, now: Now, group: &str, results: &[(PartitionId, Result<(), ErrorCode>)], topics: &dyn Topics) {
-        let Some(Operation { at, task, mut request, .. }) = self.share_operations.by_group.remove(group) else { return };
-        let errors: SortedMap<PartitionId, ErrorCode> =
-            results.iter().filter_map(|(id, result)| Some((*id, *result.as_ref().err()?))).collect();
+    pub fn on_share_results(
+        &mut self,
+        now: Now,
+        group: &str,
+        results: &[(PartitionId, Result<(), ErrorCode>)],
+        topics: &dyn Topics,
+    ) {
+        let Some(Operation { at, task, mut request, .. }) =
+            self.share_operations.by_group.remove(group)
+        else {
+            return;
+        };
+        let errors: SortedMap<PartitionId, ErrorCode> = results
+            .iter()
+            .filter_map(|(id, result)| Some((*id, *result.as_ref().err()?)))
+            .collect();
         let (mut partitions, mut changes) = (self.share_partitions(at, group, topics), Vec::new());
         if let ShareTask::Delete(deleted) = task {
-            let errors: SortedMap<Uuid, ErrorCode> = errors.iter().map(|(id, code)| (id.topic, *code)).collect();
-            deleted.iter().filter(|topic| !errors.contains_key(topic)).for_each(|topic| drop(partitions.deleting.remove(topic)));
+            let errors: SortedMap<Uuid, ErrorCode> =
+                errors.iter().map(|(id, code)| (id.topic, *code)).collect();
+            deleted
+                .iter()
+                .filter(|topic| !errors.contains_key(topic))
+                .for_each(|topic| drop(partitions.deleting.remove(topic)));
             if let Request::DeleteOffsets(_, response) = &mut request {
-                response.responses.iter_mut().for_each(|it| it.error_code = errors.get(&it.topic_id).copied().unwrap_or(it.error_code));
+                response.responses.iter_mut().for_each(|it| {
+                    it.error_code = errors.get(&it.topic_id).copied().unwrap_or(it.error_code)
+                });
             }
         } else {
-            // A heartbeat initializes a topic as a whole. Its retry would otherwise take the failed partitions for new ones.
-            let failed: SortedSet<Uuid> = errors.keys().map(|id| id.topic).filter(|_| matches!(request, Request::None)).collect();
-            let done = results.iter().filter(|(id, result)| result.is_ok() && !failed.contains(&id.topic));
+            // A heartbeat initializes a topic as a whole. Its retry would otherwise take the failed
+            // partitions for new ones.
+            let failed: SortedSet<Uuid> = errors
+                .keys()
+                .map(|id| id.topic)
+                .filter(|_| matches!(request, Request::None))
+                .collect();
+            let done =
+                results.iter().filter(|(id, result)| result.is_ok() && !failed.contains(&id.topic));
             done.for_each(|(id, _)| partitions.finish_initializing(id.topic, id.index));
-            // The new epoch assigns the partitions. After a failure, it can get past the state that a deleted group of this name has left.
-            changes.extend(self.share_group(at, group).map(|share| ShareChange::Membership(share.members.next_epoch())));
+            // The new epoch assigns the partitions. After a failure, it can get past the state that
+            // a deleted group of this name has left.
+            changes.extend(
+                self.share_group(at, group)
+                    .map(|share| ShareChange::Membership(share.members.next_epoch())),
+            );
             if let Request::Alter(_, response) = &mut request {
-                for (topic, it) in
-                    response.responses.iter_mut().flat_map(|topic| topic.partitions.iter_mut().map(|it| (topic.topic_id, it)))
+                for (topic, it) in response
+                    .responses
+                    .iter_mut()
+                    .flat_map(|topic| topic.partitions.iter_mut().map(|it| (topic.topic_id, it)))
                 {
-                    it.error_code = errors.get(&PartitionId { topic, index: it.partition_index }).copied().unwrap_or(it.error_code);
+                    it.error_code = errors
+                        .get(&PartitionId { topic, index: it.partition_index })
+                        .copied()
+                        .unwrap_or(it.error_code);
                 }
             }
         }
-        self.write_share(now, at, group, changes.into_iter().chain([ShareChange::Partitions(Some(partitions))]));
+        self.write_share(
+            now,
+            at,
+            group,
+            changes.into_iter().chain([ShareChange::Partitions(Some(partitions))]),
+        );
         let needs = [(at, self.shard(at).touched(group))];
         match request {
             Request::None => {}
-            Request::Alter(token, response) => self.hold(now, token, Body::AlterShareOffsets(response), needs),
-            Request::DeleteOffsets(token, response) => self.hold(now, token, Body::DeleteShareOffsets(response), needs),
+            Request::Alter(token, response) => {
+                self.hold(now, token, Body::AlterShareOffsets(response), needs)
+            }
+            Request::DeleteOffsets(token, response) => {
+                self.hold(now, token, Body::DeleteShareOffsets(response), needs)
+            }
             Request::DeleteGroups(token) => self.on_share_state_deleted(now, token),
         }
     }
 
     /// Fails the operations of a shard that was unloaded.
     pub(in crate::groups) fn fail_share_operations(&mut self, at: PartitionIndex) {
-        let groups: Vec<_> = self.share_operations.by_group.iter().filter(|(_, it)| it.at == at).map(|(group, _)| group.clone()).collect();
-        groups.into_iter().for_each(|group| self.fail_share_operation(group, ErrorCode::NOT_COORDINATOR));
+        let groups: Vec<_> = self
+            .share_operations
+            .by_group
+            .iter()
+            .filter(|(_, it)| it.at == at)
+            .map(|(group, _)| group.clone())
+            .collect();
+        groups
+            .into_iter()
+            .for_each(|group| self.fail_share_operation(group, ErrorCode::NOT_COORDINATOR));
     }
 
-    pub(in crate::groups) fn fail_share_operation(&mut self, group: Arc<str>, error_code: ErrorCode) {
-        let Some(Operation { request, deadline, .. }) = self.share_operations.by_group.remove(&group) else { return };
+    pub(in crate::groups) fn fail_share_operation(
+        &mut self,
+        group: Arc<str>,
+        error_code: ErrorCode,
+    ) {
+        let Some(Operation { request, deadline, .. }) =
+            self.share_operations.by_group.remove(&group)
+        else {
+            return;
+        };
         self.timers.remove(&(deadline, Due::ShareOperation(group.clone())));
         self.share_operations.uncommitted.retain(|(.., other)| *other != group);
         self.share_operations.tasks.push_back((group, ShareTask::Cancel));
         match request {
             Request::None => {}
-            Request::Alter(token, _) => self.reply(token, AlterShareGroupOffsetsResponse { error_code, ..Default::default() }.into()),
-            Request::DeleteOffsets(token, _) => {
-                self.reply(token, DeleteShareGroupOffsetsResponse { error_code, ..Default::default() }.into())
-            }
+            Request::Alter(token, _) => self.reply(
+                token,
+                AlterShareGroupOffsetsResponse { error_code, ..Default::default() }.into(),
+            ),
+            Request::DeleteOffsets(token, _) => self.reply(
+                token,
+                DeleteShareGroupOffsetsResponse { error_code, ..Default::default() }.into(),
+            ),
             Request::DeleteGroups(token) => self.fail_group_deletion(token, error_code),
         }
     }

@@ -1,7 +1,8 @@
 //! The sticky task assignor.
 //!
-//! Members get the same number of active tasks, give or take one. Within that quota a task stays where it is, or else goes to a member that had
-//! its standby, because moving state is slow. No process gets two copies of a task.
+//! Members get the same number of active tasks, give or take one. Within that quota a task stays
+//! where it is, or else goes to a member that had its standby, because moving state is slow. No
+//! process gets two copies of a task.
 
 use super::tasks::Role;
 use crate::groups::consumer::Parts;
@@ -22,7 +23,11 @@ pub(super) struct TaskGroup {
 pub(super) type Candidate<'a> = (&'a str, Option<&'a Parts>);
 
 /// Returns the target of each member, in their order.
-pub(super) fn assign(groups: &[TaskGroup], members: &[Candidate<'_>], standby_replicas: usize) -> Vec<Parts> {
+pub(super) fn assign(
+    groups: &[TaskGroup],
+    members: &[Candidate<'_>],
+    standby_replicas: usize,
+) -> Vec<Parts> {
     if members.is_empty() {
         return Vec::new();
     }
@@ -44,11 +49,18 @@ struct Task {
     processes: Vec<usize>,
 }
 
-/// In the order of their partitions, so that a member above its quota keeps some tasks of each subtopology.
+/// In the order of their partitions, so that a member above its quota keeps some tasks of each
+/// subtopology.
 fn tasks_of(groups: &[TaskGroup], members: &[Candidate<'_>]) -> Vec<Task> {
     let (mut tasks, mut ranges) = (Vec::new(), SortedMap::new());
     for &TaskGroup { key, count, is_stateful } in groups {
-        let new = |index| Task { key, index: PartitionIndex(index), is_stateful, previous: Default::default(), processes: Vec::new() };
+        let new = |index| Task {
+            key,
+            index: PartitionIndex(index),
+            is_stateful,
+            previous: Default::default(),
+            processes: Vec::new(),
+        };
         let first = tasks.len();
         tasks.extend((0..count).map(new));
         ranges.insert(key, first..tasks.len());
@@ -56,7 +68,9 @@ fn tasks_of(groups: &[TaskGroup], members: &[Candidate<'_>]) -> Vec<Task> {
     for (member, (_, previous)) in members.iter().enumerate() {
         for (key, indexes) in previous.iter().copied().flatten() {
             let Some(range) = ranges.get(&Role::Active.instead_of(*key)) else { continue };
-            for at in indexes.iter().filter_map(|index| range.clone().nth(usize::try_from(index.0).ok()?)) {
+            for at in
+                indexes.iter().filter_map(|index| range.clone().nth(usize::try_from(index.0).ok()?))
+            {
                 tasks[at].previous[Role::of(*key) as usize].push(member);
             }
         }
@@ -69,23 +83,33 @@ fn assign_active(tasks: &mut [Task], loads: &mut Loads) {
     let (quota, mut extra) = (tasks.len() / loads.targets.len(), tasks.len() % loads.targets.len());
     for role in [Role::Active, Role::Standby] {
         for task in tasks.iter_mut().filter(|task| task.processes.is_empty()) {
-            let least_loaded = task.previous[role as usize].iter().copied().min_by_key(|member| loads.counts[*member]);
-            let Some(member) = least_loaded.filter(|member| loads.counts[*member] < quota + usize::from(extra > 0)) else { continue };
+            let least_loaded = task.previous[role as usize]
+                .iter()
+                .copied()
+                .min_by_key(|member| loads.counts[*member]);
+            let Some(member) = least_loaded
+                .filter(|member| loads.counts[*member] < quota + usize::from(extra > 0))
+            else {
+                continue;
+            };
             extra -= usize::from(loads.counts[member] == quota);
             loads.add(member, task, Role::Active);
         }
     }
     // One subtopology after the other, so that each is spread over the members.
-    let mut rest: Vec<&mut Task> = tasks.iter_mut().filter(|task| task.processes.is_empty()).collect();
+    let mut rest: Vec<&mut Task> =
+        tasks.iter_mut().filter(|task| task.processes.is_empty()).collect();
     rest.shared_sort_by_key(|task| task.key);
     rest.into_iter().for_each(|task| loads.add(loads.least_loaded(task), task, Role::Active));
 }
 
 fn assign_standby(tasks: &mut [Task], loads: &mut Loads, replicas: usize) {
-    let quota = (loads.counts.iter().sum::<usize>() + tasks.len() * replicas).div_ceil(loads.targets.len());
+    let quota =
+        (loads.counts.iter().sum::<usize>() + tasks.len() * replicas).div_ceil(loads.targets.len());
     for task in tasks.iter_mut() {
         for member in task.previous.concat() {
-            let is_new = !task.processes.contains(&loads.process_of[member]) || mutant!(StreamsStandbyBesideActive);
+            let is_new = !task.processes.contains(&loads.process_of[member])
+                || mutant!(StreamsStandbyBesideActive);
             if task.processes.len() <= replicas && is_new && loads.counts[member] < quota {
                 loads.add(member, task, Role::Standby);
             }
@@ -128,7 +152,8 @@ impl Process {
 
 impl Loads {
     fn new(members: &[Candidate<'_>]) -> Self {
-        let (mut numbers, mut processes, mut process_of) = (SortedMap::new(), Vec::<Process>::new(), Vec::new());
+        let (mut numbers, mut processes, mut process_of) =
+            (SortedMap::new(), Vec::<Process>::new(), Vec::new());
         for (member, (id, _)) in members.iter().enumerate() {
             let number = *numbers.entry(*id).or_insert(processes.len());
             processes.resize_with(numbers.len(), Process::default);
@@ -136,12 +161,22 @@ impl Loads {
             process_of.push(number);
         }
         let ranking = processes.iter().map(Process::rank).zip(0..).collect();
-        Self { targets: vec![Parts::new(); members.len()], counts: vec![0; members.len()], process_of, processes, ranking }
+        Self {
+            targets: vec![Parts::new(); members.len()],
+            counts: vec![0; members.len()],
+            process_of,
+            processes,
+            ranking,
+        }
     }
 
     /// The least loaded member whose process does not have the task.
     fn least_loaded(&self, task: &Task) -> usize {
-        let (_, process) = self.ranking.iter().find(|(_, it)| !task.processes.contains(it)).expect("there are more processes than copies");
+        let (_, process) = self
+            .ranking
+            .iter()
+            .find(|(_, it)| !task.processes.contains(it))
+            .expect("there are more processes than copies");
         self.processes[*process].least_loaded().1
     }
 
@@ -164,17 +199,34 @@ mod tests {
     use proptest::prelude::*;
 
     fn groups(counts: &[i32]) -> Vec<TaskGroup> {
-        let group = |(at, count): (usize, &i32)| TaskGroup { key: Role::Active.key(&at.to_string()), count: *count, is_stateful: at != 1 };
+        let group = |(at, count): (usize, &i32)| TaskGroup {
+            key: Role::Active.key(&at.to_string()),
+            count: *count,
+            is_stateful: at != 1,
+        };
         counts.iter().enumerate().map(group).collect()
     }
 
     fn of_role(target: &Parts, role: Role) -> Vec<(Uuid, PartitionIndex)> {
         let of_role = target.iter().filter(|(key, _)| Role::of(**key) == role);
-        of_role.flat_map(|(key, indexes)| indexes.iter().map(|index| (Role::Active.instead_of(*key), *index))).collect()
+        of_role
+            .flat_map(|(key, indexes)| {
+                indexes.iter().map(|index| (Role::Active.instead_of(*key), *index))
+            })
+            .collect()
     }
 
-    fn run(groups: &[TaskGroup], processes: &[String], previous: &[Parts], replicas: usize) -> Vec<Parts> {
-        let members: Vec<_> = processes.iter().enumerate().map(|(at, process)| (process.as_str(), previous.get(at))).collect();
+    fn run(
+        groups: &[TaskGroup],
+        processes: &[String],
+        previous: &[Parts],
+        replicas: usize,
+    ) -> Vec<Parts> {
+        let members: Vec<_> = processes
+            .iter()
+            .enumerate()
+            .map(|(at, process)| (process.as_str(), previous.get(at)))
+            .collect();
         assign(groups, &members, replicas)
     }
 
@@ -210,7 +262,8 @@ mod tests {
         let before = run(&groups, &processes, &[], 1);
         let after = run(&groups, &processes[..2], &before, 1);
         let task = of_role(&before[2], Role::Active)[0];
-        let standby = before.iter().position(|it| of_role(it, Role::Standby).contains(&task)).unwrap();
+        let standby =
+            before.iter().position(|it| of_role(it, Role::Standby).contains(&task)).unwrap();
         assert!(of_role(&after[standby], Role::Active).contains(&task));
     }
 }

@@ -18,43 +18,88 @@ use klamm_protocol::wire::api::streams_group_describe::{
 use klamm_protocol::wire::api::streams_group_heartbeat::{Subtopology, TopicInfo};
 
 impl Coordinator {
-    pub fn describe_streams_groups(&mut self, now: Now, caller: &Caller, body: StreamsGroupDescribeRequest) {
-        let (mut needs, mut groups, mut allowance) = (Vec::new(), Vec::new(), self.allowance(body.group_ids.iter()));
-        let authorized_operations = if body.include_authorized_operations { ALL_OPERATIONS } else { i32::MIN };
+    pub fn describe_streams_groups(
+        &mut self,
+        now: Now,
+        caller: &Caller,
+        body: StreamsGroupDescribeRequest,
+    ) {
+        let (mut needs, mut groups, mut allowance) =
+            (Vec::new(), Vec::new(), self.allowance(body.group_ids.iter()));
+        let authorized_operations =
+            if body.include_authorized_operations { ALL_OPERATIONS } else { i32::MIN };
         for group_id in not_too_often(body.group_ids) {
-            let found = if group_id.is_empty() { Err(ErrorCode::INVALID_GROUP_ID) } else { self.ready(&group_id) };
+            let found = if group_id.is_empty() {
+                Err(ErrorCode::INVALID_GROUP_ID)
+            } else {
+                self.ready(&group_id)
+            };
             needs.extend(found.ok().map(|at| (at, self.shard(at).touched(&group_id))));
-            groups.push(match found.and_then(|at| self.allow_description(at, &group_id, &mut allowance)) {
-                Ok(at) => match self.streams_group(at, &group_id) {
-                    Ok(group) => DescribedGroup { group_id, authorized_operations, ..group.describe() },
-                    Err(Refused { error, words }) => {
-                        DescribedGroup { group_id, error_code: error, error_message: Some(words), ..Default::default() }
+            groups.push(
+                match found.and_then(|at| self.allow_description(at, &group_id, &mut allowance)) {
+                    Ok(at) => match self.streams_group(at, &group_id) {
+                        Ok(group) => {
+                            DescribedGroup { group_id, authorized_operations, ..group.describe() }
+                        }
+                        Err(Refused { error, words }) => DescribedGroup {
+                            group_id,
+                            error_code: error,
+                            error_message: Some(words),
+                            ..Default::default()
+                        },
+                    },
+                    Err(error_code) => {
+                        DescribedGroup { group_id, error_code, ..Default::default() }
                     }
                 },
-                Err(error_code) => DescribedGroup { group_id, error_code, ..Default::default() },
-            });
+            );
         }
-        self.hold(now, caller.token, Body::DescribeStreamsGroups(StreamsGroupDescribeResponse { groups, ..Default::default() }), needs);
+        self.hold(
+            now,
+            caller.token,
+            Body::DescribeStreamsGroups(StreamsGroupDescribeResponse {
+                groups,
+                ..Default::default()
+            }),
+            needs,
+        );
     }
 }
 
 impl StreamsGroup {
     fn describe(&self) -> DescribedGroup {
         let topology = self.topology.clone().unwrap_or_default();
-        let layout = self.unstored.layout.as_ref().map(|(_, layout)| &**layout).filter(|layout| layout.is_ready());
-        let subtopologies: SortedMap<&str, _> = topology.subtopologies().iter().map(|it| (it.subtopology_id.as_str(), it)).collect();
-        let subtopologies = Some(subtopologies.values().map(|it| describe_subtopology(it, layout)).collect());
+        let layout = self
+            .unstored
+            .layout
+            .as_ref()
+            .map(|(_, layout)| &**layout)
+            .filter(|layout| layout.is_ready());
+        let subtopologies: SortedMap<&str, _> =
+            topology.subtopologies().iter().map(|it| (it.subtopology_id.as_str(), it)).collect();
+        let subtopologies =
+            Some(subtopologies.values().map(|it| describe_subtopology(it, layout)).collect());
         DescribedGroup {
             group_state: self.state_name().to_owned(),
             group_epoch: self.members.epoch(),
             assignment_epoch: self.members.assignment_epoch(),
             topology: Some(wire::Topology { epoch: topology.epoch(), subtopologies }),
-            members: self.members.members().iter().map(|(id, member)| self.describe_member(id, member, &topology)).collect(),
+            members: self
+                .members
+                .members()
+                .iter()
+                .map(|(id, member)| self.describe_member(id, member, &topology))
+                .collect(),
             ..Default::default()
         }
     }
 
-    fn describe_member(&self, id: &MemberId, Member { subscription, current }: &Member, topology: &Topology) -> wire::Member {
+    fn describe_member(
+        &self,
+        id: &MemberId,
+        Member { subscription, current }: &Member,
+        topology: &Topology,
+    ) -> wire::Member {
         let details = self.details.get(id).cloned().unwrap_or_default();
         wire::Member {
             member_id: id.to_string(),
@@ -67,7 +112,11 @@ impl StreamsGroup {
             user_endpoint: details.endpoint,
             client_tags: details.tags,
             assignment: to_assignment(&parts(&current.assigned), topology),
-            target_assignment: self.members.target(&id.0).map(|target| to_assignment(target, topology)).unwrap_or_default(),
+            target_assignment: self
+                .members
+                .target(&id.0)
+                .map(|target| to_assignment(target, topology))
+                .unwrap_or_default(),
             ..Default::default()
         }
     }
@@ -75,12 +124,17 @@ impl StreamsGroup {
 
 /// With a layout, internal topics have their derived partition counts.
 fn describe_subtopology(it: &Subtopology, layout: Option<&Layout>) -> wire::Subtopology {
-    let names = |topics: &[String]| topics.iter().cloned().collect::<SortedSet<_>>().into_iter().collect();
+    let names =
+        |topics: &[String]| topics.iter().cloned().collect::<SortedSet<_>>().into_iter().collect();
     let internal = |topics: &[TopicInfo]| {
-        let by_name: SortedMap<&str, _> = topics.iter().map(|topic| (topic.name.as_str(), topic)).collect();
+        let by_name: SortedMap<&str, _> =
+            topics.iter().map(|topic| (topic.name.as_str(), topic)).collect();
         by_name
             .values()
-            .map(|&topic| TopicInfo { partitions: layout.map_or(topic.partitions, |it| it.partitions(topic)), ..topic.clone() })
+            .map(|&topic| TopicInfo {
+                partitions: layout.map_or(topic.partitions, |it| it.partitions(topic)),
+                ..topic.clone()
+            })
             .collect()
     };
     wire::Subtopology {

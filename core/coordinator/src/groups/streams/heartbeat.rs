@@ -7,14 +7,18 @@ use super::topology::Topology;
 use super::{Details, Inputs, StreamsChange, StreamsGroup, complete};
 use crate::groups::Client;
 use crate::groups::capacity::Growth;
-use crate::groups::consumer::{Beat, Beaten, Change, Current, Epoch, Parts, Refused, Subscription, Turn, removal};
+use crate::groups::consumer::{
+    Beat, Beaten, Change, Current, Epoch, Parts, Refused, Subscription, Turn, removal,
+};
 use crate::groups::group::MemberId;
 use klamm_config::streams::StreamsSettings;
 use klamm_protocol::collections::{SharedSort as _, SortedSet};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{PartitionIndex, Uuid};
 use klamm_protocol::time::Instant;
-use klamm_protocol::wire::api::streams_group_heartbeat::{Status, StreamsGroupHeartbeatRequest, Subtopology};
+use klamm_protocol::wire::api::streams_group_heartbeat::{
+    Status, StreamsGroupHeartbeatRequest, Subtopology,
+};
 use klamm_protocol::{mutant, probe};
 use std::sync::Arc;
 
@@ -45,44 +49,74 @@ impl StreamsGroup {
         let (id, member) = (&heartbeat.member, self.members.validate_dynamic_member(&heartbeat)?);
         let is_new = !self.members.members().contains_key(id);
         if is_new && self.members.members().len() >= settings.members_max {
-            let message = format!("The streams group has reached its maximum capacity of {} members.", settings.members_max);
+            let message = format!(
+                "The streams group has reached its maximum capacity of {} members.",
+                settings.members_max
+            );
             return Err(Refused::new(ErrorCode::GROUP_MAX_SIZE_REACHED, message));
         }
-        let (subscription, details) = (heartbeat.update(&member.subscription), self.updated_details(id, &mut body));
+        let (subscription, details) =
+            (heartbeat.update(&member.subscription), self.updated_details(id, &mut body));
         let topology = self.agree_on_topology(body.topology.take().map(Topology::new))?;
         let layout = self.layout(&topology, turn)?;
         validate_owned(heartbeat.owned.as_ref(), &member.current, &topology, &layout)?;
 
-        let has_changed = is_new || subscription != member.subscription || self.details.get(id) != Some(&details);
-        let mut changes = Vec::from_iter(has_changed.then(|| Change::Member(id.clone(), Some(subscription))));
+        let has_changed =
+            is_new || subscription != member.subscription || self.details.get(id) != Some(&details);
+        let mut changes =
+            Vec::from_iter(has_changed.then(|| Change::Member(id.clone(), Some(subscription))));
         let validated_topology = layout.is_ready().then_some(topology.epoch());
-        let (inputs, mut epoch) =
-            (Inputs { validated_topology, standby_replicas: Some(settings.standby_replicas) }, self.members.group_epoch());
+        let (inputs, mut epoch) = (
+            Inputs { validated_topology, standby_replicas: Some(settings.standby_replicas) },
+            self.members.group_epoch(),
+        );
         if has_changed || inputs != self.inputs || layout.metadata_hash != epoch.metadata_hash {
-            epoch = Epoch { epoch: epoch.epoch.saturating_add(1), metadata_hash: layout.metadata_hash };
+            epoch =
+                Epoch { epoch: epoch.epoch.saturating_add(1), metadata_hash: layout.metadata_hash };
             changes.push(Change::Epoch(Some(epoch)));
         }
 
-        let delayed_until = if self.is_empty() { Some(now.after(settings.initial_delay)) } else { self.unstored.delayed_until };
-        let (mut assignment_epoch, mut target) = (self.members.assignment_epoch(), self.members.target(&id.0).cloned().unwrap_or_default());
+        let delayed_until = if self.is_empty() {
+            Some(now.after(settings.initial_delay))
+        } else {
+            self.unstored.delayed_until
+        };
+        let (mut assignment_epoch, mut target) = (
+            self.members.assignment_epoch(),
+            self.members.target(&id.0).cloned().unwrap_or_default(),
+        );
         let is_delayed = epoch.epoch > assignment_epoch
             && (delayed_until.is_some_and(|until| now < until)
-                || self.members.delays_assignment(epoch.metadata_hash, now, settings.assignment_interval));
+                || self.members.delays_assignment(
+                    epoch.metadata_hash,
+                    now,
+                    settings.assignment_interval,
+                ));
         if epoch.epoch > assignment_epoch && !is_delayed {
             let groups = task_groups(&topology, &layout);
-            (assignment_epoch, target) = (epoch.epoch, self.plan_targets((id, &details), &groups, settings, &mut changes));
+            (assignment_epoch, target) =
+                (epoch.epoch, self.plan_targets((id, &details), &groups, settings, &mut changes));
             changes.push(Change::AssignmentEpoch(Some(epoch.epoch)));
         }
         let is_free = |key, index| self.is_free((id, &details.process), key, index);
-        let current = self.members.plan_step(&heartbeat, &member.current, assignment_epoch, &target, &is_free)?;
+        let current = self.members.plan_step(
+            &heartbeat,
+            &member.current,
+            assignment_epoch,
+            &target,
+            &is_free,
+        )?;
         let outcome = self.members.finish_plan(&heartbeat, &member.current, current, &mut changes);
 
         let is_first = self.topology.is_none();
-        let more =
-            details.bytes().saturating_sub(self.details.get(id).map_or(0, Details::bytes)) + usize::from(is_first) * topology.bytes();
+        let more = details.bytes().saturating_sub(self.details.get(id).map_or(0, Details::bytes))
+            + usize::from(is_first) * topology.bytes();
         let growth = self.members.growth(&body.group_id, &changes).with_members(more);
         let first = is_first.then(|| StreamsChange::Topology(Some(topology.clone())));
-        let changes = first.into_iter().chain(changes.into_iter().map(|change| complete(change, &|_| details.clone(), inputs))).collect();
+        let changes = first
+            .into_iter()
+            .chain(changes.into_iter().map(|change| complete(change, &|_| details.clone(), inputs)))
+            .collect();
         let statuses = statuses(&details, &topology, is_delayed);
         Ok(Plan { changes, growth, outcome, statuses, topology, layout, delayed_until })
     }
@@ -94,7 +128,10 @@ impl StreamsGroup {
         tags.shared_sort_by(|one, other| one.key.cmp(&other.key));
         tags.dedup_by(|one, other| one.key == other.key);
         Details {
-            topology_epoch: body.topology.as_ref().map_or(old.topology_epoch, |topology| topology.epoch),
+            topology_epoch: body
+                .topology
+                .as_ref()
+                .map_or(old.topology_epoch, |topology| topology.epoch),
             process: body.process_id.take().unwrap_or(old.process),
             endpoint: body.user_endpoint.take().or(old.endpoint),
             tags,
@@ -103,23 +140,38 @@ impl StreamsGroup {
 
     /// The group's topology. That of the first member stays until the group is deleted.
     fn agree_on_topology(&self, sent: Option<Topology>) -> Result<Arc<Topology>, Refused> {
-        sent.iter().try_for_each(Topology::validate).map_err(|why| Refused::new(ErrorCode::STREAMS_INVALID_TOPOLOGY, why))?;
+        sent.iter()
+            .try_for_each(Topology::validate)
+            .map_err(|why| Refused::new(ErrorCode::STREAMS_INVALID_TOPOLOGY, why))?;
         match (&self.topology, sent) {
-            (Some(stored), Some(sent)) if sent.epoch() >= stored.epoch() && !sent.is_same(stored) => {
-                Err(Refused::new(ErrorCode::INVALID_REQUEST, "Topology updates are not supported yet."))
+            (Some(stored), Some(sent))
+                if sent.epoch() >= stored.epoch() && !sent.is_same(stored) =>
+            {
+                Err(Refused::new(
+                    ErrorCode::INVALID_REQUEST,
+                    "Topology updates are not supported yet.",
+                ))
             }
             (Some(stored), _) => Ok(stored.clone()),
             (None, Some(sent)) => Ok(Arc::new(sent)),
-            (None, None) => Err(Refused::new(ErrorCode::FENCED_MEMBER_EPOCH, "The group has no topology. The member must rejoin.")),
+            (None, None) => Err(Refused::new(
+                ErrorCode::FENCED_MEMBER_EPOCH,
+                "The group has no topology. The member must rejoin.",
+            )),
         }
     }
 
     fn layout(&self, topology: &Topology, turn: Turn<'_>) -> Result<Arc<Layout>, Refused> {
         match &self.unstored.layout {
-            Some((version, layout)) if *version == turn.topics_version || (mutant!(StreamsTopicsUnwatched) && layout.is_ready()) => {
+            Some((version, layout))
+                if *version == turn.topics_version
+                    || (mutant!(StreamsTopicsUnwatched) && layout.is_ready()) =>
+            {
                 Ok(layout.clone())
             }
-            _ => Layout::new(topology, turn.topics).map(Arc::new).map_err(|why| Refused::new(ErrorCode::STREAMS_INVALID_TOPOLOGY, why)),
+            _ => Layout::new(topology, turn.topics)
+                .map(Arc::new)
+                .map_err(|why| Refused::new(ErrorCode::STREAMS_INVALID_TOPOLOGY, why)),
         }
     }
 
@@ -133,9 +185,16 @@ impl StreamsGroup {
     ) -> Parts {
         let mut members: Vec<_> = self.details.iter().filter(|(id, _)| *id != own.0).collect();
         members.insert(members.partition_point(|(id, _)| *id < own.0), own);
-        let candidates: Vec<_> = members.iter().map(|(id, details)| (details.process.as_str(), self.members.target(&id.0))).collect();
+        let candidates: Vec<_> = members
+            .iter()
+            .map(|(id, details)| (details.process.as_str(), self.members.target(&id.0)))
+            .collect();
         let mut own_target = Parts::new();
-        for ((id, _), target) in members.into_iter().zip(assignor::assign(groups, &candidates, settings.standby_replicas)) {
+        for ((id, _), target) in members.into_iter().zip(assignor::assign(
+            groups,
+            &candidates,
+            settings.standby_replicas,
+        )) {
             if id == own.0 {
                 own_target.clone_from(&target);
             }
@@ -146,16 +205,26 @@ impl StreamsGroup {
         own_target
     }
 
-    /// Whether a member may get a task: no other member has it as active task, and none in the same process has it in any role.
+    /// Whether a member may get a task: no other member has it as active task, and none in the same
+    /// process has it in any role.
     fn is_free(&self, (id, process): (&MemberId, &str), key: Uuid, index: PartitionIndex) -> bool {
         if Role::of(key) == Role::Active && !self.members.is_free(key, index) {
             return false;
         }
-        let holds =
-            |current: &Current| [Role::Active, Role::Standby].iter().any(|role| current.given(role.instead_of(key), index).is_some());
+        let holds = |current: &Current| {
+            [Role::Active, Role::Standby]
+                .iter()
+                .any(|role| current.given(role.instead_of(key), index).is_some())
+        };
         let from = (process.to_owned(), MemberId::new(""));
-        let mut others = self.processes.range(from..).take_while(|(other, _)| other == process).filter(|(_, other)| other != id);
-        let is_in_process = others.any(|(_, other)| self.members.members().get(other).is_some_and(|member| holds(&member.current)));
+        let mut others = self
+            .processes
+            .range(from..)
+            .take_while(|(other, _)| other == process)
+            .filter(|(_, other)| other != id);
+        let is_in_process = others.any(|(_, other)| {
+            self.members.members().get(other).is_some_and(|member| holds(&member.current))
+        });
         if is_in_process {
             probe!("a streams member waits for a task that another member of its process has");
         }
@@ -166,7 +235,11 @@ impl StreamsGroup {
     pub(super) fn plan_removal(&self, gone: &[MemberId]) -> Vec<StreamsChange> {
         let gone: SortedSet<&MemberId> = gone.iter().collect();
         let epoch = (!gone.is_empty()).then(|| self.members.next_epoch());
-        gone.into_iter().flat_map(removal).chain(epoch).map(|change| complete(change, &|_| Details::default(), self.inputs)).collect()
+        gone.into_iter()
+            .flat_map(removal)
+            .chain(epoch)
+            .map(|change| complete(change, &|_| Details::default(), self.inputs))
+            .collect()
     }
 }
 
@@ -189,12 +262,24 @@ fn membership_part(body: &mut StreamsGroupHeartbeatRequest, client: Client) -> B
     }
 }
 
-/// A member may still have a task that no longer exists, if its topic was created again with fewer partitions.
-fn validate_owned(owned: Option<&Parts>, current: &Current, topology: &Topology, layout: &Layout) -> Result<(), Refused> {
+/// A member may still have a task that no longer exists, if its topic was created again with fewer
+/// partitions.
+fn validate_owned(
+    owned: Option<&Parts>,
+    current: &Current,
+    topology: &Topology,
+    layout: &Layout,
+) -> Result<(), Refused> {
     for (key, indexes) in owned.into_iter().flatten().filter(|_| layout.is_ready()) {
         let count = topology.subtopology(*key).map_or(0, |it| layout.tasks(&it.subtopology_id));
-        if !indexes.iter().all(|index| (0..count).contains(&index.0) || current.given(*key, *index).is_some()) {
-            return Err(Refused::new(ErrorCode::INVALID_REQUEST, "The member owns a task that does not exist in the topology."));
+        if !indexes
+            .iter()
+            .all(|index| (0..count).contains(&index.0) || current.given(*key, *index).is_some())
+        {
+            return Err(Refused::new(
+                ErrorCode::INVALID_REQUEST,
+                "The member owns a task that does not exist in the topology.",
+            ));
         }
     }
     Ok(())
@@ -211,9 +296,21 @@ fn task_groups(topology: &Topology, layout: &Layout) -> Vec<TaskGroup> {
 
 fn statuses(details: &Details, topology: &Topology, is_delayed: bool) -> Vec<Status> {
     let (own, latest) = (details.topology_epoch, topology.epoch());
-    let stale = || (STALE_TOPOLOGY, format!("The member's topology epoch {own} is behind the group's topology epoch {latest}."));
-    let delayed =
-        || (ASSIGNMENT_DELAYED, "The assignment is delayed by the initial rebalance delay or the assignment interval.".to_owned());
+    let stale = || {
+        (
+            STALE_TOPOLOGY,
+            format!(
+                "The member's topology epoch {own} is behind the group's topology epoch {latest}."
+            ),
+        )
+    };
+    let delayed = || {
+        (
+            ASSIGNMENT_DELAYED,
+            "The assignment is delayed by the initial rebalance delay or the assignment interval."
+                .to_owned(),
+        )
+    };
     let all = (own < latest).then(stale).into_iter().chain(is_delayed.then(delayed));
     all.map(|(status_code, status_detail)| Status { status_code, status_detail }).collect()
 }

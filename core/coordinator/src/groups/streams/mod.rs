@@ -1,6 +1,8 @@
-//! Streams groups (KIP-1071): the coordinator stores an application's topology, derives its internal topics and tasks, and assigns the tasks.
+//! Streams groups (KIP-1071): the coordinator stores an application's topology, derives its
+//! internal topics and tasks, and assigns the tasks.
 //!
-//! Epochs, sessions, reconciliation and commit fencing are those of `consumer::Group`, in which tasks take the place of partitions: see `tasks`.
+//! Epochs, sessions, reconciliation and commit fencing are those of `consumer::Group`, in which
+//! tasks take the place of partitions: see `tasks`.
 
 mod assignor;
 mod describe;
@@ -39,8 +41,12 @@ pub(super) struct Details {
 
 impl Details {
     fn bytes(&self) -> usize {
-        let tags: usize = self.tags.iter().map(|tag| ENTRY_BYTES + tag.key.len() + tag.value.len()).sum();
-        4 * ENTRY_BYTES + 2 * self.process.len() + self.endpoint.as_ref().map_or(0, |endpoint| endpoint.host.len()) + tags
+        let tags: usize =
+            self.tags.iter().map(|tag| ENTRY_BYTES + tag.key.len() + tag.value.len()).sum();
+        4 * ENTRY_BYTES
+            + 2 * self.process.len()
+            + self.endpoint.as_ref().map_or(0, |endpoint| endpoint.host.len())
+            + tags
     }
 }
 
@@ -65,7 +71,8 @@ pub(super) enum StreamsChange {
 
 impl StreamsChange {
     pub(super) fn is_tombstone(&self) -> bool {
-        matches!(self, Self::Topology(None)) || matches!(self, Self::Membership(change) if change.is_tombstone())
+        matches!(self, Self::Topology(None))
+            || matches!(self, Self::Membership(change) if change.is_tombstone())
     }
 }
 
@@ -104,7 +111,9 @@ impl Default for StreamsGroup {
 
 impl StreamsGroup {
     pub(super) fn bytes(&self, group: &str) -> usize {
-        self.members.bytes(group) + self.details_bytes + self.topology.as_ref().map_or(0, |topology| topology.bytes())
+        self.members.bytes(group)
+            + self.details_bytes
+            + self.topology.as_ref().map_or(0, |topology| topology.bytes())
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -112,14 +121,18 @@ impl StreamsGroup {
     }
 
     pub(super) fn state_name(&self) -> &'static str {
-        let is_ready = self.topology.as_ref().is_some_and(|topology| self.inputs.validated_topology == Some(topology.epoch()));
+        let is_ready = self
+            .topology
+            .as_ref()
+            .is_some_and(|topology| self.inputs.validated_topology == Some(topology.epoch()));
         match self.members.state() {
             state if is_ready || state == State::Empty => state.name(),
             _ => "NotReady",
         }
     }
 
-    /// The key under which members hold the partitions of `topic`. `None` if the topology does not read it.
+    /// The key under which members hold the partitions of `topic`. `None` if the topology does not
+    /// read it.
     pub(super) fn key_of(&self, topic: &str) -> Option<Uuid> {
         Some(Role::Active.key(self.topology.as_ref()?.reader_of(topic)?))
     }
@@ -136,7 +149,9 @@ impl StreamsGroup {
                 self.members.replay(&Change::Epoch(Some(*epoch)));
                 self.inputs = *inputs;
             }
-            StreamsChange::Topology(topology) => (self.topology, self.unstored.layout) = (topology.clone(), None),
+            StreamsChange::Topology(topology) => {
+                (self.topology, self.unstored.layout) = (topology.clone(), None)
+            }
             StreamsChange::Membership(change) => {
                 self.members.replay(change);
                 if let Change::Member(id, None) = change {
@@ -163,22 +178,37 @@ impl StreamsGroup {
 
     /// The changes that rebuild it.
     fn dump(&self) -> impl Iterator<Item = StreamsChange> {
-        let membership = self.members.dump().into_iter().filter(|change| *change != Change::AssignmentEpoch(Some(FIRST_EPOCH)));
+        let membership = self
+            .members
+            .dump()
+            .into_iter()
+            .filter(|change| *change != Change::AssignmentEpoch(Some(FIRST_EPOCH)));
         let details = |id: &MemberId| self.details.get(id).cloned().unwrap_or_default();
-        let topology = self.topology.clone().map(|topology| StreamsChange::Topology(Some(topology)));
+        let topology =
+            self.topology.clone().map(|topology| StreamsChange::Topology(Some(topology)));
         membership.map(move |change| complete(change, &details, self.inputs)).chain(topology)
     }
 
     /// The records that delete a group without members.
     fn tombstones(&self) -> Vec<StreamsChange> {
-        std::iter::once(StreamsChange::Topology(None)).chain(self.members.tombstones().into_iter().map(StreamsChange::Membership)).collect()
+        std::iter::once(StreamsChange::Topology(None))
+            .chain(self.members.tombstones().into_iter().map(StreamsChange::Membership))
+            .collect()
     }
 }
 
 /// Adds what the record of a streams group has in addition to that of a consumer group.
-fn complete(change: Change, details: &dyn Fn(&MemberId) -> Details, inputs: Inputs) -> StreamsChange {
+fn complete(
+    change: Change,
+    details: &dyn Fn(&MemberId) -> Details,
+    inputs: Inputs,
+) -> StreamsChange {
     if let Change::Member(id, Some(subscription)) = change {
         return StreamsChange::Member(id.clone(), subscription, details(&id));
     }
-    if let Change::Epoch(Some(epoch)) = change { StreamsChange::Epoch(epoch, inputs) } else { StreamsChange::Membership(change) }
+    if let Change::Epoch(Some(epoch)) = change {
+        StreamsChange::Epoch(epoch, inputs)
+    } else {
+        StreamsChange::Membership(change)
+    }
 }

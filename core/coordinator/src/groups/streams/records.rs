@@ -1,4 +1,5 @@
-//! Converts between the records of streams groups and their changes. Warm-up tasks are never assigned, as in Kafka 4.3.
+//! Converts between the records of streams groups and their changes. Warm-up tasks are never
+//! assigned, as in Kafka 4.3.
 
 use super::tasks::{self, Role};
 use super::topology::Topology;
@@ -14,14 +15,20 @@ use klamm_protocol::wire::records::coordinator::{
     ConsumerGroupTargetAssignmentMetadataValue as AssignmentEpochValue,
 };
 use klamm_protocol::wire::records::streams::{
-    HeldTasks, StreamsGroupCurrentMemberAssignmentValue as CurrentValue, StreamsGroupMemberMetadataValue as MemberValue,
-    StreamsGroupMetadataValue as MetadataValue, StreamsGroupRecord as Record,
+    HeldTasks, StreamsGroupCurrentMemberAssignmentValue as CurrentValue,
+    StreamsGroupMemberMetadataValue as MemberValue, StreamsGroupMetadataValue as MetadataValue,
+    StreamsGroupRecord as Record,
 };
 use std::sync::Arc;
 
 const STANDBY_REPLICAS: &str = "num.standby.replicas";
 /// Kafka's `MemberState` of streams groups, whose numbers differ from those of consumer groups.
-const STATES: [(Progress, i8); 4] = [(Progress::Stable, 1), (Progress::Unrevoked, 2), (Progress::Unreleased, 3), (Progress::Unknown, 127)];
+const STATES: [(Progress, i8); 4] = [
+    (Progress::Stable, 1),
+    (Progress::Unrevoked, 2),
+    (Progress::Unreleased, 3),
+    (Progress::Unknown, 127),
+];
 
 /// The records that rebuild a group.
 pub(in crate::groups) fn dump(id: &str, group: &StreamsGroup) -> Vec<Payload> {
@@ -33,43 +40,78 @@ pub(super) fn encode(group: &str, change: StreamsChange, topology: &Topology) ->
     let key = GroupKey { group_id: group.to_owned() };
     let of = |id: MemberId| MemberKey { group_id: group.to_owned(), member_id: id.to_string() };
     let record = match change {
-        StreamsChange::Member(id, subscription, details) => Record::Member(of(id), Some(member_value(subscription, details))),
-        StreamsChange::Epoch(epoch, inputs) => Record::Metadata(key, Some(metadata_value(epoch, inputs))),
+        StreamsChange::Member(id, subscription, details) => {
+            Record::Member(of(id), Some(member_value(subscription, details)))
+        }
+        StreamsChange::Epoch(epoch, inputs) => {
+            Record::Metadata(key, Some(metadata_value(epoch, inputs)))
+        }
         StreamsChange::Topology(it) => Record::Topology(key, it.map(|it| it.wire().clone())),
         StreamsChange::Membership(change) => match change {
-            Change::AssignmentEpoch(it) => {
-                Record::AssignmentEpoch(key, it.map(|assignment_epoch| AssignmentEpochValue { assignment_epoch, ..Default::default() }))
+            Change::AssignmentEpoch(it) => Record::AssignmentEpoch(
+                key,
+                it.map(|assignment_epoch| AssignmentEpochValue {
+                    assignment_epoch,
+                    ..Default::default()
+                }),
+            ),
+            Change::Target(id, it) => {
+                Record::Target(of(id), it.map(|parts| tasks::to_assignment(&parts, topology)))
             }
-            Change::Target(id, it) => Record::Target(of(id), it.map(|parts| tasks::to_assignment(&parts, topology))),
-            Change::Current(id, it) => Record::Current(of(id), it.map(|current| current_value(&current, topology))),
+            Change::Current(id, it) => {
+                Record::Current(of(id), it.map(|current| current_value(&current, topology)))
+            }
             Change::Member(id, None) => Record::Member(of(id), None),
             Change::Epoch(None) => Record::Metadata(key, None),
-            Change::Member(_, Some(_)) | Change::Epoch(Some(_)) | Change::Topics(_) => unreachable!("a streams group has no such record"),
+            Change::Member(_, Some(_)) | Change::Epoch(Some(_)) | Change::Topics(_) => {
+                unreachable!("a streams group has no such record")
+            }
         },
     };
     record.encode()
 }
 
 /// The group and its change. `None` for a record of another kind of group.
-pub(in crate::groups) fn decode(payload: &Payload) -> Result<Option<(String, StreamsChange)>, Malformed> {
+pub(in crate::groups) fn decode(
+    payload: &Payload,
+) -> Result<Option<(String, StreamsChange)>, Malformed> {
     let Some(record) = Record::decode(payload)? else { return Ok(None) };
     let (group, change) = match record {
-        Record::Topology(key, it) => return Ok(Some((key.group_id, StreamsChange::Topology(it.map(Topology::new).map(Arc::new))))),
-        Record::Metadata(key, Some(it)) => return Ok(Some((key.group_id, read_metadata(it)))),
-        Record::Member(key, Some(it)) => return Ok(Some((key.group_id, read_member(MemberId::new(&key.member_id), it)))),
-        Record::Metadata(key, None) => (key.group_id, Change::Epoch(None)),
-        Record::Member(key, None) => (key.group_id, Change::Member(MemberId::new(&key.member_id), None)),
-        Record::AssignmentEpoch(key, it) => (key.group_id, Change::AssignmentEpoch(it.map(|it| it.assignment_epoch))),
-        Record::Target(key, it) => {
-            (key.group_id, Change::Target(MemberId::new(&key.member_id), it.map(|it| tasks::to_parts(&it.active_tasks, &it.standby_tasks))))
+        Record::Topology(key, it) => {
+            return Ok(Some((
+                key.group_id,
+                StreamsChange::Topology(it.map(Topology::new).map(Arc::new)),
+            )));
         }
-        Record::Current(key, it) => (key.group_id, Change::Current(MemberId::new(&key.member_id), it.map(read_current))),
+        Record::Metadata(key, Some(it)) => return Ok(Some((key.group_id, read_metadata(it)))),
+        Record::Member(key, Some(it)) => {
+            return Ok(Some((key.group_id, read_member(MemberId::new(&key.member_id), it))));
+        }
+        Record::Metadata(key, None) => (key.group_id, Change::Epoch(None)),
+        Record::Member(key, None) => {
+            (key.group_id, Change::Member(MemberId::new(&key.member_id), None))
+        }
+        Record::AssignmentEpoch(key, it) => {
+            (key.group_id, Change::AssignmentEpoch(it.map(|it| it.assignment_epoch)))
+        }
+        Record::Target(key, it) => (
+            key.group_id,
+            Change::Target(
+                MemberId::new(&key.member_id),
+                it.map(|it| tasks::to_parts(&it.active_tasks, &it.standby_tasks)),
+            ),
+        ),
+        Record::Current(key, it) => {
+            (key.group_id, Change::Current(MemberId::new(&key.member_id), it.map(read_current)))
+        }
     };
     Ok(Some((group, StreamsChange::Membership(change))))
 }
 
 fn metadata_value(Epoch { epoch, metadata_hash }: Epoch, inputs: Inputs) -> MetadataValue {
-    let configs = inputs.standby_replicas.map(|count| vec![KeyValue { key: STANDBY_REPLICAS.to_owned(), value: count.to_string() }]);
+    let configs = inputs
+        .standby_replicas
+        .map(|count| vec![KeyValue { key: STANDBY_REPLICAS.to_owned(), value: count.to_string() }]);
     MetadataValue {
         epoch,
         metadata_hash,
@@ -79,7 +121,11 @@ fn metadata_value(Epoch { epoch, metadata_hash }: Epoch, inputs: Inputs) -> Meta
 }
 
 fn read_metadata(value: MetadataValue) -> StreamsChange {
-    let standby_replicas = value.last_assignment_configs.iter().flatten().find(|config| config.key == STANDBY_REPLICAS);
+    let standby_replicas = value
+        .last_assignment_configs
+        .iter()
+        .flatten()
+        .find(|config| config.key == STANDBY_REPLICAS);
     let inputs = Inputs {
         validated_topology: Some(value.validated_topology_epoch).filter(|epoch| *epoch >= 0),
         standby_replicas: standby_replicas.and_then(|config| config.value.parse().ok()),
@@ -102,10 +148,21 @@ fn member_value(subscription: Subscription, details: Details) -> MemberValue {
 }
 
 fn read_member(id: MemberId, value: MemberValue) -> StreamsChange {
-    let MemberValue { rack_id: rack, rebalance_timeout_ms: rebalance_ms, topology_epoch, process_id: process, .. } = value;
+    let MemberValue {
+        rack_id: rack,
+        rebalance_timeout_ms: rebalance_ms,
+        topology_epoch,
+        process_id: process,
+        ..
+    } = value;
     let client = Client { id: value.client_id, host: value.client_host };
-    let details = Details { topology_epoch, process, endpoint: value.user_endpoint, tags: value.client_tags };
-    StreamsChange::Member(id, Subscription { rack, client, rebalance_ms, ..Subscription::default() }, details)
+    let details =
+        Details { topology_epoch, process, endpoint: value.user_endpoint, tags: value.client_tags };
+    StreamsChange::Member(
+        id,
+        Subscription { rack, client, rebalance_ms, ..Subscription::default() },
+        details,
+    )
 }
 
 fn current_value(current: &Current, topology: &Topology) -> CurrentValue {
@@ -120,7 +177,11 @@ fn current_value(current: &Current, topology: &Topology) -> CurrentValue {
     CurrentValue {
         member_epoch: current.epoch,
         previous_member_epoch: current.previous,
-        state: STATES.iter().find(|(progress, _)| *progress == current.progress).expect("the table is complete").1,
+        state: STATES
+            .iter()
+            .find(|(progress, _)| *progress == current.progress)
+            .expect("the table is complete")
+            .1,
         active_tasks: list(Role::Active, &current.assigned),
         standby_tasks: list(Role::Standby, &current.assigned),
         active_tasks_pending_revocation: list(Role::Active, &current.revoking),
@@ -132,19 +193,36 @@ fn current_value(current: &Current, topology: &Topology) -> CurrentValue {
 fn read_current(value: CurrentValue) -> Current {
     let holding = |active: &[HeldTasks], standby: &[HeldTasks]| {
         let mut holding = Holding::new();
-        let all = active.iter().map(|tasks| (Role::Active, tasks)).chain(standby.iter().map(|tasks| (Role::Standby, tasks)));
+        let all = active
+            .iter()
+            .map(|tasks| (Role::Active, tasks))
+            .chain(standby.iter().map(|tasks| (Role::Standby, tasks)));
         for (role, tasks) in all.filter(|(_, tasks)| !tasks.partitions.is_empty()) {
             // Without epochs, a task counts as assigned in the member's epoch.
-            let epochs = tasks.assignment_epochs.iter().flatten().copied().chain(std::iter::repeat(value.member_epoch));
-            holding.entry(role.key(&tasks.subtopology_id)).or_default().extend(tasks.partitions.iter().copied().zip(epochs));
+            let epochs = tasks
+                .assignment_epochs
+                .iter()
+                .flatten()
+                .copied()
+                .chain(std::iter::repeat(value.member_epoch));
+            holding
+                .entry(role.key(&tasks.subtopology_id))
+                .or_default()
+                .extend(tasks.partitions.iter().copied().zip(epochs));
         }
         holding
     };
     Current {
         epoch: value.member_epoch,
         previous: value.previous_member_epoch,
-        progress: STATES.iter().find(|(_, state)| *state == value.state).map_or(Progress::Unknown, |(progress, _)| *progress),
+        progress: STATES
+            .iter()
+            .find(|(_, state)| *state == value.state)
+            .map_or(Progress::Unknown, |(progress, _)| *progress),
         assigned: holding(&value.active_tasks, &value.standby_tasks),
-        revoking: holding(&value.active_tasks_pending_revocation, &value.standby_tasks_pending_revocation),
+        revoking: holding(
+            &value.active_tasks_pending_revocation,
+            &value.standby_tasks_pending_revocation,
+        ),
     }
 }

@@ -1,4 +1,5 @@
-//! `StreamsGroupHeartbeat`: validates the request, applies its plan, and builds the response. Also the timers and the deletion of a group.
+//! `StreamsGroupHeartbeat`: validates the request, applies its plan, and builds the response. Also
+//! the timers and the deletion of a group.
 
 use super::heartbeat::Plan;
 use super::{StreamsChange, StreamsGroup, records, tasks};
@@ -28,7 +29,8 @@ const SHUTDOWN_APPLICATION: i8 = 4;
 type Obstacle<'a> = &'a dyn Fn(&[CreatableTopic]) -> Option<String>;
 
 impl Coordinator {
-    /// Returns the internal topics that the broker should create. `obstacle` says what prevents that.
+    /// Returns the internal topics that the broker should create. `obstacle` says what prevents
+    /// that.
     pub fn streams_heartbeat(
         &mut self,
         now: Now,
@@ -38,18 +40,29 @@ impl Coordinator {
         topics: &dyn Topics,
     ) -> Vec<CreatableTopic> {
         let (token, group) = (caller.token, body.group_id.clone());
-        let located = validate(&body).and_then(|()| self.ready(&group).map_err(|error| Refused::new(error, error.message())));
+        let located = validate(&body).and_then(|()| {
+            self.ready(&group).map_err(|error| Refused::new(error, error.message()))
+        });
         let outcome = located.and_then(|at| match body.member_epoch {
             LEAVE => Ok((at, (self.leave_streams_group(now, at, body, topics)?, Vec::new()))),
             _ => Ok((at, self.on_streams_heartbeat(now, at, (caller, body), obstacle, topics)?)),
         });
         match outcome {
             Ok((at, (response, missing))) => {
-                self.hold(now, token, Body::StreamsHeartbeat(response), [(at, self.shard(at).touched(&group))]);
+                self.hold(
+                    now,
+                    token,
+                    Body::StreamsHeartbeat(response),
+                    [(at, self.shard(at).touched(&group))],
+                );
                 missing
             }
             Err(Refused { error: error_code, words }) => {
-                self.reply(token, Response { error_code, error_message: Some(words), ..Default::default() }.into());
+                self.reply(
+                    token,
+                    Response { error_code, error_message: Some(words), ..Default::default() }
+                        .into(),
+                );
                 Vec::new()
             }
         }
@@ -63,31 +76,55 @@ impl Coordinator {
         obstacle: Obstacle<'_>,
         topics: &dyn Topics,
     ) -> Result<(Response, Vec<CreatableTopic>), Refused> {
-        let (id, new, is_join) = (body.group_id.clone(), StreamsGroup::default(), body.member_epoch == JOIN);
-        let (known_endpoints, requests_shutdown) = (body.endpoint_information_epoch, body.shutdown_application);
-        let replaces_classic = is_join && self.kept(at, &id).is_some_and(|kept| kept.classic().is_some() && kept.group.is_empty());
-        let group = if replaces_classic || (is_join && self.kept(at, &id).is_none()) { &new } else { self.streams_group(at, &id)? };
+        let (id, new, is_join) =
+            (body.group_id.clone(), StreamsGroup::default(), body.member_epoch == JOIN);
+        let (known_endpoints, requests_shutdown) =
+            (body.endpoint_information_epoch, body.shutdown_application);
+        let replaces_classic = is_join
+            && self
+                .kept(at, &id)
+                .is_some_and(|kept| kept.classic().is_some() && kept.group.is_empty());
+        let group = if replaces_classic || (is_join && self.kept(at, &id).is_none()) {
+            &new
+        } else {
+            self.streams_group(at, &id)?
+        };
         let settings = self.streams.of(topics.set_for(&id));
-        let plan = group.plan_heartbeat(body, caller.client, &settings, self.turn_of(now, &id, topics))?;
+        let plan =
+            group.plan_heartbeat(body, caller.client, &settings, self.turn_of(now, &id, topics))?;
         let Plan { changes, growth, outcome, mut statuses, topology, layout, delayed_until } = plan;
         self.admit(now, at, &id, growth)?;
         if replaces_classic {
             probe!("a classic group without members becomes a streams group");
             self.write(now, at, &[Event::Group { group: id.clone(), value: None }]);
         }
-        let has_new_assignment = is_join || changes.iter().any(|change| matches!(change, StreamsChange::Membership(Change::Current(..))));
+        let has_new_assignment = is_join
+            || changes
+                .iter()
+                .any(|change| matches!(change, StreamsChange::Membership(Change::Current(..))));
         self.write_streams(now, at, &id, changes);
 
         let missing = layout.topics_to_create(&topology, topics);
-        let suffix = (!missing.is_empty()).then(|| obstacle(&missing)).flatten().map(|why| format!("; {why}.")).unwrap_or_default();
-        statuses.extend(layout.problem.clone().map(|status| Status { status_detail: status.status_detail + &suffix, ..status }));
-        let (endpoint_information_epoch, partitions_by_user_endpoint) = self.on_streams_group((now, topics), at, &id, |group, turn| {
-            group.members.beaten(&outcome, has_new_assignment, turn);
-            (group.unstored.layout, group.unstored.delayed_until) = (Some((turn.topics_version, layout)), delayed_until);
-            group.request_shutdown(requests_shutdown, &outcome.member);
-            statuses.extend(group.unstored.shutdown_requester.as_ref().map(shutdown_status));
-            group.endpoints(known_endpoints, &topology, topics)
-        });
+        let suffix = (!missing.is_empty())
+            .then(|| obstacle(&missing))
+            .flatten()
+            .map(|why| format!("; {why}."))
+            .unwrap_or_default();
+        statuses.extend(
+            layout
+                .problem
+                .clone()
+                .map(|status| Status { status_detail: status.status_detail + &suffix, ..status }),
+        );
+        let (endpoint_information_epoch, partitions_by_user_endpoint) =
+            self.on_streams_group((now, topics), at, &id, |group, turn| {
+                group.members.beaten(&outcome, has_new_assignment, turn);
+                (group.unstored.layout, group.unstored.delayed_until) =
+                    (Some((turn.topics_version, layout)), delayed_until);
+                group.request_shutdown(requests_shutdown, &outcome.member);
+                statuses.extend(group.unstored.shutdown_requester.as_ref().map(shutdown_status));
+                group.endpoints(known_endpoints, &topology, topics)
+            });
         let tasks = outcome.assignment.map(|parts| tasks::to_assignment(&parts, &topology));
         let response = Response {
             member_id: outcome.member.to_string(),
@@ -104,13 +141,24 @@ impl Coordinator {
         Ok((response, missing))
     }
 
-    fn leave_streams_group(&mut self, now: Now, at: PartitionIndex, body: Request, topics: &dyn Topics) -> Result<Response, Refused> {
+    fn leave_streams_group(
+        &mut self,
+        now: Now,
+        at: PartitionIndex,
+        body: Request,
+        topics: &dyn Topics,
+    ) -> Result<Response, Refused> {
         let (id, member) = (&body.group_id, MemberId::new(&body.member_id));
         let is_member = self.streams_group(at, id)?.members.members().contains_key(&member);
         // As in Kafka, a member that has been fenced can still stop its application.
-        self.on_streams_group((now, topics), at, id, |group, _| group.request_shutdown(body.shutdown_application, &member));
+        self.on_streams_group((now, topics), at, id, |group, _| {
+            group.request_shutdown(body.shutdown_application, &member)
+        });
         if !is_member {
-            return Err(Refused::new(ErrorCode::UNKNOWN_MEMBER_ID, format!("Member {member} is not a member of group {id}.")));
+            return Err(Refused::new(
+                ErrorCode::UNKNOWN_MEMBER_ID,
+                format!("Member {member} is not a member of group {id}."),
+            ));
         }
         self.write_streams(now, at, id, self.streams_group(at, id)?.plan_removal(&[member]));
         self.schedule(at, id);
@@ -118,7 +166,13 @@ impl Coordinator {
     }
 
     /// Removes the members whose session or rebalance timeout has expired.
-    pub(in crate::groups) fn expire_streams_members(&mut self, now: Now, at: PartitionIndex, id: &str, topics: &dyn Topics) {
+    pub(in crate::groups) fn expire_streams_members(
+        &mut self,
+        now: Now,
+        at: PartitionIndex,
+        id: &str,
+        topics: &dyn Topics,
+    ) {
         let changes = self.on_streams_group((now, topics), at, id, |group, _| {
             let expired = group.members.overdue(now.at);
             group.plan_removal(&expired)
@@ -128,14 +182,27 @@ impl Coordinator {
     }
 
     /// If the group is a streams group, which must have no members, deletes it. Its offsets stay.
-    pub(in crate::groups) fn delete_if_streams_group(&mut self, now: Now, at: PartitionIndex, id: &str) {
+    pub(in crate::groups) fn delete_if_streams_group(
+        &mut self,
+        now: Now,
+        at: PartitionIndex,
+        id: &str,
+    ) {
         let tombstones = self.kept(at, id).and_then(Kept::streams).map(StreamsGroup::tombstones);
         self.write_streams(now, at, id, tombstones.unwrap_or_default());
     }
 
-    pub(super) fn streams_group(&self, at: PartitionIndex, id: &str) -> Result<&StreamsGroup, Refused> {
-        let not_found = |why: &str| Refused::new(ErrorCode::GROUP_ID_NOT_FOUND, format!("Group {id} {why}."));
-        self.kept(at, id).ok_or_else(|| not_found("not found"))?.streams().ok_or_else(|| not_found("is not a streams group"))
+    pub(super) fn streams_group(
+        &self,
+        at: PartitionIndex,
+        id: &str,
+    ) -> Result<&StreamsGroup, Refused> {
+        let not_found =
+            |why: &str| Refused::new(ErrorCode::GROUP_ID_NOT_FOUND, format!("Group {id} {why}."));
+        self.kept(at, id)
+            .ok_or_else(|| not_found("not found"))?
+            .streams()
+            .ok_or_else(|| not_found("is not a streams group"))
     }
 
     /// Lets `call` change what a group does not store, and sets the group's timer.
@@ -146,11 +213,16 @@ impl Coordinator {
         id: &str,
         call: impl FnOnce(&mut StreamsGroup, Turn<'_>) -> T,
     ) -> T {
-        let Some(Slot::Active(shard)) = self.slots.get_mut(&at) else { unreachable!("the caller found the shard") };
+        let Some(Slot::Active(shard)) = self.slots.get_mut(&at) else {
+            unreachable!("the caller found the shard")
+        };
         let Some(Kept { group: AnyGroup::Streams(group), .. }) = shard.groups.get_mut(id) else {
             unreachable!("the caller found the group")
         };
-        let (session, topics_version) = (self.streams.of(topics.set_for(id)).session, self.topics_version ^ topics.permissions_version());
+        let (session, topics_version) = (
+            self.streams.of(topics.set_for(id)).session,
+            self.topics_version ^ topics.permissions_version(),
+        );
         let turn = Turn { now, config: &self.config, session, topics, topics_version };
         group.members.apply_session_timeout(&turn);
         let result = call(group, turn);
@@ -159,16 +231,34 @@ impl Coordinator {
     }
 
     /// Replays changes, and appends their records.
-    fn write_streams(&mut self, now: Now, partition: PartitionIndex, id: &str, changes: Vec<StreamsChange>) {
+    fn write_streams(
+        &mut self,
+        now: Now,
+        partition: PartitionIndex,
+        id: &str,
+        changes: Vec<StreamsChange>,
+    ) {
         if changes.is_empty() {
             return;
         }
-        let (shard, mut builder) = (self.shard_mut(partition), BatchBuilder::new(Compression::None, None));
+        let (shard, mut builder) =
+            (self.shard_mut(partition), BatchBuilder::new(Compression::None, None));
         let mark = shard.flights.plan();
         shard.replay_streams(id, &changes, mark);
-        let topology = shard.groups.get(id).and_then(Kept::streams).and_then(|group| group.topology.clone()).unwrap_or_default();
-        changes.into_iter().for_each(|change| builder.push(now.wall, &records::encode(id, change, &topology)));
-        self.decisions.push_back(Decision::Append { partition, mark, batch: builder.finish(Identity::NONE) });
+        let topology = shard
+            .groups
+            .get(id)
+            .and_then(Kept::streams)
+            .and_then(|group| group.topology.clone())
+            .unwrap_or_default();
+        changes
+            .into_iter()
+            .for_each(|change| builder.push(now.wall, &records::encode(id, change, &topology)));
+        self.decisions.push_back(Decision::Append {
+            partition,
+            mark,
+            batch: builder.finish(Identity::NONE),
+        });
     }
 }
 
@@ -179,35 +269,63 @@ impl StreamsGroup {
 
     fn request_shutdown(&mut self, is_requested: bool, member: &MemberId) {
         if is_requested && !self.is_empty() {
-            self.unstored.shutdown_requester.get_or_insert_with(|| MemberId::new(&member.0[..member.0.floor_char_boundary(256)]));
+            self.unstored.shutdown_requester.get_or_insert_with(|| {
+                MemberId::new(&member.0[..member.0.floor_char_boundary(256)])
+            });
         }
     }
 }
 
 fn shutdown_status(member: &MemberId) -> Status {
-    let status_detail = format!("Streams group member {member} had a fatal error, and requested a shutdown of the application.");
+    let status_detail = format!(
+        "Streams group member {member} had a fatal error, and requested a shutdown of the \
+         application."
+    );
     Status { status_code: SHUTDOWN_APPLICATION, status_detail }
 }
 
 /// The rules of Kafka 4.3, including the parts of KIP-1071 that it does not support.
 fn validate(body: &Request) -> Result<(), Refused> {
-    let (is_join, tasks) = (body.member_epoch == JOIN, [&body.active_tasks, &body.standby_tasks, &body.warmup_tasks]);
-    let has_regex = body.topology.iter().flat_map(|topology| &topology.subtopologies).any(|it| !it.source_topic_regex.is_empty());
+    let (is_join, tasks) =
+        (body.member_epoch == JOIN, [&body.active_tasks, &body.standby_tasks, &body.warmup_tasks]);
+    let has_regex = body
+        .topology
+        .iter()
+        .flat_map(|topology| &topology.subtopologies)
+        .any(|it| !it.source_topic_regex.is_empty());
     let rules = [
         (body.instance_id.is_some(), "Static membership is not yet supported."),
         (body.task_offsets.is_some(), "TaskOffsets are not supported yet."),
         (body.task_end_offsets.is_some(), "TaskEndOffsets are not supported yet."),
-        (body.warmup_tasks.as_ref().is_some_and(|tasks| !tasks.is_empty()), "WarmupTasks are not supported yet."),
+        (
+            body.warmup_tasks.as_ref().is_some_and(|tasks| !tasks.is_empty()),
+            "WarmupTasks are not supported yet.",
+        ),
         (has_regex, "Regular expressions for source topics are not supported yet."),
         (body.member_id.trim().is_empty(), "MemberId can't be empty."),
         (body.group_id.trim().is_empty(), "GroupId can't be empty."),
-        (body.rack_id.as_ref().is_some_and(|rack| rack.trim().is_empty()), "RackId can't be empty."),
-        (is_join && body.rebalance_timeout_ms == -1, "RebalanceTimeoutMs must be provided in first request."),
-        (is_join && !tasks.iter().all(|list| list.as_ref().is_some_and(Vec::is_empty)), "All tasks must be empty when (re-)joining."),
+        (
+            body.rack_id.as_ref().is_some_and(|rack| rack.trim().is_empty()),
+            "RackId can't be empty.",
+        ),
+        (
+            is_join && body.rebalance_timeout_ms == -1,
+            "RebalanceTimeoutMs must be provided in first request.",
+        ),
+        (
+            is_join && !tasks.iter().all(|list| list.as_ref().is_some_and(Vec::is_empty)),
+            "All tasks must be empty when (re-)joining.",
+        ),
         (is_join && body.topology.is_none(), "Topology must be non-null when (re-)joining."),
         (body.member_epoch < LEAVE, "MemberEpoch is invalid."),
-        (tasks.iter().any(|list| list.is_some() != tasks[0].is_some()), "If one task-type is non-null, all must be non-null."),
+        (
+            tasks.iter().any(|list| list.is_some() != tasks[0].is_some()),
+            "If one task-type is non-null, all must be non-null.",
+        ),
         (!is_join && body.topology.is_some(), "Topology can only be provided when (re-)joining."),
     ];
-    rules.into_iter().find(|(is_broken, _)| *is_broken).map_or(Ok(()), |(_, why)| Err(Refused::new(ErrorCode::INVALID_REQUEST, why)))
+    rules
+        .into_iter()
+        .find(|(is_broken, _)| *is_broken)
+        .map_or(Ok(()), |(_, why)| Err(Refused::new(ErrorCode::INVALID_REQUEST, why)))
 }

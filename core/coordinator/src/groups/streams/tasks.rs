@@ -1,4 +1,5 @@
-//! Tasks in the form of `consumer::Parts`. A task is a partition of a subtopology, and a key for its subtopology and role replaces the topic id.
+//! Tasks in the form of `consumer::Parts`. A task is a partition of a subtopology, and a key for
+//! its subtopology and role replaces the topic id.
 //!
 //! Keys are never stored or sent. The topology maps them back to names.
 
@@ -18,7 +19,10 @@ pub(super) enum Role {
 impl Role {
     /// `Topology::validate` ensures that no two subtopologies have the same key.
     pub(super) fn key(self, subtopology: &str) -> Uuid {
-        self.instead_of(Uuid(u128::from(BuildHasherDefault::<DefaultHasher>::new().hash_one(subtopology)).to_be_bytes()))
+        self.instead_of(Uuid(
+            u128::from(BuildHasherDefault::<DefaultHasher>::new().hash_one(subtopology))
+                .to_be_bytes(),
+        ))
     }
 
     pub(super) fn of(key: Uuid) -> Self {
@@ -45,7 +49,16 @@ pub(super) fn to_parts(active: &[TaskIds], standby: &[TaskIds]) -> Parts {
 pub(super) fn to_assignment(parts: &Parts, topology: &Topology) -> Assignment {
     let list = |role| {
         let named = topology.named(role, parts).into_iter();
-        named.map(|(id, indexes)| TaskIds { subtopology_id: id.to_owned(), partitions: indexes.iter().copied().collect() }).collect()
+        named
+            .map(|(id, indexes)| TaskIds {
+                subtopology_id: id.to_owned(),
+                partitions: indexes.iter().copied().collect(),
+            })
+            .collect()
     };
-    Assignment { active_tasks: list(Role::Active), standby_tasks: list(Role::Standby), warmup_tasks: Vec::new() }
+    Assignment {
+        active_tasks: list(Role::Active),
+        standby_tasks: list(Role::Standby),
+        warmup_tasks: Vec::new(),
+    }
 }

@@ -2,11 +2,16 @@
 
 use super::*;
 use klamm_protocol::passes;
-use klamm_protocol::wire::api::consumer_group_describe::{ConsumerGroupDescribeRequest, DescribedGroup as Described};
-use klamm_protocol::wire::api::consumer_group_heartbeat::{
-    ConsumerGroupHeartbeatRequest as Request, ConsumerGroupHeartbeatResponse as Answer, TopicPartitions,
+use klamm_protocol::wire::api::consumer_group_describe::{
+    ConsumerGroupDescribeRequest, DescribedGroup as Described,
 };
-use klamm_protocol::wire::api::offset_delete::{OffsetDeleteRequest, OffsetDeleteRequestPartition, OffsetDeleteRequestTopic};
+use klamm_protocol::wire::api::consumer_group_heartbeat::{
+    ConsumerGroupHeartbeatRequest as Request, ConsumerGroupHeartbeatResponse as Answer,
+    TopicPartitions,
+};
+use klamm_protocol::wire::api::offset_delete::{
+    OffsetDeleteRequest, OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
+};
 
 pub(super) fn joining(group: &str, member: &str) -> Request {
     Request {
@@ -20,16 +25,26 @@ pub(super) fn joining(group: &str, member: &str) -> Request {
 }
 
 pub(super) fn at_epoch(group: &str, member: &str, member_epoch: i32) -> Request {
-    Request { group_id: group.to_owned(), member_id: member.to_owned(), member_epoch, rebalance_timeout_ms: -1, ..Request::default() }
+    Request {
+        group_id: group.to_owned(),
+        member_id: member.to_owned(),
+        member_epoch,
+        rebalance_timeout_ms: -1,
+        ..Request::default()
+    }
 }
 
 impl Bench {
     pub(super) fn beat(&mut self, body: Request) -> Token {
-        self.ask(1, |coordinator, now, caller, catalog| coordinator.consumer_heartbeat(now, caller, body, catalog))
+        self.ask(1, |coordinator, now, caller, catalog| {
+            coordinator.consumer_heartbeat(now, caller, body, catalog)
+        })
     }
 
     fn beaten(&self, token: Token) -> &Answer {
-        let Response::ConsumerGroupHeartbeat(body) = self.answer(token) else { panic!("no heartbeat: {:?}", self.answer(token)) };
+        let Response::ConsumerGroupHeartbeat(body) = self.answer(token) else {
+            panic!("no heartbeat: {:?}", self.answer(token))
+        };
         body
     }
 
@@ -39,15 +54,30 @@ impl Bench {
     }
 
     pub(super) fn describe_consumers(&mut self, group: &str) -> Described {
-        let body = ConsumerGroupDescribeRequest { group_ids: vec![group.to_owned()], include_authorized_operations: true };
-        let token = self.ask(1, |coordinator, now, caller, catalog| coordinator.describe_consumers(now, &caller, body, catalog));
-        let Response::ConsumerGroupDescribe(body) = self.answer(token) else { panic!("no description") };
+        let body = ConsumerGroupDescribeRequest {
+            group_ids: vec![group.to_owned()],
+            include_authorized_operations: true,
+        };
+        let token = self.ask(1, |coordinator, now, caller, catalog| {
+            coordinator.describe_consumers(now, &caller, body, catalog)
+        });
+        let Response::ConsumerGroupDescribe(body) = self.answer(token) else {
+            panic!("no description")
+        };
         body.groups[0].clone()
     }
 
-    pub(super) fn commit_of(&mut self, group: &str, member: &str, epoch: i32, offset: i64) -> ErrorCode {
+    pub(super) fn commit_of(
+        &mut self,
+        group: &str,
+        member: &str,
+        epoch: i32,
+        offset: i64,
+    ) -> ErrorCode {
         let body = Self::commit_request(group, member, epoch, offset);
-        let token = self.ask(9, |coordinator, now, caller, catalog| coordinator.commit(now, &caller, &body, catalog));
+        let token = self.ask(9, |coordinator, now, caller, catalog| {
+            coordinator.commit(now, &caller, &body, catalog)
+        });
         self.committed(token)
     }
 
@@ -55,7 +85,9 @@ impl Bench {
         let partitions = vec![OffsetDeleteRequestPartition { partition_index: PartitionIndex(0) }];
         let topics = vec![OffsetDeleteRequestTopic { name: topic.to_owned(), partitions }];
         let body = OffsetDeleteRequest { group_id: group.to_owned(), topics };
-        let token = self.ask(0, |coordinator, now, caller, catalog| coordinator.delete_offsets(now, &caller, &body, catalog));
+        let token = self.ask(0, |coordinator, now, caller, catalog| {
+            coordinator.delete_offsets(now, &caller, &body, catalog)
+        });
         let Response::OffsetDelete(body) = self.answer(token) else { panic!("no deletion") };
         body.topics[0].partitions[0].error_code
     }
@@ -65,11 +97,18 @@ impl Bench {
 fn one_member_joins_commits_and_leaves() {
     let mut bench = Bench::new();
     let joined = bench.beat_now(joining("g", "m"));
-    assert_eq!((joined.error_code, joined.member_epoch, joined.heartbeat_interval_ms), (ErrorCode::NONE, 1, 5_000));
+    assert_eq!(
+        (joined.error_code, joined.member_epoch, joined.heartbeat_interval_ms),
+        (ErrorCode::NONE, 1, 5_000)
+    );
     assert_eq!(joined.member_id.as_deref(), Some("m"));
     let partitions = (0..3).map(PartitionIndex).collect();
     let expected = vec![TopicPartitions { topic_id: Uuid([1; 16]), partitions }];
-    assert_eq!(joined.assignment.expect("it has joined").topic_partitions, expected, "it is told everything");
+    assert_eq!(
+        joined.assignment.expect("it has joined").topic_partitions,
+        expected,
+        "it is told everything"
+    );
     let heard = Request { topic_partitions: Some(expected), ..at_epoch("g", "m", 1) };
     assert_eq!(bench.beat_now(heard).assignment, None);
     assert_eq!(bench.beat_now(at_epoch("g", "m", 1)).assignment, None);
@@ -88,7 +127,10 @@ fn an_assignment_is_told_when_its_records_are_safe() {
     bench.safe_at_once = false;
     let joined = bench.beat(joining("g", "m"));
     let quiet = bench.beat(at_epoch("g", "m", 1));
-    assert!(bench.waits(joined) && bench.waits(quiet), "the second shows what the first has planned");
+    assert!(
+        bench.waits(joined) && bench.waits(quiet),
+        "the second shows what the first has planned"
+    );
     let refused = bench.beat_now(at_epoch("g", "m", 9));
     assert_eq!(refused.error_code, ErrorCode::FENCED_MEMBER_EPOCH, "bad news promises nothing");
     bench.make_all_safe();
@@ -122,7 +164,10 @@ fn a_group_survives_a_restart_and_its_silent_members_do_not() {
     assert_eq!(bench.beat_now(at_epoch("g", "b", 2)).error_code, ErrorCode::NONE);
     bench.pass(Duration::from_secs(20));
     let after = bench.describe_consumers("g");
-    assert_eq!((after.group_state.as_str(), after.group_epoch, after.members.len()), ("Assigning", 3, 1));
+    assert_eq!(
+        (after.group_state.as_str(), after.group_epoch, after.members.len()),
+        ("Assigning", 3, 1)
+    );
     bench.crash(true);
     assert_eq!(bench.describe_consumers("g"), after, "who was taken out stays out");
 }
@@ -132,20 +177,32 @@ fn tools_see_members_states_and_types() {
     let mut bench = Bench::new();
     bench.beat(joining("new", "m"));
     bench.stable("old");
-    let name = |group: &str, state: &str| (group.to_owned(), "consumer".to_owned(), state.to_owned());
+    let name =
+        |group: &str, state: &str| (group.to_owned(), "consumer".to_owned(), state.to_owned());
     assert_eq!(bench.list(&[], &[]), Ok(vec![name("new", "Stable"), name("old", "Stable")]));
     assert_eq!(bench.list(&[], &["Consumer"]), Ok(vec![name("new", "Stable")]));
     assert_eq!(bench.list(&["stable"], &["classic"]), Ok(vec![name("old", "Stable")]));
     assert_eq!(bench.list(&["reconciling"], &[]), Ok(vec![]));
     let described = bench.describe_consumers("new");
     let member = &described.members[0];
-    assert_eq!((described.group_state.as_str(), described.assignor_name.as_str()), ("Stable", "uniform"));
     assert_eq!(
-        (member.client_id.as_str(), member.client_host.as_str(), member.member_epoch, member.member_type),
+        (described.group_state.as_str(), described.assignor_name.as_str()),
+        ("Stable", "uniform")
+    );
+    assert_eq!(
+        (
+            member.client_id.as_str(),
+            member.client_host.as_str(),
+            member.member_epoch,
+            member.member_type
+        ),
         ("app", "/10.0.0.1", 1, 1)
     );
     assert_eq!(member.subscribed_topic_names, ["t"]);
-    assert_eq!((member.assignment.topic_partitions[0].topic_name.as_str(), &member.assignment), ("t", &member.target_assignment));
+    assert_eq!(
+        (member.assignment.topic_partitions[0].topic_name.as_str(), &member.assignment),
+        ("t", &member.target_assignment)
+    );
     assert!(described.authorized_operations > 0);
     let wrong = bench.describe_consumers("old");
     assert_eq!(
@@ -155,7 +212,10 @@ fn tools_see_members_states_and_types() {
     assert_eq!(bench.describe_consumers("none").error_code, ErrorCode::GROUP_ID_NOT_FOUND);
     assert_eq!(bench.describe_consumers("").error_code, ErrorCode::INVALID_GROUP_ID);
     let wrong = bench.describe(6, "new");
-    assert_eq!((wrong.group_state.as_str(), wrong.error_message.as_deref()), ("Dead", Some("Group new is not a classic group.")));
+    assert_eq!(
+        (wrong.group_state.as_str(), wrong.error_message.as_deref()),
+        ("Dead", Some("Group new is not a classic group."))
+    );
 }
 
 #[test]
@@ -163,8 +223,14 @@ fn tools_see_what_a_member_holds_until_it_has_given_it_up() {
     let mut bench = Bench::new();
     bench.beat(joining("g", "a"));
     bench.beat(joining("g", "b"));
-    let told = bench.beat_now(at_epoch("g", "a", 1)).assignment.expect("it is to give something up").topic_partitions;
-    let held = |bench: &mut Bench| bench.describe_consumers("g").members[0].assignment.topic_partitions[0].partitions.len();
+    let told = bench
+        .beat_now(at_epoch("g", "a", 1))
+        .assignment
+        .expect("it is to give something up")
+        .topic_partitions;
+    let held = |bench: &mut Bench| {
+        bench.describe_consumers("g").members[0].assignment.topic_partitions[0].partitions.len()
+    };
     assert!(told[0].partitions.len() < 3);
     assert_eq!(held(&mut bench), 3);
     bench.beat(Request { topic_partitions: Some(told.clone()), ..at_epoch("g", "a", 1) });
@@ -230,15 +296,25 @@ fn a_group_without_members_is_of_whichever_protocol_comes_next() {
     let mut bench = Bench::new();
     let (member, generation) = bench.stable("g");
     bench.commit_of("g", &member, generation, 3);
-    assert_eq!(bench.beat_now(joining("g", "m")).error_code, ErrorCode::GROUP_ID_NOT_FOUND, "its members are no consumers");
+    assert_eq!(
+        bench.beat_now(joining("g", "m")).error_code,
+        ErrorCode::GROUP_ID_NOT_FOUND,
+        "its members are no consumers"
+    );
     bench.pass(Duration::from_secs(11));
     assert_eq!(bench.beat_now(joining("g", "m")).error_code, ErrorCode::NONE);
-    assert_eq!((bench.offset("g"), bench.describe_consumers("g").group_state.as_str()), (Ok(3), "Stable"));
+    assert_eq!(
+        (bench.offset("g"), bench.describe_consumers("g").group_state.as_str()),
+        (Ok(3), "Stable")
+    );
     let refused = bench.join("g", "");
     assert_eq!(bench.joined(refused).error_code, ErrorCode::MEMBER_ID_REQUIRED);
     assert_eq!(bench.heartbeat("g", &member, generation), ErrorCode::UNKNOWN_MEMBER_ID);
     bench.crash(true);
-    assert_eq!((bench.offset("g"), bench.describe_consumers("g").group_state.as_str()), (Ok(3), "Stable"));
+    assert_eq!(
+        (bench.offset("g"), bench.describe_consumers("g").group_state.as_str()),
+        (Ok(3), "Stable")
+    );
     bench.beat(at_epoch("g", "m", -1));
     bench.stable("g");
     assert_eq!((bench.offset("g"), bench.describe(5, "g").group_state.as_str()), (Ok(3), "Stable"));
@@ -266,13 +342,22 @@ fn a_request_that_makes_no_sense_is_refused_in_kafkas_words() {
     let invalid = |words: &str| (ErrorCode::INVALID_REQUEST, words.to_owned());
     assert_eq!(refused(joining("", "m")), invalid("GroupId can't be empty."));
     assert_eq!(refused(joining("g", "")), invalid("MemberId can't be empty."));
-    assert_eq!(refused(Request { instance_id: Some(String::new()), ..joining("g", "m") }), invalid("InstanceId can't be empty."));
+    assert_eq!(
+        refused(Request { instance_id: Some(String::new()), ..joining("g", "m") }),
+        invalid("InstanceId can't be empty.")
+    );
     assert_eq!(refused(at_epoch("g", "m", -3)), invalid("MemberEpoch is invalid."));
     assert_eq!(refused(at_epoch("g", "m", -2)), invalid("InstanceId can't be null."));
     let regex = Request { subscribed_topic_regex: Some("t(".to_owned()), ..joining("g", "m") };
     assert_eq!(refused(regex).0, ErrorCode::INVALID_REGULAR_EXPRESSION);
     let idle = Request { subscribed_topic_names: None, ..joining("g", "m") };
-    assert_eq!(refused(idle), invalid("Either SubscribedTopicNames or SubscribedTopicRegex must be non-null when (re-)joining."));
+    assert_eq!(
+        refused(idle),
+        invalid(
+            "Either SubscribedTopicNames or SubscribedTopicRegex must be non-null when \
+             (re-)joining."
+        )
+    );
     let timeless = Request { rebalance_timeout_ms: -1, ..joining("g", "m") };
     assert_eq!(refused(timeless), invalid("RebalanceTimeoutMs must be provided in first request."));
     let owning = Request { topic_partitions: None, ..joining("g", "m") };
@@ -289,7 +374,9 @@ fn a_request_that_makes_no_sense_is_refused_in_kafkas_words() {
 fn the_oldest_version_is_given_an_id() {
     let mut bench = Bench::new();
     let body = joining("g", "");
-    let token = bench.ask(0, |coordinator, now, caller, catalog| coordinator.consumer_heartbeat(now, caller, body, catalog));
+    let token = bench.ask(0, |coordinator, now, caller, catalog| {
+        coordinator.consumer_heartbeat(now, caller, body, catalog)
+    });
     let id = bench.beaten(token).member_id.clone().expect("it was let in");
     assert_eq!((id.len(), bench.beat_now(at_epoch("g", &id, 1)).error_code), (22, ErrorCode::NONE));
 }
@@ -299,10 +386,16 @@ fn a_member_that_asks_for_offsets_must_be_of_its_epoch() {
     let mut bench = Bench::new();
     bench.beat(joining("g", "m"));
     let mut fetch = |member: &str, member_epoch: i32| {
-        let group =
-            OffsetFetchRequestGroup { group_id: "g".into(), member_id: Some(member.to_owned()), member_epoch, ..Default::default() };
+        let group = OffsetFetchRequestGroup {
+            group_id: "g".into(),
+            member_id: Some(member.to_owned()),
+            member_epoch,
+            ..Default::default()
+        };
         let body = OffsetFetchRequest { groups: vec![group], ..OffsetFetchRequest::default() };
-        let token = bench.ask(9, |coordinator, now, caller, catalog| coordinator.fetch(now, &caller, body, catalog));
+        let token = bench.ask(9, |coordinator, now, caller, catalog| {
+            coordinator.fetch(now, &caller, body, catalog)
+        });
         let Response::OffsetFetch(body) = bench.answer(token) else { panic!("no fetch") };
         body.groups[0].error_code
     };
@@ -312,29 +405,39 @@ fn a_member_that_asks_for_offsets_must_be_of_its_epoch() {
     );
 }
 
-/// Seed 390: the member never heard that its later subscription was taken back, and nobody read that topic.
+/// Seed 390: the member never heard that its later subscription was taken back, and nobody read
+/// that topic.
 #[test]
 fn a_join_that_comes_late_does_not_take_a_subscription_back_for_good() {
     passes!("a consumer is asked whether it wants what its join said");
     let mut bench = Bench::new();
-    let late = Request { subscribed_topic_names: Some(vec!["other".to_owned()]), ..joining("g", "m") };
+    let late =
+        Request { subscribed_topic_names: Some(vec!["other".to_owned()]), ..joining("g", "m") };
     let member_epoch = bench.beat_now(late.clone()).member_epoch;
     let member_epoch = bench.beat_now(Request { member_epoch, ..joining("g", "m") }).member_epoch;
     bench.beat_now(late);
     for _ in 0..2 {
-        assert_eq!(bench.beat_now(at_epoch("g", "m", member_epoch)).error_code, ErrorCode::NOT_COORDINATOR);
+        assert_eq!(
+            bench.beat_now(at_epoch("g", "m", member_epoch)).error_code,
+            ErrorCode::NOT_COORDINATOR
+        );
     }
     let member_epoch = bench.beat_now(Request { member_epoch, ..joining("g", "m") }).member_epoch;
     assert_eq!(bench.describe_consumers("g").members[0].subscribed_topic_names, ["t"]);
     bench.beat_now(joining("g", "m"));
-    assert_eq!(bench.beat_now(at_epoch("g", "m", member_epoch)).error_code, ErrorCode::NONE, "a join that changes nothing leaves no doubt");
+    assert_eq!(
+        bench.beat_now(at_epoch("g", "m", member_epoch)).error_code,
+        ErrorCode::NONE,
+        "a join that changes nothing leaves no doubt"
+    );
 }
 
 #[test]
 fn an_unknown_member_is_reported_before_its_other_errors() {
     let mut bench = Bench::new();
     bench.beat_now(joining("g", "m"));
-    let invalid_regex = Request { subscribed_topic_regex: Some("(".into()), ..at_epoch("g", "x", 1) };
+    let invalid_regex =
+        Request { subscribed_topic_regex: Some("(".into()), ..at_epoch("g", "x", 1) };
     assert_eq!(bench.beat_now(invalid_regex).error_code, ErrorCode::UNKNOWN_MEMBER_ID);
 }
 
@@ -342,7 +445,9 @@ fn an_unknown_member_is_reported_before_its_other_errors() {
 fn a_static_leave_in_version_0_is_validated_by_the_group() {
     let mut bench = Bench::new();
     let body = Request { instance_id: Some("i".into()), ..at_epoch("g", "", -2) };
-    let token = bench.ask(0, |coordinator, now, caller, catalog| coordinator.consumer_heartbeat(now, caller, body, catalog));
+    let token = bench.ask(0, |coordinator, now, caller, catalog| {
+        coordinator.consumer_heartbeat(now, caller, body, catalog)
+    });
     assert_eq!(bench.beaten(token).error_code, ErrorCode::GROUP_ID_NOT_FOUND);
 }
 
@@ -350,8 +455,13 @@ fn a_static_leave_in_version_0_is_validated_by_the_group() {
 fn a_fenced_heartbeat_does_not_confirm_a_subscription() {
     let mut bench = Bench::new();
     bench.beat_now(joining("g", "m"));
-    let epoch = bench.beat_now(Request { subscribed_topic_names: Some(vec!["u".into()]), ..joining("g", "m") }).member_epoch;
-    assert_eq!(bench.beat_now(Request { member_epoch: 9, ..joining("g", "m") }).error_code, ErrorCode::FENCED_MEMBER_EPOCH);
+    let epoch = bench
+        .beat_now(Request { subscribed_topic_names: Some(vec!["u".into()]), ..joining("g", "m") })
+        .member_epoch;
+    assert_eq!(
+        bench.beat_now(Request { member_epoch: 9, ..joining("g", "m") }).error_code,
+        ErrorCode::FENCED_MEMBER_EPOCH
+    );
     assert_eq!(bench.beat_now(at_epoch("g", "m", epoch)).error_code, ErrorCode::NOT_COORDINATOR);
 }
 
@@ -359,11 +469,19 @@ fn a_fenced_heartbeat_does_not_confirm_a_subscription() {
 fn a_stale_partition_fails_the_whole_commit() {
     let mut bench = Bench::new();
     bench.beat_now(joining("g", "m"));
-    bench.beat_now(Request { subscribed_topic_names: Some(vec!["t".into(), "u".into()]), ..at_epoch("g", "m", 1) });
+    bench.beat_now(Request {
+        subscribed_topic_names: Some(vec!["t".into(), "u".into()]),
+        ..at_epoch("g", "m", 1)
+    });
     let mut body = Bench::commit_request("g", "m", 1, 7);
     body.topics.push(OffsetCommitRequestTopic { name: "u".into(), ..body.topics[0].clone() });
-    let token = bench.ask(9, |coordinator, now, caller, catalog| coordinator.commit(now, &caller, &body, catalog));
-    assert_eq!((bench.committed(token), bench.offset("g")), (ErrorCode::STALE_MEMBER_EPOCH, Ok(-1)));
+    let token = bench.ask(9, |coordinator, now, caller, catalog| {
+        coordinator.commit(now, &caller, &body, catalog)
+    });
+    assert_eq!(
+        (bench.committed(token), bench.offset("g")),
+        (ErrorCode::STALE_MEMBER_EPOCH, Ok(-1))
+    );
 }
 
 #[test]

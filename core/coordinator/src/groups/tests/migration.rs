@@ -13,8 +13,12 @@ impl Bench {
         let second = self.join(group, &member);
         self.pass(Duration::ZERO);
         assert_eq!(self.joined(second).generation_id, 1);
-        let assigned_partitions = vec![TopicPartition { topic: "t".into(), partitions: (0..3).map(PartitionIndex).collect() }];
-        let assignment = ConsumerProtocolAssignment { assigned_partitions, user_data: None }.encode(0);
+        let assigned_partitions = vec![TopicPartition {
+            topic: "t".into(),
+            partitions: (0..3).map(PartitionIndex).collect(),
+        }];
+        let assignment =
+            ConsumerProtocolAssignment { assigned_partitions, user_data: None }.encode(0);
         let body = SyncGroupRequest {
             group_id: group.to_owned(),
             generation_id: 1,
@@ -35,8 +39,13 @@ impl Bench {
         if body.error_code != ErrorCode::NONE {
             return Err(body.error_code);
         }
-        let assignment = ConsumerProtocolAssignment::decode(body.assignment.clone()).expect("a consumer's");
-        Ok(assignment.assigned_partitions.iter().flat_map(|topic| topic.partitions.iter().map(|index| index.0)).collect())
+        let assignment =
+            ConsumerProtocolAssignment::decode(body.assignment.clone()).expect("a consumer's");
+        Ok(assignment
+            .assigned_partitions
+            .iter()
+            .flat_map(|topic| topic.partitions.iter().map(|index| index.0))
+            .collect())
     }
 
     fn rejoin(&mut self, group: &str, member: &str) -> i32 {
@@ -54,26 +63,37 @@ fn a_classic_group_becomes_a_consumer_group_and_a_classic_one_again_while_it_liv
     assert_eq!(bench.commit_of("g", &old, 1, 5), ErrorCode::NONE);
     let joined = bench.beat_now(joining("g", "new"));
     assert_eq!((joined.error_code, joined.member_epoch), (ErrorCode::NONE, 2));
-    assert!(joined.assignment.is_some_and(|assignment| assignment.topic_partitions.is_empty()), "the other has all");
+    assert!(
+        joined.assignment.is_some_and(|assignment| assignment.topic_partitions.is_empty()),
+        "the other has all"
+    );
     assert_eq!(bench.commit_of("g", &old, 1, 6), ErrorCode::NONE, "it reads on meanwhile");
     assert_eq!(bench.heartbeat("g", &old, 1), ErrorCode::REBALANCE_IN_PROGRESS);
     assert_eq!(bench.given("g", &old, 1), Err(ErrorCode::REBALANCE_IN_PROGRESS));
     assert_eq!(bench.rejoin("g", &old), 2);
     assert_eq!(bench.commit_of("g", &old, 1, 7), ErrorCode::ILLEGAL_GENERATION);
     let kept = bench.given("g", &old, 2).expect("its share");
-    let rest = bench.beat_now(at_epoch("g", "new", 2)).assignment.expect("what is free").topic_partitions;
+    let rest =
+        bench.beat_now(at_epoch("g", "new", 2)).assignment.expect("what is free").topic_partitions;
     assert_eq!(kept.len() + rest[0].partitions.len(), 3);
     assert!(kept.iter().all(|index| !rest[0].partitions.contains(&PartitionIndex(*index))));
     assert_eq!(bench.heartbeat("g", &old, 2), ErrorCode::NONE);
     bench.crash(true);
     let described = bench.describe_consumers("g");
-    assert_eq!((described.group_state.as_str(), described.members.len(), bench.offset("g")), ("Stable", 2, Ok(6)));
+    assert_eq!(
+        (described.group_state.as_str(), described.members.len(), bench.offset("g")),
+        ("Stable", 2, Ok(6))
+    );
     assert_eq!(bench.heartbeat("g", &old, 2), ErrorCode::NONE);
 
     bench.beat(at_epoch("g", "new", -1));
     assert_eq!(bench.heartbeat("g", &old, 2), ErrorCode::REBALANCE_IN_PROGRESS);
     assert_eq!(bench.describe(5, "g").group_state, "PreparingRebalance");
-    assert_eq!(bench.commit_of("g", &old, 2, 8), ErrorCode::NONE, "before it joins again, as clients do");
+    assert_eq!(
+        bench.commit_of("g", &old, 2, 8),
+        ErrorCode::NONE,
+        "before it joins again, as clients do"
+    );
     assert_eq!(bench.commit_of("g", &old, 1, 9), ErrorCode::ILLEGAL_GENERATION);
     let generation = bench.rejoin("g", &old);
     assert!(generation > 2);
@@ -81,7 +101,10 @@ fn a_classic_group_becomes_a_consumer_group_and_a_classic_one_again_while_it_liv
     assert_eq!((bench.synced(sync), bench.offset("g")), (ErrorCode::NONE, Ok(8)));
     assert_eq!(bench.commit_of("g", &old, 2, 9), ErrorCode::ILLEGAL_GENERATION);
     bench.crash(true);
-    assert_eq!((bench.describe(5, "g").group_state.as_str(), bench.heartbeat("g", &old, generation)), ("Stable", ErrorCode::NONE));
+    assert_eq!(
+        (bench.describe(5, "g").group_state.as_str(), bench.heartbeat("g", &old, generation)),
+        ("Stable", ErrorCode::NONE)
+    );
 }
 
 #[test]
@@ -94,13 +117,22 @@ fn a_group_whose_members_share_a_partition_stays_classic() {
         bench.join("g", &second);
         let generation_id = bench.rejoin("g", &first);
         let share = |(member, index): (&String, i32)| {
-            let assigned_partitions = vec![TopicPartition { topic: "t".into(), partitions: vec![PartitionIndex(index)] }];
-            let assignment = ConsumerProtocolAssignment { assigned_partitions, user_data: None }.encode(0);
+            let assigned_partitions =
+                vec![TopicPartition { topic: "t".into(), partitions: vec![PartitionIndex(index)] }];
+            let assignment =
+                ConsumerProtocolAssignment { assigned_partitions, user_data: None }.encode(0);
             SyncGroupRequestAssignment { member_id: member.clone(), assignment }
         };
         let assignments = [(&first, 0), (&second, second_share)].map(share).into();
-        let body = SyncGroupRequest { group_id: "g".to_owned(), generation_id, member_id: first, assignments, ..Default::default() };
-        bench.ask(3, |coordinator, now, caller, topics| coordinator.sync(now, caller, body, topics));
+        let body = SyncGroupRequest {
+            group_id: "g".to_owned(),
+            generation_id,
+            member_id: first,
+            assignments,
+            ..Default::default()
+        };
+        bench
+            .ask(3, |coordinator, now, caller, topics| coordinator.sync(now, caller, body, topics));
         assert_eq!(bench.beat_now(joining("g", "new")).error_code, expected);
     }
 }
@@ -115,9 +147,16 @@ fn a_classic_member_that_does_not_come_back_is_taken_out() {
         bench.beat(at_epoch("g", "new", 2));
         bench.pass(Duration::from_secs(6));
     }
-    assert_eq!(bench.heartbeat("g", &old, 1), ErrorCode::UNKNOWN_MEMBER_ID, "it was sent to join again, and did not");
+    assert_eq!(
+        bench.heartbeat("g", &old, 1),
+        ErrorCode::UNKNOWN_MEMBER_ID,
+        "it was sent to join again, and did not"
+    );
     bench.beat(at_epoch("g", "new", 2));
-    assert_eq!(bench.describe_consumers("g").members[0].assignment.topic_partitions[0].partitions.len(), 3);
+    assert_eq!(
+        bench.describe_consumers("g").members[0].assignment.topic_partitions[0].partitions.len(),
+        3
+    );
 }
 
 #[test]
@@ -127,7 +166,10 @@ fn a_group_that_rebalances_is_waited_for_and_a_policy_may_forbid() {
     let another = bench.join("g", "");
     let id = bench.joined(another).member_id.clone();
     bench.join("g", &id);
-    assert_eq!(bench.beat_now(joining("g", "new")).error_code, ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
+    assert_eq!(
+        bench.beat_now(joining("g", "new")).error_code,
+        ErrorCode::COORDINATOR_LOAD_IN_PROGRESS
+    );
     assert_eq!(bench.heartbeat("g", &old, 1), ErrorCode::REBALANCE_IN_PROGRESS);
     bench.has_all("h");
     bench.coordinator.config.migration = Migration { upgrades: false, downgrades: true };
@@ -150,7 +192,8 @@ fn a_classic_member_keeps_to_the_protocol_that_all_of_them_know() {
             protocol_name,
             ..Default::default()
         };
-        let token = bench.ask(5, |coordinator, now, caller, topics| coordinator.sync(now, caller, body, topics));
+        let token = bench
+            .ask(5, |coordinator, now, caller, topics| coordinator.sync(now, caller, body, topics));
         bench.synced(token)
     };
     assert_eq!(answer("consumer", "range"), ErrorCode::NONE);
@@ -166,8 +209,13 @@ fn a_classic_member_keeps_to_the_protocol_that_all_of_them_know() {
         protocols: vec![JoinGroupRequestProtocol { name: "sticky".into(), metadata }],
         ..Default::default()
     };
-    let token = bench.ask(9, |coordinator, now, caller, topics| coordinator.join(now, caller, body, topics));
-    assert_eq!(bench.joined(token).error_code, ErrorCode::INCONSISTENT_GROUP_PROTOCOL, "before it is given an id");
+    let token = bench
+        .ask(9, |coordinator, now, caller, topics| coordinator.join(now, caller, body, topics));
+    assert_eq!(
+        bench.joined(token).error_code,
+        ErrorCode::INCONSISTENT_GROUP_PROTOCOL,
+        "before it is given an id"
+    );
 }
 
 #[test]
@@ -176,14 +224,17 @@ fn a_leave_of_the_classic_protocol_takes_out_any_member() {
     let old = bench.has_all("g");
     bench.beat(joining("g", "new"));
     bench.beat(joining("g", "newer"));
-    let leaver =
-        |member: &str| klamm_protocol::wire::api::leave_group::MemberIdentity { member_id: member.to_owned(), ..Default::default() };
+    let leaver = |member: &str| klamm_protocol::wire::api::leave_group::MemberIdentity {
+        member_id: member.to_owned(),
+        ..Default::default()
+    };
     let body = klamm_protocol::wire::api::leave_group::LeaveGroupRequest {
         group_id: "g".into(),
         members: vec![leaver(&old), leaver("newer"), leaver("x")],
         ..Default::default()
     };
-    let token = bench.ask(5, |coordinator, now, caller, topics| coordinator.leave(now, &caller, body, topics));
+    let token = bench
+        .ask(5, |coordinator, now, caller, topics| coordinator.leave(now, &caller, body, topics));
     let Response::LeaveGroup(left) = bench.answer(token) else { panic!("no leave") };
     let errors: Vec<ErrorCode> = left.members.iter().map(|member| member.error_code).collect();
     assert_eq!(
@@ -192,7 +243,10 @@ fn a_leave_of_the_classic_protocol_takes_out_any_member() {
         "operators send it for members of either protocol"
     );
     bench.beat(at_epoch("g", "new", 2));
-    assert_eq!(bench.describe_consumers("g").members[0].assignment.topic_partitions[0].partitions.len(), 3);
+    assert_eq!(
+        bench.describe_consumers("g").members[0].assignment.topic_partitions[0].partitions.len(),
+        3
+    );
 }
 
 #[test]

@@ -18,10 +18,16 @@ use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::api::delete_groups::DeleteGroupsRequest;
 use klamm_protocol::wire::api::describe_groups::{DescribeGroupsRequest, DescribedGroup};
 use klamm_protocol::wire::api::heartbeat::HeartbeatRequest;
-use klamm_protocol::wire::api::join_group::{JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse};
+use klamm_protocol::wire::api::join_group::{
+    JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse,
+};
 use klamm_protocol::wire::api::list_groups::ListGroupsRequest;
-use klamm_protocol::wire::api::offset_commit::{OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic};
-use klamm_protocol::wire::api::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopics};
+use klamm_protocol::wire::api::offset_commit::{
+    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
+use klamm_protocol::wire::api::offset_fetch::{
+    OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopics,
+};
 use klamm_protocol::wire::api::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment};
 use klamm_protocol::wire::batch::Batch;
 
@@ -32,7 +38,10 @@ struct Catalog(SortedMap<String, (Uuid, i32)>, Properties);
 impl Catalog {
     fn new() -> Self {
         Self(
-            [("t", 1, 3), ("u", 2, 1)].into_iter().map(|(name, id, n)| (name.to_owned(), (Uuid([id; 16]), n))).collect(),
+            [("t", 1, 3), ("u", 2, 1)]
+                .into_iter()
+                .map(|(name, id, n)| (name.to_owned(), (Uuid([id; 16]), n)))
+                .collect(),
             Properties::new(),
         )
     }
@@ -89,7 +98,8 @@ struct Bench {
 impl Bench {
     /// A coordinator of three partitions.
     fn new() -> Self {
-        let config = GroupConfig { partitions: 3, initial_delay: Duration::ZERO, ..GroupConfig::default() };
+        let config =
+            GroupConfig { partitions: 3, initial_delay: Duration::ZERO, ..GroupConfig::default() };
         let mut bench = Self {
             coordinator: Coordinator::new(config, 7),
             catalog: Catalog::new(),
@@ -117,11 +127,18 @@ impl Bench {
         while let Some(decision) = self.coordinator.poll_decision() {
             match decision {
                 Decision::Reply { token, body } => {
-                    assert!(self.answers.insert(token, body).is_none(), "{token:?} was answered twice");
+                    assert!(
+                        self.answers.insert(token, body).is_none(),
+                        "{token:?} was answered twice"
+                    );
                 }
                 Decision::Append { partition, mark, batch } => self.append(partition, mark, &batch),
-                Decision::Load { partition, run, from, until } if self.loads_wait => self.loads.push_back((partition, run, from, until)),
-                Decision::Load { partition, run, from, until } => self.load(partition, run, from, until),
+                Decision::Load { partition, run, from, until } if self.loads_wait => {
+                    self.loads.push_back((partition, run, from, until))
+                }
+                Decision::Load { partition, run, from, until } => {
+                    self.load(partition, run, from, until)
+                }
                 Decision::Warn(text) => self.warnings.push(text),
             }
         }
@@ -144,7 +161,9 @@ impl Bench {
 
     /// One batch at a time, so that loading takes steps.
     fn load(&mut self, at: PartitionIndex, run: u64, from: Offset, until: Offset) {
-        let batch = self.logs[&at].batches.iter().find(|batch| batch.header().last_offset() >= from && batch.header().base_offset < until);
+        let batch = self.logs[&at].batches.iter().find(|batch| {
+            batch.header().last_offset() >= from && batch.header().base_offset < until
+        });
         let batches: Vec<Batch> = batch.cloned().into_iter().collect();
         self.coordinator.loaded(self.now, at, run, &batches);
     }
@@ -198,7 +217,11 @@ impl Bench {
     }
 
     /// Asks, and returns the token of the answer to come.
-    fn ask(&mut self, version: i16, ask: impl FnOnce(&mut Coordinator, Now, Caller, &Catalog)) -> Token {
+    fn ask(
+        &mut self,
+        version: i16,
+        ask: impl FnOnce(&mut Coordinator, Now, Caller, &Catalog),
+    ) -> Token {
         let caller = self.caller(version);
         let token = caller.token;
         ask(&mut self.coordinator, self.now, caller, &self.catalog);
@@ -214,9 +237,21 @@ impl Bench {
         self.answers.get(&token).unwrap_or_else(|| panic!("{token:?} still waits"))
     }
 
-    fn commit_request(group: &str, member: &str, generation: i32, offset: i64) -> OffsetCommitRequest {
-        let partition = OffsetCommitRequestPartition { committed_offset: Offset(offset), ..OffsetCommitRequestPartition::default() };
-        let topic = OffsetCommitRequestTopic { name: "t".into(), partitions: vec![partition], ..OffsetCommitRequestTopic::default() };
+    fn commit_request(
+        group: &str,
+        member: &str,
+        generation: i32,
+        offset: i64,
+    ) -> OffsetCommitRequest {
+        let partition = OffsetCommitRequestPartition {
+            committed_offset: Offset(offset),
+            ..OffsetCommitRequestPartition::default()
+        };
+        let topic = OffsetCommitRequestTopic {
+            name: "t".into(),
+            partitions: vec![partition],
+            ..OffsetCommitRequestTopic::default()
+        };
         OffsetCommitRequest {
             group_id: group.to_owned(),
             member_id: member.to_owned(),
@@ -229,11 +264,15 @@ impl Bench {
     /// Commits an offset of t-0 without being a member.
     fn commit(&mut self, group: &str, offset: i64) -> Token {
         let body = Self::commit_request(group, "", -1, offset);
-        self.ask(9, |coordinator, now, caller, catalog| coordinator.commit(now, &caller, &body, catalog))
+        self.ask(9, |coordinator, now, caller, catalog| {
+            coordinator.commit(now, &caller, &body, catalog)
+        })
     }
 
     fn committed(&self, token: Token) -> ErrorCode {
-        let Response::OffsetCommit(body) = self.answer(token) else { panic!("no commit: {:?}", self.answer(token)) };
+        let Response::OffsetCommit(body) = self.answer(token) else {
+            panic!("no commit: {:?}", self.answer(token))
+        };
         body.topics[0].partitions[0].error_code
     }
 
@@ -247,15 +286,28 @@ impl Bench {
         self.fetch_topics(9, group, Some(vec![topic]))
     }
 
-    fn fetch_topics(&mut self, version: i16, group: &str, topics: Option<Vec<OffsetFetchRequestTopics>>) -> Token {
-        let group = OffsetFetchRequestGroup { group_id: group.to_owned(), topics, ..OffsetFetchRequestGroup::default() };
+    fn fetch_topics(
+        &mut self,
+        version: i16,
+        group: &str,
+        topics: Option<Vec<OffsetFetchRequestTopics>>,
+    ) -> Token {
+        let group = OffsetFetchRequestGroup {
+            group_id: group.to_owned(),
+            topics,
+            ..OffsetFetchRequestGroup::default()
+        };
         let body = OffsetFetchRequest { groups: vec![group], ..OffsetFetchRequest::default() };
-        self.ask(version, |coordinator, now, caller, catalog| coordinator.fetch(now, &caller, body, catalog))
+        self.ask(version, |coordinator, now, caller, catalog| {
+            coordinator.fetch(now, &caller, body, catalog)
+        })
     }
 
     /// The offset of t-0, or why not.
     fn fetched(&self, token: Token) -> Result<i64, ErrorCode> {
-        let Response::OffsetFetch(body) = self.answer(token) else { panic!("no fetch: {:?}", self.answer(token)) };
+        let Response::OffsetFetch(body) = self.answer(token) else {
+            panic!("no fetch: {:?}", self.answer(token))
+        };
         let group = &body.groups[0];
         if group.error_code != ErrorCode::NONE {
             return Err(group.error_code);
@@ -277,14 +329,19 @@ impl Bench {
             rebalance_timeout_ms: 60_000,
             member_id: member.to_owned(),
             protocol_type: "consumer".into(),
-            protocols: vec![JoinGroupRequestProtocol { name: "range".into(), metadata: metadata.into() }],
+            protocols: vec![JoinGroupRequestProtocol {
+                name: "range".into(),
+                metadata: metadata.into(),
+            }],
             ..JoinGroupRequest::default()
         };
         self.ask(9, |coordinator, now, caller, topics| coordinator.join(now, caller, body, topics))
     }
 
     fn joined(&self, token: Token) -> &JoinGroupResponse {
-        let Response::JoinGroup(body) = self.answer(token) else { panic!("no join: {:?}", self.answer(token)) };
+        let Response::JoinGroup(body) = self.answer(token) else {
+            panic!("no join: {:?}", self.answer(token))
+        };
         body
     }
 
@@ -295,14 +352,19 @@ impl Bench {
             member_id: member.to_owned(),
             protocol_type: Some("consumer".into()),
             protocol_name: Some("range".into()),
-            assignments: vec![SyncGroupRequestAssignment { member_id: member.to_owned(), assignment: Bytes::from_static(b"mine") }],
+            assignments: vec![SyncGroupRequestAssignment {
+                member_id: member.to_owned(),
+                assignment: Bytes::from_static(b"mine"),
+            }],
             ..SyncGroupRequest::default()
         };
         self.ask(5, |coordinator, now, caller, topics| coordinator.sync(now, caller, body, topics))
     }
 
     fn synced(&self, token: Token) -> ErrorCode {
-        let Response::SyncGroup(body) = self.answer(token) else { panic!("no sync: {:?}", self.answer(token)) };
+        let Response::SyncGroup(body) = self.answer(token) else {
+            panic!("no sync: {:?}", self.answer(token))
+        };
         body.error_code
     }
 
@@ -313,8 +375,12 @@ impl Bench {
             member_id: member.to_owned(),
             ..HeartbeatRequest::default()
         };
-        let token = self.ask(4, |coordinator, now, caller, topics| coordinator.heartbeat(now, &caller, &body, topics));
-        let Response::Heartbeat(body) = self.answer(token) else { panic!("no heartbeat: {:?}", self.answer(token)) };
+        let token = self.ask(4, |coordinator, now, caller, topics| {
+            coordinator.heartbeat(now, &caller, &body, topics)
+        });
+        let Response::Heartbeat(body) = self.answer(token) else {
+            panic!("no heartbeat: {:?}", self.answer(token))
+        };
         body.error_code
     }
 
@@ -331,8 +397,12 @@ impl Bench {
     }
 
     fn describe(&mut self, version: i16, group: &str) -> DescribedGroup {
-        let body = DescribeGroupsRequest { groups: vec![group.to_owned()], include_authorized_operations: true };
-        let token = self.ask(version, |coordinator, now, caller, _| coordinator.describe(now, &caller, body));
+        let body = DescribeGroupsRequest {
+            groups: vec![group.to_owned()],
+            include_authorized_operations: true,
+        };
+        let token = self
+            .ask(version, |coordinator, now, caller, _| coordinator.describe(now, &caller, body));
         let Response::DescribeGroups(body) = self.answer(token) else { panic!("no description") };
         body.groups[0].clone()
     }
@@ -348,7 +418,11 @@ impl Bench {
     }
 
     /// Group, protocol type, state.
-    fn list(&mut self, states: &[&str], types: &[&str]) -> Result<Vec<(String, String, String)>, ErrorCode> {
+    fn list(
+        &mut self,
+        states: &[&str],
+        types: &[&str],
+    ) -> Result<Vec<(String, String, String)>, ErrorCode> {
         let own = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
         let body = ListGroupsRequest { states_filter: own(states), types_filter: own(types) };
         let token = self.ask(5, |coordinator, _, caller, _| coordinator.list(&caller, &body));
@@ -356,7 +430,11 @@ impl Bench {
         if body.error_code != ErrorCode::NONE {
             return Err(body.error_code);
         }
-        let mut groups: Vec<_> = body.groups.iter().map(|g| (g.group_id.clone(), g.protocol_type.clone(), g.group_state.clone())).collect();
+        let mut groups: Vec<_> = body
+            .groups
+            .iter()
+            .map(|g| (g.group_id.clone(), g.protocol_type.clone(), g.group_state.clone()))
+            .collect();
         groups.sort();
         Ok(groups)
     }

@@ -2,7 +2,9 @@
 
 use super::*;
 use klamm_protocol::passes;
-use klamm_protocol::wire::api::offset_delete::{OffsetDeleteRequest, OffsetDeleteRequestPartition, OffsetDeleteRequestTopic};
+use klamm_protocol::wire::api::offset_delete::{
+    OffsetDeleteRequest, OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
+};
 use klamm_protocol::wire::api::offset_fetch::OffsetFetchRequestTopic;
 
 fn part(index: i32, offset: i64, metadata: &str) -> OffsetCommitRequestPartition {
@@ -15,19 +17,37 @@ fn part(index: i32, offset: i64, metadata: &str) -> OffsetCommitRequestPartition
 }
 
 /// Commits by admin; the codes in order.
-fn commit_topics(bench: &mut Bench, version: i16, topics: Vec<OffsetCommitRequestTopic>) -> Vec<ErrorCode> {
-    let body = OffsetCommitRequest { group_id: "g".into(), topics, ..OffsetCommitRequest::default() };
-    let token = bench.ask(version, |coordinator, now, caller, catalog| coordinator.commit(now, &caller, &body, catalog));
+fn commit_topics(
+    bench: &mut Bench,
+    version: i16,
+    topics: Vec<OffsetCommitRequestTopic>,
+) -> Vec<ErrorCode> {
+    let body =
+        OffsetCommitRequest { group_id: "g".into(), topics, ..OffsetCommitRequest::default() };
+    let token = bench.ask(version, |coordinator, now, caller, catalog| {
+        coordinator.commit(now, &caller, &body, catalog)
+    });
     let Response::OffsetCommit(body) = bench.answer(token) else { panic!("no commit") };
-    body.topics.iter().flat_map(|topic| topic.partitions.iter().map(|partition| partition.error_code)).collect()
+    body.topics
+        .iter()
+        .flat_map(|topic| topic.partitions.iter().map(|partition| partition.error_code))
+        .collect()
 }
 
 fn named(name: &str, partitions: Vec<OffsetCommitRequestPartition>) -> OffsetCommitRequestTopic {
-    OffsetCommitRequestTopic { name: name.to_owned(), partitions, ..OffsetCommitRequestTopic::default() }
+    OffsetCommitRequestTopic {
+        name: name.to_owned(),
+        partitions,
+        ..OffsetCommitRequestTopic::default()
+    }
 }
 
 fn by_id(id: u8, partitions: Vec<OffsetCommitRequestPartition>) -> OffsetCommitRequestTopic {
-    OffsetCommitRequestTopic { topic_id: Uuid([id; 16]), partitions, ..OffsetCommitRequestTopic::default() }
+    OffsetCommitRequestTopic {
+        topic_id: Uuid([id; 16]),
+        partitions,
+        ..OffsetCommitRequestTopic::default()
+    }
 }
 
 #[test]
@@ -39,14 +59,18 @@ fn each_partition_is_judged_for_itself() {
         named("u", vec![part(0, 1, &"m".repeat(4097))]),
     ];
     let unknown = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
-    let expected = [ErrorCode::NONE, unknown, ErrorCode::NONE, unknown, ErrorCode::OFFSET_METADATA_TOO_LARGE];
+    let expected =
+        [ErrorCode::NONE, unknown, ErrorCode::NONE, unknown, ErrorCode::OFFSET_METADATA_TOO_LARGE];
     assert_eq!(commit_topics(&mut bench, 9, topics), expected);
     bench.crash(false);
     let fetch = bench.fetch_topics(8, "g", None);
     let Response::OffsetFetch(body) = bench.answer(fetch) else { panic!("no fetch") };
     let [topic] = &body.groups[0].topics[..] else { panic!("one topic") };
-    let kept: Vec<_> =
-        topic.partitions.iter().map(|p| (p.partition_index.0, p.committed_offset.0, p.metadata.as_deref().unwrap())).collect();
+    let kept: Vec<_> = topic
+        .partitions
+        .iter()
+        .map(|p| (p.partition_index.0, p.committed_offset.0, p.metadata.as_deref().unwrap()))
+        .collect();
     assert_eq!(kept, [(0, 5, "hello ☃"), (1, -7, "")]);
 }
 
@@ -55,7 +79,11 @@ fn metadata_is_limited_in_characters_of_java() {
     let mut bench = Bench::new();
     bench.coordinator.config.metadata_max = 4;
     // A snowman is one UTF-16 unit, an emoji two.
-    let codes = commit_topics(&mut bench, 9, vec![named("t", vec![part(0, 1, "☃☃☃☃"), part(1, 1, "🦀🦀"), part(2, 1, "🦀🦀🦀")])]);
+    let codes = commit_topics(
+        &mut bench,
+        9,
+        vec![named("t", vec![part(0, 1, "☃☃☃☃"), part(1, 1, "🦀🦀"), part(2, 1, "🦀🦀🦀")])],
+    );
     assert_eq!(codes, [ErrorCode::NONE, ErrorCode::NONE, ErrorCode::OFFSET_METADATA_TOO_LARGE]);
 }
 
@@ -75,12 +103,18 @@ fn who_is_in_no_group_commits_where_there_are_no_members() {
         ("x", generation, ErrorCode::UNKNOWN_MEMBER_ID),
     ] {
         let body = Bench::commit_request("live", member, generation, 9);
-        let token = bench.ask(9, |coordinator, now, caller, catalog| coordinator.commit(now, &caller, &body, catalog));
+        let token = bench.ask(9, |coordinator, now, caller, catalog| {
+            coordinator.commit(now, &caller, &body, catalog)
+        });
         assert_eq!(bench.committed(token), expected);
     }
-    for (version, expected) in [(8, ErrorCode::ILLEGAL_GENERATION), (9, ErrorCode::GROUP_ID_NOT_FOUND)] {
+    for (version, expected) in
+        [(8, ErrorCode::ILLEGAL_GENERATION), (9, ErrorCode::GROUP_ID_NOT_FOUND)]
+    {
         let body = Bench::commit_request("absent", "x", 1, 9);
-        let token = bench.ask(version, |coordinator, now, caller, catalog| coordinator.commit(now, &caller, &body, catalog));
+        let token = bench.ask(version, |coordinator, now, caller, catalog| {
+            coordinator.commit(now, &caller, &body, catalog)
+        });
         assert_eq!(bench.committed(token), expected);
     }
 }
@@ -92,7 +126,9 @@ fn a_commit_keeps_the_session_alive() {
     for offset in 0..5 {
         bench.pass(Duration::from_secs(9));
         let body = Bench::commit_request("g", &member, generation, offset);
-        let token = bench.ask(9, |coordinator, now, caller, catalog| coordinator.commit(now, &caller, &body, catalog));
+        let token = bench.ask(9, |coordinator, now, caller, catalog| {
+            coordinator.commit(now, &caller, &body, catalog)
+        });
         assert_eq!(bench.committed(token), ErrorCode::NONE);
     }
     assert_eq!(bench.heartbeat("g", &member, generation), ErrorCode::NONE);
@@ -101,7 +137,11 @@ fn a_commit_keeps_the_session_alive() {
 #[test]
 fn topics_go_by_id_from_version_10_on() {
     let mut bench = Bench::new();
-    let codes = commit_topics(&mut bench, 10, vec![by_id(1, vec![part(0, 5, "")]), by_id(9, vec![part(0, 5, ""), part(1, 5, "")])]);
+    let codes = commit_topics(
+        &mut bench,
+        10,
+        vec![by_id(1, vec![part(0, 5, "")]), by_id(9, vec![part(0, 5, ""), part(1, 5, "")])],
+    );
     assert_eq!(codes, [ErrorCode::NONE, ErrorCode::UNKNOWN_TOPIC_ID, ErrorCode::UNKNOWN_TOPIC_ID]);
     let asked = |id: u8| OffsetFetchRequestTopics {
         topic_id: Uuid([id; 16]),
@@ -110,27 +150,41 @@ fn topics_go_by_id_from_version_10_on() {
     };
     let fetch = bench.fetch_topics(10, "g", Some(vec![asked(1), asked(9)]));
     let Response::OffsetFetch(body) = bench.answer(fetch) else { panic!("no fetch") };
-    let found: Vec<_> =
-        body.groups[0].topics.iter().map(|t| (t.topic_id, t.partitions[0].committed_offset.0, t.partitions[0].error_code)).collect();
-    assert_eq!(found, [(Uuid([1; 16]), 5, ErrorCode::NONE), (Uuid([9; 16]), -1, ErrorCode::UNKNOWN_TOPIC_ID)]);
+    let found: Vec<_> = body.groups[0]
+        .topics
+        .iter()
+        .map(|t| (t.topic_id, t.partitions[0].committed_offset.0, t.partitions[0].error_code))
+        .collect();
+    assert_eq!(
+        found,
+        [(Uuid([1; 16]), 5, ErrorCode::NONE), (Uuid([9; 16]), -1, ErrorCode::UNKNOWN_TOPIC_ID)]
+    );
     let all = bench.fetch_topics(10, "g", None);
     let Response::OffsetFetch(body) = bench.answer(all) else { panic!("no fetch") };
     assert_eq!(body.groups[0].topics[0].topic_id, Uuid([1; 16]));
 }
 
-/// Group and topic stand beside each offset: what is written may be thousands of times what was asked.
+/// Group and topic stand beside each offset: what is written may be thousands of times what was
+/// asked.
 #[test]
 fn a_commit_that_would_be_too_large_to_be_written_is_refused() {
     let mut bench = Bench::new();
     let many = |count: usize| vec![named("t", vec![part(0, 5, &"m".repeat(4_000)); count])];
     assert_eq!(commit_topics(&mut bench, 9, many(200)), [ErrorCode::NONE; 200]);
-    assert_eq!(commit_topics(&mut bench, 9, many(300)), [ErrorCode::INVALID_COMMIT_OFFSET_SIZE; 300]);
+    assert_eq!(
+        commit_topics(&mut bench, 9, many(300)),
+        [ErrorCode::INVALID_COMMIT_OFFSET_SIZE; 300]
+    );
 }
 
 #[test]
 fn a_topic_that_is_deleted_takes_its_offsets_along() {
     let mut bench = Bench::new();
-    commit_topics(&mut bench, 9, vec![named("t", vec![part(0, 5, ""), part(1, 6, "")]), named("u", vec![part(0, 7, "")])]);
+    commit_topics(
+        &mut bench,
+        9,
+        vec![named("t", vec![part(0, 5, ""), part(1, 6, "")]), named("u", vec![part(0, 7, "")])],
+    );
     bench.catalog.0.remove("t");
     bench.coordinator.topic_deleted(bench.now, "t", Uuid([1; 16]));
     bench.carry_out();
@@ -168,11 +222,25 @@ fn offsets_of_a_topic_that_was_deleted_are_not_those_of_its_successor() {
 fn old_fetches_say_their_errors_where_their_clients_look() {
     let mut bench = Bench::new();
     let ask = |bench: &mut Bench, version| {
-        let topic = OffsetFetchRequestTopic { name: "t".into(), partition_indexes: vec![PartitionIndex(0)] };
-        let body = OffsetFetchRequest { group_id: "g".into(), topics: Some(vec![topic]), ..OffsetFetchRequest::default() };
-        let token = bench.ask(version, |coordinator, now, caller, catalog| coordinator.fetch(now, &caller, body, catalog));
+        let topic = OffsetFetchRequestTopic {
+            name: "t".into(),
+            partition_indexes: vec![PartitionIndex(0)],
+        };
+        let body = OffsetFetchRequest {
+            group_id: "g".into(),
+            topics: Some(vec![topic]),
+            ..OffsetFetchRequest::default()
+        };
+        let token = bench.ask(version, |coordinator, now, caller, catalog| {
+            coordinator.fetch(now, &caller, body, catalog)
+        });
         let Response::OffsetFetch(body) = bench.answer(token) else { panic!("no fetch") };
-        (body.error_code, body.topics.first().map(|t| (t.partitions[0].error_code, t.partitions[0].committed_offset.0)))
+        (
+            body.error_code,
+            body.topics
+                .first()
+                .map(|t| (t.partitions[0].error_code, t.partitions[0].committed_offset.0)),
+        )
     };
     assert_eq!(ask(&mut bench, 7), (ErrorCode::NONE, Some((ErrorCode::NONE, -1))));
     (0..3).for_each(|at| bench.coordinator.lost(PartitionIndex(at)));
@@ -184,10 +252,13 @@ fn old_fetches_say_their_errors_where_their_clients_look() {
 fn offsets_are_deleted_unless_somebody_reads_there() {
     let mut bench = Bench::new();
     let ask = |bench: &mut Bench, group: &str, topic: &str, index: i32| {
-        let partitions = vec![OffsetDeleteRequestPartition { partition_index: PartitionIndex(index) }];
+        let partitions =
+            vec![OffsetDeleteRequestPartition { partition_index: PartitionIndex(index) }];
         let topics = vec![OffsetDeleteRequestTopic { name: topic.to_owned(), partitions }];
         let body = OffsetDeleteRequest { group_id: group.to_owned(), topics };
-        let token = bench.ask(0, |coordinator, now, caller, catalog| coordinator.delete_offsets(now, &caller, &body, catalog));
+        let token = bench.ask(0, |coordinator, now, caller, catalog| {
+            coordinator.delete_offsets(now, &caller, &body, catalog)
+        });
         let Response::OffsetDelete(body) = bench.answer(token) else { panic!("no deletion") };
         body.topics.first().map_or(body.error_code, |topic| topic.partitions[0].error_code)
     };
@@ -228,7 +299,9 @@ fn the_offsets_of_members_expire_only_where_they_do_not_read_any_more() {
     let (member, generation) = bench.stable("g");
     let mut body = Bench::commit_request("g", &member, generation, 5);
     body.topics.push(named("u", vec![part(0, 7, "")]));
-    bench.ask(9, |coordinator, now, caller, catalog| coordinator.commit(now, &caller, &body, catalog));
+    bench.ask(9, |coordinator, now, caller, catalog| {
+        coordinator.commit(now, &caller, &body, catalog)
+    });
     for _ in 0..8 * 24 * 3600 / 9 {
         bench.pass(Duration::from_secs(9));
         assert_eq!(bench.heartbeat("g", &member, generation), ErrorCode::NONE);
@@ -247,8 +320,11 @@ fn the_offsets_of_members_expire_only_where_they_do_not_read_any_more() {
 #[test]
 fn an_old_client_says_itself_how_long_its_offsets_live() {
     let mut bench = Bench::new();
-    let body = OffsetCommitRequest { retention_time_ms: 60_000, ..Bench::commit_request("g", "", -1, 5) };
-    bench.ask(4, |coordinator, now, caller, catalog| coordinator.commit(now, &caller, &body, catalog));
+    let body =
+        OffsetCommitRequest { retention_time_ms: 60_000, ..Bench::commit_request("g", "", -1, 5) };
+    bench.ask(4, |coordinator, now, caller, catalog| {
+        coordinator.commit(now, &caller, &body, catalog)
+    });
     bench.crash(false);
     assert_eq!(bench.offset("g"), Ok(5));
     bench.pass(Duration::from_secs(660));
@@ -260,23 +336,36 @@ fn a_refused_committer_is_reported_before_oversized_metadata() {
     let mut bench = Bench::new();
     let mut body = Bench::commit_request("g", "m", 1, 7);
     body.topics[0].partitions[0].committed_metadata = Some("m".repeat(5000));
-    let token = bench.ask(9, |coordinator, now, caller, catalog| coordinator.commit(now, &caller, &body, catalog));
+    let token = bench.ask(9, |coordinator, now, caller, catalog| {
+        coordinator.commit(now, &caller, &body, catalog)
+    });
     assert_eq!(bench.committed(token), ErrorCode::GROUP_ID_NOT_FOUND);
 }
 
 /// A coordinator whose only record is an offset of group `g` for t-0, in an open transaction.
 fn with_pending_offset() -> Bench {
-    use klamm_protocol::wire::api::txn_offset_commit::{TxnOffsetCommitRequest, TxnOffsetCommitRequestTopic};
+    use klamm_protocol::wire::api::txn_offset_commit::{
+        TxnOffsetCommitRequest, TxnOffsetCommitRequestTopic,
+    };
     let mut bench = Bench::new();
-    let topics = vec![TxnOffsetCommitRequestTopic { name: "t".into(), partitions: vec![Default::default()] }];
+    let topics = vec![TxnOffsetCommitRequestTopic {
+        name: "t".into(),
+        partitions: vec![Default::default()],
+    }];
     let body = TxnOffsetCommitRequest { group_id: "g".into(), topics, ..Default::default() };
-    bench.ask(3, |coordinator, now, caller, catalog| coordinator.commit_in_transaction(now, &caller, body, Ok(()), catalog));
+    bench.ask(3, |coordinator, now, caller, catalog| {
+        coordinator.commit_in_transaction(now, &caller, body, Ok(()), catalog)
+    });
     assert!(has_pending_offset(&bench));
     bench
 }
 
 fn has_pending_offset(bench: &Bench) -> bool {
-    bench.coordinator.shard(bench.coordinator.ready("g").unwrap()).pending.contains("g", "t", PartitionIndex(0))
+    bench.coordinator.shard(bench.coordinator.ready("g").unwrap()).pending.contains(
+        "g",
+        "t",
+        PartitionIndex(0),
+    )
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! Commits, members, crashes and lost leaderships at random: what was accepted is there, and the log rebuilds the state.
+//! Commits, members, crashes and lost leaderships at random: what was accepted is there, and the
+//! log rebuilds the state.
 
 use super::*;
 use klamm_log::log::clean::{Left, Newest, Terms, left_of};
@@ -41,7 +42,8 @@ fn step() -> impl Strategy<Value = Step> {
 /// What is known of one group's offset of t-0.
 #[derive(Clone, Debug, Default)]
 struct Known {
-    /// The place in `asked` of the newest that was accepted: nothing before it may be seen any more.
+    /// The place in `asked` of the newest that was accepted: nothing before it may be seen any
+    /// more.
     accepted: Option<usize>,
     /// Commits and deletions asked for, not answered. A deletion is −1.
     asked: Vec<(Token, i64)>,
@@ -108,7 +110,9 @@ impl World {
         let offset = self.next;
         self.next += 1;
         let body = Bench::commit_request(GROUPS[group], member, generation, offset);
-        let token = self.bench.ask(9, |coordinator, now, caller, catalog| coordinator.commit(now, &caller, &body, catalog));
+        let token = self.bench.ask(9, |coordinator, now, caller, catalog| {
+            coordinator.commit(now, &caller, &body, catalog)
+        });
         self.groups[group].asked.push((token, offset));
     }
 
@@ -121,7 +125,9 @@ impl World {
 
     fn hear(&mut self) {
         for known in &mut self.groups {
-            if let Some(Response::JoinGroup(body)) = known.join.and_then(|token| self.bench.answers.get(&token)) {
+            if let Some(Response::JoinGroup(body)) =
+                known.join.and_then(|token| self.bench.answers.get(&token))
+            {
                 known.member.clone_from(&body.member_id);
                 known.generation = body.generation_id;
                 known.join = None;
@@ -129,8 +135,12 @@ impl World {
             // In the order of their plans: what was accepted later counts more.
             for (place, (token, _)) in known.asked.iter().enumerate() {
                 let accepted = match self.bench.answers.get(token) {
-                    Some(Response::OffsetCommit(body)) => body.topics[0].partitions[0].error_code == ErrorCode::NONE,
-                    Some(Response::DeleteGroups(body)) => body.results[0].error_code == ErrorCode::NONE,
+                    Some(Response::OffsetCommit(body)) => {
+                        body.topics[0].partitions[0].error_code == ErrorCode::NONE
+                    }
+                    Some(Response::DeleteGroups(body)) => {
+                        body.results[0].error_code == ErrorCode::NONE
+                    }
                     _ => false,
                 };
                 if accepted {
@@ -154,7 +164,10 @@ impl World {
         let known = &self.groups[group];
         let mut allowed = known.asked.iter().skip(accepted.unwrap_or(0)).map(|(_, offset)| *offset);
         let fresh = accepted.is_none() && offset == -1;
-        assert!(fresh || allowed.any(|allowed| allowed == offset), "group {group} shows {offset}: {known:?}");
+        assert!(
+            fresh || allowed.any(|allowed| allowed == offset),
+            "group {group} shows {offset}: {known:?}"
+        );
     }
 
     /// A coordinator that reads the log now has the same groups and offsets.
@@ -170,13 +183,20 @@ impl World {
             }
             for cleaned in [log.batches.len(), log.batches.len() / 2] {
                 let (old, new) = log.batches.split_at(cleaned);
-                assert_eq!(Rebuilt::of(cleaned_twice(old).iter().chain(new)), Rebuilt::of(&log.batches), "{cleaned} batches were cleaned");
+                assert_eq!(
+                    Rebuilt::of(cleaned_twice(old).iter().chain(new)),
+                    Rebuilt::of(&log.batches),
+                    "{cleaned} batches were cleaned"
+                );
             }
             let (live, read) = (self.bench.coordinator.shard(at), reader.shard(at));
             assert!(live.groups.keys().eq(read.groups.keys()), "the log holds other groups");
             for (kept, read) in live.groups.values().zip(read.groups.values()) {
                 assert_eq!(kept.offsets, read.offsets, "the log holds other offsets");
-                let (group, read) = (kept.classic().expect("all are classic"), read.classic().expect("all are classic"));
+                let (group, read) = (
+                    kept.classic().expect("all are classic"),
+                    read.classic().expect("all are classic"),
+                );
                 if matches!(group.state(), group::State::Empty | group::State::Stable(_)) {
                     assert_eq!(group.snapshot(), read.snapshot(), "the log holds another group");
                 }
@@ -188,8 +208,14 @@ impl World {
 /// What the cleaner leaves of a log, tombstones not among it.
 fn cleaned_twice(batches: &[Batch]) -> Vec<Batch> {
     let producers = Default::default();
-    let terms =
-        Terms { wall: Timestamp(0), delete_retention_ms: 0, keeps_tombstones: false, producers, segment_bytes: 0, key_bytes: u64::MAX };
+    let terms = Terms {
+        wall: Timestamp(0),
+        delete_retention_ms: 0,
+        keeps_tombstones: false,
+        producers,
+        segment_bytes: 0,
+        key_bytes: u64::MAX,
+    };
     let mut left = batches.to_vec();
     for _ in 0..2 {
         let mut newest = Newest::new(terms.key_bytes);

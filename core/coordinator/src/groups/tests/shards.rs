@@ -6,7 +6,17 @@ use super::*;
 fn a_group_lies_where_kafka_puts_it() {
     let coordinator = Coordinator::new(GroupConfig::default(), 0);
     // Computed with Kafka's own class.
-    let rows = [("", 0), ("a", 47), ("abc", 4), ("21", 49), ("foobar", 13), ("key-0", 12), ("key-1", 13), ("kafka", 10), ("한글", 14)];
+    let rows = [
+        ("", 0),
+        ("a", 47),
+        ("abc", 4),
+        ("21", 49),
+        ("foobar", 13),
+        ("key-0", 12),
+        ("key-1", 13),
+        ("kafka", 10),
+        ("한글", 14),
+    ];
     for (group, partition) in rows {
         assert_eq!(coordinator.partition_of(group), PartitionIndex(partition), "{group}");
     }
@@ -30,8 +40,10 @@ fn an_answer_about_one_group_does_not_wait_for_another() {
     let mut bench = Bench::new();
     let commit = bench.commit("g", 5);
     assert_eq!(bench.committed(commit), ErrorCode::NONE);
-    let same_shard =
-        (0..).map(|i| format!("x{i}")).find(|g| bench.coordinator.partition_of(g) == bench.coordinator.partition_of("g")).unwrap();
+    let same_shard = (0..)
+        .map(|i| format!("x{i}"))
+        .find(|g| bench.coordinator.partition_of(g) == bench.coordinator.partition_of("g"))
+        .unwrap();
     bench.safe_at_once = false;
     bench.commit(&same_shard, 1);
     assert_eq!(bench.offset("g"), Ok(5));
@@ -60,7 +72,9 @@ fn a_wait_ends_with_an_error_that_makes_clients_try_again() {
     bench.safe_at_once = false;
     let (commit, fetch, delete) = (bench.commit("g", 5), bench.fetch("g"), bench.delete("g"));
     let of_member = Bench::commit_request("m", &member, generation, 3);
-    let of_member = bench.ask(9, |coordinator, now, caller, catalog| coordinator.commit(now, &caller, &of_member, catalog));
+    let of_member = bench.ask(9, |coordinator, now, caller, catalog| {
+        coordinator.commit(now, &caller, &of_member, catalog)
+    });
     bench.pass(Duration::from_secs(4));
     assert!(bench.waits(commit) && bench.waits(fetch) && bench.waits(of_member));
     bench.pass(Duration::from_secs(1));
@@ -74,14 +88,28 @@ fn a_wait_ends_with_an_error_that_makes_clients_try_again() {
 #[test]
 fn an_answer_about_two_shards_waits_for_both() {
     let mut bench = Bench::new();
-    let groups: Vec<String> =
-        (0..3).map(|at| (0..).map(|i| format!("g{i}")).find(|g| bench.coordinator.partition_of(g).0 == at).unwrap()).collect();
+    let groups: Vec<String> = (0..3)
+        .map(|at| {
+            (0..)
+                .map(|i| format!("g{i}"))
+                .find(|g| bench.coordinator.partition_of(g).0 == at)
+                .unwrap()
+        })
+        .collect();
     bench.safe_at_once = false;
     bench.commit(&groups[0], 10);
     bench.commit(&groups[1], 11);
-    let group = |id: &String| OffsetFetchRequestGroup { group_id: id.clone(), topics: None, ..OffsetFetchRequestGroup::default() };
-    let body = OffsetFetchRequest { groups: groups.iter().map(group).collect(), ..OffsetFetchRequest::default() };
-    let fetch = bench.ask(8, |coordinator, now, caller, catalog| coordinator.fetch(now, &caller, body, catalog));
+    let group = |id: &String| OffsetFetchRequestGroup {
+        group_id: id.clone(),
+        topics: None,
+        ..OffsetFetchRequestGroup::default()
+    };
+    let body = OffsetFetchRequest {
+        groups: groups.iter().map(group).collect(),
+        ..OffsetFetchRequest::default()
+    };
+    let fetch = bench
+        .ask(8, |coordinator, now, caller, catalog| coordinator.fetch(now, &caller, body, catalog));
     bench.make_safe(PartitionIndex(0));
     assert!(bench.waits(fetch));
     bench.make_safe(PartitionIndex(1));
@@ -99,7 +127,10 @@ fn a_deletion_that_is_not_safe_is_not_shown_either() {
     let fetch = bench.fetch("g");
     assert!(bench.waits(delete) && bench.waits(again) && bench.waits(fetch));
     bench.make_all_safe();
-    assert_eq!((bench.deleted(delete), bench.deleted(again)), (ErrorCode::NONE, ErrorCode::GROUP_ID_NOT_FOUND));
+    assert_eq!(
+        (bench.deleted(delete), bench.deleted(again)),
+        (ErrorCode::NONE, ErrorCode::GROUP_ID_NOT_FOUND)
+    );
     assert_eq!(bench.fetched(fetch), Ok(-1));
 }
 
@@ -114,7 +145,11 @@ fn what_was_written_comes_back_after_a_crash() {
     assert_eq!(bench.synced(again), ErrorCode::NONE);
     assert_eq!(bench.offset("h"), Ok(7));
     bench.pass(Duration::from_secs(11));
-    assert_eq!(bench.heartbeat("g", &member, generation), ErrorCode::UNKNOWN_MEMBER_ID, "its session began again, and ended");
+    assert_eq!(
+        bench.heartbeat("g", &member, generation),
+        ErrorCode::UNKNOWN_MEMBER_ID,
+        "its session began again, and ended"
+    );
 }
 
 #[test]
@@ -124,14 +159,19 @@ fn nothing_is_answered_from_a_shard_that_is_loading() {
     bench.commit("g2", 5);
     bench.loads_wait = true;
     bench.crash(false);
-    let (commit, join, fetch, delete) = (bench.commit("g", 6), bench.join("g", ""), bench.fetch("g"), bench.delete("g"));
+    let (commit, join, fetch, delete) =
+        (bench.commit("g", 6), bench.join("g", ""), bench.fetch("g"), bench.delete("g"));
     assert_eq!(bench.committed(commit), ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
     assert_eq!(bench.joined(join).error_code, ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
     assert_eq!(bench.fetched(fetch), Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS));
     assert_eq!(bench.deleted(delete), ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
     assert_eq!(bench.describe(5, "g").error_code, ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
     assert_eq!(bench.list(&[], &[]), Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS));
-    assert_eq!(bench.heartbeat("g", &member, generation), ErrorCode::NONE, "a member is not sent away for that");
+    assert_eq!(
+        bench.heartbeat("g", &member, generation),
+        ErrorCode::NONE,
+        "a member is not sent away for that"
+    );
     while let Some((at, run, from, until)) = bench.loads.pop_front() {
         bench.load(at, run, from, until);
         bench.carry_out();
@@ -207,7 +247,9 @@ fn groups_are_listed_by_state_and_type() {
     let mut bench = Bench::new();
     bench.stable("a");
     bench.commit("b", 1);
-    let row = |group: &str, kind: &str, state: &str| (group.to_owned(), kind.to_owned(), state.to_owned());
+    let row = |group: &str, kind: &str, state: &str| {
+        (group.to_owned(), kind.to_owned(), state.to_owned())
+    };
     let both = vec![row("a", "consumer", "Stable"), row("b", "", "Empty")];
     assert_eq!(bench.list(&[], &[]), Ok(both.clone()));
     assert_eq!(bench.list(&["stable"], &[]), Ok(vec![both[0].clone()]));
@@ -221,9 +263,15 @@ fn groups_are_described_as_kafka_describes_them() {
     let mut bench = Bench::new();
     let (member, _) = bench.stable("g");
     let described = bench.describe(5, "g");
-    assert_eq!((&*described.group_state, &*described.protocol_data, described.authorized_operations), ("Stable", "range", 3400));
+    assert_eq!(
+        (&*described.group_state, &*described.protocol_data, described.authorized_operations),
+        ("Stable", "range", 3400)
+    );
     let one = &described.members[0];
-    assert_eq!((&*one.member_id, &*one.client_host, &*one.member_assignment), (&*member, "/10.0.0.1", &b"mine"[..]));
+    assert_eq!(
+        (&*one.member_id, &*one.client_host, &*one.member_assignment),
+        (&*member, "/10.0.0.1", &b"mine"[..])
+    );
     let absent = bench.describe(5, "x");
     assert_eq!((&*absent.group_state, absent.error_code), ("Dead", ErrorCode::NONE));
     let absent = bench.describe(6, "x");
@@ -238,7 +286,10 @@ fn only_groups_without_members_are_deleted() {
     bench.commit("idle", 1);
     let tokens = [bench.delete("live"), bench.delete("idle"), bench.delete("absent")];
     let outcomes = tokens.map(|token| bench.deleted(token));
-    assert_eq!(outcomes, [ErrorCode::NON_EMPTY_GROUP, ErrorCode::NONE, ErrorCode::GROUP_ID_NOT_FOUND]);
+    assert_eq!(
+        outcomes,
+        [ErrorCode::NON_EMPTY_GROUP, ErrorCode::NONE, ErrorCode::GROUP_ID_NOT_FOUND]
+    );
     bench.crash(false);
     assert_eq!(bench.offset("idle"), Ok(-1));
     assert_eq!(bench.list(&[], &[]).unwrap().len(), 1);
@@ -250,16 +301,25 @@ fn requests_that_name_nothing_sensible_are_refused() {
     let no_group = bench.join("", "");
     assert_eq!(bench.joined(no_group).error_code, ErrorCode::INVALID_GROUP_ID);
     let unknown = bench.join("g", "me");
-    assert_eq!((bench.joined(unknown).error_code, &*bench.joined(unknown).member_id), (ErrorCode::UNKNOWN_MEMBER_ID, "me"));
+    assert_eq!(
+        (bench.joined(unknown).error_code, &*bench.joined(unknown).member_id),
+        (ErrorCode::UNKNOWN_MEMBER_ID, "me")
+    );
     for session_timeout_ms in [1, 1_860_000] {
-        let body = JoinGroupRequest { group_id: "g".into(), session_timeout_ms, ..JoinGroupRequest::default() };
-        let token = bench.ask(9, |coordinator, now, caller, topics| coordinator.join(now, caller, body, topics));
+        let body = JoinGroupRequest {
+            group_id: "g".into(),
+            session_timeout_ms,
+            ..JoinGroupRequest::default()
+        };
+        let token = bench
+            .ask(9, |coordinator, now, caller, topics| coordinator.join(now, caller, body, topics));
         assert_eq!(bench.joined(token).error_code, ErrorCode::INVALID_SESSION_TIMEOUT);
     }
     assert_eq!(bench.heartbeat("", "x", 1), ErrorCode::INVALID_GROUP_ID);
     assert_eq!(bench.heartbeat("g", "x", 1), ErrorCode::UNKNOWN_MEMBER_ID);
     let unnamed = SyncGroupRequest { group_id: "g".into(), ..SyncGroupRequest::default() };
-    let token = bench.ask(5, |coordinator, now, caller, topics| coordinator.sync(now, caller, unnamed, topics));
+    let token = bench
+        .ask(5, |coordinator, now, caller, topics| coordinator.sync(now, caller, unnamed, topics));
     assert_eq!(bench.synced(token), ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
     assert_eq!(bench.list(&[], &[]), Ok(Vec::new()), "none of these made a group");
 }
@@ -270,7 +330,11 @@ fn broken_records_are_skipped_and_said() {
     bench.commit("g", 5);
     let at = bench.coordinator.partition_of("g");
     let mut builder = BatchBuilder::new(Compression::None, None);
-    let broken = klamm_protocol::wire::record::Payload { key: Some(Bytes::from_static(&[0, 2, 0, 9])), value: None, headers: Vec::new() };
+    let broken = klamm_protocol::wire::record::Payload {
+        key: Some(Bytes::from_static(&[0, 2, 0, 9])),
+        value: None,
+        headers: Vec::new(),
+    };
     builder.push(bench.now.wall, &broken);
     let log = bench.logs.get_mut(&at).unwrap();
     let stamped = builder.finish(Identity::NONE).stamp(log.end(), LeaderEpoch(0));

@@ -1,10 +1,12 @@
 //! Streams groups.
 
 use super::*;
-use klamm_protocol::wire::api::streams_group_describe::{DescribedGroup, StreamsGroupDescribeRequest};
+use klamm_protocol::wire::api::streams_group_describe::{
+    DescribedGroup, StreamsGroupDescribeRequest,
+};
 use klamm_protocol::wire::api::streams_group_heartbeat::{
-    CopartitionGroup, Endpoint, StreamsGroupHeartbeatRequest as Request, StreamsGroupHeartbeatResponse as Reply, Subtopology, TaskIds,
-    TopicInfo, Topology,
+    CopartitionGroup, Endpoint, StreamsGroupHeartbeatRequest as Request,
+    StreamsGroupHeartbeatResponse as Reply, Subtopology, TaskIds, TopicInfo, Topology,
 };
 
 fn bench() -> Bench {
@@ -13,9 +15,18 @@ fn bench() -> Bench {
     bench
 }
 
-fn reader(id: &str, sources: &[&str], sinks: &[&str], repartitioned: &[(&str, i32)]) -> Subtopology {
+fn reader(
+    id: &str,
+    sources: &[&str],
+    sinks: &[&str],
+    repartitioned: &[(&str, i32)],
+) -> Subtopology {
     let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
-    let info = |&(name, partitions): &(&str, i32)| TopicInfo { name: name.into(), partitions, ..Default::default() };
+    let info = |&(name, partitions): &(&str, i32)| TopicInfo {
+        name: name.into(),
+        partitions,
+        ..Default::default()
+    };
     Subtopology {
         subtopology_id: id.into(),
         source_topics: names(sources),
@@ -30,7 +41,10 @@ fn changelog() -> TopicInfo {
 }
 
 fn owning(member: &str, member_epoch: i32, active: &[i32]) -> Request {
-    let tasks = active.iter().map(|index| TaskIds { subtopology_id: "0".into(), partitions: vec![PartitionIndex(*index)] });
+    let tasks = active.iter().map(|index| TaskIds {
+        subtopology_id: "0".into(),
+        partitions: vec![PartitionIndex(*index)],
+    });
     Request {
         group_id: "g".into(),
         member_id: member.into(),
@@ -44,7 +58,12 @@ fn owning(member: &str, member_epoch: i32, active: &[i32]) -> Request {
 
 fn join(member: &str, subtopologies: Vec<Subtopology>) -> Request {
     let topology = Some(Topology { epoch: 0, subtopologies });
-    Request { rebalance_timeout_ms: 10_000, process_id: Some(member.into()), topology, ..owning(member, 0, &[]) }
+    Request {
+        rebalance_timeout_ms: 10_000,
+        process_id: Some(member.into()),
+        topology,
+        ..owning(member, 0, &[])
+    }
 }
 
 fn join_t(member: &str) -> Request {
@@ -52,7 +71,13 @@ fn join_t(member: &str) -> Request {
 }
 
 fn active(reply: &Reply) -> Vec<i32> {
-    reply.active_tasks.iter().flatten().flat_map(|tasks| &tasks.partitions).map(|index| index.0).collect()
+    reply
+        .active_tasks
+        .iter()
+        .flatten()
+        .flat_map(|tasks| &tasks.partitions)
+        .map(|index| index.0)
+        .collect()
 }
 
 fn statuses(reply: &Reply) -> Vec<i8> {
@@ -63,8 +88,12 @@ impl Bench {
     /// The response, and the names and partition counts of the topics to create.
     fn streams_heartbeat(&mut self, request: Request) -> (Reply, Vec<(String, i32)>) {
         let mut missing = Vec::new();
-        let token = self.ask(0, |it, now, caller, topics| missing = it.streams_heartbeat(now, caller, request, &|_| None, topics));
-        let Response::StreamsGroupHeartbeat(reply) = self.answer(token).clone() else { panic!("another response") };
+        let token = self.ask(0, |it, now, caller, topics| {
+            missing = it.streams_heartbeat(now, caller, request, &|_| None, topics)
+        });
+        let Response::StreamsGroupHeartbeat(reply) = self.answer(token).clone() else {
+            panic!("another response")
+        };
         (reply, missing.into_iter().map(|topic| (topic.name, topic.num_partitions)).collect())
     }
 
@@ -73,9 +102,15 @@ impl Bench {
     }
 
     fn describe_streams(&mut self) -> DescribedGroup {
-        let request = StreamsGroupDescribeRequest { group_ids: vec!["g".into()], include_authorized_operations: false };
-        let token = self.ask(0, |it, now, caller, _| it.describe_streams_groups(now, &caller, request));
-        let Response::StreamsGroupDescribe(response) = self.answer(token) else { panic!("another response") };
+        let request = StreamsGroupDescribeRequest {
+            group_ids: vec!["g".into()],
+            include_authorized_operations: false,
+        };
+        let token =
+            self.ask(0, |it, now, caller, _| it.describe_streams_groups(now, &caller, request));
+        let Response::StreamsGroupDescribe(response) = self.answer(token) else {
+            panic!("another response")
+        };
         response.groups[0].clone()
     }
 }
@@ -100,9 +135,15 @@ fn a_task_moves_only_after_it_is_revoked_also_across_a_failover() {
 fn the_first_assignment_waits_for_more_members() {
     let mut bench = Bench::new();
     let replies = ["a", "b"].map(|member| bench.send_streams(join_t(member)));
-    assert_eq!(replies.map(|reply| (reply.member_epoch, statuses(&reply), active(&reply))), [(); 2].map(|()| (1, vec![5], vec![])));
+    assert_eq!(
+        replies.map(|reply| (reply.member_epoch, statuses(&reply), active(&reply))),
+        [(); 2].map(|()| (1, vec![5], vec![]))
+    );
     bench.pass(Duration::from_secs(3));
-    assert_eq!(["a", "b"].map(|member| active(&bench.send_streams(owning(member, 1, &[]))).len()), [2, 1]);
+    assert_eq!(
+        ["a", "b"].map(|member| active(&bench.send_streams(owning(member, 1, &[]))).len()),
+        [2, 1]
+    );
 }
 
 #[test]
@@ -122,23 +163,39 @@ fn a_silent_member_is_removed_and_an_unused_group_expires() {
 #[test]
 fn internal_topics_follow_their_inputs_and_joins() {
     let mut joined = reader("2", &["u"], &[], &[("joined", 0)]);
-    joined.copartition_groups = vec![CopartitionGroup { source_topics: vec![0], repartition_source_topics: vec![0], ..Default::default() }];
+    joined.copartition_groups = vec![CopartitionGroup {
+        source_topics: vec![0],
+        repartition_source_topics: vec![0],
+        ..Default::default()
+    }];
     let mut counted = reader("1", &[], &[], &[("words", 0), ("fixed", 5)]);
     counted.state_changelog_topics = vec![changelog()];
-    let (reply, missing) =
-        bench().streams_heartbeat(join("a", vec![joined, counted, reader("0", &["t"], &["words", "joined", "fixed"], &[])]));
-    let expected = [("joined", 1), ("words", 3), ("fixed", 5), ("counts", 5)].map(|(name, count)| (name.to_owned(), count));
+    let (reply, missing) = bench().streams_heartbeat(join(
+        "a",
+        vec![joined, counted, reader("0", &["t"], &["words", "joined", "fixed"], &[])],
+    ));
+    let expected = [("joined", 1), ("words", 3), ("fixed", 5), ("counts", 5)]
+        .map(|(name, count)| (name.to_owned(), count));
     assert_eq!((statuses(&reply), missing), (vec![3], expected.into()));
 }
 
 #[test]
 fn a_missing_topic_of_a_join_gets_the_partition_count_of_the_one_that_exists() {
-    // The topic `u` exists with one partition, and stands for a repartition topic that was created first.
+    // The topic `u` exists with one partition, and stands for a repartition topic that was created
+    // first.
     let mut joined = reader("1", &[], &[], &[("u", 0), ("right", 0)]);
-    joined.copartition_groups = vec![CopartitionGroup { repartition_source_topics: vec![0, 1], ..Default::default() }];
-    let subtopologies = vec![reader("0", &["t"], &["u", "right", "fixed"], &[]), joined, reader("2", &[], &[], &[("fixed", 1)])];
+    joined.copartition_groups =
+        vec![CopartitionGroup { repartition_source_topics: vec![0, 1], ..Default::default() }];
+    let subtopologies = vec![
+        reader("0", &["t"], &["u", "right", "fixed"], &[]),
+        joined,
+        reader("2", &[], &[], &[("fixed", 1)]),
+    ];
     let (reply, missing) = bench().streams_heartbeat(join("a", subtopologies));
-    assert_eq!((statuses(&reply), missing), (vec![3], vec![("right".to_owned(), 1), ("fixed".to_owned(), 1)]));
+    assert_eq!(
+        (statuses(&reply), missing),
+        (vec![3], vec![("right".to_owned(), 1), ("fixed".to_owned(), 1)])
+    );
 }
 
 #[test]
@@ -156,14 +213,18 @@ fn a_task_with_two_standbys_is_loaded() {
     }
     bench.crash(false);
     let members = bench.describe_streams().members;
-    assert_eq!(members.iter().map(|member| member.assignment.standby_tasks.len()).collect::<Vec<_>>(), [0, 1, 1]);
+    assert_eq!(
+        members.iter().map(|member| member.assignment.standby_tasks.len()).collect::<Vec<_>>(),
+        [0, 1, 1]
+    );
 }
 
 #[test]
 fn a_topology_that_cannot_work_is_rejected_and_not_stored() {
     let mut bench = bench();
     let mut dangling = reader("0", &["t"], &[], &[]);
-    dangling.copartition_groups = vec![CopartitionGroup { source_topics: vec![1], ..Default::default() }];
+    dangling.copartition_groups =
+        vec![CopartitionGroup { source_topics: vec![1], ..Default::default() }];
     for subtopologies in [
         vec![reader("0", &[], &["loop"], &[("loop", 0)])],
         vec![reader("0", &["t"], &[], &[]), reader("0", &["u"], &[], &[])],
@@ -172,9 +233,15 @@ fn a_topology_that_cannot_work_is_rejected_and_not_stored() {
         vec![reader("0", &[], &[], &[])],
         vec![reader(&"0".repeat(65), &["t"], &[], &[])],
         vec![dangling],
-        vec![Subtopology { state_changelog_topics: vec![changelog(); 2], ..reader("0", &["t"], &[], &[]) }],
+        vec![Subtopology {
+            state_changelog_topics: vec![changelog(); 2],
+            ..reader("0", &["t"], &[], &[])
+        }],
     ] {
-        assert_eq!(bench.send_streams(join("a", subtopologies)).error_code, ErrorCode::STREAMS_INVALID_TOPOLOGY);
+        assert_eq!(
+            bench.send_streams(join("a", subtopologies)).error_code,
+            ErrorCode::STREAMS_INVALID_TOPOLOGY
+        );
     }
     assert_eq!(bench.describe_streams().error_code, ErrorCode::GROUP_ID_NOT_FOUND);
 }
@@ -182,16 +249,30 @@ fn a_topology_that_cannot_work_is_rejected_and_not_stored() {
 #[test]
 fn threads_share_an_endpoint_whose_epoch_survives_a_failover() {
     let mut bench = bench();
-    let at_host = |member| Request { user_endpoint: Some(Endpoint { host: "h".into(), port: 80 }), ..join_t(member) };
+    let at_host = |member| Request {
+        user_endpoint: Some(Endpoint { host: "h".into(), port: 80 }),
+        ..join_t(member)
+    };
     bench.send_streams(at_host("a"));
     let reply = bench.send_streams(at_host("b"));
-    let [endpoint] = &reply.partitions_by_user_endpoint.unwrap()[..] else { panic!("one endpoint") };
-    assert_eq!((&*endpoint.active_partitions[0].topic, endpoint.active_partitions[0].partitions.len()), ("t", 3));
+    let [endpoint] = &reply.partitions_by_user_endpoint.unwrap()[..] else {
+        panic!("one endpoint")
+    };
+    assert_eq!(
+        (&*endpoint.active_partitions[0].topic, endpoint.active_partitions[0].partitions.len()),
+        ("t", 3)
+    );
     bench.crash(false);
-    let known = Request { endpoint_information_epoch: reply.endpoint_information_epoch, ..owning("b", 3, &[]) };
+    let known = Request {
+        endpoint_information_epoch: reply.endpoint_information_epoch,
+        ..owning("b", 3, &[])
+    };
     assert_eq!(bench.send_streams(known.clone()).partitions_by_user_endpoint, None);
     bench.send_streams(owning("a", -1, &[]));
     bench.send_streams(Request { member_id: "b".into(), member_epoch: -1, ..known.clone() });
-    let reply = bench.send_streams(Request { endpoint_information_epoch: known.endpoint_information_epoch, ..join_t("c") });
+    let reply = bench.send_streams(Request {
+        endpoint_information_epoch: known.endpoint_information_epoch,
+        ..join_t("c")
+    });
     assert_eq!(reply.partitions_by_user_endpoint, Some(Vec::new()));
 }

@@ -5,7 +5,8 @@ use std::hash::{DefaultHasher, Hasher as _};
 /// A key is hashed in blocks of this size, because a `Hasher` may depend on how its input is split.
 const BLOCK_BYTES: usize = 4 << 10;
 
-/// Two 64-bit SipHash values of a salt and a key. Without the salt, a client cannot choose keys that collide. Digests never leave the process.
+/// Two 64-bit SipHash values of a salt and a key. Without the salt, a client cannot choose keys
+/// that collide. Digests never leave the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Digest(pub(super) [u64; 2]);
 

@@ -5,9 +5,11 @@ use klamm_protocol::id::Offset;
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hash, Hasher};
 
-/// The memory of one key: 20 bytes of digest and offset and one control byte, in a table that is 84% full.
+/// The memory of one key: 20 bytes of digest and offset and one control byte, in a table that is
+/// 84% full.
 pub(super) const KEY_BYTES: u64 = 25;
-/// A table doubles as it grows. Many small ones use any amount of memory fully, and never hold much of it twice.
+/// A table doubles as it grows. Many small ones use any amount of memory fully, and never hold much
+/// of it twice.
 const TABLE_BYTES: u64 = 21 << 14;
 const TABLES_MAX: u64 = 1 << 14;
 
@@ -44,7 +46,13 @@ pub(super) struct OffsetMap {
 
 impl OffsetMap {
     pub(super) fn new(bytes: u64) -> Self {
-        Self { tables: vec![HashMap::default(); bytes.div_ceil(TABLE_BYTES).clamp(1, TABLES_MAX) as usize], room: bytes }
+        Self {
+            tables: vec![
+                HashMap::default();
+                bytes.div_ceil(TABLE_BYTES).clamp(1, TABLES_MAX) as usize
+            ],
+            room: bytes,
+        }
     }
 
     /// It still takes keys when it has none.
@@ -90,8 +98,17 @@ mod tests {
             count += 1;
         }
         assert_eq!(count as u64, bytes.div_ceil(KEY_BYTES));
-        assert!((0..2 * count).all(|number| map.get(digest(number)) == (number < count).then_some(Offset(number << 40))));
+        assert!(
+            (0..2 * count).all(|number| map.get(digest(number))
+                == (number < count).then_some(Offset(number << 40)))
+        );
         let entry_bytes = size_of::<(Stored, [u8; 8])>() + 1;
-        assert!(map.tables.iter().map(|table| (table.capacity().next_power_of_two() * entry_bytes) as u64).sum::<u64>() <= bytes);
+        assert!(
+            map.tables
+                .iter()
+                .map(|table| (table.capacity().next_power_of_two() * entry_bytes) as u64)
+                .sum::<u64>()
+                <= bytes
+        );
     }
 }

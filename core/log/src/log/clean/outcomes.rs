@@ -1,4 +1,5 @@
-//! Which transactions of the dirty section were aborted. The cleaner must know that before it reads their keys, and their markers may be far ahead.
+//! Which transactions of the dirty section were aborted. The cleaner must know that before it reads
+//! their keys, and their markers may be far ahead.
 
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{Offset, ProducerId};
@@ -49,6 +50,11 @@ impl Outcomes {
         if at >= self.end || self.open.get(&producer).is_some_and(|first| *first <= at) {
             return None;
         }
-        Some(self.aborted.range((producer, at)..).next().is_some_and(|((other, _), first)| *other == producer && *first <= at))
+        Some(
+            self.aborted
+                .range((producer, at)..)
+                .next()
+                .is_some_and(|((other, _), first)| *other == producer && *first <= at),
+        )
     }
 }

@@ -1,4 +1,5 @@
-//! Loads a manifest, and rebuilds it from the segments if it is corrupt, missing or outdated (docs/adr/0034).
+//! Loads a manifest, and rebuilds it from the segments if it is corrupt, missing or outdated
+//! (docs/adr/0034).
 //!
 //! ```text
 //!   load ──► read the intact manifests ──► list the segments ──► inspect the unlisted ones ──► list the manifests again
@@ -11,7 +12,8 @@ use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::Offset;
 use klamm_protocol::{mutant, probe};
 
-/// Damage counts when this many loads in a row have read the same bytes. It may have happened in transit.
+/// Damage counts when this many loads in a row have read the same bytes. It may have happened in
+/// transit.
 const SIGHTINGS: u8 = 3;
 /// How often a request of a rebuild may fail. Starting over would repeat all downloads.
 const RETRIES: u8 = 5;
@@ -47,10 +49,12 @@ pub struct Rebuilder {
 type Next = Result<LoadStep<Box<Rebuilder>>, String>;
 
 impl Rebuilder {
-    /// A rebuilder, and its first operation. The bucket should have all offsets below `local_start`.
+    /// A rebuilder, and its first operation. The bucket should have all offsets below
+    /// `local_start`.
     #[must_use]
     pub fn start(dir: PartitionDir, local_start: Offset) -> (Box<Self>, RemoteOp) {
-        let ((loader, op), (sequences, segments, unlisted)) = (ManifestLoader::start(dir), Default::default());
+        let ((loader, op), (sequences, segments, unlisted)) =
+            (ManifestLoader::start(dir), Default::default());
         let step = Step::Load(loader);
         let this = Self {
             dir,
@@ -68,7 +72,8 @@ impl Rebuilder {
         (Box::new(this), op)
     }
 
-    /// Sets the log start offset that the metadata has. Without one, a lost manifest is taken to have started with its first segment.
+    /// Sets the log start offset that the metadata has. Without one, a lost manifest is taken to
+    /// have started with its first segment.
     pub fn with_log_start(mut self: Box<Self>, log_start: Option<Offset>) -> Box<Self> {
         self.log_start = log_start;
         self
@@ -85,28 +90,44 @@ impl Rebuilder {
                 self.failures += 1;
                 return self.request(step);
             }
-            (_, Err(RemoteFault::Failed(why))) => return Err(format!("cannot compare {} with the manifest: {why}", self.dir.segments())),
+            (_, Err(RemoteFault::Failed(why))) => {
+                return Err(format!(
+                    "cannot compare {} with the manifest: {why}",
+                    self.dir.segments()
+                ));
+            }
             (_, outcome) => outcome.ok(),
         };
         self.failures = 0;
         match self.step {
             Step::Load(_) => unreachable!("handled above"),
             Step::Read(sequence) => {
-                if let Some(manifest) = reply.and_then(|reply| Manifest::decode(sequence, &reply.into_content()).ok()) {
+                if let Some(manifest) =
+                    reply.and_then(|reply| Manifest::decode(sequence, &reply.into_content()).ok())
+                {
                     self.adopt(manifest);
                 }
                 self.read_from(sequence + 1)
             }
-            Step::ListSegments => self.on_segments(&reply.map(RemoteReply::into_names).unwrap_or_default()),
+            Step::ListSegments => {
+                self.on_segments(&reply.map(RemoteReply::into_names).unwrap_or_default())
+            }
             Step::Inspect(name) => {
                 let found = reply.and_then(|reply| reply.into_inspection().ok());
                 self.segments.extend(found.map(|it| (name, it.segment)));
                 self.inspect_next()
             }
-            Step::Confirm if reply.is_some_and(|reply| sequences(&reply.into_names()).max() == self.sequences.last().copied()) => {
+            Step::Confirm
+                if reply.is_some_and(|reply| {
+                    sequences(&reply.into_names()).max() == self.sequences.last().copied()
+                }) =>
+            {
                 Ok(LoadStep::Done(Some(self.finish())))
             }
-            Step::Confirm => Err(format!("{} has changed while it was compared with the segments", self.dir.manifests())),
+            Step::Confirm => Err(format!(
+                "{} has changed while it was compared with the segments",
+                self.dir.manifests()
+            )),
         }
     }
 
@@ -132,7 +153,9 @@ impl Rebuilder {
                 Ok(LoadStep::Next(self, op))
             }
             // A base is all that remains if the newest manifest is lost.
-            Ok(LoadStep::Done(Some(manifest))) if !manifest.may_be_base() && manifest.end() >= self.local_start => {
+            Ok(LoadStep::Done(Some(manifest)))
+                if !manifest.may_be_base() && manifest.end() >= self.local_start =>
+            {
                 Ok(LoadStep::Done(Some(manifest)))
             }
             Ok(LoadStep::Done(manifest)) => {
@@ -142,16 +165,28 @@ impl Rebuilder {
             }
             Err(error) if error.damage.is_none() || mutant!(ManifestNotRebuilt) => Err(error.why),
             Err(error) => {
-                let sightings = self.damage.take().filter(|(before, _)| *before == error).map_or(1, |(_, count)| count + 1);
+                let sightings = self
+                    .damage
+                    .take()
+                    .filter(|(before, _)| *before == error)
+                    .map_or(1, |(_, count)| count + 1);
                 self.damage = Some((error, sightings));
                 let loader = ManifestLoader::start(self.dir).0;
-                if sightings < SIGHTINGS { self.request(Step::Load(loader)) } else { self.read_from(0) }
+                if sightings < SIGHTINGS {
+                    self.request(Step::Load(loader))
+                } else {
+                    self.read_from(0)
+                }
             }
         }
     }
 
     fn read_from(self: Box<Self>, first: u64) -> Next {
-        let step = self.sequences.iter().find(|sequence| **sequence >= first).map_or(Step::ListSegments, |sequence| Step::Read(*sequence));
+        let step = self
+            .sequences
+            .iter()
+            .find(|sequence| **sequence >= first)
+            .map_or(Step::ListSegments, |sequence| Step::Read(*sequence));
         self.request(step)
     }
 
@@ -166,12 +201,16 @@ impl Rebuilder {
     }
 
     fn on_segments(mut self: Box<Self>, names: &[String]) -> Next {
-        let mut names: Vec<SegmentName> = names.iter().filter_map(|name| SegmentName::parse(name)).collect();
+        let mut names: Vec<SegmentName> =
+            names.iter().filter_map(|name| SegmentName::parse(name)).collect();
         names.sort_unstable();
         self.newest_term = names.last().map_or(0, |name| name.term);
         if let Some(loaded) = self.loaded() {
             // Its writer has rejected the other unlisted ones.
-            names.retain(|name| name.term >= loaded.term() && loaded.segments.back().is_none_or(|last| *name > last.name));
+            names.retain(|name| {
+                name.term >= loaded.term()
+                    && loaded.segments.back().is_none_or(|last| *name > last.name)
+            });
         } else {
             self.segments.retain(|name, _| names.binary_search(name).is_ok());
             names.retain(|name| !self.segments.contains_key(name));
@@ -201,18 +240,23 @@ impl Rebuilder {
 
     fn finish(self) -> Manifest {
         let (mut chain, newest) = (self.chain(), self.sequences.last().copied().unwrap_or(0));
-        let mut header = self.intact.as_ref().map_or(Manifest::empty(Offset::ZERO).header, |it| it.header);
+        let mut header =
+            self.intact.as_ref().map_or(Manifest::empty(Offset::ZERO).header, |it| it.header);
         if let Some(loaded) = self.loaded() {
             // Uploads run side by side, so a later one may have finished alone.
             let mut end = loaded.end();
-            let is_reached = |it: &&RemoteSegment| it.base <= std::mem::replace(&mut end, it.end).max(loaded.end()).max(self.local_start);
+            let is_reached = |it: &&RemoteSegment| {
+                it.base
+                    <= std::mem::replace(&mut end, it.end).max(loaded.end()).max(self.local_start)
+            };
             chain.truncate(chain.iter().take_while(is_reached).count());
             if chain.last().is_none_or(|last| last.end <= loaded.end()) {
                 return loaded.clone();
             }
         } else if self.intact.as_ref().is_none_or(|it| it.header.sequence < newest) {
             // The segments below the lost start were deleted.
-            let first = chain.iter().find(|it| it.end > header.start).map_or(header.start, |it| it.base);
+            let first =
+                chain.iter().find(|it| it.end > header.start).map_or(header.start, |it| it.base);
             let first = self.log_start.map_or(first, |start| start.min(first)).max(header.start);
             (header.start, header.end, header.is_provisional) = (first, first, false);
         }
@@ -227,9 +271,15 @@ impl Rebuilder {
             base: None,
             ..header
         };
-        let why = self.damage.map_or_else(|| format!("{} lacks the newest segments", self.dir.manifests()), |(error, _)| error.why);
+        let why = self.damage.map_or_else(
+            || format!("{} lacks the newest segments", self.dir.manifests()),
+            |(error, _)| error.why,
+        );
         let mut manifest = Manifest { header, rebuilt: Some(why), ..Manifest::empty(header.start) };
-        chain.into_iter().filter(|it| it.end > header.start).for_each(|segment| manifest.push(segment));
+        chain
+            .into_iter()
+            .filter(|it| it.end > header.start)
+            .for_each(|segment| manifest.push(segment));
         manifest
     }
 }

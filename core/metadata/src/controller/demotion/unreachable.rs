@@ -1,6 +1,7 @@
 //! Moves work away from a broker that reaches the controller, but that other brokers cannot reach.
 //!
-//! One failed link does not show which end is at fault. A broker gives way only if at least two others report it, and only to one that fewer report.
+//! One failed link does not show which end is at fault. A broker gives way only if at least two
+//! others report it, and only to one that fewer report.
 
 use super::{Demoted, Demotions, is_enough};
 use crate::controller::draft::Draft;
@@ -14,19 +15,44 @@ impl Demotions {
     pub fn demote_unreachable(&self, planner: &Planner<'_>, broker: BrokerId) -> Plan<Demoted> {
         let (mut draft, mut demoted) = (Draft::new(planner), Demoted::default());
         let reporters = self.reporters(&draft, broker);
-        for id in self.is_unreachable(&draft, broker).then(|| planner.image.assigned(broker)).into_iter().flatten() {
-            let Some(partition) = planner.image.partition(id).filter(|partition| partition.isr.contains(&broker)) else { continue };
-            let others: Vec<BrokerId> =
-                partition.replicas.iter().copied().filter(|it| *it != broker && partition.isr.contains(it)).collect();
-            let usable: Vec<BrokerId> = others.iter().copied().filter(|other| self.is_usable(&draft, partition, *other)).collect();
+        for id in self
+            .is_unreachable(&draft, broker)
+            .then(|| planner.image.assigned(broker))
+            .into_iter()
+            .flatten()
+        {
+            let Some(partition) =
+                planner.image.partition(id).filter(|partition| partition.isr.contains(&broker))
+            else {
+                continue;
+            };
+            let others: Vec<BrokerId> = partition
+                .replicas
+                .iter()
+                .copied()
+                .filter(|it| *it != broker && partition.isr.contains(it))
+                .collect();
+            let usable: Vec<BrokerId> = others
+                .iter()
+                .copied()
+                .filter(|other| self.is_usable(&draft, partition, *other))
+                .collect();
             let is_better = |leader: &BrokerId| {
-                self.reporters(&draft, *leader) < reporters && !others.iter().any(|other| self.cannot_reach(&draft, *other, *leader))
+                self.reporters(&draft, *leader) < reporters
+                    && !others.iter().any(|other| self.cannot_reach(&draft, *other, *leader))
             };
             let successor = if partition.leader == Some(broker) {
-                let is_cut_off = others.iter().all(|other| self.cannot_reach(&draft, *other, broker)) || mutant!(OneReportDemotes);
-                let Some(successor) = usable.iter().copied().find(is_better).filter(|_| is_cut_off) else { continue };
+                let is_cut_off =
+                    others.iter().all(|other| self.cannot_reach(&draft, *other, broker))
+                        || mutant!(OneReportDemotes);
+                let Some(successor) = usable.iter().copied().find(is_better).filter(|_| is_cut_off)
+                else {
+                    continue;
+                };
                 Some(successor)
-            } else if partition.leader.is_some_and(|leader| self.cannot_reach(&draft, broker, leader) && is_better(&leader)) {
+            } else if partition.leader.is_some_and(|leader| {
+                self.cannot_reach(&draft, broker, leader) && is_better(&leader)
+            }) {
                 None
             } else {
                 continue;
@@ -37,13 +63,19 @@ impl Demotions {
         Plan { records: draft.finish(), response: demoted }
     }
 
-    pub(in crate::controller) fn is_unreachable(&self, draft: &Draft<'_>, broker: BrokerId) -> bool {
+    pub(in crate::controller) fn is_unreachable(
+        &self,
+        draft: &Draft<'_>,
+        broker: BrokerId,
+    ) -> bool {
         self.reporters(draft, broker) >= if mutant!(OneReportDemotes) { 1 } else { 2 }
     }
 
     fn is_usable(&self, draft: &Draft<'_>, partition: &Partition, broker: BrokerId) -> bool {
         !self.dir_of(draft, partition, broker).condition.is_impaired()
-            && draft.broker(broker).is_some_and(|registration| registration.may_lead(partition.directory(broker)))
+            && draft
+                .broker(broker)
+                .is_some_and(|registration| registration.may_lead(partition.directory(broker)))
     }
 
     fn reporters(&self, draft: &Draft<'_>, broker: BrokerId) -> usize {
@@ -52,6 +84,8 @@ impl Demotions {
 
     fn cannot_reach(&self, draft: &Draft<'_>, from: BrokerId, to: BrokerId) -> bool {
         let report = self.reports.get(&from).zip(draft.broker(from));
-        report.is_some_and(|((_, report), registration)| report.incarnation == registration.incarnation && report.unreachable.contains(&to))
+        report.is_some_and(|((_, report), registration)| {
+            report.incarnation == registration.incarnation && report.unreachable.contains(&to)
+        })
     }
 }

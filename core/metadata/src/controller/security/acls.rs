@@ -3,15 +3,22 @@
 use super::{Planned, RECORDS_MAX, invalid, within_limits};
 use crate::controller::plan::outcome;
 use crate::controller::{Image, Planner, Refusal};
-use crate::security::acl::{Acl, CLUSTER_NAME, Filter, Operation, PatternType, Permission, ResourceType};
+use crate::security::acl::{
+    Acl, CLUSTER_NAME, Filter, Operation, PatternType, Permission, ResourceType,
+};
 use klamm_protocol::collections::SortedSet;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::Uuid;
-use klamm_protocol::wire::api::create_acls::{AclCreation, AclCreationResult, CreateAclsRequest, CreateAclsResponse};
-use klamm_protocol::wire::api::delete_acls::{
-    DeleteAclsFilter, DeleteAclsFilterResult, DeleteAclsMatchingAcl, DeleteAclsRequest, DeleteAclsResponse,
+use klamm_protocol::wire::api::create_acls::{
+    AclCreation, AclCreationResult, CreateAclsRequest, CreateAclsResponse,
 };
-use klamm_protocol::wire::api::describe_acls::{AclDescription, DescribeAclsRequest, DescribeAclsResource, DescribeAclsResponse};
+use klamm_protocol::wire::api::delete_acls::{
+    DeleteAclsFilter, DeleteAclsFilterResult, DeleteAclsMatchingAcl, DeleteAclsRequest,
+    DeleteAclsResponse,
+};
+use klamm_protocol::wire::api::describe_acls::{
+    AclDescription, DescribeAclsRequest, DescribeAclsResource, DescribeAclsResponse,
+};
 use klamm_protocol::wire::records::metadata::SecurityRecord;
 use klamm_protocol::wire::records::security::RemoveAccessControlEntryRecord;
 use rand::RngExt as _;
@@ -39,16 +46,21 @@ macro_rules! filter_of {
 impl Planner<'_> {
     /// An ACL that exists already succeeds without a record.
     pub fn create_acls(&mut self, request: &CreateAclsRequest) -> Planned {
-        let (existing, mut created, mut records) = (self.image.security().acls(), SortedSet::new(), Vec::new());
+        let (existing, mut created, mut records) =
+            (self.image.security().acls(), SortedSet::new(), Vec::new());
         let mut result = |creation| match validate(creation) {
             Ok(acl) => {
                 if !existing.contains(&acl) && created.insert(acl.clone()) {
-                    let id = std::iter::repeat_with(|| Uuid(self.rng.random())).find(|id| !existing.has_id(*id)).expect("it is endless");
+                    let id = std::iter::repeat_with(|| Uuid(self.rng.random()))
+                        .find(|id| !existing.has_id(*id))
+                        .expect("it is endless");
                     records.push(SecurityRecord::AccessControlEntry(acl.record(id)));
                 }
                 AclCreationResult::default()
             }
-            Err(Refusal { code, message }) => AclCreationResult { error_code: code, error_message: message },
+            Err(Refusal { code, message }) => {
+                AclCreationResult { error_code: code, error_message: message }
+            }
         };
         let results = request.creations.iter().map(&mut result).collect();
         within_limits(self.image, records, CreateAclsResponse { results, throttle_time_ms: 0 })
@@ -61,7 +73,11 @@ impl Planner<'_> {
         for filter in &request.filters {
             let (error_code, error_message) = outcome(check_filter(filter));
             let (filter, mut matching_acls) = (filter_of!(filter), Vec::new());
-            let candidates = if error_code.is_none() { self.image.security().acls().candidates(&filter) } else { Vec::new() };
+            let candidates = if error_code.is_none() {
+                self.image.security().acls().candidates(&filter)
+            } else {
+                Vec::new()
+            };
             comparisons += candidates.iter().map(|entries| entries.len()).sum::<usize>();
             if comparisons > COMPARISONS_MAX {
                 return Err(Refusal::new(
@@ -69,18 +85,32 @@ impl Planner<'_> {
                     "The filters cover too many ACLs. Send fewer filters in one request.",
                 ));
             }
-            for (acl, id) in candidates.into_iter().flatten().filter(|(acl, _)| filter.matches_entry(acl)) {
+            for (acl, id) in
+                candidates.into_iter().flatten().filter(|(acl, _)| filter.matches_entry(acl))
+            {
                 (matches, bytes) = (matches + 1, bytes + acl.text_bytes());
                 if matches > RECORDS_MAX || bytes > MATCHED_BYTES_MAX {
-                    return Err(invalid(format!("Cannot remove more than {RECORDS_MAX} acls in a single delete operation.")));
+                    return Err(invalid(format!(
+                        "Cannot remove more than {RECORDS_MAX} acls in a single delete operation."
+                    )));
                 }
                 removed.insert(*id);
                 matching_acls.push(matching(acl));
             }
-            filter_results.push(DeleteAclsFilterResult { error_code, error_message, matching_acls });
+            filter_results.push(DeleteAclsFilterResult {
+                error_code,
+                error_message,
+                matching_acls,
+            });
         }
-        let records = removed.into_iter().map(|id| SecurityRecord::RemoveAccessControlEntry(RemoveAccessControlEntryRecord { id }));
-        within_limits(self.image, records.collect(), DeleteAclsResponse { filter_results, throttle_time_ms: 0 })
+        let records = removed.into_iter().map(|id| {
+            SecurityRecord::RemoveAccessControlEntry(RemoveAccessControlEntryRecord { id })
+        });
+        within_limits(
+            self.image,
+            records.collect(),
+            DeleteAclsResponse { filter_results, throttle_time_ms: 0 },
+        )
     }
 }
 
@@ -93,10 +123,19 @@ pub fn describe(image: &Image, request: &DescribeAclsRequest) -> DescribeAclsRes
         permission_type: acl.permission.0,
     };
     let resources = image.security().acls().candidates(&filter).into_iter().filter_map(|entries| {
-        let mut matching = entries.iter().map(|(acl, _)| &**acl).filter(|acl| filter.matches_entry(acl)).peekable();
+        let mut matching = entries
+            .iter()
+            .map(|(acl, _)| &**acl)
+            .filter(|acl| filter.matches_entry(acl))
+            .peekable();
         let Acl { resource, pattern, name, .. } = *matching.peek()?;
         let acls = matching.map(description).collect();
-        Some(DescribeAclsResource { resource_type: resource.0, resource_name: name.clone(), pattern_type: pattern.0, acls })
+        Some(DescribeAclsResource {
+            resource_type: resource.0,
+            resource_name: name.clone(),
+            pattern_type: pattern.0,
+            acls,
+        })
     });
     DescribeAclsResponse { resources: resources.collect(), ..Default::default() }
 }
@@ -133,11 +172,16 @@ fn validate(creation: &AclCreation) -> Result<Acl, Refusal> {
 
 fn check_filter(message: &DeleteAclsFilter) -> Result<(), Refusal> {
     let Filter { resource, pattern, operation, permission, .. } = filter_of!(message);
-    let is_valid = |code: i8, known: usize| (1..=known + 1).contains(&usize::try_from(code).unwrap_or(0));
-    if !is_valid(resource.0, ResourceType::KNOWN.len()) || !(PatternType::ANY..=PatternType::PREFIXED).contains(&pattern) {
+    let is_valid =
+        |code: i8, known: usize| (1..=known + 1).contains(&usize::try_from(code).unwrap_or(0));
+    if !is_valid(resource.0, ResourceType::KNOWN.len())
+        || !(PatternType::ANY..=PatternType::PREFIXED).contains(&pattern)
+    {
         return Err(invalid("Unknown patternFilter."));
     }
-    if !is_valid(operation.0, Operation::KNOWN.len()) || !is_valid(permission.0, Permission::KNOWN.len()) {
+    if !is_valid(operation.0, Operation::KNOWN.len())
+        || !is_valid(permission.0, Permission::KNOWN.len())
+    {
         return Err(invalid("Unknown entryFilter."));
     }
     Ok(())

@@ -1,4 +1,5 @@
-//! The records that a format leaves for the first active controller, in Kafka's `bootstrap.checkpoint` (KIP-778, KIP-900).
+//! The records that a format leaves for the first active controller, in Kafka's
+//! `bootstrap.checkpoint` (KIP-778, KIP-900).
 
 use crate::controller::bootstrap::METADATA_VERSION;
 use crate::controller::features::METADATA_FEATURE;
@@ -16,9 +17,18 @@ pub const BOOTSTRAP_FILE: &str = "bootstrap.checkpoint";
 /// The contents of the file. Kafka requires the metadata version in it.
 #[must_use]
 pub fn bootstrap_checkpoint(records: Vec<SecurityRecord>, time: Timestamp) -> Bytes {
-    let version = Record::FeatureLevel(FeatureLevelRecord { name: METADATA_FEATURE.to_owned(), feature_level: METADATA_VERSION });
-    let entries: Vec<Entry> = [version.into()].into_iter().chain(records.into_iter().map(Entry::from)).collect();
-    control::checkpoint(&QuorumOf::default(), LeaderEpoch(0), time, [record::entry_batch(&entries, time)])
+    let version = Record::FeatureLevel(FeatureLevelRecord {
+        name: METADATA_FEATURE.to_owned(),
+        feature_level: METADATA_VERSION,
+    });
+    let entries: Vec<Entry> =
+        [version.into()].into_iter().chain(records.into_iter().map(Entry::from)).collect();
+    control::checkpoint(
+        &QuorumOf::default(),
+        LeaderEpoch(0),
+        time,
+        [record::entry_batch(&entries, time)],
+    )
 }
 
 /// The SCRAM credentials in such a file.

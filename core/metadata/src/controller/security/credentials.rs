@@ -8,11 +8,12 @@ use crate::security::scram::{Credential, ITERATIONS, Scram};
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::wire::api::alter_user_scram_credentials::{
-    AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse, AlterUserScramCredentialsResult, ScramCredentialDeletion,
-    ScramCredentialUpsertion,
+    AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse,
+    AlterUserScramCredentialsResult, ScramCredentialDeletion, ScramCredentialUpsertion,
 };
 use klamm_protocol::wire::api::describe_user_scram_credentials::{
-    CredentialInfo, DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse, DescribeUserScramCredentialsResult,
+    CredentialInfo, DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse,
+    DescribeUserScramCredentialsResult,
 };
 use klamm_protocol::wire::records::metadata::SecurityRecord;
 use klamm_protocol::wire::records::security::RemoveUserScramCredentialRecord;
@@ -23,10 +24,18 @@ const SECRET_BYTES_MAX: usize = 1024;
 impl Planner<'_> {
     /// A request can make one change for each user.
     pub fn alter_credentials(&self, request: &AlterUserScramCredentialsRequest) -> Planned {
-        let deletions = request.deletions.iter().map(|deletion| (&deletion.name, delete(self.image, deletion)));
+        let deletions =
+            request.deletions.iter().map(|deletion| (&deletion.name, delete(self.image, deletion)));
         let mut changes = SortedMap::<&String, Result<SecurityRecord, Refusal>>::new();
-        for (user, change) in deletions.chain(request.upsertions.iter().map(|upsertion| (&upsertion.name, upsert(upsertion)))) {
-            let twice = || Refusal::new(ErrorCode::DUPLICATE_RESOURCE, "A user credential cannot be altered twice in the same request");
+        for (user, change) in deletions
+            .chain(request.upsertions.iter().map(|upsertion| (&upsertion.name, upsert(upsertion))))
+        {
+            let twice = || {
+                Refusal::new(
+                    ErrorCode::DUPLICATE_RESOURCE,
+                    "A user credential cannot be altered twice in the same request",
+                )
+            };
             let earlier = changes.remove(user);
             changes.insert(user, earlier.map_or(change, |earlier| earlier.and(Err(twice()))));
         }
@@ -36,7 +45,11 @@ impl Planner<'_> {
             AlterUserScramCredentialsResult { user: user.clone(), error_code, error_message }
         };
         let results = changes.into_iter().map(result).collect();
-        within_limits(self.image, records, AlterUserScramCredentialsResponse { results, throttle_time_ms: 0 })
+        within_limits(
+            self.image,
+            records,
+            AlterUserScramCredentialsResponse { results, throttle_time_ms: 0 },
+        )
     }
 }
 
@@ -45,47 +58,84 @@ fn mechanism(user: &str, code: i8) -> Result<Scram, Refusal> {
         return Err(unacceptable("Username must not be empty"));
     }
     check_length(user)?;
-    Scram::of_code(code).ok_or_else(|| Refusal::new(ErrorCode::UNSUPPORTED_SASL_MECHANISM, "Unknown SCRAM mechanism"))
+    Scram::of_code(code).ok_or_else(|| {
+        Refusal::new(ErrorCode::UNSUPPORTED_SASL_MECHANISM, "Unknown SCRAM mechanism")
+    })
 }
 
-fn delete(image: &Image, ScramCredentialDeletion { name, mechanism: code }: &ScramCredentialDeletion) -> Result<SecurityRecord, Refusal> {
+fn delete(
+    image: &Image,
+    ScramCredentialDeletion { name, mechanism: code }: &ScramCredentialDeletion,
+) -> Result<SecurityRecord, Refusal> {
     if image.security().credential(name, mechanism(name, *code)?).is_none() {
-        return Err(Refusal::new(ErrorCode::RESOURCE_NOT_FOUND, "Attempt to delete a user credential that does not exist"));
+        return Err(Refusal::new(
+            ErrorCode::RESOURCE_NOT_FOUND,
+            "Attempt to delete a user credential that does not exist",
+        ));
     }
-    Ok(SecurityRecord::RemoveUserScramCredential(RemoveUserScramCredentialRecord { name: name.clone(), mechanism: *code }))
+    Ok(SecurityRecord::RemoveUserScramCredential(RemoveUserScramCredentialRecord {
+        name: name.clone(),
+        mechanism: *code,
+    }))
 }
 
 fn upsert(upsertion: &ScramCredentialUpsertion) -> Result<SecurityRecord, Refusal> {
     let ScramCredentialUpsertion { name, iterations, salt, salted_password, .. } = upsertion;
     let scram = mechanism(name, upsertion.mechanism)?;
     if !ITERATIONS.contains(iterations) {
-        return Err(unacceptable(if iterations < ITERATIONS.start() { "Too few iterations" } else { "Too many iterations" }));
+        return Err(unacceptable(if iterations < ITERATIONS.start() {
+            "Too few iterations"
+        } else {
+            "Too many iterations"
+        }));
     }
     if salted_password.is_empty() || salt.len().max(salted_password.len()) > SECRET_BYTES_MAX {
         return Err(unacceptable("The salted password is empty, or it or the salt is too long"));
     }
-    Ok(SecurityRecord::UserScramCredential(Credential::new(scram, &Secret::new(&salted_password[..]), salt, *iterations).record(name)))
+    Ok(SecurityRecord::UserScramCredential(
+        Credential::new(scram, &Secret::new(&salted_password[..]), salt, *iterations).record(name),
+    ))
 }
 
 fn unacceptable(message: &str) -> Refusal {
     Refusal::new(ErrorCode::UNACCEPTABLE_CREDENTIAL, message)
 }
 
-pub fn describe(image: &Image, request: &DescribeUserScramCredentialsRequest) -> DescribeUserScramCredentialsResponse {
+pub fn describe(
+    image: &Image,
+    request: &DescribeUserScramCredentialsRequest,
+) -> DescribeUserScramCredentialsResponse {
     let (security, mut mentions) = (image.security(), SortedMap::<&str, usize>::new());
     request.users.iter().flatten().for_each(|user| *mentions.entry(&user.name).or_default() += 1);
     if mentions.is_empty() {
         mentions.extend(security.credentials().map(|(user, _)| (user, 1)));
     }
     let result = |(user, mentions): (&str, usize)| {
-        let info = |credential: &Credential| CredentialInfo { mechanism: credential.scram().code(), iterations: credential.iterations() };
-        let credential_infos: Vec<_> = Scram::ALL.into_iter().filter_map(|scram| security.credential(user, scram)).map(info).collect();
+        let info = |credential: &Credential| CredentialInfo {
+            mechanism: credential.scram().code(),
+            iterations: credential.iterations(),
+        };
+        let credential_infos: Vec<_> = Scram::ALL
+            .into_iter()
+            .filter_map(|scram| security.credential(user, scram))
+            .map(info)
+            .collect();
         let (error_code, why) = if mentions > 1 {
-            (ErrorCode::DUPLICATE_RESOURCE, "Cannot describe SCRAM credentials for the same user twice in a single request")
+            (
+                ErrorCode::DUPLICATE_RESOURCE,
+                "Cannot describe SCRAM credentials for the same user twice in a single request",
+            )
         } else if credential_infos.is_empty() {
-            (ErrorCode::RESOURCE_NOT_FOUND, "Attempt to describe a user credential that does not exist")
+            (
+                ErrorCode::RESOURCE_NOT_FOUND,
+                "Attempt to describe a user credential that does not exist",
+            )
         } else {
-            return DescribeUserScramCredentialsResult { user: user.to_owned(), credential_infos, ..Default::default() };
+            return DescribeUserScramCredentialsResult {
+                user: user.to_owned(),
+                credential_infos,
+                ..Default::default()
+            };
         };
         DescribeUserScramCredentialsResult {
             user: user.to_owned(),
@@ -94,5 +144,8 @@ pub fn describe(image: &Image, request: &DescribeUserScramCredentialsRequest) ->
             ..Default::default()
         }
     };
-    DescribeUserScramCredentialsResponse { results: mentions.into_iter().map(result).collect(), ..Default::default() }
+    DescribeUserScramCredentialsResponse {
+        results: mentions.into_iter().map(result).collect(),
+        ..Default::default()
+    }
 }

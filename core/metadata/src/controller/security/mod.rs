@@ -1,4 +1,5 @@
-//! The admin APIs of ACLs, SCRAM credentials and quotas, and the credentials of a new cluster. Validation and its messages are Kafka's.
+//! The admin APIs of ACLs, SCRAM credentials and quotas, and the credentials of a new cluster.
+//! Validation and its messages are Kafka's.
 
 pub mod acls;
 mod bootstrap;
@@ -29,21 +30,38 @@ pub type Planned = Result<(Vec<SecurityRecord>, Response), Refusal>;
 /// Refuses security records while a node is registered that would stop on reading one.
 pub fn check_support(image: &Image) -> Result<(), Refusal> {
     let brokers = image.brokers().iter().map(|(id, broker)| (id, &broker.features));
-    let mut nodes = brokers.chain(image.controllers().iter().map(|(id, controller)| (id, &controller.features)));
-    // Kafka announces `kraft.version`, and klamm 0.1.0 does not. The registrations of Kafka's former controllers stay for good.
-    let can_read = |features: &BTreeMap<String, _>| [SECURITY_RECORDS.0, KRAFT_FEATURE].iter().any(|name| features.contains_key(*name));
+    let mut nodes = brokers
+        .chain(image.controllers().iter().map(|(id, controller)| (id, &controller.features)));
+    // Kafka announces `kraft.version`, and klamm 0.1.0 does not. The registrations of Kafka's
+    // former controllers stay for good.
+    let can_read = |features: &BTreeMap<String, _>| {
+        [SECURITY_RECORDS.0, KRAFT_FEATURE].iter().any(|name| features.contains_key(*name))
+    };
     let Some((id, _)) = nodes.find(|(_, features)| !can_read(features)) else { return Ok(()) };
-    let why = format!("Node {id} runs a version of klamm without ACLs, SCRAM credentials and quotas. Upgrade or unregister it first.");
+    let why = format!(
+        "Node {id} runs a version of klamm without ACLs, SCRAM credentials and quotas. Upgrade or \
+         unregister it first."
+    );
     Err(Refusal::new(ErrorCode::UNSUPPORTED_VERSION, why))
 }
 
 /// Applies the limits on size to a plan.
-fn within_limits(image: &Image, records: Vec<SecurityRecord>, response: impl Into<Response>) -> Planned {
+fn within_limits(
+    image: &Image,
+    records: Vec<SecurityRecord>,
+    response: impl Into<Response>,
+) -> Planned {
     let bytes: usize = records.iter().map(Security::bytes_of).sum();
     let why = if records.len() > RECORDS_MAX || bytes > REQUEST_BYTES_MAX {
-        format!("One request can make at most {RECORDS_MAX} changes, of {REQUEST_BYTES_MAX} bytes together.")
+        format!(
+            "One request can make at most {RECORDS_MAX} changes, of {REQUEST_BYTES_MAX} bytes \
+             together."
+        )
     } else if bytes > 0 && image.security().bytes() + bytes > TOTAL_BYTES_MAX {
-        format!("ACLs, SCRAM credentials and quotas would exceed {TOTAL_BYTES_MAX} bytes. Delete those that are no longer needed.")
+        format!(
+            "ACLs, SCRAM credentials and quotas would exceed {TOTAL_BYTES_MAX} bytes. Delete \
+             those that are no longer needed."
+        )
     } else {
         return Ok((records, response.into()));
     };
@@ -51,7 +69,11 @@ fn within_limits(image: &Image, records: Vec<SecurityRecord>, response: impl Int
 }
 
 fn check_length(name: &str) -> Result<(), Refusal> {
-    if name.len() > NAME_BYTES_MAX { Err(invalid(format!("A name can have at most {NAME_BYTES_MAX} bytes."))) } else { Ok(()) }
+    if name.len() > NAME_BYTES_MAX {
+        Err(invalid(format!("A name can have at most {NAME_BYTES_MAX} bytes.")))
+    } else {
+        Ok(())
+    }
 }
 
 fn invalid(message: impl Into<String>) -> Refusal {
@@ -66,10 +88,18 @@ mod tests {
 
     #[test]
     fn only_a_node_of_the_first_release_blocks_security_records() {
-        for (feature, is_supported) in [("metadata.version", false), (KRAFT_FEATURE, true), (SECURITY_RECORDS.0, true)] {
-            let features = vec![ControllerFeature { name: feature.to_owned(), ..Default::default() }];
+        for (feature, is_supported) in
+            [("metadata.version", false), (KRAFT_FEATURE, true), (SECURITY_RECORDS.0, true)]
+        {
+            let features =
+                vec![ControllerFeature { name: feature.to_owned(), ..Default::default() }];
             let mut image = Image::default();
-            image.replay(&Record::RegisterController(RegisterControllerRecord { features, ..Default::default() })).unwrap();
+            image
+                .replay(&Record::RegisterController(RegisterControllerRecord {
+                    features,
+                    ..Default::default()
+                }))
+                .unwrap();
             assert_eq!(check_support(&image).is_ok(), is_supported, "{feature}");
         }
     }

@@ -1,4 +1,5 @@
-//! A test cluster from the controller's point of view: brokers register, heartbeat, send requests and time out.
+//! A test cluster from the controller's point of view: brokers register, heartbeat, send requests
+//! and time out.
 
 use super::Bench;
 use crate::controller::image::{Partition, Registration};
@@ -8,13 +9,21 @@ use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{BrokerId, LeaderEpoch, PartitionIndex, Uuid};
 use klamm_protocol::time::Instant;
-use klamm_protocol::wire::api::alter_partition::{AlterPartitionRequest, AlterPartitionResponse, BrokerState, PartitionData, TopicData};
+use klamm_protocol::wire::api::alter_partition::{
+    AlterPartitionRequest, AlterPartitionResponse, BrokerState, PartitionData, TopicData,
+};
 use klamm_protocol::wire::api::alter_partition_reassignments::{
     AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
 };
-use klamm_protocol::wire::api::broker_heartbeat::{BrokerHeartbeatRequest, BrokerHeartbeatResponse};
-use klamm_protocol::wire::api::broker_registration::{BrokerRegistrationRequest, BrokerRegistrationResponse, Feature, Listener};
-use klamm_protocol::wire::api::create_topics::{CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
+use klamm_protocol::wire::api::broker_heartbeat::{
+    BrokerHeartbeatRequest, BrokerHeartbeatResponse,
+};
+use klamm_protocol::wire::api::broker_registration::{
+    BrokerRegistrationRequest, BrokerRegistrationResponse, Feature, Listener,
+};
+use klamm_protocol::wire::api::create_topics::{
+    CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
+};
 use klamm_protocol::wire::api::elect_leaders::{ElectLeadersRequest, TopicPartitions};
 use std::time::Duration;
 
@@ -82,7 +91,12 @@ impl Cluster {
     /// Plans with the soft state, appends and commits. Answers the records too.
     pub(super) fn carry_out<R>(
         &mut self,
-        plan: impl FnOnce(&mut Liveness, Instant, &mut crate::controller::Planner<'_>, klamm_protocol::id::Offset) -> Plan<R>,
+        plan: impl FnOnce(
+            &mut Liveness,
+            Instant,
+            &mut crate::controller::Planner<'_>,
+            klamm_protocol::id::Offset,
+        ) -> Plan<R>,
     ) -> Plan<R>
     where
         R: Clone,
@@ -103,8 +117,30 @@ impl Cluster {
         BrokerRegistrationRequest {
             broker_id: BrokerId(id),
             cluster_id: "cluster".to_owned(),
-            incarnation_id: Uuid([life, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, u8::try_from(id).expect("small")]),
-            listeners: vec![Listener { name: "PLAINTEXT".to_owned(), host: format!("b{id}"), port: 9092, security_protocol: 0 }],
+            incarnation_id: Uuid([
+                life,
+                0,
+                0,
+                0,
+                0,
+                0,
+                0,
+                0,
+                0,
+                0,
+                0,
+                0,
+                0,
+                0,
+                1,
+                u8::try_from(id).expect("small"),
+            ]),
+            listeners: vec![Listener {
+                name: "PLAINTEXT".to_owned(),
+                host: format!("b{id}"),
+                port: 9092,
+                security_protocol: 0,
+            }],
             features: crate::controller::features::SUPPORTED.iter().map(feature).collect(),
             rack: None,
             log_dirs: vec![dir(id)],
@@ -118,8 +154,12 @@ impl Cluster {
         self.register(&Self::registration(id, life, previous))
     }
 
-    pub(super) fn register(&mut self, request: &BrokerRegistrationRequest) -> BrokerRegistrationResponse {
-        self.carry_out(|liveness, now, planner, at| liveness.register(now, planner, request, at)).response
+    pub(super) fn register(
+        &mut self,
+        request: &BrokerRegistrationRequest,
+    ) -> BrokerRegistrationResponse {
+        self.carry_out(|liveness, now, planner, at| liveness.register(now, planner, request, at))
+            .response
     }
 
     /// What broker `id` says when all is well.
@@ -137,8 +177,12 @@ impl Cluster {
         self.heartbeat(&request)
     }
 
-    pub(super) fn heartbeat(&mut self, request: &BrokerHeartbeatRequest) -> BrokerHeartbeatResponse {
-        self.carry_out(|liveness, now, planner, at| liveness.heartbeat(now, planner, request, at)).response
+    pub(super) fn heartbeat(
+        &mut self,
+        request: &BrokerHeartbeatRequest,
+    ) -> BrokerHeartbeatResponse {
+        self.carry_out(|liveness, now, planner, at| liveness.heartbeat(now, planner, request, at))
+            .response
     }
 
     /// The broker wants to be fenced.
@@ -148,7 +192,8 @@ impl Cluster {
     }
 
     pub(super) fn suspect(&mut self, id: i32) -> bool {
-        self.carry_out(|liveness, now, planner, _| liveness.suspect(now, planner, BrokerId(id))).response
+        self.carry_out(|liveness, now, planner, _| liveness.suspect(now, planner, BrokerId(id)))
+            .response
     }
 
     pub(super) fn expire(&mut self) -> Vec<BrokerId> {
@@ -160,16 +205,28 @@ impl Cluster {
     }
 
     /// One partition with these replicas and settings.
-    pub(super) fn topic(&mut self, name: &str, replicas: &[i32], configs: &[(&str, &str)]) -> PartitionId {
-        let config = |(name, value): &(&str, &str)| CreatableTopicConfig { name: (*name).to_owned(), value: Some((*value).to_owned()) };
+    pub(super) fn topic(
+        &mut self,
+        name: &str,
+        replicas: &[i32],
+        configs: &[(&str, &str)],
+    ) -> PartitionId {
+        let config = |(name, value): &(&str, &str)| CreatableTopicConfig {
+            name: (*name).to_owned(),
+            value: Some((*value).to_owned()),
+        };
         let topic = CreatableTopic {
             name: name.to_owned(),
             num_partitions: -1,
             replication_factor: -1,
-            assignments: vec![CreatableReplicaAssignment { partition_index: PartitionIndex(0), broker_ids: ids(replicas) }],
+            assignments: vec![CreatableReplicaAssignment {
+                partition_index: PartitionIndex(0),
+                broker_ids: ids(replicas),
+            }],
             configs: configs.iter().map(config).collect(),
         };
-        let request = CreateTopicsRequest { topics: vec![topic], timeout_ms: 1000, validate_only: false };
+        let request =
+            CreateTopicsRequest { topics: vec![topic], timeout_ms: 1000, validate_only: false };
         let result = self.bench.run(|p| p.create_topics(&request)).topics.remove(0);
         assert_eq!(result.error_code, ErrorCode::NONE, "{:?}", result.error_message);
         PartitionId { topic: result.topic_id, index: PartitionIndex(0) }
@@ -190,7 +247,10 @@ impl Cluster {
     pub(super) fn wish(&self, id: PartitionId, isr: &[i32]) -> AlterPartitionRequest {
         let partition = self.partition(id);
         let leader = partition.leader.expect("somebody leads");
-        let member = |id: &i32| BrokerState { broker_id: BrokerId(*id), broker_epoch: self.broker(*id).epoch };
+        let member = |id: &i32| BrokerState {
+            broker_id: BrokerId(*id),
+            broker_epoch: self.broker(*id).epoch,
+        };
         let asked = PartitionData {
             partition_index: id.index,
             leader_epoch: partition.leader_epoch,
@@ -199,7 +259,11 @@ impl Cluster {
             ..Default::default()
         };
         let topics = vec![TopicData { topic_id: id.topic, partitions: vec![asked] }];
-        AlterPartitionRequest { broker_id: leader, broker_epoch: self.broker(leader.0).epoch, topics }
+        AlterPartitionRequest {
+            broker_id: leader,
+            broker_epoch: self.broker(leader.0).epoch,
+            topics,
+        }
     }
 
     pub(super) fn alter(&mut self, request: &AlterPartitionRequest) -> AlterPartitionResponse {
@@ -215,8 +279,15 @@ impl Cluster {
     }
 
     /// Moves topic `name`'s first partition; `None` gives the move up.
-    pub(super) fn reassign(&mut self, name: &str, replicas: Option<&[i32]>) -> (ErrorCode, Option<String>) {
-        let partitions = vec![ReassignablePartition { partition_index: PartitionIndex(0), replicas: replicas.map(ids) }];
+    pub(super) fn reassign(
+        &mut self,
+        name: &str,
+        replicas: Option<&[i32]>,
+    ) -> (ErrorCode, Option<String>) {
+        let partitions = vec![ReassignablePartition {
+            partition_index: PartitionIndex(0),
+            replicas: replicas.map(ids),
+        }];
         let topics = vec![ReassignableTopic { name: name.to_owned(), partitions }];
         let request = AlterPartitionReassignmentsRequest { topics, ..Default::default() };
         let mut response = self.bench.run(|p| p.alter_partition_reassignments(&request));
@@ -225,9 +296,14 @@ impl Cluster {
     }
 
     pub(super) fn elect(&mut self, name: &str, election_type: i8) -> ErrorCode {
-        let topic_partitions = Some(vec![TopicPartitions { topic: name.to_owned(), partitions: vec![PartitionIndex(0)] }]);
+        let topic_partitions = Some(vec![TopicPartitions {
+            topic: name.to_owned(),
+            partitions: vec![PartitionIndex(0)],
+        }]);
         let request = ElectLeadersRequest { election_type, topic_partitions, ..Default::default() };
-        self.bench.run(|p| p.elect_leaders(&request)).replica_election_results[0].partition_result[0].error_code
+        self.bench.run(|p| p.elect_leaders(&request)).replica_election_results[0].partition_result
+            [0]
+        .error_code
     }
 
     pub(super) fn epoch(&self, id: PartitionId) -> (LeaderEpoch, i32) {

@@ -9,7 +9,8 @@ use klamm_protocol::id::{BrokerId, Uuid};
 use klamm_protocol::wire::api::broker_registration::Feature;
 use std::time::Duration;
 
-/// A partition on brokers 1 to 3, led by broker 1, under a controller that has been active for a second.
+/// A partition on brokers 1 to 3, led by broker 1, under a controller that has been active for a
+/// second.
 struct Test {
     c: Cluster,
     t: PartitionId,
@@ -22,7 +23,11 @@ impl Test {
     }
 
     fn on(mut c: Cluster, min_isr: &str) -> Self {
-        let t = c.topic("t", &[1, 2, 3], &[("min.insync.replicas", min_isr), ("unclean.leader.election.enable", "true")]);
+        let t = c.topic(
+            "t",
+            &[1, 2, 3],
+            &[("min.insync.replicas", min_isr), ("unclean.leader.election.enable", "true")],
+        );
         let demotions = Demotions::new(c.now);
         c.pass(Duration::from_secs(1));
         Self { c, t, demotions }
@@ -30,17 +35,32 @@ impl Test {
 
     /// Returns the leader and the ISR afterwards.
     fn report(&mut self, broker: i32, condition: DirCondition, wait_ms: u64) -> (i32, Vec<i32>) {
-        self.send(broker, vec![(dir(broker), DirReport { condition, wait: Duration::from_millis(wait_ms) })], &[])
+        self.send(
+            broker,
+            vec![(dir(broker), DirReport { condition, wait: Duration::from_millis(wait_ms) })],
+            &[],
+        )
     }
 
     fn cannot_reach(&mut self, broker: i32, others: &[i32]) -> (i32, Vec<i32>) {
         self.send(broker, Vec::new(), others)
     }
 
-    fn send(&mut self, broker: i32, dirs: Vec<(Uuid, DirReport)>, unreachable: &[i32]) -> (i32, Vec<i32>) {
+    fn send(
+        &mut self,
+        broker: i32,
+        dirs: Vec<(Uuid, DirReport)>,
+        unreachable: &[i32],
+    ) -> (i32, Vec<i32>) {
         let (incarnation, now) = (self.c.broker(broker).incarnation, self.c.now);
         let unreachable: Vec<_> = unreachable.iter().copied().map(BrokerId).collect();
-        let report = HealthReport { broker: BrokerId(broker), incarnation, dirs, unreachable: unreachable.clone(), wants_leaders: false };
+        let report = HealthReport {
+            broker: BrokerId(broker),
+            incarnation,
+            dirs,
+            unreachable: unreachable.clone(),
+            wants_leaders: false,
+        };
         self.c.bench.run(|planner| self.demotions.report(now, planner, report));
         for id in unreachable {
             self.c.bench.run(|planner| self.demotions.demote_unreachable(planner, id));
@@ -52,7 +72,8 @@ impl Test {
     fn propose(&mut self, isr: &[i32]) -> (ErrorCode, Vec<i32>) {
         let request = self.c.wish(self.t, isr);
         self.demotions.expire(self.c.now);
-        let response = self.c.bench.run(|planner| planner.alter_partition_with(&request, &self.demotions));
+        let response =
+            self.c.bench.run(|planner| planner.alter_partition_with(&request, &self.demotions));
         (response.topics[0].partitions[0].error_code, self.c.state(self.t).1)
     }
 }
@@ -72,7 +93,11 @@ fn only_a_leader_that_runs_kafka_gets_a_new_epoch_when_its_follower_is_demoted()
         let mut c = Cluster::empty();
         for id in 1..=3 {
             let mut request = Cluster::registration(id, 1, -1);
-            let kraft = Feature { name: "kraft.version".to_owned(), min_supported_version: 0, max_supported_version: 1 };
+            let kraft = Feature {
+                name: "kraft.version".to_owned(),
+                min_supported_version: 0,
+                max_supported_version: 1,
+            };
             request.features.extend((is_kafka && id == 1).then_some(kraft));
             c.register(&request);
             c.beat(id);
@@ -122,7 +147,11 @@ fn a_demoted_replica_rejoins_when_it_is_healthy_or_needed() {
     t.report(3, Probation, 0);
     assert_eq!(t.propose(&[1, 2, 3]), (ErrorCode::OPERATION_NOT_ATTEMPTED, vec![1, 2]));
     t.propose(&[1]);
-    assert_eq!(t.propose(&[1, 2, 3]), (ErrorCode::NONE, vec![1, 2]), "it does not hold up a healthy one");
+    assert_eq!(
+        t.propose(&[1, 2, 3]),
+        (ErrorCode::NONE, vec![1, 2]),
+        "it does not hold up a healthy one"
+    );
     t.propose(&[1]);
     assert_eq!(t.propose(&[1, 3]), (ErrorCode::NONE, vec![1, 3]));
 

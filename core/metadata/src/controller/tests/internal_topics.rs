@@ -3,24 +3,58 @@
 use super::Bench;
 use klamm_protocol::error::ErrorCode as E;
 use klamm_protocol::topic::name::{OFFSETS_TOPIC, SHARE_STATE_TOPIC, TRANSACTIONS_TOPIC};
-use klamm_protocol::wire::api::alter_configs::{AlterConfigsRequest, AlterConfigsResource, AlterableConfig};
-use klamm_protocol::wire::api::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
-use klamm_protocol::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
+use klamm_protocol::wire::api::alter_configs::{
+    AlterConfigsRequest, AlterConfigsResource, AlterableConfig,
+};
+use klamm_protocol::wire::api::create_partitions::{
+    CreatePartitionsRequest, CreatePartitionsTopic,
+};
+use klamm_protocol::wire::api::create_topics::{
+    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
+};
 use klamm_protocol::wire::api::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
 
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
 
 fn create(bench: &mut Bench, name: &str, configs: &[(&str, &str)]) -> E {
-    let configs = configs.iter().map(|&(name, value)| CreatableTopicConfig { name: name.into(), value: Some(value.into()) }).collect();
-    let topic = CreatableTopic { name: name.to_owned(), num_partitions: 1, replication_factor: 1, configs, ..Default::default() };
-    bench.run(|planner| planner.create_topics(&CreateTopicsRequest { topics: vec![topic], ..Default::default() })).topics[0].error_code
+    let configs = configs
+        .iter()
+        .map(|&(name, value)| CreatableTopicConfig { name: name.into(), value: Some(value.into()) })
+        .collect();
+    let topic = CreatableTopic {
+        name: name.to_owned(),
+        num_partitions: 1,
+        replication_factor: 1,
+        configs,
+        ..Default::default()
+    };
+    bench
+        .run(|planner| {
+            planner
+                .create_topics(&CreateTopicsRequest { topics: vec![topic], ..Default::default() })
+        })
+        .topics[0]
+        .error_code
 }
 
-fn replace_configs(bench: &mut Bench, (resource_type, name): (i8, &str), configs: &[(&str, &str)]) -> E {
-    let configs = configs.iter().map(|&(name, value)| AlterableConfig { name: name.into(), value: Some(value.into()) }).collect();
-    let resources = vec![AlterConfigsResource { resource_type, resource_name: name.to_owned(), configs }];
-    bench.run(|planner| planner.alter_configs(&AlterConfigsRequest { resources, validate_only: false })).responses[0].error_code
+fn replace_configs(
+    bench: &mut Bench,
+    (resource_type, name): (i8, &str),
+    configs: &[(&str, &str)],
+) -> E {
+    let configs = configs
+        .iter()
+        .map(|&(name, value)| AlterableConfig { name: name.into(), value: Some(value.into()) })
+        .collect();
+    let resources =
+        vec![AlterConfigsResource { resource_type, resource_name: name.to_owned(), configs }];
+    bench
+        .run(|planner| {
+            planner.alter_configs(&AlterConfigsRequest { resources, validate_only: false })
+        })
+        .responses[0]
+        .error_code
 }
 
 /// Tries to unset a topic's configs, to grow it, and to delete it by id.
@@ -28,7 +62,10 @@ fn destroy(bench: &mut Bench, name: &str) -> [E; 3] {
     let topics = vec![CreatePartitionsTopic { name: name.to_owned(), count: 2, assignments: None }];
     let growth = CreatePartitionsRequest { topics, ..Default::default() };
     let topic_id = bench.controller.planned().topic(name).expect("it exists").id;
-    let deletion = DeleteTopicsRequest { topics: vec![DeleteTopicState { name: None, topic_id }], ..Default::default() };
+    let deletion = DeleteTopicsRequest {
+        topics: vec![DeleteTopicState { name: None, topic_id }],
+        ..Default::default()
+    };
     [
         replace_configs(bench, (TOPIC, name), &[]),
         bench.run(|planner| planner.create_partitions(&growth)).results[0].error_code,
@@ -42,7 +79,14 @@ fn an_internal_topic_is_protected_until_the_operator_turns_that_off() {
         let mut bench = Bench::new();
         assert_eq!(create(&mut bench, name, &[]), E::NONE);
         assert_eq!(destroy(&mut bench, name), [E::POLICY_VIOLATION; 3], "{name}");
-        assert_eq!(replace_configs(&mut bench, (BROKER, ""), &[("internal.topic.protection.enable", "false")]), E::NONE);
+        assert_eq!(
+            replace_configs(
+                &mut bench,
+                (BROKER, ""),
+                &[("internal.topic.protection.enable", "false")]
+            ),
+            E::NONE
+        );
         assert_eq!(destroy(&mut bench, name), [E::NONE; 3], "{name}");
     }
 }
@@ -50,9 +94,25 @@ fn an_internal_topic_is_protected_until_the_operator_turns_that_off() {
 #[test]
 fn only_configs_that_lose_records_are_refused() {
     let mut bench = Bench::new();
-    assert_eq!(create(&mut bench, OFFSETS_TOPIC, &[("cleanup.policy", "compact,delete")]), E::POLICY_VIOLATION);
-    assert_eq!(create(&mut bench, SHARE_STATE_TOPIC, &[("cleanup.policy", "compact")]), E::POLICY_VIOLATION);
-    assert_eq!(create(&mut bench, SHARE_STATE_TOPIC, &[("retention.bytes", "1000")]), E::POLICY_VIOLATION);
+    assert_eq!(
+        create(&mut bench, OFFSETS_TOPIC, &[("cleanup.policy", "compact,delete")]),
+        E::POLICY_VIOLATION
+    );
+    assert_eq!(
+        create(&mut bench, SHARE_STATE_TOPIC, &[("cleanup.policy", "compact")]),
+        E::POLICY_VIOLATION
+    );
+    assert_eq!(
+        create(&mut bench, SHARE_STATE_TOPIC, &[("retention.bytes", "1000")]),
+        E::POLICY_VIOLATION
+    );
     assert_eq!(create(&mut bench, OFFSETS_TOPIC, &[]), E::NONE);
-    assert_eq!(replace_configs(&mut bench, (TOPIC, OFFSETS_TOPIC), &[("cleanup.policy", "compact"), ("retention.ms", "1")]), E::NONE);
+    assert_eq!(
+        replace_configs(
+            &mut bench,
+            (TOPIC, OFFSETS_TOPIC),
+            &[("cleanup.policy", "compact"), ("retention.ms", "1")]
+        ),
+        E::NONE
+    );
 }

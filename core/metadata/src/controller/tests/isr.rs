@@ -12,7 +12,10 @@ fn a_leader_gets_the_isr_that_it_asks_for_and_sees_it() {
     let t = c.topic("t", &[1, 2, 3], &[("min.insync.replicas", "2")]);
     let request = c.wish(t, &[1, 3]);
     let answer = c.alter(&request).topics.remove(0).partitions.remove(0);
-    assert_eq!((answer.error_code, answer.leader_id, answer.isr), (E::NONE, BrokerId(1), ids(&[1, 3])));
+    assert_eq!(
+        (answer.error_code, answer.leader_id, answer.isr),
+        (E::NONE, BrokerId(1), ids(&[1, 3]))
+    );
     // Only the partition epoch grows: no follower has to begin anew.
     assert_eq!((answer.leader_epoch, answer.partition_epoch), (LeaderEpoch(0), 1));
     assert_eq!(c.state(t), (Some(1), vec![1, 3], vec![]));
@@ -63,7 +66,10 @@ fn fenced_and_stopping_brokers_do_not_join() {
     assert_eq!(c.isr(t, &[1, 2]), E::INELIGIBLE_REPLICA);
     c.beat(2);
     c.topic("led-by-2", &[2, 3], &[]);
-    c.heartbeat(&klamm_protocol::wire::api::broker_heartbeat::BrokerHeartbeatRequest { want_shut_down: true, ..c.well(2) });
+    c.heartbeat(&klamm_protocol::wire::api::broker_heartbeat::BrokerHeartbeatRequest {
+        want_shut_down: true,
+        ..c.well(2)
+    });
     assert!(c.broker(2).is_stopping);
     assert_eq!(c.isr(t, &[1, 2]), E::INELIGIBLE_REPLICA);
 }
@@ -120,7 +126,8 @@ fn with_a_replaced_disk() -> (Cluster, PartitionId) {
     c.isr(t, &[1]);
     c.pass(SESSION);
     c.beat(2);
-    let new_disk = BrokerRegistrationRequest { log_dirs: vec![dir(9)], ..Cluster::registration(1, 2, -1) };
+    let new_disk =
+        BrokerRegistrationRequest { log_dirs: vec![dir(9)], ..Cluster::registration(1, 2, -1) };
     c.register(&new_disk);
     c.beat(1);
     (c, t)
@@ -144,12 +151,23 @@ fn a_replaced_disk_does_not_lead_by_itself() {
 fn a_new_log_on_a_replaced_disk_is_nobodys_last_leader() {
     let (mut c, t) = with_a_replaced_disk();
     assert_eq!(c.partition(t).last_known_elr, ids(&[1]));
-    // It has made a new log there, and tells so: the other one, which nobody elects by itself, holds more.
+    // It has made a new log there, and tells so: the other one, which nobody elects by itself,
+    // holds more.
     let partitions = vec![assign::PartitionData { partition_index: t.index }];
-    let directories = vec![assign::DirectoryData { id: dir(9), topics: vec![assign::TopicData { topic_id: t.topic, partitions }] }];
-    let request = assign::AssignReplicasToDirsRequest { broker_id: BrokerId(1), broker_epoch: c.broker(1).epoch, directories };
+    let directories = vec![assign::DirectoryData {
+        id: dir(9),
+        topics: vec![assign::TopicData { topic_id: t.topic, partitions }],
+    }];
+    let request = assign::AssignReplicasToDirsRequest {
+        broker_id: BrokerId(1),
+        broker_epoch: c.broker(1).epoch,
+        directories,
+    };
     assert_eq!(c.bench.run(|p| p.assign_replicas_to_dirs(&request)).error_code, E::NONE);
-    assert_eq!((c.state(t), c.partition(t).last_known_elr.clone()), ((None, vec![], vec![]), ids(&[])));
+    assert_eq!(
+        (c.state(t), c.partition(t).last_known_elr.clone()),
+        ((None, vec![], vec![]), ids(&[]))
+    );
     assert_eq!(c.partition(t).directories[0], dir(9));
     c.fence(1);
     assert_eq!(c.elect("t", 1), E::NONE);
@@ -172,14 +190,21 @@ fn without_elr_the_last_member_stays() {
 
 /// Sets `min.insync.replicas` of a topic (2) or of all brokers (4), or removes it.
 fn set(c: &mut Cluster, kind: i8, name: &str, value: Option<&str>) -> (E, String) {
-    use klamm_protocol::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
+    use klamm_protocol::wire::api::incremental_alter_configs::{
+        AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
+    };
     let config = AlterableConfig {
         name: "min.insync.replicas".to_owned(),
         config_operation: i8::from(value.is_none()),
         value: value.map(str::to_owned),
     };
-    let resource = AlterConfigsResource { resource_type: kind, resource_name: name.to_owned(), configs: vec![config] };
-    let request = IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: false };
+    let resource = AlterConfigsResource {
+        resource_type: kind,
+        resource_name: name.to_owned(),
+        configs: vec![config],
+    };
+    let request =
+        IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: false };
     let mut response = c.bench.run(|p| p.incremental_alter_configs(&request));
     let result = response.responses.remove(0);
     (result.error_code, result.error_message.unwrap_or_default())
@@ -196,7 +221,11 @@ fn a_lower_minimum_leaves_those_eligible_whom_nobody_leads() {
     assert_eq!(set(&mut c, 2, "t", Some("1")).0, E::NONE);
     assert_eq!(c.state(t), (None, vec![], vec![1, 2]));
     c.beat(2);
-    assert_eq!(c.state(t), (Some(2), vec![2], vec![]), "what it commits alone the other one does not have");
+    assert_eq!(
+        c.state(t),
+        (Some(2), vec![2], vec![]),
+        "what it commits alone the other one does not have"
+    );
 }
 
 #[test]
@@ -222,10 +251,19 @@ fn a_lower_minimum_that_too_few_reach_leaves_the_others_eligible() {
 
 #[test]
 fn beside_kafka_its_record_clears_every_elr_and_klamm_still_spares_those_below_the_minimum() {
-    use klamm_protocol::wire::api::controller_registration::{ControllerRegistrationRequest, Feature};
+    use klamm_protocol::wire::api::controller_registration::{
+        ControllerRegistrationRequest, Feature,
+    };
     let mut c = Cluster::of(3);
-    let features = vec![Feature { name: "kraft.version".to_owned(), min_supported_version: 0, max_supported_version: 1 }];
-    c.bench.run(|planner| planner.register_controller(&ControllerRegistrationRequest { features, ..Default::default() }));
+    let features = vec![Feature {
+        name: "kraft.version".to_owned(),
+        min_supported_version: 0,
+        max_supported_version: 1,
+    }];
+    c.bench.run(|planner| {
+        planner
+            .register_controller(&ControllerRegistrationRequest { features, ..Default::default() })
+    });
     let [below, reached] = ["below", "reached"].map(|name| c.topic(name, &[1, 2, 3], &[]));
     assert_eq!(set(&mut c, 4, "", Some("3")).0, E::NONE);
     c.isr(below, &[1]);
@@ -233,7 +271,8 @@ fn beside_kafka_its_record_clears_every_elr_and_klamm_still_spares_those_below_t
     assert_eq!(set(&mut c, 4, "", Some("2")).0, E::NONE);
     assert_eq!((c.state(below).2, c.state(reached).2), (vec![2, 3], vec![]));
 
-    let (epoch, records) = (c.epoch(below).1, vec![crate::controller::Record::ClearElr(Default::default())]);
+    let (epoch, records) =
+        (c.epoch(below).1, vec![crate::controller::Record::ClearElr(Default::default())]);
     c.bench.run(|_| crate::controller::Plan { records, response: () });
     assert_eq!((c.state(below).2, c.epoch(below).1), (vec![], epoch + 1));
 }
@@ -253,11 +292,17 @@ fn a_lower_minimum_voids_the_elr_and_a_higher_one_does_not() {
     assert_eq!(set(&mut c, 4, "", Some("2")).0, E::NONE);
     assert_eq!(
         set(&mut c, 4, "", None),
-        (E::INVALID_CONFIG, "Cluster-level min.insync.replicas cannot be removed while ELR is enabled.".to_owned())
+        (
+            E::INVALID_CONFIG,
+            "Cluster-level min.insync.replicas cannot be removed while ELR is enabled.".to_owned()
+        )
     );
     assert_eq!(
         set(&mut c, 4, "2", Some("1")),
-        (E::INVALID_CONFIG, "Broker-level min.insync.replicas cannot be altered while ELR is enabled.".to_owned())
+        (
+            E::INVALID_CONFIG,
+            "Broker-level min.insync.replicas cannot be altered while ELR is enabled.".to_owned()
+        )
     );
     c.fence(2);
     c.fence(3);

@@ -50,16 +50,23 @@ fn registrations_are_judged() {
 fn a_live_broker_is_not_replaced_and_a_silent_one_is() {
     let mut c = Cluster::of(2);
     let epoch = c.broker(2).epoch;
-    let stranger = BrokerRegistrationRequest { log_dirs: vec![dir(9)], ..Cluster::registration(2, 2, -1) };
+    let stranger =
+        BrokerRegistrationRequest { log_dirs: vec![dir(9)], ..Cluster::registration(2, 2, -1) };
     assert_eq!(c.register(&stranger).error_code, E::DUPLICATE_BROKER_REGISTRATION);
     // The same process may say it again: it keeps its epoch, and is not fenced.
     let again = c.start(2, 1, epoch);
-    assert_eq!((again.error_code, again.broker_epoch, c.broker(2).is_fenced), (E::NONE, epoch, false));
+    assert_eq!(
+        (again.error_code, again.broker_epoch, c.broker(2).is_fenced),
+        (E::NONE, epoch, false)
+    );
     // Who presents its epoch has its directories: the one before is gone.
     let next = c.start(2, 2, epoch);
     assert!(next.error_code.is_none() && next.broker_epoch > epoch);
     assert!(c.broker(2).is_fenced);
-    assert_eq!(c.heartbeat(&BrokerHeartbeatRequest { broker_epoch: epoch, ..c.well(2) }).error_code, E::STALE_BROKER_EPOCH);
+    assert_eq!(
+        c.heartbeat(&BrokerHeartbeatRequest { broker_epoch: epoch, ..c.well(2) }).error_code,
+        E::STALE_BROKER_EPOCH
+    );
     // So has who presents one of them, though it died before the last epoch was on its disk.
     c.beat(2);
     assert!(!c.broker(2).is_fenced);
@@ -79,7 +86,8 @@ fn who_presents_its_epoch_stays_eligible_and_who_does_not_loses_it() {
     }
 }
 
-/// Seed 76 of three nodes: such a broker counted as one that had lost its records, and the other one that could lead had a new disk.
+/// Seed 76 of three nodes: such a broker counted as one that had lost its records, and the other
+/// one that could lead had a new disk.
 #[test]
 fn who_dies_before_it_was_let_in_presents_the_epoch_before_and_stays_eligible() {
     let mut c = Cluster::of(2);
@@ -111,7 +119,10 @@ fn a_broker_is_unfenced_when_it_has_replayed_its_registration() {
     let answer = c.heartbeat(&wants);
     assert_eq!((answer.is_caught_up, answer.is_fenced), (true, true));
     let answer = c.beat(1);
-    assert_eq!((answer.is_caught_up, answer.is_fenced, answer.should_shut_down), (true, false, false));
+    assert_eq!(
+        (answer.is_caught_up, answer.is_fenced, answer.should_shut_down),
+        (true, false, false)
+    );
     let unknown = BrokerHeartbeatRequest { broker_id: BrokerId(7), ..c.well(1) };
     assert_eq!(c.heartbeat(&unknown).error_code, E::STALE_BROKER_EPOCH);
 }
@@ -127,14 +138,18 @@ fn silent_brokers_are_fenced_when_their_sessions_are_over() {
     assert_eq!(c.expire(), [BrokerId(1), BrokerId(2)]);
     assert_eq!(c.state(t), (Some(3), vec![3], vec![1, 2]));
     assert_eq!(c.expire(), []);
-    assert_eq!(c.liveness.deadline(c.bench.controller.planned()), Some(Instant(0).after(Duration::from_secs(14))));
+    assert_eq!(
+        c.liveness.deadline(c.bench.controller.planned()),
+        Some(Instant(0).after(Duration::from_secs(14)))
+    );
     // A new controller has heard nobody, and grants each a whole session.
     c.pass(SESSION);
     c.liveness = Liveness::new(c.now, SESSION);
     assert_eq!(c.expire(), []);
 }
 
-/// Seed 93476: the one that was fenced last was dead, and the other one was not eligible when it had found the new controller.
+/// Seed 93476: the one that was fenced last was dead, and the other one was not eligible when it
+/// had found the new controller.
 #[test]
 fn of_those_who_are_fenced_together_whoever_comes_back_leads() {
     for back in [1, 2] {
@@ -185,7 +200,9 @@ fn a_broker_that_really_died_is_back_at_once_however_often() {
 fn a_controlled_shutdown_hands_over_first() {
     let mut c = Cluster::of(3);
     let t = c.topic("t", &[2, 1, 3], &[("min.insync.replicas", "2")]);
-    let stop = |c: &mut Cluster| c.heartbeat(&BrokerHeartbeatRequest { want_shut_down: true, ..c.well(2) });
+    let stop = |c: &mut Cluster| {
+        c.heartbeat(&BrokerHeartbeatRequest { want_shut_down: true, ..c.well(2) })
+    };
     let first = stop(&mut c);
     assert_eq!((first.is_fenced, first.should_shut_down), (false, false));
     assert!(c.broker(2).is_stopping && !c.broker(2).is_fenced);
@@ -193,7 +210,10 @@ fn a_controlled_shutdown_hands_over_first() {
     let handed_over = c.bench.controller.end();
     c.beat(1);
     assert!(!stop(&mut c).should_shut_down, "broker 3 does not know yet");
-    c.heartbeat(&BrokerHeartbeatRequest { current_metadata_offset: handed_over.plus(-1), ..c.well(3) });
+    c.heartbeat(&BrokerHeartbeatRequest {
+        current_metadata_offset: handed_over.plus(-1),
+        ..c.well(3)
+    });
     let last = stop(&mut c);
     assert_eq!((last.is_fenced, last.should_shut_down), (true, true));
     assert!(stop(&mut c).should_shut_down, "it may ask again");
@@ -203,7 +223,9 @@ fn a_controlled_shutdown_hands_over_first() {
 fn a_new_controller_does_not_know_when_a_stopping_broker_handed_over() {
     let mut c = Cluster::of(2);
     c.topic("t", &[2, 1], &[]);
-    let stop = |c: &mut Cluster| c.heartbeat(&BrokerHeartbeatRequest { want_shut_down: true, ..c.well(2) }).should_shut_down;
+    let stop = |c: &mut Cluster| {
+        c.heartbeat(&BrokerHeartbeatRequest { want_shut_down: true, ..c.well(2) }).should_shut_down
+    };
     assert!(!stop(&mut c));
     c.liveness = Liveness::new(c.now, SESSION);
     assert!(!stop(&mut c));
@@ -250,18 +272,32 @@ fn a_failed_directory_takes_its_replicas_out() {
         broker_epoch: id,
         directories: vec![assign::DirectoryData {
             id: dir(33),
-            topics: vec![assign::TopicData { topic_id: t.topic, partitions: vec![assign::PartitionData { partition_index: t.index }] }],
+            topics: vec![assign::TopicData {
+                topic_id: t.topic,
+                partitions: vec![assign::PartitionData { partition_index: t.index }],
+            }],
         }],
     };
-    assert_eq!(c.bench.run(|p| p.assign_replicas_to_dirs(&topics(0))).error_code, E::STALE_BROKER_EPOCH);
+    assert_eq!(
+        c.bench.run(|p| p.assign_replicas_to_dirs(&topics(0))).error_code,
+        E::STALE_BROKER_EPOCH
+    );
     let request = topics(c.broker(3).epoch);
-    assert_eq!(c.bench.run(|p| p.assign_replicas_to_dirs(&request)).directories[0].topics[0].partitions[0].error_code, E::NONE);
+    assert_eq!(
+        c.bench.run(|p| p.assign_replicas_to_dirs(&request)).directories[0].topics[0].partitions[0]
+            .error_code,
+        E::NONE
+    );
     assert_eq!(c.partition(t).directories, [dir(33), dir(1), dir(2)]);
     c.heartbeat(&BrokerHeartbeatRequest { offline_log_dirs: vec![dir(3)], ..c.well(3) });
     assert_eq!(c.state(t), (Some(3), vec![3, 1, 2], vec![]));
     c.heartbeat(&BrokerHeartbeatRequest { offline_log_dirs: vec![dir(33)], ..c.well(3) });
     assert_eq!(c.state(t), (Some(1), vec![1, 2], vec![]));
-    assert_eq!(c.isr(t, &[1, 2, 3]), E::INELIGIBLE_REPLICA, "it had caught up before, and holds nothing now");
+    assert_eq!(
+        c.isr(t, &[1, 2, 3]),
+        E::INELIGIBLE_REPLICA,
+        "it had caught up before, and holds nothing now"
+    );
 }
 
 #[test]
@@ -288,8 +324,11 @@ fn fencing_is_quick_among_many_partitions() {
             replication_factor: 3,
             ..Default::default()
         };
-        let request =
-            klamm_protocol::wire::api::create_topics::CreateTopicsRequest { topics: vec![topic], timeout_ms: 0, validate_only: false };
+        let request = klamm_protocol::wire::api::create_topics::CreateTopicsRequest {
+            topics: vec![topic],
+            timeout_ms: 0,
+            validate_only: false,
+        };
         let records = c.bench.planner().create_topics(&request).records;
         c.bench.propose(records);
     }
@@ -316,7 +355,8 @@ fn told(c: &mut Cluster, broker: i32, t: PartitionId, dir: Uuid) -> E {
     answer.directories[0].topics[0].partitions[0].error_code
 }
 
-/// Seed 94 of three nodes: what such a follower had asked for arrived late, its leader took it for in sync, and it held nothing.
+/// Seed 94 of three nodes: what such a follower had asked for arrived late, its leader took it for
+/// in sync, and it held nothing.
 #[test]
 fn whoever_gives_up_its_log_is_asked_anew_under_another_leader_epoch() {
     let mut c = Cluster::of(3);
@@ -325,10 +365,14 @@ fn whoever_gives_up_its_log_is_asked_anew_under_another_leader_epoch() {
     let before = c.partition(t).clone();
     assert_eq!(told(&mut c, 3, t, directory::LOST), E::NONE);
     let after = c.partition(t).clone();
-    assert_eq!((after.leader, after.leader_epoch), (before.leader, LeaderEpoch(before.leader_epoch.0 + 1)));
+    assert_eq!(
+        (after.leader, after.leader_epoch),
+        (before.leader, LeaderEpoch(before.leader_epoch.0 + 1))
+    );
 }
 
-/// Seed 308 of three nodes: two brokers found damage one after the other, and nothing was acknowledged until one of them was filled.
+/// Seed 308 of three nodes: two brokers found damage one after the other, and nothing was
+/// acknowledged until one of them was filled.
 #[test]
 fn a_log_that_the_minimum_needs_is_led_by_another_one_and_not_given_up() {
     let mut c = Cluster::of(3);
@@ -340,7 +384,8 @@ fn a_log_that_the_minimum_needs_is_led_by_another_one_and_not_given_up() {
     assert_eq!(told(&mut c, 1, t, directory::LOST), E::NOT_ENOUGH_REPLICAS);
     assert_eq!(c.state(t), (Some(2), vec![1, 2], vec![]));
     assert_eq!(c.partition(t).leader_epoch, LeaderEpoch(before.0 + 1));
-    // A follower says so only where its log cannot be opened: it does not count then, whatever the ISR says.
+    // A follower says so only where its log cannot be opened: it does not count then, whatever the
+    // ISR says.
     assert_eq!(told(&mut c, 1, t, directory::LOST), E::NONE);
     assert_eq!(c.state(t), (Some(2), vec![2], vec![]));
 }
@@ -352,7 +397,9 @@ fn what_nobody_has_told_the_place_of_may_have_lain_in_a_directory_that_is_gone()
         log_dirs: dirs.iter().copied().map(dir).collect(),
         ..Cluster::registration(1, life, previous)
     };
-    for (dirs, elr) in [(&[11, 12][..], vec![1]), (&[12, 11], vec![1]), (&[11], vec![]), (&[11, 13], vec![])] {
+    for (dirs, elr) in
+        [(&[11, 12][..], vec![1]), (&[12, 11], vec![1]), (&[11], vec![]), (&[11, 13], vec![])]
+    {
         let mut c = Cluster::of(2);
         let first = c.register(&with(2, c.broker(1).epoch, &[11, 12])).broker_epoch;
         c.beat(1);
@@ -369,7 +416,8 @@ fn what_nobody_has_told_the_place_of_may_have_lain_in_a_directory_that_is_gone()
     }
 }
 
-/// Seed 803 of three nodes: the other one had been killed without its records synced, and came back as one that may have lost them.
+/// Seed 803 of three nodes: the other one had been killed without its records synced, and came back
+/// as one that may have lost them.
 #[test]
 fn a_log_is_given_up_only_where_another_one_can_lead() {
     let mut c = Cluster::of(2);
@@ -383,11 +431,16 @@ fn a_log_is_given_up_only_where_another_one_can_lead() {
     assert_eq!(c.state(t), (Some(2), vec![2], vec![]));
 }
 
-/// The leader found one bad batch while another one was in sync, who is gone when the controller hears of it.
+/// The leader found one bad batch while another one was in sync, who is gone when the controller
+/// hears of it.
 #[test]
 fn an_unclean_election_replaces_only_a_last_copy_that_does_not_open() {
     let mut c = Cluster::of(2);
-    let t = c.topic("t", &[1, 2], &[("min.insync.replicas", "1"), ("unclean.leader.election.enable", "true")]);
+    let t = c.topic(
+        "t",
+        &[1, 2],
+        &[("min.insync.replicas", "1"), ("unclean.leader.election.enable", "true")],
+    );
     c.fence(2);
     c.beat(2);
     assert_eq!(told(&mut c, 1, t, directory::LOST), E::ELIGIBLE_LEADERS_NOT_AVAILABLE);
@@ -396,8 +449,9 @@ fn an_unclean_election_replaces_only_a_last_copy_that_does_not_open() {
     assert_eq!(c.state(t), (Some(2), vec![2], vec![]));
 }
 
-/// Seed 400837: a broker died before it had emptied what it gave up. Its next life fetched with that log, told where it lies, found the damage anew, and
-/// emptied it by metadata in which it was still given up.
+/// Seed 400837: a broker died before it had emptied what it gave up. Its next life fetched with
+/// that log, told where it lies, found the damage anew, and emptied it by metadata in which it was
+/// still given up.
 #[test]
 fn what_a_replica_fetched_while_it_was_given_up_counts_for_nothing() {
     let mut c = Cluster::of(2);

@@ -1,5 +1,5 @@
-//! Tests of one node's metadata across leader changes: truncated proposals are discarded, waiters learn the outcome of their proposals, and
-//! a snapshot replaces the log that it covers.
+//! Tests of one node's metadata across leader changes: truncated proposals are discarded, waiters
+//! learn the outcome of their proposals, and a snapshot replaces the log that it covers.
 
 use crate::controller::image::Image;
 use crate::controller::snapshot::{Contents, decode, encode};
@@ -61,7 +61,11 @@ impl Life {
             value: self.rng.random_bool(0.7).then(|| self.rng.random_range(0..100).to_string()),
         };
         let ids = ProducerIdsRecord { next_producer_id, ..Default::default() };
-        if self.rng.random_bool(0.5) { vec![Record::ProducerIds(ids)] } else { vec![Record::ProducerIds(ids), Record::Config(setting)] }
+        if self.rng.random_bool(0.5) {
+            vec![Record::ProducerIds(ids)]
+        } else {
+            vec![Record::ProducerIds(ids), Record::Config(setting)]
+        }
     }
 
     fn push(&mut self, batch: &Batch) -> Batch {
@@ -85,7 +89,12 @@ impl Life {
 
     /// Of these proposals the fate is told now, and of no other that `is_told`.
     fn told(&mut self, proposals: &[CommitId], is_told: impl Fn(&Self, &Batch) -> bool) {
-        let expected: Vec<CommitId> = self.waiting.iter().filter(|(_, batch)| is_told(self, batch)).map(|(id, _)| *id).collect();
+        let expected: Vec<CommitId> = self
+            .waiting
+            .iter()
+            .filter(|(_, batch)| is_told(self, batch))
+            .map(|(id, _)| *id)
+            .collect();
         assert_eq!(proposals, expected);
         self.waiting.retain(|id, _| !expected.contains(id));
     }
@@ -119,7 +128,8 @@ impl Life {
         }
         self.committed = self.log.len();
         let quorum = QuorumOf { version: 1, voters: Vec::new() };
-        let bytes = encode(&self.fold(self.committed), &quorum, LeaderEpoch(self.epoch), Timestamp(3));
+        let bytes =
+            encode(&self.fold(self.committed), &quorum, LeaderEpoch(self.epoch), Timestamp(3));
         let Contents { time, quorum: told, image } = decode(&bytes).expect("our own snapshot");
         assert_eq!((time, told), (Timestamp(3), quorum));
         let unknown = self.controller.restore(image, self.end(self.committed), time);
@@ -155,9 +165,15 @@ impl Life {
         self.controller.check_all();
         assert_eq!(self.controller.end(), self.end(self.log.len()));
         assert_eq!(self.controller.applied(), self.end(self.committed));
-        assert!(*self.controller.image() == self.fold(self.committed), "the image is not what is committed");
+        assert!(
+            *self.controller.image() == self.fold(self.committed),
+            "the image is not what is committed"
+        );
         if self.controller.is_active() {
-            assert!(*self.controller.planned() == self.fold(self.log.len()), "the plan is not what the log says");
+            assert!(
+                *self.controller.planned() == self.fold(self.log.len()),
+                "the plan is not what the log says"
+            );
         }
     }
 }

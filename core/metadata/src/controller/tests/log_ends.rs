@@ -6,7 +6,9 @@ use crate::controller::image::Partition;
 use crate::controller::{LogDefect, LogEnd, LogEnds, directory};
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{BrokerId, LeaderEpoch, Offset, Uuid};
-use klamm_protocol::wire::api::assign_replicas_to_dirs::{AssignReplicasToDirsRequest, DirectoryData, PartitionData, TopicData};
+use klamm_protocol::wire::api::assign_replicas_to_dirs::{
+    AssignReplicasToDirsRequest, DirectoryData, PartitionData, TopicData,
+};
 use klamm_protocol::wire::api::broker_registration::{BrokerRegistrationRequest, Feature};
 use klamm_protocol::wire::api::elect_leaders::ElectLeadersRequest;
 use klamm_protocol::wire::api::unregister_broker::UnregisterBrokerRequest;
@@ -14,8 +16,13 @@ use std::collections::BTreeMap;
 
 fn registration(id: i32, life: u8, previous: i64) -> BrokerRegistrationRequest {
     let mut request = Cluster::registration(id, life, previous);
-    for (name, min_supported_version, max_supported_version) in [ISR_CONFIRMATION, LOG_END_REPORTS] {
-        request.features.push(Feature { name: name.to_owned(), min_supported_version, max_supported_version });
+    for (name, min_supported_version, max_supported_version) in [ISR_CONFIRMATION, LOG_END_REPORTS]
+    {
+        request.features.push(Feature {
+            name: name.to_owned(),
+            min_supported_version,
+            max_supported_version,
+        });
     }
     request
 }
@@ -25,19 +32,28 @@ fn start_uncleanly(c: &mut Cluster, id: i32, life: u8) {
     c.beat(id);
 }
 
-/// Broker 1 leads a partition with three replicas. Then all crash, and start again in the order of their ids.
+/// Broker 1 leads a partition with three replicas. Then all crash, and start again in the order of
+/// their ids.
 fn after_a_crash() -> (Cluster, PartitionId, LogEnds) {
     let mut c = Cluster::empty();
     (1..=3).for_each(|id| start_uncleanly(&mut c, id, 1));
     let t = c.topic("t", &[1, 2, 3], &[("min.insync.replicas", "2")]);
     [3, 2, 1].into_iter().for_each(|id| c.fence(id));
     (1..=3).for_each(|id| start_uncleanly(&mut c, id, 2));
-    assert_eq!((c.state(t), &c.partition(t).last_known_elr), ((None, vec![], vec![]), &ids(&[1, 2, 3])));
+    assert_eq!(
+        (c.state(t), &c.partition(t).last_known_elr),
+        ((None, vec![], vec![]), &ids(&[1, 2, 3]))
+    );
     (c, t, LogEnds::default())
 }
 
-fn log_end(c: &Cluster, partition: PartitionId, (broker, last_epoch, offset): (i32, i32, i64)) -> LogEnd {
-    let (incarnation, leader_epoch) = (c.broker(broker).incarnation, c.partition(partition).leader_epoch);
+fn log_end(
+    c: &Cluster,
+    partition: PartitionId,
+    (broker, last_epoch, offset): (i32, i32, i64),
+) -> LogEnd {
+    let (incarnation, leader_epoch) =
+        (c.broker(broker).incarnation, c.partition(partition).leader_epoch);
     LogEnd {
         conflict: None,
         partition,
@@ -56,7 +72,12 @@ fn report(c: &mut Cluster, ends: &mut LogEnds, end: LogEnd) -> Option<i32> {
     c.state(end.partition).0
 }
 
-fn report_all(c: &mut Cluster, t: PartitionId, ends: &mut LogEnds, logs: &[(i32, i32, i64)]) -> Vec<Option<i32>> {
+fn report_all(
+    c: &mut Cluster,
+    t: PartitionId,
+    ends: &mut LogEnds,
+    logs: &[(i32, i32, i64)],
+) -> Vec<Option<i32>> {
     let logs: Vec<LogEnd> = logs.iter().map(|log| log_end(c, t, *log)).collect();
     logs.into_iter().map(|end| report(c, ends, end)).collect()
 }
@@ -77,7 +98,8 @@ fn the_longest_log_is_elected_once_all_have_reported() {
 
 #[test]
 fn a_repaired_log_yields_only_to_one_that_may_be_complete() {
-    let (repaired, corrupt) = (Some(LogDefect::Repaired { min_end: Offset(7) }), Some(LogDefect::Corrupt));
+    let (repaired, corrupt) =
+        (Some(LogDefect::Repaired { min_end: Offset(7) }), Some(LogDefect::Corrupt));
     for (logs, leader) in [
         ([(9, repaired), (9, None), (7, None)], 2),
         ([(9, repaired), (6, None), (7, None)], 3),
@@ -96,10 +118,12 @@ fn a_repaired_log_yields_only_to_one_that_may_be_complete() {
 
 #[test]
 fn a_repaired_log_waits_for_a_running_replica_outside_the_last_known_elr() {
-    for (is_running, leaders) in [(true, [None, None, Some(3)]), (false, [None, Some(1), Some(1)])] {
+    for (is_running, leaders) in [(true, [None, None, Some(3)]), (false, [None, Some(1), Some(1)])]
+    {
         let mut c = Cluster::empty();
         (1..=3).for_each(|id| start_uncleanly(&mut c, id, 1));
-        let (t, mut ends) = (c.topic("t", &[1, 2, 3], &[("min.insync.replicas", "2")]), LogEnds::default());
+        let (t, mut ends) =
+            (c.topic("t", &[1, 2, 3], &[("min.insync.replicas", "2")]), LogEnds::default());
         assert!(c.isr(t, &[1, 2]).is_none());
         [3, 2, 1].into_iter().for_each(|id| c.fence(id));
         (1..=3).for_each(|id| start_uncleanly(&mut c, id, 2));
@@ -108,7 +132,8 @@ fn a_repaired_log_waits_for_a_running_replica_outside_the_last_known_elr() {
             c.fence(3);
         }
         let repaired = Some(LogDefect::Repaired { min_end: Offset(9) });
-        let logs = [(1, repaired), (2, repaired), (3, None)].map(|(broker, defect)| LogEnd { defect, ..log_end(&c, t, (broker, 0, 9)) });
+        let logs = [(1, repaired), (2, repaired), (3, None)]
+            .map(|(broker, defect)| LogEnd { defect, ..log_end(&c, t, (broker, 0, 9)) });
         assert_eq!(logs.map(|end| report(&mut c, &mut ends, end)), leaders);
     }
 }
@@ -116,10 +141,16 @@ fn a_repaired_log_waits_for_a_running_replica_outside_the_last_known_elr() {
 #[test]
 fn logs_are_compared_again_if_the_elected_one_loses_records_before_another_has_joined_it() {
     let (mut c, t, mut ends) = after_a_crash();
-    assert_eq!(report_all(&mut c, t, &mut ends, &[(1, 0, 9), (2, 0, 9), (3, 0, 7)]), [None, None, Some(1)]);
+    assert_eq!(
+        report_all(&mut c, t, &mut ends, &[(1, 0, 9), (2, 0, 9), (3, 0, 7)]),
+        [None, None, Some(1)]
+    );
     c.fence(1);
     start_uncleanly(&mut c, 1, 3);
-    assert_eq!(report_all(&mut c, t, &mut ends, &[(1, 0, 4), (2, 0, 9), (3, 0, 7)]), [None, None, Some(2)]);
+    assert_eq!(
+        report_all(&mut c, t, &mut ends, &[(1, 0, 4), (2, 0, 9), (3, 0, 7)]),
+        [None, None, Some(2)]
+    );
 }
 
 #[test]
@@ -140,10 +171,16 @@ fn an_operator_can_stop_waiting_for_a_replica() {
         c.fence(3);
         assert_eq!(report_all(&mut c, t, &mut ends, &[(1, 0, 5), (2, 0, 9)]), [None, None]);
         if unregisters {
-            c.bench.run(|planner| planner.unregister_broker(&UnregisterBrokerRequest { broker_id: BrokerId(3) }));
+            c.bench.run(|planner| {
+                planner.unregister_broker(&UnregisterBrokerRequest { broker_id: BrokerId(3) })
+            });
             report_all(&mut c, t, &mut ends, &[(1, 0, 5)]);
         } else {
-            let request = ElectLeadersRequest { election_type: 1, topic_partitions: None, ..Default::default() };
+            let request = ElectLeadersRequest {
+                election_type: 1,
+                topic_partitions: None,
+                ..Default::default()
+            };
             c.bench.run(|planner| planner.elect_leaders_with(&request, &ends));
         }
         assert_eq!(c.state(t).0, Some(2));
@@ -163,14 +200,24 @@ fn unregistering_the_only_eligible_replica_elects_no_other() {
     (1..=2).for_each(|id| start_uncleanly(&mut c, id, 1));
     let t = c.topic("t", &[1, 2], &[]);
     c.isr(t, &[1]);
-    c.bench.run(|planner| planner.unregister_broker(&UnregisterBrokerRequest { broker_id: BrokerId(1) }));
+    c.bench.run(|planner| {
+        planner.unregister_broker(&UnregisterBrokerRequest { broker_id: BrokerId(1) })
+    });
     assert_eq!(report_all(&mut c, t, &mut ends, &[(2, 0, 1)]), [None]);
 }
 
 fn assign(c: &mut Cluster, t: PartitionId, broker: i32, dirs: &[Uuid]) {
-    let topics = vec![TopicData { topic_id: t.topic, partitions: vec![PartitionData { partition_index: t.index }] }];
-    let directories = dirs.iter().map(|id| DirectoryData { id: *id, topics: topics.clone() }).collect();
-    let request = AssignReplicasToDirsRequest { broker_id: BrokerId(broker), broker_epoch: c.broker(broker).epoch, directories };
+    let topics = vec![TopicData {
+        topic_id: t.topic,
+        partitions: vec![PartitionData { partition_index: t.index }],
+    }];
+    let directories =
+        dirs.iter().map(|id| DirectoryData { id: *id, topics: topics.clone() }).collect();
+    let request = AssignReplicasToDirsRequest {
+        broker_id: BrokerId(broker),
+        broker_epoch: c.broker(broker).epoch,
+        directories,
+    };
     c.bench.run(|planner| planner.assign_replicas_to_dirs(&request));
 }
 
@@ -192,8 +239,14 @@ fn a_written_off_replica_is_awaited_until_it_reports_its_old_log_or_a_new_one() 
 #[test]
 fn a_corrupt_replica_is_not_given_up_for_one_whose_log_cannot_be_compared_yet() {
     let (c, t, _) = after_a_crash();
-    let state = Partition { isr: ids(&[2]), elr: ids(&[1, 3]), unverified: ids(&[1, 3]), ..c.partition(t).clone() };
-    let mut brokers: BTreeMap<_, _> = (1..=3).map(|id| (BrokerId(id), c.broker(id).clone())).collect();
+    let state = Partition {
+        isr: ids(&[2]),
+        elr: ids(&[1, 3]),
+        unverified: ids(&[1, 3]),
+        ..c.partition(t).clone()
+    };
+    let mut brokers: BTreeMap<_, _> =
+        (1..=3).map(|id| (BrokerId(id), c.broker(id).clone())).collect();
     assert!(state.can_spare(BrokerId(2), &brokers));
     brokers.remove(&BrokerId(1));
     assert!(!state.can_spare(BrokerId(2), &brokers));
@@ -206,7 +259,10 @@ fn a_crashed_replica_is_not_elected_because_the_longer_log_is_down_again() {
     let t = c.topic("t", &[1, 2], &[("min.insync.replicas", "2")]);
     [2, 1].into_iter().for_each(|id| c.fence(id));
     for id in 1..=2 {
-        let request = BrokerRegistrationRequest { klamm_has_crashed: true, ..registration(id, 2, c.broker(id).epoch) };
+        let request = BrokerRegistrationRequest {
+            klamm_has_crashed: true,
+            ..registration(id, 2, c.broker(id).epoch)
+        };
         c.register(&request);
         c.beat(id);
     }
@@ -220,13 +276,18 @@ fn a_crashed_replica_is_not_elected_because_the_longer_log_is_down_again() {
 #[test]
 fn a_crashed_replica_is_compared_with_one_that_has_left_the_elr() {
     let corrupt = Some(LogDefect::Corrupt);
-    for (offset, defect, leader) in [(9, None, 1), (5, None, 2), (3, None, 2), (9, corrupt, 2), (-1, None, 2)] {
+    for (offset, defect, leader) in
+        [(9, None, 1), (5, None, 2), (3, None, 2), (9, corrupt, 2), (-1, None, 2)]
+    {
         let (mut c, mut ends) = (Cluster::empty(), LogEnds::default());
         (1..=2).for_each(|id| start_uncleanly(&mut c, id, 1));
         let t = c.topic("t", &[1, 2], &[("min.insync.replicas", "2")]);
         [2, 1].into_iter().for_each(|id| c.fence(id));
         start_uncleanly(&mut c, 1, 2);
-        c.register(&BrokerRegistrationRequest { klamm_has_crashed: true, ..registration(2, 2, c.broker(2).epoch) });
+        c.register(&BrokerRegistrationRequest {
+            klamm_has_crashed: true,
+            ..registration(2, 2, c.broker(2).epoch)
+        });
         c.beat(2);
         assert_eq!(report_all(&mut c, t, &mut ends, &[(2, 0, 5)]), [None]);
         let end = LogEnd { defect, ..log_end(&c, t, (1, 0, offset)) };

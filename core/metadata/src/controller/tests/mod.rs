@@ -31,7 +31,11 @@ pub(super) fn comes_back(image: &Image) {
     let quorum = QuorumOf { version: 1, voters: Vec::new() };
     let bytes = encode(image, &quorum, LeaderEpoch(7), Timestamp(9));
     let contents = decode(&bytes).expect("our own snapshot");
-    assert!(contents == Contents { time: Timestamp(9), quorum, image: image.clone() }, "{image:?} comes back as {:?}", contents.image);
+    assert!(
+        contents == Contents { time: Timestamp(9), quorum, image: image.clone() },
+        "{image:?} comes back as {:?}",
+        contents.image
+    );
     contents.image.check_all();
 }
 
@@ -51,7 +55,8 @@ impl Bench {
 
     /// One broker with `fixed` in its file.
     pub(super) fn with(fixed: &[(&str, &str)]) -> Self {
-        let fixed: Properties = fixed.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+        let fixed: Properties =
+            fixed.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         let mut bench = Self::bare(fixed);
         let at = bench.controller.end();
         let records = bench.planner().start(at);
@@ -62,10 +67,21 @@ impl Bench {
 
     /// Nothing is in the log.
     pub(super) fn bare(fixed: Properties) -> Self {
-        let endpoint = Endpoint { name: "PLAINTEXT".to_owned(), host: "localhost".to_owned(), port: 9092, security: 0 };
+        let endpoint = Endpoint {
+            name: "PLAINTEXT".to_owned(),
+            host: "localhost".to_owned(),
+            port: 9092,
+            security: 0,
+        };
         let dir = LogDir { path: "/data".to_owned(), id: Uuid([7; 16]) };
-        let config = BrokerConfig::new(BrokerId(1), "cluster", vec![endpoint], vec![dir], fixed).expect("a valid file");
-        let mut bench = Self { controller: Controller::default(), config, log: Vec::new(), rng: rng::stream(7, "test") };
+        let config = BrokerConfig::new(BrokerId(1), "cluster", vec![endpoint], vec![dir], fixed)
+            .expect("a valid file");
+        let mut bench = Self {
+            controller: Controller::default(),
+            config,
+            log: Vec::new(),
+            rng: rng::stream(7, "test"),
+        };
         bench.controller.activate();
         bench
     }

@@ -19,17 +19,26 @@ fn a_move_completes_when_all_that_stay_are_in_sync() {
     let t = c.topic("t", &[1, 2, 3], &[]);
     assert_eq!(c.reassign("t", Some(&[4, 5, 3])), (E::NONE, None));
     let p = c.partition(t);
-    assert_eq!((&p.replicas, &p.adding, &p.removing), (&ids(&[4, 5, 3, 1, 2]), &ids(&[4, 5]), &ids(&[1, 2])));
+    assert_eq!(
+        (&p.replicas, &p.adding, &p.removing),
+        (&ids(&[4, 5, 3, 1, 2]), &ids(&[4, 5]), &ids(&[1, 2]))
+    );
     assert_eq!(p.directories.len(), 5);
     assert_eq!(c.epoch(t).0.0, 0, "who leads and who follows goes on");
-    let listed = lists::reassignments(c.bench.controller.image(), &ListPartitionReassignmentsRequest::default());
+    let listed = lists::reassignments(
+        c.bench.controller.image(),
+        &ListPartitionReassignmentsRequest::default(),
+    );
     assert_eq!(listed.topics[0].partitions[0].adding_replicas, ids(&[4, 5]));
     assert_eq!(c.isr(t, &[1, 2, 3, 4]), E::NONE);
     assert!(c.partition(t).is_moving());
     // The leader is one of those that go.
     assert_eq!(c.isr(t, &[1, 2, 3, 4, 5]), E::NEW_LEADER_ELECTED);
     let p = c.partition(t);
-    assert_eq!((&p.replicas, &p.isr, p.leader, p.is_moving()), (&ids(&[4, 5, 3]), &ids(&[3, 4, 5]), Some(BrokerId(4)), false));
+    assert_eq!(
+        (&p.replicas, &p.isr, p.leader, p.is_moving()),
+        (&ids(&[4, 5, 3]), &ids(&[3, 4, 5]), Some(BrokerId(4)), false)
+    );
     assert_eq!(c.epoch(t).0.0, 1);
     assert_eq!(c.bench.controller.image().assigned(BrokerId(1)).count(), 0);
 }
@@ -42,7 +51,10 @@ fn a_move_can_be_given_up_or_turned() {
     c.reassign("t", Some(&[3, 2]));
     c.reassign("t", Some(&[3, 4]));
     let p = c.partition(t);
-    assert_eq!((&p.replicas, &p.adding, &p.removing), (&ids(&[3, 4, 1, 2]), &ids(&[3, 4]), &ids(&[1, 2])));
+    assert_eq!(
+        (&p.replicas, &p.adding, &p.removing),
+        (&ids(&[3, 4, 1, 2]), &ids(&[3, 4]), &ids(&[1, 2]))
+    );
     c.isr(t, &[1, 2, 3]);
     assert_eq!(c.reassign("t", None), (E::NONE, None));
     let p = c.partition(t);
@@ -50,7 +62,10 @@ fn a_move_can_be_given_up_or_turned() {
     assert_eq!(c.epoch(t).0.0, 1, "3 must learn that it is no replica");
     // Another order needs no move.
     assert_eq!(c.reassign("t", Some(&[2, 1])).0, E::NONE);
-    assert_eq!((c.partition(t).replicas.clone(), c.partition(t).is_moving()), (ids(&[2, 1]), false));
+    assert_eq!(
+        (c.partition(t).replicas.clone(), c.partition(t).is_moving()),
+        (ids(&[2, 1]), false)
+    );
     assert_eq!(c.state(t).0, Some(1));
 }
 
@@ -82,7 +97,10 @@ fn a_move_is_not_given_up_when_only_new_replicas_have_the_records() {
     assert_eq!(code, E::INVALID_REPLICA_ASSIGNMENT);
     assert_eq!(
         words.as_deref(),
-        Some("Unable to revert partition assignment for t:0 because it would require an unclean leader election.")
+        Some(
+            "Unable to revert partition assignment for t:0 because it would require an unclean \
+             leader election."
+        )
     );
 }
 
@@ -106,14 +124,30 @@ fn a_move_is_given_up_with_what_only_new_replicas_have_where_unclean_elections_a
 fn moves_are_judged() {
     let mut c = Cluster::of(2);
     c.topic("t", &[1, 2], &[]);
-    assert_eq!(c.reassign("x", None), (E::UNKNOWN_TOPIC_OR_PARTITION, Some("Unable to find a topic named x.".to_owned())));
+    assert_eq!(
+        c.reassign("x", None),
+        (E::UNKNOWN_TOPIC_OR_PARTITION, Some("Unable to find a topic named x.".to_owned()))
+    );
     assert_eq!(c.reassign("t", Some(&[])).0, E::INVALID_REPLICA_ASSIGNMENT);
     assert_eq!(c.reassign("t", Some(&[1, 1])).0, E::INVALID_REPLICA_ASSIGNMENT);
     assert_eq!(c.reassign("t", Some(&[1, 9])).0, E::INVALID_REPLICA_ASSIGNMENT);
-    let partitions = vec![ReassignablePartition { partition_index: PartitionIndex(0), replicas: Some(ids(&[1])) }];
+    let partitions = vec![ReassignablePartition {
+        partition_index: PartitionIndex(0),
+        replicas: Some(ids(&[1])),
+    }];
     let topics = vec![ReassignableTopic { name: "t".to_owned(), partitions }];
-    let request = AlterPartitionReassignmentsRequest { topics, allow_replication_factor_change: false, ..Default::default() };
-    let result = c.bench.run(|p| p.alter_partition_reassignments(&request)).responses.remove(0).partitions.remove(0);
+    let request = AlterPartitionReassignmentsRequest {
+        topics,
+        allow_replication_factor_change: false,
+        ..Default::default()
+    };
+    let result = c
+        .bench
+        .run(|p| p.alter_partition_reassignments(&request))
+        .responses
+        .remove(0)
+        .partitions
+        .remove(0);
     assert_eq!(
         (result.error_code, result.error_message.as_deref()),
         (E::INVALID_REPLICATION_FACTOR, Some("The replication factor is changed from 2 to 1"))
@@ -158,15 +192,26 @@ fn producer_ids_go_to_registered_brokers() {
     let ask = |epoch| AllocateProducerIdsRequest { broker_id: BrokerId(2), broker_epoch: epoch };
     let given = c.bench.run(|p| p.allocate_producer_ids(&ask(epoch)));
     assert_eq!((given.producer_id_start, given.producer_id_len), (ProducerId(0), 1000));
-    assert_eq!(c.bench.run(|p| p.allocate_producer_ids(&ask(epoch))).producer_id_start, ProducerId(1000));
-    assert_eq!(c.bench.run(|p| p.allocate_producer_ids(&ask(epoch - 1))).error_code, E::STALE_BROKER_EPOCH);
+    assert_eq!(
+        c.bench.run(|p| p.allocate_producer_ids(&ask(epoch))).producer_id_start,
+        ProducerId(1000)
+    );
+    assert_eq!(
+        c.bench.run(|p| p.allocate_producer_ids(&ask(epoch - 1))).error_code,
+        E::STALE_BROKER_EPOCH
+    );
 }
 
 #[test]
 fn features_are_changed_with_leave_of_all() {
     let mut c = Cluster::of(2);
     let update = |c: &mut Cluster, feature: &str, level, upgrade_type| {
-        let update = FeatureUpdateKey { feature: feature.to_owned(), max_version_level: level, upgrade_type, ..Default::default() };
+        let update = FeatureUpdateKey {
+            feature: feature.to_owned(),
+            max_version_level: level,
+            upgrade_type,
+            ..Default::default()
+        };
         let request = UpdateFeaturesRequest { feature_updates: vec![update], ..Default::default() };
         let response = c.bench.run(|p| p.update_features(2, &request));
         (response.error_code, response.error_message.unwrap_or_default())
@@ -184,13 +229,18 @@ fn features_are_changed_with_leave_of_all() {
     let (code, words) = update(&mut c, elr, 2, 1);
     assert_eq!(code, E::INVALID_UPDATE_VERSION);
     assert!(words.ends_with("Local controller 1 only supports versions 0-1"), "{words}");
-    assert!(update(&mut c, "nope", 1, 1).1.ends_with("Local controller 1 does not support this feature."));
+    assert!(
+        update(&mut c, "nope", 1, 1)
+            .1
+            .ends_with("Local controller 1 does not support this feature.")
+    );
     assert_eq!(update(&mut c, "metadata.version", 20, 2).0, E::INVALID_UPDATE_VERSION);
     assert_eq!(update(&mut c, "metadata.version", 30, 1).0, E::NONE);
 }
 
 proptest! {
-    /// Each active broker leads as often as another, give or take one; no rack is used twice before each is used once.
+    /// Each active broker leads as often as another, give or take one; no rack is used twice before
+    /// each is used once.
     #[test]
     fn replicas_are_spread(racks in prop::collection::vec(prop::option::of(0..3_u8), 1..8), partitions in 1..40_usize, factor in 1..5_i16, seed: u64, fenced in 0..8_i32) {
         let mut c = Cluster::empty();

@@ -1,10 +1,16 @@
 use super::Bench;
 use crate::controller::Controller;
 use klamm_protocol::id::{BrokerId, Uuid};
-use klamm_protocol::wire::api::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
-use klamm_protocol::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
+use klamm_protocol::wire::api::create_partitions::{
+    CreatePartitionsRequest, CreatePartitionsTopic,
+};
+use klamm_protocol::wire::api::create_topics::{
+    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
+};
 use klamm_protocol::wire::api::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
-use klamm_protocol::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
+use klamm_protocol::wire::api::incremental_alter_configs::{
+    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
+};
 use proptest::prelude::*;
 
 #[derive(Clone, Debug)]
@@ -23,7 +29,13 @@ fn name(of: u8) -> String {
 }
 
 fn key(of: u8, broker: bool) -> String {
-    let topic = ["retention.ms", "cleanup.policy", "min.compaction.lag.ms", "max.compaction.lag.ms", "nope"];
+    let topic = [
+        "retention.ms",
+        "cleanup.policy",
+        "min.compaction.lag.ms",
+        "max.compaction.lag.ms",
+        "nope",
+    ];
     let server = [
         "log.retention.ms",
         "log.cleanup.policy",
@@ -36,23 +48,27 @@ fn key(of: u8, broker: bool) -> String {
 }
 
 fn value() -> impl Strategy<Value = String> {
-    prop_oneof!["[0-9]{1,3}", Just("compact".to_owned()), Just("delete".to_owned()), Just(String::new()), Just("x".to_owned())]
+    prop_oneof![
+        "[0-9]{1,3}",
+        Just("compact".to_owned()),
+        Just("delete".to_owned()),
+        Just(String::new()),
+        Just("x".to_owned())
+    ]
 }
 
 fn step() -> impl Strategy<Value = Step> {
     let names = || prop::collection::vec(any::<u8>(), 1..4);
     prop_oneof![
-        (names(), -1..4_i32, prop::option::of((any::<u8>(), value())), any::<bool>()).prop_map(|(names, partitions, setting, dry)| {
-            Step::Create { names, partitions, setting, validate_only: dry && partitions == 3 }
-        }),
+        (names(), -1..4_i32, prop::option::of((any::<u8>(), value())), any::<bool>()).prop_map(
+            |(names, partitions, setting, dry)| {
+                Step::Create { names, partitions, setting, validate_only: dry && partitions == 3 }
+            }
+        ),
         (names(), any::<bool>()).prop_map(|(names, by_id)| Step::Delete { names, by_id }),
         (names(), -1..7_i32).prop_map(|(names, count)| Step::Grow { names, count }),
-        (any::<bool>(), any::<u8>(), 0..4_i8, (any::<u8>(), value())).prop_map(|(broker, name, op, setting)| Step::Alter {
-            broker,
-            name,
-            op,
-            setting
-        }),
+        (any::<bool>(), any::<u8>(), 0..4_i8, (any::<u8>(), value()))
+            .prop_map(|(broker, name, op, setting)| Step::Alter { broker, name, op, setting }),
         Just(Step::ProducerIds),
         any::<u8>().prop_map(|lag| Step::Commit { lag }),
     ]
@@ -61,8 +77,13 @@ fn step() -> impl Strategy<Value = Step> {
 fn take(bench: &mut Bench, step: Step) {
     let records = match step {
         Step::Create { names, partitions, setting, validate_only } => {
-            let configs: Vec<_> =
-                setting.into_iter().map(|(of, value)| CreatableTopicConfig { name: key(of, false), value: Some(value) }).collect();
+            let configs: Vec<_> = setting
+                .into_iter()
+                .map(|(of, value)| CreatableTopicConfig {
+                    name: key(of, false),
+                    value: Some(value),
+                })
+                .collect();
             let topic = |of: u8| CreatableTopic {
                 name: name(of),
                 num_partitions: partitions,
@@ -70,7 +91,11 @@ fn take(bench: &mut Bench, step: Step) {
                 configs: configs.clone(),
                 ..Default::default()
             };
-            let request = CreateTopicsRequest { topics: names.into_iter().map(topic).collect(), timeout_ms: 0, validate_only };
+            let request = CreateTopicsRequest {
+                topics: names.into_iter().map(topic).collect(),
+                timeout_ms: 0,
+                validate_only,
+            };
             bench.planner().create_topics(&request).records
         }
         Step::Delete { names, by_id } => {
@@ -79,21 +104,36 @@ fn take(bench: &mut Bench, step: Step) {
                 Some(topic) if by_id => DeleteTopicState { name: None, topic_id: topic.id },
                 Some(_) | None => DeleteTopicState { name: Some(name(of)), topic_id: Uuid::ZERO },
             };
-            let request = DeleteTopicsRequest { topics: names.into_iter().map(topic).collect(), ..Default::default() };
+            let request = DeleteTopicsRequest {
+                topics: names.into_iter().map(topic).collect(),
+                ..Default::default()
+            };
             bench.planner().delete_topics(6, &request).records
         }
         Step::Grow { names, count } => {
             let topic = |of: u8| CreatePartitionsTopic { name: name(of), count, assignments: None };
-            let request = CreatePartitionsRequest { topics: names.into_iter().map(topic).collect(), ..Default::default() };
+            let request = CreatePartitionsRequest {
+                topics: names.into_iter().map(topic).collect(),
+                ..Default::default()
+            };
             bench.planner().create_partitions(&request).records
         }
         Step::Alter { broker, name: of, op, setting: (key_of, value) } => {
             let resource = AlterConfigsResource {
                 resource_type: if broker { 4 } else { 2 },
-                resource_name: if broker { ["", "1"][usize::from(of) % 2].to_owned() } else { name(of) },
-                configs: vec![AlterableConfig { name: key(key_of, broker), config_operation: op, value: Some(value) }],
+                resource_name: if broker {
+                    ["", "1"][usize::from(of) % 2].to_owned()
+                } else {
+                    name(of)
+                },
+                configs: vec![AlterableConfig {
+                    name: key(key_of, broker),
+                    config_operation: op,
+                    value: Some(value),
+                }],
             };
-            let request = IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: false };
+            let request =
+                IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: false };
             bench.planner().incremental_alter_configs(&request).records
         }
         Step::ProducerIds => bench.planner().producer_ids(BrokerId(1)).records,
@@ -110,7 +150,8 @@ fn take(bench: &mut Bench, step: Step) {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
-    /// Whatever is asked in whichever order: plans never contradict the image, and a replay of the log gives the same image.
+    /// Whatever is asked in whichever order: plans never contradict the image, and a replay of the
+    /// log gives the same image.
     #[test]
     fn a_replay_of_the_log_is_the_image(steps in prop::collection::vec(step(), 1..40)) {
         let mut bench = Bench::new();

@@ -1,8 +1,9 @@
-//! Checks the controller's decisions against a small model of the brokers' logs: an acknowledged record is on every replica that may become
-//! leader, unless losing it was explicitly allowed.
+//! Checks the controller's decisions against a small model of the brokers' logs: an acknowledged
+//! record is on every replica that may become leader, unless losing it was explicitly allowed.
 //!
-//! Leaders in the model see committed metadata immediately; their requests may be delayed or duplicated. `check_record` and `check_all`
-//! hold the invariants checked after every record and every plan.
+//! Leaders in the model see committed metadata immediately; their requests may be delayed or
+//! duplicated. `check_record` and `check_all` hold the invariants checked after every record and
+//! every plan.
 
 use super::cluster::{Cluster, SESSION, ids};
 use crate::controller::image::{Image, Partition};
@@ -13,7 +14,9 @@ use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{BrokerId, LeaderEpoch};
 use klamm_protocol::wire::api::alter_partition::AlterPartitionRequest;
 use klamm_protocol::wire::api::broker_heartbeat::BrokerHeartbeatRequest;
-use klamm_protocol::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
+use klamm_protocol::wire::api::incremental_alter_configs::{
+    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
+};
 use klamm_protocol::wire::api::unregister_broker::UnregisterBrokerRequest;
 use proptest::prelude::*;
 use std::collections::BTreeSet;
@@ -45,7 +48,8 @@ struct Life {
     number: u8,
     /// The epoch of its registration.
     epoch: i64,
-    /// The epoch that its next process will present: of its last registration that it stored, which it does before its first heartbeat.
+    /// The epoch that its next process will present: of its last registration that it stored, which
+    /// it does before its first heartbeat.
     stored: i64,
     /// How much of each log is left when it comes back, in 256ths.
     left: Option<u8>,
@@ -104,13 +108,18 @@ impl Model {
         };
         let lives = (1..=BROKERS).map(life).collect();
         let logs = names.keys().map(|id| (*id, Logs::default())).collect();
-        let mut model = Self { lives, logs, names, late: Vec::new(), image: Image::default(), read: 0, c };
+        let mut model =
+            Self { lives, logs, names, late: Vec::new(), image: Image::default(), read: 0, c };
         model.follow().expect("the beginning is sound");
         model
     }
 
     fn take(&mut self, step: Step) -> Outcome {
-        let id = *self.names.keys().nth(usize::from(step.partition) % self.names.len()).expect("a partition");
+        let id = *self
+            .names
+            .keys()
+            .nth(usize::from(step.partition) % self.names.len())
+            .expect("a partition");
         let broker = BrokerId(i32::from(step.broker) % BROKERS + 1);
         match step.what % 32 {
             0..=5 => self.produce(id),
@@ -157,7 +166,10 @@ impl Model {
 
     fn fetch(&mut self, id: PartitionId, broker: BrokerId) {
         let Some(leader) = self.leader(id) else { return };
-        if broker == leader || !self.is_here(broker) || !self.partition(id).replicas.contains(&broker) {
+        if broker == leader
+            || !self.is_here(broker)
+            || !self.partition(id).replicas.contains(&broker)
+        {
             return;
         }
         let leader_epoch = self.partition(id).leader_epoch;
@@ -173,21 +185,35 @@ impl Model {
         let Some(leader) = self.leader(id) else { return };
         let partition = self.partition(id).clone();
         let logs = &self.logs[&id];
-        let is_asking = logs.joining.as_ref().is_some_and(|(epoch, _)| *epoch == partition.leader_epoch);
+        let is_asking =
+            logs.joining.as_ref().is_some_and(|(epoch, _)| *epoch == partition.leader_epoch);
         let is_member = partition.isr.contains(&broker);
-        if is_asking || broker == leader || is_member == joins || !partition.replicas.contains(&broker) {
+        if is_asking
+            || broker == leader
+            || is_member == joins
+            || !partition.replicas.contains(&broker)
+        {
             return;
         }
-        let fetched = logs.fetched.get(&broker).filter(|f| f.leader_epoch == partition.leader_epoch);
+        let fetched =
+            logs.fetched.get(&broker).filter(|f| f.leader_epoch == partition.leader_epoch);
         let caught_up = fetched.filter(|f| f.end >= logs.acknowledged.len());
         if joins && caught_up.is_none() {
             return;
         }
         let image = self.c.bench.controller.image();
-        let known: Vec<i32> = partition.isr.iter().filter(|id| **id != broker && image.brokers().contains_key(id)).map(|id| id.0).collect();
+        let known: Vec<i32> = partition
+            .isr
+            .iter()
+            .filter(|id| **id != broker && image.brokers().contains_key(id))
+            .map(|id| id.0)
+            .collect();
         let mut request = self.c.wish(id, &known);
         if let Some(fetched) = caught_up.filter(|_| joins) {
-            let state = klamm_protocol::wire::api::alter_partition::BrokerState { broker_id: broker, broker_epoch: fetched.broker_epoch };
+            let state = klamm_protocol::wire::api::alter_partition::BrokerState {
+                broker_id: broker,
+                broker_epoch: fetched.broker_epoch,
+            };
             request.topics[0].partitions[0].new_isr_with_epochs.push(state);
         }
         let joining = if joins { BTreeSet::from([broker]) } else { BTreeSet::new() };
@@ -200,9 +226,11 @@ impl Model {
         if self.late.is_empty() {
             return;
         }
-        let Late { id, request, is_first } = self.late.remove(usize::from(detail) % self.late.len());
+        let Late { id, request, is_first } =
+            self.late.remove(usize::from(detail) % self.late.len());
         let answer = self.c.alter(&request);
-        let granted = answer.error_code.is_none() && answer.topics[0].partitions[0].error_code == ErrorCode::NONE;
+        let granted = answer.error_code.is_none()
+            && answer.topics[0].partitions[0].error_code == ErrorCode::NONE;
         let asked_under = request.topics[0].partitions[0].leader_epoch;
         let joining = &mut self.logs.get_mut(&id).expect("known").joining;
         if is_first && joining.as_ref().is_some_and(|(epoch, _)| *epoch == asked_under) {
@@ -236,7 +264,10 @@ impl Model {
                 log.truncate(left.map_or(log.len(), |left| log.len() * usize::from(left) / 256));
             }
         }
-        self.lives.insert(broker, Life { is_up: true, number, epoch: answer.broker_epoch, stored, left: None });
+        self.lives.insert(
+            broker,
+            Life { is_up: true, number, epoch: answer.broker_epoch, stored, left: None },
+        );
     }
 
     fn heartbeat(&mut self, broker: BrokerId, detail: u8) {
@@ -245,8 +276,11 @@ impl Model {
         }
         let life = self.lives.get_mut(&broker).expect("known");
         life.stored = life.epoch;
-        let request =
-            BrokerHeartbeatRequest { want_fence: detail.is_multiple_of(32), want_shut_down: detail % 32 == 1, ..self.c.well(broker.0) };
+        let request = BrokerHeartbeatRequest {
+            want_fence: detail.is_multiple_of(32),
+            want_shut_down: detail % 32 == 1,
+            ..self.c.well(broker.0)
+        };
         if self.c.heartbeat(&request).should_shut_down {
             self.die(broker, None);
         }
@@ -264,7 +298,8 @@ impl Model {
         let sets: [&[i32]; 5] = [&[1, 2, 3], &[4, 3, 2], &[1], &[2, 4], &[4, 1, 3, 2]];
         let target = sets.get(usize::from(detail) % 7).copied();
         let image = self.c.bench.controller.image();
-        if target.is_none_or(|target| ids(target).iter().all(|id| image.brokers().contains_key(id))) {
+        if target.is_none_or(|target| ids(target).iter().all(|id| image.brokers().contains_key(id)))
+        {
             self.c.reassign(self.names[&id], target);
         }
     }
@@ -284,10 +319,13 @@ impl Model {
 
     fn set_min_isr(&mut self, id: PartitionId, min: u8) {
         let value = Some(min.to_string());
-        let config = AlterableConfig { name: "min.insync.replicas".to_owned(), config_operation: 0, value };
+        let config =
+            AlterableConfig { name: "min.insync.replicas".to_owned(), config_operation: 0, value };
         let resource_name = self.names[&id].to_owned();
-        let resource = AlterConfigsResource { resource_type: 2, resource_name, configs: vec![config] };
-        let request = IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: false };
+        let resource =
+            AlterConfigsResource { resource_type: 2, resource_name, configs: vec![config] };
+        let request =
+            IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: false };
         self.c.bench.run(|p| p.incremental_alter_configs(&request));
     }
 
@@ -296,8 +334,12 @@ impl Model {
     }
 
     fn min_isr_in(&self, image: &Image, id: PartitionId) -> usize {
-        let configured = image.topic_config(self.names[&id], &self.c.bench.config).min_insync_replicas;
-        image.partition(id).expect("it was created").min_isr(usize::try_from(configured).expect("small"))
+        let configured =
+            image.topic_config(self.names[&id], &self.c.bench.config).min_insync_replicas;
+        image
+            .partition(id)
+            .expect("it was created")
+            .min_isr(usize::try_from(configured).expect("small"))
     }
 
     /// The high watermark of each partition moves as far as its leader lets it.
@@ -309,9 +351,19 @@ impl Model {
                 continue;
             }
             let logs = self.logs.get_mut(&id).expect("known");
-            let joining = logs.joining.iter().filter(|(epoch, _)| *epoch == partition.leader_epoch).flat_map(|(_, all)| all);
-            let maximal: BTreeSet<BrokerId> = partition.isr.iter().chain(joining).copied().filter(|id| *id != leader).collect();
-            let end_of = |id: &BrokerId| logs.fetched.get(id).filter(|f| f.leader_epoch == partition.leader_epoch).map_or(0, |f| f.end);
+            let joining = logs
+                .joining
+                .iter()
+                .filter(|(epoch, _)| *epoch == partition.leader_epoch)
+                .flat_map(|(_, all)| all);
+            let maximal: BTreeSet<BrokerId> =
+                partition.isr.iter().chain(joining).copied().filter(|id| *id != leader).collect();
+            let end_of = |id: &BrokerId| {
+                logs.fetched
+                    .get(id)
+                    .filter(|f| f.leader_epoch == partition.leader_epoch)
+                    .map_or(0, |f| f.end)
+            };
             let own = logs.held.get(&leader).cloned().unwrap_or_default();
             let high = maximal.iter().map(end_of).min().unwrap_or(own.len()).min(own.len());
             if high > logs.acknowledged.len() {
@@ -335,26 +387,45 @@ impl Model {
         Ok(())
     }
 
-    fn check_record(&mut self, before: &Image, record: &Record, lost: &BTreeSet<BrokerId>) -> Outcome {
+    fn check_record(
+        &mut self,
+        before: &Image,
+        record: &Record,
+        lost: &BTreeSet<BrokerId>,
+    ) -> Outcome {
         let Record::PartitionChange(change) = record else { return Ok(()) };
         let id = PartitionId { topic: change.topic_id, index: change.partition_id };
-        let (was, is) = (before.partition(id).expect("it changes"), self.image.partition(id).expect("it changed"));
+        let (was, is) = (
+            before.partition(id).expect("it changes"),
+            self.image.partition(id).expect("it changed"),
+        );
         check_shape(is)?;
         ensure(is.partition_epoch == was.partition_epoch + 1, || {
             format!("partition epoch {} to {}", was.partition_epoch, is.partition_epoch)
         })?;
         let bumps = is.leader_epoch.0 - was.leader_epoch.0;
-        ensure(bumps == 0 || bumps == 1, || format!("leader epoch {} to {}", was.leader_epoch, is.leader_epoch))?;
-        ensure(bumps == 1 || was.leader == is.leader, || format!("{was:?} to {is:?}: another leader in the same epoch"))?;
-        let is_new = is.leader.filter(|l| is.leader != was.leader && !was.isr.contains(l) && !was.elr.contains(l));
+        ensure(bumps == 0 || bumps == 1, || {
+            format!("leader epoch {} to {}", was.leader_epoch, is.leader_epoch)
+        })?;
+        ensure(bumps == 1 || was.leader == is.leader, || {
+            format!("{was:?} to {is:?}: another leader in the same epoch")
+        })?;
+        let is_new = is
+            .leader
+            .filter(|l| is.leader != was.leader && !was.isr.contains(l) && !was.elr.contains(l));
         let is_unclean = is_new.is_some() && is.is_recovering;
         // The end of a move may elect one that joins by the same request.
         let is_clean = is_new.is_none() || change.replicas.is_some();
-        ensure(is_clean || is_unclean, || format!("{was:?} to {is:?}: neither clean nor recovering"))?;
+        ensure(is_clean || is_unclean, || {
+            format!("{was:?} to {is:?}: neither clean nor recovering")
+        })?;
         let is_full = is.isr.len() >= self.min_isr_in(&self.image, id);
         let candidates = was.isr.iter().chain(&was.elr);
-        let mut gone = candidates.filter(|id| is.replicas.contains(id) && !is.isr.contains(id) && !is.elr.contains(id));
-        let forgotten = gone.find(|id| !is_full && !is_unclean && change.leader_recovery_state != 1 && !lost.contains(id));
+        let mut gone = candidates
+            .filter(|id| is.replicas.contains(id) && !is.isr.contains(id) && !is.elr.contains(id));
+        let forgotten = gone.find(|id| {
+            !is_full && !is_unclean && change.leader_recovery_state != 1 && !lost.contains(id)
+        });
         ensure(forgotten.is_none(), || format!("{was:?} to {is:?}: {forgotten:?} is forgotten"))?;
         if is_unclean || change.leader_recovery_state == 1 {
             self.lose_by_leave(id);
@@ -373,7 +444,9 @@ impl Model {
 
     fn check_all(&self) -> Outcome {
         let image = self.c.bench.controller.image();
-        ensure(*image == self.image, || "the log's replay and the planned image differ".to_owned())?;
+        ensure(*image == self.image, || {
+            "the log's replay and the planned image differ".to_owned()
+        })?;
         for id in self.names.keys() {
             let partition = self.partition(*id);
             let at = || format!("{} {partition:?}", self.names[id]);
@@ -381,7 +454,9 @@ impl Model {
             let idle = partition.isr.iter().find(|member| !image.is_active(**member));
             ensure(idle.is_none(), || format!("{}: {idle:?} is in the ISR and not active", at()))?;
             let is_full = partition.isr.len() >= self.min_isr(*id);
-            ensure(!is_full || partition.elr.is_empty(), || format!("{}: an ELR beside a full ISR", at()))?;
+            ensure(!is_full || partition.elr.is_empty(), || {
+                format!("{}: an ELR beside a full ISR", at())
+            })?;
             self.check_candidates(*id, partition)?;
         }
         Ok(())
@@ -398,28 +473,43 @@ impl Model {
             let held = logs.held.get(candidate).map_or(&[][..], Vec::as_slice);
             let wants = &logs.acknowledged;
             ensure(held.starts_with(wants), || {
-                format!("{} {partition:?}: {candidate} may lead, holds {held:?}, and {wants:?} is acknowledged", self.names[&id])
+                format!(
+                    "{} {partition:?}: {candidate} may lead, holds {held:?}, and {wants:?} is \
+                     acknowledged",
+                    self.names[&id]
+                )
             })?;
         }
         Ok(())
     }
 }
 
-/// Who counts for nothing from the record's batch on: a new process of it registers, or none ever will.
+/// Who counts for nothing from the record's batch on: a new process of it registers, or none ever
+/// will.
 fn lost(record: &Record) -> Option<BrokerId> {
     if let Record::RegisterBroker(register) = record {
         return Some(register.broker_id);
     }
-    if let Record::UnregisterBroker(unregister) = record { Some(unregister.broker_id) } else { None }
+    if let Record::UnregisterBroker(unregister) = record {
+        Some(unregister.broker_id)
+    } else {
+        None
+    }
 }
 
 fn check_shape(p: &Partition) -> Outcome {
     let is_within = |all: &[BrokerId]| all.iter().all(|id| p.replicas.contains(id));
-    ensure(is_within(&p.isr) && is_within(&p.elr) && is_within(&p.last_known_elr), || format!("{p:?}: a stranger"))?;
-    ensure(p.leader.is_none_or(|leader| p.isr.contains(&leader)), || format!("{p:?}: the leader is not in sync"))?;
+    ensure(is_within(&p.isr) && is_within(&p.elr) && is_within(&p.last_known_elr), || {
+        format!("{p:?}: a stranger")
+    })?;
+    ensure(p.leader.is_none_or(|leader| p.isr.contains(&leader)), || {
+        format!("{p:?}: the leader is not in sync")
+    })?;
     ensure(!p.isr.iter().any(|id| p.elr.contains(id)), || format!("{p:?}: in ISR and ELR"))?;
     ensure(p.leader.is_some() || p.isr.is_empty(), || format!("{p:?}: in sync and nobody leads"))?;
-    ensure(p.directories.len() == p.replicas.len(), || format!("{p:?}: a replica without a directory"))
+    ensure(p.directories.len() == p.replicas.len(), || {
+        format!("{p:?}: a replica without a directory")
+    })
 }
 
 fn ensure(holds: bool, words: impl FnOnce() -> String) -> Outcome {
@@ -440,7 +530,9 @@ pub(super) fn run(words: &[u32]) -> Outcome {
     }
     again.commit(again.end())?;
     super::comes_back(again.image());
-    ensure(again.image() == model.c.bench.controller.image(), || "a replay of the log gives another image".to_owned())
+    ensure(again.image() == model.c.bench.controller.image(), || {
+        "a replay of the log gives another image".to_owned()
+    })
 }
 
 proptest! {
@@ -487,8 +579,12 @@ mod mutants {
             (Mutation::FencedInIsr, 4),
             (Mutation::PreferredNotInIsr, 0),
         ];
-        let first: Vec<(&str, Option<u64>)> = all.into_iter().map(|(mutant, seed)| (mutant.name(), found(mutant, seed))).collect();
+        let first: Vec<(&str, Option<u64>)> =
+            all.into_iter().map(|(mutant, seed)| (mutant.name(), found(mutant, seed))).collect();
         println!("first seeds: {first:?}");
-        assert!(first.iter().all(|(_, seed)| seed.is_some()), "unseen within {SEEDS} seeds: {first:?}");
+        assert!(
+            first.iter().all(|(_, seed)| seed.is_some()),
+            "unseen within {SEEDS} seeds: {first:?}"
+        );
     }
 }

@@ -9,7 +9,9 @@ use klamm_protocol::error::ErrorCode as E;
 use klamm_protocol::id::{BrokerId, Uuid};
 use klamm_protocol::wire::api::controller_registration::{ControllerRegistrationRequest, Feature};
 use klamm_protocol::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
-use klamm_protocol::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
+use klamm_protocol::wire::api::incremental_alter_configs::{
+    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
+};
 use klamm_protocol::wire::records::metadata::ConfigRecord;
 
 fn properties(entries: &[(&str, &str)]) -> Properties {
@@ -18,29 +20,51 @@ fn properties(entries: &[(&str, &str)]) -> Properties {
 
 /// `None` is a controller of Kafka or of an older release.
 fn register_controller(bench: &mut Bench, id: i32, fixed: Option<&[(&str, &str)]>) {
-    let names = fixed.map(|fixed| NodeSettings::of_file(&properties(fixed)).features()).unwrap_or_default();
+    let names =
+        fixed.map(|fixed| NodeSettings::of_file(&properties(fixed)).features()).unwrap_or_default();
     let features = names.into_iter().map(|name| Feature { name, ..Default::default() }).collect();
-    let request = ControllerRegistrationRequest { controller_id: BrokerId(id), features, ..Default::default() };
+    let request = ControllerRegistrationRequest {
+        controller_id: BrokerId(id),
+        features,
+        ..Default::default()
+    };
     bench.run(|it| it.register_controller(&request));
 }
 
 fn overrides(bench: &Bench, voters: Option<&Voters>) -> Properties {
-    Agreement::new(bench.controller.image(), voters, &bench.config, true, Uuid::ZERO).overrides().unwrap_or_default()
+    Agreement::new(bench.controller.image(), voters, &bench.config, true, Uuid::ZERO)
+        .overrides()
+        .unwrap_or_default()
 }
 
 #[test]
 fn a_dedicated_controller_counts_for_what_it_sets_or_uses_while_it_is_a_voter() {
-    let mut bench = Bench::with(&[("log.retention.hours", "1"), ("unclean.leader.election.enable", "true")]);
+    let mut bench =
+        Bench::with(&[("log.retention.hours", "1"), ("unclean.leader.election.enable", "true")]);
     register_controller(&mut bench, 8, None);
     assert_eq!(overrides(&bench, None), Properties::new());
     register_controller(&mut bench, 9, Some(&[("offsets.retention.minutes", "20000")]));
-    assert_eq!(overrides(&bench, None), properties(&[("offsets.retention.minutes", "20000"), ("unclean.leader.election.enable", "false")]));
-    let others = Voters::from_entries(&[klamm_config::quorum::voter(BrokerId(8), Uuid::ZERO, &[endpoint()])], "CONTROLLER");
+    assert_eq!(
+        overrides(&bench, None),
+        properties(&[
+            ("offsets.retention.minutes", "20000"),
+            ("unclean.leader.election.enable", "false")
+        ])
+    );
+    let others = Voters::from_entries(
+        &[klamm_config::quorum::voter(BrokerId(8), Uuid::ZERO, &[endpoint()])],
+        "CONTROLLER",
+    );
     assert_eq!(overrides(&bench, Some(&others)), Properties::new());
 }
 
 fn endpoint() -> klamm_config::Endpoint {
-    klamm_config::Endpoint { name: "CONTROLLER".to_owned(), host: "h".to_owned(), port: 1, security: 0 }
+    klamm_config::Endpoint {
+        name: "CONTROLLER".to_owned(),
+        host: "h".to_owned(),
+        port: 1,
+        security: 0,
+    }
 }
 
 #[test]
@@ -56,37 +80,75 @@ fn the_only_controller_keeps_a_lost_line_until_it_sets_the_key_again() {
 }
 
 fn set(bench: &mut Bench, resource: &Resource, (name, value): (&str, &str)) -> E {
-    let configs = vec![AlterableConfig { name: name.to_owned(), config_operation: 0, value: Some(value.to_owned()) }];
-    let resources = vec![AlterConfigsResource { resource_type: resource.kind.wire(), resource_name: resource.name.clone(), configs }];
-    bench.run(|it| it.incremental_alter_configs(&IncrementalAlterConfigsRequest { resources, validate_only: false })).responses[0]
+    let configs = vec![AlterableConfig {
+        name: name.to_owned(),
+        config_operation: 0,
+        value: Some(value.to_owned()),
+    }];
+    let resources = vec![AlterConfigsResource {
+        resource_type: resource.kind.wire(),
+        resource_name: resource.name.clone(),
+        configs,
+    }];
+    bench
+        .run(|it| {
+            it.incremental_alter_configs(&IncrementalAlterConfigsRequest {
+                resources,
+                validate_only: false,
+            })
+        })
+        .responses[0]
         .error_code
 }
 
 #[test]
 fn a_stored_config_does_not_block_an_unrelated_change() {
     let of = |kind| Resource { kind, name: "t".to_owned() };
-    let (topic, group, metrics) = (of(ResourceKind::Topic), of(ResourceKind::Group), of(ResourceKind::ClientMetrics));
+    let (topic, group, metrics) =
+        (of(ResourceKind::Topic), of(ResourceKind::Group), of(ResourceKind::ClientMetrics));
     for (resource, stored, unrelated) in [
         (&topic, ("message.format.version", "3.0-IV1"), ("retention.ms", "1000")),
         (&topic, ("message.downconversion.enable", "false"), ("retention.ms", "1000")),
         (&topic, ("message.timestamp.difference.max.ms", "1"), ("retention.ms", "1000")),
-        (&group, ("share.assignment.interval.ms", "500"), ("share.isolation.level", "read_committed")),
+        (
+            &group,
+            ("share.assignment.interval.ms", "500"),
+            ("share.isolation.level", "read_committed"),
+        ),
         (&topic, ("segment.bytes", "14"), ("retention.ms", "1000")),
         (&topic, ("max.compaction.lag.ms", "2"), ("retention.ms", "1000")),
-        (&group, ("consumer.assignment.interval.ms", "500"), ("consumer.session.timeout.ms", "50000")),
+        (
+            &group,
+            ("consumer.assignment.interval.ms", "500"),
+            ("consumer.session.timeout.ms", "50000"),
+        ),
         (&group, ("consumer.session.timeout.ms", "2"), ("share.isolation.level", "read_committed")),
         (&group, ("share.delivery.count.limit", "24"), ("share.record.lock.duration.ms", "20000")),
         (&metrics, ("future.key", "2"), ("interval.ms", "1000")),
         (&Resource::all_brokers(), ("log.segment.bytes", "14"), ("log.retention.ms", "1000")),
-        (&Resource::all_brokers(), ("log.cleaner.max.compaction.lag.ms", "2"), ("log.retention.ms", "1000")),
+        (
+            &Resource::all_brokers(),
+            ("log.cleaner.max.compaction.lag.ms", "2"),
+            ("log.retention.ms", "1000"),
+        ),
         (&Resource::broker(BrokerId(1)), ("num.partitions", "2"), ("log.retention.ms", "1000")),
     ] {
         let mut bench = Bench::with(&[("log.cleaner.min.compaction.lag.ms", "100")]);
-        let topics = vec![CreatableTopic { name: "t".to_owned(), num_partitions: 1, replication_factor: 1, ..Default::default() }];
+        let topics = vec![CreatableTopic {
+            name: "t".to_owned(),
+            num_partitions: 1,
+            replication_factor: 1,
+            ..Default::default()
+        }];
         bench.run(|it| it.create_topics(&CreateTopicsRequest { topics, ..Default::default() }));
         assert_ne!(set(&mut bench, resource, stored), E::NONE, "{stored:?} is refused as a change");
         let (resource_type, resource_name) = (resource.kind.wire(), resource.name.clone());
-        let record = ConfigRecord { resource_type, resource_name, name: stored.0.to_owned(), value: Some(stored.1.to_owned()) };
+        let record = ConfigRecord {
+            resource_type,
+            resource_name,
+            name: stored.0.to_owned(),
+            value: Some(stored.1.to_owned()),
+        };
         bench.propose(vec![Record::Config(record)]);
         assert_eq!(set(&mut bench, resource, unrelated), E::NONE, "{stored:?}");
     }

@@ -14,16 +14,31 @@ use klamm_protocol::wire::api::update_raft_voter::{self as update, UpdateRaftVot
 
 fn add(solo: &mut Solo, id: i32) {
     let (voter_id, voter_directory_id) = replica(id);
-    let listeners = vec![Listener { name: "CONTROLLER".into(), host: "node".into(), port: address(voter_id).port }];
-    let body =
-        AddRaftVoterRequest { cluster_id: None, timeout_ms: 1000, voter_id, voter_directory_id, listeners, ack_when_committed: true };
+    let listeners = vec![Listener {
+        name: "CONTROLLER".into(),
+        host: "node".into(),
+        port: address(voter_id).port,
+    }];
+    let body = AddRaftVoterRequest {
+        cluster_id: None,
+        timeout_ms: 1000,
+        voter_id,
+        voter_directory_id,
+        listeners,
+        ack_when_committed: true,
+    };
     solo.q.add_voter(solo.now, TOKEN, body, solo.tail);
     solo.drain();
 }
 
 fn remove(solo: &mut Solo, id: i32) {
     let (voter_id, voter_directory_id) = replica(id);
-    solo.q.remove_voter(solo.now, TOKEN, RemoveRaftVoterRequest { cluster_id: None, voter_id, voter_directory_id }, solo.tail);
+    solo.q.remove_voter(
+        solo.now,
+        TOKEN,
+        RemoveRaftVoterRequest { cluster_id: None, voter_id, voter_directory_id },
+        solo.tail,
+    );
     solo.drain();
 }
 
@@ -38,7 +53,8 @@ fn code(solo: &mut Solo) -> Option<ErrorCode> {
 
 /// The voters that the broker is asked to append.
 fn change(solo: &mut Solo) -> Option<Voters> {
-    let change = |action| if let Action::Change { voters, .. } = action { Some(voters) } else { None };
+    let change =
+        |action| if let Action::Change { voters, .. } = action { Some(voters) } else { None };
     std::mem::take(&mut solo.others).into_iter().find_map(change)
 }
 
@@ -54,7 +70,11 @@ fn append(solo: &mut Solo, voters: Voters) {
 fn a_voter_that_has_caught_up_is_added_and_counts_from_the_append_on() {
     let mut solo = Solo::leading(&[1, 2, 3]);
     add(&mut solo, 4);
-    assert_eq!(code(&mut solo), Some(ErrorCode::REQUEST_TIMED_OUT), "nothing of this epoch is committed");
+    assert_eq!(
+        code(&mut solo),
+        Some(ErrorCode::REQUEST_TIMED_OUT),
+        "nothing of this epoch is committed"
+    );
     solo.fetched(2, 1);
     add(&mut solo, 4);
     assert_eq!(code(&mut solo), Some(ErrorCode::REQUEST_TIMED_OUT), "it has not caught up");
@@ -87,7 +107,11 @@ fn a_leader_that_removes_itself_is_not_counted_and_resigns_when_that_is_committe
     let left = change(&mut solo).expect("a change");
     append(&mut solo, left);
     solo.fetched(2, 2);
-    assert_eq!((solo.q.high(), solo.q.is_leader()), (Some(Offset(1)), true), "KAFKA-16530: it counts no more");
+    assert_eq!(
+        (solo.q.high(), solo.q.is_leader()),
+        (Some(Offset(1)), true),
+        "KAFKA-16530: it counts no more"
+    );
     solo.fetched(3, 2);
     assert_eq!((solo.q.role(), code(&mut solo)), (State::Resigned, Some(ErrorCode::NONE)));
     assert_eq!(solo.highs(), [2], "what it committed last is told");
@@ -107,7 +131,10 @@ fn a_voter_is_removed_only_while_a_majority_of_the_others_fetches() {
         solo.fetched(2, 1);
         for healthy in [1, 2] {
             remove(&mut solo, healthy);
-            assert_eq!((change(&mut solo), code(&mut solo)), (None, Some(ErrorCode::REQUEST_TIMED_OUT)));
+            assert_eq!(
+                (change(&mut solo), code(&mut solo)),
+                (None, Some(ErrorCode::REQUEST_TIMED_OUT))
+            );
         }
         remove(&mut solo, 3);
         assert_eq!(change(&mut solo), Some(voters(&[1, 2])));
@@ -126,14 +153,21 @@ fn a_change_that_takes_too_long_or_loses_its_leader_is_answered() {
     solo.wait(ms(1000));
     assert_eq!(code(&mut solo), Some(ErrorCode::REQUEST_TIMED_OUT));
     remove(&mut solo, 2);
-    assert_eq!(code(&mut solo), Some(ErrorCode::REQUEST_TIMED_OUT), "the first may still be committed");
+    assert_eq!(
+        code(&mut solo),
+        Some(ErrorCode::REQUEST_TIMED_OUT),
+        "the first may still be committed"
+    );
     solo.fetched(2, 2);
     solo.fetched(3, 2);
     remove(&mut solo, 2);
     solo.q.heard(solo.now, LeaderEpoch(9), None, None);
     solo.drain();
     solo.save();
-    assert_eq!((change(&mut solo), code(&mut solo)), (Some(voters(&[1, 3, 4])), Some(ErrorCode::NOT_LEADER_OR_FOLLOWER)));
+    assert_eq!(
+        (change(&mut solo), code(&mut solo)),
+        (Some(voters(&[1, 3, 4])), Some(ErrorCode::NOT_LEADER_OR_FOLLOWER))
+    );
 }
 
 #[test]
@@ -178,8 +212,15 @@ fn a_voter_that_moved_is_updated() {
         current_leader_epoch: LeaderEpoch(epoch),
         voter_id: BrokerId(2),
         voter_directory_id: directory,
-        listeners: vec![update::Listener { name: "CONTROLLER".into(), host: "elsewhere".into(), port: 7 }],
-        k_raft_version_feature: update::KRaftVersionFeature { min_supported_version: 0, max_supported_version: most },
+        listeners: vec![update::Listener {
+            name: "CONTROLLER".into(),
+            host: "elsewhere".into(),
+            port: 7,
+        }],
+        k_raft_version_feature: update::KRaftVersionFeature {
+            min_supported_version: 0,
+            max_supported_version: most,
+        },
     };
     let mut ask = |epoch, directory, most| {
         solo.q.update_voter(solo.now, TOKEN, body(epoch, directory, most), solo.tail);
@@ -200,7 +241,8 @@ fn a_voter_that_moved_is_updated() {
 fn a_leader_is_not_contacted_on_the_listener_of_another_node() {
     let mut solo = Solo::leading(&[1, 2, 3]);
     let (secure, moved) = (address(BrokerId(7)), address(BrokerId(8)));
-    let updated = voters(&[1, 2, 3]).with_listeners(voter(replica(2)), [("TLS".to_owned(), secure.clone())].into());
+    let updated = voters(&[1, 2, 3])
+        .with_listeners(voter(replica(2)), [("TLS".to_owned(), secure.clone())].into());
     solo.q.voters_changed(solo.now, Offset::ZERO, updated);
     for (epoch, named, used) in [(5, secure, address(BrokerId(2))), (6, moved.clone(), moved)] {
         solo.q.heard(solo.now, LeaderEpoch(epoch), Some(BrokerId(2)), Some(named));
@@ -228,7 +270,10 @@ fn a_follower_that_cannot_reach_its_leader_learns_the_address_from_other_voters(
 #[test]
 fn static_voters_become_dynamic_once_all_have_fetched() {
     let mut solo = Solo::leading(&[1, 2, 3]);
-    let without_directories = voters(&[1, 2, 3]).iter().map(|voter| Voter { directory: Uuid::ZERO, ..voter.clone() }).collect();
+    let without_directories = voters(&[1, 2, 3])
+        .iter()
+        .map(|voter| Voter { directory: Uuid::ZERO, ..voter.clone() })
+        .collect();
     solo.q.voters_changed(solo.now, Offset::UNKNOWN, without_directories);
     solo.fetched(2, 1);
     assert!(solo.q.make_dynamic(solo.now, false).is_err_and(|why| why.contains("Voter 3")));

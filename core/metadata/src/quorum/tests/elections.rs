@@ -41,11 +41,19 @@ fn a_fresh_voter_soon_asks_whether_it_would_be_elected_then_stands_then_leads() 
     solo.grant_all();
     assert_eq!((solo.q.role(), solo.q.is_leader()), (State::Leader, false));
     assert_eq!(solo.unsaved[0].1, election(1, Some(1), Some(1)));
-    assert!(!solo.others.iter().any(|action| matches!(action, Action::Lead { .. })), "leads before that is durable");
+    assert!(
+        !solo.others.iter().any(|action| matches!(action, Action::Lead { .. })),
+        "leads before that is durable"
+    );
     solo.save();
     assert!(solo.q.is_leader());
-    let Some(Action::Lead { epoch: LeaderEpoch(1), granting }) = solo.others.last() else { panic!("{:?}", solo.others) };
-    assert!(granting.len() >= 2 && granting.iter().any(|voter| voter.id == BrokerId(1)), "{granting:?}");
+    let Some(Action::Lead { epoch: LeaderEpoch(1), granting }) = solo.others.last() else {
+        panic!("{:?}", solo.others)
+    };
+    assert!(
+        granting.len() >= 2 && granting.iter().any(|voter| voter.id == BrokerId(1)),
+        "{granting:?}"
+    );
 }
 
 #[test]
@@ -66,13 +74,20 @@ fn a_single_voter_elects_itself_at_once_and_after_a_restart_in_a_new_epoch() {
 fn a_vote_is_given_once_in_an_epoch_and_only_when_it_is_durable() {
     let mut solo = Solo::fresh(&[1, 2, 3]);
     assert_eq!(solo.ask(2, 5, (0, 0), false), None, "answered before the vote is durable");
-    assert_eq!(solo.unsaved.last().map(|(_, election)| *election), Some(election(5, None, Some(2))));
+    assert_eq!(
+        solo.unsaved.last().map(|(_, election)| *election),
+        Some(election(5, None, Some(2)))
+    );
     solo.save();
     assert_eq!(solo.vote_given(), Some(Ok(true)));
     assert_eq!(solo.ask(3, 5, (0, 0), false), Some(Ok(false)));
     assert_eq!(solo.ask(2, 5, (0, 0), false), Some(Ok(true)), "the same vote again");
     let other_disk = (BrokerId(2), Uuid([9; 16]));
-    assert_eq!(solo.ask_with(vote_request(other_disk, 5, (0, 0), false)), Some(Ok(false)), "another disk is another voter");
+    assert_eq!(
+        solo.ask_with(vote_request(other_disk, 5, (0, 0), false)),
+        Some(Ok(false)),
+        "another disk is another voter"
+    );
     assert_eq!(solo.ask(3, 4, (0, 0), false), Some(Err(ErrorCode::FENCED_LEADER_EPOCH)));
 
     let mut again = Solo::start(1, &[1, 2, 3], election(5, None, Some(2)), tail(0, 0));
@@ -94,7 +109,11 @@ fn a_candidate_whose_log_is_behind_gets_no_vote() {
     assert_eq!(solo.ask(2, 6, (3, 9), false), None);
     solo.save();
     assert_eq!(solo.vote_given(), Some(Ok(false)));
-    assert_eq!(solo.ask(3, 6, (3, 10), false), None, "the other may still be elected in this epoch");
+    assert_eq!(
+        solo.ask(3, 6, (3, 10), false),
+        None,
+        "the other may still be elected in this epoch"
+    );
 }
 
 #[test]
@@ -113,7 +132,11 @@ fn what_is_not_a_vote_request_to_this_node_is_refused() {
     let mut body = good();
     body.topics[0].partitions[0].replica_id = BrokerId(-1);
     assert_eq!(solo.ask_with(body), Some(Err(ErrorCode::INVALID_REQUEST)));
-    assert_eq!(solo.ask(2, 3, (3, 10), false), Some(Err(ErrorCode::INVALID_REQUEST)), "stands in the epoch of its own last record");
+    assert_eq!(
+        solo.ask(2, 3, (3, 10), false),
+        Some(Err(ErrorCode::INVALID_REQUEST)),
+        "stands in the epoch of its own last record"
+    );
     let mut body = good();
     body.voter_id = BrokerId(2);
     assert_eq!(solo.ask_with(body), Some(Err(ErrorCode::INVALID_VOTER_KEY)));
@@ -128,14 +151,21 @@ fn what_is_not_a_vote_request_to_this_node_is_refused() {
 fn a_follower_that_hears_its_leader_refuses_pre_votes_until_it_doubts_it() {
     let mut solo = Solo::fresh(&[1, 2, 3]);
     solo.begins(2, 4);
-    assert_eq!(solo.ask(3, 4, (0, 0), true), Some(Ok(true)), "it has heard nothing of its leader yet");
+    assert_eq!(
+        solo.ask(3, 4, (0, 0), true),
+        Some(Ok(true)),
+        "it has heard nothing of its leader yet"
+    );
     solo.follows_two(4);
     assert_eq!(solo.ask(3, 4, (0, 0), true), Some(Ok(false)));
     assert_eq!(solo.ask(3, 4, (0, 0), false), Some(Ok(false)), "the epoch has its leader");
     solo.wait(ms(1999));
     assert_eq!(solo.q.role(), State::Follower);
     solo.wait(ms(1));
-    assert_eq!((solo.q.role(), solo.q.leader().map(|(id, _)| id)), (State::Prospective, Some(BrokerId(2))));
+    assert_eq!(
+        (solo.q.role(), solo.q.leader().map(|(id, _)| id)),
+        (State::Prospective, Some(BrokerId(2)))
+    );
     assert_eq!(solo.ask(3, 4, (0, 0), true), Some(Ok(true)));
     // The leader was only slow.
     solo.q.fetch_answered(solo.now, LeaderEpoch(4));
@@ -179,7 +209,10 @@ fn a_voter_whose_leader_is_gone_sounds_out_the_others_at_once_and_again_soon() {
     assert_eq!(solo.q.role(), State::Follower, "another one is gone");
     solo.q.gone(solo.now, BrokerId(2));
     solo.drain();
-    assert_eq!((solo.q.role(), pre_votes(&solo)), (State::Prospective, vec![(2, 4, true), (3, 4, true)]));
+    assert_eq!(
+        (solo.q.role(), pre_votes(&solo)),
+        (State::Prospective, vec![(2, 4, true), (3, 4, true)])
+    );
     let calls = std::mem::take(&mut solo.calls);
     solo.answer(calls[0].0, Err(Unreachable::Refused));
     solo.answer(calls[1].0, Ok(super::help::voted(LeaderEpoch(4), ErrorCode::NONE, false)));
@@ -214,7 +247,11 @@ fn an_election_is_lost_when_the_living_have_shared_their_votes() {
     solo.answer(calls[0].0, Err(Unreachable::Refused));
     assert_eq!(solo.q.role(), State::Candidate, "the other one may say yes");
     solo.answer(calls[1].0, Ok(super::help::voted(LeaderEpoch(1), ErrorCode::NONE, false)));
-    assert_eq!((solo.q.role(), solo.q.epoch()), (State::Unattached, LeaderEpoch(1)), "it waits for the dead");
+    assert_eq!(
+        (solo.q.role(), solo.q.epoch()),
+        (State::Unattached, LeaderEpoch(1)),
+        "it waits for the dead"
+    );
     solo.wait(ms(100));
     assert_eq!((solo.q.role(), solo.q.epoch()), (State::Prospective, LeaderEpoch(1)));
 }
@@ -226,7 +263,11 @@ fn of_two_that_sound_out_at_once_only_the_better_one_stands() {
         solo.wait(ms(50));
         assert_eq!(solo.ask(rival, 1, (1, end), true), Some(Ok(end >= 5)));
         solo.grant_all();
-        assert_eq!(solo.q.role(), if yields { State::Prospective } else { State::Candidate }, "beside {rival}, whose log ends at {end}");
+        assert_eq!(
+            solo.q.role(),
+            if yields { State::Prospective } else { State::Candidate },
+            "beside {rival}, whose log ends at {end}"
+        );
         assert_eq!(solo.ask(rival, 2, (1, end), false), None, "the epoch is not durable yet");
         solo.save();
         assert_eq!(solo.vote_given(), Some(Ok(yields)));
@@ -241,7 +282,10 @@ fn a_better_rival_that_does_not_stand_is_waited_for_once() {
     solo.grant_all();
     solo.wait(ms(150));
     solo.ask(1, 1, (1, 5), true);
-    assert_eq!((solo.q.role(), solo.q.deadline()), (State::Prospective, Some(solo.now.after(ms(50)))));
+    assert_eq!(
+        (solo.q.role(), solo.q.deadline()),
+        (State::Prospective, Some(solo.now.after(ms(50))))
+    );
     solo.wait(ms(50));
     assert_eq!(solo.q.role(), State::Candidate);
 }
@@ -267,7 +311,11 @@ fn a_voter_that_was_about_to_sound_out_lets_go_first_whoever_has_begun() {
     let mut solo = Solo::fresh(&[1, 2, 3]);
     assert_eq!(solo.ask(3, 0, (0, 0), true), Some(Ok(true)));
     solo.wait(ms(199));
-    assert_eq!((solo.ask(3, 0, (0, 0), true), solo.q.role()), (Some(Ok(true)), State::Unattached), "it may ask as often as it likes");
+    assert_eq!(
+        (solo.ask(3, 0, (0, 0), true), solo.q.role()),
+        (Some(Ok(true)), State::Unattached),
+        "it may ask as often as it likes"
+    );
     solo.wait(ms(1));
     assert_eq!(solo.q.role(), State::Prospective);
 }
@@ -292,7 +340,10 @@ fn a_newer_epoch_ends_whatever_a_node_was() {
     let mut solo = Solo::leading(&[1, 2, 3]);
     solo.q.heard(solo.now, LeaderEpoch(3), None, None);
     solo.drain();
-    assert_eq!((solo.q.role(), solo.q.epoch(), solo.q.high()), (State::Unattached, LeaderEpoch(3), None));
+    assert_eq!(
+        (solo.q.role(), solo.q.epoch(), solo.q.high()),
+        (State::Unattached, LeaderEpoch(3), None)
+    );
     assert_eq!(solo.others, [Action::Follow { epoch: LeaderEpoch(3), leader: None }]);
     assert_eq!(solo.q.fetch_target(solo.now), None, "the epoch is not durable yet");
     solo.save();
@@ -300,7 +351,11 @@ fn a_newer_epoch_ends_whatever_a_node_was() {
     solo.begins(3, 3);
     assert_eq!(solo.q.leader().map(|(id, _)| id), Some(BrokerId(3)));
     solo.begins(2, 3);
-    assert_eq!((solo.q.epoch(), solo.q.leader()), (LeaderEpoch(4), None), "a second leader ends the epoch");
+    assert_eq!(
+        (solo.q.epoch(), solo.q.leader()),
+        (LeaderEpoch(4), None),
+        "a second leader ends the epoch"
+    );
 }
 
 /// It no longer has what it wrote then, and would write other records in the same epoch.
@@ -310,13 +365,23 @@ fn a_node_does_not_lead_an_epoch_again_that_it_has_forgotten() {
     let mut solo = Solo::fresh(&[1, 2, 3]);
     solo.q.heard(solo.now, LeaderEpoch(5), Some(BrokerId(1)), None);
     solo.drain();
-    assert_eq!(solo.unsaved.last().map(|(_, election)| *election), Some(election(5, Some(1), None)));
+    assert_eq!(
+        solo.unsaved.last().map(|(_, election)| *election),
+        Some(election(5, Some(1), None))
+    );
     solo.save();
-    assert_eq!((solo.q.role(), solo.q.epoch(), solo.q.is_leader()), (State::Resigned, LeaderEpoch(5), false));
+    assert_eq!(
+        (solo.q.role(), solo.q.epoch(), solo.q.is_leader()),
+        (State::Resigned, LeaderEpoch(5), false)
+    );
     solo.wait(ms(2000));
     solo.save();
     assert_ne!(solo.q.role(), State::Resigned, "it does not wait for ever");
-    assert!(!solo.others.iter().any(|action| matches!(action, Action::Lead { .. })), "{:?}", solo.others);
+    assert!(
+        !solo.others.iter().any(|action| matches!(action, Action::Lead { .. })),
+        "{:?}",
+        solo.others
+    );
 }
 
 #[test]
@@ -363,7 +428,8 @@ fn an_observer_whose_leader_is_silent_asks_around() {
     assert!(solo.q.fetch_target(solo.now).is_some());
 }
 
-/// Seed 400830: a broker without a vote had not found the new controller a second after its election.
+/// Seed 400830: a broker without a vote had not found the new controller a second after its
+/// election.
 #[test]
 fn who_looks_for_the_leader_asks_everybody_before_it_slows_down() {
     let mut solo = Solo::start(9, &[1, 2, 3, 4, 5], election(0, None, None), tail(0, 0));
@@ -377,7 +443,8 @@ fn who_looks_for_the_leader_asks_everybody_before_it_slows_down() {
     assert_eq!(asked, [1, 2, 3, 4, 5]);
 }
 
-/// Seed 87694: a broker was told who leads, paused for longer than it believed that, and began anew, for ever.
+/// Seed 87694: a broker was told who leads, paused for longer than it believed that, and began
+/// anew, for ever.
 #[test]
 fn who_knows_the_leader_asks_it_before_doubting_it() {
     let mut solo = Solo::start(4, &[1, 2, 3], election(0, None, None), tail(0, 0));
@@ -390,7 +457,10 @@ fn who_knows_the_leader_asks_it_before_doubting_it() {
 
 /// Voters of Kafka 3.9 refuse each request for a pre-vote.
 fn refuse_as_unsupported(solo: &mut Solo) {
-    let response = klamm_protocol::wire::api::vote::VoteResponse { error_code: ErrorCode::UNSUPPORTED_VERSION, ..Default::default() };
+    let response = klamm_protocol::wire::api::vote::VoteResponse {
+        error_code: ErrorCode::UNSUPPORTED_VERSION,
+        ..Default::default()
+    };
     for (call, ..) in std::mem::take(&mut solo.calls) {
         solo.answer(call, Ok(response.clone().into()));
     }
@@ -414,9 +484,11 @@ fn voters_without_pre_votes_are_asked_in_a_real_election_if_no_leader_is_found()
 
 #[test]
 fn voters_without_pre_votes_are_asked_at_once_only_if_a_leader_that_was_reached_is_gone() {
-    for (has_reached, has_resigned, role) in
-        [(true, false, State::Candidate), (true, true, State::Candidate), (false, false, State::Prospective)]
-    {
+    for (has_reached, has_resigned, role) in [
+        (true, false, State::Candidate),
+        (true, true, State::Candidate),
+        (false, false, State::Prospective),
+    ] {
         let mut solo = Solo::start(1, &[1, 2, 3], election(1, Some(2), None), tail(1, 5));
         if has_reached {
             solo.follows_two(1);

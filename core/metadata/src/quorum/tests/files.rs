@@ -7,7 +7,12 @@ use klamm_protocol::id::{BrokerId, Uuid};
 
 #[test]
 fn an_election_reads_back_what_it_writes() {
-    for state in [election(0, None, None), election(7, Some(2), None), election(i32::MAX, None, Some(3)), election(8, Some(3), Some(3))] {
+    for state in [
+        election(0, None, None),
+        election(7, Some(2), None),
+        election(i32::MAX, None, Some(3)),
+        election(8, Some(3), Some(3)),
+    ] {
         assert_eq!(Election::decode(&state.encode()), Ok(state));
     }
     assert_eq!(
@@ -63,15 +68,25 @@ fn a_voter_is_a_node_and_a_disk() {
     let all = voters(&[1, 2]);
     assert!(all.contains(replica(1)) && all.contains((BrokerId(1), Uuid::ZERO)));
     assert!(!all.contains((BrokerId(1), Uuid([9; 16]))) && !all.contains(replica(3)));
-    let of_the_file: Voters = [Voter { id: BrokerId(1), directory: Uuid::ZERO, address: address(BrokerId(1)) }].into_iter().collect();
+    let of_the_file: Voters =
+        [Voter { id: BrokerId(1), directory: Uuid::ZERO, address: address(BrokerId(1)) }]
+            .into_iter()
+            .collect();
     assert!(of_the_file.contains(replica(1)));
-    assert_eq!([1, 2, 3, 4, 5].map(|n| voters(&(1..=n).collect::<Vec<_>>()).majority()), [1, 2, 2, 3, 3]);
+    assert_eq!(
+        [1, 2, 3, 4, 5].map(|n| voters(&(1..=n).collect::<Vec<_>>()).majority()),
+        [1, 2, 2, 3, 3]
+    );
 }
 
 #[test]
 fn a_voter_keeps_all_its_listeners() {
     let mut record = voters(&[1, 2]).to_record("CONTROLLER");
-    record.voters[1].endpoints.push(klamm_protocol::wire::records::raft::Endpoint { name: "TLS".into(), host: "secure".into(), port: 7 });
+    record.voters[1].endpoints.push(klamm_protocol::wire::records::raft::Endpoint {
+        name: "TLS".into(),
+        host: "secure".into(),
+        port: 7,
+    });
     let by_tls = Voters::from_record(&record, "TLS").unwrap().without(BrokerId(1));
     assert_eq!(by_tls.get(BrokerId(2)).unwrap().address.port, 7);
     let rewritten = Voters::from_record(&by_tls.to_record("TLS"), "CONTROLLER").unwrap();

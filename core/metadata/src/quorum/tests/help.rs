@@ -38,7 +38,12 @@ pub(super) fn tail(epoch: i32, end: i64) -> Tail {
 }
 
 pub(super) fn election(epoch: i32, leader: Option<i32>, voted: Option<i32>) -> Election {
-    Election { epoch: LeaderEpoch(epoch), leader: leader.map(BrokerId), voted: voted.map(replica), is_catching_up: false }
+    Election {
+        epoch: LeaderEpoch(epoch),
+        leader: leader.map(BrokerId),
+        voted: voted.map(replica),
+        is_catching_up: false,
+    }
 }
 
 pub(super) const TOKEN: Token = Token { conn: ConnId(1), seq: 0 };
@@ -66,12 +71,21 @@ impl Solo {
         };
         let now = Instant(1_000_000_000);
         let q = Quorum::new(config, election, voters(ids), tail, now, stream(7, "quorum"));
-        let mut solo = Self { q, now, tail, calls: Vec::new(), replies: Vec::new(), others: Vec::new(), unsaved: Vec::new() };
+        let mut solo = Self {
+            q,
+            now,
+            tail,
+            calls: Vec::new(),
+            replies: Vec::new(),
+            others: Vec::new(),
+            unsaved: Vec::new(),
+        };
         solo.drain();
         solo
     }
 
-    /// A leader of epoch 1 of these voters, elected by all of them, whose first record is appended and durable.
+    /// A leader of epoch 1 of these voters, elected by all of them, whose first record is appended
+    /// and durable.
     pub(super) fn leading(ids: &[i32]) -> Self {
         let mut solo = Self::fresh(ids);
         solo.wait(ms(50));
@@ -92,7 +106,11 @@ impl Solo {
                 Action::Save { number, election } => self.unsaved.push((number, election)),
                 Action::Call { call, to, body } => self.calls.push((call, to.id, body)),
                 Action::Reply { body, .. } => self.replies.push(body),
-                Action::HangUp { .. } | Action::Lead { .. } | Action::Follow { .. } | Action::High(_) | Action::Change { .. } => {
+                Action::HangUp { .. }
+                | Action::Lead { .. }
+                | Action::Follow { .. }
+                | Action::High(_)
+                | Action::Change { .. } => {
                     self.others.push(action);
                 }
             }
@@ -112,7 +130,11 @@ impl Solo {
     pub(super) fn wait(&mut self, by: Duration) {
         let end = self.now.after(by);
         while let Some(at) = self.q.deadline().filter(|at| *at <= end) {
-            assert!(at >= self.now || at.0 == 0 || self.now.since(at) < ms(1), "a tick did nothing: {at:?} at {:?}", self.now);
+            assert!(
+                at >= self.now || at.0 == 0 || self.now.since(at) < ms(1),
+                "a tick did nothing: {at:?} at {:?}",
+                self.now
+            );
             self.now = self.now.max(at);
             self.q.tick(self.now, self.tail);
             self.drain();
@@ -148,8 +170,15 @@ impl Solo {
         }
     }
 
-    /// Asks for the vote of this node, as `id`, and tells whether it was given; `None` while the answer is held.
-    pub(super) fn ask(&mut self, id: i32, epoch: i32, last: (i32, i64), pre: bool) -> Option<Result<bool, ErrorCode>> {
+    /// Asks for the vote of this node, as `id`, and tells whether it was given; `None` while the
+    /// answer is held.
+    pub(super) fn ask(
+        &mut self,
+        id: i32,
+        epoch: i32,
+        last: (i32, i64),
+        pre: bool,
+    ) -> Option<Result<bool, ErrorCode>> {
         let body = vote_request(replica(id), epoch, last, pre);
         self.ask_with(body)
     }
@@ -162,10 +191,16 @@ impl Solo {
     }
 
     pub(super) fn vote_given(&mut self) -> Option<Result<bool, ErrorCode>> {
-        let Response::Vote(body) = self.replies.pop()? else { panic!("the answer is to another request") };
+        let Response::Vote(body) = self.replies.pop()? else {
+            panic!("the answer is to another request")
+        };
         let Some(topic) = body.topics.first() else { return Some(Err(body.error_code)) };
         let partition = &topic.partitions[0];
-        Some(if partition.error_code.is_none() { Ok(partition.vote_granted) } else { Err(partition.error_code) })
+        Some(if partition.error_code.is_none() {
+            Ok(partition.vote_granted)
+        } else {
+            Err(partition.error_code)
+        })
     }
 
     /// Node `id` says that it leads `epoch`.
@@ -180,7 +215,10 @@ impl Solo {
         let body = begin::BeginQuorumEpochRequest {
             cluster_id: Some("cluster".into()),
             voter_id: to,
-            topics: vec![begin::TopicData { topic_name: "__cluster_metadata".into(), partitions: vec![partition] }],
+            topics: vec![begin::TopicData {
+                topic_name: "__cluster_metadata".into(),
+                partitions: vec![partition],
+            }],
             leader_endpoints: Vec::new(),
         };
         self.q.begin_epoch(self.now, TOKEN, body, self.tail);
@@ -191,7 +229,10 @@ impl Solo {
 
     /// Node `id` says that it leads `epoch` no more.
     pub(super) fn ends(&mut self, id: i32, epoch: i32, successors: &[i32]) {
-        let candidate = |id: &i32| end::ReplicaInfo { candidate_id: replica(*id).0, candidate_directory_id: replica(*id).1 };
+        let candidate = |id: &i32| end::ReplicaInfo {
+            candidate_id: replica(*id).0,
+            candidate_directory_id: replica(*id).1,
+        };
         let partition = end::PartitionData {
             partition_index: PartitionIndex(0),
             leader_id: BrokerId(id),
@@ -201,7 +242,10 @@ impl Solo {
         };
         let body = end::EndQuorumEpochRequest {
             cluster_id: None,
-            topics: vec![end::TopicData { topic_name: "__cluster_metadata".into(), partitions: vec![partition] }],
+            topics: vec![end::TopicData {
+                topic_name: "__cluster_metadata".into(),
+                partitions: vec![partition],
+            }],
             leader_endpoints: Vec::new(),
         };
         self.q.end_epoch(self.now, TOKEN, body, self.tail);
@@ -219,14 +263,20 @@ impl Solo {
 
     /// Which highs were told.
     pub(super) fn highs(&mut self) -> Vec<i64> {
-        let high = |action: &Action| if let Action::High(high) = action { Some(high.0) } else { None };
+        let high =
+            |action: &Action| if let Action::High(high) = action { Some(high.0) } else { None };
         let highs = self.others.iter().filter_map(high).collect();
         self.others.clear();
         highs
     }
 }
 
-pub(super) fn vote_request((replica_id, replica_directory_id): Replica, epoch: i32, last: (i32, i64), pre_vote: bool) -> vote::VoteRequest {
+pub(super) fn vote_request(
+    (replica_id, replica_directory_id): Replica,
+    epoch: i32,
+    last: (i32, i64),
+    pre_vote: bool,
+) -> vote::VoteRequest {
     let partition = vote::PartitionData {
         klamm_conflict: 0,
         partition_index: PartitionIndex(0),
@@ -241,11 +291,18 @@ pub(super) fn vote_request((replica_id, replica_directory_id): Replica, epoch: i
     vote::VoteRequest {
         cluster_id: Some("cluster".into()),
         voter_id: BrokerId(-1),
-        topics: vec![vote::TopicData { topic_name: "__cluster_metadata".into(), partitions: vec![partition] }],
+        topics: vec![vote::TopicData {
+            topic_name: "__cluster_metadata".into(),
+            partitions: vec![partition],
+        }],
     }
 }
 
-pub(super) fn voted(leader_epoch: LeaderEpoch, error_code: ErrorCode, vote_granted: bool) -> Response {
+pub(super) fn voted(
+    leader_epoch: LeaderEpoch,
+    error_code: ErrorCode,
+    vote_granted: bool,
+) -> Response {
     let partition = vote::PartitionResult {
         partition_index: PartitionIndex(0),
         error_code,
@@ -256,7 +313,10 @@ pub(super) fn voted(leader_epoch: LeaderEpoch, error_code: ErrorCode, vote_grant
     };
     Response::Vote(vote::VoteResponse {
         error_code: ErrorCode::NONE,
-        topics: vec![vote::TopicResult { topic_name: "__cluster_metadata".into(), partitions: vec![partition] }],
+        topics: vec![vote::TopicResult {
+            topic_name: "__cluster_metadata".into(),
+            partitions: vec![partition],
+        }],
         node_endpoints: Vec::new(),
     })
 }

@@ -36,7 +36,11 @@ fn observers_and_other_disks_do_not_count() {
     let mut solo = Solo::leading(&[1, 2, 3]);
     solo.grows(1, 5);
     solo.fetched(4, 5);
-    solo.q.fetched(Now { at: solo.now, wall: Timestamp(5) }, (BrokerId(2), Uuid([9; 16])), Offset(5));
+    solo.q.fetched(
+        Now { at: solo.now, wall: Timestamp(5) },
+        (BrokerId(2), Uuid([9; 16])),
+        Offset(5),
+    );
     solo.drain();
     assert_eq!((solo.highs(), solo.q.high()), (vec![], None));
     solo.fetched(2, 5);
@@ -79,14 +83,26 @@ fn a_leader_resigns_when_a_majority_no_longer_fetches() {
     solo.calls.clear();
     solo.wait(ms(1000));
     assert_eq!((solo.q.role(), solo.q.epoch()), (State::Resigned, LeaderEpoch(1)));
-    assert!(solo.others.contains(&Action::Follow { epoch: LeaderEpoch(1), leader: None }), "{:?}", solo.others);
+    assert!(
+        solo.others.contains(&Action::Follow { epoch: LeaderEpoch(1), leader: None }),
+        "{:?}",
+        solo.others
+    );
     // The others are told, the most advanced first.
-    let Some(Request::EndQuorumEpoch(body)) =
-        solo.calls.iter().map(|(_, _, body)| body).rev().find(|body| matches!(body, Request::EndQuorumEpoch(_)))
+    let Some(Request::EndQuorumEpoch(body)) = solo
+        .calls
+        .iter()
+        .map(|(_, _, body)| body)
+        .rev()
+        .find(|body| matches!(body, Request::EndQuorumEpoch(_)))
     else {
         panic!("{:?}", solo.calls)
     };
-    let successors: Vec<i32> = body.topics[0].partitions[0].preferred_candidates.iter().map(|it| it.candidate_id.0).collect();
+    let successors: Vec<i32> = body.topics[0].partitions[0]
+        .preferred_candidates
+        .iter()
+        .map(|it| it.candidate_id.0)
+        .collect();
     assert_eq!(successors, [2, 3, 4, 5]);
 }
 
@@ -94,7 +110,12 @@ fn a_leader_resigns_when_a_majority_no_longer_fetches() {
 fn a_voter_that_does_not_fetch_is_told_again_who_leads() {
     let mut solo = Solo::leading(&[1, 2, 3]);
     let begins = |solo: &Solo, id| {
-        solo.calls.iter().filter(|(_, to, body)| *to == BrokerId(id) && matches!(body, Request::BeginQuorumEpoch(_))).count()
+        solo.calls
+            .iter()
+            .filter(|(_, to, body)| {
+                *to == BrokerId(id) && matches!(body, Request::BeginQuorumEpoch(_))
+            })
+            .count()
     };
     assert_eq!((begins(&solo, 2), begins(&solo, 3)), (1, 1));
     let partition = klamm_protocol::wire::api::begin_quorum_epoch::PartitionResult {
@@ -102,9 +123,14 @@ fn a_voter_that_does_not_fetch_is_told_again_who_leads() {
         leader_id: BrokerId(1),
         ..Default::default()
     };
-    let topic =
-        klamm_protocol::wire::api::begin_quorum_epoch::TopicResult { topic_name: "__cluster_metadata".into(), partitions: vec![partition] };
-    let body = klamm_protocol::wire::api::begin_quorum_epoch::BeginQuorumEpochResponse { topics: vec![topic], ..Default::default() };
+    let topic = klamm_protocol::wire::api::begin_quorum_epoch::TopicResult {
+        topic_name: "__cluster_metadata".into(),
+        partitions: vec![partition],
+    };
+    let body = klamm_protocol::wire::api::begin_quorum_epoch::BeginQuorumEpochResponse {
+        topics: vec![topic],
+        ..Default::default()
+    };
     for (call, _, _) in std::mem::take(&mut solo.calls) {
         solo.answer(call, Ok(Response::BeginQuorumEpoch(body.clone())));
     }
@@ -145,14 +171,21 @@ fn a_leader_that_ends_its_epoch_is_succeeded_by_the_best_at_once() {
 #[test]
 fn the_leader_describes_the_quorum() {
     let partition = PartitionData { partition_index: PartitionIndex(0) };
-    let body = DescribeQuorumRequest { topics: vec![TopicData { topic_name: "__cluster_metadata".into(), partitions: vec![partition] }] };
+    let body = DescribeQuorumRequest {
+        topics: vec![TopicData {
+            topic_name: "__cluster_metadata".into(),
+            partitions: vec![partition],
+        }],
+    };
     let mut solo = Solo::leading(&[1, 2]);
     solo.fetched(2, 1);
     solo.fetched(4, 0);
     let ask = |solo: &mut Solo, body: &DescribeQuorumRequest| {
         solo.q.describe(Now { at: solo.now, wall: Timestamp(9) }, TOKEN, body.clone(), solo.tail);
         solo.drain();
-        let Some(Response::DescribeQuorum(response)) = solo.replies.pop() else { panic!("no answer") };
+        let Some(Response::DescribeQuorum(response)) = solo.replies.pop() else {
+            panic!("no answer")
+        };
         response.topics[0].partitions[0].clone()
     };
     let seen = ask(&mut solo, &body);

@@ -1,4 +1,5 @@
-//! Random schedules of crashes, partitions, pauses, lost and delayed messages, and voter changes. Invariants are checked after each event.
+//! Random schedules of crashes, partitions, pauses, lost and delayed messages, and voter changes.
+//! Invariants are checked after each event.
 
 use super::world::{Seen, World};
 
@@ -12,7 +13,8 @@ fn run(seed: u64) -> Seen {
 
 /// `KLAMM_QUORUM_SEEDS=20000` runs more of them, `KLAMM_QUORUM_SEED=7` shows one.
 fn seeds(default: u64) -> u64 {
-    std::env::var("KLAMM_QUORUM_SEEDS").map_or(default, |seeds| seeds.parse().expect("a number of seeds"))
+    std::env::var("KLAMM_QUORUM_SEEDS")
+        .map_or(default, |seeds| seeds.parse().expect("a number of seeds"))
 }
 
 #[test]
@@ -41,23 +43,36 @@ fn nothing_that_was_committed_is_lost_on_any_schedule() {
     }
     // A test in which nothing goes wrong proves nothing.
     assert!(total.elections > 700 && total.committed > 12_000 && total.crashes > 3000, "{total:?}");
-    assert!(total.lost_records > 50 && total.lost_elections > 20 && total.truncations > 60, "{total:?}");
+    assert!(
+        total.lost_records > 50 && total.lost_elections > 20 && total.truncations > 60,
+        "{total:?}"
+    );
     assert!(total.changes > 50 && total.wipes > 5, "{total:?}");
 }
 
-/// Where nobody lets another one go first, three of four of these successions take more than one election.
+/// Where nobody lets another one go first, three of four of these successions take more than one
+/// election.
 #[test]
 fn voters_that_learn_together_that_their_leader_died_seldom_split_their_votes() {
     let epochs: Vec<i32> = (0..500).filter_map(|seed| World::new(seed).succession()).collect();
     let split = epochs.iter().filter(|epochs| **epochs > 1).count();
-    assert!(epochs.len() > 250 && split * 10 < epochs.len(), "{split} of {} successions took more than one election", epochs.len());
+    assert!(
+        epochs.len() > 250 && split * 10 < epochs.len(),
+        "{split} of {} successions took more than one election",
+        epochs.len()
+    );
 }
 
 /// Each guard of the quorum's, when it is taken away, is missed.
 #[test]
 fn each_missing_guard_is_noticed() {
     use klamm_protocol::probe::{Mutation, activate};
-    for mutant in [Mutation::VoteForgotten, Mutation::SameEpochLeader, Mutation::CommitOldEpoch, Mutation::HwNotVoters] {
+    for mutant in [
+        Mutation::VoteForgotten,
+        Mutation::SameEpochLeader,
+        Mutation::CommitOldEpoch,
+        Mutation::HwNotVoters,
+    ] {
         activate(Some(mutant));
         let caught = (0..seeds(2000)).find(|seed| std::panic::catch_unwind(|| run(*seed)).is_err());
         activate(None);
@@ -66,7 +81,8 @@ fn each_missing_guard_is_noticed() {
     }
 }
 
-/// One seed with everything that happens in it: `KLAMM_QUORUM_SEED=n cargo test -p klamm-core show -- --nocapture`.
+/// One seed with everything that happens in it: `KLAMM_QUORUM_SEED=n cargo test -p klamm-core show
+/// -- --nocapture`.
 #[test]
 fn show() {
     let seed = std::env::var("KLAMM_QUORUM_SEED").map_or(0, |seed| seed.parse().expect("a seed"));

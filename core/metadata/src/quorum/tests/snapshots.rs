@@ -34,7 +34,8 @@ fn a_snapshot_names_the_voters_in_the_place_of_all_records_below() {
     solo.drain();
     assert_eq!(solo.q.voters(), &voters(&[1, 2, 4]));
     assert_eq!(solo.q.voters_below(Offset(100)), Some(&voters(&[1, 2, 4])));
-    // A vote is asked for with what the snapshot stands for, and a cut to its end takes none of its voters away.
+    // A vote is asked for with what the snapshot stands for, and a cut to its end takes none of its
+    // voters away.
     solo.q.truncated(solo.now, Offset(100));
     assert_eq!(solo.q.voters(), &voters(&[1, 2, 4]));
     solo.save();

@@ -37,8 +37,12 @@ impl Client {
     pub fn start(login: Login, random: [u8; 24]) -> (Self, Secret) {
         let Login { mechanism, user, secret } = &login;
         let (state, message) = match *mechanism {
-            Mechanism::Plain => (State::Acceptance, [b"\0", user.as_bytes(), b"\0", secret.expose()].concat()),
-            Mechanism::OAuthBearer => (State::Acceptance, [b"n,,\x01auth=Bearer ", secret.expose(), b"\x01\x01"].concat()),
+            Mechanism::Plain => {
+                (State::Acceptance, [b"\0", user.as_bytes(), b"\0", secret.expose()].concat())
+            }
+            Mechanism::OAuthBearer => {
+                (State::Acceptance, [b"n,,\x01auth=Bearer ", secret.expose(), b"\x01\x01"].concat())
+            }
             Mechanism::Scram(scram) => {
                 let nonce = URL_SAFE_NO_PAD.encode(random);
                 let bare = format!("n={},r={nonce}", user.replace('=', "=3D").replace(',', "=2C"));
@@ -49,8 +53,8 @@ impl Client {
         (Self { login, state }, Secret::new(message))
     }
 
-    /// Handles a message of the server, and returns the next one to send. `None` means that the client is authenticated. SCRAM hashes the password
-    /// here, which takes milliseconds.
+    /// Handles a message of the server, and returns the next one to send. `None` means that the
+    /// client is authenticated. SCRAM hashes the password here, which takes milliseconds.
     ///
     /// # Errors
     /// The server's message is malformed, or does not prove that the server knows the credential.
@@ -73,7 +77,8 @@ impl Client {
             // The server has rejected the token, and fails the exchange after this acknowledgement.
             State::Acceptance => Ok(Some(Secret::new("\x01"))),
             State::Challenge { scram, nonce, bare } => {
-                let (nonce, salt_bytes, iterations) = challenge(text, nonce).ok_or("the server sent an invalid SCRAM challenge")?;
+                let (nonce, salt_bytes, iterations) =
+                    challenge(text, nonce).ok_or("the server sent an invalid SCRAM challenge")?;
                 let signed = format!("c=biws,r={nonce}");
                 let salted = salt(*scram, &self.login.secret, &salt_bytes, iterations);
                 let (proof, signature) = scram.prove(&salted, &format!("{bare},{text},{signed}"));
@@ -81,17 +86,28 @@ impl Client {
                 Ok(Some(Secret::new(format!("{signed},p={}", STANDARD.encode(proof.expose())))))
             }
             State::Signature(expected) => {
-                let signature = attribute(&mut text.split(','), "v").and_then(|signature| STANDARD.decode(signature).ok()).map(Secret::new);
-                if signature.as_ref() == Some(expected) { Ok(None) } else { Err("the server's SCRAM signature is wrong") }
+                let signature = attribute(&mut text.split(','), "v")
+                    .and_then(|signature| STANDARD.decode(signature).ok())
+                    .map(Secret::new);
+                if signature.as_ref() == Some(expected) {
+                    Ok(None)
+                } else {
+                    Err("the server's SCRAM signature is wrong")
+                }
             }
         }
     }
 }
 
-/// The nonce, salt and iteration count. Too few iterations would make the proof easy to crack, and too many would stall the client.
+/// The nonce, salt and iteration count. Too few iterations would make the proof easy to crack, and
+/// too many would stall the client.
 fn challenge<'a>(text: &'a str, own_nonce: &str) -> Option<(&'a str, Vec<u8>, i32)> {
     let mut parts = text.split(',');
     let nonce = attribute(&mut parts, "r").filter(|nonce| nonce.starts_with(own_nonce))?;
     let salt = STANDARD.decode(attribute(&mut parts, "s")?).ok()?;
-    Some((nonce, salt, attribute(&mut parts, "i")?.parse().ok().filter(|count| ITERATIONS.contains(count))?))
+    Some((
+        nonce,
+        salt,
+        attribute(&mut parts, "i")?.parse().ok().filter(|count| ITERATIONS.contains(count))?,
+    ))
 }

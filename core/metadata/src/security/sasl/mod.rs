@@ -18,7 +18,9 @@ pub const NAME_BYTES_MAX: usize = 4096;
 #[must_use]
 pub fn is_bearer_pair(key: &str, value: &str) -> bool {
     let is_key = !key.is_empty() && key.bytes().all(|byte| byte.is_ascii_alphabetic());
-    is_key && !value.is_empty() && value.bytes().all(|byte| byte.is_ascii_graphic() || b" \t\r\n".contains(&byte))
+    is_key
+        && !value.is_empty()
+        && value.bytes().all(|byte| byte.is_ascii_graphic() || b" \t\r\n".contains(&byte))
 }
 
 /// A SASL mechanism.
@@ -34,7 +36,8 @@ pub enum Mechanism {
 
 impl Mechanism {
     /// All that klamm supports.
-    pub const ALL: [Self; 4] = [Self::Plain, Self::Scram(Scram::Sha256), Self::Scram(Scram::Sha512), Self::OAuthBearer];
+    pub const ALL: [Self; 4] =
+        [Self::Plain, Self::Scram(Scram::Sha256), Self::Scram(Scram::Sha512), Self::OAuthBearer];
 
     /// Its SASL name.
     #[must_use]

@@ -1,4 +1,5 @@
-//! The server's side of a SASL exchange. It never hashes a password, so each step takes microseconds. Error texts are Kafka's.
+//! The server's side of a SASL exchange. It never hashes a password, so each step takes
+//! microseconds. Error texts are Kafka's.
 
 use super::{Mechanism, NAME_BYTES_MAX, attribute, is_bearer_pair};
 use crate::security::scram::Scram;
@@ -12,7 +13,8 @@ use std::time::Duration;
 
 /// The longest PLAIN or SCRAM message. Tokens may be longer.
 const MESSAGE_BYTES_MAX: usize = 2 * NAME_BYTES_MAX;
-const OTHER_AUTHORIZATION_ID: &str = "Authentication failed: Client requested an authorization id that is different from username";
+const OTHER_AUTHORIZATION_ID: &str =
+    "Authentication failed: Client requested an authorization id that is different from username";
 const INVALID_TOKEN: &str = r#"{"status":"invalid_token"}"#;
 
 /// The SASL settings of one listener.
@@ -25,7 +27,8 @@ pub struct Listener {
 }
 
 impl Listener {
-    /// Enables a mechanism. After `reauthenticate_after` a client has to authenticate again (`connections.max.reauth.ms`).
+    /// Enables a mechanism. After `reauthenticate_after` a client has to authenticate again
+    /// (`connections.max.reauth.ms`).
     pub fn enable(&mut self, mechanism: Mechanism, reauthenticate_after: Option<Duration>) {
         self.mechanisms.insert(mechanism, reauthenticate_after);
     }
@@ -104,31 +107,44 @@ pub enum Step {
 
 impl Exchange {
     /// Handles the client's next message. `random` fills a nonce.
-    pub fn step(self, message: &[u8], listener: &Listener, security: &Security, random: fn(&mut [u8])) -> Step {
+    pub fn step(
+        self,
+        message: &[u8],
+        listener: &Listener,
+        security: &Security,
+        random: fn(&mut [u8]),
+    ) -> Step {
         let is_token = matches!(self, Self::First(Mechanism::OAuthBearer));
-        let text = std::str::from_utf8(message).ok().filter(|text| is_token || text.len() <= MESSAGE_BYTES_MAX).unwrap_or_default();
+        let text = std::str::from_utf8(message)
+            .ok()
+            .filter(|text| is_token || text.len() <= MESSAGE_BYTES_MAX)
+            .unwrap_or_default();
         match self {
             Self::First(Mechanism::Plain) => plain(text, listener),
-            Self::First(Mechanism::OAuthBearer) => {
-                bearer(text).unwrap_or_else(|| invalid(Mechanism::OAuthBearer, None, "malformed message"))
-            }
-            Self::First(Mechanism::Scram(scram)) => {
-                scram_first(scram, text, security, random).unwrap_or_else(|| invalid(Mechanism::Scram(scram), None, "malformed message"))
-            }
+            Self::First(Mechanism::OAuthBearer) => bearer(text)
+                .unwrap_or_else(|| invalid(Mechanism::OAuthBearer, None, "malformed message")),
+            Self::First(Mechanism::Scram(scram)) => scram_first(scram, text, security, random)
+                .unwrap_or_else(|| invalid(Mechanism::Scram(scram), None, "malformed message")),
             Self::ScramProof { scram, user, header, nonce, transcript } => {
                 // The credential may have changed since the first message.
                 let signature = scram_proof(text, &header, &nonce).and_then(|(proof, signed)| {
                     let credential = security.credential(&user, scram)?;
-                    credential.verify(&proof, &format!("{transcript},{signed}")).or_else(|| mutant!(ProofUnchecked).then(Secret::default))
+                    credential
+                        .verify(&proof, &format!("{transcript},{signed}"))
+                        .or_else(|| mutant!(ProofUnchecked).then(Secret::default))
                 });
                 match signature {
-                    Some(signature) => {
-                        Step::Accepted { user, message: format!("v={}", STANDARD.encode(signature.expose())), expires: None }
-                    }
+                    Some(signature) => Step::Accepted {
+                        user,
+                        message: format!("v={}", STANDARD.encode(signature.expose())),
+                        expires: None,
+                    },
                     None => invalid(Mechanism::Scram(scram), Some(user), "wrong password"),
                 }
             }
-            Self::TokenRejected { reason } => Step::Rejected { user: None, message: INVALID_TOKEN.to_owned(), reason },
+            Self::TokenRejected { reason } => {
+                Step::Rejected { user: None, message: INVALID_TOKEN.to_owned(), reason }
+            }
         }
     }
 }
@@ -137,33 +153,61 @@ impl Step {
     /// The step that follows `Step::Verify`.
     pub fn after_verification(outcome: Result<Verified, String>, authorization_id: &str) -> Self {
         let reason = match outcome {
-            Ok(Verified { subject, .. }) if subject.is_empty() || subject.len() > NAME_BYTES_MAX => {
+            Ok(Verified { subject, .. })
+                if subject.is_empty() || subject.len() > NAME_BYTES_MAX =>
+            {
                 "the subject is empty or too long".to_owned()
             }
-            Ok(Verified { subject, .. }) if !authorization_id.is_empty() && authorization_id != subject => {
-                return rejected(Some(&subject), OTHER_AUTHORIZATION_ID, "different authorization id");
+            Ok(Verified { subject, .. })
+                if !authorization_id.is_empty() && authorization_id != subject =>
+            {
+                return rejected(
+                    Some(&subject),
+                    OTHER_AUTHORIZATION_ID,
+                    "different authorization id",
+                );
             }
-            Ok(Verified { subject, expires }) => return Self::Accepted { user: subject, message: String::new(), expires: Some(expires) },
+            Ok(Verified { subject, expires }) => {
+                return Self::Accepted {
+                    user: subject,
+                    message: String::new(),
+                    expires: Some(expires),
+                };
+            }
             Err(reason) => reason,
         };
-        Self::Challenge { message: INVALID_TOKEN.to_owned(), next: Exchange::TokenRejected { reason } }
+        Self::Challenge {
+            message: INVALID_TOKEN.to_owned(),
+            next: Exchange::TokenRejected { reason },
+        }
     }
 }
 
 fn rejected(user: Option<&str>, message: &str, reason: &str) -> Step {
-    Step::Rejected { user: user.map(str::to_owned), message: message.to_owned(), reason: reason.to_owned() }
+    Step::Rejected {
+        user: user.map(str::to_owned),
+        message: message.to_owned(),
+        reason: reason.to_owned(),
+    }
 }
 
 fn invalid(mechanism: Mechanism, user: Option<String>, reason: &str) -> Step {
-    let message =
-        format!("Authentication failed during authentication due to invalid credentials with SASL mechanism {}", mechanism.name());
+    let message = format!(
+        "Authentication failed during authentication due to invalid credentials with SASL \
+         mechanism {}",
+        mechanism.name()
+    );
     Step::Rejected { user, message, reason: reason.to_owned() }
 }
 
 fn plain(text: &str, listener: &Listener) -> Step {
     let parts: Vec<&str> = text.splitn(4, '\0').collect();
     let &[authorization_id, user, password] = &parts[..] else {
-        return rejected(None, &format!("Invalid SASL/PLAIN response: expected 3 tokens, got {}", parts.len()), "malformed message");
+        return rejected(
+            None,
+            &format!("Invalid SASL/PLAIN response: expected 3 tokens, got {}", parts.len()),
+            "malformed message",
+        );
     };
     let (known, given) = (listener.plain_users.get(user), Secret::new(password).digest());
     let (message, reason) = if user.is_empty() {
@@ -171,7 +215,10 @@ fn plain(text: &str, listener: &Listener) -> Step {
     } else if password.is_empty() {
         ("Authentication failed: password not specified", "no password")
     } else if known != Some(&given) {
-        ("Authentication failed: Invalid username or password", if known.is_some() { "wrong password" } else { "unknown user" })
+        (
+            "Authentication failed: Invalid username or password",
+            if known.is_some() { "wrong password" } else { "unknown user" },
+        )
     } else if !authorization_id.is_empty() && authorization_id != user {
         (OTHER_AUTHORIZATION_ID, "different authorization id")
     } else {
@@ -180,16 +227,21 @@ fn plain(text: &str, listener: &Listener) -> Step {
     rejected(Some(user), message, reason)
 }
 
-/// Splits off the GS2 header. Returns it, its authorization id, and the rest. There is no channel binding.
+/// Splits off the GS2 header. Returns it, its authorization id, and the rest. There is no channel
+/// binding.
 fn gs2(text: &str) -> Option<(&str, String, &str)> {
     let (authorization, rest) = text.strip_prefix("n,")?.split_once(',')?;
-    let id =
-        if authorization.is_empty() { String::new() } else { unescape(authorization.strip_prefix("a=").filter(|id| !id.is_empty())?)? };
+    let id = if authorization.is_empty() {
+        String::new()
+    } else {
+        unescape(authorization.strip_prefix("a=").filter(|id| !id.is_empty())?)?
+    };
     Some((&text[..text.len() - rest.len()], id, rest))
 }
 
 fn unescape(name: &str) -> Option<String> {
-    let is_valid = name.split('=').skip(1).all(|after| after.starts_with("2C") || after.starts_with("3D"));
+    let is_valid =
+        name.split('=').skip(1).all(|after| after.starts_with("2C") || after.starts_with("3D"));
     (is_valid && name.len() <= NAME_BYTES_MAX).then(|| name.replace("=2C", ",").replace("=3D", "="))
 }
 
@@ -198,19 +250,33 @@ fn bearer(text: &str) -> Option<Step> {
     let (_, authorization_id, pairs) = gs2(text).filter(|_| text.is_ascii())?;
     let mut auth = None;
     for pair in pairs.strip_prefix('\x01')?.strip_suffix("\x01\x01")?.split('\x01') {
-        let (key, value) = pair.split_once('=').filter(|(key, value)| is_bearer_pair(key, value))?;
+        let (key, value) =
+            pair.split_once('=').filter(|(key, value)| is_bearer_pair(key, value))?;
         auth = (key == "auth").then_some(value).or(auth);
     }
     let (scheme, token) = auth?.split_once(' ')?;
-    scheme.eq_ignore_ascii_case("bearer").then(|| Step::Verify { token: Secret::new(token.trim_start_matches(' ')), authorization_id })
+    scheme.eq_ignore_ascii_case("bearer").then(|| Step::Verify {
+        token: Secret::new(token.trim_start_matches(' ')),
+        authorization_id,
+    })
 }
 
-fn scram_first(scram: Scram, text: &str, security: &Security, random: fn(&mut [u8])) -> Option<Step> {
+fn scram_first(
+    scram: Scram,
+    text: &str,
+    security: &Security,
+    random: fn(&mut [u8]),
+) -> Option<Step> {
     let (header, authorization_id, bare) = gs2(text)?;
     let mut parts = bare.split(',');
-    let (user, client_nonce) = (unescape(attribute(&mut parts, "n")?)?, attribute(&mut parts, "r")?);
+    let (user, client_nonce) =
+        (unescape(attribute(&mut parts, "n")?)?, attribute(&mut parts, "r")?);
     if parts.any(|extension| extension.eq_ignore_ascii_case("tokenauth=true")) {
-        return Some(invalid(Mechanism::Scram(scram), Some(user), "delegation tokens are not supported"));
+        return Some(invalid(
+            Mechanism::Scram(scram),
+            Some(user),
+            "delegation tokens are not supported",
+        ));
     }
     let Some(credential) = security.credential(&user, scram) else {
         return Some(invalid(Mechanism::Scram(scram), Some(user), "unknown user"));
@@ -221,8 +287,15 @@ fn scram_first(scram: Scram, text: &str, security: &Security, random: fn(&mut [u
     let mut fresh = [0; 24];
     random(&mut fresh);
     let nonce = format!("{client_nonce}{}", URL_SAFE_NO_PAD.encode(fresh));
-    let message = format!("r={nonce},s={},i={}", STANDARD.encode(credential.salt()), credential.iterations());
-    let next = Exchange::ScramProof { scram, user, header: header.to_owned(), nonce, transcript: format!("{bare},{message}") };
+    let message =
+        format!("r={nonce},s={},i={}", STANDARD.encode(credential.salt()), credential.iterations());
+    let next = Exchange::ScramProof {
+        scram,
+        user,
+        header: header.to_owned(),
+        nonce,
+        transcript: format!("{bare},{message}"),
+    };
     Some(Step::Challenge { message, next })
 }
 
@@ -231,6 +304,7 @@ fn scram_proof<'a>(text: &'a str, header: &str, nonce: &str) -> Option<(Vec<u8>,
     let (signed, proof) = text.rsplit_once(",p=")?;
     let mut parts = signed.split(',');
     // librdkafka before 2.6.1 repeats its own nonce in front of the server's.
-    let is_this_exchange = attribute(&mut parts, "c")? == STANDARD.encode(header) && attribute(&mut parts, "r")?.ends_with(nonce);
+    let is_this_exchange = attribute(&mut parts, "c")? == STANDARD.encode(header)
+        && attribute(&mut parts, "r")?.ends_with(nonce);
     Some((STANDARD.decode(proof).ok().filter(|_| is_this_exchange)?, signed))
 }

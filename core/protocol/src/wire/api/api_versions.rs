@@ -12,7 +12,8 @@ message! {
 }
 
 message! {
-    /// The version ranges, and the cluster's finalized features (KIP-584). Its header is always version 0, so that an older client can read it.
+    /// The version ranges, and the cluster's finalized features (KIP-584). Its header is always
+    /// version 0, so that an older client can read it.
     ApiVersionsResponse {
         error_code: ErrorCode = ..,
         api_keys: Vec<ApiVersion> = ..,
@@ -42,5 +43,6 @@ message! {
     }
 }
 
-/// At level 2, every transaction ends with an epoch bump (KIP-890). Levels 0 and 1 have the original protocol.
+/// At level 2, every transaction ends with an epoch bump (KIP-890). Levels 0 and 1 have the
+/// original protocol.
 pub const TRANSACTION_FEATURE: &str = "transaction.version";

@@ -26,7 +26,8 @@ message! {
         start: KlammTieredStart = ..,
     }
 
-    /// The log start offset of a tiered partition. It holds for the topic's folder with this number, and for records up to this leader epoch.
+    /// The log start offset of a tiered partition. It holds for the topic's folder with this
+    /// number, and for records up to this leader epoch.
     KlammTieredStart {
         folder: i64 = ..,
         offset: Offset = ..,
@@ -34,7 +35,8 @@ message! {
         has_manifest: bool = ..,
     }
 
-    /// A leadership that the controller is about to move. In a heartbeat: its possible successors have all acknowledged records.
+    /// A leadership that the controller is about to move. In a heartbeat: its possible successors
+    /// have all acknowledged records.
     KlammHandover {
         topic_id: Uuid = ..,
         partition_index: PartitionIndex = ..,

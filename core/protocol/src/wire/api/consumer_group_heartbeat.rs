@@ -5,7 +5,8 @@ use crate::id::{PartitionIndex, Uuid};
 use crate::wire::macros::message;
 
 message! {
-    /// What changed since the last one. Member epoch 0 joins, −1 leaves, −2 leaves for a while as a static member.
+    /// What changed since the last one. Member epoch 0 joins, −1 leaves, −2 leaves for a while as a
+    /// static member.
     ConsumerGroupHeartbeatRequest {
         group_id: String = ..,
         member_id: String = ..,

@@ -26,7 +26,8 @@ message! {
         klamm_tiers: Vec<KlammTiers> = 2..; tag 10001,
     }
 
-    /// An online replica of a tiered partition. Only a leader that has its manifest knows the last two fields; others send -1.
+    /// An online replica of a tiered partition. Only a leader that has its manifest knows the last
+    /// two fields; others send -1.
     KlammTiers {
         topic: String = ..,
         partition_index: PartitionIndex = ..,

@@ -7,8 +7,9 @@ use crate::wire::frame::Records;
 use crate::wire::macros::message;
 
 message! {
-    /// What to read, as a change to a fetch session from version 7 (KIP-227). Version 12 detects divergence (KIP-595), 13 names topics by id (KIP-516),
-    /// 15 moves the replica into a tag (KIP-903), 18 tells the follower's high watermark (KIP-1166).
+    /// What to read, as a change to a fetch session from version 7 (KIP-227). Version 12 detects
+    /// divergence (KIP-595), 13 names topics by id (KIP-516), 15 moves the replica into a tag
+    /// (KIP-903), 18 tells the follower's high watermark (KIP-1166).
     FetchRequest {
         cluster_id: Option<String> = 12..; tag 0,
         replica_id: BrokerId = ..=14; default BrokerId(-1),
@@ -68,7 +69,8 @@ message! {
 }
 
 message! {
-    /// Batches, raw. In version 7 and above a partition may be missing: nothing changed there (KIP-227).
+    /// Batches, raw. In version 7 and above a partition may be missing: nothing changed there
+    /// (KIP-227).
     FetchResponse {
         throttle_time_ms: i32 = ..,
         error_code: ErrorCode = 7..,

@@ -1,4 +1,5 @@
-//! FetchSnapshot: a slice of a metadata snapshot (KIP-630), or between klamm brokers a partition's producer snapshot.
+//! FetchSnapshot: a slice of a metadata snapshot (KIP-630), or between klamm brokers a partition's
+//! producer snapshot.
 
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, LeaderEpoch, Offset, PartitionIndex, Uuid};

@@ -6,7 +6,8 @@ use crate::time::Timestamp;
 use crate::wire::macros::message;
 
 message! {
-    /// Which offsets are wanted. Special timestamps: −1 latest, −2 earliest, −3 of the largest timestamp (7), −4 earliest local (8), −5 last tiered (9), −6 pending upload (11).
+    /// Which offsets are wanted. Special timestamps: −1 latest, −2 earliest, −3 of the largest
+    /// timestamp (7), −4 earliest local (8), −5 last tiered (9), −6 pending upload (11).
     ListOffsetsRequest {
         replica_id: BrokerId = ..,
         isolation_level: i8 = 2..,

@@ -5,7 +5,8 @@ use crate::id::{BrokerId, LeaderEpoch, PartitionIndex, Uuid};
 use crate::wire::macros::message;
 
 message! {
-    /// The topics asked for. In version 0 an empty list means all, later null does. Version 10 adds topic ids (KIP-516).
+    /// The topics asked for. In version 0 an empty list means all, later null does. Version 10 adds
+    /// topic ids (KIP-516).
     MetadataRequest {
         topics: Option<Vec<MetadataRequestTopic>> = ..; null 1..; default Some(Vec::new()),
         allow_auto_topic_creation: bool = 4..; default true,

@@ -1,6 +1,8 @@
-//! One file per API: its request and its response as tables, with Kafka's own field names and versions.
+//! One file per API: its request and its response as tables, with Kafka's own field names and
+//! versions.
 //!
-//! Facts of Kafka 4.3's schemas. Which versions are spoken, and from which on they are flexible, is in the one table of [`super`].
+//! Facts of Kafka 4.3's schemas. Which versions are spoken, and from which on they are flexible, is
+//! in the one table of [`super`].
 
 pub mod add_offsets_to_txn;
 pub mod add_partitions_to_txn;

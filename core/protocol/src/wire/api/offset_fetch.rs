@@ -5,7 +5,8 @@ use crate::id::{LeaderEpoch, Offset, PartitionIndex, Uuid};
 use crate::wire::macros::message;
 
 message! {
-    /// Which groups and partitions. Version 7 can wait for stable offsets (KIP-447); 8 asks for several groups (KIP-709); 10 names topics by id.
+    /// Which groups and partitions. Version 7 can wait for stable offsets (KIP-447); 8 asks for
+    /// several groups (KIP-709); 10 names topics by id.
     OffsetFetchRequest {
         group_id: String = ..=7,
         topics: Option<Vec<OffsetFetchRequestTopic>> = ..=7; null 2..=7; default Some(Vec::new()),

@@ -7,7 +7,8 @@ use crate::wire::frame::Records;
 use crate::wire::macros::message;
 
 message! {
-    /// Batches to append. Version 12 adds partitions to the transaction by itself (KIP-890); 13 names topics by id (KIP-516).
+    /// Batches to append. Version 12 adds partitions to the transaction by itself (KIP-890); 13
+    /// names topics by id (KIP-516).
     ProduceRequest {
         transactional_id: Option<String> = ..,
         acks: i16 = ..,
@@ -28,7 +29,8 @@ message! {
 }
 
 message! {
-    /// Where the batches went. With acks=0 it is never sent. Version 10 says who leads now (KIP-951).
+    /// Where the batches went. With acks=0 it is never sent. Version 10 says who leads now
+    /// (KIP-951).
     ProduceResponse {
         responses: Vec<TopicProduceResponse> = ..,
         throttle_time_ms: i32 = ..,

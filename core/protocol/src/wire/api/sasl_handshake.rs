@@ -4,7 +4,8 @@ use crate::error::ErrorCode;
 use crate::wire::macros::message;
 
 message! {
-    /// After version 0, the SASL messages follow as bare frames. After version 1, they follow in SaslAuthenticate requests.
+    /// After version 0, the SASL messages follow as bare frames. After version 1, they follow in
+    /// SaslAuthenticate requests.
     SaslHandshakeRequest {
         mechanism: String = ..,
     }

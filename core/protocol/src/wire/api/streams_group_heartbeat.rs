@@ -115,7 +115,10 @@ message! {
 impl Subtopology {
     /// The topics that its tasks read.
     pub fn inputs(&self) -> impl Iterator<Item = &str> + Clone {
-        self.source_topics.iter().chain(self.repartition_source_topics.iter().map(|topic| &topic.name)).map(String::as_str)
+        self.source_topics
+            .iter()
+            .chain(self.repartition_source_topics.iter().map(|topic| &topic.name))
+            .map(String::as_str)
     }
 
     /// The topics that the coordinator creates for it.
@@ -126,6 +129,10 @@ impl Subtopology {
     /// Every topic that it names.
     pub fn topics(&self) -> impl Iterator<Item = &str> + Clone {
         let internal = self.internal_topics().map(|topic| &topic.name);
-        self.source_topics.iter().chain(&self.repartition_sink_topics).chain(internal).map(String::as_str)
+        self.source_topics
+            .iter()
+            .chain(&self.repartition_sink_topics)
+            .chain(internal)
+            .map(String::as_str)
     }
 }

@@ -5,7 +5,8 @@ use crate::id::{LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId};
 use crate::wire::macros::message;
 
 message! {
-    /// The offsets. From version 3 with the member that holds them (KIP-447); 5 adds the group to the transaction by itself (KIP-890).
+    /// The offsets. From version 3 with the member that holds them (KIP-447); 5 adds the group to
+    /// the transaction by itself (KIP-890).
     TxnOffsetCommitRequest {
         transactional_id: String = ..,
         group_id: String = ..,

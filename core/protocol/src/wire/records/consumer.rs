@@ -1,4 +1,5 @@
-//! What consumers of the classic protocol put into JoinGroup and SyncGroup: opaque to the broker, read by the group's leader.
+//! What consumers of the classic protocol put into JoinGroup and SyncGroup: opaque to the broker,
+//! read by the group's leader.
 
 use bytes::Bytes;
 
@@ -48,7 +49,8 @@ fn decode_appended<T: Wire>(bytes: Bytes) -> Result<T, Malformed> {
 }
 
 message! {
-    /// What a member wants. Version 1 says what it holds (KIP-429), 2 since which generation, 3 in which rack (KIP-881).
+    /// What a member wants. Version 1 says what it holds (KIP-429), 2 since which generation, 3 in
+    /// which rack (KIP-881).
     ConsumerProtocolSubscription {
         topics: Vec<String> = ..,
         user_data: Option<Bytes> = ..,
@@ -79,12 +81,16 @@ mod tests {
     fn a_subscription_is_read_in_older_and_newer_versions() {
         let full = ConsumerProtocolSubscription {
             topics: vec!["t".to_owned()],
-            owned_partitions: vec![TopicPartition { topic: "t".to_owned(), partitions: vec![PartitionIndex(1)] }],
+            owned_partitions: vec![TopicPartition {
+                topic: "t".to_owned(),
+                partitions: vec![PartitionIndex(1)],
+            }],
             generation_id: 4,
             rack_id: Some("r".to_owned()),
             ..Default::default()
         };
-        let oldest = ConsumerProtocolSubscription { topics: full.topics.clone(), ..Default::default() };
+        let oldest =
+            ConsumerProtocolSubscription { topics: full.topics.clone(), ..Default::default() };
         assert_eq!(full.encode(0)[..], *b"\0\0\0\0\0\x01\0\x01t\xff\xff\xff\xff");
         assert_eq!(ConsumerProtocolSubscription::decode(full.encode(0)), Ok(oldest));
         assert_eq!(ConsumerProtocolSubscription::decode(full.encode(3)), Ok(full.clone()));
@@ -97,8 +103,12 @@ mod tests {
 
     #[test]
     fn an_assignment_reads_back() {
-        let partitions = vec![TopicPartition { topic: "t".to_owned(), partitions: vec![PartitionIndex(0), PartitionIndex(2)] }];
-        let assignment = ConsumerProtocolAssignment { assigned_partitions: partitions, user_data: None };
+        let partitions = vec![TopicPartition {
+            topic: "t".to_owned(),
+            partitions: vec![PartitionIndex(0), PartitionIndex(2)],
+        }];
+        let assignment =
+            ConsumerProtocolAssignment { assigned_partitions: partitions, user_data: None };
         assert_eq!(ConsumerProtocolAssignment::decode(assignment.encode(1)), Ok(assignment));
     }
 }

@@ -1,10 +1,15 @@
-//! Control records of the metadata log and of its snapshots: which table stands in a record, by its key. And the snapshot that a format writes.
+//! Control records of the metadata log and of its snapshots: which table stands in a record, by its
+//! key. And the snapshot that a format writes.
 //!
-//! Source: Kafka's `ControlRecordType`, `ControlRecordUtils`, `RecordsSnapshotWriter` and `Formatter`. Transaction markers are not here.
+//! Source: Kafka's `ControlRecordType`, `ControlRecordUtils`, `RecordsSnapshotWriter` and
+//! `Formatter`. Transaction markers are not here.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 
-use super::raft::{KRaftVersionRecord, LeaderChangeMessage, SnapshotFooterRecord, SnapshotHeaderRecord, VotersRecord, VotersRecordVoter};
+use super::raft::{
+    KRaftVersionRecord, LeaderChangeMessage, SnapshotFooterRecord, SnapshotHeaderRecord,
+    VotersRecord, VotersRecordVoter,
+};
 use crate::id::{LeaderEpoch, Offset};
 use crate::time::Timestamp;
 use crate::wire::batch::{BadBatch, Batch, Compression};
@@ -12,7 +17,8 @@ use crate::wire::message::{decode_body, encode_body};
 use crate::wire::primitive::{Malformed, Shape};
 use crate::wire::record::{BadRecords, BatchBuilder, Payload, Records};
 
-/// All of these tables are flexible. `LeaderChangeMessage` alone has a version 1, which its first field says.
+/// All of these tables are flexible. `LeaderChangeMessage` alone has a version 1, which its first
+/// field says.
 const fn shape(version: i16) -> Shape {
     Shape { version, flexible: true }
 }
@@ -67,7 +73,9 @@ control_records! {
 
 /// The first field of every control record's value.
 fn version(value: &Bytes) -> Result<i16, Malformed> {
-    let first = value.first_chunk().ok_or(Malformed { why: "a control record's value has no version", at: 0 })?;
+    let first = value
+        .first_chunk()
+        .ok_or(Malformed { why: "a control record's value has no version", at: 0 })?;
     Ok(i16::from_be_bytes(*first))
 }
 
@@ -101,7 +109,10 @@ impl ControlRecord {
         let mut known = Vec::new();
         for record in Records::of(batch, BATCH_BYTES_MAX).map_err(BadControl::Records)? {
             let Payload { key, value, .. } = record.map_err(BadControl::Records)?.payload;
-            known.extend(Self::decode(&key.unwrap_or_default(), value.unwrap_or_default()).map_err(BadControl::Record)?);
+            known.extend(
+                Self::decode(&key.unwrap_or_default(), value.unwrap_or_default())
+                    .map_err(BadControl::Record)?,
+            );
         }
         Ok(known)
     }
@@ -120,27 +131,45 @@ pub enum BadControl {
     NoFooter,
 }
 
-/// The file that a format puts into the folder of the metadata log: the snapshot up to offset 0 in epoch 0.
+/// The file that a format puts into the folder of the metadata log: the snapshot up to offset 0 in
+/// epoch 0.
 pub const FIRST_CHECKPOINT: &str = "00000000000000000000-0000000000.checkpoint";
 
-/// What `FIRST_CHECKPOINT` holds: the first voters, and the feature level at which they can change (KIP-853).
+/// What `FIRST_CHECKPOINT` holds: the first voters, and the feature level at which they can change
+/// (KIP-853).
 #[must_use]
 pub fn first_checkpoint(voters: Vec<VotersRecordVoter>, time: Timestamp) -> Bytes {
     checkpoint(&QuorumOf { version: 1, voters }, LeaderEpoch(0), time, [])
 }
 
-/// A snapshot's bytes: what it says of the quorum, then `contents`, each batch behind the one before. `time` is that of the last record it holds.
+/// A snapshot's bytes: what it says of the quorum, then `contents`, each batch behind the one
+/// before. `time` is that of the last record it holds.
 #[must_use]
-pub fn checkpoint(quorum: &QuorumOf, epoch: LeaderEpoch, time: Timestamp, contents: impl IntoIterator<Item = Batch>) -> Bytes {
-    let mut start = vec![ControlRecord::SnapshotHeader(SnapshotHeaderRecord { version: 0, last_contained_log_timestamp: time })];
+pub fn checkpoint(
+    quorum: &QuorumOf,
+    epoch: LeaderEpoch,
+    time: Timestamp,
+    contents: impl IntoIterator<Item = Batch>,
+) -> Bytes {
+    let mut start = vec![ControlRecord::SnapshotHeader(SnapshotHeaderRecord {
+        version: 0,
+        last_contained_log_timestamp: time,
+    })];
     if quorum.version > 0 {
-        start.push(ControlRecord::KRaftVersion(KRaftVersionRecord { version: 0, k_raft_version: quorum.version }));
-        start.push(ControlRecord::KRaftVoters(VotersRecord { version: 0, voters: quorum.voters.clone() }));
+        start.push(ControlRecord::KRaftVersion(KRaftVersionRecord {
+            version: 0,
+            k_raft_version: quorum.version,
+        }));
+        start.push(ControlRecord::KRaftVoters(VotersRecord {
+            version: 0,
+            voters: quorum.voters.clone(),
+        }));
     }
     let end = [ControlRecord::SnapshotFooter(SnapshotFooterRecord { version: 0 })];
     let mut bytes = BytesMut::new();
     let mut at = Offset::ZERO;
-    let unplaced = |records: &[ControlRecord]| ControlRecord::batch(records, Offset::ZERO, epoch, time);
+    let unplaced =
+        |records: &[ControlRecord]| ControlRecord::batch(records, Offset::ZERO, epoch, time);
     for batch in [unplaced(&start)].into_iter().chain(contents).chain([unplaced(&end)]) {
         let batch = batch.stamp(at, epoch);
         batch.pieces().for_each(|piece| bytes.extend_from_slice(piece));
@@ -152,13 +181,15 @@ pub fn checkpoint(quorum: &QuorumOf, epoch: LeaderEpoch, time: Timestamp, conten
 /// What a snapshot says of the quorum itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct QuorumOf {
-    /// The quorum's feature level: 0 has voters that are fixed by configuration, 1 has those of the last `VotersRecord`.
+    /// The quorum's feature level: 0 has voters that are fixed by configuration, 1 has those of the
+    /// last `VotersRecord`.
     pub version: i16,
     /// The voters; empty if the snapshot names none.
     pub voters: Vec<VotersRecordVoter>,
 }
 
-/// Reads what a snapshot says of the quorum; passes over what it says of the cluster, whose checksums are checked all the same.
+/// Reads what a snapshot says of the quorum; passes over what it says of the cluster, whose
+/// checksums are checked all the same.
 ///
 /// # Errors
 /// It is damaged or cut short.
@@ -195,18 +226,31 @@ mod tests {
         VotersRecordVoter {
             voter_id: BrokerId(id),
             voter_directory_id: Uuid::parse(directory).expect("a directory id"),
-            endpoints: vec![Endpoint { name: "CONTROLLER".to_owned(), host: host.to_owned(), port }],
-            k_raft_version_feature: KRaftVersionFeature { min_supported_version: 0, max_supported_version: 1 },
+            endpoints: vec![Endpoint {
+                name: "CONTROLLER".to_owned(),
+                host: host.to_owned(),
+                port,
+            }],
+            k_raft_version_feature: KRaftVersionFeature {
+                min_supported_version: 0,
+                max_supported_version: 1,
+            },
         }
     }
 
     fn voters() -> Vec<VotersRecordVoter> {
-        vec![voter(1, "AAAAAAAAAAAAAAAAAAABAA", "127.0.0.1", 29191), voter(2, "AAAAAAAAAAAAAAAAAAACAA", "localhost", 29192)]
+        vec![
+            voter(1, "AAAAAAAAAAAAAAAAAAABAA", "127.0.0.1", 29191),
+            voter(2, "AAAAAAAAAAAAAAAAAAACAA", "localhost", 29192),
+        ]
     }
 
     #[test]
     fn kafkas_first_checkpoint_is_read() {
-        assert_eq!(quorum_of(&Bytes::from_static(KAFKAS)), Ok(QuorumOf { version: 1, voters: voters() }));
+        assert_eq!(
+            quorum_of(&Bytes::from_static(KAFKAS)),
+            Ok(QuorumOf { version: 1, voters: voters() })
+        );
     }
 
     #[test]
@@ -217,7 +261,12 @@ mod tests {
         let kafkas = Batch::all(&kafkas).expect("whole batches");
         assert_eq!(ours.len(), kafkas.len());
         for (ours, kafkas) in ours.iter().zip(&kafkas) {
-            let times = |header: &BatchHeader| BatchHeader { crc: 0, base_timestamp: Timestamp(0), max_timestamp: Timestamp(0), ..*header };
+            let times = |header: &BatchHeader| BatchHeader {
+                crc: 0,
+                base_timestamp: Timestamp(0),
+                max_timestamp: Timestamp(0),
+                ..*header
+            };
             assert_eq!(times(ours.header()), times(kafkas.header()), "all but the times");
         }
     }
@@ -236,8 +285,18 @@ mod tests {
     #[test]
     fn a_leader_change_comes_back_and_a_stranger_is_passed_over() {
         let voters = vec![Voter { voter_id: BrokerId(3), voter_directory_id: Uuid([7; 16]) }];
-        let change = LeaderChangeMessage { version: 1, leader_id: BrokerId(3), voters: voters.clone(), granting_voters: voters };
-        let batch = ControlRecord::batch(&[ControlRecord::LeaderChange(change.clone())], Offset(9), LeaderEpoch(4), Timestamp(1));
+        let change = LeaderChangeMessage {
+            version: 1,
+            leader_id: BrokerId(3),
+            voters: voters.clone(),
+            granting_voters: voters,
+        };
+        let batch = ControlRecord::batch(
+            &[ControlRecord::LeaderChange(change.clone())],
+            Offset(9),
+            LeaderEpoch(4),
+            Timestamp(1),
+        );
         assert!(batch.header().is_control());
         assert_eq!(ControlRecord::all(&batch), Ok(vec![ControlRecord::LeaderChange(change)]));
         assert_eq!(ControlRecord::decode(&[0, 0, 0, 99], Bytes::new()), Ok(None));

@@ -10,14 +10,16 @@ use crate::wire::primitive::Malformed;
 
 macro_rules! coordinator_records {
     ($($kind:literal $name:ident: $key:ident, $value:ident, ..= $latest:literal, flexible $flexible:expr, $doc:literal;)*) => {
-        /// One record of `__consumer_offsets`: a key with the value that replaces the one before, or with none, which deletes it.
+        /// One record of `__consumer_offsets`: a key with the value that replaces the one before,
+        /// or with none, which deletes it.
         #[derive(Clone, Debug, PartialEq, Eq, Hash)]
         pub enum CoordinatorRecord {
             $(#[doc = $doc] $name($key, Option<$value>),)*
         }
 
         impl CoordinatorRecord {
-            /// Reads a record's key and value. `None` is a kind that this version does not know: it must be kept, and not be interpreted.
+            /// Reads a record's key and value. `None` is a kind that this version does not know: it
+            /// must be kept, and not be interpreted.
             pub fn decode(key: Bytes, value: Option<Bytes>) -> Result<Option<Self>, Malformed> {
                 match kind(&key)? {
                     $($kind => {
@@ -60,15 +62,20 @@ coordinator_records! {
         "A resolved regular expression.";
 }
 
-/// A key begins with the record's kind. Kind 0 is the oldest form of an offset commit, alike in everything else.
+/// A key begins with the record's kind. Kind 0 is the oldest form of an offset commit, alike in
+/// everything else.
 fn kind(key: &Bytes) -> Result<i16, Malformed> {
-    let Some((kind, _)) = key.split_first_chunk() else { return Err(Malformed { why: "a coordinator record's key has no type", at: 0 }) };
+    let Some((kind, _)) = key.split_first_chunk() else {
+        return Err(Malformed { why: "a coordinator record's key has no type", at: 0 });
+    };
     Ok(i16::from_be_bytes(*kind).max(1))
 }
 
 impl CoordinatorRecord {
-    /// The version in which the value is written, as Apache Kafka 4.3 chooses it: the newest without tagged fields, but 4 for an offset whose topic's id
-    /// is known, and 1 for one that expires at a time of its own, which only that version can say. A group is never written in 4: Burrow could not read it.
+    /// The version in which the value is written, as Apache Kafka 4.3 chooses it: the newest
+    /// without tagged fields, but 4 for an offset whose topic's id is known, and 1 for one that
+    /// expires at a time of its own, which only that version can say. A group is never written in
+    /// 4: Burrow could not read it.
     fn written_version(&self) -> i16 {
         match self {
             Self::OffsetCommit(_, Some(value)) if value.expire_timestamp != Timestamp::NONE => 1,
@@ -114,7 +121,8 @@ message! {
 }
 
 message! {
-    /// A classic group's stable generation. Version 4 is flexible; write at most 3 while older readers matter.
+    /// A classic group's stable generation. Version 4 is flexible; write at most 3 while older
+    /// readers matter.
     GroupMetadataValue {
         protocol_type: String = ..,
         generation: i32 = ..,
@@ -292,12 +300,21 @@ mod tests {
     use super::*;
 
     fn key() -> OffsetCommitKey {
-        OffsetCommitKey { group: "g".to_owned(), topic: "t".to_owned(), partition: PartitionIndex(2) }
+        OffsetCommitKey {
+            group: "g".to_owned(),
+            topic: "t".to_owned(),
+            partition: PartitionIndex(2),
+        }
     }
 
     #[test]
     fn an_offset_commit_looks_as_kafkas() {
-        let value = OffsetCommitValue { offset: Offset(5), metadata: "m".to_owned(), commit_timestamp: Timestamp(9), ..Default::default() };
+        let value = OffsetCommitValue {
+            offset: Offset(5),
+            metadata: "m".to_owned(),
+            commit_timestamp: Timestamp(9),
+            ..Default::default()
+        };
         let record = CoordinatorRecord::OffsetCommit(key(), Some(value));
         let (k, v) = record.encode();
         assert_eq!(k[..], *b"\0\x01\0\x01g\0\x01t\0\0\0\x02");

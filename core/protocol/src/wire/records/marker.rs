@@ -1,4 +1,5 @@
-//! Transaction markers: the control batch that ends a producer's transaction in a partition. Source: Kafka's `EndTransactionMarker`.
+//! Transaction markers: the control batch that ends a producer's transaction in a partition.
+//! Source: Kafka's `EndTransactionMarker`.
 
 use crate::id::{ProducerEpoch, ProducerId, Sequence};
 use crate::time::Timestamp;
@@ -17,7 +18,8 @@ pub struct Marker {
     pub epoch: ProducerEpoch,
     /// Whether the transaction is committed, rather than aborted.
     pub is_commit: bool,
-    /// The leader epoch of the coordinator's partition. Markers of earlier coordinators are rejected after this one.
+    /// The leader epoch of the coordinator's partition. Markers of earlier coordinators are
+    /// rejected after this one.
     pub coordinator_epoch: i32,
 }
 
@@ -29,7 +31,8 @@ impl Marker {
         if !(header.is_control() && header.is_transactional()) {
             return None;
         }
-        let Payload { key, value, .. } = Records::of(batch, RECORD_BYTES_MAX).ok()?.next()?.ok()?.payload;
+        let Payload { key, value, .. } =
+            Records::of(batch, RECORD_BYTES_MAX).ok()?.next()?.ok()?.payload;
         // Both start with a version. Later versions only append fields.
         let is_commit = match key?.get(2..4)? {
             [0, 0] => false,
@@ -37,7 +40,12 @@ impl Marker {
             _ => return None,
         };
         let coordinator_epoch = i32::from_be_bytes(*value?.get(2..)?.first_chunk()?);
-        Some(Self { producer: header.producer_id, epoch: header.producer_epoch, is_commit, coordinator_epoch })
+        Some(Self {
+            producer: header.producer_id,
+            epoch: header.producer_epoch,
+            is_commit,
+            coordinator_epoch,
+        })
     }
 
     /// The batch to append.
@@ -46,8 +54,14 @@ impl Marker {
         let key = vec![0, 0, 0, u8::from(self.is_commit)];
         let value = [&[0, 0][..], &self.coordinator_epoch.to_be_bytes()].concat();
         let mut builder = BatchBuilder::new(Compression::None, None);
-        builder.push(time, &Payload { key: Some(key.into()), value: Some(value.into()), headers: Vec::new() });
-        builder.close(Identity { id: self.producer, epoch: self.epoch, sequence: Sequence(-1) }, batch::TRANSACTIONAL | batch::CONTROL)
+        builder.push(
+            time,
+            &Payload { key: Some(key.into()), value: Some(value.into()), headers: Vec::new() },
+        );
+        builder.close(
+            Identity { id: self.producer, epoch: self.epoch, sequence: Sequence(-1) },
+            batch::TRANSACTIONAL | batch::CONTROL,
+        )
     }
 }
 
@@ -58,7 +72,12 @@ mod tests {
     #[test]
     fn a_marker_has_kafkas_size_and_reads_back() {
         for is_commit in [false, true] {
-            let marker = Marker { producer: ProducerId(7), epoch: ProducerEpoch(2), is_commit, coordinator_epoch: 9 };
+            let marker = Marker {
+                producer: ProducerId(7),
+                epoch: ProducerEpoch(2),
+                is_commit,
+                coordinator_epoch: 9,
+            };
             let batch = marker.batch(Timestamp(1_700_000_000_000));
             assert_eq!((batch.header().bytes, Marker::of(&batch)), (78, Some(marker)));
         }

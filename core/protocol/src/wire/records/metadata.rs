@@ -3,7 +3,8 @@
 use bytes::Bytes;
 
 use super::security::{
-    AccessControlEntryRecord, ClientQuotaRecord, RemoveAccessControlEntryRecord, RemoveUserScramCredentialRecord, UserScramCredentialRecord,
+    AccessControlEntryRecord, ClientQuotaRecord, RemoveAccessControlEntryRecord,
+    RemoveUserScramCredentialRecord, UserScramCredentialRecord,
 };
 use crate::id::{BrokerId, LeaderEpoch, PartitionIndex, ProducerId, Uuid};
 use crate::wire::api::broker_heartbeat::{KlammHandover, KlammTieredStart};
@@ -31,7 +32,8 @@ macro_rules! metadata_records {
         }
 
         impl $Record {
-            /// The newest version of this kind of record. Which to write is the metadata version's decision.
+            /// The newest version of this kind of record. Which to write is the metadata version's
+            /// decision.
             #[must_use]
             pub fn latest_version(&self) -> i16 {
                 match self {
@@ -117,7 +119,8 @@ metadata_records! {
 }
 
 metadata_records! {
-    /// A record of a feature that klamm does not serve. It is kept so that Kafka can take the cluster back.
+    /// A record of a feature that klamm does not serve. It is kept so that Kafka can take the
+    /// cluster back.
     PreservedRecord;
     10 DelegationToken(DelegationTokenRecord) ..=0;
     21 ZkMigrationState(ZkMigrationStateRecord) ..=0;
@@ -145,7 +148,8 @@ message! {
 }
 
 message! {
-    /// The state of a migration from ZooKeeper (KIP-866): 0 if there never was one, 3 if it is complete.
+    /// The state of a migration from ZooKeeper (KIP-866): 0 if there never was one, 3 if it is
+    /// complete.
     ZkMigrationStateRecord {
         zk_migration_state: i8 = ..,
     }
@@ -303,7 +307,8 @@ message! {
 }
 
 message! {
-    /// Changes no metadata (KIP-835). klamm's controller uses it to ask leaders for a handover, and to note the probation of its clock (docs/adr/0028).
+    /// Changes no metadata (KIP-835). klamm's controller uses it to ask leaders for a handover, and
+    /// to note the probation of its clock (docs/adr/0028).
     NoOpRecord {
         klamm_jump_ms: i64 = ..; tag 10011,
         klamm_jump_age_ms: i64 = ..; tag 10012,
@@ -367,7 +372,8 @@ mod tests {
 
     #[test]
     fn a_topic_record_looks_as_kafkas() {
-        let record = MetadataRecord::Topic(TopicRecord { name: "foo".to_owned(), topic_id: Uuid([7; 16]) });
+        let record =
+            MetadataRecord::Topic(TopicRecord { name: "foo".to_owned(), topic_id: Uuid([7; 16]) });
         let bytes = record.encode(0);
         assert_eq!(bytes[..8], *b"\x01\x02\0\x04foo\x07");
         assert_eq!(MetadataRecord::decode(bytes), Ok(record));
@@ -381,7 +387,10 @@ mod tests {
             (b"\x01\x7f\0", "unknown metadata record type"),
             (b"\x01", "the frame ends in the middle of a number"),
         ] {
-            assert_eq!(MetadataRecord::decode(Bytes::from_static(bytes)).map_err(|e| e.why), Err(why));
+            assert_eq!(
+                MetadataRecord::decode(Bytes::from_static(bytes)).map_err(|e| e.why),
+                Err(why)
+            );
         }
     }
 }

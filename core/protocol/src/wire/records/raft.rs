@@ -69,7 +69,8 @@ message! {
 }
 
 message! {
-    /// `quorum-state`: what a voter must not forget. Written as JSON by Kafka; the fields are these.
+    /// `quorum-state`: what a voter must not forget. Written as JSON by Kafka; the fields are
+    /// these.
     QuorumStateData {
         cluster_id: String = ..=0,
         leader_id: BrokerId = ..; default BrokerId(-1),

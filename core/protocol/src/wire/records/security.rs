@@ -1,4 +1,5 @@
-//! The metadata records of ACLs, SCRAM credentials and quotas, and the principal of a forwarded request.
+//! The metadata records of ACLs, SCRAM credentials and quotas, and the principal of a forwarded
+//! request.
 
 use crate::id::Uuid;
 use crate::wire::api::alter_client_quotas::EntityData;

@@ -1,8 +1,9 @@
-//! Records of share groups in `__consumer_offsets`, and those of `__share_group_state`. Some have the form of a consumer group's record.
+//! Records of share groups in `__consumer_offsets`, and those of `__share_group_state`. Some have
+//! the form of a consumer group's record.
 
 use super::coordinator::{
-    ConsumerGroupMemberMetadataKey as MemberKey, ConsumerGroupMetadataKey as GroupKey, ConsumerGroupTargetAssignmentMemberValue,
-    ConsumerGroupTargetAssignmentMetadataValue,
+    ConsumerGroupMemberMetadataKey as MemberKey, ConsumerGroupMetadataKey as GroupKey,
+    ConsumerGroupTargetAssignmentMemberValue, ConsumerGroupTargetAssignmentMetadataValue,
 };
 use crate::id::{LeaderEpoch, Offset, PartitionIndex, Uuid};
 use crate::time::Timestamp;

@@ -1,7 +1,9 @@
-//! Records of streams groups in `__consumer_offsets`. Some have the form of a consumer group's record, or of a part of a message.
+//! Records of streams groups in `__consumer_offsets`. Some have the form of a consumer group's
+//! record, or of a part of a message.
 
 use super::coordinator::{
-    ConsumerGroupMemberMetadataKey as MemberKey, ConsumerGroupMetadataKey as GroupKey, ConsumerGroupTargetAssignmentMetadataValue,
+    ConsumerGroupMemberMetadataKey as MemberKey, ConsumerGroupMetadataKey as GroupKey,
+    ConsumerGroupTargetAssignmentMetadataValue,
 };
 use super::share::records;
 use crate::id::PartitionIndex;

@@ -39,7 +39,11 @@ message! {
 #[must_use]
 pub fn encode(transactional_id: &str, value: Option<&TransactionLogValue>) -> Payload {
     let key = TransactionLogKey { transactional_id: transactional_id.to_owned() };
-    Payload { key: Some(encode_versioned(&key, 0, i16::MAX)), value: value.map(|value| encode_versioned(value, 1, 1)), headers: Vec::new() }
+    Payload {
+        key: Some(encode_versioned(&key, 0, i16::MAX)),
+        value: value.map(|value| encode_versioned(value, 1, 1)),
+        headers: Vec::new(),
+    }
 }
 
 /// The transactional id of a record, and its state unless the record deletes it.
@@ -47,7 +51,8 @@ pub fn encode(transactional_id: &str, value: Option<&TransactionLogValue>) -> Pa
 /// # Errors
 /// The record is of another kind or version, or is cut short.
 pub fn decode(payload: &Payload) -> Result<(String, Option<TransactionLogValue>), Malformed> {
-    let (_, key): (_, TransactionLogKey) = decode_versioned(payload.key.clone().unwrap_or_default(), 0, i16::MAX)?;
+    let (_, key): (_, TransactionLogKey) =
+        decode_versioned(payload.key.clone().unwrap_or_default(), 0, i16::MAX)?;
     let value = payload.value.clone().map(|value| decode_versioned(value, 1, 1)).transpose()?;
     Ok((key.transactional_id, value.map(|(_, value)| value)))
 }

@@ -1,6 +1,7 @@
 //! The scanner's fast path: parses an ordinary record that lies completely in the buffer.
 //!
-//! It accepts a subset of what the streaming path accepts, and leaves everything else to it, including all errors.
+//! It accepts a subset of what the streaming path accepts, and leaves everything else to it,
+//! including all errors.
 
 use super::{Body, Head};
 use crate::time::Timestamp;
@@ -29,7 +30,8 @@ pub(super) fn parse<'a>(buffer: &'a [u8], batch: &BatchHeader, index: i32) -> Op
     let (record, following) = rest.split_at_checked(length)?;
     let (_attributes, mut rest) = record.split_first()?;
     let create_time = Timestamp(batch.base_timestamp.0.wrapping_add(varint(&mut rest)?.into()));
-    let offset_delta = varint(&mut rest).filter(|delta| (0..=batch.last_offset_delta).contains(delta))?;
+    let offset_delta =
+        varint(&mut rest).filter(|delta| (0..=batch.last_offset_delta).contains(delta))?;
     let key = field(&mut rest)?;
     let body = Body { has_key: key.is_some(), has_value: field(&mut rest)?.is_some() };
     let headers = u64::try_from(varint(&mut rest)?).ok().filter(|count| *count <= HEADERS_MAX)?;
@@ -38,7 +40,13 @@ pub(super) fn parse<'a>(buffer: &'a [u8], batch: &BatchHeader, index: i32) -> Op
         field(&mut rest)?;
     }
     let head = Head { index, offset_delta, create_time };
-    rest.is_empty().then_some(Record { head, body, key: key.unwrap_or_default(), headers, bytes: buffer.len() - following.len() })
+    rest.is_empty().then_some(Record {
+        head,
+        body,
+        key: key.unwrap_or_default(),
+        headers,
+        bytes: buffer.len() - following.len(),
+    })
 }
 
 /// Reads a length and that many bytes. The inner `None` is a null field.

@@ -6,14 +6,23 @@ use crate::wire::structure::checked;
 use proptest::prelude::*;
 use std::io::Write as _;
 
-const CODECS: [Compression; 5] = [Compression::None, Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd];
+const CODECS: [Compression; 5] = [
+    Compression::None,
+    Compression::Gzip,
+    Compression::Snappy,
+    Compression::Lz4,
+    Compression::Zstd,
+];
 
 /// A record for each size, at the times 10, 20, ...
 fn built(codec: Compression, sizes: &[usize]) -> Batch {
     let mut builder = BatchBuilder::new(codec, None);
     for (at, size) in (1..).zip(sizes) {
         let headers = vec![Header { name: "h".into(), value: None }; size % 3];
-        builder.push(Timestamp(at * 10), &Payload { key: Some("k".into()), value: Some(vec![at as u8; *size].into()), headers });
+        builder.push(
+            Timestamp(at * 10),
+            &Payload { key: Some("k".into()), value: Some(vec![at as u8; *size].into()), headers },
+        );
     }
     builder.finish(Identity::NONE)
 }
@@ -30,11 +39,16 @@ fn encodings_that_kafka_cannot_read_are_rejected_from_producers_and_read_from_lo
     let mut linked = lz4_flex::frame::FrameEncoder::with_frame_info(linked, Vec::new());
     linked.write_all(&bytes).expect("in memory");
     let block = lz4_flex::block::compress(&bytes);
-    let legacy = [b"\x02\x21\x4c\x18", &(block.len() as u32).to_le_bytes()[..], &block, &[0; 4]].concat();
+    let legacy =
+        [b"\x02\x21\x4c\x18", &(block.len() as u32).to_le_bytes()[..], &block, &[0; 4]].concat();
     let mut snappy_version_0 = compress::compress(Compression::Snappy, None, &bytes).to_vec();
     snappy_version_0[11] = 0;
-    let padded = |length: usize| [&[bytes[0] | 0x80], &vec![0x80; length - 2][..], &[0], &bytes[1..]].concat();
-    let with = |codec: Compression, bytes: &[u8]| batch::build(BatchHeader { attributes: codec.bits(), ..*plain.header() }, bytes);
+    let padded = |length: usize| {
+        [&[bytes[0] | 0x80], &vec![0x80; length - 2][..], &[0], &bytes[1..]].concat()
+    };
+    let with = |codec: Compression, bytes: &[u8]| {
+        batch::build(BatchHeader { attributes: codec.bits(), ..*plain.header() }, bytes)
+    };
     assert!(checked(with(Compression::None, &padded(5))).is_ok());
     for batch in [
         with(Compression::Lz4, &linked.finish().expect("in memory")),
@@ -43,8 +57,16 @@ fn encodings_that_kafka_cannot_read_are_rejected_from_producers_and_read_from_lo
         with(Compression::None, &padded(6)),
     ] {
         assert_eq!(checked(batch.clone()), Err(BadBatch::Records));
-        assert_eq!(find_time(&batch, Timestamp(0), Offset(0), &mut Work::unlimited()), Ok(Ok(Some((Offset(0), Timestamp(10))))));
-        assert_eq!(records(&retain(&batch, &[true], None, None, &mut Work::unlimited()).expect("readable")), records(&plain));
+        assert_eq!(
+            find_time(&batch, Timestamp(0), Offset(0), &mut Work::unlimited()),
+            Ok(Ok(Some((Offset(0), Timestamp(10)))))
+        );
+        assert_eq!(
+            records(
+                &retain(&batch, &[true], None, None, &mut Work::unlimited()).expect("readable")
+            ),
+            records(&plain)
+        );
     }
 }
 
@@ -52,7 +74,11 @@ fn encodings_that_kafka_cannot_read_are_rejected_from_producers_and_read_from_lo
 fn a_scan_stops_at_its_budget() {
     for codec in [Compression::Gzip, Compression::Lz4, Compression::Zstd] {
         let (batch, mut work) = (built(codec, &[1 << 20, 1]), Work::new(300_000));
-        assert_eq!(find_time(&batch, Timestamp(20), Offset(0), &mut work), Err(OverBudget), "{codec:?}");
+        assert_eq!(
+            find_time(&batch, Timestamp(20), Offset(0), &mut work),
+            Err(OverBudget),
+            "{codec:?}"
+        );
         assert!(work.decompressed() <= 300_000 + BUFFER_BYTES, "{codec:?}");
     }
 }
@@ -62,7 +88,14 @@ fn records_larger_than_the_encoder_buffers_are_rewritten_as_a_stream() {
     let batch = built(Compression::None, &[3 << 20, 5, 2 << 20]);
     for codec in CODECS {
         let keep = |head: Head| Some((head.create_time.0 - 10, head.offset_delta));
-        let rewritten = |bytes_max| rewrite(&batch, Output { codec, level: Some(1), bytes_max }, &mut Work::unlimited(), keep);
+        let rewritten = |bytes_max| {
+            rewrite(
+                &batch,
+                Output { codec, level: Some(1), bytes_max },
+                &mut Work::unlimited(),
+                keep,
+            )
+        };
         let bytes = rewritten(usize::MAX).expect("readable");
         assert!(compress::decompress(codec, &bytes, 1 << 30) == Ok(batch.records()), "{codec:?}");
         if codec == Compression::None {

@@ -1,4 +1,5 @@
-//! The permissions that each API requires. The match has no wildcard, so an API without a rule does not compile.
+//! The permissions that each API requires. The match has no wildcard, so an API without a rule does
+//! not compile.
 
 use super::Access;
 use crate::broker::api::Origin;
@@ -35,7 +36,8 @@ fn require(is_allowed: bool, denial: ErrorCode) -> Verdict {
     if is_allowed { Ok(()) } else { Err(denial) }
 }
 
-/// Moves the entries of `$body.$list` for which `$is_allowed` is false into a request of their own, and rejects that.
+/// Moves the entries of `$body.$list` for which `$is_allowed` is false into a request of their own,
+/// and rejects that.
 macro_rules! reject_unless {
     ($rejected:ident, $body:ident.$list:ident, $code:expr, $message:expr, |$entry:ident| $is_allowed:expr) => {{
         let denied: Vec<_> = $body.$list.extract_if(.., |$entry| !$is_allowed).collect();
@@ -51,14 +53,26 @@ macro_rules! reject_unless {
 macro_rules! configs {
     ($access:ident, $body:ident, $rejected:ident, $operation:expr) => {
         for code in [TOPIC, GROUP, CLUSTER] {
-            reject_unless!($rejected, $body.resources, code, Some(standard_message(code)), |resource| {
-                allows_configs($access, $operation, (resource.resource_type, &resource.resource_name), code)
-            });
+            reject_unless!(
+                $rejected,
+                $body.resources,
+                code,
+                Some(standard_message(code)),
+                |resource| {
+                    allows_configs(
+                        $access,
+                        $operation,
+                        (resource.resource_type, &resource.resource_name),
+                        code,
+                    )
+                }
+            );
         }
     };
 }
 
-/// The rule of the two APIs that alter configs. A denied resource that is also malformed is reported as malformed.
+/// The rule of the two APIs that alter configs. A denied resource that is also malformed is
+/// reported as malformed.
 macro_rules! alter_configs {
     ($access:ident, $body:ident, $rejected:ident, |$config:ident| $lacks_value:expr) => {{
         let mut seen = SortedSet::new();
@@ -68,8 +82,18 @@ macro_rules! alter_configs {
         reject_unless!($rejected, $body.resources, INVALID, message, |it| {
             let mut keys = SortedSet::new();
             let is_malformed = repeated.contains(&(it.resource_type, it.resource_name.clone()))
-                || it.configs.iter().any(|$config| $lacks_value || !keys.insert($config.name.as_str()));
-            let is_allowed = |code| allows_configs($access, Op::ALTER_CONFIGS, (it.resource_type, &it.resource_name), code);
+                || it
+                    .configs
+                    .iter()
+                    .any(|$config| $lacks_value || !keys.insert($config.name.as_str()));
+            let is_allowed = |code| {
+                allows_configs(
+                    $access,
+                    Op::ALTER_CONFIGS,
+                    (it.resource_type, &it.resource_name),
+                    code,
+                )
+            };
             !is_malformed || [TOPIC, GROUP, CLUSTER].into_iter().all(is_allowed)
         });
         configs!($access, $body, $rejected, Op::ALTER_CONFIGS)
@@ -80,36 +104,63 @@ macro_rules! alter_configs {
 macro_rules! reject_repeated_topics {
     ($rejected:ident, $body:ident) => {
         let mut seen = SortedSet::new();
-        let repeated: BTreeSet<String> = $body.topics.extract_if(.., |it| !seen.insert(it.name.clone())).map(|it| it.name).collect();
-        reject_unless!($rejected, $body.topics, INVALID, Some("Duplicate topic name."), |topic| !repeated.contains(&topic.name));
+        let repeated: BTreeSet<String> = $body
+            .topics
+            .extract_if(.., |it| !seen.insert(it.name.clone()))
+            .map(|it| it.name)
+            .collect();
+        reject_unless!($rejected, $body.topics, INVALID, Some("Duplicate topic name."), |topic| {
+            !repeated.contains(&topic.name)
+        });
     };
 }
 
-/// Decides about a request. Entries that are denied by themselves move from the request to `rejected`.
-pub(crate) fn authorize(access: &mut Access<'_>, origin: Origin, request: &mut QueuedRequest, rejected: &mut Rejected) -> Verdict {
+/// Decides about a request. Entries that are denied by themselves move from the request to
+/// `rejected`.
+pub(crate) fn authorize(
+    access: &mut Access<'_>,
+    origin: Origin,
+    request: &mut QueuedRequest,
+    rejected: &mut Rejected,
+) -> Verdict {
     let version = origin.version;
     let is_controller_listener = origin.is_controller_listener(access.cx);
     match &mut request.body {
         // Records and offsets.
         Request::Produce(_) => produce::authorize(access, request),
-        Request::Fetch(_) if is_controller_listener => require(access.cluster(Op::CLUSTER_ACTION), CLUSTER)?,
+        Request::Fetch(_) if is_controller_listener => {
+            require(access.cluster(Op::CLUSTER_ACTION), CLUSTER)?
+        }
         // The handler checks each partition, since the request does not name those of its session.
         Request::Fetch(_) => {}
-        Request::ListOffsets(body) if body.replica_id.0 >= 0 && access.allows_cluster(Op::CLUSTER_ACTION) => {}
-        Request::ListOffsets(body) => reject_unless!(rejected, body.topics, TOPIC, None, |topic| access.topic(Op::DESCRIBE, &topic.name)),
+        Request::ListOffsets(body)
+            if body.replica_id.0 >= 0 && access.allows_cluster(Op::CLUSTER_ACTION) => {}
+        Request::ListOffsets(body) => {
+            reject_unless!(rejected, body.topics, TOPIC, None, |topic| access
+                .topic(Op::DESCRIBE, &topic.name))
+        }
         Request::OffsetForLeaderEpoch(_) if access.allows_cluster(Op::CLUSTER_ACTION) => {}
         Request::OffsetForLeaderEpoch(body) => {
-            reject_unless!(rejected, body.topics, TOPIC, None, |topic| access.topic(Op::DESCRIBE, &topic.topic))
+            reject_unless!(rejected, body.topics, TOPIC, None, |topic| access
+                .topic(Op::DESCRIBE, &topic.topic))
         }
-        Request::DeleteRecords(body) => reject_unless!(rejected, body.topics, TOPIC, None, |topic| access.topic(Op::DELETE, &topic.name)),
+        Request::DeleteRecords(body) => {
+            reject_unless!(rejected, body.topics, TOPIC, None, |topic| access
+                .topic(Op::DELETE, &topic.name))
+        }
         Request::InitProducerId(body) => match &body.transactional_id {
             Some(id) => require(access.transactional_id(Op::WRITE, id), TRANSACTION)?,
-            None => require(may_write_somewhere(access) || access.cluster(Op::IDEMPOTENT_WRITE), CLUSTER)?,
+            None => require(
+                may_write_somewhere(access) || access.cluster(Op::IDEMPOTENT_WRITE),
+                CLUSTER,
+            )?,
         },
 
         // Everybody may send these. Their responses are redacted.
         Request::ApiVersions(_) | Request::Metadata(_) | Request::ListGroups(_) => {}
-        Request::DescribeCluster(_) => require(!is_controller_listener || access.cluster(Op::ALTER), CLUSTER)?,
+        Request::DescribeCluster(_) => {
+            require(!is_controller_listener || access.cluster(Op::ALTER), CLUSTER)?
+        }
         // The handler leaves out the topics that are not named.
         Request::DescribeTopicPartitions(_) => {}
 
@@ -117,76 +168,126 @@ pub(crate) fn authorize(access: &mut Access<'_>, origin: Origin, request: &mut Q
         Request::FindCoordinator(body) => find_coordinator(access, version, body, rejected)?,
         Request::JoinGroup(body) => require(access.group(Op::READ, &body.group_id), GROUP)?,
         Request::SyncGroup(body) => {
-            let names_protocol = version < 5 || (body.protocol_type.is_some() && body.protocol_name.is_some());
-            require(access.group(Op::READ, &body.group_id), if names_protocol { GROUP } else { ErrorCode::INCONSISTENT_GROUP_PROTOCOL })?;
+            let names_protocol =
+                version < 5 || (body.protocol_type.is_some() && body.protocol_name.is_some());
+            require(
+                access.group(Op::READ, &body.group_id),
+                if names_protocol { GROUP } else { ErrorCode::INCONSISTENT_GROUP_PROTOCOL },
+            )?;
         }
         Request::Heartbeat(body) => require(access.group(Op::READ, &body.group_id), GROUP)?,
         Request::LeaveGroup(body) => require(access.group(Op::READ, &body.group_id), GROUP)?,
         Request::ConsumerGroupHeartbeat(body) => {
             require(access.group(Op::READ, &body.group_id), GROUP)?;
-            require(body.subscribed_topic_names.iter().flatten().all(|topic| access.topic(Op::DESCRIBE, topic)), TOPIC)?;
+            require(
+                body.subscribed_topic_names
+                    .iter()
+                    .flatten()
+                    .all(|topic| access.topic(Op::DESCRIBE, topic)),
+                TOPIC,
+            )?;
         }
-        Request::DescribeGroups(body) => reject_unless!(rejected, body.groups, GROUP, None, |group| access.group(Op::DESCRIBE, group)),
+        Request::DescribeGroups(body) => {
+            reject_unless!(rejected, body.groups, GROUP, None, |group| access
+                .group(Op::DESCRIBE, group))
+        }
         Request::ConsumerGroupDescribe(body) => {
-            reject_unless!(rejected, body.group_ids, GROUP, None, |group| access.group(Op::DESCRIBE, group))
+            reject_unless!(rejected, body.group_ids, GROUP, None, |group| access
+                .group(Op::DESCRIBE, group))
         }
         Request::DeleteGroups(body) => {
             let mut seen = SortedSet::new();
             body.groups_names.retain(|group| seen.insert(group.clone()));
-            reject_unless!(rejected, body.groups_names, GROUP, None, |group| access.group(Op::DELETE, group));
+            reject_unless!(rejected, body.groups_names, GROUP, None, |group| access
+                .group(Op::DELETE, group));
         }
         Request::OffsetCommit(body) => {
             require(access.group(Op::READ, &body.group_id), GROUP)?;
             for code in [ErrorCode::UNKNOWN_TOPIC_ID, TOPIC] {
                 reject_unless!(rejected, body.topics, code, None, |topic| {
                     let is_unknown = version >= 10 && access.topic_name(topic.topic_id).is_none();
-                    !is_unknown && (code != TOPIC || access.topic_error(Op::READ, version >= 10, (&topic.name, topic.topic_id)).is_none())
+                    !is_unknown
+                        && (code != TOPIC
+                            || access
+                                .topic_error(Op::READ, version >= 10, (&topic.name, topic.topic_id))
+                                .is_none())
                 });
             }
             require(!body.topics.is_empty() || rejected.is_empty(), TOPIC)?;
         }
         // The topics are checked in the response.
-        Request::OffsetFetch(body) if version < 8 => require(access.group(Op::DESCRIBE, &body.group_id), GROUP)?,
+        Request::OffsetFetch(body) if version < 8 => {
+            require(access.group(Op::DESCRIBE, &body.group_id), GROUP)?
+        }
         Request::OffsetFetch(body) => {
-            reject_unless!(rejected, body.groups, GROUP, None, |group| access.group(Op::DESCRIBE, &group.group_id))
+            reject_unless!(rejected, body.groups, GROUP, None, |group| access
+                .group(Op::DESCRIBE, &group.group_id))
         }
         Request::OffsetDelete(body) => {
             require(access.group(Op::DELETE, &body.group_id), GROUP)?;
-            reject_unless!(rejected, body.topics, TOPIC, None, |topic| access.topic(Op::READ, &topic.name));
+            reject_unless!(rejected, body.topics, TOPIC, None, |topic| access
+                .topic(Op::READ, &topic.name));
         }
 
         // Streams groups. `streams_topics` checks the creation of internal topics.
         Request::StreamsGroupHeartbeat(body) => {
             require(access.group(Op::READ, &body.group_id), GROUP)?;
-            let mut topics = body.topology.iter().flat_map(|topology| &topology.subtopologies).flat_map(|it| it.topics());
-            let is_usable = |topic: &str| name::validate(topic).is_ok() && !name::is_internal(topic);
+            let mut topics = body
+                .topology
+                .iter()
+                .flat_map(|topology| &topology.subtopologies)
+                .flat_map(|it| it.topics());
+            let is_usable =
+                |topic: &str| name::validate(topic).is_ok() && !name::is_internal(topic);
             // The coordinator rejects such a topology, with a message that names the topic.
-            require(!topics.clone().all(is_usable) || topics.all(|topic| access.topic(Op::DESCRIBE, topic)), TOPIC)?;
+            require(
+                !topics.clone().all(is_usable)
+                    || topics.all(|topic| access.topic(Op::DESCRIBE, topic)),
+                TOPIC,
+            )?;
         }
         Request::StreamsGroupDescribe(body) => {
-            reject_unless!(rejected, body.group_ids, GROUP, None, |group| access.group(Op::DESCRIBE, group))
+            reject_unless!(rejected, body.group_ids, GROUP, None, |group| access
+                .group(Op::DESCRIBE, group))
         }
 
-        // Share groups. The handlers check the topics of sessions, and those whose offsets are described.
+        // Share groups. The handlers check the topics of sessions, and those whose offsets are
+        // described.
         Request::ShareGroupHeartbeat(body) => {
             require(access.group(Op::READ, &body.group_id), GROUP)?;
-            require(body.subscribed_topic_names.iter().flatten().all(|topic| access.topic(Op::DESCRIBE, topic)), TOPIC)?;
+            require(
+                body.subscribed_topic_names
+                    .iter()
+                    .flatten()
+                    .all(|topic| access.topic(Op::DESCRIBE, topic)),
+                TOPIC,
+            )?;
         }
         Request::ShareGroupDescribe(body) => {
-            reject_unless!(rejected, body.group_ids, GROUP, None, |group| access.group(Op::DESCRIBE, group))
+            reject_unless!(rejected, body.group_ids, GROUP, None, |group| access
+                .group(Op::DESCRIBE, group))
         }
-        Request::ShareFetch(body) => require(access.group(Op::READ, body.group_id.as_deref().unwrap_or_default()), GROUP)?,
-        Request::ShareAcknowledge(body) => require(access.group(Op::READ, body.group_id.as_deref().unwrap_or_default()), GROUP)?,
+        Request::ShareFetch(body) => {
+            require(access.group(Op::READ, body.group_id.as_deref().unwrap_or_default()), GROUP)?
+        }
+        Request::ShareAcknowledge(body) => {
+            require(access.group(Op::READ, body.group_id.as_deref().unwrap_or_default()), GROUP)?
+        }
         Request::DescribeShareGroupOffsets(body) => {
-            reject_unless!(rejected, body.groups, GROUP, None, |group| access.group(Op::DESCRIBE, &group.group_id))
+            reject_unless!(rejected, body.groups, GROUP, None, |group| access
+                .group(Op::DESCRIBE, &group.group_id))
         }
         Request::AlterShareGroupOffsets(body) => {
             require(access.group(Op::READ, &body.group_id), GROUP)?;
-            reject_unless!(rejected, body.topics, TOPIC, Some(standard_message(TOPIC)), |topic| access.topic(Op::READ, &topic.topic_name));
+            reject_unless!(rejected, body.topics, TOPIC, Some(standard_message(TOPIC)), |topic| {
+                access.topic(Op::READ, &topic.topic_name)
+            });
         }
         Request::DeleteShareGroupOffsets(body) => {
             require(access.group(Op::DELETE, &body.group_id), GROUP)?;
-            reject_unless!(rejected, body.topics, TOPIC, Some(standard_message(TOPIC)), |topic| access.topic(Op::READ, &topic.topic_name));
+            reject_unless!(rejected, body.topics, TOPIC, Some(standard_message(TOPIC)), |topic| {
+                access.topic(Op::READ, &topic.topic_name)
+            });
         }
 
         // Topics and configs. A permission on the cluster covers every topic.
@@ -196,25 +297,39 @@ pub(crate) fn authorize(access: &mut Access<'_>, origin: Origin, request: &mut Q
         Request::DeleteTopics(body) => delete_topics(access, body, rejected),
         Request::CreatePartitions(body) => {
             reject_repeated_topics!(rejected, body);
-            reject_unless!(rejected, body.topics, TOPIC, None, |topic| access.topic(Op::ALTER, &topic.name));
+            reject_unless!(rejected, body.topics, TOPIC, None, |topic| access
+                .topic(Op::ALTER, &topic.name));
         }
-        Request::DescribeConfigs(body) if body.resources.iter().any(|it| ResourceKind::of(it.resource_type).is_none()) => {
+        Request::DescribeConfigs(body)
+            if body.resources.iter().any(|it| ResourceKind::of(it.resource_type).is_none()) =>
+        {
             return Err(INVALID);
         }
         Request::DescribeConfigs(body) => configs!(access, body, rejected, Op::DESCRIBE_CONFIGS),
-        Request::AlterConfigs(body) => alter_configs!(access, body, rejected, |config| config.value.is_none()),
+        Request::AlterConfigs(body) => {
+            alter_configs!(access, body, rejected, |config| config.value.is_none())
+        }
         Request::IncrementalAlterConfigs(body) => {
-            alter_configs!(access, body, rejected, |config| config.value.is_none() && config.config_operation != DELETE_CONFIG)
+            alter_configs!(access, body, rejected, |config| config.value.is_none()
+                && config.config_operation != DELETE_CONFIG)
         }
 
         // Transactions.
-        Request::AddPartitionsToTxn(_) if version >= 4 => require(access.cluster(Op::CLUSTER_ACTION), CLUSTER)?,
+        Request::AddPartitionsToTxn(_) if version >= 4 => {
+            require(access.cluster(Op::CLUSTER_ACTION), CLUSTER)?
+        }
         Request::AddPartitionsToTxn(body) => {
-            require(access.transactional_id(Op::WRITE, &body.v3_and_below_transactional_id), TRANSACTION)?;
-            reject_unless!(rejected, body.v3_and_below_topics, TOPIC, None, |topic| access.topic(Op::WRITE, &topic.name));
+            require(
+                access.transactional_id(Op::WRITE, &body.v3_and_below_transactional_id),
+                TRANSACTION,
+            )?;
+            reject_unless!(rejected, body.v3_and_below_topics, TOPIC, None, |topic| access
+                .topic(Op::WRITE, &topic.name));
             if !rejected.is_empty() {
                 let image = access.metadata.image();
-                reject_unless!(rejected, body.v3_and_below_topics, UNKNOWN_TOPIC, None, |topic| image.topic(&topic.name).is_some());
+                reject_unless!(rejected, body.v3_and_below_topics, UNKNOWN_TOPIC, None, |topic| {
+                    image.topic(&topic.name).is_some()
+                });
                 return Err(ErrorCode::OPERATION_NOT_ATTEMPTED);
             }
         }
@@ -222,14 +337,20 @@ pub(crate) fn authorize(access: &mut Access<'_>, origin: Origin, request: &mut Q
             require(access.transactional_id(Op::WRITE, &body.transactional_id), TRANSACTION)?;
             require(access.group(Op::READ, &body.group_id), GROUP)?;
         }
-        Request::EndTxn(body) => require(access.transactional_id(Op::WRITE, &body.transactional_id), TRANSACTION)?,
+        Request::EndTxn(body) => {
+            require(access.transactional_id(Op::WRITE, &body.transactional_id), TRANSACTION)?
+        }
         Request::TxnOffsetCommit(body) => {
             require(access.transactional_id(Op::WRITE, &body.transactional_id), TRANSACTION)?;
             require(access.group(Op::READ, &body.group_id), GROUP)?;
-            reject_unless!(rejected, body.topics, TOPIC, None, |topic| access.topic(Op::READ, &topic.name));
+            reject_unless!(rejected, body.topics, TOPIC, None, |topic| access
+                .topic(Op::READ, &topic.name));
             require(!body.topics.is_empty() || rejected.is_empty(), TOPIC)?;
         }
-        Request::WriteTxnMarkers(_) => require(access.allows_cluster(Op::ALTER) || access.cluster(Op::CLUSTER_ACTION), CLUSTER)?,
+        Request::WriteTxnMarkers(_) => require(
+            access.allows_cluster(Op::ALTER) || access.cluster(Op::CLUSTER_ACTION),
+            CLUSTER,
+        )?,
         Request::DescribeProducers(body) => {
             reject_unless!(rejected, body.topics, TOPIC, Some(standard_message(TOPIC)), |topic| {
                 // The handler reports an invalid name.
@@ -237,14 +358,17 @@ pub(crate) fn authorize(access: &mut Access<'_>, origin: Origin, request: &mut Q
             });
         }
         Request::DescribeTransactions(body) => {
-            reject_unless!(rejected, body.transactional_ids, TRANSACTION, None, |id| access.transactional_id(Op::DESCRIBE, id));
+            reject_unless!(rejected, body.transactional_ids, TRANSACTION, None, |id| access
+                .transactional_id(Op::DESCRIBE, id));
         }
         // The response is redacted.
         Request::ListTransactions(_) => {}
 
         // Authentication, ACLs, users and quotas.
         Request::SaslHandshake(_) | Request::SaslAuthenticate(_) => {}
-        Request::DescribeAcls(_) | Request::DescribeUserScramCredentials(_) => require(access.cluster(Op::DESCRIBE), CLUSTER)?,
+        Request::DescribeAcls(_) | Request::DescribeUserScramCredentials(_) => {
+            require(access.cluster(Op::DESCRIBE), CLUSTER)?
+        }
         Request::CreateAcls(_) | Request::DeleteAcls(_) | Request::AlterUserScramCredentials(_) => {
             require(access.cluster(Op::ALTER), CLUSTER)?
         }
@@ -256,7 +380,9 @@ pub(crate) fn authorize(access: &mut Access<'_>, origin: Origin, request: &mut Q
 
         // The cluster.
         Request::ListConfigResources(_) => require(access.cluster(Op::DESCRIBE_CONFIGS), CLUSTER)?,
-        Request::DescribeLogDirs(_) | Request::ListPartitionReassignments(_) | Request::DescribeQuorum(_) => {
+        Request::DescribeLogDirs(_)
+        | Request::ListPartitionReassignments(_)
+        | Request::DescribeQuorum(_) => {
             require(access.cluster(Op::DESCRIBE), CLUSTER)?;
         }
         Request::AlterReplicaLogDirs(_)
@@ -289,10 +415,16 @@ pub(crate) fn authorize(access: &mut Access<'_>, origin: Origin, request: &mut Q
     Ok(())
 }
 
-/// Whether the request has an offset of an existing partition that the sender may commit. The broker asks the transaction coordinator
-/// only then, because that can begin a transaction.
-pub(crate) fn may_commit_offsets(access: Option<&Access<'_>>, topics: &dyn Topics, body: &TxnOffsetCommitRequest) -> bool {
-    let allows = |operation, resource, name: &str| access.is_none_or(|access| access.allows(operation, resource, name));
+/// Whether the request has an offset of an existing partition that the sender may commit. The
+/// broker asks the transaction coordinator only then, because that can begin a transaction.
+pub(crate) fn may_commit_offsets(
+    access: Option<&Access<'_>>,
+    topics: &dyn Topics,
+    body: &TxnOffsetCommitRequest,
+) -> bool {
+    let allows = |operation, resource, name: &str| {
+        access.is_none_or(|access| access.allows(operation, resource, name))
+    };
     allows(Op::WRITE, ResourceType::TRANSACTIONAL_ID, &body.transactional_id)
         && allows(Op::READ, ResourceType::GROUP, &body.group_id)
         && body.topics.iter().any(|topic| {
@@ -304,10 +436,18 @@ pub(crate) fn may_commit_offsets(access: Option<&Access<'_>>, topics: &dyn Topic
 
 fn may_write_somewhere(access: &Access<'_>) -> bool {
     access.allows_cluster(Op::IDEMPOTENT_WRITE)
-        || access.cx.authorizer().allows_some_write(access.metadata.image().security().acls(), access.identity)
+        || access
+            .cx
+            .authorizer()
+            .allows_some_write(access.metadata.image().security().acls(), access.identity)
 }
 
-fn find_coordinator(access: &mut Access<'_>, version: i16, body: &mut FindCoordinatorRequest, rejected: &mut Rejected) -> Verdict {
+fn find_coordinator(
+    access: &mut Access<'_>,
+    version: i16,
+    body: &mut FindCoordinatorRequest,
+    rejected: &mut Rejected,
+) -> Verdict {
     let (resource, code) = match body.key_type {
         0 => (ResourceType::GROUP, GROUP),
         1 => (ResourceType::TRANSACTIONAL_ID, TRANSACTION),
@@ -318,7 +458,11 @@ fn find_coordinator(access: &mut Access<'_>, version: i16, body: &mut FindCoordi
     if version < 4 {
         return require(access.check(Op::DESCRIBE, resource, &body.key), code);
     }
-    reject_unless!(rejected, body.coordinator_keys, code, Some(""), |key| access.check(Op::DESCRIBE, resource, key));
+    reject_unless!(rejected, body.coordinator_keys, code, Some(""), |key| access.check(
+        Op::DESCRIBE,
+        resource,
+        key
+    ));
     Ok(())
 }
 
@@ -333,15 +477,20 @@ fn create_topics(access: &mut Access<'_>, body: &mut CreateTopicsRequest, reject
 /// A sender who may describe a topic learns that it does not exist.
 fn delete_topics(access: &mut Access<'_>, body: &mut DeleteTopicsRequest, rejected: &mut Rejected) {
     let by_name = |access: &mut Access<'_>, name: &str| {
-        access.topic(Op::DESCRIBE, name) && (access.metadata.planned().topic(name).is_none() || access.topic(Op::DELETE, name))
+        access.topic(Op::DESCRIBE, name)
+            && (access.metadata.planned().topic(name).is_none() || access.topic(Op::DELETE, name))
     };
     let message = Some(standard_message(TOPIC));
     reject_unless!(rejected, body.topic_names, TOPIC, message, |name| by_name(access, name));
     let mut denied = Vec::new();
     body.topics.retain(|topic| {
         let shown = match (&topic.name, access.topic_name(topic.topic_id)) {
-            (Some(name), _) if topic.topic_id == Uuid::ZERO && !by_name(access, name) => Some(name.as_str()),
-            (None, Some(name)) if !access.topic(Op::DELETE, name) => Some(name).filter(|name| access.may_see_topic(name)),
+            (Some(name), _) if topic.topic_id == Uuid::ZERO && !by_name(access, name) => {
+                Some(name.as_str())
+            }
+            (None, Some(name)) if !access.topic(Op::DELETE, name) => {
+                Some(name).filter(|name| access.may_see_topic(name))
+            }
             // The handler rejects unknown ids, and entries with both a name and an id.
             _ => return true,
         };
@@ -353,8 +502,14 @@ fn delete_topics(access: &mut Access<'_>, body: &mut DeleteTopicsRequest, reject
     }
 }
 
-/// Whether the operation on the configs of a resource is allowed, or denied with another code than `code`.
-fn allows_configs(access: &mut Access<'_>, operation: Op, (kind, name): (i8, &str), code: ErrorCode) -> bool {
+/// Whether the operation on the configs of a resource is allowed, or denied with another code than
+/// `code`.
+fn allows_configs(
+    access: &mut Access<'_>,
+    operation: Op,
+    (kind, name): (i8, &str),
+    code: ErrorCode,
+) -> bool {
     match ResourceKind::of(kind) {
         Some(ResourceKind::Topic) => code != TOPIC || access.topic(operation, name),
         Some(ResourceKind::Group) => code != GROUP || access.group(operation, name),

@@ -12,8 +12,15 @@ use std::time::Duration;
 fn requested(properties: &[(&str, &str)], name: &str) -> (i32, i16) {
     let mut f = Fixture::new(config(properties), RecoveredNode::default()).running();
     let mut metadata = f.open_metadata();
-    AutoTopicCreation::default().create(&mut f.cx, &mut metadata, &mut f.replicas, &[name.to_owned()]);
-    let Some((_, Request::CreateTopics(request))) = f.calls().pop() else { panic!("no request was sent") };
+    AutoTopicCreation::default().create(
+        &mut f.cx,
+        &mut metadata,
+        &mut f.replicas,
+        &[name.to_owned()],
+    );
+    let Some((_, Request::CreateTopics(request))) = f.calls().pop() else {
+        panic!("no request was sent")
+    };
     (request.topics[0].num_partitions, request.topics[0].replication_factor)
 }
 
@@ -27,13 +34,24 @@ fn a_topic_gets_the_defaults_that_are_set_on_this_broker() {
 
 #[test]
 fn failures_are_logged_once_and_for_a_bounded_number_of_topics() {
-    let (mut creation, start, code) = (AutoTopicCreation::default(), Instant::default(), ErrorCode::INVALID_REPLICATION_FACTOR);
+    let (mut creation, start, code) =
+        (AutoTopicCreation::default(), Instant::default(), ErrorCode::INVALID_REPLICATION_FACTOR);
     assert!(creation.should_log(start, "t", code) && !creation.should_log(start, "t", code));
     assert!(creation.should_log(start, "t", ErrorCode::POLICY_VIOLATION), "another error");
     let mut image = Image::default();
     image.replay(&topic("t")).unwrap();
     creation.on_metadata_changed(&image);
-    assert!(creation.should_log(start, "t", ErrorCode::POLICY_VIOLATION), "the topic has existed meanwhile");
-    assert_eq!((0..1000).filter(|n| creation.should_log(start, &format!("t{n}"), code)).count(), LOGGED_MAX - 1);
-    assert!(creation.should_log(start.after(LOGGED_EXPIRY + Duration::from_secs(1)), "another", code));
+    assert!(
+        creation.should_log(start, "t", ErrorCode::POLICY_VIOLATION),
+        "the topic has existed meanwhile"
+    );
+    assert_eq!(
+        (0..1000).filter(|n| creation.should_log(start, &format!("t{n}"), code)).count(),
+        LOGGED_MAX - 1
+    );
+    assert!(creation.should_log(
+        start.after(LOGGED_EXPIRY + Duration::from_secs(1)),
+        "another",
+        code
+    ));
 }

@@ -1,7 +1,7 @@
 //! `GetTelemetrySubscriptions` and `PushTelemetry` (KIP-714).
 //!
-//! The broker keeps the latest push of each connection as it arrived, and whoever exports the metrics decodes it. Clients are therefore asked for
-//! cumulative counters, not for deltas.
+//! The broker keeps the latest push of each connection as it arrived, and whoever exports the
+//! metrics decodes it. Clients are therefore asked for cumulative counters, not for deltas.
 
 mod subscriptions;
 #[cfg(test)]
@@ -20,7 +20,9 @@ use klamm_protocol::mutant;
 use klamm_protocol::request::Token;
 use klamm_protocol::time::{Instant, Throttle};
 use klamm_protocol::wire::api::api_versions::ApiVersionsRequest;
-use klamm_protocol::wire::api::get_telemetry_subscriptions::{GetTelemetrySubscriptionsRequest, GetTelemetrySubscriptionsResponse};
+use klamm_protocol::wire::api::get_telemetry_subscriptions::{
+    GetTelemetrySubscriptionsRequest, GetTelemetrySubscriptionsResponse,
+};
 use klamm_protocol::wire::api::push_telemetry::{PushTelemetryRequest, PushTelemetryResponse};
 use klamm_protocol::wire::batch::Compression;
 use klamm_protocol::wire::compress::{BadCompression, decompress};
@@ -85,7 +87,9 @@ pub(crate) struct Client<'a> {
 
 impl<'a> Client<'a> {
     pub(crate) fn of(connections: &Connections, token: Token, header: &'a RequestHeader) -> Self {
-        let peer = connections.peer(token.conn).expect("only clients send these requests, which are never delayed");
+        let peer = connections
+            .peer(token.conn)
+            .expect("only clients send these requests, which are never delayed");
         Self { conn: token.conn, peer, id: cut(header.client_id.as_deref().unwrap_or_default()) }
     }
 }
@@ -115,7 +119,13 @@ pub(crate) struct ClientMetrics {
 impl ClientMetrics {
     pub(crate) fn on_api_versions(&mut self, conn: ConnId, body: &ApiVersionsRequest) {
         if !body.client_software_name.is_empty() {
-            self.software.insert(conn, (cut(&body.client_software_name).to_owned(), cut(&body.client_software_version).to_owned()));
+            self.software.insert(
+                conn,
+                (
+                    cut(&body.client_software_name).to_owned(),
+                    cut(&body.client_software_version).to_owned(),
+                ),
+            );
         }
     }
 
@@ -126,13 +136,21 @@ impl ClientMetrics {
         client: Client<'_>,
         body: &GetTelemetrySubscriptionsRequest,
     ) -> GetTelemetrySubscriptionsResponse {
-        let id = if body.client_instance_id == Uuid::ZERO { Uuid(cx.rng().random()) } else { body.client_instance_id };
+        let id = if body.client_instance_id == Uuid::ZERO {
+            Uuid(cx.rng().random())
+        } else {
+            body.client_instance_id
+        };
         let (instance, requested) = self.instance(cx, image, client, id);
         if cx.now() < instance.next_get {
-            return GetTelemetrySubscriptionsResponse { error_code: ErrorCode::THROTTLING_QUOTA_EXCEEDED, ..Default::default() };
+            return GetTelemetrySubscriptionsResponse {
+                error_code: ErrorCode::THROTTLING_QUOTA_EXCEEDED,
+                ..Default::default()
+            };
         }
         // A client delays its first push by a random part of the interval.
-        (instance.next_get, instance.next_push) = (cx.now().after(ms(requested.interval_ms.into())), cx.now());
+        (instance.next_get, instance.next_push) =
+            (cx.now().after(ms(requested.interval_ms.into())), cx.now());
         GetTelemetrySubscriptionsResponse {
             client_instance_id: id,
             subscription_id: instance.subscription_id,
@@ -152,10 +170,19 @@ impl ClientMetrics {
         client: Client<'_>,
         body: &PushTelemetryRequest,
     ) -> PushTelemetryResponse {
-        PushTelemetryResponse { error_code: self.accept(cx, image, client, body).err().unwrap_or(ErrorCode::NONE), ..Default::default() }
+        PushTelemetryResponse {
+            error_code: self.accept(cx, image, client, body).err().unwrap_or(ErrorCode::NONE),
+            ..Default::default()
+        }
     }
 
-    fn accept(&mut self, cx: &mut Context, image: &Image, client: Client<'_>, body: &PushTelemetryRequest) -> Result<(), ErrorCode> {
+    fn accept(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        client: Client<'_>,
+        body: &PushTelemetryRequest,
+    ) -> Result<(), ErrorCode> {
         // Kafka reserves the ids 0 and 1.
         if u128::from_be_bytes(body.client_instance_id.0) <= 1 {
             return Err(ErrorCode::INVALID_REQUEST);
@@ -175,7 +202,8 @@ impl ClientMetrics {
         if self.pushed_bytes + body.metrics.len() > PUSHED_BYTES_MAX {
             if self.warnings.allows(now) {
                 cx.warn(format!(
-                    "rejecting client metrics: they would exceed {PUSHED_BYTES_MAX} bytes; subscribe to fewer metrics or clients"
+                    "rejecting client metrics: they would exceed {PUSHED_BYTES_MAX} bytes; \
+                     subscribe to fewer metrics or clients"
                 ));
             }
             return Err(ErrorCode::THROTTLING_QUOTA_EXCEEDED);
@@ -199,14 +227,34 @@ impl ClientMetrics {
         Ok(())
     }
 
-    fn instance(&mut self, cx: &mut Context, image: &Image, client: Client<'_>, id: Uuid) -> (&mut Instance, Requested) {
+    fn instance(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        client: Client<'_>,
+        id: Uuid,
+    ) -> (&mut Instance, Requested) {
         let (name, version) = software(&self.software, client.conn);
-        let (address, port) = (client.peer.ip().to_canonical().to_string(), client.peer.port().to_string());
-        let requested = self.subscriptions.requested(cx, image, &[&id.to_string(), client.id, name, version, &address, &port]);
+        let (address, port) =
+            (client.peer.ip().to_canonical().to_string(), client.peer.port().to_string());
+        let requested = self.subscriptions.requested(
+            cx,
+            image,
+            &[&id.to_string(), client.id, name, version, &address, &port],
+        );
         let subscription_id = requested.subscription_id(id);
-        let is_current = |it: &Instance| it.id == id && (it.subscription_id == subscription_id || mutant!(SubscriptionChangeMissed));
+        let is_current = |it: &Instance| {
+            it.id == id
+                && (it.subscription_id == subscription_id || mutant!(SubscriptionChangeMissed))
+        };
         if !self.instances.get(&client.conn).is_some_and(is_current) {
-            let instance = Instance { id, subscription_id, next_get: cx.now(), next_push: cx.now(), is_terminating: false };
+            let instance = Instance {
+                id,
+                subscription_id,
+                next_get: cx.now(),
+                next_push: cx.now(),
+                is_terminating: false,
+            };
             self.instances.insert(client.conn, instance);
             self.forget_push(client.conn);
         }
@@ -223,11 +271,13 @@ impl ClientMetrics {
         self.forget_push(conn);
     }
 
-    /// The latest push of each client instance, unless it has expired. The smallest come first, so that a limit on the export omits few.
+    /// The latest push of each client instance, unless it has expired. The smallest come first, so
+    /// that a limit on the export omits few.
     pub(crate) fn latest(&self, now: Instant) -> Vec<PushedMetrics> {
         let mut latest: SortedMap<Uuid, &PushedMetrics> = SortedMap::new();
         for pushed in self.pushed.values().filter(|pushed| now < pushed.expires_at) {
-            if latest.get(&pushed.instance).is_none_or(|other| other.pushed_at <= pushed.pushed_at) {
+            if latest.get(&pushed.instance).is_none_or(|other| other.pushed_at <= pushed.pushed_at)
+            {
                 latest.insert(pushed.instance, pushed);
             }
         }
@@ -244,7 +294,12 @@ impl ClientMetrics {
 
 impl Instance {
     /// Checks a push in Kafka's order.
-    fn admit(&mut self, now: Instant, interval: Duration, body: &PushTelemetryRequest) -> Result<Compression, ErrorCode> {
+    fn admit(
+        &mut self,
+        now: Instant,
+        interval: Duration,
+        body: &PushTelemetryRequest,
+    ) -> Result<Compression, ErrorCode> {
         if std::mem::replace(&mut self.is_terminating, body.terminating) {
             return Err(ErrorCode::INVALID_REQUEST);
         }
@@ -253,7 +308,8 @@ impl Instance {
             return Err(ErrorCode::THROTTLING_QUOTA_EXCEEDED);
         }
         self.next_push = now.after(interval);
-        let compression = Compression::of(body.compression_type.into()).filter(|it| it.bits() == i16::from(body.compression_type));
+        let compression = Compression::of(body.compression_type.into())
+            .filter(|it| it.bits() == i16::from(body.compression_type));
         let outcome = if body.subscription_id == self.subscription_id {
             compression.ok_or(ErrorCode::UNSUPPORTED_COMPRESSION_TYPE)
         } else {

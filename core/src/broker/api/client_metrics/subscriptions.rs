@@ -2,7 +2,9 @@
 
 use crate::broker::context::Context;
 use klamm_config::Properties;
-use klamm_config::client_metrics::{INTERVAL_MS_DEFAULT, SELECTORS, SUBSCRIPTIONS_MAX, Subscription};
+use klamm_config::client_metrics::{
+    INTERVAL_MS_DEFAULT, SELECTORS, SUBSCRIPTIONS_MAX, Subscription,
+};
 use klamm_metadata::controller::Image;
 use klamm_protocol::collections::SortedSet;
 use klamm_protocol::id::Uuid;
@@ -24,7 +26,10 @@ impl Requested {
         if self.prefixes.is_empty() {
             return 0;
         }
-        crc32c::crc32c(format!("{instance} {} {}", self.interval_ms, self.prefixes.join(",")).as_bytes()).cast_signed()
+        crc32c::crc32c(
+            format!("{instance} {} {}", self.interval_ms, self.prefixes.join(",")).as_bytes(),
+        )
+        .cast_signed()
     }
 }
 
@@ -37,7 +42,12 @@ pub(super) struct Subscriptions {
 
 impl Subscriptions {
     /// `client` has the values of `SELECTORS`.
-    pub(super) fn requested(&mut self, cx: &mut Context, image: &Image, client: &[&str; SELECTORS.len()]) -> Requested {
+    pub(super) fn requested(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        client: &[&str; SELECTORS.len()],
+    ) -> Requested {
         self.refresh(cx, image);
         let (mut prefixes, mut interval_ms) = (SortedSet::new(), INTERVAL_MS_DEFAULT);
         for subscription in &mut self.parsed {
@@ -46,7 +56,11 @@ impl Subscriptions {
                 interval_ms = interval_ms.min(subscription.interval_ms);
             }
         }
-        let prefixes = if prefixes.contains(ALL) { vec![ALL.to_owned()] } else { prefixes.into_iter().collect() };
+        let prefixes = if prefixes.contains(ALL) {
+            vec![ALL.to_owned()]
+        } else {
+            prefixes.into_iter().collect()
+        };
         Requested { prefixes, interval_ms }
     }
 
@@ -54,7 +68,8 @@ impl Subscriptions {
         if image.subscriptions().eq(self.configs.iter().map(|(name, configs)| (name, configs))) {
             return;
         }
-        self.configs = image.subscriptions().map(|(name, configs)| (name.clone(), configs.clone())).collect();
+        self.configs =
+            image.subscriptions().map(|(name, configs)| (name.clone(), configs.clone())).collect();
         self.parsed.clear();
         // A Kafka controller accepts more subscriptions, and more syntax.
         for (name, configs) in &self.configs {
@@ -66,7 +81,11 @@ impl Subscriptions {
                 Ok(_) => format!("the limit is {SUBSCRIPTIONS_MAX} subscriptions"),
                 Err((_, why)) => why,
             };
-            cx.warn(format!("ignoring the client metrics subscription {}: {}", name.escape_debug(), why.escape_debug()));
+            cx.warn(format!(
+                "ignoring the client metrics subscription {}: {}",
+                name.escape_debug(),
+                why.escape_debug()
+            ));
         }
     }
 }

@@ -6,7 +6,9 @@ use klamm_protocol::error::ErrorCode as E;
 use klamm_protocol::id::{ConnId, Uuid};
 use klamm_protocol::probe::Mutation;
 use klamm_protocol::wire::api::api_versions::ApiVersionsRequest;
-use klamm_protocol::wire::api::get_telemetry_subscriptions::{GetTelemetrySubscriptionsRequest, GetTelemetrySubscriptionsResponse};
+use klamm_protocol::wire::api::get_telemetry_subscriptions::{
+    GetTelemetrySubscriptionsRequest, GetTelemetrySubscriptionsResponse,
+};
 use klamm_protocol::wire::api::push_telemetry::PushTelemetryRequest;
 use klamm_protocol::wire::records::metadata::ConfigRecord;
 
@@ -22,24 +24,44 @@ fn client(conn: u64) -> Client<'static> {
 
 impl Test {
     fn new(configs: &[(&str, &str, &str)]) -> Self {
-        let mut t = Self { f: Fixture::loading(), image: Image::default(), metrics: ClientMetrics::default() };
+        let mut t = Self {
+            f: Fixture::loading(),
+            image: Image::default(),
+            metrics: ClientMetrics::default(),
+        };
         configs.iter().for_each(|(subscription, name, value)| t.set(subscription, name, value));
         t
     }
 
     fn set(&mut self, subscription: &str, name: &str, value: &str) {
-        let record = ConfigRecord { resource_type: 16, resource_name: subscription.into(), name: name.into(), value: Some(value.into()) };
+        let record = ConfigRecord {
+            resource_type: 16,
+            resource_name: subscription.into(),
+            name: name.into(),
+            value: Some(value.into()),
+        };
         self.image.replay(&Record::Config(record)).unwrap();
     }
 
     fn get(&mut self, conn: u64, client_instance_id: Uuid) -> GetTelemetrySubscriptionsResponse {
-        self.metrics.get_subscriptions(&mut self.f.cx, &self.image, client(conn), &GetTelemetrySubscriptionsRequest { client_instance_id })
+        self.metrics.get_subscriptions(
+            &mut self.f.cx,
+            &self.image,
+            client(conn),
+            &GetTelemetrySubscriptionsRequest { client_instance_id },
+        )
     }
 
     /// A new client, and a push of so many bytes that it may send.
     fn subscribe(&mut self, conn: u64, bytes: usize) -> PushTelemetryRequest {
-        let GetTelemetrySubscriptionsResponse { client_instance_id, subscription_id, .. } = self.get(conn, Uuid::ZERO);
-        PushTelemetryRequest { client_instance_id, subscription_id, metrics: vec![7; bytes].into(), ..Default::default() }
+        let GetTelemetrySubscriptionsResponse { client_instance_id, subscription_id, .. } =
+            self.get(conn, Uuid::ZERO);
+        PushTelemetryRequest {
+            client_instance_id,
+            subscription_id,
+            metrics: vec![7; bytes].into(),
+            ..Default::default()
+        }
     }
 
     fn push(&mut self, conn: u64, request: &PushTelemetryRequest) -> E {
@@ -47,7 +69,11 @@ impl Test {
     }
 
     fn exported_sizes(&self) -> Vec<usize> {
-        self.metrics.latest(self.f.cx.now()).iter().map(|pushed| pushed.decompress().unwrap().len()).collect()
+        self.metrics
+            .latest(self.f.cx.now())
+            .iter()
+            .map(|pushed| pushed.decompress().unwrap().len())
+            .collect()
     }
 }
 
@@ -56,17 +82,26 @@ fn a_client_gets_the_union_and_the_shortest_interval_of_the_subscriptions_that_m
     fn test() {
         let mut t = Test::new(&[
             ("a", "metrics", "x.,y."),
-            ("a", "match", r"client_id=ö.ders-\d, client_source_address=10\.0\.0\.1,client_software_name=java"),
+            (
+                "a",
+                "match",
+                r"client_id=ö.ders-\d, client_source_address=10\.0\.0\.1,client_software_name=java",
+            ),
             ("a", "interval.ms", "2000"),
             ("b", "metrics", "y.,z."),
             ("b", "interval.ms", "3000"),
             ("c", "metrics", "*"),
             ("c", "match", "client_id=örders"),
         ]);
-        let software =
-            ApiVersionsRequest { client_software_name: "java".into(), client_software_version: "4".into(), ..Default::default() };
+        let software = ApiVersionsRequest {
+            client_software_name: "java".into(),
+            client_software_version: "4".into(),
+            ..Default::default()
+        };
         t.metrics.on_api_versions(ConnId(1), &software);
-        let responses = [1, 2].map(|conn| t.get(conn, Uuid::ZERO)).map(|it| (it.requested_metrics.join(" "), it.push_interval_ms));
+        let responses = [1, 2]
+            .map(|conn| t.get(conn, Uuid::ZERO))
+            .map(|it| (it.requested_metrics.join(" "), it.push_interval_ms));
         assert_eq!(responses, [("x. y. z.".to_owned(), 2000), ("y. z.".to_owned(), 3000)]);
     }
     test();
@@ -96,7 +131,10 @@ fn a_changed_subscription_is_fetched_again_at_once() {
         assert_eq!(t.push(1, &push), E::UNKNOWN_SUBSCRIPTION_ID);
         let response = t.get(1, push.client_instance_id);
         assert_eq!(response.requested_metrics, ["y."]);
-        assert_eq!(t.push(1, &PushTelemetryRequest { subscription_id: response.subscription_id, ..push }), E::NONE);
+        assert_eq!(
+            t.push(1, &PushTelemetryRequest { subscription_id: response.subscription_id, ..push }),
+            E::NONE
+        );
     }
     test();
     catches(Mutation::SubscriptionChangeMissed, test);
@@ -130,14 +168,23 @@ fn pushes_are_kept_only_for_a_subscription_and_within_the_limits() {
         t.push(conn, &request)
     };
     assert_eq!(push(&mut t, 0, (1 << 20) + 1), E::TELEMETRY_TOO_LARGE);
-    (1..=PUSHED_BYTES_MAX as u64 >> 20).for_each(|conn| assert_eq!(push(&mut t, conn, 1 << 20), E::NONE));
+    (1..=PUSHED_BYTES_MAX as u64 >> 20)
+        .for_each(|conn| assert_eq!(push(&mut t, conn, 1 << 20), E::NONE));
     assert_eq!([0, 1].map(|conn| push(&mut t, conn, 1)), [E::THROTTLING_QUOTA_EXCEEDED, E::NONE]);
 }
 
 #[test]
 fn a_subscription_that_only_kafka_can_parse_is_ignored_with_one_warning() {
-    let mut t = Test::new(&[("a", "metrics", "x."), ("a", "match", "client_id=(?!x).*"), ("b", "metrics", "y.")]);
+    let mut t = Test::new(&[
+        ("a", "metrics", "x."),
+        ("a", "match", "client_id=(?!x).*"),
+        ("b", "metrics", "y."),
+    ]);
     t.f.notes();
-    [1, 2].into_iter().for_each(|conn| assert_eq!(t.get(conn, Uuid::ZERO).requested_metrics, ["y."]));
-    assert!(matches!(&t.f.notes()[..], [note] if note.contains("ignoring the client metrics subscription a")));
+    [1, 2]
+        .into_iter()
+        .for_each(|conn| assert_eq!(t.get(conn, Uuid::ZERO).requested_metrics, ["y."]));
+    assert!(
+        matches!(&t.f.notes()[..], [note] if note.contains("ignoring the client metrics subscription a"))
+    );
 }

@@ -13,13 +13,19 @@ struct Failure<'a> {
     message: Option<&'a str>,
 }
 
-/// A response in which everything that a request asks for fails. `version` is that of its header. `None` for the APIs whose handlers report
-/// all errors.
-pub(super) fn error_response(request: &Request, version: i16, code: ErrorCode, message: Option<&str>) -> Option<Response> {
+/// A response in which everything that a request asks for fails. `version` is that of its header.
+/// `None` for the APIs whose handlers report all errors.
+pub(super) fn error_response(
+    request: &Request,
+    version: i16,
+    code: ErrorCode,
+    message: Option<&str>,
+) -> Option<Response> {
     requests::fail(request, Failure { version, code, message })
 }
 
-/// The `NOT_CONTROLLER` response of an API that nodes send to the active controller. `None` for other APIs.
+/// The `NOT_CONTROLLER` response of an API that nodes send to the active controller. `None` for
+/// other APIs.
 pub(super) fn not_controller_response(api: ApiKey) -> Option<Response> {
     requests::fail_internal(api, ErrorCode::NOT_CONTROLLER)
 }
@@ -30,7 +36,9 @@ pub(super) fn standard_message(code: ErrorCode) -> &'static str {
         ErrorCode::TOPIC_AUTHORIZATION_FAILED => "Topic authorization failed.",
         ErrorCode::GROUP_AUTHORIZATION_FAILED => "Group authorization failed.",
         ErrorCode::CLUSTER_AUTHORIZATION_FAILED => "Cluster authorization failed.",
-        ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED => "Transactional Id authorization failed.",
+        ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED => {
+            "Transactional Id authorization failed."
+        }
         _ => code.message(),
     }
 }

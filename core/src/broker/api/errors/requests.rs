@@ -307,26 +307,58 @@ fn fail_security(request: &Request, Failure { code: error_code, message, .. }: F
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "`fail` tries each family of APIs")]
-fn fail_cluster(api: ApiKey, Failure { code: error_code, message, .. }: Failure<'_>) -> Option<Response> {
+fn fail_cluster(
+    api: ApiKey,
+    Failure { code: error_code, message, .. }: Failure<'_>,
+) -> Option<Response> {
     let error_message = message.map(str::to_owned);
     Some(match api {
-        ApiKey::DescribeCluster => with!(describe_cluster::DescribeClusterResponse { error_code, error_message }).into(),
-        ApiKey::DescribeLogDirs => with!(describe_log_dirs::DescribeLogDirsResponse { error_code }).into(),
-        ApiKey::ListConfigResources => with!(list_config_resources::ListConfigResourcesResponse { error_code }).into(),
-        ApiKey::GetTelemetrySubscriptions => with!(get_telemetry_subscriptions::GetTelemetrySubscriptionsResponse { error_code }).into(),
+        ApiKey::DescribeCluster => {
+            with!(describe_cluster::DescribeClusterResponse { error_code, error_message }).into()
+        }
+        ApiKey::DescribeLogDirs => {
+            with!(describe_log_dirs::DescribeLogDirsResponse { error_code }).into()
+        }
+        ApiKey::ListConfigResources => {
+            with!(list_config_resources::ListConfigResourcesResponse { error_code }).into()
+        }
+        ApiKey::GetTelemetrySubscriptions => {
+            with!(get_telemetry_subscriptions::GetTelemetrySubscriptionsResponse { error_code })
+                .into()
+        }
         ApiKey::PushTelemetry => with!(push_telemetry::PushTelemetryResponse { error_code }).into(),
-        ApiKey::UpdateFeatures => with!(update_features::UpdateFeaturesResponse { error_code, error_message }).into(),
-        ApiKey::UnregisterBroker => with!(unregister_broker::UnregisterBrokerResponse { error_code, error_message }).into(),
-        ApiKey::DescribeQuorum => with!(describe_quorum::DescribeQuorumResponse { error_code, error_message }).into(),
-        ApiKey::AddRaftVoter => with!(add_raft_voter::AddRaftVoterResponse { error_code, error_message }).into(),
-        ApiKey::RemoveRaftVoter => with!(remove_raft_voter::RemoveRaftVoterResponse { error_code, error_message }).into(),
-        ApiKey::UpdateRaftVoter => with!(update_raft_voter::UpdateRaftVoterResponse { error_code }).into(),
+        ApiKey::UpdateFeatures => {
+            with!(update_features::UpdateFeaturesResponse { error_code, error_message }).into()
+        }
+        ApiKey::UnregisterBroker => {
+            with!(unregister_broker::UnregisterBrokerResponse { error_code, error_message }).into()
+        }
+        ApiKey::DescribeQuorum => {
+            with!(describe_quorum::DescribeQuorumResponse { error_code, error_message }).into()
+        }
+        ApiKey::AddRaftVoter => {
+            with!(add_raft_voter::AddRaftVoterResponse { error_code, error_message }).into()
+        }
+        ApiKey::RemoveRaftVoter => {
+            with!(remove_raft_voter::RemoveRaftVoterResponse { error_code, error_message }).into()
+        }
+        ApiKey::UpdateRaftVoter => {
+            with!(update_raft_voter::UpdateRaftVoterResponse { error_code }).into()
+        }
         ApiKey::ControllerRegistration => {
-            with!(controller_registration::ControllerRegistrationResponse { error_code, error_message }).into()
+            with!(controller_registration::ControllerRegistrationResponse {
+                error_code,
+                error_message
+            })
+            .into()
         }
         ApiKey::Vote => with!(vote::VoteResponse { error_code }).into(),
-        ApiKey::BeginQuorumEpoch => with!(begin_quorum_epoch::BeginQuorumEpochResponse { error_code }).into(),
-        ApiKey::EndQuorumEpoch => with!(end_quorum_epoch::EndQuorumEpochResponse { error_code }).into(),
+        ApiKey::BeginQuorumEpoch => {
+            with!(begin_quorum_epoch::BeginQuorumEpochResponse { error_code }).into()
+        }
+        ApiKey::EndQuorumEpoch => {
+            with!(end_quorum_epoch::EndQuorumEpochResponse { error_code }).into()
+        }
         ApiKey::FetchSnapshot => with!(fetch_snapshot::FetchSnapshotResponse { error_code }).into(),
         ApiKey::Envelope => with!(envelope::EnvelopeResponse { error_code }).into(),
         _ => return None,
@@ -337,50 +369,103 @@ fn fail_cluster(api: ApiKey, Failure { code: error_code, message, .. }: Failure<
 #[expect(clippy::wildcard_enum_match_arm, reason = "`fail` tries each family of APIs")]
 pub(super) fn fail_internal(api: ApiKey, error_code: ErrorCode) -> Option<Response> {
     Some(match api {
-        ApiKey::BrokerRegistration => with!(broker_registration::BrokerRegistrationResponse { error_code }).into(),
-        ApiKey::BrokerHeartbeat => with!(broker_heartbeat::BrokerHeartbeatResponse { error_code }).into(),
-        ApiKey::AlterPartition => with!(alter_partition::AlterPartitionResponse { error_code }).into(),
-        ApiKey::AllocateProducerIds => with!(allocate_producer_ids::AllocateProducerIdsResponse { error_code }).into(),
-        ApiKey::ControllerRegistration => with!(controller_registration::ControllerRegistrationResponse { error_code }).into(),
-        ApiKey::AssignReplicasToDirs => with!(assign_replicas_to_dirs::AssignReplicasToDirsResponse { error_code }).into(),
+        ApiKey::BrokerRegistration => {
+            with!(broker_registration::BrokerRegistrationResponse { error_code }).into()
+        }
+        ApiKey::BrokerHeartbeat => {
+            with!(broker_heartbeat::BrokerHeartbeatResponse { error_code }).into()
+        }
+        ApiKey::AlterPartition => {
+            with!(alter_partition::AlterPartitionResponse { error_code }).into()
+        }
+        ApiKey::AllocateProducerIds => {
+            with!(allocate_producer_ids::AllocateProducerIdsResponse { error_code }).into()
+        }
+        ApiKey::ControllerRegistration => {
+            with!(controller_registration::ControllerRegistrationResponse { error_code }).into()
+        }
+        ApiKey::AssignReplicasToDirs => {
+            with!(assign_replicas_to_dirs::AssignReplicasToDirsResponse { error_code }).into()
+        }
         _ => return None,
     })
 }
 
-/// Appends the entries of `errors` to a response of the same API. Any other response, such as an envelope's error, stays as it is.
+/// Appends the entries of `errors` to a response of the same API. Any other response, such as an
+/// envelope's error, stays as it is.
 pub(super) fn append(response: &mut Response, errors: Response) {
     match (response, errors) {
         (Response::ListOffsets(to), Response::ListOffsets(from)) => to.topics.extend(from.topics),
-        (Response::OffsetForLeaderEpoch(to), Response::OffsetForLeaderEpoch(from)) => to.topics.extend(from.topics),
-        (Response::DeleteRecords(to), Response::DeleteRecords(from)) => to.topics.extend(from.topics),
-        (Response::FindCoordinator(to), Response::FindCoordinator(from)) => to.coordinators.extend(from.coordinators),
-        (Response::DescribeGroups(to), Response::DescribeGroups(from)) => to.groups.extend(from.groups),
-        (Response::ConsumerGroupDescribe(to), Response::ConsumerGroupDescribe(from)) => to.groups.extend(from.groups),
-        (Response::ShareGroupDescribe(to), Response::ShareGroupDescribe(from)) => to.groups.extend(from.groups),
-        (Response::StreamsGroupDescribe(to), Response::StreamsGroupDescribe(from)) => to.groups.extend(from.groups),
-        (Response::DescribeShareGroupOffsets(to), Response::DescribeShareGroupOffsets(from)) => to.groups.extend(from.groups),
-        (Response::AlterShareGroupOffsets(to), Response::AlterShareGroupOffsets(from)) if to.error_code.is_none() => {
+        (Response::OffsetForLeaderEpoch(to), Response::OffsetForLeaderEpoch(from)) => {
+            to.topics.extend(from.topics)
+        }
+        (Response::DeleteRecords(to), Response::DeleteRecords(from)) => {
+            to.topics.extend(from.topics)
+        }
+        (Response::FindCoordinator(to), Response::FindCoordinator(from)) => {
+            to.coordinators.extend(from.coordinators)
+        }
+        (Response::DescribeGroups(to), Response::DescribeGroups(from)) => {
+            to.groups.extend(from.groups)
+        }
+        (Response::ConsumerGroupDescribe(to), Response::ConsumerGroupDescribe(from)) => {
+            to.groups.extend(from.groups)
+        }
+        (Response::ShareGroupDescribe(to), Response::ShareGroupDescribe(from)) => {
+            to.groups.extend(from.groups)
+        }
+        (Response::StreamsGroupDescribe(to), Response::StreamsGroupDescribe(from)) => {
+            to.groups.extend(from.groups)
+        }
+        (Response::DescribeShareGroupOffsets(to), Response::DescribeShareGroupOffsets(from)) => {
+            to.groups.extend(from.groups)
+        }
+        (Response::AlterShareGroupOffsets(to), Response::AlterShareGroupOffsets(from))
+            if to.error_code.is_none() =>
+        {
             to.responses.extend(from.responses)
         }
-        (Response::DeleteShareGroupOffsets(to), Response::DeleteShareGroupOffsets(from)) if to.error_code.is_none() => {
+        (Response::DeleteShareGroupOffsets(to), Response::DeleteShareGroupOffsets(from))
+            if to.error_code.is_none() =>
+        {
             to.responses.extend(from.responses)
         }
-        (Response::DeleteGroups(to), Response::DeleteGroups(from)) => to.results.extend(from.results),
+        (Response::DeleteGroups(to), Response::DeleteGroups(from)) => {
+            to.results.extend(from.results)
+        }
         (Response::OffsetCommit(to), Response::OffsetCommit(from)) => to.topics.extend(from.topics),
         (Response::OffsetFetch(to), Response::OffsetFetch(from)) => to.groups.extend(from.groups),
-        (Response::OffsetDelete(to), Response::OffsetDelete(from)) if to.error_code.is_none() => to.topics.extend(from.topics),
+        (Response::OffsetDelete(to), Response::OffsetDelete(from)) if to.error_code.is_none() => {
+            to.topics.extend(from.topics)
+        }
         (Response::CreateTopics(to), Response::CreateTopics(from)) => to.topics.extend(from.topics),
-        (Response::DeleteTopics(to), Response::DeleteTopics(from)) => to.responses.extend(from.responses),
-        (Response::CreatePartitions(to), Response::CreatePartitions(from)) => to.results.extend(from.results),
-        (Response::DescribeConfigs(to), Response::DescribeConfigs(from)) => to.results.extend(from.results),
-        (Response::AlterConfigs(to), Response::AlterConfigs(from)) => to.responses.extend(from.responses),
-        (Response::IncrementalAlterConfigs(to), Response::IncrementalAlterConfigs(from)) => to.responses.extend(from.responses),
+        (Response::DeleteTopics(to), Response::DeleteTopics(from)) => {
+            to.responses.extend(from.responses)
+        }
+        (Response::CreatePartitions(to), Response::CreatePartitions(from)) => {
+            to.results.extend(from.results)
+        }
+        (Response::DescribeConfigs(to), Response::DescribeConfigs(from)) => {
+            to.results.extend(from.results)
+        }
+        (Response::AlterConfigs(to), Response::AlterConfigs(from)) => {
+            to.responses.extend(from.responses)
+        }
+        (Response::IncrementalAlterConfigs(to), Response::IncrementalAlterConfigs(from)) => {
+            to.responses.extend(from.responses)
+        }
         (Response::AddPartitionsToTxn(to), Response::AddPartitionsToTxn(from)) => {
             to.results_by_topic_v3_and_below.extend(from.results_by_topic_v3_and_below);
         }
-        (Response::TxnOffsetCommit(to), Response::TxnOffsetCommit(from)) => to.topics.extend(from.topics),
-        (Response::DescribeProducers(to), Response::DescribeProducers(from)) => to.topics.extend(from.topics),
-        (Response::DescribeTransactions(to), Response::DescribeTransactions(from)) => to.transaction_states.extend(from.transaction_states),
+        (Response::TxnOffsetCommit(to), Response::TxnOffsetCommit(from)) => {
+            to.topics.extend(from.topics)
+        }
+        (Response::DescribeProducers(to), Response::DescribeProducers(from)) => {
+            to.topics.extend(from.topics)
+        }
+        (Response::DescribeTransactions(to), Response::DescribeTransactions(from)) => {
+            to.transaction_states.extend(from.transaction_states)
+        }
         _ => {}
     }
 }

@@ -1,7 +1,9 @@
-//! Idle partitions of fetch sessions. A fetch examines only the others, so its cost does not grow with the size of the session.
+//! Idle partitions of fetch sessions. A fetch examines only the others, so its cost does not grow
+//! with the size of the session.
 //!
-//! A partition becomes idle when its sender has everything that a response could say about it. It becomes active again when its replica changes in any
-//! way, when a request names it, and at the session's periodic review, which records a follower's fetches and applies changed ACLs.
+//! A partition becomes idle when its sender has everything that a response could say about it. It
+//! becomes active again when its replica changes in any way, when a request names it, and at the
+//! session's periodic review, which records a follower's fetches and applies changed ACLs.
 
 use super::lookup::{Logs, Lookup};
 use super::session::{PartitionRequest, Reported};
@@ -27,9 +29,9 @@ impl FetchHandler {
     pub(crate) fn on_partition_changed(&mut self, id: PartitionId) {
         while let Some((session, token, request)) = self.sessions.activate_next(id) {
             // A session outlives its connection, whose id a driver may use again.
-            if let Some(fetch) =
-                self.delayed.get_mut(token).filter(|fetch| fetch.session.id() == Some(session) && !mutant!(IdlePartitionNotWoken))
-            {
+            if let Some(fetch) = self.delayed.get_mut(token).filter(|fetch| {
+                fetch.session.id() == Some(session) && !mutant!(IdlePartitionNotWoken)
+            }) {
                 probe!("an idle partition joins a delayed fetch");
                 fetch.partitions.push(request);
                 self.woken.insert(token);
@@ -47,18 +49,30 @@ impl FetchHandler {
         fetch: &Fetch,
     ) {
         // The preferred replica depends on the progress of the followers.
-        if cx.config().is_rack_aware && fetch.sender.rack.as_ref().is_some_and(|rack| !rack.is_empty()) {
+        if cx.config().is_rack_aware
+            && fetch.sender.rack.as_ref().is_some_and(|rack| !rack.is_empty())
+        {
             return;
         }
         self.sessions.deactivate(fetch.session, token, |request, reported, review_at| {
-            let id = fetch.sender.resolve(metadata.image(), replicas, request).filter(|id| *id != METADATA)?;
-            let is_idle = Logs { cx, metadata, replicas }.has_nothing_new(&fetch.sender, id, request, reported)
-                && fetch.sender.replica.is_none_or(|(follower, _)| replicas.suspend_follower_tracking(id, follower, review_at));
+            let id = fetch
+                .sender
+                .resolve(metadata.image(), replicas, request)
+                .filter(|id| *id != METADATA)?;
+            let is_idle = Logs { cx, metadata, replicas }.has_nothing_new(
+                &fetch.sender,
+                id,
+                request,
+                reported,
+            ) && fetch.sender.replica.is_none_or(|(follower, _)| {
+                replicas.suspend_follower_tracking(id, follower, review_at)
+            });
             is_idle.then_some(id)
         });
     }
 
-    /// Asserts that a response could say nothing new about any idle partition that was touched, and that none is missing from a delayed fetch.
+    /// Asserts that a response could say nothing new about any idle partition that was touched, and
+    /// that none is missing from a delayed fetch.
     pub(super) fn check_idle(&self, logs: &Logs<'_>) {
         let table = logs.replicas.table();
         for partition in table.touched().filter(|_| !table.has_unreported_changes()) {
@@ -73,14 +87,26 @@ impl FetchHandler {
         for (session, token, active) in self.sessions.active_counts() {
             let fetch = self.delayed.get(token).filter(|fetch| fetch.session.id() == Some(session));
             let examined = fetch.map_or(active, |fetch| fetch.partitions.len());
-            assert_eq!(examined, active, "a delayed fetch ignores active partitions of its session");
+            assert_eq!(
+                examined, active,
+                "a delayed fetch ignores active partitions of its session"
+            );
         }
     }
 }
 
 impl Logs<'_> {
-    fn has_nothing_new(&self, sender: &super::Sender, id: PartitionId, request: &PartitionRequest, reported: Reported) -> bool {
-        let (Lookup::Empty, Some(source)) = self.look_up(sender, Some(id), request) else { return false };
-        request.offset >= source.readable_end(sender) && reported == Reported { high: source.high, start: source.start, failed: false }
+    fn has_nothing_new(
+        &self,
+        sender: &super::Sender,
+        id: PartitionId,
+        request: &PartitionRequest,
+        reported: Reported,
+    ) -> bool {
+        let (Lookup::Empty, Some(source)) = self.look_up(sender, Some(id), request) else {
+            return false;
+        };
+        request.offset >= source.readable_end(sender)
+            && reported == Reported { high: source.high, start: source.start, failed: false }
     }
 }

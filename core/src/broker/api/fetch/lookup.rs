@@ -1,4 +1,5 @@
-//! What one partition of a fetch finds in its log: an error, a divergence, or how many bytes are available.
+//! What one partition of a fetch finds in its log: an error, a divergence, or how many bytes are
+//! available.
 
 use super::Sender;
 use super::replica_selector::{ReadSource, preferred_replica};
@@ -33,7 +34,8 @@ pub(super) enum Lookup {
     Records {
         bytes: u64,
     },
-    /// The records are in the bucket. Until they are cached, the fetch goes on as if there were none.
+    /// The records are in the bucket. Until they are cached, the fetch goes on as if there were
+    /// none.
     Remote {
         is_cached: bool,
     },
@@ -47,19 +49,38 @@ pub(super) struct Logs<'a> {
 }
 
 impl<'a> Logs<'a> {
-    /// `id` is the result of `Sender::resolve`. Unless there is an error, also returns the replica that serves the request.
-    pub(super) fn look_up(&self, sender: &Sender, id: Option<PartitionId>, request: &PartitionRequest) -> (Lookup, Option<ReadSource<'a>>) {
+    /// `id` is the result of `Sender::resolve`. Unless there is an error, also returns the replica
+    /// that serves the request.
+    pub(super) fn look_up(
+        &self,
+        sender: &Sender,
+        id: Option<PartitionId>,
+        request: &PartitionRequest,
+    ) -> (Lookup, Option<ReadSource<'a>>) {
         let found = request.denial.map_or_else(|| self.source(sender, id), Err);
-        match found.and_then(|(partition, source)| Ok((self.look_up_in(sender, partition, &source, request)?, source))) {
+        match found.and_then(|(partition, source)| {
+            Ok((self.look_up_in(sender, partition, &source, request)?, source))
+        }) {
             Ok((lookup, source)) => (lookup, Some(source)),
             Err(code) => (Lookup::Error(code), None),
         }
     }
 
-    fn source(&self, sender: &Sender, id: Option<PartitionId>) -> Result<(&'a Partition, ReadSource<'a>), ErrorCode> {
-        let unknown = if sender.version >= 13 { ErrorCode::UNKNOWN_TOPIC_ID } else { ErrorCode::UNKNOWN_TOPIC_OR_PARTITION };
+    fn source(
+        &self,
+        sender: &Sender,
+        id: Option<PartitionId>,
+    ) -> Result<(&'a Partition, ReadSource<'a>), ErrorCode> {
+        let unknown = if sender.version >= 13 {
+            ErrorCode::UNKNOWN_TOPIC_ID
+        } else {
+            ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
+        };
         let partition = self.replicas.hosted(self.metadata.image(), id, unknown)?;
-        if sender.version < 10 && sender.replica.is_none() && partition.config.compression == Some(Compression::Zstd) {
+        if sender.version < 10
+            && sender.replica.is_none()
+            && partition.config.compression == Some(Compression::Zstd)
+        {
             return Err(ErrorCode::UNSUPPORTED_COMPRESSION_TYPE);
         }
         // Its log may lack what the bucket has, and a client must not reset its position for that.
@@ -68,7 +89,8 @@ impl<'a> Logs<'a> {
         }
         let mut source = ReadSource::of(partition, sender.rack.is_some())?;
         if sender.replica.is_none() {
-            source.start = self.replicas.log_start(partition.id, source.log).unwrap_or(Offset::UNKNOWN);
+            source.start =
+                self.replicas.log_start(partition.id, source.log).unwrap_or(Offset::UNKNOWN);
         }
         Ok((partition, source))
     }
@@ -88,14 +110,33 @@ impl<'a> Logs<'a> {
             }
             return Err(code);
         }
-        let is_assigned = |replica| self.metadata.image().partition(partition.id).is_none_or(|state| state.replicas.contains(&replica));
+        let is_assigned = |replica| {
+            self.metadata
+                .image()
+                .partition(partition.id)
+                .is_none_or(|state| state.replicas.contains(&replica))
+        };
         if sender.replica.is_some_and(|(replica, _)| !is_assigned(replica)) {
             // A sender that knows the leader epoch may have newer metadata than this broker.
-            return Err(if request.leader_epoch.0 < 0 { ErrorCode::NOT_LEADER_OR_FOLLOWER } else { ErrorCode::UNKNOWN_LEADER_EPOCH });
+            return Err(if request.leader_epoch.0 < 0 {
+                ErrorCode::NOT_LEADER_OR_FOLLOWER
+            } else {
+                ErrorCode::UNKNOWN_LEADER_EPOCH
+            });
         }
-        // KAFKA-15221: the follower's current process may have fewer records than an earlier one, whose fetch was delayed.
-        let is_replaced = |(replica, epoch)| self.metadata.image().brokers().get(&replica).is_some_and(|it| (0..it.epoch).contains(&epoch));
-        if partition.id != METADATA && sender.replica.is_some_and(is_replaced) && !mutant!(StaleFetchCounts) {
+        // KAFKA-15221: the follower's current process may have fewer records than an earlier one,
+        // whose fetch was delayed.
+        let is_replaced = |(replica, epoch)| {
+            self.metadata
+                .image()
+                .brokers()
+                .get(&replica)
+                .is_some_and(|it| (0..it.epoch).contains(&epoch))
+        };
+        if partition.id != METADATA
+            && sender.replica.is_some_and(is_replaced)
+            && !mutant!(StaleFetchCounts)
+        {
             probe!("a fetch comes from an earlier process of a follower");
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
@@ -103,9 +144,9 @@ impl<'a> Logs<'a> {
             probe!("a follower that may discard its log waits for its leader's sync");
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
-        if let Some(replica) =
-            sender.rack.as_ref().and_then(|rack| preferred_replica(self.cx, self.metadata.image(), partition, request.offset, rack))
-        {
+        if let Some(replica) = sender.rack.as_ref().and_then(|rack| {
+            preferred_replica(self.cx, self.metadata.image(), partition, request.offset, rack)
+        }) {
             return Ok(Lookup::PreferredReplica(replica));
         }
         let lookup = match self.replicas.tiered_topic(partition.id) {
@@ -128,19 +169,38 @@ impl<'a> Logs<'a> {
         if is_withheld || from >= until {
             return Ok(Lookup::Empty);
         }
-        // Records that have left the cache are more than the cache holds, which satisfies any sensible minimum. Nor would waiting add to a full response.
-        let cached = self.replicas.tails().read(source.log.id(), from, until, u64::from(request.max_bytes));
-        Ok(Lookup::Records { bytes: cached.filter(|cached| !cached.is_full).map_or(u64::MAX >> 16, |cached| cached.bytes) })
+        // Records that have left the cache are more than the cache holds, which satisfies any
+        // sensible minimum. Nor would waiting add to a full response.
+        let cached =
+            self.replicas.tails().read(source.log.id(), from, until, u64::from(request.max_bytes));
+        Ok(Lookup::Records {
+            bytes: cached
+                .filter(|cached| !cached.is_full)
+                .map_or(u64::MAX >> 16, |cached| cached.bytes),
+        })
     }
 
-    /// A follower can discard its log only if this one does not continue it, or does so with compacted batches.
-    fn awaits_sync(&self, sender: &Sender, partition: &Partition, source: &ReadSource<'_>, request: &PartitionRequest) -> bool {
-        sender.replica.is_some_and(|replica| self.replicas.awaits_sync_for(self.metadata.image(), partition.id, replica))
-            && ((source.log.has_gaps() && request.offset < source.high)
-                || self.compare_logs(sender, partition, source, request) != Ok(None))
+    /// A follower can discard its log only if this one does not continue it, or does so with
+    /// compacted batches.
+    fn awaits_sync(
+        &self,
+        sender: &Sender,
+        partition: &Partition,
+        source: &ReadSource<'_>,
+        request: &PartitionRequest,
+    ) -> bool {
+        sender.replica.is_some_and(|replica| {
+            self.replicas.awaits_sync_for(self.metadata.image(), partition.id, replica)
+        }) && ((source.log.has_gaps() && request.offset < source.high)
+            || self.compare_logs(sender, partition, source, request) != Ok(None))
     }
 
-    fn look_up_remote(&self, partition: &Partition, source: &ReadSource<'_>, request: &PartitionRequest) -> Result<Lookup, ErrorCode> {
+    fn look_up_remote(
+        &self,
+        partition: &Partition,
+        source: &ReadSource<'_>,
+        request: &PartitionRequest,
+    ) -> Result<Lookup, ErrorCode> {
         match self.replicas.remote_read(partition.id, source.log, request.offset) {
             RemoteRead::Deleted => Err(ErrorCode::OFFSET_OUT_OF_RANGE),
             // Only the leader reads the bucket.
@@ -161,23 +221,36 @@ impl<'a> Logs<'a> {
         request: &PartitionRequest,
     ) -> Result<Option<Lookup>, ErrorCode> {
         if partition.id == METADATA {
-            match self.metadata.compare_log(source.log, request.offset, request.last_fetched_epoch) {
+            match self.metadata.compare_log(source.log, request.offset, request.last_fetched_epoch)
+            {
                 Standing::Sound => {}
-                Standing::Diverging { epoch, end } => return Ok(Some(Lookup::Diverging { epoch, end })),
+                Standing::Diverging { epoch, end } => {
+                    return Ok(Some(Lookup::Diverging { epoch, end }));
+                }
                 Standing::Behind(id) => return Ok(Some(Lookup::Snapshot(id))),
             }
         }
-        // This comes before the epochs: a truncation would not get the follower to records that still exist.
-        if request.offset < source.log.start() || request.last_fetched_epoch > source.epoch.max(LeaderEpoch(-1)) {
+        // This comes before the epochs: a truncation would not get the follower to records that
+        // still exist.
+        if request.offset < source.log.start()
+            || request.last_fetched_epoch > source.epoch.max(LeaderEpoch(-1))
+        {
             return Err(ErrorCode::OFFSET_OUT_OF_RANGE);
         }
         if let Some(diverging) = diverging_epoch(request, source.log) {
             return Ok(Some(diverging));
         }
-        if let Some((replica, _)) = sender.replica.filter(|(replica, _)| self.cannot_be_verified(partition, *replica, request)) {
+        if let Some((replica, _)) = sender
+            .replica
+            .filter(|(replica, _)| self.cannot_be_verified(partition, *replica, request))
+        {
             probe!("all that a follower holds is deleted at its leader, with its epochs");
             // Kafka truncates nothing if the end is unknown.
-            let end = if self.metadata.image().is_kafka_broker(replica) { request.start } else { Offset::UNKNOWN };
+            let end = if self.metadata.image().is_kafka_broker(replica) {
+                request.start
+            } else {
+                Offset::UNKNOWN
+            };
             return Ok(Some(Lookup::Diverging { epoch: request.last_fetched_epoch, end }));
         }
         if request.offset > source.log.end() {
@@ -189,19 +262,32 @@ impl<'a> Logs<'a> {
         Ok(None)
     }
 
-    /// Whether a follower's records end exactly where this leader's begin, in an epoch that the leader no longer knows. Unless the follower is known to
-    /// have all committed records, its records may differ from the deleted ones, and it must drop them.
-    fn cannot_be_verified(&self, partition: &Partition, replica: BrokerId, request: &PartitionRequest) -> bool {
-        let ends_at_start =
-            |leader: &&Leader| request.last_fetched_epoch.0 >= 0 && request.start < request.offset && leader.log.start() == request.offset;
+    /// Whether a follower's records end exactly where this leader's begin, in an epoch that the
+    /// leader no longer knows. Unless the follower is known to have all committed records, its
+    /// records may differ from the deleted ones, and it must drop them.
+    fn cannot_be_verified(
+        &self,
+        partition: &Partition,
+        replica: BrokerId,
+        request: &PartitionRequest,
+    ) -> bool {
+        let ends_at_start = |leader: &&Leader| {
+            request.last_fetched_epoch.0 >= 0
+                && request.start < request.offset
+                && leader.log.start() == request.offset
+        };
         let Some(leader) = partition.leader().filter(ends_at_start) else { return false };
-        let is_epoch_unknown = leader.log.epochs().entries().first().is_none_or(|(first, _)| request.last_fetched_epoch < *first);
-        let is_complete = leader.isr().is_none_or(|isr| isr.counting().any(|member| *member == replica))
-            || self
-                .metadata
-                .image()
-                .partition(partition.id)
-                .is_none_or(|state| state.isr.contains(&replica) || state.elr.contains(&replica));
+        let is_epoch_unknown = leader
+            .log
+            .epochs()
+            .entries()
+            .first()
+            .is_none_or(|(first, _)| request.last_fetched_epoch < *first);
+        let is_complete =
+            leader.isr().is_none_or(|isr| isr.counting().any(|member| *member == replica))
+                || self.metadata.image().partition(partition.id).is_none_or(|state| {
+                    state.isr.contains(&replica) || state.elr.contains(&replica)
+                });
         is_epoch_unknown && !is_complete
     }
 }
@@ -213,7 +299,9 @@ fn diverging_epoch(request: &PartitionRequest, log: &Log) -> Option<Lookup> {
     }
     let (epoch, end) = log.epochs().end_of(request.last_fetched_epoch, log.end());
     if mutant!(EpochUnknownFallback) {
-        return (end < request.offset).then_some(Lookup::Diverging { epoch: request.last_fetched_epoch, end });
+        return (end < request.offset)
+            .then_some(Lookup::Diverging { epoch: request.last_fetched_epoch, end });
     }
-    (epoch < request.last_fetched_epoch || end < request.offset).then_some(Lookup::Diverging { epoch, end })
+    (epoch < request.last_fetched_epoch || end < request.offset)
+        .then_some(Lookup::Diverging { epoch, end })
 }

@@ -1,5 +1,6 @@
-//! Builds a fetch response. Recent batches come from memory. For older ones the store locates and verifies file regions, which the driver sends.
-//! The metadata log is loaded instead, so that exactly the verified bytes are sent: a corrupt batch would keep other nodes from starting.
+//! Builds a fetch response. Recent batches come from memory. For older ones the store locates and
+//! verifies file regions, which the driver sends. The metadata log is loaded instead, so that
+//! exactly the verified bytes are sent: a corrupt batch would keep other nodes from starting.
 
 use super::lookup::{Logs, Lookup};
 use super::session::PartitionRequest;
@@ -26,8 +27,9 @@ use std::time::Duration;
 
 /// A fetch is read again without at most this many partitions that have only a gap.
 const EMPTY_SKIPPED_MAX: usize = 100;
-/// A follower that lacks more segments than this gets several per response. Kafka sends one per round trip, so a log with small segments can grow faster
-/// than it is fetched. Below this a follower catches up soon anyway, and the other partitions wait for one lookup only.
+/// A follower that lacks more segments than this gets several per response. Kafka sends one per
+/// round trip, so a log with small segments can grow faster than it is fetched. Below this a
+/// follower catches up soon anyway, and the other partitions wait for one lookup only.
 const FAR_BEHIND: usize = 2;
 /// Segments per partition and response.
 const SEGMENTS_MAX: usize = 32;
@@ -55,7 +57,11 @@ struct Locate {
 impl Locate {
     fn op(self, log: LogId, from: Offset, until: Offset) -> StoreOp {
         let max_bytes = self.max_bytes;
-        if self.loads { StoreOp::Load { log, from, until, max_bytes } } else { StoreOp::Locate { log, from, until, max_bytes } }
+        if self.loads {
+            StoreOp::Load { log, from, until, max_bytes }
+        } else {
+            StoreOp::Locate { log, from, until, max_bytes }
+        }
     }
 }
 
@@ -65,11 +71,13 @@ struct PendingRead {
     fetch: Fetch,
     partitions: Vec<PartitionData>,
     locates_in_flight: usize,
-    /// The first batch that exceeded its limit, by position. It is sent if the response would otherwise be empty.
+    /// The first batch that exceeded its limit, by position. It is sent if the response would
+    /// otherwise be empty.
     oversized: Option<(usize, Region)>,
     /// Whether a partition with records got no share of the response.
     has_omitted: bool,
-    /// The partitions whose lookups have found only a gap of compaction, of which the first `known_empty` are from earlier attempts.
+    /// The partitions whose lookups have found only a gap of compaction, of which the first
+    /// `known_empty` are from earlier attempts.
     empty: Vec<usize>,
     known_empty: usize,
 }
@@ -78,7 +86,8 @@ struct PendingRead {
 pub(super) struct Reads {
     pending: SortedMap<Token, PendingRead>,
     locates: Operations<Locate>,
-    /// Lookups that are stuck, and that no response waits for. No further one is started in their directories.
+    /// Lookups that are stuck, and that no response waits for. No further one is started in their
+    /// directories.
     abandoned: SortedMap<Ticket, DirId>,
 }
 
@@ -120,19 +129,24 @@ impl FetchHandler {
         let mut readable_count = 0;
         // Partitions that became active during the wait were added at the end.
         fetch.partitions.shared_sort_by_key(PartitionRequest::turn);
-        let (logs, mut budget, mut is_first) = (Logs { cx, metadata, replicas }, fetch.max_bytes, true);
-        let (mut partitions, mut locates, mut remote_reads) = (Vec::with_capacity(fetch.partitions.len()), Vec::new(), Vec::new());
+        let (logs, mut budget, mut is_first) =
+            (Logs { cx, metadata, replicas }, fetch.max_bytes, true);
+        let (mut partitions, mut locates, mut remote_reads) =
+            (Vec::with_capacity(fetch.partitions.len()), Vec::new(), Vec::new());
         for (at, request) in fetch.partitions.iter().enumerate() {
             let (mut data, readable) = logs.describe(&fetch, request);
             let readable = readable.filter(|_| !empty.contains(&at));
             readable_count += usize::from(readable.is_some());
             if let Some((id, log, until)) = readable.filter(|_| budget > 0 || is_first) {
-                let (from, limit) = (request.offset.max(log.start()), u64::from(request.max_bytes).min(budget));
+                let (from, limit) =
+                    (request.offset.max(log.start()), u64::from(request.max_bytes).min(budget));
                 let local_until = list_aborted(&mut data, log, from, until);
                 if request.offset < from
                     && let RemoteRead::Cached(block) = replicas.remote_read(id, log, request.offset)
                 {
-                    if let Some((bytes, next)) = remote::add_block(&mut data, block, request.offset..until, limit, is_first) {
+                    if let Some((bytes, next)) =
+                        remote::add_block(&mut data, block, request.offset..until, limit, is_first)
+                    {
                         (budget, is_first) = (budget.saturating_sub(bytes), false);
                         remote_reads.push((id, next));
                     }
@@ -142,19 +156,36 @@ impl FetchHandler {
                 let (log, until) = (log.id(), local_until);
                 let dir = replicas.table()[&id].dir;
                 match replicas.tails().share(log, from, until, limit) {
-                    // KIP-74: only the first partition may exceed the limit, by one batch, so that a consumer always makes progress.
+                    // KIP-74: only the first partition may exceed the limit, by one batch, so that
+                    // a consumer always makes progress.
                     Some(cached) if cached.bytes > limit && !is_first => {}
                     Some(cached) => {
                         budget = budget.saturating_sub(cached.bytes);
-                        data.records = Some(Records(cached.pieces.into_iter().map(Chunk::Bytes).collect()));
+                        data.records =
+                            Some(Records(cached.pieces.into_iter().map(Chunk::Bytes).collect()));
                         is_first &= !has_records(&data);
                     }
-                    None if self.reads.abandoned.values().any(|stuck| *stuck == dir) => fail_stalled(&mut data),
+                    None if self.reads.abandoned.values().any(|stuck| *stuck == dir) => {
+                        fail_stalled(&mut data)
+                    }
                     None => {
                         budget -= limit;
                         let loads = id == METADATA && is_first && !mutant!(CorruptMetadataSent);
-                        let max_bytes = u32::try_from(limit).unwrap_or(u32::MAX).min(if loads { LOADED_BYTES_MAX } else { u32::MAX });
-                        let locate = Locate { token, at, id, max_bytes, may_exceed: is_first, loads, dir, started: cx.now() };
+                        let max_bytes = u32::try_from(limit).unwrap_or(u32::MAX).min(if loads {
+                            LOADED_BYTES_MAX
+                        } else {
+                            u32::MAX
+                        });
+                        let locate = Locate {
+                            token,
+                            at,
+                            id,
+                            max_bytes,
+                            may_exceed: is_first,
+                            loads,
+                            dir,
+                            started: cx.now(),
+                        };
                         locates.push((locate.op(log, from, until), locate));
                         is_first = false;
                     }
@@ -166,10 +197,20 @@ impl FetchHandler {
         if locates.is_empty() {
             return self.respond(cx, metadata, replicas, throttling, (token, fetch), partitions);
         }
-        let (locates_in_flight, has_omitted, known_empty) = (locates.len(), readable_count > locates.len(), empty.len());
-        self.reads
-            .pending
-            .insert(token, PendingRead { fetch, partitions, locates_in_flight, oversized: None, has_omitted, empty, known_empty });
+        let (locates_in_flight, has_omitted, known_empty) =
+            (locates.len(), readable_count > locates.len(), empty.len());
+        self.reads.pending.insert(
+            token,
+            PendingRead {
+                fetch,
+                partitions,
+                locates_in_flight,
+                oversized: None,
+                has_omitted,
+                empty,
+                known_empty,
+            },
+        );
         locates.into_iter().for_each(|(op, locate)| self.reads.locates.submit(cx, op, locate));
     }
 
@@ -185,9 +226,17 @@ impl FetchHandler {
         replicas: &mut ReplicaManager,
         throttling: &Throttling,
     ) {
-        let is_stuck = |locate: &Locate| cx.disks().verdict(locate.dir).is_stalled && cx.now().since(locate.started) >= STALLED_WAIT;
-        let stuck: Vec<(Ticket, Locate)> =
-            self.reads.locates.iter().filter(|(_, it)| is_stuck(it)).map(|(ticket, it)| (ticket, *it)).collect();
+        let is_stuck = |locate: &Locate| {
+            cx.disks().verdict(locate.dir).is_stalled
+                && cx.now().since(locate.started) >= STALLED_WAIT
+        };
+        let stuck: Vec<(Ticket, Locate)> = self
+            .reads
+            .locates
+            .iter()
+            .filter(|(_, it)| is_stuck(it))
+            .map(|(ticket, it)| (ticket, *it))
+            .collect();
         for (ticket, locate) in stuck {
             probe!("a fetch stops waiting for a stalled directory");
             self.reads.locates.take(ticket);
@@ -234,13 +283,18 @@ impl FetchHandler {
         if read.locates_in_flight > 0 {
             return;
         }
-        let PendingRead { fetch, mut partitions, oversized, has_omitted, empty, known_empty, .. } =
-            self.reads.pending.remove(&token).expect("found above");
+        let PendingRead {
+            fetch, mut partitions, oversized, has_omitted, empty, known_empty, ..
+        } = self.reads.pending.remove(&token).expect("found above");
         if let Some((at, region)) = oversized.filter(|_| !partitions.iter().any(has_records)) {
             partitions[at].records = Some(Records(vec![Chunk::Region(region)]));
         }
-        // Otherwise an empty partition would take the same share of every response, and the others would never be read.
-        if has_omitted && (known_empty + 1..=EMPTY_SKIPPED_MAX).contains(&empty.len()) && !partitions.iter().any(has_records) {
+        // Otherwise an empty partition would take the same share of every response, and the others
+        // would never be read.
+        if has_omitted
+            && (known_empty + 1..=EMPTY_SKIPPED_MAX).contains(&empty.len())
+            && !partitions.iter().any(has_records)
+        {
             return self.read_except(cx, metadata, replicas, throttling, (token, fetch), empty);
         }
         enforce_max_bytes(&mut partitions, fetch.max_bytes);
@@ -256,7 +310,8 @@ impl FetchHandler {
         (token, fetch): (Token, Fetch),
         mut partitions: Vec<PartitionData>,
     ) {
-        // This is decided last, because other fetches of the client may have used up its quota during the wait or the read.
+        // This is decided last, because other fetches of the client may have used up its quota
+        // during the wait or the read.
         if throttling.withholds_records(cx, token) {
             probe!("a throttled fetch returns no records");
             partitions.iter_mut().for_each(|data| data.records = Some(Records::default()));
@@ -273,11 +328,23 @@ impl FetchHandler {
             if bytes > 0
                 && let Some(id) = request.id
             {
-                replicas.count_served(cx, id, fetch.sender.replica.map(|(replica, _)| replica), bytes);
+                replicas.count_served(
+                    cx,
+                    id,
+                    fetch.sender.replica.map(|(replica, _)| replica),
+                    bytes,
+                );
             }
         }
-        let mut response = self.sessions.answer(fetch.sender.version, fetch.session, &fetch.partitions, partitions);
-        if fetch.sender.is_controller_listener && fetch.sender.replica.is_some_and(|(node, _)| cx.time().has_reading(node)) {
+        let mut response = self.sessions.answer(
+            fetch.sender.version,
+            fetch.session,
+            &fetch.partitions,
+            partitions,
+        );
+        if fetch.sender.is_controller_listener
+            && fetch.sender.replica.is_some_and(|(node, _)| cx.time().has_reading(node))
+        {
             response.klamm_clock = metadata.clock_report(cx);
         }
         cx.reply(token, response);
@@ -290,7 +357,8 @@ fn fail_stalled(data: &mut PartitionData) {
     (data.error_code, data.records) = (ErrorCode::REPLICA_NOT_AVAILABLE, Some(Records::default()));
 }
 
-/// The first batch may exceed its partition's limit. If it is on disk, that shows only after the other partitions have got their shares.
+/// The first batch may exceed its partition's limit. If it is on disk, that shows only after the
+/// other partitions have got their shares.
 fn enforce_max_bytes(partitions: &mut [PartitionData], max_bytes: u64) {
     let mut used = 0;
     for records in partitions.iter_mut().filter_map(|data| data.records.as_mut()) {
@@ -302,53 +370,94 @@ fn enforce_max_bytes(partitions: &mut [PartitionData], max_bytes: u64) {
 }
 
 impl PendingRead {
-    /// Adds the result of a lookup to its partition. Returns another lookup if the partition gets a further segment.
-    fn add(&mut self, logs: &Logs<'_>, locate: Locate, outcome: StoreOutcome) -> Option<(StoreOp, Locate)> {
+    /// Adds the result of a lookup to its partition. Returns another lookup if the partition gets a
+    /// further segment.
+    fn add(
+        &mut self,
+        logs: &Logs<'_>,
+        locate: Locate,
+        outcome: StoreOutcome,
+    ) -> Option<(StoreOp, Locate)> {
         self.empty.extend(matches!(outcome, Ok(Stored::Located(None))).then_some(locate.at));
         let data = &mut self.partitions[locate.at];
         match outcome {
             // The store returns at least one batch, however large.
-            Ok(Stored::Located(Some(located))) if located.region.len > locate.max_bytes && !locate.may_exceed => {
+            Ok(Stored::Located(Some(located)))
+                if located.region.len > locate.max_bytes && !locate.may_exceed =>
+            {
                 probe!("a batch on the disk is too large to be sent with others");
                 if self.oversized.as_ref().is_none_or(|(other, _)| locate.at < *other) {
                     self.oversized = Some((locate.at, located.region));
                 }
             }
             Ok(Stored::Located(Some(located))) => {
-                let next = Locate { max_bytes: locate.max_bytes.saturating_sub(located.region.len), may_exceed: false, ..locate };
+                let next = Locate {
+                    max_bytes: locate.max_bytes.saturating_sub(located.region.len),
+                    may_exceed: false,
+                    ..locate
+                };
                 data.records.get_or_insert_default().0.push(Chunk::Region(located.region));
-                data.aborted_transactions.iter_mut().for_each(|aborted| aborted.retain(|txn| txn.first_offset < located.next));
+                data.aborted_transactions
+                    .iter_mut()
+                    .for_each(|aborted| aborted.retain(|txn| txn.first_offset < located.next));
                 return self.next_segment(logs.replicas, next, located.next).map(|op| (op, next));
             }
-            Ok(Stored::Loaded(batches)) if batches.first().is_some_and(|it| locate.may_exceed || it.header().bytes <= locate.max_bytes) => {
+            Ok(Stored::Loaded(batches))
+                if batches.first().is_some_and(|it| {
+                    locate.may_exceed || it.header().bytes <= locate.max_bytes
+                }) =>
+            {
                 let len = batches.iter().map(|batch| batch.header().bytes).sum();
-                let next = Locate { max_bytes: locate.max_bytes.saturating_sub(len), may_exceed: false, ..locate };
-                let pieces: Vec<&[u8]> = batches.iter().flat_map(Batch::pieces).map(|piece| &piece[..]).collect();
+                let next = Locate {
+                    max_bytes: locate.max_bytes.saturating_sub(len),
+                    may_exceed: false,
+                    ..locate
+                };
+                let pieces: Vec<&[u8]> =
+                    batches.iter().flat_map(Batch::pieces).map(|piece| &piece[..]).collect();
                 data.records.get_or_insert_default().0.push(Chunk::Bytes(pieces.concat().into()));
-                return self.next_segment(logs.replicas, next, batches.last()?.header().next_offset()).map(|op| (op, next));
+                return self
+                    .next_segment(logs.replicas, next, batches.last()?.header().next_offset())
+                    .map(|op| (op, next));
             }
             // The earlier segments are sent, and the next fetch runs into the problem.
             Ok(_) | Err(StoreFault::Damaged { .. }) if has_records(data) => {}
-            // Retention or a truncation came first, so the offsets taken earlier may belong to a log that no longer exists.
+            // Retention or a truncation came first, so the offsets taken earlier may belong to a
+            // log that no longer exists.
             Ok(_) | Err(StoreFault::Gone) => {
                 probe!("a located range is gone");
                 *data = logs.describe(&self.fetch, &self.fetch.partitions[locate.at]).0;
             }
-            Err(_) => (data.error_code, data.records) = (ErrorCode::KAFKA_STORAGE_ERROR, Some(Records::default())),
+            Err(_) => {
+                (data.error_code, data.records) =
+                    (ErrorCode::KAFKA_STORAGE_ERROR, Some(Records::default()))
+            }
         }
         None
     }
 
-    /// The lookup of the segment that starts at `from`, if there is one and the follower is far behind.
-    fn next_segment(&self, replicas: &ReplicaManager, locate: Locate, from: Offset) -> Option<StoreOp> {
+    /// The lookup of the segment that starts at `from`, if there is one and the follower is far
+    /// behind.
+    fn next_segment(
+        &self,
+        replicas: &ReplicaManager,
+        locate: Locate,
+        from: Offset,
+    ) -> Option<StoreOp> {
         if self.fetch.sender.replica.is_none() || locate.max_bytes == 0 {
             return None;
         }
         // A log is not truncated within one leader epoch, so the regions fit together.
-        let log = &replicas.leader(locate.id).filter(|leader| leader.epoch == self.fetch.partitions[locate.at].leader_epoch)?.log;
+        let log = &replicas
+            .leader(locate.id)
+            .filter(|leader| leader.epoch == self.fetch.partitions[locate.at].leader_epoch)?
+            .log;
         let segments = log.segments().all();
-        let missing = segments.len() - segments.binary_search_by_key(&from, |segment| segment.base).ok()?;
-        if missing <= FAR_BEHIND || self.partitions[locate.at].records.as_ref()?.0.len() >= SEGMENTS_MAX {
+        let missing =
+            segments.len() - segments.binary_search_by_key(&from, |segment| segment.base).ok()?;
+        if missing <= FAR_BEHIND
+            || self.partitions[locate.at].records.as_ref()?.0.len() >= SEGMENTS_MAX
+        {
             return None;
         }
         probe!("a follower that is far behind is sent several segments at once");
@@ -357,8 +466,13 @@ impl PendingRead {
 }
 
 impl Logs<'_> {
-    /// A partition's response without records. If there are some, also returns the partition, its log, and the offset up to which it may be read.
-    fn describe(&self, fetch: &Fetch, request: &PartitionRequest) -> (PartitionData, Option<(PartitionId, &Log, Offset)>) {
+    /// A partition's response without records. If there are some, also returns the partition, its
+    /// log, and the offset up to which it may be read.
+    fn describe(
+        &self,
+        fetch: &Fetch,
+        request: &PartitionRequest,
+    ) -> (PartitionData, Option<(PartitionId, &Log, Offset)>) {
         let id = request.id;
         let (lookup, source) = self.look_up(&fetch.sender, id, request);
         let mut data = PartitionData {
@@ -372,30 +486,44 @@ impl Logs<'_> {
         };
         // As in Kafka, an error comes without offsets.
         if let Some(source) = &source {
-            (data.high_watermark, data.last_stable_offset, data.log_start_offset) = (source.high, source.stable, source.start);
+            (data.high_watermark, data.last_stable_offset, data.log_start_offset) =
+                (source.high, source.stable, source.start);
         }
-        // Every response about the metadata log names the leader (KIP-595), since an observer has no other way to learn it.
+        // Every response about the metadata log names the leader (KIP-595), since an observer has
+        // no other way to learn it.
         if let Some(quorum) = self.metadata.quorum().filter(|_| id == Some(METADATA)) {
             (data.current_leader.leader_id, data.current_leader.leader_epoch) =
                 (self.cx.controller().map_or(BrokerId(-1), |(id, _)| *id), quorum.epoch());
-            // A new leader may know less than a follower, and Kafka stops if the high watermark goes back.
-            let is_current = self.replicas.leader(METADATA).is_some_and(|leader| leader.high() > leader.epoch_start);
+            // A new leader may know less than a follower, and Kafka stops if the high watermark
+            // goes back.
+            let is_current = self
+                .replicas
+                .leader(METADATA)
+                .is_some_and(|leader| leader.high() > leader.epoch_start);
             if !is_current && !mutant!(NewLeaderSendsOldHw) {
                 (data.high_watermark, data.last_stable_offset) = (Offset::UNKNOWN, Offset::UNKNOWN);
             }
-            data.klamm_epoch_checksum = self.metadata.epoch_checksum(request.last_fetched_epoch).map_or(-1, i64::from);
+            data.klamm_epoch_checksum =
+                self.metadata.epoch_checksum(request.last_fetched_epoch).map_or(-1, i64::from);
         }
         match lookup {
             Lookup::Error(code) => data.error_code = code,
             Lookup::Diverging { epoch, end } => {
                 probe!("a fetch response has a diverging epoch");
                 (data.diverging_epoch.epoch, data.diverging_epoch.end_offset) = (epoch, end);
-                if let Some(leader) = id.and_then(|id| self.replicas.leader(id)).filter(|_| fetch.sender.replica.is_some()) {
-                    (data.klamm_epoch_start, data.klamm_has_gaps) = (leader.epoch_start, leader.log.has_gaps());
-                    let unverified = id.and_then(|id| self.metadata.image().partition(id)).map(|state| state.unverified_epoch);
+                if let Some(leader) = id
+                    .and_then(|id| self.replicas.leader(id))
+                    .filter(|_| fetch.sender.replica.is_some())
+                {
+                    (data.klamm_epoch_start, data.klamm_has_gaps) =
+                        (leader.epoch_start, leader.log.has_gaps());
+                    let unverified = id
+                        .and_then(|id| self.metadata.image().partition(id))
+                        .map(|state| state.unverified_epoch);
                     if let Some(LeaderEpoch(first @ 0..)) = unverified {
                         let before = request.last_fetched_epoch.max(LeaderEpoch(first - 1));
-                        data.klamm_unverified_start = leader.log.epochs().end_of(before, leader.log.end()).1;
+                        data.klamm_unverified_start =
+                            leader.log.epochs().end_of(before, leader.log.end()).1;
                     }
                 }
             }
@@ -405,25 +533,35 @@ impl Logs<'_> {
             }
             Lookup::Snapshot(snapshot) => {
                 probe!("a replica is told to fetch a snapshot");
-                (data.snapshot_id.end_offset, data.snapshot_id.epoch) = (snapshot.end, snapshot.epoch);
+                (data.snapshot_id.end_offset, data.snapshot_id.epoch) =
+                    (snapshot.end, snapshot.epoch);
             }
             Lookup::Empty => {}
             // As in Kafka, the list is absent if nothing was read.
             Lookup::Remote { is_cached: false } => data.aborted_transactions = None,
             Lookup::Records { .. } | Lookup::Remote { is_cached: true } => {
-                return (data, id.zip(source).map(|(id, source)| (id, source.log, source.readable_end(&fetch.sender))));
+                return (
+                    data,
+                    id.zip(source)
+                        .map(|(id, source)| (id, source.log, source.readable_end(&fetch.sender))),
+                );
             }
         }
         (data, None)
     }
 }
 
-/// Lists the aborted transactions in a range of the log, if the client reads committed records. Returns where the range must end for the list to be
-/// complete. This precedes the read: compaction may meanwhile remove the records and then the entries, but never the entries first.
+/// Lists the aborted transactions in a range of the log, if the client reads committed records.
+/// Returns where the range must end for the list to be complete. This precedes the read: compaction
+/// may meanwhile remove the records and then the entries, but never the entries first.
 fn list_aborted(data: &mut PartitionData, log: &Log, from: Offset, until: Offset) -> Offset {
     let Some(listed) = &mut data.aborted_transactions else { return until };
     let (aborted, until) = log.producers().transactions().aborted().within(from, until);
-    listed.extend(aborted.into_iter().map(|txn| AbortedTransaction { producer_id: txn.producer, first_offset: txn.first }));
+    listed.extend(
+        aborted
+            .into_iter()
+            .map(|txn| AbortedTransaction { producer_id: txn.producer, first_offset: txn.first }),
+    );
     listed.shared_sort_by_key(|txn| txn.first_offset);
     until
 }

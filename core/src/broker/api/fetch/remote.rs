@@ -1,4 +1,5 @@
-//! The partitions of a fetch whose records are in the bucket. Each returns at most one cached block.
+//! The partitions of a fetch whose records are in the bucket. Each returns at most one cached
+//! block.
 
 use super::Fetch;
 use super::lookup::{Logs, Lookup};
@@ -14,27 +15,38 @@ use klamm_protocol::{mutant, probe};
 use std::ops::Range;
 
 impl Fetch {
-    /// Starts the downloads for its next response. A partition that has returned records takes its turn after the others.
-    pub(super) fn request_remote(&self, cx: &mut Context, metadata: &MetadataManager, replicas: &mut ReplicaManager) {
+    /// Starts the downloads for its next response. A partition that has returned records takes its
+    /// turn after the others.
+    pub(super) fn request_remote(
+        &self,
+        cx: &mut Context,
+        metadata: &MetadataManager,
+        replicas: &mut ReplicaManager,
+    ) {
         let logs = Logs { cx, metadata, replicas };
         let is_remote = |(id, request): &(PartitionId, &PartitionRequest)| {
-            let is_below_log =
-                logs.replicas.tiered_topic(*id).is_some() && logs.replicas.log(*id).is_some_and(|log| request.offset < log.start());
-            is_below_log && matches!(logs.look_up(&self.sender, Some(*id), request).0, Lookup::Remote { .. })
+            let is_below_log = logs.replicas.tiered_topic(*id).is_some()
+                && logs.replicas.log(*id).is_some_and(|log| request.offset < log.start());
+            is_below_log
+                && matches!(logs.look_up(&self.sender, Some(*id), request).0, Lookup::Remote { .. })
         };
         let requests = self.partitions.iter().take_while(|_| self.sender.replica.is_none());
-        let mut remote: Vec<_> = requests.filter_map(|request| Some((request.id?, request))).filter(is_remote).collect();
+        let mut remote: Vec<_> =
+            requests.filter_map(|request| Some((request.id?, request))).filter(is_remote).collect();
         remote.shared_sort_by_key(|(_, request)| request.turn());
-        let ((block_bytes, mut blocks), mut room) = (replicas.remote_share(), self.max_bytes.max(1));
+        let ((block_bytes, mut blocks), mut room) =
+            (replicas.remote_share(), self.max_bytes.max(1));
         for (id, request) in remote {
             if blocks > 0 && room > 0 && replicas.request_remote(cx, id, request.offset) {
-                (blocks, room) = (blocks - 1, room.saturating_sub(block_bytes.min(request.max_bytes.into())));
+                (blocks, room) =
+                    (blocks - 1, room.saturating_sub(block_bytes.min(request.max_bytes.into())));
             }
         }
     }
 }
 
-/// Adds the batches of `offsets` that fit into `limit`, or the first one if `may_exceed`. Returns their size, and the offset after them.
+/// Adds the batches of `offsets` that fit into `limit`, or the first one if `may_exceed`. Returns
+/// their size, and the offset after them.
 pub(super) fn add_block(
     data: &mut PartitionData,
     block: CachedBlock<'_>,
@@ -43,10 +55,16 @@ pub(super) fn add_block(
     may_exceed: bool,
 ) -> Option<(u64, Offset)> {
     let fits = |bytes: usize| bytes as u64 <= limit || may_exceed || mutant!(RemoteExceedsLimit);
-    let (bytes, next) = block.read(offsets.start, offsets.end, limit).filter(|(bytes, _)| fits(bytes.len()))?;
-    if let Some(listed) = data.aborted_transactions.as_mut().filter(|_| !mutant!(RemoteAbortsFromLocal)) {
-        let aborted = block.aborted.iter().filter(|txn| txn.last >= offsets.start && txn.first < next);
-        *listed = aborted.map(|txn| AbortedTransaction { producer_id: txn.producer, first_offset: txn.first }).collect();
+    let (bytes, next) =
+        block.read(offsets.start, offsets.end, limit).filter(|(bytes, _)| fits(bytes.len()))?;
+    if let Some(listed) =
+        data.aborted_transactions.as_mut().filter(|_| !mutant!(RemoteAbortsFromLocal))
+    {
+        let aborted =
+            block.aborted.iter().filter(|txn| txn.last >= offsets.start && txn.first < next);
+        *listed = aborted
+            .map(|txn| AbortedTransaction { producer_id: txn.producer, first_offset: txn.first })
+            .collect();
         listed.shared_sort_by_key(|txn| txn.first_offset);
     }
     probe!("a fetch returns records from the bucket");

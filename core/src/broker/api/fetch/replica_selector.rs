@@ -1,7 +1,8 @@
-//! Which replica serves a fetch (KIP-392). The leader serves everyone, and a follower serves clients that support it.
+//! Which replica serves a fetch (KIP-392). The leader serves everyone, and a follower serves
+//! clients that support it.
 //!
-//! With `replica.selector.class` set to Kafka's `RackAwareReplicaSelector`, a leader in another rack redirects a client to the most up-to-date in-sync
-//! replica in the client's rack.
+//! With `replica.selector.class` set to Kafka's `RackAwareReplicaSelector`, a leader in another
+//! rack redirects a client to the most up-to-date in-sync replica in the client's rack.
 
 use super::Sender;
 use crate::broker::context::Context;
@@ -29,22 +30,38 @@ impl<'a> ReadSource<'a> {
         match &partition.role {
             Role::Leader(leader) => {
                 let log = &leader.log;
-                Ok(Self { epoch: leader.epoch, log, start: log.start(), high: leader.high(), stable: leader.stable(), is_follower: false })
+                Ok(Self {
+                    epoch: leader.epoch,
+                    log,
+                    start: log.start(),
+                    high: leader.high(),
+                    stable: leader.stable(),
+                    is_follower: false,
+                })
             }
             Role::Follower(follower) if allows_follower => {
                 probe!("a follower serves a client");
-                let committed = if mutant!(FollowerServesEnd) { follower.log.end() } else { follower.high() };
+                let committed =
+                    if mutant!(FollowerServesEnd) { follower.log.end() } else { follower.high() };
                 // Committed records may not be written here yet.
                 let high = committed.min(follower.log.written()).max(follower.log.start());
                 let log = &follower.log;
-                Ok(Self { epoch: follower.epoch, log, start: log.start(), high, stable: log.stable(high), is_follower: true })
+                Ok(Self {
+                    epoch: follower.epoch,
+                    log,
+                    start: log.start(),
+                    high,
+                    stable: log.stable(high),
+                    is_follower: true,
+                })
             }
             Role::Opening | Role::Follower(_) => Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
             Role::Offline { .. } => Err(ErrorCode::KAFKA_STORAGE_ERROR),
         }
     }
 
-    /// Replicas read what is written, and clients what is committed. With `read_committed` they stop at the first open transaction.
+    /// Replicas read what is written, and clients what is committed. With `read_committed` they
+    /// stop at the first open transaction.
     pub(super) fn readable_end(&self, sender: &Sender) -> Offset {
         if sender.replica.is_some() || mutant!(ReadAboveHw) {
             return self.log.written();
@@ -54,15 +71,21 @@ impl<'a> ReadSource<'a> {
 }
 
 /// The follower from which a client in `rack` should read at `offset`. Only a leader redirects.
-pub(super) fn preferred_replica(cx: &Context, image: &Image, partition: &Partition, offset: Offset, rack: &str) -> Option<BrokerId> {
+pub(super) fn preferred_replica(
+    cx: &Context,
+    image: &Image,
+    partition: &Partition,
+    offset: Offset,
+    rack: &str,
+) -> Option<BrokerId> {
     if rack.is_empty() || !cx.config().is_rack_aware {
         return None;
     }
     let is_in_rack = |id: BrokerId| {
-        image
-            .brokers()
-            .get(&id)
-            .is_some_and(|broker| (!broker.is_fenced || mutant!(PreferredNotInSync)) && broker.rack.as_deref() == Some(rack))
+        image.brokers().get(&id).is_some_and(|broker| {
+            (!broker.is_fenced || mutant!(PreferredNotInSync))
+                && broker.rack.as_deref() == Some(rack)
+        })
     };
     if is_in_rack(cx.me()) {
         return None;

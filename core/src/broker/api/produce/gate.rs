@@ -1,5 +1,5 @@
-//! Holds a produce request at the head of its connection while the driver runs a [`RecordCheck`] for it. Later requests of the connection wait behind
-//! it, so their order is kept.
+//! Holds a produce request at the head of its connection while the driver runs a [`RecordCheck`]
+//! for it. Later requests of the connection wait behind it, so their order is kept.
 
 use super::Target;
 use super::record_check::{Item, RecordCheck};
@@ -13,17 +13,21 @@ use klamm_protocol::collections::SortedSet;
 use klamm_protocol::id::ConnId;
 use std::collections::VecDeque;
 
-/// What the broker tells a driver about the requests given as [`Input::Produce`](crate::broker::Input::Produce).
+/// What the broker tells a driver about the requests given as
+/// [`Input::Produce`](crate::broker::Input::Produce).
 #[derive(Clone, Debug)]
 pub enum ProduceEvent {
-    /// Run `check`, then pass it as [`Input::RecordsChecked`](crate::broker::Input::RecordsChecked). A connection has at most one check outstanding.
+    /// Run `check`, then pass it as
+    /// [`Input::RecordsChecked`](crate::broker::Input::RecordsChecked). A connection has at most
+    /// one check outstanding.
     Check {
         /// The connection whose request waits for it.
         conn: ConnId,
         /// What to run.
         check: Box<RecordCheck>,
     },
-    /// The connection's oldest queued produce request was handled. Its appends, if any, are among the effects of the same input.
+    /// The connection's oldest queued produce request was handled. Its appends, if any, are among
+    /// the effects of the same input.
     Decided {
         /// The connection.
         conn: ConnId,
@@ -32,7 +36,8 @@ pub enum ProduceEvent {
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ProduceGate {
-    /// Connections whose driver polls for `ProduceEvent`s. For the others, records are checked within `Broker::handle_input`.
+    /// Connections whose driver polls for `ProduceEvent`s. For the others, records are checked
+    /// within `Broker::handle_input`.
     offloading: SortedSet<ConnId>,
     checking: SortedSet<ConnId>,
     events: VecDeque<ProduceEvent>,
@@ -47,38 +52,69 @@ impl ProduceGate {
         self.events.pop_front()
     }
 
-    /// Whether the request at the head of `conn` can be handled now. If not, the gate resumes the connection when that may have changed.
-    pub(crate) fn admits(&mut self, cx: &Context, image: &Image, replicas: &ReplicaManager, conn: ConnId, request: &QueuedRequest) -> bool {
+    /// Whether the request at the head of `conn` can be handled now. If not, the gate resumes the
+    /// connection when that may have changed.
+    pub(crate) fn admits(
+        &mut self,
+        cx: &Context,
+        image: &Image,
+        replicas: &ReplicaManager,
+        conn: ConnId,
+        request: &QueuedRequest,
+    ) -> bool {
         let Request::Produce(body) = &request.body else { return true };
         if self.checking.contains(&conn) {
             return false;
         }
         let (offloads, mut items) = (self.offloading.contains(&conn), Vec::new());
-        let partitions = body.topic_data.iter().flat_map(|topic| topic.partition_data.iter().map(move |data| (topic, data.index)));
+        let partitions = body
+            .topic_data
+            .iter()
+            .flat_map(|topic| topic.partition_data.iter().map(move |data| (topic, data.index)));
         for (at, ((topic, index), submitted)) in partitions.zip(&request.batches).enumerate() {
             let target = Target::new(image, replicas, request.header.version, body, topic, index);
-            let (Some(partition), Ok(candidate)) = (target.id.and_then(|id| replicas.get(id)), submitted) else { continue };
+            let (Some(partition), Ok(candidate)) =
+                (target.id.and_then(|id| replicas.get(id)), submitted)
+            else {
+                continue;
+            };
             if offloads
                 && candidate.is_expensive(Rules { config: &partition.config, wall: cx.wall() })
                 && let Ok((_, start)) = target.check(image, replicas, submitted)
             {
-                items.push(Item { at, candidate: candidate.clone(), config: partition.config.clone(), start });
+                items.push(Item {
+                    at,
+                    candidate: candidate.clone(),
+                    config: partition.config.clone(),
+                    start,
+                });
             }
         }
         if items.is_empty() {
             return true;
         }
         self.checking.insert(conn);
-        self.events.push_back(ProduceEvent::Check { conn, check: Box::new(RecordCheck::new(items, cx.wall())) });
+        self.events.push_back(ProduceEvent::Check {
+            conn,
+            check: Box::new(RecordCheck::new(items, cx.wall())),
+        });
         false
     }
 
     /// Takes back a check that the driver has run.
-    pub(crate) fn on_checked(&mut self, connections: &mut Connections, conn: ConnId, check: RecordCheck) {
+    pub(crate) fn on_checked(
+        &mut self,
+        connections: &mut Connections,
+        conn: ConnId,
+        check: RecordCheck,
+    ) {
         if self.checking.remove(&conn)
             && let Some(request) = connections.resume(conn)
         {
-            check.into_outcomes().into_iter().for_each(|(at, outcome)| request.batches[at] = outcome);
+            check
+                .into_outcomes()
+                .into_iter()
+                .for_each(|(at, outcome)| request.batches[at] = outcome);
         }
     }
 

@@ -28,15 +28,21 @@ use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{ConnId, Offset, PartitionIndex, Uuid};
 use klamm_protocol::time::{Instant, Timestamp};
 use klamm_protocol::wire::api::produce::{
-    PartitionProduceResponse, ProduceRequest, ProduceResponse, TopicProduceData, TopicProduceResponse,
+    PartitionProduceResponse, ProduceRequest, ProduceResponse, TopicProduceData,
+    TopicProduceResponse,
 };
 use klamm_protocol::wire::batch::{Batch, Compression};
 use klamm_protocol::{mutant, probe};
 use record_check::{Progress, Submitted};
 use validate::{Faults, Refused, Rules, refused};
 
-/// The errors of a partition that cannot be written for a while, after which the producer sends the batch again.
-const TEMPORARY: [ErrorCode; 3] = [ErrorCode::NOT_LEADER_OR_FOLLOWER, ErrorCode::NOT_ENOUGH_REPLICAS, ErrorCode::KAFKA_STORAGE_ERROR];
+/// The errors of a partition that cannot be written for a while, after which the producer sends the
+/// batch again.
+const TEMPORARY: [ErrorCode; 3] = [
+    ErrorCode::NOT_LEADER_OR_FOLLOWER,
+    ErrorCode::NOT_ENOUGH_REPLICAS,
+    ErrorCode::KAFKA_STORAGE_ERROR,
+];
 
 /// A response under construction.
 #[derive(Clone, Debug, Default)]
@@ -68,24 +74,32 @@ impl ProduceHandler {
         origin: Origin,
         (body, batches): (&ProduceRequest, Vec<Submitted>),
     ) {
-        let (token, mut pending, mut batches, mut appended) = (origin.token, PendingProduce::default(), batches.into_iter(), Vec::new());
+        let (token, mut pending, mut batches, mut appended) =
+            (origin.token, PendingProduce::default(), batches.into_iter(), Vec::new());
         self.gate.on_handled(token.conn);
         for topic in &body.topic_data {
             pending.topics.push((topic.name.clone(), topic.topic_id, topic.partition_data.len()));
             for data in &topic.partition_data {
                 let target = Target::new(image, replicas, origin.version, body, topic, data.index);
-                let mut response = PartitionProduceResponse { index: data.index, ..Default::default() };
-                let batch = batches.next().expect("the driver supplies one batch for each partition");
+                let mut response =
+                    PartitionProduceResponse { index: data.index, ..Default::default() };
+                let batch =
+                    batches.next().expect("the driver supplies one batch for each partition");
                 match target.append(cx, image, replicas, (verifier, token.conn), batch) {
                     Ok((id, batch, start)) => {
-                        (response.base_offset, response.log_append_time_ms, response.log_start_offset) =
-                            (batch.base, batch.append_time, start);
+                        (
+                            response.base_offset,
+                            response.log_append_time_ms,
+                            response.log_start_offset,
+                        ) = (batch.base, batch.append_time, start);
                         appended.push((pending.partitions.len(), id, batch.next));
                     }
                     Err(refused) => {
                         fail(&mut response, refused.code);
-                        (response.error_message, response.log_start_offset) = (refused.why, refused.start);
-                        response.record_errors = refused.faults.map(Faults::into_errors).unwrap_or_default();
+                        (response.error_message, response.log_start_offset) =
+                            (refused.why, refused.start);
+                        response.record_errors =
+                            refused.faults.map(Faults::into_errors).unwrap_or_default();
                     }
                 }
                 pending.partitions.push(response);
@@ -103,13 +117,16 @@ impl ProduceHandler {
         pending.waits = vec![None; pending.partitions.len()];
         (pending.is_acks_all, pending.local_deadline) = (body.acks == -1, local_deadline(cx));
         for (at, id, next) in appended {
-            pending.waits[at] = replicas.await_acks(id, next, pending.is_acks_all, ProduceWait { token, at }).then_some((id, next));
+            pending.waits[at] = replicas
+                .await_acks(id, next, pending.is_acks_all, ProduceWait { token, at })
+                .then_some((id, next));
             pending.waiting += usize::from(pending.waits[at].is_some());
         }
         if pending.waiting == 0 {
             cx.reply(token, pending.into_response());
         } else {
-            let timeout = ms(body.timeout_ms.into()) * if mutant!(ProduceTimeoutLate) { 4 } else { 1 };
+            let timeout =
+                ms(body.timeout_ms.into()) * if mutant!(ProduceTimeoutLate) { 4 } else { 1 };
             self.delayed.insert(token, cx.now().after(timeout), pending);
         }
     }
@@ -119,7 +136,10 @@ impl ProduceHandler {
         let Some(pending) = self.delayed.get_mut(wait.token) else { return };
         pending.complete(wait.at, code);
         if pending.waiting == 0 {
-            cx.reply(wait.token, self.delayed.remove(wait.token).expect("found above").into_response());
+            cx.reply(
+                wait.token,
+                self.delayed.remove(wait.token).expect("found above").into_response(),
+            );
         }
     }
 
@@ -157,7 +177,10 @@ impl PendingProduce {
         for at in 0..self.waits.len() {
             let is_local = |(id, next)| match replicas.leader(id) {
                 Some(leader) if self.is_acks_all => leader.commits_alone(next),
-                Some(leader) => leader.handover.is_none() || (leader.commits_alone(next) && !leader.has_candidates()),
+                Some(leader) => {
+                    leader.handover.is_none()
+                        || (leader.commits_alone(next) && !leader.has_candidates())
+                }
                 None => !self.is_acks_all,
             };
             if cx.now() >= self.local_deadline || !self.waits[at].is_some_and(is_local) {
@@ -184,13 +207,17 @@ impl PendingProduce {
             partition_responses: partitions.by_ref().take(count).collect(),
             ..Default::default()
         };
-        ProduceResponse { responses: self.topics.into_iter().map(topic).collect(), ..Default::default() }
+        ProduceResponse {
+            responses: self.topics.into_iter().map(topic).collect(),
+            ..Default::default()
+        }
     }
 }
 
 fn fail(response: &mut PartitionProduceResponse, code: ErrorCode) {
     response.error_code = code;
-    (response.base_offset, response.log_append_time_ms, response.log_start_offset) = (Offset::UNKNOWN, Timestamp::NONE, Offset::UNKNOWN);
+    (response.base_offset, response.log_append_time_ms, response.log_start_offset) =
+        (Offset::UNKNOWN, Timestamp::NONE, Offset::UNKNOWN);
 }
 
 /// One partition of a request.
@@ -211,8 +238,11 @@ impl Target {
         topic: &TopicProduceData,
         index: PartitionIndex,
     ) -> Self {
-        let id =
-            if version >= 13 { Some(PartitionId { topic: topic.topic_id, index }) } else { replicas.resolve(image, &topic.name, index) };
+        let id = if version >= 13 {
+            Some(PartitionId { topic: topic.topic_id, index })
+        } else {
+            replicas.resolve(image, &topic.name, index)
+        };
         Self { id, version, acks: body.acks }
     }
 
@@ -228,7 +258,10 @@ impl Target {
         let checked = self.check(image, replicas, &submitted).and_then(|(partition, start)| {
             if cx.disks().verdict(partition.dir).are_appends_stalled {
                 probe!("produce is refused by a stalled directory");
-                return Err(refused(ErrorCode::KAFKA_STORAGE_ERROR, "the log directory is stalled"));
+                return Err(refused(
+                    ErrorCode::KAFKA_STORAGE_ERROR,
+                    "the log directory is stalled",
+                ));
             }
             Ok((partition, start))
         });
@@ -243,72 +276,116 @@ impl Target {
         };
         let (id, with_start) = (partition.id, |refused: Refused| Refused { start, ..refused });
         // This reads records only for a driver that runs no `RecordCheck`.
-        let batch = submitted?.complete(Rules { config: &partition.config, wall: cx.wall() }, start)?;
+        let batch =
+            submitted?.complete(Rules { config: &partition.config, wall: cx.wall() }, start)?;
         check_size(&batch, &partition.config)?;
         if let Some(log) = partition.open_log().filter(|_| batch.header().is_transactional()) {
             transactional::check(verifier, conn, self.version, id, log, batch.header())?;
         }
-        // All clients retry this error, and know that the batch was not written. librdkafka fails a delivery on `THROTTLING_QUOTA_EXCEEDED`.
-        replicas.admit(cx, id, batch.header()).map_err(|why| with_start(refused(ErrorCode::NOT_ENOUGH_REPLICAS, why)))?;
+        // All clients retry this error, and know that the batch was not written. librdkafka fails a
+        // delivery on `THROTTLING_QUOTA_EXCEEDED`.
+        replicas
+            .admit(cx, id, batch.header())
+            .map_err(|why| with_start(refused(ErrorCode::NOT_ENOUGH_REPLICAS, why)))?;
         let explain = |code| match code {
-            ErrorCode::NOT_ENOUGH_REPLICAS => refused(code, "the batch is out of sequence; retry the producer's batches in order"),
+            ErrorCode::NOT_ENOUGH_REPLICAS => {
+                refused(code, "the batch is out of sequence; retry the producer's batches in order")
+            }
             _ => code.into(),
         };
         Ok((id, replicas.append(cx, id, &batch).map_err(|code| with_start(explain(code)))?, start))
     }
 
     /// All checks that need no records. Returns the replica and its log start offset.
-    fn check<'a>(self, image: &Image, replicas: &'a ReplicaManager, submitted: &Submitted) -> Result<(&'a Partition, Offset), Refused> {
+    fn check<'a>(
+        self,
+        image: &Image,
+        replicas: &'a ReplicaManager,
+        submitted: &Submitted,
+    ) -> Result<(&'a Partition, Offset), Refused> {
         if let Some(denial) = denial(submitted) {
             return Err(denial.clone());
         }
         let partition = match self.replica(image, replicas) {
-            Err(code @ (ErrorCode::UNKNOWN_TOPIC_ID | ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)) => Err(code),
+            Err(code @ (ErrorCode::UNKNOWN_TOPIC_ID | ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)) => {
+                Err(code)
+            }
             _ if !(-1..=1).contains(&self.acks) => Err(ErrorCode::INVALID_REQUIRED_ACKS),
             found => found,
         }?;
         let candidate = submitted.as_ref().map_err(Refused::clone)?;
         let leader = match &partition.role {
             Role::Leader(leader) => leader,
-            Role::Offline { why, .. } => return Err(refused(ErrorCode::KAFKA_STORAGE_ERROR, why.clone())),
-            Role::Opening | Role::Follower(_) => return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER.into()),
+            Role::Offline { why, .. } => {
+                return Err(refused(ErrorCode::KAFKA_STORAGE_ERROR, why.clone()));
+            }
+            Role::Opening | Role::Follower(_) => {
+                return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER.into());
+            }
         };
         if replicas.is_fenced_by_bucket(partition.id, leader.epoch) {
-            return Err(refused(ErrorCode::NOT_LEADER_OR_FOLLOWER, "the bucket has a newer leader epoch of this partition"));
+            return Err(refused(
+                ErrorCode::NOT_LEADER_OR_FOLLOWER,
+                "the bucket has a newer leader epoch of this partition",
+            ));
         }
         if replicas.are_appends_paused(partition.id) {
             probe!("a producer waits for the end of a move to another directory");
             // The same error as a moment later, during the switch.
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER.into());
         }
-        if (self.acks == -1 || mutant!(AcksOneNeedsMinIsr)) && leader.isr().is_some_and(Isr::is_under_min) {
+        if (self.acks == -1 || mutant!(AcksOneNeedsMinIsr))
+            && leader.isr().is_some_and(Isr::is_under_min)
+        {
             probe!("too few replicas are in sync for acks=all");
             return Err(ErrorCode::NOT_ENOUGH_REPLICAS.into());
         }
-        let (header, start) = (candidate.batch.header(), replicas.log_start(partition.id, &leader.log).unwrap_or(Offset::UNKNOWN));
+        let (header, start) = (
+            candidate.batch.header(),
+            replicas.log_start(partition.id, &leader.log).unwrap_or(Offset::UNKNOWN),
+        );
         // KIP-110. A finished batch may have been recompressed by the broker.
-        if self.version < 7 && header.compression() == Some(Compression::Zstd) && !matches!(candidate.progress, Progress::Done) {
+        if self.version < 7
+            && header.compression() == Some(Compression::Zstd)
+            && !matches!(candidate.progress, Progress::Done)
+        {
             return Err(ErrorCode::UNSUPPORTED_COMPRESSION_TYPE.into());
         }
         check_size(&candidate.batch, &partition.config)?;
         if replicas.storage().is_full(partition.dir) {
             probe!("produce is refused at the disk's reserve");
-            return Err(refused(ErrorCode::KAFKA_STORAGE_ERROR, "the disk is nearly full: free space, or delete topics or records"));
+            return Err(refused(
+                ErrorCode::KAFKA_STORAGE_ERROR,
+                "the disk is nearly full: free space, or delete topics or records",
+            ));
         }
         validate::header(header).map_err(|refused| Refused { start, ..refused })?;
         Ok((partition, start))
     }
 
-    /// Only coordinators write to internal topics. Every broker says so, whether or not it has a replica.
-    fn replica<'a>(self, image: &Image, replicas: &'a ReplicaManager) -> Result<&'a Partition, ErrorCode> {
+    /// Only coordinators write to internal topics. Every broker says so, whether or not it has a
+    /// replica.
+    fn replica<'a>(
+        self,
+        image: &Image,
+        replicas: &'a ReplicaManager,
+    ) -> Result<&'a Partition, ErrorCode> {
         let id = self.id.filter(|id| *id != METADATA);
-        let is_internal = id.and_then(|id| image.topic_by_id(id.topic)).is_some_and(|topic| Owner::of(&topic.name) != Owner::Clients);
+        let is_internal = id
+            .and_then(|id| image.topic_by_id(id.topic))
+            .is_some_and(|topic| Owner::of(&topic.name) != Owner::Clients);
         match replicas.hosted(
             image,
             id,
-            if self.version >= 13 { ErrorCode::UNKNOWN_TOPIC_ID } else { ErrorCode::UNKNOWN_TOPIC_OR_PARTITION },
+            if self.version >= 13 {
+                ErrorCode::UNKNOWN_TOPIC_ID
+            } else {
+                ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
+            },
         ) {
-            Ok(_) | Err(ErrorCode::NOT_LEADER_OR_FOLLOWER) if is_internal => Err(ErrorCode::INVALID_TOPIC_EXCEPTION),
+            Ok(_) | Err(ErrorCode::NOT_LEADER_OR_FOLLOWER) if is_internal => {
+                Err(ErrorCode::INVALID_TOPIC_EXCEPTION)
+            }
             found => found,
         }
     }
@@ -318,7 +395,8 @@ fn has_transactional(batches: &[Submitted]) -> bool {
     batches.iter().flatten().any(|candidate| candidate.batch.header().is_transactional())
 }
 
-/// As in Kafka, a transactional batch without a transactional id fails the whole request, also without an authorizer.
+/// As in Kafka, a transactional batch without a transactional id fails the whole request, also
+/// without an authorizer.
 pub(super) fn require_transactional_id(body: &ProduceRequest, batches: &mut [Submitted]) {
     if body.transactional_id.is_none() && has_transactional(batches) {
         batches.fill(Err(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED.into()));
@@ -329,16 +407,25 @@ pub(super) fn require_transactional_id(body: &ProduceRequest, batches: &mut [Sub
 pub(super) fn authorize(access: &mut Access<'_>, request: &mut QueuedRequest) {
     let Request::Produce(body) = &request.body else { return };
     if has_transactional(&request.batches)
-        && body.transactional_id.as_ref().is_some_and(|id| !access.transactional_id(Operation::WRITE, id))
+        && body
+            .transactional_id
+            .as_ref()
+            .is_some_and(|id| !access.transactional_id(Operation::WRITE, id))
     {
         return request.batches.fill(Err(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED.into()));
     }
     let mut rest = &mut request.batches[..];
     for topic in &body.topic_data {
-        let batches = rest.split_off_mut(..topic.partition_data.len()).expect("the driver supplies one batch for each partition");
+        let batches = rest
+            .split_off_mut(..topic.partition_data.len())
+            .expect("the driver supplies one batch for each partition");
         // A request is authorized again after each wait. A denial is audited once.
         if batches.iter().any(|batch| denial(batch).is_none())
-            && let Some(code) = access.topic_error(Operation::WRITE, request.header.version >= 13, (&topic.name, topic.topic_id))
+            && let Some(code) = access.topic_error(
+                Operation::WRITE,
+                request.header.version >= 13,
+                (&topic.name, topic.topic_id),
+            )
         {
             batches.fill(Err(code.into()));
         }
@@ -347,13 +434,19 @@ pub(super) fn authorize(access: &mut Access<'_>, request: &mut QueuedRequest) {
 
 /// An authorization error comes before all others, which would reveal whether the partition exists.
 fn denial(submitted: &Submitted) -> Option<&Refused> {
-    let denials = [ErrorCode::TOPIC_AUTHORIZATION_FAILED, ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED];
+    let denials =
+        [ErrorCode::TOPIC_AUTHORIZATION_FAILED, ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED];
     submitted.as_ref().err().filter(|refused| denials.contains(&refused.code))
 }
 
 /// The size of the batches of a produce request.
 pub(super) fn batch_bytes(request: &QueuedRequest) -> u64 {
-    request.batches.iter().flatten().map(|candidate| u64::from(candidate.batch.header().bytes)).sum()
+    request
+        .batches
+        .iter()
+        .flatten()
+        .map(|candidate| u64::from(candidate.batch.header().bytes))
+        .sum()
 }
 
 /// Checked before and after recompression, which can make a batch larger.
@@ -362,24 +455,36 @@ fn check_size(batch: &Batch, config: &TopicConfig) -> Result<(), Refused> {
     if bytes <= limit {
         return Ok(());
     }
-    Err(refused(ErrorCode::MESSAGE_TOO_LARGE, format!("the batch has {bytes} bytes, `max.message.bytes` is {limit}")))
+    Err(refused(
+        ErrorCode::MESSAGE_TOO_LARGE,
+        format!("the batch has {bytes} bytes, `max.message.bytes` is {limit}"),
+    ))
 }
 
-/// If a request has a partition more than once, only the last batch counts and is answered. Kafka keeps them in a map.
+/// If a request has a partition more than once, only the last batch counts and is answered. Kafka
+/// keeps them in a map.
 pub(super) fn remove_duplicate_partitions(body: &mut ProduceRequest, batches: &mut Vec<Submitted>) {
     if batches.len() < 2 {
         return;
     }
     let (mut seen, mut is_last) = (SortedSet::new(), Vec::with_capacity(batches.len()));
     for topic in body.topic_data.iter().rev() {
-        is_last.extend(topic.partition_data.iter().rev().map(|partition| seen.insert((topic.topic_id, &*topic.name, partition.index))));
+        is_last.extend(
+            topic
+                .partition_data
+                .iter()
+                .rev()
+                .map(|partition| seen.insert((topic.topic_id, &*topic.name, partition.index))),
+        );
     }
     if !is_last.contains(&false) {
         return;
     }
     probe!("a produce request names a partition twice");
     let mut keep = is_last.iter().rev();
-    body.topic_data.iter_mut().for_each(|topic| topic.partition_data.retain(|_| keep.next() == Some(&true)));
+    body.topic_data
+        .iter_mut()
+        .for_each(|topic| topic.partition_data.retain(|_| keep.next() == Some(&true)));
     body.topic_data.retain(|topic| !topic.partition_data.is_empty());
     let mut keep = is_last.iter().rev();
     batches.retain(|_| keep.next() == Some(&true));

@@ -4,8 +4,9 @@
 //! Unread ── structure of the records ──► Read ── the topic's rules, recompression ──► Done
 //! ```
 //!
-//! The connection runs the first step within a small budget ([`ProduceBatches`]). The broker runs the second step inline if it reads
-//! no records. Everything else is a [`RecordCheck`], which the broker issues only for batches whose topic, leader and size it has accepted.
+//! The connection runs the first step within a small budget ([`ProduceBatches`]). The broker runs
+//! the second step inline if it reads no records. Everything else is a [`RecordCheck`], which the
+//! broker issues only for batches whose topic, leader and size it has accepted.
 
 use super::validate::{Refused, Rules, of_bad_batch, refused, unreadable};
 use klamm_config::TopicConfig;
@@ -23,7 +24,8 @@ use std::collections::VecDeque;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-/// The batches of one request may decompress to `PLAIN_BYTES_MAX` plus this multiple of their own size.
+/// The batches of one request may decompress to `PLAIN_BYTES_MAX` plus this multiple of their own
+/// size.
 const REQUEST_RATIO_MAX: usize = 32;
 /// A batch gets its own memory if the buffer it arrived in is more than this multiple of its size.
 const SHARED_RATIO_MAX: usize = 16;
@@ -78,14 +80,24 @@ impl Candidate {
             return Ok(Ok(self.clone()));
         }
         let summary = finished(summarize(&self.batch, limit, work))?.map_err(unreadable);
-        Ok(summary.map(|summary| Self { batch: summary.correct(self.batch.clone()), progress: Progress::Read(Some(summary)) }))
+        Ok(summary.map(|summary| Self {
+            batch: summary.correct(self.batch.clone()),
+            progress: Progress::Read(Some(summary)),
+        }))
     }
 
     /// The second step. `start` is the log start offset, which a rejection reports.
-    fn apply(&self, rules: Rules<'_>, start: Offset, work: &mut Work) -> Result<Submitted, OverBudget> {
+    fn apply(
+        &self,
+        rules: Rules<'_>,
+        start: Offset,
+        work: &mut Work,
+    ) -> Result<Submitted, OverBudget> {
         let Progress::Read(summary) = &self.progress else { return Ok(Ok(self.clone())) };
         let applied = rules.apply(&self.batch, summary.as_ref(), work)?;
-        Ok(applied.map(|batch| Self { batch, progress: Progress::Done }).map_err(|refused| Refused { start, ..refused }))
+        Ok(applied
+            .map(|batch| Self { batch, progress: Progress::Done })
+            .map_err(|refused| Refused { start, ..refused }))
     }
 }
 
@@ -94,10 +106,11 @@ impl Candidate {
 pub struct ProduceBatches(pub(crate) Vec<Submitted>);
 
 impl ProduceBatches {
-    /// Moves the batches out of `request`, verifies their checksums, and checks their records until `work` runs out.
+    /// Moves the batches out of `request`, verifies their checksums, and checks their records until
+    /// `work` runs out.
     ///
-    /// `buffer_bytes` is the size of the buffer that the request was decoded from. The newest batches of a log stay in memory, so one that is a
-    /// small part of the buffer is copied.
+    /// `buffer_bytes` is the size of the buffer that the request was decoded from. The newest
+    /// batches of a log stay in memory, so one that is a small part of the buffer is copied.
     #[must_use]
     pub fn take(request: &mut ProduceRequest, buffer_bytes: usize, work: &mut Work) -> Self {
         if mutant!(DecompressionUnbounded) {
@@ -105,10 +118,17 @@ impl ProduceBatches {
         }
         let mut submitted = |records: Option<Records>| {
             // KIP-98: a produce request holds exactly one batch for each partition.
-            let bytes = records.and_then(|records| records.bytes()).filter(|bytes| !bytes.is_empty()).ok_or(BadBatch::NotOne);
+            let bytes = records
+                .and_then(|records| records.bytes())
+                .filter(|bytes| !bytes.is_empty())
+                .ok_or(BadBatch::NotOne);
             let batch = bytes.and_then(|bytes| Batch::produced(&bytes)).map_err(of_bad_batch)?;
-            let is_small_part = (batch.header().bytes as usize).saturating_mul(SHARED_RATIO_MAX) < buffer_bytes;
-            let unread = Candidate { batch: if is_small_part { batch.detached() } else { batch }, progress: Progress::Unread };
+            let is_small_part =
+                (batch.header().bytes as usize).saturating_mul(SHARED_RATIO_MAX) < buffer_bytes;
+            let unread = Candidate {
+                batch: if is_small_part { batch.detached() } else { batch },
+                progress: Progress::Unread,
+            };
             unread.read(PLAIN_BYTES_MAX, work).unwrap_or(Ok(unread))
         };
         let partitions = request.topic_data.iter_mut().flat_map(|topic| &mut topic.partition_data);
@@ -129,7 +149,11 @@ impl Hash for ProduceBatches {
 }
 
 fn hash_submitted(submitted: &Submitted, state: &mut impl Hasher) {
-    submitted.as_ref().map(|candidate| &candidate.batch).map_err(|refused| refused.code).hash(state);
+    submitted
+        .as_ref()
+        .map(|candidate| &candidate.batch)
+        .map_err(|refused| refused.code)
+        .hash(state);
 }
 
 /// One batch of a [`RecordCheck`].
@@ -142,7 +166,8 @@ pub(super) struct Item {
     pub(super) start: Offset,
 }
 
-/// Decompression, validation and recompression that a produce request waits for. The driver runs it on any thread and returns it through
+/// Decompression, validation and recompression that a produce request waits for. The driver runs it
+/// on any thread and returns it through
 /// [`Input::RecordsChecked`](crate::broker::Input::RecordsChecked).
 #[derive(Clone, Debug)]
 pub struct RecordCheck {
@@ -162,7 +187,8 @@ impl Hash for RecordCheck {
 
 impl RecordCheck {
     pub(super) fn new(items: Vec<Item>, wall: Timestamp) -> Self {
-        let bytes: usize = items.iter().map(|item| item.candidate.batch.header().bytes as usize).sum();
+        let bytes: usize =
+            items.iter().map(|item| item.candidate.batch.header().bytes as usize).sum();
         let limit = bytes.saturating_mul(REQUEST_RATIO_MAX).saturating_add(PLAIN_BYTES_MAX);
         Self { open: items.into(), done: Vec::new(), wall, limit, decompressed: 0 }
     }
@@ -173,21 +199,31 @@ impl RecordCheck {
     /// `work` ran out. Finished steps are kept: call again with a larger budget.
     pub fn run(&mut self, work: &mut Work) -> Result<(), OverBudget> {
         while let Some(item) = self.open.front_mut() {
-            let (left, before) = (self.limit.saturating_sub(self.decompressed), work.decompressed());
+            let (left, before) =
+                (self.limit.saturating_sub(self.decompressed), work.decompressed());
             let read = item.candidate.read(left.min(PLAIN_BYTES_MAX), work)?;
             self.decompressed += work.decompressed() - before;
             let outcome = match read {
                 Ok(read) => {
                     item.candidate = read;
-                    item.candidate.apply(Rules { config: &item.config, wall: self.wall }, item.start, work)?
+                    item.candidate.apply(
+                        Rules { config: &item.config, wall: self.wall },
+                        item.start,
+                        work,
+                    )?
                 }
-                Err(rejection) if rejection.code == ErrorCode::MESSAGE_TOO_LARGE && left < PLAIN_BYTES_MAX => Err(refused(
-                    rejection.code,
-                    format!(
-                        "the batches of this request decompress to more than {} bytes, the limit for a request of its size",
-                        self.limit
-                    ),
-                )),
+                Err(rejection)
+                    if rejection.code == ErrorCode::MESSAGE_TOO_LARGE && left < PLAIN_BYTES_MAX =>
+                {
+                    Err(refused(
+                        rejection.code,
+                        format!(
+                            "the batches of this request decompress to more than {} bytes, the \
+                             limit for a request of its size",
+                            self.limit
+                        ),
+                    ))
+                }
                 Err(rejection) => Err(rejection),
             };
             self.done.push((item.at, outcome));

@@ -32,11 +32,16 @@ pub(crate) fn transactional_writes<'a>(
 ) -> Option<(Writer<'a>, Vec<PartitionId>)> {
     let Request::Produce(body) = &request.body else { return None };
     let (transactional_id, version) = (body.transactional_id.as_deref()?, request.header.version);
-    let targets = body.topic_data.iter().flat_map(|topic| topic.partition_data.iter().map(move |data| (topic, data.index)));
+    let targets = body
+        .topic_data
+        .iter()
+        .flat_map(|topic| topic.partition_data.iter().map(move |data| (topic, data.index)));
     let mut writes = (targets.zip(&request.batches))
         .filter_map(|((topic, index), batch)| {
-            let header = Some(batch.as_ref().ok()?.batch.header()).filter(|header| header.is_transactional() && !header.is_control())?;
-            let partition = replicas.get(Target::new(image, replicas, version, body, topic, index).id?)?;
+            let header = Some(batch.as_ref().ok()?.batch.header())
+                .filter(|header| header.is_transactional() && !header.is_control())?;
+            let partition =
+                replicas.get(Target::new(image, replicas, version, body, topic, index).id?)?;
             (partition.owner == Owner::Clients).then_some((producer_of(header), partition.id))
         })
         .peekable();
@@ -61,15 +66,23 @@ pub(super) fn check(
         }
         ErrorCode::CONCURRENT_TRANSACTIONS if version >= ADDS_PARTITIONS => code.into(),
         // Clients retry this error, and none of a coordinator's.
-        ErrorCode::CONCURRENT_TRANSACTIONS | ErrorCode::COORDINATOR_LOAD_IN_PROGRESS => {
-            refused(ErrorCode::NOT_ENOUGH_REPLICAS, "the transaction coordinator cannot confirm the transaction yet")
-        }
+        ErrorCode::CONCURRENT_TRANSACTIONS | ErrorCode::COORDINATOR_LOAD_IN_PROGRESS => refused(
+            ErrorCode::NOT_ENOUGH_REPLICAS,
+            "the transaction coordinator cannot confirm the transaction yet",
+        ),
         _ => code.into(),
     })?;
-    // An unknown producer may continue at any sequence, since its state may have expired. In version 2, every transaction starts at zero.
+    // An unknown producer may continue at any sequence, since its state may have expired. In
+    // version 2, every transaction starts at zero.
     let must_start_at_zero = version >= ADDS_PARTITIONS || verifier.has_failed(conn, producer);
-    if must_start_at_zero && header.base_sequence != Sequence(0) && log.producers().get(producer.id).is_none() {
-        return Err(Refused { start: log.start(), ..ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER.into() });
+    if must_start_at_zero
+        && header.base_sequence != Sequence(0)
+        && log.producers().get(producer.id).is_none()
+    {
+        return Err(Refused {
+            start: log.start(),
+            ..ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER.into()
+        });
     }
     Ok(())
 }

@@ -1,5 +1,6 @@
-//! Validates a batch and its records against the topic's configuration (Kafka's `LogValidator`). Does not access the log. Records are read only
-//! when the header is not enough: for keys in compacted topics, for timestamps if their age is limited, and for recompression.
+//! Validates a batch and its records against the topic's configuration (Kafka's `LogValidator`).
+//! Does not access the log. Records are read only when the header is not enough: for keys in
+//! compacted topics, for timestamps if their age is limited, and for recompression.
 
 use klamm_config::TopicConfig;
 use klamm_config::topic::TimestampType;
@@ -59,13 +60,22 @@ impl Faults {
 /// Checks that a client may write a batch with this header.
 pub(super) fn header(header: &BatchHeader) -> Result<(), Refused> {
     if header.is_control() {
-        return Err(refused(ErrorCode::INVALID_RECORD, "clients are not allowed to write control records"));
+        return Err(refused(
+            ErrorCode::INVALID_RECORD,
+            "clients are not allowed to write control records",
+        ));
     }
     if header.is_idempotent() && (header.base_sequence.0 < 0 || header.producer_epoch.0 < 0) {
-        return Err(refused(ErrorCode::INVALID_RECORD, "an idempotent batch must have a non-negative sequence number and producer epoch"));
+        return Err(refused(
+            ErrorCode::INVALID_RECORD,
+            "an idempotent batch must have a non-negative sequence number and producer epoch",
+        ));
     }
     if header.base_offset != Offset::ZERO {
-        return Err(refused(ErrorCode::INVALID_RECORD, "the base offset of a produced batch must be 0"));
+        return Err(refused(
+            ErrorCode::INVALID_RECORD,
+            "the base offset of a produced batch must be 0",
+        ));
     }
     Ok(())
 }
@@ -78,24 +88,38 @@ pub(super) struct Rules<'a> {
 }
 
 impl Rules<'_> {
-    /// Whether `apply` has to read the records. Without a summary only the header can rule that out.
+    /// Whether `apply` has to read the records. Without a summary only the header can rule that
+    /// out.
     pub(super) fn reads_records(self, header: &BatchHeader, summary: Option<&Summary>) -> bool {
-        self.may_lack_keys(summary) || self.may_be_out_of_range(header, summary) || self.target_codec(header).is_some()
+        self.may_lack_keys(summary)
+            || self.may_be_out_of_range(header, summary)
+            || self.target_codec(header).is_some()
     }
 
     /// The batch as the topic stores it, or why the topic rejects it.
-    pub(super) fn apply(self, batch: &Batch, summary: Option<&Summary>, work: &mut Work) -> Result<Result<Batch, Refused>, OverBudget> {
+    pub(super) fn apply(
+        self,
+        batch: &Batch,
+        summary: Option<&Summary>,
+        work: &mut Work,
+    ) -> Result<Result<Batch, Refused>, OverBudget> {
         if self.may_lack_keys(summary) {
             probe!("the keys of a batch for a compacted topic are checked");
             let why = "a record in a compacted topic must have a key";
-            if let Some(rejection) = reject_records(batch, ErrorCode::INVALID_RECORD, why, work, |_, body| !body.has_key)? {
+            if let Some(rejection) =
+                reject_records(batch, ErrorCode::INVALID_RECORD, why, work, |_, body| {
+                    !body.has_key
+                })?
+            {
                 return Ok(Err(rejection));
             }
         }
         if self.may_be_out_of_range(batch.header(), summary) {
             let why = "the timestamp is outside the range that the topic allows";
             let is_invalid = |head: Head, _| self.is_out_of_range(head.timestamp(batch.header()));
-            if let Some(rejection) = reject_records(batch, ErrorCode::INVALID_TIMESTAMP, why, work, is_invalid)? {
+            if let Some(rejection) =
+                reject_records(batch, ErrorCode::INVALID_TIMESTAMP, why, work, is_invalid)?
+            {
                 return Ok(Err(rejection));
             }
         }
@@ -108,10 +132,12 @@ impl Rules<'_> {
     }
 
     fn may_be_out_of_range(self, header: &BatchHeader, summary: Option<&Summary>) -> bool {
-        let any_out_of_range = |times: [Timestamp; 2]| times.into_iter().any(|time| self.is_out_of_range(time));
+        let any_out_of_range =
+            |times: [Timestamp; 2]| times.into_iter().any(|time| self.is_out_of_range(time));
         // The header has the latest timestamp, but not the earliest.
         self.config.timestamp_type == TimestampType::Create
-            && (any_out_of_range([header.base_timestamp, header.max_timestamp]) || self.config.timestamp_before_max_ms < i64::MAX)
+            && (any_out_of_range([header.base_timestamp, header.max_timestamp])
+                || self.config.timestamp_before_max_ms < i64::MAX)
             && summary.is_none_or(|summary| any_out_of_range([summary.earliest, summary.latest]))
     }
 
@@ -126,7 +152,12 @@ impl Rules<'_> {
         self.config.compression.filter(|codec| Some(*codec) != header.compression())
     }
 
-    fn recompress(self, batch: &Batch, codec: Compression, work: &mut Work) -> Result<Batch, ScanError> {
+    fn recompress(
+        self,
+        batch: &Batch,
+        codec: Compression,
+        work: &mut Work,
+    ) -> Result<Batch, ScanError> {
         probe!("a batch is recompressed");
         let level = match codec {
             Compression::Gzip => Some(self.config.gzip_level),
@@ -136,8 +167,18 @@ impl Rules<'_> {
         };
         let output = Output { codec, level, bytes_max: self.config.max_message_bytes as usize };
         let sent = batch.header();
-        let attributes = codec.bits() | if mutant!(RecompressionEndsTxn) { 0 } else { sent.attributes & batch::TRANSACTIONAL };
-        let mut header = BatchHeader { attributes, leader_epoch: LeaderEpoch(-1), max_timestamp: Timestamp::NONE, ..*sent };
+        let attributes = codec.bits()
+            | if mutant!(RecompressionEndsTxn) {
+                0
+            } else {
+                sent.attributes & batch::TRANSACTIONAL
+            };
+        let mut header = BatchHeader {
+            attributes,
+            leader_epoch: LeaderEpoch(-1),
+            max_timestamp: Timestamp::NONE,
+            ..*sent
+        };
         let records = scan::rewrite(batch, output, work, |head| {
             let time = head.timestamp(sent);
             if head.index == 0 {
@@ -160,7 +201,8 @@ fn reject_records(
 ) -> Result<Option<Refused>, OverBudget> {
     let found = finished(scan::scan(batch, Origin::Log, work, |scanner| {
         let mut records = Vec::new();
-        while let Some(head) = scanner.next_record()?.filter(|_| records.len() < RECORD_ERRORS_MAX) {
+        while let Some(head) = scanner.next_record()?.filter(|_| records.len() < RECORD_ERRORS_MAX)
+        {
             if is_invalid(head, scanner.body(|_| {})?) {
                 records.push(head.index);
             }
@@ -169,7 +211,10 @@ fn reject_records(
     }))?;
     Ok(match found {
         Ok(records) if records.is_empty() => None,
-        Ok(records) => Some(Refused { faults: Some(Faults { records, why }), ..refused(code, format!("records were rejected: {why}")) }),
+        Ok(records) => Some(Refused {
+            faults: Some(Faults { records, why }),
+            ..refused(code, format!("records were rejected: {why}"))
+        }),
         Err(error) => Some(unreadable(error)),
     })
 }
@@ -179,38 +224,57 @@ pub(super) fn unreadable(error: ScanError) -> Refused {
     match error {
         ScanError::Bad(BadRecords::Compression(BadCompression::TooLarge)) => refused(
             ErrorCode::MESSAGE_TOO_LARGE,
-            format!("the batch decompresses to more than {PLAIN_BYTES_MAX} bytes, the limit for one batch"),
+            format!(
+                "the batch decompresses to more than {PLAIN_BYTES_MAX} bytes, the limit for one \
+                 batch"
+            ),
         ),
-        ScanError::OutputTooLarge => {
-            refused(ErrorCode::MESSAGE_TOO_LARGE, "the batch exceeds `max.message.bytes` when converted to the topic's `compression.type`")
-        }
+        ScanError::OutputTooLarge => refused(
+            ErrorCode::MESSAGE_TOO_LARGE,
+            "the batch exceeds `max.message.bytes` when converted to the topic's \
+             `compression.type`",
+        ),
         ScanError::Unsupported(why) => refused(ErrorCode::INVALID_RECORD, why),
         ScanError::Bad(_) => refused(ErrorCode::INVALID_RECORD, MISMATCH),
         ScanError::OverBudget => unreachable!("an unfinished scan is repeated, not reported"),
     }
 }
 
-/// Uses Kafka's error codes, which distinguish a batch that cannot be framed from one that is framed but invalid.
+/// Uses Kafka's error codes, which distinguish a batch that cannot be framed from one that is
+/// framed but invalid.
 pub(super) fn of_bad_batch(bad: BadBatch) -> Refused {
     match bad {
-        BadBatch::Crc { stored, actual } => {
-            refused(ErrorCode::CORRUPT_MESSAGE, format!("CRC mismatch: stored {stored:#x}, computed {actual:#x}"))
+        BadBatch::Crc { stored, actual } => refused(
+            ErrorCode::CORRUPT_MESSAGE,
+            format!("CRC mismatch: stored {stored:#x}, computed {actual:#x}"),
+        ),
+        BadBatch::Length(length) => {
+            refused(ErrorCode::CORRUPT_MESSAGE, format!("invalid batch length {length}"))
         }
-        BadBatch::Length(length) => refused(ErrorCode::CORRUPT_MESSAGE, format!("invalid batch length {length}")),
         BadBatch::Short => refused(ErrorCode::INVALID_RECORD, "the batch is truncated"),
         BadBatch::Magic(magic) => {
-            let code = if (0..2).contains(&magic) { ErrorCode::INVALID_RECORD } else { ErrorCode::CORRUPT_MESSAGE };
+            let code = if (0..2).contains(&magic) {
+                ErrorCode::INVALID_RECORD
+            } else {
+                ErrorCode::CORRUPT_MESSAGE
+            };
             refused(code, format!("record batches must have magic 2, this one has {magic}"))
         }
-        BadBatch::NotOne => refused(ErrorCode::INVALID_RECORD, "a produce request must contain exactly one record batch per partition"),
-        BadBatch::Count => refused(ErrorCode::INVALID_RECORD, "the record count does not match the batch"),
+        BadBatch::NotOne => refused(
+            ErrorCode::INVALID_RECORD,
+            "a produce request must contain exactly one record batch per partition",
+        ),
+        BadBatch::Count => {
+            refused(ErrorCode::INVALID_RECORD, "the record count does not match the batch")
+        }
         BadBatch::Codec => refused(ErrorCode::INVALID_RECORD, "unknown compression codec"),
         BadBatch::Records => refused(ErrorCode::INVALID_RECORD, MISMATCH),
     }
 }
 
 /// The message for records that cannot be decoded.
-const MISMATCH: &str = "the records do not match the batch header: wrong codec, truncated data or wrong record count";
+const MISMATCH: &str =
+    "the records do not match the batch header: wrong codec, truncated data or wrong record count";
 
 #[cfg(test)]
 mod tests {
@@ -233,15 +297,23 @@ mod tests {
         let mut builder = BatchBuilder::new(codec, None);
         for (later, key) in records {
             let key = key.map(|key| Bytes::from_static(key.as_bytes()));
-            builder.push(Timestamp(NOW.0 + later), &Payload { key, value: Some(Bytes::from_static(b"v")), headers: Vec::new() });
+            builder.push(
+                Timestamp(NOW.0 + later),
+                &Payload { key, value: Some(Bytes::from_static(b"v")), headers: Vec::new() },
+            );
         }
         builder.finish(Identity::NONE)
     }
 
     /// The outcome must not depend on whether the records were summarized before.
     fn records(batch: &Batch, config: &TopicConfig, wall: Timestamp) -> Result<Batch, Refused> {
-        let summary = summarize(batch, PLAIN_BYTES_MAX, &mut Work::unlimited()).expect("a valid batch");
-        let apply = |summary| Rules { config, wall }.apply(batch, summary, &mut Work::unlimited()).expect("the budget is unlimited");
+        let summary =
+            summarize(batch, PLAIN_BYTES_MAX, &mut Work::unlimited()).expect("a valid batch");
+        let apply = |summary| {
+            Rules { config, wall }
+                .apply(batch, summary, &mut Work::unlimited())
+                .expect("the budget is unlimited")
+        };
         assert_eq!(apply(Some(&summary)).map_err(|r| r.code), apply(None).map_err(|r| r.code));
         apply(None)
     }
@@ -257,9 +329,13 @@ mod tests {
 
     #[test]
     fn a_compacted_topic_reports_records_without_keys() {
-        let keyless = batch(Compression::Lz4, &[(0, Some("k")), (0, None), (0, Some("l")), (0, None)]);
+        let keyless =
+            batch(Compression::Lz4, &[(0, Some("k")), (0, None), (0, Some("l")), (0, None)]);
         assert!(records(&keyless, &config(&[]), NOW).is_ok());
-        assert_eq!(rejection(&keyless, &config(&[("cleanup.policy", "compact")])), (ErrorCode::INVALID_RECORD, vec![1, 3]));
+        assert_eq!(
+            rejection(&keyless, &config(&[("cleanup.policy", "compact")])),
+            (ErrorCode::INVALID_RECORD, vec![1, 3])
+        );
         let keyed = batch(Compression::None, &[(0, Some("k"))]);
         assert!(records(&keyed, &config(&[("cleanup.policy", "compact,delete")]), NOW).is_ok());
     }
@@ -268,34 +344,59 @@ mod tests {
     fn out_of_range_timestamps_are_reported_anywhere_in_the_batch() {
         let late = batch(Compression::None, &[(0, None), (3_600_001, None)]);
         assert_eq!(rejection(&late, &config(&[])), (ErrorCode::INVALID_TIMESTAMP, vec![1]));
-        assert!(records(&late, &config(&[("message.timestamp.type", "LogAppendTime")]), NOW).is_ok());
+        assert!(
+            records(&late, &config(&[("message.timestamp.type", "LogAppendTime")]), NOW).is_ok()
+        );
         let early = batch(Compression::Gzip, &[(0, None), (-2000, None), (0, None)]);
         assert!(records(&early, &config(&[]), NOW).is_ok());
-        assert_eq!(rejection(&early, &config(&[("message.timestamp.before.max.ms", "1000")])), (ErrorCode::INVALID_TIMESTAMP, vec![1]));
+        assert_eq!(
+            rejection(&early, &config(&[("message.timestamp.before.max.ms", "1000")])),
+            (ErrorCode::INVALID_TIMESTAMP, vec![1])
+        );
     }
 
     #[test]
     fn a_recompressed_batch_stays_transactional() {
         let mut builder = BatchBuilder::new(Compression::None, None);
         builder.push(NOW, &Payload::default());
-        let sent =
-            builder.finish_transactional(Identity { id: Default::default(), epoch: Default::default(), sequence: Default::default() });
-        let stored = *recompressed(sent, &config(&[("compression.type", "gzip")])).unwrap().header();
-        assert_eq!((stored.compression(), stored.is_transactional()), (Some(Compression::Gzip), true));
+        let sent = builder.finish_transactional(Identity {
+            id: Default::default(),
+            epoch: Default::default(),
+            sequence: Default::default(),
+        });
+        let stored =
+            *recompressed(sent, &config(&[("compression.type", "gzip")])).unwrap().header();
+        assert_eq!(
+            (stored.compression(), stored.is_transactional()),
+            (Some(Compression::Gzip), true)
+        );
     }
 
     #[test]
     fn batches_are_recompressed_to_the_topics_codec() {
         let sent = batch(Compression::Gzip, &[(0, Some("k")), (5, None)]);
-        for (configured, codec) in [("uncompressed", Compression::None), ("snappy", Compression::Snappy), ("zstd", Compression::Zstd)] {
-            let stored =
-                recompressed(sent.clone(), &config(&[("compression.type", configured)])).unwrap_or_else(|r| panic!("{:?}", r.code));
+        for (configured, codec) in [
+            ("uncompressed", Compression::None),
+            ("snappy", Compression::Snappy),
+            ("zstd", Compression::Zstd),
+        ] {
+            let stored = recompressed(sent.clone(), &config(&[("compression.type", configured)]))
+                .unwrap_or_else(|r| panic!("{:?}", r.code));
             assert_eq!(stored.header().compression(), Some(codec));
-            let read = |batch: &Batch| Records::of(batch, 1000).expect("a codec").collect::<Result<Vec<_>, _>>().expect("records");
+            let read = |batch: &Batch| {
+                Records::of(batch, 1000)
+                    .expect("a codec")
+                    .collect::<Result<Vec<_>, _>>()
+                    .expect("records")
+            };
             assert_eq!(read(&stored), read(&sent));
             assert_eq!(stored.header().max_timestamp, sent.header().max_timestamp);
         }
         assert_eq!(recompressed(sent.clone(), &config(&[])).map_err(|r| r.code), Ok(sent.clone()));
-        assert_eq!(recompressed(sent.clone(), &config(&[("compression.type", "gzip")])).map_err(|r| r.code), Ok(sent));
+        assert_eq!(
+            recompressed(sent.clone(), &config(&[("compression.type", "gzip")]))
+                .map_err(|r| r.code),
+            Ok(sent)
+        );
     }
 }

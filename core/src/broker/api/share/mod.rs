@@ -4,7 +4,8 @@
 //!   handle ──► apply the acknowledgements ──stored──► acquire records, waiting while there are none ──► respond
 //! ```
 //!
-//! `sessions` has each member's partitions, `partitions` the state of the share partitions that this broker leads, and `read` their records.
+//! `sessions` has each member's partitions, `partitions` the state of the share partitions that
+//! this broker leads, and `read` their records.
 
 pub(crate) mod offsets;
 mod partitions;
@@ -95,12 +96,31 @@ impl ShareHandler {
     }
 
     /// `restricted` is the sender, if ACLs apply to it.
-    pub(crate) fn handle(&mut self, with: &mut Components<'_>, token: Token, restricted: Option<&Identity>, request: ShareRequest) {
+    pub(crate) fn handle(
+        &mut self,
+        with: &mut Components<'_>,
+        token: Token,
+        restricted: Option<&Identity>,
+        request: ShareRequest,
+    ) {
         let settings = self.config.of(with.image().set_for(&request.group));
-        let (reply, restricted) = (Reply { api: request.api, error: ErrorCode::NONE, lock_ms: settings.lock_ms }, restricted.cloned());
-        let mut pending =
-            Pending { demand: None, restricted, reply, partitions: SortedMap::new(), unstored: 0, is_reading: false, is_due: true };
-        match request.validate().and_then(|()| self.sessions.admit(token.conn, &request, self.config.sessions_max)) {
+        let (reply, restricted) = (
+            Reply { api: request.api, error: ErrorCode::NONE, lock_ms: settings.lock_ms },
+            restricted.cloned(),
+        );
+        let mut pending = Pending {
+            demand: None,
+            restricted,
+            reply,
+            partitions: SortedMap::new(),
+            unstored: 0,
+            is_reading: false,
+            is_due: true,
+        };
+        match request
+            .validate()
+            .and_then(|()| self.sessions.admit(token.conn, &request, self.config.sessions_max))
+        {
             Ok(holder) => {
                 self.acknowledge(with, (token, &mut pending), (holder, &settings), &request);
                 self.update_session(with, holder, &settings, &request);
@@ -109,7 +129,10 @@ impl ShareHandler {
                 pending.demand.inspect(|_| self.sessions.set_waiting(holder, token));
             }
             // As in Kafka, a client that has to try again waits first.
-            Err(code) => (pending.reply.error, pending.is_due) = (code, code != ErrorCode::SHARE_SESSION_LIMIT_REACHED),
+            Err(code) => {
+                (pending.reply.error, pending.is_due) =
+                    (code, code != ErrorCode::SHARE_SESSION_LIMIT_REACHED)
+            }
         }
         if !pending.is_due {
             self.waits.insert(token, with.cx.now().after(request.max_wait), false);
@@ -125,19 +148,31 @@ impl ShareHandler {
         (holder, settings): (Holder, &ShareSettings),
         request: &ShareRequest,
     ) {
-        for (id, batches) in request.partitions.iter().filter(|(_, batches)| request.demands_result(batches)) {
+        for (id, batches) in
+            request.partitions.iter().filter(|(_, batches)| request.demands_result(batches))
+        {
             let key = ShareKey { id: *id, group: request.group.clone() };
-            let outcome = pending.check_access(with, *id).and_then(|()| match Window::are_well_formed(batches, request.is_renewal) {
-                true if batches.is_empty() => Ok(false),
-                true => self.partitions.acknowledge(with, &key, (holder, settings), token, batches),
-                false => Err(ErrorCode::INVALID_REQUEST),
+            let outcome = pending.check_access(with, *id).and_then(|()| {
+                match Window::are_well_formed(batches, request.is_renewal) {
+                    true if batches.is_empty() => Ok(false),
+                    true => {
+                        self.partitions.acknowledge(with, &key, (holder, settings), token, batches)
+                    }
+                    false => Err(ErrorCode::INVALID_REQUEST),
+                }
             });
             pending.unstored += usize::from(outcome == Ok(true));
             pending.result(*id).acknowledge_error_code = outcome.err().unwrap_or(ErrorCode::NONE);
         }
     }
 
-    fn update_session(&mut self, with: &mut Components<'_>, holder: Holder, settings: &ShareSettings, request: &ShareRequest) {
+    fn update_session(
+        &mut self,
+        with: &mut Components<'_>,
+        holder: Holder,
+        settings: &ShareSettings,
+        request: &ShareRequest,
+    ) {
         if request.epoch == CLOSE {
             return self.close_session(with, holder);
         }
@@ -154,13 +189,19 @@ impl ShareHandler {
         self.woken.extend(waiting);
     }
 
-    /// Delivers one event of the share partitions, or continues one request. Returns whether there was something to do.
-    pub(crate) fn resume_next(&mut self, with: &mut Components<'_>, throttling: &Throttling) -> bool {
+    /// Delivers one event of the share partitions, or continues one request. Returns whether there
+    /// was something to do.
+    pub(crate) fn resume_next(
+        &mut self,
+        with: &mut Components<'_>,
+        throttling: &Throttling,
+    ) -> bool {
         match self.partitions.poll_event() {
             Some(Event::Changed(holder, id)) => self.woken.extend(self.sessions.queue(holder, id)),
             Some(Event::Stored(token, id, code)) => {
                 if let Some(pending) = self.pending.get_mut(&token) {
-                    (pending.result(id).acknowledge_error_code, pending.unstored) = (code, pending.unstored - 1);
+                    (pending.result(id).acknowledge_error_code, pending.unstored) =
+                        (code, pending.unstored - 1);
                     self.woken.push_back(token);
                 }
             }
@@ -173,20 +214,35 @@ impl ShareHandler {
     }
 
     fn resume(&mut self, with: &mut Components<'_>, throttling: &Throttling, token: Token) {
-        let Some(pending) = self.pending.get_mut(&token).filter(|pending| pending.unstored == 0 && !pending.is_reading) else { return };
-        pending.is_due |= throttling.withholds_records(with.cx, token) && pending.demand.take().is_some();
-        while let Some(holder) = pending.demand.filter(|demand| demand.records > 0 && !pending.is_reading).map(|demand| demand.holder)
+        let Some(pending) = self
+            .pending
+            .get_mut(&token)
+            .filter(|pending| pending.unstored == 0 && !pending.is_reading)
+        else {
+            return;
+        };
+        pending.is_due |=
+            throttling.withholds_records(with.cx, token) && pending.demand.take().is_some();
+        while let Some(holder) = pending
+            .demand
+            .filter(|demand| demand.records > 0 && !pending.is_reading)
+            .map(|demand| demand.holder)
             && let Some(key) = self.sessions.next_queued(holder, &|id| pending.has_outcome(id))
         {
             let fetched = match (pending.check_access(with, key.id), &mut pending.demand) {
-                (Ok(()), Some(demand)) => {
-                    self.partitions.fetch(with, &key, &self.config.of(with.image().set_for(&key.group)), token, demand)
-                }
+                (Ok(()), Some(demand)) => self.partitions.fetch(
+                    with,
+                    &key,
+                    &self.config.of(with.image().set_for(&key.group)),
+                    token,
+                    demand,
+                ),
                 (denied, _) => denied.map(|()| Fetched::Nothing),
             };
             pending.add(with, key.id, fetched, &mut self.sessions);
         }
-        pending.is_due |= pending.demand.is_some_and(|demand| !self.sessions.contains(demand.holder));
+        pending.is_due |=
+            pending.demand.is_some_and(|demand| !self.sessions.contains(demand.holder));
         if pending.is_due && !pending.is_reading {
             self.respond(with.cx, token);
         }
@@ -202,10 +258,20 @@ impl ShareHandler {
         self.partitions.awaits(ticket)
     }
 
-    pub(crate) fn on_stored(&mut self, with: &mut Components<'_>, ticket: Ticket, outcome: StoreOutcome) {
-        let Some(token) = self.partitions.reader(ticket) else { return self.partitions.on_start_found(with, ticket, outcome) };
+    pub(crate) fn on_stored(
+        &mut self,
+        with: &mut Components<'_>,
+        ticket: Ticket,
+        outcome: StoreOutcome,
+    ) {
+        let Some(token) = self.partitions.reader(ticket) else {
+            return self.partitions.on_start_found(with, ticket, outcome);
+        };
         let pending = self.pending.get_mut(&token);
-        let mut demand = pending.as_ref().and_then(|it| it.demand).filter(|demand| self.sessions.contains(demand.holder));
+        let mut demand = pending
+            .as_ref()
+            .and_then(|it| it.demand)
+            .filter(|demand| self.sessions.contains(demand.holder));
         let (id, fetched) = self.partitions.on_read(with, ticket, outcome, demand.as_mut());
         if let Some(pending) = pending {
             (pending.demand, pending.is_reading) = (demand.or(pending.demand), false);
@@ -215,7 +281,12 @@ impl ShareHandler {
     }
 
     /// Handles the results of `Requester::Partition`.
-    pub(crate) fn on_state_results(&mut self, with: &mut Components<'_>, key: &ShareKey, mut results: Results) {
+    pub(crate) fn on_state_results(
+        &mut self,
+        with: &mut Components<'_>,
+        key: &ShareKey,
+        mut results: Results,
+    ) {
         self.partitions.on_result(with, key, results.swap_remove(0).1);
     }
 
@@ -251,34 +322,58 @@ impl ShareHandler {
     pub(crate) fn on_closed(&mut self, with: &mut Components<'_>, conn: ConnId) {
         self.pending.extract_if(tokens_of(conn), |_, _| true).for_each(drop);
         self.waits.remove_connection(conn);
-        self.sessions.of_connection(conn).into_iter().for_each(|holder| self.close_session(with, holder));
+        self.sessions
+            .of_connection(conn)
+            .into_iter()
+            .for_each(|holder| self.close_session(with, holder));
     }
 
     /// The connection of each request and session that it holds.
     pub(crate) fn connections(&self) -> impl Iterator<Item = ConnId> {
-        self.pending.keys().map(|token| token.conn).chain(self.waits.connections()).chain(self.sessions.connections())
+        self.pending
+            .keys()
+            .map(|token| token.conn)
+            .chain(self.waits.connections())
+            .chain(self.sessions.connections())
     }
 }
 
 impl Pending {
     fn result(&mut self, id: PartitionId) -> &mut PartitionData {
-        self.partitions.entry(id).or_insert_with(|| PartitionData { partition_index: id.index, ..Default::default() })
+        self.partitions
+            .entry(id)
+            .or_insert_with(|| PartitionData { partition_index: id.index, ..Default::default() })
     }
 
     /// Whether the response has records or an error for a partition.
     fn has_outcome(&self, id: PartitionId) -> bool {
-        self.partitions.get(&id).is_some_and(|data| !data.error_code.is_none() || !data.acquired_records.is_empty())
+        self.partitions
+            .get(&id)
+            .is_some_and(|data| !data.error_code.is_none() || !data.acquired_records.is_empty())
     }
 
     fn check_access(&self, with: &mut Components<'_>, id: PartitionId) -> Result<(), ErrorCode> {
         let topic = with.image().topic_by_id(id.topic).ok_or(ErrorCode::UNKNOWN_TOPIC_ID)?;
-        let is_allowed =
-            |identity| Access::new(with.cx, with.metadata, identity, self.reply.api.name()).topic(Operation::READ, &topic.name);
-        if self.restricted.as_ref().is_none_or(is_allowed) { Ok(()) } else { Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED) }
+        let is_allowed = |identity| {
+            Access::new(with.cx, with.metadata, identity, self.reply.api.name())
+                .topic(Operation::READ, &topic.name)
+        };
+        if self.restricted.as_ref().is_none_or(is_allowed) {
+            Ok(())
+        } else {
+            Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED)
+        }
     }
 
-    /// Adds the result of a look at one partition. Unless there was nothing, the partition is queued for another look.
-    fn add(&mut self, with: &mut Components<'_>, id: PartitionId, fetched: Result<Fetched, ErrorCode>, sessions: &mut Sessions) {
+    /// Adds the result of a look at one partition. Unless there was nothing, the partition is
+    /// queued for another look.
+    fn add(
+        &mut self,
+        with: &mut Components<'_>,
+        id: PartitionId,
+        fetched: Result<Fetched, ErrorCode>,
+        sessions: &mut Sessions,
+    ) {
         let Some(demand) = &mut self.demand else { return };
         let holder = demand.holder;
         match fetched {
@@ -293,7 +388,10 @@ impl Pending {
                 self.is_due = true;
             }
             // Other errors do not end the wait, because a client would ask again at once.
-            Err(code) => (self.result(id).error_code, self.is_due) = (code, self.is_due || code == ErrorCode::NOT_LEADER_OR_FOLLOWER),
+            Err(code) => {
+                (self.result(id).error_code, self.is_due) =
+                    (code, self.is_due || code == ErrorCode::NOT_LEADER_OR_FOLLOWER)
+            }
         }
         sessions.queue(holder, id);
     }

@@ -1,5 +1,5 @@
-//! `DescribeShareGroupOffsets`: asks the share coordinators for the start offsets, and then the partition leaders for the end offsets, which give the
-//! lag (KIP-1226).
+//! `DescribeShareGroupOffsets`: asks the share coordinators for the start offsets, and then the
+//! partition leaders for the end offsets, which give the lag (KIP-1226).
 
 use super::Components;
 use crate::broker::api::authorization::Access;
@@ -16,8 +16,9 @@ use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{ConnId, Offset, PartitionIndex, Uuid};
 use klamm_protocol::request::Token;
 use klamm_protocol::wire::api::describe_share_group_offsets::{
-    DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup as AskedGroup, DescribeShareGroupOffsetsResponse,
-    DescribeShareGroupOffsetsResponseGroup as Group, DescribeShareGroupOffsetsResponsePartition as Partition,
+    DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup as AskedGroup,
+    DescribeShareGroupOffsetsResponse, DescribeShareGroupOffsetsResponseGroup as Group,
+    DescribeShareGroupOffsetsResponsePartition as Partition,
     DescribeShareGroupOffsetsResponseTopic as Topic,
 };
 use std::sync::Arc;
@@ -52,22 +53,42 @@ impl ShareOffsetsHandler {
         for asked in body.groups {
             let group = Arc::<str>::from(asked.group_id.as_str());
             let topics = list(with, coordinator, restricted, asked, &mut room);
-            for (t, topic) in topics.iter().flatten().enumerate().filter(|(_, topic)| topic.topic_id != Uuid::ZERO) {
+            for (t, topic) in topics
+                .iter()
+                .flatten()
+                .enumerate()
+                .filter(|(_, topic)| topic.topic_id != Uuid::ZERO)
+            {
                 lookups.extend(topic.partitions.iter().enumerate().map(|(p, partition)| {
-                    let key =
-                        ShareKey { id: PartitionId { topic: topic.topic_id, index: partition.partition_index }, group: group.clone() };
+                    let key = ShareKey {
+                        id: PartitionId { topic: topic.topic_id, index: partition.partition_index },
+                        group: group.clone(),
+                    };
                     Lookup { key, position: (groups.len(), t, p), completed: None }
                 }));
             }
             let error_code = topics.as_ref().err().copied().unwrap_or(ErrorCode::NONE);
-            groups.push(Group { group_id: group.to_string(), topics: topics.unwrap_or_default(), error_code, error_message: None });
+            groups.push(Group {
+                group_id: group.to_string(),
+                topics: topics.unwrap_or_default(),
+                error_code,
+                error_message: None,
+            });
         }
         self.look_up(with, token, (groups, lookups), &StateOp::Summary);
     }
 
-    fn look_up(&mut self, with: &mut Components<'_>, token: Token, (groups, lookups): (Vec<Group>, Vec<Lookup>), op: &StateOp) {
+    fn look_up(
+        &mut self,
+        with: &mut Components<'_>,
+        token: Token,
+        (groups, lookups): (Vec<Group>, Vec<Lookup>),
+        op: &StateOp,
+    ) {
         if lookups.is_empty() {
-            return with.cx.reply(token, DescribeShareGroupOffsetsResponse { groups, ..Default::default() });
+            return with
+                .cx
+                .reply(token, DescribeShareGroupOffsetsResponse { groups, ..Default::default() });
         }
         let ops = lookups.iter().map(|lookup| (lookup.key.clone(), op.clone())).collect();
         with.persister.submit(with.cx, with.metadata.image(), Requester::Describe(token), ops);
@@ -83,22 +104,34 @@ impl ShareOffsetsHandler {
             let partition = &mut groups[g].topics[t].partitions[p];
             match (result, lookup.completed) {
                 (Ok(end), Some(completed)) => {
-                    partition.lag = end.start.since(partition.start_offset).saturating_sub(completed.into()).max(0)
+                    partition.lag = end
+                        .start
+                        .since(partition.start_offset)
+                        .saturating_sub(completed.into())
+                        .max(0)
                 }
                 (Ok(state), None) => {
-                    (partition.start_offset, partition.leader_epoch) = (state.start, state.leader_epoch);
+                    (partition.start_offset, partition.leader_epoch) =
+                        (state.start, state.leader_epoch);
                     let is_known = state.start >= Offset::ZERO && state.completed >= 0;
-                    next.extend(is_known.then_some(Lookup { completed: Some(state.completed), ..lookup }));
+                    next.extend(
+                        is_known.then_some(Lookup { completed: Some(state.completed), ..lookup }),
+                    );
                 }
                 (Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION), _) => {}
-                (Err(code), _) => (partition.error_code, partition.error_message) = (code, Some(code.message().to_owned())),
+                (Err(code), _) => {
+                    (partition.error_code, partition.error_message) =
+                        (code, Some(code.message().to_owned()))
+                }
             }
         }
         self.look_up(with, token, (groups, next), &StateOp::EndOffset);
     }
 
     pub(crate) fn on_closed(&mut self, persister: &mut Persister, conn: ConnId) {
-        self.pending.extract_if(tokens_of(conn), |_, _| true).for_each(|(token, _)| persister.cancel(&Requester::Describe(token)));
+        self.pending
+            .extract_if(tokens_of(conn), |_, _| true)
+            .for_each(|(token, _)| persister.cancel(&Requester::Describe(token)));
     }
 
     /// The connection of each request that it holds.
@@ -107,7 +140,8 @@ impl ShareOffsetsHandler {
     }
 }
 
-/// The topics of one group in the response, without offsets. Those that are unknown or denied have no id.
+/// The topics of one group in the response, without offsets. Those that are unknown or denied have
+/// no id.
 fn list(
     with: &mut Components<'_>,
     coordinator: &Coordinator,
@@ -120,24 +154,38 @@ fn list(
     }
     let (image, is_all) = (with.image(), asked.topics.is_none());
     let named: Vec<(String, Vec<PartitionIndex>)> = match asked.topics {
-        Some(topics) => topics.into_iter().map(|topic| (topic.topic_name, topic.partitions)).collect(),
+        Some(topics) => {
+            topics.into_iter().map(|topic| (topic.topic_name, topic.partitions)).collect()
+        }
         None => {
-            let all: Vec<_> = coordinator.initialized_partitions(&asked.group_id)?.take(*room + 1).collect();
-            let topic =
-                |same: &[PartitionId]| Some((image.topic_by_id(same[0].topic)?.name.to_string(), same.iter().map(|id| id.index).collect()));
+            let all: Vec<_> =
+                coordinator.initialized_partitions(&asked.group_id)?.take(*room + 1).collect();
+            let topic = |same: &[PartitionId]| {
+                Some((
+                    image.topic_by_id(same[0].topic)?.name.to_string(),
+                    same.iter().map(|id| id.index).collect(),
+                ))
+            };
             all.chunk_by(|a, b| a.topic == b.topic).filter_map(topic).collect()
         }
     };
     let left = room.checked_sub(named.iter().map(|(_, indexes)| indexes.len()).sum());
     *room = left.unwrap_or(0);
     left.ok_or(ErrorCode::INVALID_REQUEST)?;
-    let mut access = restricted.map(|identity| Access::new(with.cx, with.metadata, identity, "DescribeShareGroupOffsets"));
+    let mut access = restricted
+        .map(|identity| Access::new(with.cx, with.metadata, identity, "DescribeShareGroupOffsets"));
     let topic = |(topic_name, indexes): (String, Vec<PartitionIndex>)| {
-        let is_allowed = access
-            .as_mut()
-            .is_none_or(|it| if is_all { it.may_see_topic(&topic_name) } else { it.topic(Operation::DESCRIBE, &topic_name) });
-        let error_code = if is_allowed { ErrorCode::NONE } else { ErrorCode::TOPIC_AUTHORIZATION_FAILED };
-        let topic_id = image.topic(&topic_name).filter(|_| is_allowed).map_or(Uuid::ZERO, |topic| topic.id);
+        let is_allowed = access.as_mut().is_none_or(|it| {
+            if is_all {
+                it.may_see_topic(&topic_name)
+            } else {
+                it.topic(Operation::DESCRIBE, &topic_name)
+            }
+        });
+        let error_code =
+            if is_allowed { ErrorCode::NONE } else { ErrorCode::TOPIC_AUTHORIZATION_FAILED };
+        let topic_id =
+            image.topic(&topic_name).filter(|_| is_allowed).map_or(Uuid::ZERO, |topic| topic.id);
         let partition = |partition_index| Partition {
             partition_index,
             start_offset: Offset::UNKNOWN,
@@ -145,7 +193,11 @@ fn list(
             error_message: (!is_allowed).then(|| error_code.message().to_owned()),
             ..Default::default()
         };
-        (is_allowed || !is_all).then(|| Topic { topic_name, topic_id, partitions: indexes.into_iter().map(partition).collect() })
+        (is_allowed || !is_all).then(|| Topic {
+            topic_name,
+            topic_id,
+            partitions: indexes.into_iter().map(partition).collect(),
+        })
     };
     Ok(named.into_iter().filter_map(topic).collect())
 }

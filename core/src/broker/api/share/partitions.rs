@@ -1,11 +1,13 @@
-//! The share partitions that this broker leads: loads each from its coordinator, stores its changes, and expires its locks.
+//! The share partitions that this broker leads: loads each from its coordinator, stores its
+//! changes, and expires its locks.
 //!
 //! ```text
 //!   Unloaded ──fetch──► Loading ──► Active ──► Unloaded, when the leader changes or the coordinator fences it
 //!                          └──► Failed ──fetch reports it──► Unloaded
 //! ```
 //!
-//! A share partition has one write in flight, which carries its whole state. Changes that are made meanwhile share the next one.
+//! A share partition has one write in flight, which carries its whole state. Changes that are made
+//! meanwhile share the next one.
 
 use super::Components;
 use super::read::{Acquirer, Read};
@@ -70,7 +72,8 @@ struct Active {
     leader_epoch: LeaderEpoch,
     state_epoch: i32,
     window: Window,
-    /// In terms of `Window::changes`: what is stored, what is being stored, and what has to be before records are delivered.
+    /// In terms of `Window::changes`: what is stored, what is being stored, and what has to be
+    /// before records are delivered.
     stored: u64,
     storing: Option<u64>,
     needed: u64,
@@ -92,7 +95,8 @@ struct Entry {
 
 #[derive(Clone, Debug)]
 enum Purpose {
-    /// The start offset of `by_duration`, for this state epoch. The offset applies if no record is that young.
+    /// The start offset of `by_duration`, for this state epoch. The offset applies if no record is
+    /// that young.
     FindStart(i32, Offset),
     Read(Token, Read),
 }
@@ -112,9 +116,16 @@ impl SharePartitions {
         self.events.pop_front()
     }
 
-    /// An idle share partition is loaded again. Its group may have been reset or deleted while a former member kept its session.
+    /// An idle share partition is loaded again. Its group may have been reset or deleted while a
+    /// former member kept its session.
     pub(super) fn join(&mut self, key: ShareKey, holder: Holder, settings: &ShareSettings) {
-        let new = Entry { sessions: VecDeque::new(), settings: *settings, phase: Phase::Unloaded, expiry: None, records: 0 };
+        let new = Entry {
+            sessions: VecDeque::new(),
+            settings: *settings,
+            phase: Phase::Unloaded,
+            expiry: None,
+            records: 0,
+        };
         let entry = self.entries.entry(key).or_insert(new);
         entry.sessions.push_back(holder);
         if matches!(&entry.phase, Phase::Active(active) if active.is_idle()) {
@@ -122,7 +133,13 @@ impl SharePartitions {
         }
     }
 
-    pub(super) fn leave(&mut self, with: &mut Components<'_>, key: &ShareKey, holder: Holder, releases: bool) {
+    pub(super) fn leave(
+        &mut self,
+        with: &mut Components<'_>,
+        key: &ShareKey,
+        holder: Holder,
+        releases: bool,
+    ) {
         let Some(entry) = self.entries.get_mut(key) else { return };
         entry.sessions.retain(|other| *other != holder);
         if let (Phase::Active(active), true) = (&mut entry.phase, releases) {
@@ -131,7 +148,8 @@ impl SharePartitions {
         self.on_changed(with, key);
     }
 
-    /// Returns whether the request has to wait for `Event::Stored`. A repeated acknowledgement waits for the write of the first.
+    /// Returns whether the request has to wait for `Event::Stored`. A repeated acknowledgement
+    /// waits for the write of the first.
     pub(super) fn acknowledge(
         &mut self,
         with: &mut Components<'_>,
@@ -141,7 +159,9 @@ impl SharePartitions {
         batches: &[AcknowledgementBatch],
     ) -> Result<bool, ErrorCode> {
         leader(with, key.id)?;
-        let Phase::Active(active) = &mut self.entries.get_mut(key).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?.phase else {
+        let Phase::Active(active) =
+            &mut self.entries.get_mut(key).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?.phase
+        else {
             return Err(ErrorCode::INVALID_RECORD_STATE);
         };
         active.window.acknowledge(with.cx.now(), settings, holder, batches)?;
@@ -162,7 +182,11 @@ impl SharePartitions {
     ) -> Result<Fetched, ErrorCode> {
         let epoch = leader(with, key.id)?.epoch;
         let Some(entry) = self.entries.get_mut(key) else { return Ok(Fetched::Nothing) };
-        entry.settings = if self.records < RECORDS_MAX { *settings } else { ShareSettings { locks_max: LOCKS_MIN, ..*settings } };
+        entry.settings = if self.records < RECORDS_MAX {
+            *settings
+        } else {
+            ShareSettings { locks_max: LOCKS_MIN, ..*settings }
+        };
         let active = match &mut entry.phase {
             Phase::Active(active) if !active.is_reading && active.stored >= active.needed => active,
             Phase::Active(_) | Phase::Loading(..) => return Ok(Fetched::Nothing),
@@ -177,27 +201,45 @@ impl SharePartitions {
                 return Ok(Fetched::Nothing);
             }
         };
-        let (partition, leader) = with.replicas.hosted_leader(with.image(), Some(key.id)).expect("it was found");
+        let (partition, leader) =
+            with.replicas.hosted_leader(with.image(), Some(key.id)).expect("it was found");
         active.window.advance_to(with.replicas.log_start(key.id, &leader.log).unwrap_or_default());
-        let fetched = match Read::plan(leader, partition.config.cleanup.compact, &active.window, &entry.settings, demand) {
+        let fetched = match Read::plan(
+            leader,
+            partition.config.cleanup.compact,
+            &active.window,
+            &entry.settings,
+            demand,
+        ) {
             None => Fetched::Nothing,
             Some(read) if read.from < leader.log.start() => {
                 let (from, now) = (read.from, with.cx.now());
                 let fetched = match with.replicas.remote_read(key.id, &leader.log, from) {
-                    RemoteRead::Cached(block) => active.acquire(now, &entry.settings, demand, |it| read.acquire_remote(block, it)),
+                    RemoteRead::Cached(block) => {
+                        active.acquire(now, &entry.settings, demand, |it| {
+                            read.acquire_remote(block, it)
+                        })
+                    }
                     RemoteRead::Gap => return Err(ErrorCode::CORRUPT_MESSAGE),
                     RemoteRead::Pending | RemoteRead::Deleted => Fetched::Nothing,
                 };
-                let next = active.window.next_range(&entry.settings, 1).map_or(from, |(next, _)| next);
+                let next =
+                    active.window.next_range(&entry.settings, 1).map_or(from, |(next, _)| next);
                 with.replicas.on_remote_read(with.cx, key.id, next);
                 with.replicas.request_remote(with.cx, key.id, next);
                 fetched
             }
             Some(read) => match with.replicas.tails().batches(leader.log.id(), read.from) {
-                Some(batches) => active.acquire(with.cx.now(), &entry.settings, demand, |it| read.acquire_batches(batches, it)),
+                Some(batches) => active.acquire(with.cx.now(), &entry.settings, demand, |it| {
+                    read.acquire_batches(batches, it)
+                }),
                 None => {
                     active.is_reading = true;
-                    self.reads.submit(with.cx, read.operation(leader, demand), (key.clone(), active.load, Purpose::Read(token, read)));
+                    self.reads.submit(
+                        with.cx,
+                        read.operation(leader, demand),
+                        (key.clone(), active.load, Purpose::Read(token, read)),
+                    );
                     Fetched::Reading
                 }
             },
@@ -212,7 +254,11 @@ impl SharePartitions {
 
     /// The fetch for which the store reads. `None` if it looks for a start offset.
     pub(super) fn reader(&self, ticket: Ticket) -> Option<Token> {
-        if let Some((.., Purpose::Read(token, _))) = self.reads.get(ticket) { Some(*token) } else { None }
+        if let Some((.., Purpose::Read(token, _))) = self.reads.get(ticket) {
+            Some(*token)
+        } else {
+            None
+        }
     }
 
     /// `demand` is `None` if the fetch has ended.
@@ -223,11 +269,15 @@ impl SharePartitions {
         mut outcome: StoreOutcome,
         demand: Option<&mut Demand>,
     ) -> (PartitionId, Result<Fetched, ErrorCode>) {
-        let Some((key, load, Purpose::Read(token, read))) = self.reads.take(ticket) else { unreachable!("`reader` has found it") };
+        let Some((key, load, Purpose::Read(token, read))) = self.reads.take(ticket) else {
+            unreachable!("`reader` has found it")
+        };
         if with.replicas.leader(key.id).is_some() {
             outcome = outcome.and_then(|stored| with.replicas.verify_loaded(key.id, stored));
         }
-        outcome.as_ref().err().into_iter().for_each(|fault| with.replicas.on_read_fault(with.cx, with.metadata.image(), key.id, fault));
+        outcome.as_ref().err().into_iter().for_each(|fault| {
+            with.replicas.on_read_fault(with.cx, with.metadata.image(), key.id, fault)
+        });
         let Some(Entry { phase: Phase::Active(active), settings, .. }) =
             self.entries.get_mut(&key).filter(|entry| entry.load() == Some(load))
         else {
@@ -236,11 +286,19 @@ impl SharePartitions {
         let fetched = match (outcome, demand.zip(with.replicas.leader(key.id))) {
             (Ok(stored), Some((demand, leader))) => {
                 if let Some(next) = read.after_miss(&stored) {
-                    self.reads.submit(with.cx, next.operation(leader, demand), (key.clone(), load, Purpose::Read(token, next)));
+                    self.reads.submit(
+                        with.cx,
+                        next.operation(leader, demand),
+                        (key.clone(), load, Purpose::Read(token, next)),
+                    );
                     return (key.id, Ok(Fetched::Reading));
                 }
-                active.window.advance_to(with.replicas.log_start(key.id, &leader.log).unwrap_or_default());
-                Ok(active.acquire(with.cx.now(), settings, demand, |it| read.acquire_stored(&stored, it)))
+                active
+                    .window
+                    .advance_to(with.replicas.log_start(key.id, &leader.log).unwrap_or_default());
+                Ok(active.acquire(with.cx.now(), settings, demand, |it| {
+                    read.acquire_stored(&stored, it)
+                }))
             }
             (Ok(_) | Err(StoreFault::Gone), _) => Ok(Fetched::Skipped),
             (Err(_), _) => Err(ErrorCode::KAFKA_STORAGE_ERROR),
@@ -251,57 +309,117 @@ impl SharePartitions {
     }
 
     /// Handles the result of a load or a write.
-    pub(super) fn on_result(&mut self, with: &mut Components<'_>, key: &ShareKey, result: StateResult) {
+    pub(super) fn on_result(
+        &mut self,
+        with: &mut Components<'_>,
+        key: &ShareKey,
+        result: StateResult,
+    ) {
         let Some(entry) = self.entries.get_mut(key) else { return };
         match (&mut entry.phase, result) {
             (Phase::Loading(..), Ok(state)) if state.start >= Offset::ZERO => {
                 entry.activate(state.epoch, Window::new(state.start, &state.batches))
             }
-            (&mut Phase::Loading(_, load), Ok(state)) => match (with.replicas.leader(key.id), entry.settings.reset) {
-                (None, _) => entry.phase = Phase::Unloaded,
-                (Some(leader), OffsetReset::Earliest) => {
-                    entry.activate(state.epoch, Window::starting_at(with.replicas.log_start(key.id, &leader.log).unwrap_or_default()))
+            (&mut Phase::Loading(_, load), Ok(state)) => {
+                match (with.replicas.leader(key.id), entry.settings.reset) {
+                    (None, _) => entry.phase = Phase::Unloaded,
+                    (Some(leader), OffsetReset::Earliest) => entry.activate(
+                        state.epoch,
+                        Window::starting_at(
+                            with.replicas.log_start(key.id, &leader.log).unwrap_or_default(),
+                        ),
+                    ),
+                    // Its high watermark may be below committed records, and its log may end with
+                    // uncommitted ones.
+                    (Some(leader), _) if !leader.knows_its_end() => {
+                        entry.phase = Phase::Failed(ErrorCode::OFFSET_NOT_AVAILABLE)
+                    }
+                    (Some(leader), OffsetReset::Latest) => {
+                        entry.activate(state.epoch, Window::starting_at(leader.high()))
+                    }
+                    (Some(leader), OffsetReset::ByDuration(ms)) => {
+                        let (high, time) = (
+                            leader.high(),
+                            Timestamp(with.cx.time().earliest().0.saturating_sub(ms).max(0)),
+                        );
+                        let deadline = search_deadline(with.cx, with.metadata.image(), 0);
+                        let ticket = with.replicas.find_time(
+                            with.cx,
+                            key.id,
+                            time,
+                            Offset::ZERO..high,
+                            deadline,
+                        );
+                        return self.reads.insert(
+                            ticket,
+                            (key.clone(), load, Purpose::FindStart(state.epoch, high)),
+                        );
+                    }
                 }
-                // Its high watermark may be below committed records, and its log may end with uncommitted ones.
-                (Some(leader), _) if !leader.knows_its_end() => entry.phase = Phase::Failed(ErrorCode::OFFSET_NOT_AVAILABLE),
-                (Some(leader), OffsetReset::Latest) => entry.activate(state.epoch, Window::starting_at(leader.high())),
-                (Some(leader), OffsetReset::ByDuration(ms)) => {
-                    let (high, time) = (leader.high(), Timestamp(with.cx.time().earliest().0.saturating_sub(ms).max(0)));
-                    let deadline = search_deadline(with.cx, with.metadata.image(), 0);
-                    let ticket = with.replicas.find_time(with.cx, key.id, time, Offset::ZERO..high, deadline);
-                    return self.reads.insert(ticket, (key.clone(), load, Purpose::FindStart(state.epoch, high)));
-                }
-            },
-            (Phase::Loading(..), Err(ErrorCode::COORDINATOR_NOT_AVAILABLE)) => entry.phase = Phase::Unloaded,
+            }
+            (Phase::Loading(..), Err(ErrorCode::COORDINATOR_NOT_AVAILABLE)) => {
+                entry.phase = Phase::Unloaded
+            }
             // Clients stop on errors that they do not expect from a fetch.
-            (Phase::Loading(..), Err(ErrorCode::FENCED_LEADER_EPOCH)) => entry.phase = Phase::Failed(ErrorCode::NOT_LEADER_OR_FOLLOWER),
-            (Phase::Loading(..), Err(_)) => entry.phase = Phase::Failed(ErrorCode::UNKNOWN_SERVER_ERROR),
+            (Phase::Loading(..), Err(ErrorCode::FENCED_LEADER_EPOCH)) => {
+                entry.phase = Phase::Failed(ErrorCode::NOT_LEADER_OR_FOLLOWER)
+            }
+            (Phase::Loading(..), Err(_)) => {
+                entry.phase = Phase::Failed(ErrorCode::UNKNOWN_SERVER_ERROR)
+            }
             (Phase::Active(active), Ok(_)) => {
                 active.stored = active.storing.take().expect("a write was in flight");
-                while let Some((_, token)) = active.waits.pop_front_if(|(changes, _)| *changes <= active.stored) {
+                while let Some((_, token)) =
+                    active.waits.pop_front_if(|(changes, _)| *changes <= active.stored)
+                {
                     self.events.push_back(Event::Stored(token, key.id, ErrorCode::NONE));
                 }
             }
             // The changes stay, and are written again.
             (Phase::Active(active), Err(code @ ErrorCode::COORDINATOR_NOT_AVAILABLE)) => {
                 active.storing = None;
-                self.events.extend(active.waits.drain(..).map(|(_, token)| Event::Stored(token, key.id, code)));
+                self.events.extend(
+                    active.waits.drain(..).map(|(_, token)| Event::Stored(token, key.id, code)),
+                );
             }
             (Phase::Active(_), Err(code)) => {
-                let is_fenced = matches!(code, ErrorCode::FENCED_LEADER_EPOCH | ErrorCode::FENCED_STATE_EPOCH);
-                self.unload(with, key, if is_fenced { ErrorCode::NOT_LEADER_OR_FOLLOWER } else { ErrorCode::UNKNOWN_SERVER_ERROR });
+                let is_fenced =
+                    matches!(code, ErrorCode::FENCED_LEADER_EPOCH | ErrorCode::FENCED_STATE_EPOCH);
+                self.unload(
+                    with,
+                    key,
+                    if is_fenced {
+                        ErrorCode::NOT_LEADER_OR_FOLLOWER
+                    } else {
+                        ErrorCode::UNKNOWN_SERVER_ERROR
+                    },
+                );
             }
             (Phase::Unloaded | Phase::Failed(_), _) => {}
         }
         self.on_changed(with, key);
     }
 
-    pub(super) fn on_start_found(&mut self, with: &mut Components<'_>, ticket: Ticket, outcome: StoreOutcome) {
-        let Some((key, load, Purpose::FindStart(epoch, end))) = self.reads.take(ticket) else { return };
-        outcome.as_ref().err().into_iter().for_each(|fault| with.replicas.on_read_fault(with.cx, with.metadata.image(), key.id, fault));
-        let Some(entry) = self.entries.get_mut(&key).filter(|entry| entry.load() == Some(load)) else { return };
+    pub(super) fn on_start_found(
+        &mut self,
+        with: &mut Components<'_>,
+        ticket: Ticket,
+        outcome: StoreOutcome,
+    ) {
+        let Some((key, load, Purpose::FindStart(epoch, end))) = self.reads.take(ticket) else {
+            return;
+        };
+        outcome.as_ref().err().into_iter().for_each(|fault| {
+            with.replicas.on_read_fault(with.cx, with.metadata.image(), key.id, fault)
+        });
+        let Some(entry) = self.entries.get_mut(&key).filter(|entry| entry.load() == Some(load))
+        else {
+            return;
+        };
         match outcome {
-            Ok(Stored::Found(found)) => entry.activate(epoch, Window::starting_at(found.map_or(end, |found| found.offset))),
+            Ok(Stored::Found(found)) => {
+                entry.activate(epoch, Window::starting_at(found.map_or(end, |found| found.offset)))
+            }
             Ok(_) | Err(_) => entry.phase = Phase::Failed(ErrorCode::KAFKA_STORAGE_ERROR),
         }
         self.on_changed(with, &key);
@@ -312,10 +430,21 @@ impl SharePartitions {
             return;
         }
         // A leader's log is briefly closed when it moves to another directory.
-        let is_reopening = with.replicas.get(id).is_some_and(|partition| matches!(partition.role, Role::Opening));
-        let resumed = with.image().partition(id).filter(|state| is_reopening && state.leader == Some(with.cx.me()));
-        let epoch = with.replicas.leader(id).map(|leader| leader.epoch).or(resumed.map(|state| state.leader_epoch));
-        let entries = self.entries.range(ShareKey { id, group: Arc::default() }..).take_while(|(key, _)| key.id == id);
+        let is_reopening =
+            with.replicas.get(id).is_some_and(|partition| matches!(partition.role, Role::Opening));
+        let resumed = with
+            .image()
+            .partition(id)
+            .filter(|state| is_reopening && state.leader == Some(with.cx.me()));
+        let epoch = with
+            .replicas
+            .leader(id)
+            .map(|leader| leader.epoch)
+            .or(resumed.map(|state| state.leader_epoch));
+        let entries = self
+            .entries
+            .range(ShareKey { id, group: Arc::default() }..)
+            .take_while(|(key, _)| key.id == id);
         for key in entries.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
             if let Some(Entry { phase, .. }) = self.entries.get_mut(&key)
                 && let Some(own) = phase.leader_epoch()
@@ -334,10 +463,16 @@ impl SharePartitions {
     fn unload(&mut self, with: &mut Components<'_>, key: &ShareKey, code: ErrorCode) {
         let Some(entry) = self.entries.get_mut(key) else { return };
         with.persister.cancel(&Requester::Partition(key.clone()));
-        let next = if code == ErrorCode::UNKNOWN_SERVER_ERROR { Phase::Failed(code) } else { Phase::Unloaded };
+        let next = if code == ErrorCode::UNKNOWN_SERVER_ERROR {
+            Phase::Failed(code)
+        } else {
+            Phase::Unloaded
+        };
         if let Phase::Active(active) = std::mem::replace(&mut entry.phase, next) {
             probe!("a share partition is unloaded");
-            self.events.extend(active.waits.into_iter().map(|(_, token)| Event::Stored(token, key.id, code)));
+            self.events.extend(
+                active.waits.into_iter().map(|(_, token)| Event::Stored(token, key.id, code)),
+            );
         }
     }
 
@@ -346,8 +481,12 @@ impl SharePartitions {
     }
 
     pub(super) fn on_timer(&mut self, with: &mut Components<'_>) {
-        while let Some((_, key)) = self.expiries.first().filter(|(at, _)| *at <= with.cx.now()).cloned() {
-            if let Some(Entry { phase: Phase::Active(active), settings, .. }) = self.entries.get_mut(&key) {
+        while let Some((_, key)) =
+            self.expiries.first().filter(|(at, _)| *at <= with.cx.now()).cloned()
+        {
+            if let Some(Entry { phase: Phase::Active(active), settings, .. }) =
+                self.entries.get_mut(&key)
+            {
                 active.window.expire(with.cx.now(), settings);
             }
             self.on_changed(with, &key);
@@ -363,13 +502,18 @@ impl SharePartitions {
         self.settle(with, key);
     }
 
-    /// Starts a write, sets the timer, and removes an unused share partition. Its next session then sees a reset of its offsets.
+    /// Starts a write, sets the timer, and removes an unused share partition. Its next session then
+    /// sees a reset of its offsets.
     fn settle(&mut self, with: &mut Components<'_>, key: &ShareKey) {
         let Some(entry) = self.entries.get_mut(key) else { return };
         let (mut expiry, mut records, mut is_writing) = (None, 0, false);
         if let Phase::Active(active) = &mut entry.phase {
-            active.next_write().into_iter().for_each(|state| submit(with, key, StateOp::Write(state)));
-            (expiry, records, is_writing) = (active.window.first_expiry(), active.window.len(), active.storing.is_some());
+            active
+                .next_write()
+                .into_iter()
+                .for_each(|state| submit(with, key, StateOp::Write(state)));
+            (expiry, records, is_writing) =
+                (active.window.first_expiry(), active.window.len(), active.storing.is_some());
         }
         if expiry != entry.expiry {
             if let Some(at) = std::mem::replace(&mut entry.expiry, expiry) {
@@ -405,18 +549,32 @@ impl Entry {
         }
     }
 
-    /// A new start offset is stored before anything is delivered. Otherwise the next leader would choose a later one, and skip records.
+    /// A new start offset is stored before anything is delivered. Otherwise the next leader would
+    /// choose a later one, and skip records.
     fn activate(&mut self, state_epoch: i32, window: Window) {
         let Phase::Loading(leader_epoch, load) = self.phase else { return };
         let (needed, waits) = (window.changes(), VecDeque::new());
-        let active = Active { load, leader_epoch, state_epoch, window, stored: 0, storing: None, needed, waits, is_reading: false };
+        let active = Active {
+            load,
+            leader_epoch,
+            state_epoch,
+            window,
+            stored: 0,
+            storing: None,
+            needed,
+            waits,
+            is_reading: false,
+        };
         self.phase = Phase::Active(Box::new(active));
     }
 }
 
 impl Active {
     fn is_idle(&self) -> bool {
-        self.window.first_expiry().is_none() && self.stored == self.window.changes() && self.storing.is_none() && !self.is_reading
+        self.window.first_expiry().is_none()
+            && self.stored == self.window.changes()
+            && self.storing.is_none()
+            && !self.is_reading
     }
 
     fn acquire(
@@ -441,12 +599,23 @@ impl Active {
         }
         self.storing = Some(self.window.changes());
         let (completed, batches) = self.window.to_store();
-        Some(State { epoch: self.state_epoch, leader_epoch: self.leader_epoch, start: self.window.start(), completed, batches })
+        Some(State {
+            epoch: self.state_epoch,
+            leader_epoch: self.leader_epoch,
+            start: self.window.start(),
+            completed,
+            batches,
+        })
     }
 }
 
 fn submit(with: &mut Components<'_>, key: &ShareKey, op: StateOp) {
-    with.persister.submit(with.cx, with.metadata.image(), Requester::Partition(key.clone()), vec![(key.clone(), op)]);
+    with.persister.submit(
+        with.cx,
+        with.metadata.image(),
+        Requester::Partition(key.clone()),
+        vec![(key.clone(), op)],
+    );
 }
 
 fn leader<'a>(with: &'a Components<'_>, id: PartitionId) -> Result<&'a Leader, ErrorCode> {

@@ -6,9 +6,12 @@ use klamm_coordinator::share::{Demand, Holder};
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::PartitionId;
-use klamm_protocol::wire::api::share_acknowledge::{self as acknowledge, ShareAcknowledgeRequest, ShareAcknowledgeResponse};
+use klamm_protocol::wire::api::share_acknowledge::{
+    self as acknowledge, ShareAcknowledgeRequest, ShareAcknowledgeResponse,
+};
 use klamm_protocol::wire::api::share_fetch::{
-    AcknowledgementBatch, PartitionData, ShareFetchRequest, ShareFetchResponse, ShareFetchableTopicResponse,
+    AcknowledgementBatch, PartitionData, ShareFetchRequest, ShareFetchResponse,
+    ShareFetchableTopicResponse,
 };
 use klamm_protocol::{ApiKey, Response};
 use std::sync::Arc;
@@ -75,7 +78,11 @@ impl From<ShareFetchRequest> for ShareRequest {
     fn from(body: ShareFetchRequest) -> Self {
         let topics = body.forgotten_topics_data.iter();
         Self {
-            forgotten: topics.flat_map(|it| it.partitions.iter().map(|&index| PartitionId { topic: it.topic_id, index })).collect(),
+            forgotten: topics
+                .flat_map(|it| {
+                    it.partitions.iter().map(|&index| PartitionId { topic: it.topic_id, index })
+                })
+                .collect(),
             max_wait: ms(body.max_wait_ms.into()),
             max_records: body.max_records,
             max_bytes: body.max_bytes,
@@ -87,19 +94,25 @@ impl From<ShareFetchRequest> for ShareRequest {
 
 impl ShareRequest {
     pub(super) fn validate(&self) -> Result<(), ErrorCode> {
-        let has_ids = (1..=GROUP_ID_MAX).contains(&self.group.len()) && (1..=MEMBER_ID_MAX).contains(&self.member.len());
-        if !has_ids || (self.is_renewal && (self.max_records, self.max_bytes, self.max_wait) != (0, 0, Duration::ZERO)) {
+        let has_ids = (1..=GROUP_ID_MAX).contains(&self.group.len())
+            && (1..=MEMBER_ID_MAX).contains(&self.member.len());
+        if !has_ids
+            || (self.is_renewal
+                && (self.max_records, self.max_bytes, self.max_wait) != (0, 0, Duration::ZERO))
+        {
             Err(ErrorCode::INVALID_REQUEST)
         } else if self.epoch == OPEN && self.api == ApiKey::ShareAcknowledge {
             Err(ErrorCode::INVALID_SHARE_SESSION_EPOCH)
-        } else if self.epoch == OPEN && self.partitions.values().any(|batches| !batches.is_empty()) {
+        } else if self.epoch == OPEN && self.partitions.values().any(|batches| !batches.is_empty())
+        {
             Err(ErrorCode::INVALID_REQUEST)
         } else {
             Ok(())
         }
     }
 
-    /// Whether a partition with these acknowledgements has a result for them. In a fetch, one without any is only added to the session.
+    /// Whether a partition with these acknowledgements has a result for them. In a fetch, one
+    /// without any is only added to the session.
     pub(super) fn demands_result(&self, batches: &[AcknowledgementBatch]) -> bool {
         !batches.is_empty() || self.api == ApiKey::ShareAcknowledge
     }
@@ -125,20 +138,34 @@ pub(super) struct Reply {
 }
 
 impl Reply {
-    pub(super) fn into_response(self, partitions: SortedMap<PartitionId, PartitionData>) -> Response {
+    pub(super) fn into_response(
+        self,
+        partitions: SortedMap<PartitionId, PartitionData>,
+    ) -> Response {
         let message = |code: ErrorCode| (!code.is_none()).then(|| code.message().to_owned());
         let (error_code, error_message, acquisition_lock_timeout_ms) =
             (self.error, message(self.error), if self.error.is_none() { self.lock_ms } else { 0 });
         let mut responses: Vec<ShareFetchableTopicResponse> = Vec::new();
         for (id, mut data) in partitions {
-            (data.error_message, data.acknowledge_error_message) = (message(data.error_code), message(data.acknowledge_error_code));
+            (data.error_message, data.acknowledge_error_message) =
+                (message(data.error_code), message(data.acknowledge_error_code));
             match responses.last_mut().filter(|topic| topic.topic_id == id.topic) {
                 Some(topic) => topic.partitions.push(data),
-                None => responses.push(ShareFetchableTopicResponse { topic_id: id.topic, partitions: vec![data] }),
+                None => responses.push(ShareFetchableTopicResponse {
+                    topic_id: id.topic,
+                    partitions: vec![data],
+                }),
             }
         }
         if self.api == ApiKey::ShareFetch {
-            return ShareFetchResponse { error_code, error_message, acquisition_lock_timeout_ms, responses, ..Default::default() }.into();
+            return ShareFetchResponse {
+                error_code,
+                error_message,
+                acquisition_lock_timeout_ms,
+                responses,
+                ..Default::default()
+            }
+            .into();
         }
         let partition = |data: PartitionData| acknowledge::PartitionData {
             partition_index: data.partition_index,
@@ -151,6 +178,13 @@ impl Reply {
             partitions: it.partitions.into_iter().map(partition).collect(),
         };
         let responses = responses.into_iter().map(topic).collect();
-        ShareAcknowledgeResponse { error_code, error_message, acquisition_lock_timeout_ms, responses, ..Default::default() }.into()
+        ShareAcknowledgeResponse {
+            error_code,
+            error_message,
+            acquisition_lock_timeout_ms,
+            responses,
+            ..Default::default()
+        }
+        .into()
     }
 }

@@ -1,6 +1,8 @@
-//! Share sessions: the partitions from which each member fetches on this broker. A session lasts until it or its connection is closed.
+//! Share sessions: the partitions from which each member fetches on this broker. A session lasts
+//! until it or its connection is closed.
 //!
-//! A fetch examines only the partitions that were queued since they last had nothing, so idle partitions cost nothing.
+//! A fetch examines only the partitions that were queued since they last had nothing, so idle
+//! partitions cost nothing.
 
 use super::request::{CLOSE, OPEN, ShareRequest};
 use klamm_coordinator::share::{Holder, ShareKey};
@@ -34,7 +36,10 @@ struct Session {
 impl Session {
     /// Returns whether the partition was not queued yet.
     fn queue(&mut self, id: PartitionId) -> bool {
-        let is_new = self.partitions.get_mut(&id).is_some_and(|is_queued| !std::mem::replace(is_queued, true));
+        let is_new = self
+            .partitions
+            .get_mut(&id)
+            .is_some_and(|is_queued| !std::mem::replace(is_queued, true));
         self.queue.extend(is_new.then_some(id));
         is_new
     }
@@ -49,28 +54,50 @@ pub(super) struct Sessions {
 }
 
 impl Sessions {
-    /// Finds or opens the session of a request, and advances its epoch. A member that opens its session again keeps its locks.
-    pub(super) fn admit(&mut self, conn: ConnId, request: &ShareRequest, sessions_max: usize) -> Result<Holder, ErrorCode> {
+    /// Finds or opens the session of a request, and advances its epoch. A member that opens its
+    /// session again keeps its locks.
+    pub(super) fn admit(
+        &mut self,
+        conn: ConnId,
+        request: &ShareRequest,
+        sessions_max: usize,
+    ) -> Result<Holder, ErrorCode> {
         let (group, member) = (request.group.clone(), request.member.clone());
         let known = self.by_member.get(&(group.clone(), member.clone())).copied();
-        let is_new = |id: &&PartitionId| known.is_none_or(|holder| !self.all[&holder].partitions.contains_key(id));
-        let added = if request.api == ApiKey::ShareFetch { request.partitions.keys().filter(is_new).count() } else { 0 };
+        let is_new = |id: &&PartitionId| {
+            known.is_none_or(|holder| !self.all[&holder].partitions.contains_key(id))
+        };
+        let added = if request.api == ApiKey::ShareFetch {
+            request.partitions.keys().filter(is_new).count()
+        } else {
+            0
+        };
         let own = known.map_or(0, |holder| self.all[&holder].partitions.len());
-        let is_full = self.partitions + added > PARTITIONS_MAX || own + added > SESSION_PARTITIONS_MAX;
+        let is_full =
+            self.partitions + added > PARTITIONS_MAX || own + added > SESSION_PARTITIONS_MAX;
         let holder = match known {
             None if request.epoch != OPEN => return Err(ErrorCode::SHARE_SESSION_NOT_FOUND),
             Some(holder) if ![OPEN, CLOSE, self.all[&holder].epoch].contains(&request.epoch) => {
                 return Err(ErrorCode::INVALID_SHARE_SESSION_EPOCH);
             }
-            _ if is_full && request.epoch != CLOSE => return Err(ErrorCode::SHARE_SESSION_LIMIT_REACHED),
-            None if self.all.len() >= sessions_max => return Err(ErrorCode::SHARE_SESSION_LIMIT_REACHED),
+            _ if is_full && request.epoch != CLOSE => {
+                return Err(ErrorCode::SHARE_SESSION_LIMIT_REACHED);
+            }
+            None if self.all.len() >= sessions_max => {
+                return Err(ErrorCode::SHARE_SESSION_LIMIT_REACHED);
+            }
             Some(holder) => holder,
             None => {
-                self.last_holder =
-                    (1..).map(|step| self.last_holder.wrapping_add(step)).find(|it| !self.all.contains_key(it)).expect("one is free");
+                self.last_holder = (1..)
+                    .map(|step| self.last_holder.wrapping_add(step))
+                    .find(|it| !self.all.contains_key(it))
+                    .expect("one is free");
                 self.by_member.insert((group.clone(), member.clone()), self.last_holder);
                 let (partitions, queue) = Default::default();
-                self.all.insert(self.last_holder, Session { group, member, conn, epoch: OPEN, partitions, queue, waiting: None });
+                self.all.insert(
+                    self.last_holder,
+                    Session { group, member, conn, epoch: OPEN, partitions, queue, waiting: None },
+                );
                 self.last_holder
             }
         };
@@ -79,16 +106,38 @@ impl Sessions {
         Ok(holder)
     }
 
-    /// Applies a request's changes of partitions. Returns those that were added, and those that were removed afterwards.
-    pub(super) fn update(&mut self, holder: Holder, request: &ShareRequest) -> (Vec<PartitionId>, Vec<PartitionId>) {
-        let Some(session) = self.all.get_mut(&holder).filter(|_| request.api == ApiKey::ShareFetch) else { return Default::default() };
-        let added: Vec<_> = request.partitions.keys().copied().filter(|id| !session.partitions.contains_key(id)).collect();
+    /// Applies a request's changes of partitions. Returns those that were added, and those that
+    /// were removed afterwards.
+    pub(super) fn update(
+        &mut self,
+        holder: Holder,
+        request: &ShareRequest,
+    ) -> (Vec<PartitionId>, Vec<PartitionId>) {
+        let Some(session) = self.all.get_mut(&holder).filter(|_| request.api == ApiKey::ShareFetch)
+        else {
+            return Default::default();
+        };
+        let added: Vec<_> = request
+            .partitions
+            .keys()
+            .copied()
+            .filter(|id| !session.partitions.contains_key(id))
+            .collect();
         session.partitions.extend(added.iter().map(|id| (*id, true)));
         session.queue.extend(&added);
         let removed: Vec<_> = if request.epoch == OPEN {
-            session.partitions.extract_if(.., |id, _| !request.partitions.contains_key(id)).map(|(id, _)| id).collect()
+            session
+                .partitions
+                .extract_if(.., |id, _| !request.partitions.contains_key(id))
+                .map(|(id, _)| id)
+                .collect()
         } else {
-            request.forgotten.iter().copied().filter(|id| session.partitions.remove(id).is_some()).collect()
+            request
+                .forgotten
+                .iter()
+                .copied()
+                .filter(|id| session.partitions.remove(id).is_some())
+                .collect()
         };
         if !removed.is_empty() {
             session.queue.retain(|id| session.partitions.contains_key(id));
@@ -99,7 +148,10 @@ impl Sessions {
 
     /// Returns the session's share partitions, and its latest fetch.
     pub(super) fn remove(&mut self, holder: Holder) -> (Vec<ShareKey>, Option<Token>) {
-        let Some(Session { group, member, partitions, waiting, .. }) = self.all.remove(&holder) else { return Default::default() };
+        let Some(Session { group, member, partitions, waiting, .. }) = self.all.remove(&holder)
+        else {
+            return Default::default();
+        };
         self.by_member.remove(&(group.clone(), member));
         self.partitions -= partitions.len();
         (partitions.into_keys().map(|id| ShareKey { id, group: group.clone() }).collect(), waiting)
@@ -122,14 +174,22 @@ impl Sessions {
     /// Returns the fetches to wake.
     pub(super) fn queue_all(&mut self) -> impl Iterator<Item = Token> {
         self.all.values_mut().filter_map(|session| {
-            let idle = session.partitions.iter_mut().filter_map(|(id, is_queued)| (!std::mem::replace(is_queued, true)).then_some(*id));
+            let idle = session
+                .partitions
+                .iter_mut()
+                .filter_map(|(id, is_queued)| (!std::mem::replace(is_queued, true)).then_some(*id));
             session.queue.extend(idle);
             session.waiting
         })
     }
 
-    /// Takes the first queued partition that `is_done` does not exclude. Those that it excludes are behind all older ones.
-    pub(super) fn next_queued(&mut self, holder: Holder, is_done: &dyn Fn(PartitionId) -> bool) -> Option<ShareKey> {
+    /// Takes the first queued partition that `is_done` does not exclude. Those that it excludes are
+    /// behind all older ones.
+    pub(super) fn next_queued(
+        &mut self,
+        holder: Holder,
+        is_done: &dyn Fn(PartitionId) -> bool,
+    ) -> Option<ShareKey> {
         let session = self.all.get_mut(&holder)?;
         session.queue.rotate_left(session.queue.iter().position(|id| !is_done(*id))?);
         let id = session.queue.pop_front()?;
@@ -138,7 +198,11 @@ impl Sessions {
     }
 
     pub(super) fn of_connection(&self, conn: ConnId) -> Vec<Holder> {
-        self.all.iter().filter(|(_, session)| session.conn == conn).map(|(holder, _)| *holder).collect()
+        self.all
+            .iter()
+            .filter(|(_, session)| session.conn == conn)
+            .map(|(holder, _)| *holder)
+            .collect()
     }
 
     pub(super) fn connections(&self) -> impl Iterator<Item = ConnId> {

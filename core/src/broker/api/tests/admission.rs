@@ -9,7 +9,9 @@ use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{CorrelationId, ListenerId};
 use klamm_protocol::request::Token;
 use klamm_protocol::wire::api::broker_heartbeat::BrokerHeartbeatRequest;
-use klamm_protocol::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
+use klamm_protocol::wire::api::create_topics::{
+    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
+};
 use klamm_protocol::wire::api::metadata::MetadataRequest;
 use klamm_protocol::{Request, RequestHeader, Response};
 
@@ -28,20 +30,39 @@ fn ruling(is_active_controller: bool, origin: Origin, request: impl Into<Request
         metadata.activate(&mut f.cx, &mut f.replicas);
     }
     let body = request.into();
-    let header = RequestHeader { api: body.api(), version: origin.version, correlation: CorrelationId(0), client_id: None };
+    let header = RequestHeader {
+        api: body.api(),
+        version: origin.version,
+        correlation: CorrelationId(0),
+        client_id: None,
+    };
     let mut request = QueuedRequest::new(&f.cx, header, body, Vec::new());
-    let sender = if origin.listener.is_some() { Sender::Client(Identity::anonymous([127, 0, 0, 1].into())) } else { Sender::ThisNode };
+    let sender = if origin.listener.is_some() {
+        Sender::Client(Identity::anonymous([127, 0, 0, 1].into()))
+    } else {
+        Sender::ThisNode
+    };
     Admission::default().check(&mut f.cx, &metadata, origin, &sender, &mut request)
 }
 
 fn create_topic(configs: usize, value_bytes: usize) -> CreateTopicsRequest {
-    let configs = vec![CreatableTopicConfig { name: "k".to_owned(), value: Some("v".repeat(value_bytes)) }; configs];
-    CreateTopicsRequest { topics: vec![CreatableTopic { name: "t".to_owned(), configs, ..Default::default() }], ..Default::default() }
+    let configs =
+        vec![
+            CreatableTopicConfig { name: "k".to_owned(), value: Some("v".repeat(value_bytes)) };
+            configs
+        ];
+    CreateTopicsRequest {
+        topics: vec![CreatableTopic { name: "t".to_owned(), configs, ..Default::default() }],
+        ..Default::default()
+    }
 }
 
 #[test]
 fn a_client_listener_does_not_serve_the_apis_between_nodes() {
-    assert!(matches!(ruling(true, client(), BrokerHeartbeatRequest::default()), Ruling::Disconnect(_)));
+    assert!(matches!(
+        ruling(true, client(), BrokerHeartbeatRequest::default()),
+        Ruling::Disconnect(_)
+    ));
     assert!(matches!(ruling(true, this_node(), BrokerHeartbeatRequest::default()), Ruling::Handle));
 }
 
@@ -49,15 +70,24 @@ fn a_client_listener_does_not_serve_the_apis_between_nodes() {
 fn a_node_that_is_not_the_active_controller_forwards_clients_and_rejects_nodes() {
     assert!(matches!(ruling(false, client(), MetadataRequest::default()), Ruling::Handle));
     assert!(matches!(ruling(false, client(), create_topic(0, 0)), Ruling::Forward));
-    let Ruling::Reject(response) = ruling(false, this_node(), BrokerHeartbeatRequest::default()) else { panic!("it was not rejected") };
-    assert!(matches!(*response, Response::BrokerHeartbeat(body) if body.error_code == ErrorCode::NOT_CONTROLLER));
+    let Ruling::Reject(response) = ruling(false, this_node(), BrokerHeartbeatRequest::default())
+    else {
+        panic!("it was not rejected")
+    };
+    assert!(
+        matches!(*response, Response::BrokerHeartbeat(body) if body.error_code == ErrorCode::NOT_CONTROLLER)
+    );
 }
 
 #[test]
 fn too_many_or_too_large_configs_are_a_policy_violation() {
     assert!(matches!(ruling(true, client(), create_topic(10_000, 1)), Ruling::Handle));
     for request in [create_topic(10_001, 1), create_topic(1024, 32 << 10)] {
-        let Ruling::Reject(response) = ruling(true, client(), request) else { panic!("it was not rejected") };
-        assert!(matches!(*response, Response::CreateTopics(body) if body.topics[0].error_code == ErrorCode::POLICY_VIOLATION));
+        let Ruling::Reject(response) = ruling(true, client(), request) else {
+            panic!("it was not rejected")
+        };
+        assert!(
+            matches!(*response, Response::CreateTopics(body) if body.topics[0].error_code == ErrorCode::POLICY_VIOLATION)
+        );
     }
 }

@@ -22,7 +22,8 @@ impl Test {
         f.cx.status_mut().set_phase(phase);
         connections.add(CONN, ListenerId(0), ([127, 0, 0, 1], 50_000).into());
         for (correlation, body) in (0..).map(CorrelationId).zip(requests) {
-            let header = RequestHeader { api: body.api(), version: 0, correlation, client_id: None };
+            let header =
+                RequestHeader { api: body.api(), version: 0, correlation, client_id: None };
             assert!(connections.enqueue(CONN, QueuedRequest::new(&f.cx, header, body, Vec::new())));
         }
         Self { f, connections }
@@ -30,14 +31,24 @@ impl Test {
 
     /// The requests whose turn has come.
     fn handled(&mut self) -> Vec<u64> {
-        std::iter::from_fn(|| self.connections.next_request(&mut self.f.cx, |_, _, _| true)).map(|(token, _)| token.seq).collect()
+        std::iter::from_fn(|| self.connections.next_request(&mut self.f.cx, |_, _, _| true))
+            .map(|(token, _)| token.seq)
+            .collect()
     }
 
-    /// Completes a request. Returns the correlation ids that are then completed on the wire, each with whether it has a response.
+    /// Completes a request. Returns the correlation ids that are then completed on the wire, each
+    /// with whether it has a response.
     fn complete(&mut self, seq: u64, has_response: bool) -> Vec<(i32, bool)> {
-        self.connections.complete(&mut self.f.cx, token(seq), has_response.then(|| ProduceResponse::default().into()));
+        self.connections.complete(
+            &mut self.f.cx,
+            token(seq),
+            has_response.then(|| ProduceResponse::default().into()),
+        );
         self.f.take(|effect| {
-            let (Effect::Reply { correlation, .. } | Effect::Done { correlation, .. }) = effect else { return None };
+            let (Effect::Reply { correlation, .. } | Effect::Done { correlation, .. }) = effect
+            else {
+                return None;
+            };
             Some((correlation.0, matches!(effect, Effect::Reply { .. })))
         })
     }
@@ -71,7 +82,10 @@ fn at_most_64_produce_requests_overlap() {
 #[test]
 fn a_held_request_blocks_its_connection_until_it_is_resumed() {
     let mut t = Test::new(Phase::Running, vec![produce(), produce()]);
-    assert!(t.connections.next_request(&mut t.f.cx, |_, _, _| false).is_none() && t.handled().is_empty());
+    assert!(
+        t.connections.next_request(&mut t.f.cx, |_, _, _| false).is_none()
+            && t.handled().is_empty()
+    );
     t.connections.resume(CONN);
     assert_eq!(t.handled(), [0, 1]);
 }

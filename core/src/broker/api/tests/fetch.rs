@@ -24,7 +24,14 @@ impl Test {
         let topics = vec![FetchTopic { topic_id: TOPIC, partitions, ..Default::default() }];
         let request = FetchRequest { max_wait_ms: 500, min_bytes: 1, topics, ..Default::default() };
         let origin = Origin { token: token(0), version: 13, listener: Some(ListenerId(0)) };
-        handler.handle(&mut f.cx, &mut metadata, &mut f.replicas, &Throttling::default(), (origin, None), request);
+        handler.handle(
+            &mut f.cx,
+            &mut metadata,
+            &mut f.replicas,
+            &Throttling::default(),
+            (origin, None),
+            request,
+        );
         Self { f, metadata, handler }
     }
 
@@ -44,8 +51,15 @@ impl Test {
                 self.handler.wake(token);
             }
         }
-        while self.handler.resume_next(&mut self.f.cx, &self.metadata, &mut self.f.replicas, &Throttling::default()) {}
-        let (_, Response::Fetch(mut response)) = self.f.responses().pop()? else { panic!("not a fetch response") };
+        while self.handler.resume_next(
+            &mut self.f.cx,
+            &self.metadata,
+            &mut self.f.replicas,
+            &Throttling::default(),
+        ) {}
+        let (_, Response::Fetch(mut response)) = self.f.responses().pop()? else {
+            panic!("not a fetch response")
+        };
         response.responses[0].partitions.pop()
     }
 }
@@ -59,9 +73,22 @@ fn a_follower_waits_for_a_compaction_that_removes_tombstones_ahead_of_it() {
     t.f.replicas.begin_compaction(&mut t.f.cx, T0, Offset(1), false);
     let partitions = vec![FetchPartition { partition_max_bytes: 1000, ..Default::default() }];
     let topics = vec![FetchTopic { topic_id: TOPIC, partitions, ..Default::default() }];
-    let request = FetchRequest { replica_id: PEER, max_wait_ms: 500, min_bytes: 1, topics, ..Default::default() };
+    let request = FetchRequest {
+        replica_id: PEER,
+        max_wait_ms: 500,
+        min_bytes: 1,
+        topics,
+        ..Default::default()
+    };
     let origin = Origin { token: token(0), version: 13, listener: Some(ListenerId(0)) };
-    t.handler.handle(&mut t.f.cx, &mut t.metadata, &mut t.f.replicas, &Throttling::default(), (origin, None), request);
+    t.handler.handle(
+        &mut t.f.cx,
+        &mut t.metadata,
+        &mut t.f.replicas,
+        &Throttling::default(),
+        (origin, None),
+        request,
+    );
     assert_eq!(t.response(), None);
     t.f.replicas.end_compaction(&mut t.f.cx, &t.f.image);
     assert!(t.response().unwrap().records.is_some_and(|records| !records.is_empty()));
@@ -83,7 +110,10 @@ fn a_delayed_fetch_must_complete_when_a_record_is_committed() {
     t.commit_record();
     panics("a fetch waits for records that t-0 already has", || t.check());
     let data = t.response().unwrap();
-    assert_eq!((data.high_watermark, data.records.unwrap().is_empty(), t.handler.deadline()), (Offset(1), false, None));
+    assert_eq!(
+        (data.high_watermark, data.records.unwrap().is_empty(), t.handler.deadline()),
+        (Offset(1), false, None)
+    );
     t.check();
 }
 

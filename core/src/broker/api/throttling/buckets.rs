@@ -1,11 +1,13 @@
-//! The usage of each quota, as the time until which its allowance is spent (the generic cell rate algorithm).
+//! The usage of each quota, as the time until which its allowance is spent (the generic cell rate
+//! algorithm).
 
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::time::Instant;
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::time::Duration;
 
-/// Quotas in use at once. A default quota has a bucket for each client id, and clients choose those. Further ones share one bucket.
+/// Quotas in use at once. A default quota has a bucket for each client id, and clients choose
+/// those. Further ones share one bucket.
 const BUCKETS_MAX: usize = 100_000;
 const SHARED: u64 = 0;
 /// The longest throttle time. It is below the default of `connections.max.idle.ms`.
@@ -49,16 +51,25 @@ impl Buckets {
         let until = self.spent_until.entry(self.key(meter)).or_default();
         // Debt beyond the longest throttle time could never be worked off.
         let latest = now.after(meter.burst + DELAY_MAX);
-        *until = now.max(*until).after(Duration::try_from_secs_f64(amount / meter.per_second).unwrap_or(Duration::MAX)).min(latest);
+        *until = now
+            .max(*until)
+            .after(Duration::try_from_secs_f64(amount / meter.per_second).unwrap_or(Duration::MAX))
+            .min(latest);
     }
 
     /// How long until the bucket is within its quota again.
     pub(super) fn delay(&self, now: Instant, meter: &Meter) -> Duration {
-        self.spent_until.get(&self.key(meter)).map_or(Duration::ZERO, |until| until.since(now).saturating_sub(meter.burst))
+        self.spent_until
+            .get(&self.key(meter))
+            .map_or(Duration::ZERO, |until| until.since(now).saturating_sub(meter.burst))
     }
 
     fn key(&self, meter: &Meter) -> u64 {
-        if self.spent_until.len() < BUCKETS_MAX || self.spent_until.contains_key(&meter.key) { meter.key } else { SHARED }
+        if self.spent_until.len() < BUCKETS_MAX || self.spent_until.contains_key(&meter.key) {
+            meter.key
+        } else {
+            SHARED
+        }
     }
 }
 
@@ -70,7 +81,8 @@ mod tests {
 
     #[test]
     fn a_client_that_waits_as_told_gets_its_rate_and_one_burst() {
-        let (mut buckets, meter, mut now, mut sent) = (Buckets::default(), Meter::new("a", 1000.0, SECOND), Instant(0), 0);
+        let (mut buckets, meter, mut now, mut sent) =
+            (Buckets::default(), Meter::new("a", 1000.0, SECOND), Instant(0), 0);
         while now < Instant(0).after(30 * SECOND) {
             buckets.charge(now, &meter, 250.0);
             (now, sent) = (now.after(buckets.delay(now, &meter)), sent + 250);
@@ -82,7 +94,9 @@ mod tests {
     #[test]
     fn the_number_of_buckets_and_the_throttle_time_are_bounded() {
         let mut buckets = Buckets::default();
-        (0..BUCKETS_MAX + 100).for_each(|client| buckets.charge(Instant(0), &Meter::new(client, 1e-300, SECOND), 1e300));
+        (0..BUCKETS_MAX + 100).for_each(|client| {
+            buckets.charge(Instant(0), &Meter::new(client, 1e-300, SECOND), 1e300)
+        });
         assert_eq!(buckets.spent_until.len(), BUCKETS_MAX + 1);
         assert_eq!(buckets.delay(Instant(0), &Meter::new("new", 1.0, SECOND)), DELAY_MAX);
         buckets.charge(Instant(0).after(2 * DELAY_MAX), &Meter::new("new", 1.0, SECOND), 1.0);

@@ -1,4 +1,5 @@
-//! `TxnOffsetCommit`: a transactional write to the group's partition of `__consumer_offsets`, which is verified like a produce request.
+//! `TxnOffsetCommit`: a transactional write to the group's partition of `__consumer_offsets`, which
+//! is verified like a produce request.
 
 use super::verify::{Verifier, Writer};
 use crate::broker::api::Origin;
@@ -28,11 +29,15 @@ pub(crate) fn commit(
     Origin { token, version, .. }: Origin,
     body: TxnOffsetCommitRequest,
 ) {
-    let leader = groups.loaded_partition(image, &body.group_id).and_then(|id| Some((id, replicas.leader(id)?)));
-    let verified = leader
-        .ok_or(ErrorCode::NOT_COORDINATOR)
-        .and_then(|(id, leader)| verifier.verdict(token.conn, id, &leader.log, writer(version, &body).producer));
+    let leader = groups
+        .loaded_partition(image, &body.group_id)
+        .and_then(|id| Some((id, replicas.leader(id)?)));
+    let verified = leader.ok_or(ErrorCode::NOT_COORDINATOR).and_then(|(id, leader)| {
+        verifier.verdict(token.conn, id, &leader.log, writer(version, &body).producer)
+    });
     verifier.on_handled(token.conn);
     let caller = Caller { token, version, client: Client::default() };
-    groups.run(cx, image, replicas, |groups, now| groups.commit_in_transaction(now, &caller, body, verified, image));
+    groups.run(cx, image, replicas, |groups, now| {
+        groups.commit_in_transaction(now, &caller, body, verified, image)
+    });
 }

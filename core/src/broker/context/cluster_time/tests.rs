@@ -24,7 +24,10 @@ impl Node {
 
     fn run(&mut self, ms: i64) {
         (self.truth, self.uptime) = (self.truth + ms, self.uptime + ms);
-        self.time.advance(Now { at: Instant(self.uptime.cast_unsigned() * 1_000_000), wall: Timestamp(self.truth + self.error) });
+        self.time.advance(Now {
+            at: Instant(self.uptime.cast_unsigned() * 1_000_000),
+            wall: Timestamp(self.truth + self.error),
+        });
     }
 
     fn run_alone(&mut self, hours: i64) {
@@ -89,7 +92,11 @@ fn two_clocks_that_never_agreed_enclose_the_true_time() {
     for (own, other) in ERRORS.into_iter().flat_map(|error| [(error, 0), (0, error)]) {
         let mut node = Node::start(START, own, START - 30 * DAY);
         node.hear(2, &[other]);
-        assert!(node.range().0 <= 0 && node.range().1 >= 0, "{own} and {other}: {:?}", node.range());
+        assert!(
+            node.range().0 <= 0 && node.range().1 >= 0,
+            "{own} and {other}: {:?}",
+            node.range()
+        );
         assert_eq!(node.time.skews().collect::<Vec<_>>(), [(BrokerId(2), other - own)]);
     }
 }
@@ -146,7 +153,10 @@ fn a_laptop_catches_up_after_a_day_of_use_across_sleeps_and_restarts() {
     let mut node = Node::start(START + 30 * DAY, 0, START);
     node.run_alone(8);
     assert_eq!(node.range(), (-30 * DAY, 0));
-    assert_eq!([8 * HOUR, 9 * HOUR].map(|keep| node.time.for_retention(Some(keep)).0 - node.truth), [0, -30 * DAY]);
+    assert_eq!(
+        [8 * HOUR, 9 * HOUR].map(|keep| node.time.for_retention(Some(keep)).0 - node.truth),
+        [0, -30 * DAY]
+    );
     node.truth += 16 * HOUR;
     node.run_alone(8);
     let jump = node.time.jump();

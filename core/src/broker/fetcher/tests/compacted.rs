@@ -1,4 +1,5 @@
-//! A follower whose leader has compacted offsets that it still has to fetch. Any of them may have held a tombstone or a transaction marker.
+//! A follower whose leader has compacted offsets that it still has to fetch. Any of them may have
+//! held a tombstone or a transaction marker.
 
 use super::*;
 use klamm_protocol::id::{ProducerEpoch, ProducerId, Sequence};
@@ -8,9 +9,14 @@ impl Follower {
     /// Whether the log is deleted after a response with these batches.
     fn restarts_on(&mut self, high: i64, batches: Vec<Batch>) -> bool {
         self.f.flush();
-        let data = PartitionData { high_watermark: Offset(high), log_start_offset: Offset(0), ..data() };
+        let data =
+            PartitionData { high_watermark: Offset(high), log_start_offset: Offset(0), ..data() };
         self.deliver(data.clone(), batches.clone());
-        if self.fetchers.fetchers[&PEER].source_checks.get(&T0).is_some_and(|check| check.fetch_offset().is_some()) {
+        if self.fetchers.fetchers[&PEER]
+            .source_checks
+            .get(&T0)
+            .is_some_and(|check| check.fetch_offset().is_some())
+        {
             // The leader has nothing before these batches.
             self.respond(data.clone(), batches.clone());
             self.respond(data, batches);
@@ -22,21 +28,31 @@ impl Follower {
         self.f.op(|op| matches!(op, StoreOp::Restart { at: Offset(0), .. })).is_some()
     }
 
-    /// Expects a fetch at `offset`, and answers it with a batch at this base offset or with an error.
+    /// Expects a fetch at `offset`, and answers it with a batch at this base offset or with an
+    /// error.
     #[track_caller]
     fn serve(&mut self, offset: i64, outcome: Result<i64, ErrorCode>) {
         assert!(!self.is_restarting());
         self.f.flush();
         self.end_backoff();
-        assert_eq!(self.sent().expect("a fetch").topics[0].partitions[0].fetch_offset, Offset(offset));
+        assert_eq!(
+            self.sent().expect("a fetch").topics[0].partitions[0].fetch_offset,
+            Offset(offset)
+        );
         let error_code = outcome.err().unwrap_or(ErrorCode::NONE);
-        let data = PartitionData { error_code, high_watermark: Offset(9), log_start_offset: Offset(0), ..data() };
+        let data = PartitionData {
+            error_code,
+            high_watermark: Offset(9),
+            log_start_offset: Offset(0),
+            ..data()
+        };
         self.respond(data, outcome.iter().map(|base| batch(*base, 0)).collect());
     }
 
     /// The next process, which finds `log` and the files whose writes have completed.
     fn restarted(&self, log: Recovered) -> Self {
-        let files: Vec<(&str, &[u8])> = self.f.files.iter().map(|(name, bytes)| (&name[..], &bytes[..])).collect();
+        let files: Vec<(&str, &[u8])> =
+            self.f.files.iter().map(|(name, bytes)| (&name[..], &bytes[..])).collect();
         following(starting(log, &files), "compact")
     }
 }
@@ -53,7 +69,11 @@ fn starting(log: Recovered, files: &[(&str, &[u8])]) -> Fixture {
 
 fn following(f: Fixture, policy: &str) -> Follower {
     let mut f = f.running();
-    f.apply([topic("t"), topic_config("t", "cleanup.policy", policy), partition(T0, &[ME, PEER], &[PEER], 2)]);
+    f.apply([
+        topic("t"),
+        topic_config("t", "cleanup.policy", policy),
+        partition(T0, &[ME, PEER], &[PEER], 2),
+    ]);
     Follower::on(f)
 }
 
@@ -75,7 +95,13 @@ fn diverging_at(end: i64) -> PartitionData {
 
 fn transactional(offset: i64, epoch: i32) -> Batch {
     let (producer_id, producer_epoch, attributes) = (ProducerId(7), ProducerEpoch(0), 0x10);
-    let header = BatchHeader { attributes, producer_id, producer_epoch, base_sequence: Sequence(0), ..*batch(offset, epoch).header() };
+    let header = BatchHeader {
+        attributes,
+        producer_id,
+        producer_epoch,
+        base_sequence: Sequence(0),
+        ..*batch(offset, epoch).header()
+    };
     build(header, b"one").stamp(Offset(offset), LeaderEpoch(epoch))
 }
 
@@ -84,23 +110,35 @@ fn a_key_does_not_survive_the_truncation_of_its_tombstone() {
     for (policy, high) in [("compact", 0), ("compact", 9), ("delete", 9)] {
         let mut follower = returning(ending_at(5), policy);
         follower.deliver(diverging_at(3), Vec::new());
-        follower.f.complete(|op| matches!(op, StoreOp::Truncate { to: Offset(3), .. }), reopened(ending_at(3)));
+        follower.f.complete(
+            |op| matches!(op, StoreOp::Truncate { to: Offset(3), .. }),
+            reopened(ending_at(3)),
+        );
         assert!(follower.restarts_on(high, vec![batch(8, 1)]), "{policy}, high watermark {high}");
     }
 }
 
 #[test]
 fn a_log_is_not_truncated_below_its_cleaned_offset() {
-    let mut follower = returning(Recovered { has_gaps: true, cleaned: Offset(4), ..ending_at(5) }, "delete");
+    let mut follower =
+        returning(Recovered { has_gaps: true, cleaned: Offset(4), ..ending_at(5) }, "delete");
     follower.respond(diverging_at(3), Vec::new());
     assert!(follower.f.op(|op| matches!(op, StoreOp::Restart { .. })).is_some());
 }
 
 #[test]
 fn a_log_that_may_have_lost_its_tail_is_continued_only_by_complete_batches() {
-    let reduced = build(BatchHeader { last_offset_delta: 1, ..*batch(5, 0).header() }, b"one").stamp(Offset(5), LeaderEpoch(0));
-    for (batches, restarts) in [(vec![batch(5, 0), batch(6, 0)], false), (vec![batch(5, 0), batch(7, 0)], true), (vec![reduced], true)] {
-        assert_eq!(after_power_loss(Recovered { has_gaps: true, ..ending_at(5) }).restarts_on(9, batches), restarts);
+    let reduced = build(BatchHeader { last_offset_delta: 1, ..*batch(5, 0).header() }, b"one")
+        .stamp(Offset(5), LeaderEpoch(0));
+    for (batches, restarts) in [
+        (vec![batch(5, 0), batch(6, 0)], false),
+        (vec![batch(5, 0), batch(7, 0)], true),
+        (vec![reduced], true),
+    ] {
+        assert_eq!(
+            after_power_loss(Recovered { has_gaps: true, ..ending_at(5) }).restarts_on(9, batches),
+            restarts
+        );
     }
 }
 
@@ -108,14 +146,19 @@ fn a_log_that_may_have_lost_its_tail_is_continued_only_by_complete_batches() {
 fn a_compacted_log_is_copied_within_one_leader_epoch() {
     passes!("a follower restarts because its leader has compacted what it lacks");
     let mut follower = Follower::of(&[T0]);
-    assert!(!follower.restarts_on(9, vec![batch(2, 0)]) && !follower.restarts_on(9, vec![batch(4, 0)]));
+    assert!(
+        !follower.restarts_on(9, vec![batch(2, 0)]) && !follower.restarts_on(9, vec![batch(4, 0)])
+    );
     follower.f.apply([partition(T0, &[ME, PEER], &[PEER], 2)]);
     assert!(follower.restarts_on(9, vec![batch(6, 0)]));
 }
 
 #[test]
 fn a_replica_that_may_be_in_sync_keeps_its_log() {
-    assert!(!after_power_loss(ending_at(5)).restarts_on(5, vec![batch(8, 2)]), "the leader may have added it to the ISR");
+    assert!(
+        !after_power_loss(ending_at(5)).restarts_on(5, vec![batch(8, 2)]),
+        "the leader may have added it to the ISR"
+    );
     let mut follower = after_power_loss(ending_at(5));
     follower.f.apply([partition(T0, &[ME, PEER], &[PEER, ME], 2)]);
     assert!(!follower.restarts_on(5, vec![batch(8, 1)]));
@@ -131,10 +174,16 @@ fn an_open_transaction_is_not_continued_past_a_gap_that_a_repair_may_have_left()
     for (epoch, restarts) in [(0, true), (2, false)] {
         let mut follower = returning(ending_at(4), "delete");
         assert!(!follower.restarts_on(9, vec![transactional(4, epoch)]));
-        assert_eq!(follower.restarts_on(9, vec![batch(8, epoch)]), restarts, "a transaction of epoch {epoch}");
+        assert_eq!(
+            follower.restarts_on(9, vec![batch(8, epoch)]),
+            restarts,
+            "a transaction of epoch {epoch}"
+        );
     }
     let mut copy = returning(Recovered::empty(), "delete");
-    assert!(!copy.restarts_on(9, vec![transactional(0, 0)]) && !copy.restarts_on(9, vec![batch(8, 0)]));
+    assert!(
+        !copy.restarts_on(9, vec![transactional(0, 0)]) && !copy.restarts_on(9, vec![batch(8, 0)])
+    );
     assert_eq!(copy.log_end(), 9);
 }
 
@@ -144,7 +193,10 @@ fn a_truncation_is_remembered_after_a_crash() {
     follower.deliver(diverging_at(3), Vec::new());
     assert!(follower.f.op(|op| matches!(op, StoreOp::Truncate { .. })).is_some());
     assert!(follower.restarted(ending_at(4)).restarts_on(9, vec![batch(8, 1)]));
-    assert!(!follower.restarted(ending_at(5)).restarts_on(9, vec![batch(8, 1)]), "it has fetched the truncated offsets again");
+    assert!(
+        !follower.restarted(ending_at(5)).restarts_on(9, vec![batch(8, 1)]),
+        "it has fetched the truncated offsets again"
+    );
 }
 
 #[test]
@@ -153,7 +205,10 @@ fn a_truncation_to_the_leaders_log_end_offset_is_remembered_too() {
     let is_truncated = (0..2).any(|_| {
         follower.f.flush();
         follower.end_backoff();
-        follower.respond(PartitionData { error_code: ErrorCode::OFFSET_OUT_OF_RANGE, ..data() }, Vec::new());
+        follower.respond(
+            PartitionData { error_code: ErrorCode::OFFSET_OUT_OF_RANGE, ..data() },
+            Vec::new(),
+        );
         follower.sent();
         follower.respond_empty(0);
         follower.report_log_bounds(0, 3);
@@ -196,7 +251,10 @@ fn a_power_loss_is_forgotten_once_the_replica_is_in_the_isr() {
 #[test]
 fn a_corrupt_checkpoint_puts_every_log_at_risk() {
     for file in ["", "1\n", "0\nu-0 copied x\n"] {
-        let mut follower = following(starting(ending_at(5), &[("catch-up-checkpoint", file.as_bytes())]), "compact");
+        let mut follower = following(
+            starting(ending_at(5), &[("catch-up-checkpoint", file.as_bytes())]),
+            "compact",
+        );
         assert!(follower.restarts_on(9, vec![batch(8, 1)]), "{file:?}");
     }
 }
@@ -208,7 +266,9 @@ fn a_copy_does_not_begin_until_the_checkpoint_is_saved() {
         follower.respond(data(), vec![batch(0, 0)]);
         assert_eq!(follower.log_end(), 0);
         follower.f.replicas.flush_checkpoints(&mut follower.f.cx);
-        outcome.into_iter().for_each(|outcome| follower.f.complete(|op| matches!(op, StoreOp::Save { .. }), outcome));
+        outcome.into_iter().for_each(|outcome| {
+            follower.f.complete(|op| matches!(op, StoreOp::Save { .. }), outcome)
+        });
         follower.end_backoff();
     }
     follower.respond(data(), vec![batch(0, 0)]);
@@ -264,8 +324,11 @@ fn the_isr_of_an_earlier_incarnation_decides_nothing() {
 #[test]
 fn a_log_is_deleted_only_after_the_sole_other_copy_was_read() {
     let mut follower = after_power_loss(ending_at(5));
-    let (transient, deleted) = (Err(ErrorCode::KAFKA_STORAGE_ERROR), Err(ErrorCode::OFFSET_OUT_OF_RANGE));
-    for (offset, outcome) in [(5, Ok(8)), (0, deleted), (5, Ok(8)), (0, Ok(1)), (2, transient), (2, Ok(4)), (5, Ok(8))] {
+    let (transient, deleted) =
+        (Err(ErrorCode::KAFKA_STORAGE_ERROR), Err(ErrorCode::OFFSET_OUT_OF_RANGE));
+    for (offset, outcome) in
+        [(5, Ok(8)), (0, deleted), (5, Ok(8)), (0, Ok(1)), (2, transient), (2, Ok(4)), (5, Ok(8))]
+    {
         follower.serve(offset, outcome);
     }
     assert!(follower.is_restarting());
@@ -297,5 +360,8 @@ fn a_kept_log_is_not_continued_past_a_possibly_removed_marker() {
 fn the_mutants_are_caught() {
     catches(Mutation::SourceUnchecked, a_log_is_kept_if_the_sole_other_copy_is_corrupt);
     catches(Mutation::CatchUpForgotten, a_truncation_is_remembered_after_a_crash);
-    catches(Mutation::CatchUpMissesTombstones, a_key_does_not_survive_the_truncation_of_its_tombstone);
+    catches(
+        Mutation::CatchUpMissesTombstones,
+        a_key_does_not_survive_the_truncation_of_its_tombstone,
+    );
 }

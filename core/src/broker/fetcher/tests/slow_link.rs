@@ -15,7 +15,9 @@ fn receive(follower: &mut Follower, seconds: u32) -> i32 {
 fn a_leader_whose_responses_stay_overdue_is_reported_until_one_is_timely() {
     passes!("a fetch response is still arriving after its timeout");
     let mut follower = Follower::of(&[T0]);
-    for (seconds, unreachable) in [(5, vec![]), (5, vec![]), (7, vec![]), (7, vec![PEER]), (1, vec![]), (11, vec![PEER])] {
+    for (seconds, unreachable) in
+        [(5, vec![]), (5, vec![]), (7, vec![]), (7, vec![PEER]), (1, vec![]), (11, vec![PEER])]
+    {
         receive(&mut follower, seconds);
         follower.respond_empty(1);
         assert_eq!(follower.fetchers.unreachable(), unreachable, "after {seconds} s");

@@ -1,5 +1,7 @@
 use super::{POSITION_FILE, Scrubber};
-use crate::broker::fixture::{Fixture, ME, T0, batch, config, found_log, partition, recovered, topic};
+use crate::broker::fixture::{
+    Fixture, ME, T0, batch, config, found_log, partition, recovered, topic,
+};
 use bytes::Bytes;
 use klamm_log::log::segments::Segment;
 use klamm_log::log::{FoundLog, Recovered};
@@ -17,11 +19,28 @@ struct Test {
 
 impl Test {
     fn start(file: Bytes) -> Self {
-        let log = Recovered { end: Offset(20), segments: vec![Segment { bytes: 2000, ..Segment::empty(Offset(0)) }], ..Recovered::empty() };
-        let logs = vec![found_log("t-0", Ok(log.clone())), FoundLog { log: LogId(2), ..found_log("t-1", Ok(log)) }];
-        let mut f = Fixture::new(config(&[("log.scrub.max.bytes.per.second", "1")]), recovered(logs, &[])).running();
-        f.apply([topic("t"), partition(T0, &[ME], &[ME], 0), partition(PartitionId { index: PartitionIndex(1), ..T0 }, &[ME], &[ME], 0)]);
-        Self { f, scrubber: Scrubber::resume(Some(&file[..]).filter(|file| !file.is_empty())), file }
+        let log = Recovered {
+            end: Offset(20),
+            segments: vec![Segment { bytes: 2000, ..Segment::empty(Offset(0)) }],
+            ..Recovered::empty()
+        };
+        let logs = vec![
+            found_log("t-0", Ok(log.clone())),
+            FoundLog { log: LogId(2), ..found_log("t-1", Ok(log)) },
+        ];
+        let mut f =
+            Fixture::new(config(&[("log.scrub.max.bytes.per.second", "1")]), recovered(logs, &[]))
+                .running();
+        f.apply([
+            topic("t"),
+            partition(T0, &[ME], &[ME], 0),
+            partition(PartitionId { index: PartitionIndex(1), ..T0 }, &[ME], &[ME], 0),
+        ]);
+        Self {
+            f,
+            scrubber: Scrubber::resume(Some(&file[..]).filter(|file| !file.is_empty())),
+            file,
+        }
     }
 
     /// Lets a second pass, and returns the log and offset that were read.
@@ -29,8 +48,17 @@ impl Test {
         let Self { f, scrubber, file } = self;
         f.advance_ms(1000);
         scrubber.begin_interval(&mut f.cx, &f.replicas);
-        let Some((_, StoreOp::Load { log, from, .. })) = f.op(|op| matches!(op, StoreOp::Load { .. })) else { panic!("nothing is read") };
-        scrubber.on_read(&mut f.cx, &f.image, &mut f.replicas, fault.map_or(Ok(Stored::Loaded(vec![batch(from.0, 0)])), Err));
+        let Some((_, StoreOp::Load { log, from, .. })) =
+            f.op(|op| matches!(op, StoreOp::Load { .. }))
+        else {
+            panic!("nothing is read")
+        };
+        scrubber.on_read(
+            &mut f.cx,
+            &f.image,
+            &mut f.replicas,
+            fault.map_or(Ok(Stored::Loaded(vec![batch(from.0, 0)])), Err),
+        );
         while let Some((_, op)) =
             f.op(|op| matches!(op, StoreOp::Save { name, .. } | StoreOp::Remove { name, .. } if name == POSITION_FILE))
         {
@@ -61,7 +89,9 @@ fn a_log_that_grows_does_not_keep_the_scrubber_from_the_next() {
 
 #[test]
 fn a_restart_repeats_at_most_ten_seconds_of_a_pass() {
-    for (seconds, resumed) in [(2, (1, 1)), (11, (1, 1)), (12, (1, 11)), (35, (2, 11)), (41, (1, 0))] {
+    for (seconds, resumed) in
+        [(2, (1, 1)), (11, (1, 1)), (12, (1, 11)), (35, (2, 11)), (41, (1, 0))]
+    {
         let mut test = Test::start(Bytes::new());
         test.run(seconds);
         assert_eq!(Test::start(test.file).tick(None), resumed, "after {seconds} s");
@@ -79,7 +109,11 @@ fn a_log_that_cannot_be_read_for_a_moment_keeps_its_turn_but_not_forever() {
 #[test]
 fn a_wrong_position_costs_at_most_the_rest_of_one_pass() {
     let (min, max) = (i64::MIN, i64::MAX);
-    for (rest, first) in [("?".to_owned(), (1, 0)), (format!("0 {max} {max} {min}"), (2, 0)), (format!("1 {min} {min} {max}"), (2, 0))] {
+    for (rest, first) in [
+        ("?".to_owned(), (1, 0)),
+        (format!("0 {max} {max} {min}"), (2, 0)),
+        (format!("1 {min} {min} {max}"), (2, 0)),
+    ] {
         let mut test = Test::start(format!("{} {rest}", T0.topic).into());
         assert!(test.scrubber.gauges(&test.f.cx, &test.f.replicas).remaining_bytes <= 2000);
         assert_eq!(test.tick(None), first, "{rest}");
@@ -92,7 +126,15 @@ fn the_gauges_follow_a_pass() {
     let mut after = |seconds| {
         test.run(seconds);
         let gauges = test.scrubber.gauges(&test.f.cx, &test.f.replicas);
-        (gauges.bytes / u64::from(batch(0, 0).header().bytes), gauges.remaining_bytes, gauges.pass_age.as_secs(), gauges.passes)
+        (
+            gauges.bytes / u64::from(batch(0, 0).header().bytes),
+            gauges.remaining_bytes,
+            gauges.pass_age.as_secs(),
+            gauges.passes,
+        )
     };
-    assert_eq!([after(5), after(20), after(15)], [(5, 3500, 4, 0), (25, 1500, 24, 0), (40, 0, 0, 1)]);
+    assert_eq!(
+        [after(5), after(20), after(15)],
+        [(5, 3500, 4, 0), (25, 1500, 24, 0), (40, 0, 0, 1)]
+    );
 }

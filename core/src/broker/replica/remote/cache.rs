@@ -1,7 +1,8 @@
 //! Downloads and caches the blocks and indexes of remote segments, within `remote.log.cache.bytes`.
 //!
-//! What a client asks for is downloaded in order of arrival, and stays until it is read or `HOLD` has passed. Reading ahead uses at most three
-//! quarters of the cache, which the clients share equally, and downloads several blocks with each request.
+//! What a client asks for is downloaded in order of arrival, and stays until it is read or `HOLD`
+//! has passed. Reading ahead uses at most three quarters of the cache, which the clients share
+//! equally, and downloads several blocks with each request.
 
 use crate::broker::context::{Context, Operations};
 use crate::broker::replica::quotas::Quota;
@@ -26,10 +27,12 @@ use std::time::Duration;
 const HOLD: Duration = Duration::from_secs(2);
 /// How long it is safe from their reading ahead, if it is within its client's share.
 const LONG_HOLD: Duration = Duration::from_secs(30);
-/// The pause of a partition whose download has failed. It grows while the same download keeps failing.
+/// The pause of a partition whose download has failed. It grows while the same download keeps
+/// failing.
 const RETRY: Duration = Duration::from_millis(300);
 const RETRY_MAX: Duration = Duration::from_secs(10);
-/// The most blocks to read ahead of a client that has read one block, and of one that keeps reading.
+/// The most blocks to read ahead of a client that has read one block, and of one that keeps
+/// reading.
 const AHEAD: [u64; 2] = [2, 64];
 /// Blocks that one request reads ahead. Stores charge for each request, in money and in CPU time.
 const RUN: u64 = 4;
@@ -82,14 +85,34 @@ impl Entry {
         Self::new(dir, segment, block.bytes.clone(), block.offsets.end.min(segment.end), content)
     }
 
-    fn new(dir: PartitionDir, segment: &RemoteSegment, range: Range<u64>, end: Offset, content: Content) -> Self {
-        Self { object: dir.segment(segment.name), range, end, content, state: State::Queued, is_read_ahead: false, is_surplus: false }
+    fn new(
+        dir: PartitionDir,
+        segment: &RemoteSegment,
+        range: Range<u64>,
+        end: Offset,
+        content: Content,
+    ) -> Self {
+        Self {
+            object: dir.segment(segment.name),
+            range,
+            end,
+            content,
+            state: State::Queued,
+            is_read_ahead: false,
+            is_surplus: false,
+        }
     }
 
     fn fill(&mut self, bytes: Bytes) -> Result<(), String> {
         match &mut self.content {
-            Content::Index(segment, index) => *index = Some(Arc::new(Index::decode(segment, &bytes)?)),
-            Content::Block(block, _, content) if block.matches(&bytes) || mutant!(RemoteChecksumIgnored) => *content = Some(bytes),
+            Content::Index(segment, index) => {
+                *index = Some(Arc::new(Index::decode(segment, &bytes)?))
+            }
+            Content::Block(block, _, content)
+                if block.matches(&bytes) || mutant!(RemoteChecksumIgnored) =>
+            {
+                *content = Some(bytes)
+            }
             Content::Block(..) => return Err("checksum mismatch".to_owned()),
         }
         Ok(())
@@ -129,29 +152,56 @@ pub(crate) struct CachedBlock<'a> {
 
 impl<'a> CachedBlock<'a> {
     /// The position and header of each batch that ends within `from + 1..=until`.
-    fn headers(self, from: Offset, until: Offset) -> impl Iterator<Item = (usize, BatchHeader)> + Clone + use<'a> {
-        let at = move |position: usize| Some((position, BatchHeader::read(self.bytes.get(position..)?).ok()?));
-        let all = std::iter::successors(at(0), move |(position, header)| at(position + header.bytes as usize));
-        all.skip_while(move |(_, header)| header.next_offset() <= from)
-            .take_while(move |(_, header)| header.base_offset < self.end && header.next_offset() <= until)
+    fn headers(
+        self,
+        from: Offset,
+        until: Offset,
+    ) -> impl Iterator<Item = (usize, BatchHeader)> + Clone + use<'a> {
+        let at = move |position: usize| {
+            Some((position, BatchHeader::read(self.bytes.get(position..)?).ok()?))
+        };
+        let all = std::iter::successors(at(0), move |(position, header)| {
+            at(position + header.bytes as usize)
+        });
+        all.skip_while(move |(_, header)| header.next_offset() <= from).take_while(
+            move |(_, header)| header.base_offset < self.end && header.next_offset() <= until,
+        )
     }
 
     /// The batches that end within `from + 1..=until`.
-    pub(crate) fn batches(self, from: Offset, until: Offset) -> impl Iterator<Item = Batch> + use<'a> {
-        self.headers(from, until).map_while(move |(position, _)| Batch::first(&self.bytes.slice(position..)).ok())
+    pub(crate) fn batches(
+        self,
+        from: Offset,
+        until: Offset,
+    ) -> impl Iterator<Item = Batch> + use<'a> {
+        self.headers(from, until)
+            .map_while(move |(position, _)| Batch::first(&self.bytes.slice(position..)).ok())
     }
 
     /// As many of those as fit into `max_bytes`, but at least one, and the offset after them.
-    pub(crate) fn read(self, from: Offset, until: Offset, max_bytes: u64) -> Option<(Bytes, Offset)> {
+    pub(crate) fn read(
+        self,
+        from: Offset,
+        until: Offset,
+        max_bytes: u64,
+    ) -> Option<(Bytes, Offset)> {
         if mutant!(RemoteGapNotCrossed) && self.headers(from, until).next()?.1.base_offset > from {
             return None;
         }
-        let mut headers = self.headers(from, until).map(|(at, header)| (at, at + header.bytes as usize, header.next_offset()));
+        let mut headers = self
+            .headers(from, until)
+            .map(|(at, header)| (at, at + header.bytes as usize, header.next_offset()));
         let first = headers.next()?;
-        let (_, end, next) = headers.take_while(|(_, end, _)| (end - first.0) as u64 <= max_bytes).last().unwrap_or(first);
+        let (_, end, next) = headers
+            .take_while(|(_, end, _)| (end - first.0) as u64 <= max_bytes)
+            .last()
+            .unwrap_or(first);
         let bytes = self.bytes.slice(first.0..end.min(self.bytes.len()));
         // A small response must not keep the whole block in memory.
-        Some((if 2 * bytes.len() < self.bytes.len() { Bytes::copy_from_slice(&bytes) } else { bytes }, next))
+        Some((
+            if 2 * bytes.len() < self.bytes.len() { Bytes::copy_from_slice(&bytes) } else { bytes },
+            next,
+        ))
     }
 }
 
@@ -228,40 +278,84 @@ impl BlockCache {
     }
 
     pub(super) fn share(&self) -> (u64, usize) {
-        (self.block_bytes, (self.capacity / 4 / self.block_bytes).clamp(1, ENTRIES_MAX / 4) as usize)
+        (
+            self.block_bytes,
+            (self.capacity / 4 / self.block_bytes).clamp(1, ENTRIES_MAX / 4) as usize,
+        )
     }
 
     fn find(&self, id: PartitionId, is_block: bool, offset: Offset) -> Option<(Key, &Entry)> {
-        let (key, entry) = self.entries.range(Key { id, is_block, base: Offset::ZERO }..=Key { id, is_block, base: offset }).next_back()?;
+        let (key, entry) = self
+            .entries
+            .range(Key { id, is_block, base: Offset::ZERO }..=Key { id, is_block, base: offset })
+            .next_back()?;
         (offset < entry.end).then_some((*key, entry))
     }
 
     pub(super) fn block(&self, id: PartitionId, offset: Offset) -> Option<CachedBlock<'_>> {
-        let (_, Entry { content: Content::Block(_, aborted, Some(bytes)), end, .. }) = self.find(id, true, offset)? else { return None };
+        let (_, Entry { content: Content::Block(_, aborted, Some(bytes)), end, .. }) =
+            self.find(id, true, offset)?
+        else {
+            return None;
+        };
         Some(CachedBlock { bytes, end: *end, aborted })
     }
 
     pub(super) fn index(&self, id: PartitionId, segment: &RemoteSegment) -> Option<&Arc<Index>> {
-        if let (_, Entry { content: Content::Index(_, index), .. }) = self.find(id, false, segment.base)? { index.as_ref() } else { None }
+        if let (_, Entry { content: Content::Index(_, index), .. }) =
+            self.find(id, false, segment.base)?
+        {
+            index.as_ref()
+        } else {
+            None
+        }
     }
 
     /// Queues the next thing that a read at `offset` lacks: the segment's index, or the block.
-    pub(super) fn request(&mut self, cx: &mut Context, (id, dir): (PartitionId, PartitionDir), segment: &RemoteSegment, offset: Offset) {
+    pub(super) fn request(
+        &mut self,
+        cx: &mut Context,
+        (id, dir): (PartitionId, PartitionDir),
+        segment: &RemoteSegment,
+        offset: Offset,
+    ) {
         if let Some((key, _)) = self.find(id, true, offset) {
             // A slow client must not keep others waiting.
-            return self.entries.get_mut(&key).filter(|_| self.queue.is_empty()).into_iter().for_each(|entry| entry.keep(cx.now()));
+            return self
+                .entries
+                .get_mut(&key)
+                .filter(|_| self.queue.is_empty())
+                .into_iter()
+                .for_each(|entry| entry.keep(cx.now()));
         }
-        let (key, entry) = match self.index(id, segment).and_then(|index| Some((index, index.blocks_from(offset).first()?))) {
-            Some((index, block)) => (Key { id, is_block: true, base: block.offsets.start }, Entry::block(dir, segment, index, block)),
+        let (key, entry) = match self
+            .index(id, segment)
+            .and_then(|index| Some((index, index.blocks_from(offset).first()?)))
+        {
+            Some((index, block)) => (
+                Key { id, is_block: true, base: block.offsets.start },
+                Entry::block(dir, segment, index, block),
+            ),
             None => (Key { id, is_block: false, base: segment.base }, Entry::index(dir, segment)),
         };
         self.enqueue(cx, key, entry);
     }
 
     /// A search no longer needs the block or the index at `offset`.
-    pub(super) fn release(&mut self, cx: &mut Context, id: PartitionId, is_block: bool, offset: Offset) {
-        let entry = self.find(id, is_block, offset).map(|(key, _)| key).and_then(|key| self.entries.get_mut(&key));
-        if let Some(entry) = entry.filter(|entry| matches!(entry.state, State::Unread(_)) && !entry.is_read_ahead) {
+    pub(super) fn release(
+        &mut self,
+        cx: &mut Context,
+        id: PartitionId,
+        is_block: bool,
+        offset: Offset,
+    ) {
+        let entry = self
+            .find(id, is_block, offset)
+            .map(|(key, _)| key)
+            .and_then(|key| self.entries.get_mut(&key));
+        if let Some(entry) =
+            entry.filter(|entry| matches!(entry.state, State::Unread(_)) && !entry.is_read_ahead)
+        {
             entry.state = State::Read(cx.now());
             self.start_queued(cx);
         }
@@ -290,14 +384,21 @@ impl BlockCache {
     }
 
     fn charge(&self, entry: &Entry) -> u64 {
-        let aborted = if let Content::Block(_, aborted, _) = &entry.content { size_of_val(&aborted[..]) } else { 0 };
+        let aborted = if let Content::Block(_, aborted, _) = &entry.content {
+            size_of_val(&aborted[..])
+        } else {
+            0
+        };
         (entry.range.end - entry.range.start + aborted as u64).max(self.capacity / ENTRIES_MAX)
     }
 
     /// An empty cache takes an entry of any size.
     fn make_room(&mut self, now: Instant, bytes: u64, hold: Duration) -> bool {
         while self.used > 0 && self.used + bytes > self.capacity {
-            let evictable = self.entries.iter().filter_map(|(key, entry)| Some((entry.eviction_rank(now, hold)?, *key)));
+            let evictable = self
+                .entries
+                .iter()
+                .filter_map(|(key, entry)| Some((entry.eviction_rank(now, hold)?, *key)));
             let Some((_, key)) = evictable.min() else { return false };
             let evicted = self.entries.remove(&key).expect("found above");
             self.used -= self.charge(&evicted);
@@ -309,7 +410,8 @@ impl BlockCache {
     fn download(&mut self, cx: &mut Context, run: Vec<(Key, u64)>) {
         let ranges: Vec<_> = run.iter().map(|(key, _)| self.entries[key].range.clone()).collect();
         self.quota.charge(cx.now(), ranges.iter().map(|range| range.end - range.start).sum());
-        let ticket = cx.remote(RemoteOp::GetRanges { key: self.entries[&run[0].0].object.clone(), ranges });
+        let ticket =
+            cx.remote(RemoteOp::GetRanges { key: self.entries[&run[0].0].object.clone(), ranges });
         for (key, charge) in &run {
             self.entries.get_mut(key).expect("found above").state = State::Downloading(ticket);
             self.used += charge;
@@ -333,8 +435,15 @@ impl BlockCache {
         let mut contents = outcome.map(|reply| reply.into_ranges().into_iter());
         let (mut filled, mut error) = (None, None);
         for (key, charge) in self.downloads.take(ticket)? {
-            let content = contents.as_mut().map(|all| all.next().unwrap_or_default()).map_err(|fault| fault.to_string());
-            let Some(entry) = self.entries.get_mut(&key).filter(|entry| entry.state == State::Downloading(ticket)) else {
+            let content = contents
+                .as_mut()
+                .map(|all| all.next().unwrap_or_default())
+                .map_err(|fault| fault.to_string());
+            let Some(entry) = self
+                .entries
+                .get_mut(&key)
+                .filter(|entry| entry.state == State::Downloading(ticket))
+            else {
                 self.used -= charge;
                 continue;
             };
@@ -352,9 +461,20 @@ impl BlockCache {
             };
             // Retention may have deleted it meanwhile.
             if entry.end > start_of(key.id) {
-                error.get_or_insert_with(|| format!("cannot read offsets {} to {} from {}: {why}", key.base, entry.end, entry.object));
+                error.get_or_insert_with(|| {
+                    format!(
+                        "cannot read offsets {} to {} from {}: {why}",
+                        key.base, entry.end, entry.object
+                    )
+                });
                 if has_responded {
-                    let first = Loss { key, offsets: key.base..entry.end, since: cx.now(), until: cx.now(), is_confirmed: false };
+                    let first = Loss {
+                        key,
+                        offsets: key.base..entry.end,
+                        since: cx.now(),
+                        until: cx.now(),
+                        is_confirmed: false,
+                    };
                     let loss = self.losses.entry(key.id).or_insert(first);
                     loss.until = if loss.key == key { cx.now() } else { loss.until };
                 } else if self.lost_offsets(key.id).is_none() {
@@ -375,18 +495,31 @@ impl BlockCache {
     /// The pause is a quarter of the time for which the download has failed.
     fn pause(&mut self, now: Instant, key: Key) {
         if !self.paused.contains_key(&key.id) {
-            let since = self.failing.get(&key.id).filter(|(failing, _)| *failing == key).map_or(now, |(_, since)| *since);
+            let since = self
+                .failing
+                .get(&key.id)
+                .filter(|(failing, _)| *failing == key)
+                .map_or(now, |(_, since)| *since);
             self.failing.insert(key.id, (key, since));
             self.paused.insert(key.id, now.after((now.since(since) / 4).clamp(RETRY, RETRY_MAX)));
         }
     }
 
     /// A client has read up to `ahead.start`, and its records are remote up to `ahead.end`.
-    pub(super) fn on_read(&mut self, cx: &mut Context, partition: (PartitionId, PartitionDir), manifest: &Manifest, ahead: Range<Offset>) {
+    pub(super) fn on_read(
+        &mut self,
+        cx: &mut Context,
+        partition: (PartitionId, PartitionDir),
+        manifest: &Manifest,
+        ahead: Range<Offset>,
+    ) {
         let mut depth = None;
         for is_block in [false, true] {
-            let finished = self.find(partition.0, is_block, ahead.start.plus(-1)).filter(|(_, entry)| entry.end <= ahead.start);
-            if let Some(entry) = finished.map(|(key, _)| key).and_then(|key| self.entries.get_mut(&key))
+            let finished = self
+                .find(partition.0, is_block, ahead.start.plus(-1))
+                .filter(|(_, entry)| entry.end <= ahead.start);
+            if let Some(entry) =
+                finished.map(|(key, _)| key).and_then(|key| self.entries.get_mut(&key))
                 && let State::Unread(_) | State::Read(_) = entry.state
             {
                 entry.state = State::Read(cx.now());
@@ -394,7 +527,9 @@ impl BlockCache {
             }
         }
         self.start_queued(cx);
-        if let Some(depth) = depth.filter(|_| self.queue.is_empty() && !self.paused.contains_key(&partition.0)) {
+        if let Some(depth) =
+            depth.filter(|_| self.queue.is_empty() && !self.paused.contains_key(&partition.0))
+        {
             let share = self.divide_read_ahead(cx.now(), partition.0, ahead.start);
             self.read_ahead(cx, partition, manifest, ahead, depth.min(share));
         }
@@ -404,20 +539,27 @@ impl BlockCache {
         self.capacity / 4 * 3
     }
 
-    /// Returns the share in blocks of the client that reads at `next`. What other clients hold beyond their shares becomes evictable.
+    /// Returns the share in blocks of the client that reads at `next`. What other clients hold
+    /// beyond their shares becomes evictable.
     ///
     /// Fetches do not identify a client, so each sequence of adjacent unread blocks counts as one.
     fn divide_read_ahead(&mut self, now: Instant, id: PartitionId, next: Offset) -> u64 {
-        let held: Vec<_> = self.entries.iter().filter(|(key, entry)| key.is_block && entry.is_held(now)).collect();
-        let clients = held.chunk_by(|(one, entry), (other, _)| one.id == other.id && entry.end == other.base);
+        let held: Vec<_> =
+            self.entries.iter().filter(|(key, entry)| key.is_block && entry.is_held(now)).collect();
+        let clients =
+            held.chunk_by(|(one, entry), (other, _)| one.id == other.id && entry.end == other.base);
         let is_idle = |entry: &Entry| entry.eviction_rank(now, HOLD).is_some();
         let others = clients.clone().filter(|blocks| {
-            let is_caller = blocks.iter().any(|(key, entry)| key.id == id && (key.base..entry.end).contains(&next));
+            let is_caller = blocks
+                .iter()
+                .any(|(key, entry)| key.id == id && (key.base..entry.end).contains(&next));
             // A client that only looked at a few records gets no share.
-            let has_left = blocks.len() as u64 <= RUN && blocks.iter().all(|(_, entry)| is_idle(entry));
+            let has_left =
+                blocks.len() as u64 <= RUN && blocks.iter().all(|(_, entry)| is_idle(entry));
             !is_caller && !has_left
         });
-        let share = (self.read_ahead_bytes_max() / self.block_bytes / (others.count() as u64 + 1)).max(RUN);
+        let share =
+            (self.read_ahead_bytes_max() / self.block_bytes / (others.count() as u64 + 1)).max(RUN);
         let mut surplus = Vec::new();
         for blocks in clients {
             let mut before = 0;
@@ -440,7 +582,8 @@ impl BlockCache {
         (bytes.end - bytes.start).div_ceil(self.block_bytes)
     }
 
-    /// The indexes reach one segment further than the blocks, so that a segment's end causes no pause.
+    /// The indexes reach one segment further than the blocks, so that a segment's end causes no
+    /// pause.
     fn read_ahead(
         &mut self,
         cx: &mut Context,
@@ -450,13 +593,22 @@ impl BlockCache {
         depth: u64,
     ) {
         let kept = self.entries.values().filter(|entry| entry.is_held(cx.now()));
-        let (mut room, mut left) = (self.read_ahead_bytes_max().saturating_sub(kept.map(|entry| self.charge(entry)).sum()), depth);
+        let (mut room, mut left) = (
+            self.read_ahead_bytes_max().saturating_sub(kept.map(|entry| self.charge(entry)).sum()),
+            depth,
+        );
         let run_bytes = depth.min(RUN) * self.block_bytes;
-        // Blocks after a missing index are not requested: they would count as those of another client.
+        // Blocks after a missing index are not requested: they would count as those of another
+        // client.
         let mut lacks_index = false;
-        for segment in manifest.segments_from(ahead.start).take_while(|segment| segment.base < ahead.end) {
+        for segment in
+            manifest.segments_from(ahead.start).take_while(|segment| segment.base < ahead.end)
+        {
             let key = Key { id, is_block: false, base: segment.base };
-            if !(self.keep_ahead(cx.now(), key) || self.prefetch(cx, vec![(key, Entry::index(dir, segment))], &mut room)) || left == 0 {
+            if !(self.keep_ahead(cx.now(), key)
+                || self.prefetch(cx, vec![(key, Entry::index(dir, segment))], &mut room))
+                || left == 0
+            {
                 return;
             }
             let Some(index) = self.index(id, segment).filter(|_| !lacks_index).cloned() else {
@@ -465,20 +617,34 @@ impl BlockCache {
                 continue;
             };
             let blocks = index.blocks_from(ahead.start);
-            let blocks = &blocks[..blocks.partition_point(|block| block.offsets.start < ahead.end.min(segment.end))];
+            let blocks = &blocks[..blocks
+                .partition_point(|block| block.offsets.start < ahead.end.min(segment.end))];
             let key = |block: &Block| Key { id, is_block: true, base: block.offsets.start };
-            for group in blocks.chunk_by(|one, next| one.bytes.start / run_bytes == next.bytes.start / run_bytes) {
-                let is_missing: Vec<_> = group.iter().map(|block| (block, !self.keep_ahead(cx.now(), key(block)))).collect();
+            for group in blocks
+                .chunk_by(|one, next| one.bytes.start / run_bytes == next.bytes.start / run_bytes)
+            {
+                let is_missing: Vec<_> = group
+                    .iter()
+                    .map(|block| (block, !self.keep_ahead(cx.now(), key(block))))
+                    .collect();
                 for run in is_missing.chunk_by(|one, next| one.1 == next.1).filter(|run| run[0].1) {
-                    let entries = |count| run[..count].iter().map(|(it, _)| (key(it), Entry::block(dir, segment, &index, it))).collect();
+                    let entries = |count| {
+                        run[..count]
+                            .iter()
+                            .map(|(it, _)| (key(it), Entry::block(dir, segment, &index, it)))
+                            .collect()
+                    };
                     // A client waits for room for a whole run, unless it needs these blocks next.
                     let fewest = if left == depth { 1 } else { run.len() };
-                    match (fewest..=run.len()).rfind(|count| self.prefetch(cx, entries(*count), &mut room)) {
+                    match (fewest..=run.len())
+                        .rfind(|count| self.prefetch(cx, entries(*count), &mut room))
+                    {
                         Some(count) if count == run.len() => {}
                         Some(_) | None => return,
                     }
                 }
-                left = left.saturating_sub(group.iter().map(|block| self.blocks_in(&block.bytes)).sum());
+                left = left
+                    .saturating_sub(group.iter().map(|block| self.blocks_in(&block.bytes)).sum());
                 if left == 0 {
                     break;
                 }
@@ -498,14 +664,19 @@ impl BlockCache {
     fn prefetch(&mut self, cx: &mut Context, entries: Vec<(Key, Entry)>, room: &mut u64) -> bool {
         let run: Vec<_> = entries.iter().map(|(key, entry)| (*key, self.charge(entry))).collect();
         let charge = run.iter().map(|(_, charge)| charge).sum();
-        if charge > *room || self.quota.is_exceeded(cx.now()) || !self.make_room(cx.now(), charge, LONG_HOLD) {
+        if charge > *room
+            || self.quota.is_exceeded(cx.now())
+            || !self.make_room(cx.now(), charge, LONG_HOLD)
+        {
             return false;
         }
         if run.len() > 1 {
             probe!("one request reads several remote blocks ahead");
         }
         *room -= charge;
-        self.entries.extend(entries.into_iter().map(|(key, entry)| (key, Entry { is_read_ahead: true, ..entry })));
+        self.entries.extend(
+            entries.into_iter().map(|(key, entry)| (key, Entry { is_read_ahead: true, ..entry })),
+        );
         self.download(cx, run);
         true
     }
@@ -519,7 +690,11 @@ impl BlockCache {
     pub(super) fn forget(&mut self, id: PartitionId) {
         self.failing.remove(&id);
         self.losses.remove(&id);
-        let all = Key { id, is_block: false, base: Offset::ZERO }..=Key { id, is_block: true, base: Offset(i64::MAX) };
+        let all = Key { id, is_block: false, base: Offset::ZERO }..=Key {
+            id,
+            is_block: true,
+            base: Offset(i64::MAX),
+        };
         for (key, entry) in self.entries.extract_if(all, |_, _| true).collect::<Vec<_>>() {
             match entry.state {
                 State::Queued => self.queue.retain(|queued| *queued != key),

@@ -1,4 +1,5 @@
-//! The uploaded part of the tiered partitions that this broker leads, as clients see it. The `tiering` component writes the bucket.
+//! The uploaded part of the tiered partitions that this broker leads, as clients see it. The
+//! `tiering` component writes the bucket.
 //!
 //! ```text
 //!   log start        local start      uploaded up to      last stable offset
@@ -93,7 +94,8 @@ pub(crate) enum RemoteRead<'a> {
     Cached(CachedBlock<'a>),
     /// The manifest or the block is not here yet. `request_remote` starts the download.
     Pending,
-    /// The records are in neither tier. They are not skipped until an operator moves the log start past them.
+    /// The records are in neither tier. They are not skipped until an operator moves the log start
+    /// past them.
     Gap,
 }
 
@@ -104,10 +106,14 @@ impl ReplicaManager {
             return;
         }
         let (remote, mut has_new_defaults) = (&mut self.remote, false);
-        remote.starts.is_manifest_first = image.lacks_tiered_starts(cx.controller().map(|(id, _)| *id));
+        remote.starts.is_manifest_first =
+            image.lacks_tiered_starts(cx.controller().map(|(id, _)| *id));
         let configure = |topics: &mut SortedMap<Uuid, TieredTopic>, name: &str| {
             let Some(topic) = image.topic(name) else { return };
-            match TieredTopic::new(image.properties(&Resource::topic(name)), image.layers(cx.config())) {
+            match TieredTopic::new(
+                image.properties(&Resource::topic(name)),
+                image.layers(cx.config()),
+            ) {
                 Some(tiered) => drop(topics.insert(topic.id, tiered)),
                 None => drop(topics.remove(&topic.id)),
             }
@@ -125,8 +131,12 @@ impl ReplicaManager {
         }
         if has_new_defaults {
             image.tiered_topics().for_each(|(name, _)| configure(&mut remote.topics, name));
-            remote.upload_quota.set(cx.property(image, "remote.log.manager.copy.max.bytes.per.second"));
-            remote.cache.set_rate(cx.property(image, "remote.log.manager.fetch.max.bytes.per.second"));
+            remote
+                .upload_quota
+                .set(cx.property(image, "remote.log.manager.copy.max.bytes.per.second"));
+            remote
+                .cache
+                .set_rate(cx.property(image, "remote.log.manager.fetch.max.bytes.per.second"));
         }
     }
 
@@ -135,25 +145,42 @@ impl ReplicaManager {
         if self.remote.topics.is_empty() { None } else { self.remote.topics.get(&id.topic) }
     }
 
-    /// The epoch in which the metadata makes this process the leader of a tiered partition. Its log may be closed, or wait for the manifest.
-    pub(crate) fn tiered_leadership(&self, cx: &Context, image: &Image, id: PartitionId) -> Option<(TieredTopic, LeaderEpoch)> {
+    /// The epoch in which the metadata makes this process the leader of a tiered partition. Its log
+    /// may be closed, or wait for the manifest.
+    pub(crate) fn tiered_leadership(
+        &self,
+        cx: &Context,
+        image: &Image,
+        id: PartitionId,
+    ) -> Option<(TieredTopic, LeaderEpoch)> {
         let (topic, state) = (self.tiered_topic(id)?, image.partition(id)?);
-        let is_current = self.current_leader(id, state).epoch == state.leader_epoch && is_registered(cx, image);
-        (state.leader == Some(cx.me()) && is_current && self.get(id).is_some() && cx.bucket_url().is_some())
-            .then_some((*topic, state.leader_epoch))
+        let is_current =
+            self.current_leader(id, state).epoch == state.leader_epoch && is_registered(cx, image);
+        (state.leader == Some(cx.me())
+            && is_current
+            && self.get(id).is_some()
+            && cx.bucket_url().is_some())
+        .then_some((*topic, state.leader_epoch))
     }
 
-    /// After an unclean election, the bucket may have records at the offsets that this log would assign.
+    /// After an unclean election, the bucket may have records at the offsets that this log would
+    /// assign.
     pub(crate) fn awaits_manifest(&self, image: &Image, id: PartitionId) -> bool {
-        let state = self.tiered_topic(id).and_then(|_| image.partition(id)).filter(|state| state.is_recovering);
-        state.is_some_and(|state| self.remote_log(id).is_none_or(|it| it.verified_in != Some(state.leader_epoch)))
+        let state = self
+            .tiered_topic(id)
+            .and_then(|_| image.partition(id))
+            .filter(|state| state.is_recovering);
+        state.is_some_and(|state| {
+            self.remote_log(id).is_none_or(|it| it.verified_in != Some(state.leader_epoch))
+        })
     }
 
     pub(crate) fn on_newer_manifest(&mut self, id: PartitionId, epoch: LeaderEpoch) {
         self.remote.newer_epochs.insert(id, epoch);
     }
 
-    /// Whether the bucket has shown a leader after `epoch`. Its records would replace any that this broker appends.
+    /// Whether the bucket has shown a leader after `epoch`. Its records would replace any that this
+    /// broker appends.
     pub(crate) fn is_fenced_by_bucket(&self, id: PartitionId, epoch: LeaderEpoch) -> bool {
         self.remote.newer_epochs.get(&id).is_some_and(|newer| *newer > epoch)
     }
@@ -176,16 +203,30 @@ impl ReplicaManager {
     }
 
     /// Serves reads from a manifest that was just loaded.
-    pub(crate) fn set_manifest(&mut self, cx: &mut Context, id: PartitionId, dir: PartitionDir, manifest: Manifest, is_own: bool) {
+    pub(crate) fn set_manifest(
+        &mut self,
+        cx: &mut Context,
+        id: PartitionId,
+        dir: PartitionDir,
+        manifest: Manifest,
+        is_own: bool,
+    ) {
         let verified_in = self.remote_log(id).and_then(|log| log.verified_in);
         self.remote.cache.forget(id);
-        self.remote.logs.insert(id, RemoteLog { dir, manifest, is_own, is_committed: false, verified_in });
+        self.remote
+            .logs
+            .insert(id, RemoteLog { dir, manifest, is_own, is_committed: false, verified_in });
         self.events.push_back(ReplicaEvent::LowWatermarksChanged);
         self.wake_remote_readers(cx, id);
     }
 
     /// Applies a committed update. Returns the segments that are no longer listed.
-    pub(crate) fn update_manifest(&mut self, cx: &mut Context, id: PartitionId, update: Update) -> Vec<SegmentName> {
+    pub(crate) fn update_manifest(
+        &mut self,
+        cx: &mut Context,
+        id: PartitionId,
+        update: Update,
+    ) -> Vec<SegmentName> {
         let log = self.remote.logs.get_mut(&id).expect("an update is made from a manifest");
         log.is_committed = true;
         let dropped = log.manifest.apply(update);
@@ -195,7 +236,13 @@ impl ReplicaManager {
     }
 
     /// The log continues the manifest, or is being replaced by one that does.
-    pub(crate) fn on_manifest_verified(&mut self, cx: &mut Context, image: &Image, id: PartitionId, epoch: LeaderEpoch) {
+    pub(crate) fn on_manifest_verified(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        id: PartitionId,
+        epoch: LeaderEpoch,
+    ) {
         self.remote.logs.get_mut(&id).into_iter().for_each(|log| log.verified_in = Some(epoch));
         self.update_role(cx, image, id);
     }
@@ -217,10 +264,19 @@ impl ReplicaManager {
         self.remote.cache.lost_offsets(id)
     }
 
-    /// Tries the failed downloads again. One counts as lost if the time from its first to its last failure `has_lasted`.
-    pub(crate) fn find_lost_segments(&mut self, cx: &mut Context, has_lasted: impl Fn(&Context, Range<Instant>) -> bool) {
+    /// Tries the failed downloads again. One counts as lost if the time from its first to its last
+    /// failure `has_lasted`.
+    pub(crate) fn find_lost_segments(
+        &mut self,
+        cx: &mut Context,
+        has_lasted: impl Fn(&Context, Range<Instant>) -> bool,
+    ) {
         for (id, mut loss) in std::mem::take(self.remote.cache.losses()) {
-            let Some(start) = self.log(id).and_then(|log| self.log_start(id, log)).filter(|start| *start < loss.offsets.end) else {
+            let Some(start) = self
+                .log(id)
+                .and_then(|log| self.log_start(id, log))
+                .filter(|start| *start < loss.offsets.end)
+            else {
                 continue;
             };
             loss.is_confirmed |= has_lasted(cx, loss.since..loss.until);
@@ -237,17 +293,31 @@ impl ReplicaManager {
         match (self.log_start(id, log), self.remote_segment(id, offset).filter(|_| !is_lost)) {
             (start, _) if offset < start.unwrap_or_default() => RemoteRead::Deleted,
             (None, _) => RemoteRead::Pending,
-            (Some(_), None) if self.remote_log(id).is_none_or(|it| !it.is_committed) => RemoteRead::Pending,
+            (Some(_), None) if self.remote_log(id).is_none_or(|it| !it.is_committed) => {
+                RemoteRead::Pending
+            }
             (Some(_), None) => RemoteRead::Gap,
-            (Some(_), Some(_)) => self.remote.cache.block(id, offset).map_or(RemoteRead::Pending, RemoteRead::Cached),
+            (Some(_), Some(_)) => {
+                self.remote.cache.block(id, offset).map_or(RemoteRead::Pending, RemoteRead::Cached)
+            }
         }
     }
 
-    /// Downloads the records at `offset`, unless they are local or cached. The partition then counts as changed, and its fetches are woken.
-    /// Returns whether they are cached or on their way.
-    pub(crate) fn request_remote(&mut self, cx: &mut Context, id: PartitionId, offset: Offset) -> bool {
-        let log = self.log(id).filter(|log| self.log_start(id, log).is_some_and(|start| (start..log.start()).contains(&offset)));
-        let Some(segment) = log.and_then(|_| self.remote_segment(id, offset)).copied() else { return false };
+    /// Downloads the records at `offset`, unless they are local or cached. The partition then
+    /// counts as changed, and its fetches are woken. Returns whether they are cached or on their
+    /// way.
+    pub(crate) fn request_remote(
+        &mut self,
+        cx: &mut Context,
+        id: PartitionId,
+        offset: Offset,
+    ) -> bool {
+        let log = self.log(id).filter(|log| {
+            self.log_start(id, log).is_some_and(|start| (start..log.start()).contains(&offset))
+        });
+        let Some(segment) = log.and_then(|_| self.remote_segment(id, offset)).copied() else {
+            return false;
+        };
         self.remote.cache.request(cx, (id, self.remote.logs[&id].dir), &segment, offset);
         self.remote.schedule_recheck(cx);
         !self.remote.cache.is_paused(id)
@@ -260,7 +330,10 @@ impl ReplicaManager {
 
     /// A client has read remote records up to `next`.
     pub(crate) fn on_remote_read(&mut self, cx: &mut Context, id: PartitionId, next: Offset) {
-        let Some((log, local_start)) = self.remote.logs.get(&id).zip(self.log(id).map(Log::start)) else { return };
+        let Some((log, local_start)) = self.remote.logs.get(&id).zip(self.log(id).map(Log::start))
+        else {
+            return;
+        };
         self.remote.cache.on_read(cx, (id, log.dir), &log.manifest, next..local_start);
         self.remote.schedule_recheck(cx);
     }
@@ -274,7 +347,8 @@ impl ReplicaManager {
             self.on_batch_searched(cx, ticket, outcome);
         } else {
             let logs = &self.remote.logs;
-            let start_of = |id| logs.get(&id).map_or(Offset::ZERO, |log: &RemoteLog| log.manifest.start());
+            let start_of =
+                |id| logs.get(&id).map_or(Offset::ZERO, |log: &RemoteLog| log.manifest.start());
             if let Some(id) = self.remote.cache.on_downloaded(cx, ticket, outcome, start_of) {
                 self.wake_remote_readers(cx, id);
             }
@@ -284,7 +358,11 @@ impl ReplicaManager {
 
     pub(super) fn on_remote_timer(&mut self, cx: &mut Context) {
         if self.remote.recheck_at.take_if(|at| *at <= cx.now()).is_some() {
-            self.remote.cache.recheck(cx).into_iter().for_each(|id| self.wake_remote_readers(cx, id));
+            self.remote
+                .cache
+                .recheck(cx)
+                .into_iter()
+                .for_each(|id| self.wake_remote_readers(cx, id));
             self.resume_searches(cx, None);
             self.remote.schedule_recheck(cx);
         }

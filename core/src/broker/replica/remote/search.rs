@@ -1,7 +1,7 @@
 //! Searches a partition by timestamp: the remote records first, and then the local ones.
 //!
-//! A search keeps only the offset below which it has found nothing. It continues from there whenever a download arrives, so eviction and local deletion
-//! cannot make it skip records.
+//! A search keeps only the offset below which it has found nothing. It continues from there
+//! whenever a download arrives, so eviction and local deletion cannot make it skip records.
 
 use crate::broker::config::ms;
 use crate::broker::context::{Context, Operations, StoreOutcome};
@@ -53,15 +53,17 @@ enum Next {
     Submitted,
 }
 
-/// Until when a search that begins now waits for the bucket. A positive `requested_ms` can shorten that (KIP-1075).
+/// Until when a search that begins now waits for the bucket. A positive `requested_ms` can shorten
+/// that (KIP-1075).
 pub(crate) fn search_deadline(cx: &Context, image: &Image, requested_ms: i32) -> Instant {
     let limit = ms(cx.property(image, "remote.list.offsets.request.timeout.ms"));
     cx.now().after(if requested_ms > 0 { limit.min(ms(requested_ms.into())) } else { limit })
 }
 
 impl ReplicaManager {
-    /// Finds the first record of `offsets` whose timestamp is at least `time`, in a partition that this broker leads. The result arrives like that of
-    /// `StoreOp::FindTime`, or as `ReplicaEvent::TimeFound`.
+    /// Finds the first record of `offsets` whose timestamp is at least `time`, in a partition that
+    /// this broker leads. The result arrives like that of `StoreOp::FindTime`, or as
+    /// `ReplicaEvent::TimeFound`.
     pub(crate) fn find_time(
         &mut self,
         cx: &mut Context,
@@ -73,10 +75,18 @@ impl ReplicaManager {
         let leader = self.leader(id).expect("the caller has found the leader");
         let (log, epoch, until) = (leader.log.id(), leader.epoch, offsets.end);
         if self.tiered_topic(id).is_none() {
-            return cx.store(StoreOp::FindTime { log, time, from: leader.log.start().max(offsets.start), until });
+            return cx.store(StoreOp::FindTime {
+                log,
+                time,
+                from: leader.log.start().max(offsets.start),
+                until,
+            });
         }
         let ticket = cx.new_ticket();
-        self.continue_search(cx, Search { ticket, id, epoch, time, from: offsets.start, until, deadline });
+        self.continue_search(
+            cx,
+            Search { ticket, id, epoch, time, from: offsets.start, until, deadline },
+        );
         ticket
     }
 
@@ -86,12 +96,19 @@ impl ReplicaManager {
 
     /// Continues the waiting searches of one partition, or of all.
     pub(super) fn resume_searches(&mut self, cx: &mut Context, id: Option<PartitionId>) {
-        let resumed: Vec<Search> = self.remote.searches.waiting.extract_if(.., |search| id.is_none_or(|id| id == search.id)).collect();
+        let resumed: Vec<Search> = self
+            .remote
+            .searches
+            .waiting
+            .extract_if(.., |search| id.is_none_or(|id| id == search.id))
+            .collect();
         resumed.into_iter().for_each(|search| self.continue_search(cx, search));
     }
 
     fn continue_search(&mut self, cx: &mut Context, mut search: Search) {
-        if self.leader(search.id).is_none_or(|leader| leader.epoch != search.epoch) || cx.now() >= search.deadline {
+        if self.leader(search.id).is_none_or(|leader| leader.epoch != search.epoch)
+            || cx.now() >= search.deadline
+        {
             return self.finish_search(search, Err(StoreFault::Gone));
         }
         loop {
@@ -119,9 +136,16 @@ impl ReplicaManager {
         }
         let Some(remote) = self.remote_log(id) else { return Next::Wait };
         let is_match = |segment: &&RemoteSegment| segment.max_timestamp >= time;
-        let found = remote.manifest.segments_from(from).take_while(|segment| segment.base < log.start()).find(is_match);
+        let found = remote
+            .manifest
+            .segments_from(from)
+            .take_while(|segment| segment.base < log.start())
+            .find(is_match);
         // The match may have been among lost records.
-        let has_gap = remote.manifest.gaps(found.map_or(log.start(), |segment| segment.base)).any(|gap| gap.end > from);
+        let has_gap = remote
+            .manifest
+            .gaps(found.map_or(log.start(), |segment| segment.base))
+            .any(|gap| gap.end > from);
         if !remote.is_committed && (has_gap || from < remote.manifest.start()) {
             return Next::Wait;
         }
@@ -132,12 +156,20 @@ impl ReplicaManager {
         let Some(&segment) = found else { return Next::Skip(log.start()) };
         let (from, dir) = (from.max(segment.base), remote.dir);
         if let Some(block) = self.remote.cache.block(id, from) {
-            let (found, end) = (block.batches(from, Offset(i64::MAX)).find(|batch| batch.header().max_timestamp >= time), block.end);
+            let (found, end) = (
+                block
+                    .batches(from, Offset(i64::MAX))
+                    .find(|batch| batch.header().max_timestamp >= time),
+                block.end,
+            );
             self.remote.cache.release(cx, id, true, from);
             let Some(batch) = found else { return Next::Skip(end) };
             probe!("a search by timestamp reads the bucket");
             let header = *batch.header();
-            self.remote.searches.in_batch.insert(cx.remote(RemoteOp::FindTime { batch, time, from }), (search, header));
+            self.remote
+                .searches
+                .in_batch
+                .insert(cx.remote(RemoteOp::FindTime { batch, time, from }), (search, header));
             return Next::Submitted;
         }
         let Some(index) = self.remote.cache.index(id, &segment) else {
@@ -145,7 +177,12 @@ impl ReplicaManager {
             self.remote.cache.request(cx, (id, dir), &segment, from);
             return Next::Wait;
         };
-        match index.blocks_from(from).iter().find(|block| block.max_timestamp >= time).map(|block| block.offsets.start) {
+        match index
+            .blocks_from(from)
+            .iter()
+            .find(|block| block.max_timestamp >= time)
+            .map(|block| block.offsets.start)
+        {
             Some(base) if base <= from => {
                 self.remote.cache.request(cx, (id, dir), &segment, from);
                 self.remote.cache.release(cx, id, false, from);
@@ -155,15 +192,30 @@ impl ReplicaManager {
         }
     }
 
-    pub(super) fn on_batch_searched(&mut self, cx: &mut Context, ticket: Ticket, outcome: RemoteOutcome) {
+    pub(super) fn on_batch_searched(
+        &mut self,
+        cx: &mut Context,
+        ticket: Ticket,
+        outcome: RemoteOutcome,
+    ) {
         let Some((search, header)) = self.remote.searches.in_batch.take(ticket) else { return };
         match outcome {
             Ok(RemoteReply::Found(Some((offset, time)))) => {
-                self.finish_search(search, Ok((offset < search.until).then_some(FoundTime { offset, time, epoch: header.leader_epoch })));
+                self.finish_search(
+                    search,
+                    Ok((offset < search.until).then_some(FoundTime {
+                        offset,
+                        time,
+                        epoch: header.leader_epoch,
+                    })),
+                );
             }
             Ok(_) => self.continue_search(cx, Search { from: header.next_offset(), ..search }),
             Err(fault) => {
-                cx.report_bucket_error(&format!("cannot search the batch at offset {}: {fault}", header.base_offset));
+                cx.report_bucket_error(&format!(
+                    "cannot search the batch at offset {}: {fault}",
+                    header.base_offset
+                ));
                 self.finish_search(search, Err(StoreFault::Gone));
             }
         }
@@ -173,13 +225,23 @@ impl ReplicaManager {
         self.remote.searches.in_store.contains(ticket)
     }
 
-    pub(in crate::broker::replica) fn on_local_search(&mut self, cx: &mut Context, ticket: Ticket, outcome: StoreOutcome) {
+    pub(in crate::broker::replica) fn on_local_search(
+        &mut self,
+        cx: &mut Context,
+        ticket: Ticket,
+        outcome: StoreOutcome,
+    ) {
         let Some(search) = self.remote.searches.in_store.take(ticket) else { return };
         // The store passes over segments that are deleted while it searches.
-        if self.log(search.id).is_some_and(|log| log.start() > search.from) && !matches!(outcome, Err(StoreFault::Damaged { .. })) {
+        if self.log(search.id).is_some_and(|log| log.start() > search.from)
+            && !matches!(outcome, Err(StoreFault::Damaged { .. }))
+        {
             return self.continue_search(cx, search);
         }
-        self.finish_search(search, outcome.map(|stored| if let Stored::Found(found) = stored { found } else { None }));
+        self.finish_search(
+            search,
+            outcome.map(|stored| if let Stored::Found(found) = stored { found } else { None }),
+        );
     }
 
     fn finish_search(&mut self, search: Search, outcome: Result<Option<FoundTime>, StoreFault>) {

@@ -47,7 +47,8 @@ impl Starts {
 }
 
 impl ReplicaManager {
-    /// Raises a leader's log start offset. That of a tiered partition moves when the controller has recorded it.
+    /// Raises a leader's log start offset. That of a tiered partition moves when the controller has
+    /// recorded it.
     pub(crate) fn delete_records(&mut self, cx: &mut Context, id: PartitionId, below: Offset) {
         if self.tiered_topic(id).is_none() {
             return self.advance_log_start(cx, id, below);
@@ -70,28 +71,46 @@ impl ReplicaManager {
 
     /// Whether DeleteRecords has deleted records that the manifest still has.
     pub(crate) fn has_trimmed_manifest(&self, id: PartitionId) -> bool {
-        self.remote.starts.partitions.get(&id).zip(self.manifest(id)).is_some_and(|(start, manifest)| start.trimmed > manifest.start())
+        self.remote
+            .starts
+            .partitions
+            .get(&id)
+            .zip(self.manifest(id))
+            .is_some_and(|(start, manifest)| start.trimmed > manifest.start())
     }
 
-    /// The log start offset in the metadata. If this log had lost records below it, the newer ones at those offsets are not deleted.
+    /// The log start offset in the metadata. If this log had lost records below it, the newer ones
+    /// at those offsets are not deleted.
     pub(crate) fn recorded_start(&self, id: PartitionId) -> Offset {
-        let Some((start, log)) = self.remote.starts.partitions.get(&id).zip(self.log(id)) else { return Offset::ZERO };
+        let Some((start, log)) = self.remote.starts.partitions.get(&id).zip(self.log(id)) else {
+            return Offset::ZERO;
+        };
         start.recorded.offset.min(log.epochs().end_of(start.recorded.leader_epoch, log.end()).1)
     }
 
     /// The log start offset that the next manifest should have.
     pub(crate) fn next_manifest_start(&self, id: PartitionId) -> Offset {
-        let start = self.remote.starts.partitions.get(&id).filter(|_| self.remote.starts.is_manifest_first);
-        let wanted = start.zip(self.leader(id)).map_or(Offset::ZERO, |(start, leader)| start.wanted.min(leader.high()));
+        let start =
+            self.remote.starts.partitions.get(&id).filter(|_| self.remote.starts.is_manifest_first);
+        let wanted = start
+            .zip(self.leader(id))
+            .map_or(Offset::ZERO, |(start, leader)| start.wanted.min(leader.high()));
         self.recorded_start(id).max(wanted)
     }
 
-    /// The offset from which the bucket must have the uploaded records. `None` until a manifest that is not provisional is recorded.
+    /// The offset from which the bucket must have the uploaded records. `None` until a manifest
+    /// that is not provisional is recorded.
     pub(crate) fn bucket_start(&self, id: PartitionId) -> Option<Offset> {
-        self.remote.starts.partitions.get(&id).filter(|start| start.recorded.has_manifest).map(|start| start.recorded.offset)
+        self.remote
+            .starts
+            .partitions
+            .get(&id)
+            .filter(|start| start.recorded.has_manifest)
+            .map(|start| start.recorded.offset)
     }
 
-    /// The log start offset that clients see. For a tiered partition with deleted local segments, only its leader knows it.
+    /// The log start offset that clients see. For a tiered partition with deleted local segments,
+    /// only its leader knows it.
     pub(crate) fn log_start(&self, id: PartitionId, log: &Log) -> Option<Offset> {
         if log.start() == Offset::ZERO || self.tiered_topic(id).is_none() {
             return Some(log.start());
@@ -99,16 +118,31 @@ impl ReplicaManager {
         let recorded = self.recorded_start(id);
         match self.own_manifest(id) {
             Some(manifest) => Some(manifest.start_with(log.start()).max(recorded).min(log.start())),
-            None => (self.bucket_start(id).is_some() || self.manifest(id).is_some() || recorded >= log.start())
-                .then_some(recorded.min(log.start())),
+            None => (self.bucket_start(id).is_some()
+                || self.manifest(id).is_some()
+                || recorded >= log.start())
+            .then_some(recorded.min(log.start())),
         }
     }
 
-    /// Applies the start that the metadata has for a partition that this broker leads. With `is_claimed`, this leader has committed the manifest.
-    pub(crate) fn follow_recorded_start(&mut self, cx: &mut Context, image: &Image, id: PartitionId, is_claimed: bool) {
-        let is_earlier = |start: &KlammTieredStart| image.partition(id).is_some_and(|state| start.leader_epoch < state.leader_epoch);
-        let recorded = image.tiered_start(id).filter(|start| !(mutant!(RecordedStartIgnored) && is_earlier(start))).cloned();
-        let (start, recorded) = (self.remote.starts.partitions.entry(id).or_default(), recorded.unwrap_or_default());
+    /// Applies the start that the metadata has for a partition that this broker leads. With
+    /// `is_claimed`, this leader has committed the manifest.
+    pub(crate) fn follow_recorded_start(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        id: PartitionId,
+        is_claimed: bool,
+    ) {
+        let is_earlier = |start: &KlammTieredStart| {
+            image.partition(id).is_some_and(|state| start.leader_epoch < state.leader_epoch)
+        };
+        let recorded = image
+            .tiered_start(id)
+            .filter(|start| !(mutant!(RecordedStartIgnored) && is_earlier(start)))
+            .cloned();
+        let (start, recorded) =
+            (self.remote.starts.partitions.entry(id).or_default(), recorded.unwrap_or_default());
         if start.recorded != recorded {
             start.recorded = recorded;
             self.events.push_back(ReplicaEvent::LowWatermarksChanged);
@@ -116,24 +150,44 @@ impl ReplicaManager {
             self.table.get_mut(id);
         }
         let Some(leader) = self.leader(id) else { return };
-        let committed = self.manifest(id).filter(|_| is_claimed && self.remote.starts.is_manifest_first);
-        let start = self.recorded_start(id).max(committed.map_or(Offset::ZERO, |manifest| manifest.start())).min(leader.high());
+        let committed =
+            self.manifest(id).filter(|_| is_claimed && self.remote.starts.is_manifest_first);
+        let start = self
+            .recorded_start(id)
+            .max(committed.map_or(Offset::ZERO, |manifest| manifest.start()))
+            .min(leader.high());
         if start > leader.log.start() {
             self.advance_log_start(cx, id, start);
         }
     }
 
     /// Updates the partition's request for the next heartbeat.
-    pub(crate) fn request_start(&mut self, id: PartitionId, folder: RemoteTopicId, leader_epoch: LeaderEpoch, is_claimed: bool) {
-        let request = self.leader(id).zip(self.remote.starts.partitions.get(&id)).and_then(|(leader, Start { recorded, wanted, .. })| {
-            let committed = self.manifest(id).filter(|_| is_claimed);
-            let wanted = if self.remote.starts.is_manifest_first { Offset::ZERO } else { *wanted };
-            let wanted = committed.map_or(wanted, |manifest| manifest.start().max(wanted));
-            let offset = self.recorded_start(id).max(wanted.min(leader.high()));
-            let has_manifest = recorded.has_manifest || committed.is_some_and(|manifest| !manifest.is_provisional());
-            let request = KlammTieredStart { folder: folder.number.cast_signed(), offset, leader_epoch, has_manifest };
-            ((offset, has_manifest) != (recorded.offset, recorded.has_manifest)).then_some(request)
-        });
+    pub(crate) fn request_start(
+        &mut self,
+        id: PartitionId,
+        folder: RemoteTopicId,
+        leader_epoch: LeaderEpoch,
+        is_claimed: bool,
+    ) {
+        let request = self.leader(id).zip(self.remote.starts.partitions.get(&id)).and_then(
+            |(leader, Start { recorded, wanted, .. })| {
+                let committed = self.manifest(id).filter(|_| is_claimed);
+                let wanted =
+                    if self.remote.starts.is_manifest_first { Offset::ZERO } else { *wanted };
+                let wanted = committed.map_or(wanted, |manifest| manifest.start().max(wanted));
+                let offset = self.recorded_start(id).max(wanted.min(leader.high()));
+                let has_manifest = recorded.has_manifest
+                    || committed.is_some_and(|manifest| !manifest.is_provisional());
+                let request = KlammTieredStart {
+                    folder: folder.number.cast_signed(),
+                    offset,
+                    leader_epoch,
+                    has_manifest,
+                };
+                ((offset, has_manifest) != (recorded.offset, recorded.has_manifest))
+                    .then_some(request)
+            },
+        );
         let requests = &mut self.remote.starts.requests;
         let before = match request.clone() {
             Some(request) => requests.insert(id, request),
@@ -144,10 +198,14 @@ impl ReplicaManager {
         }
     }
 
-    /// Whether a later leader would tell the uploaded records from the deleted ones, without the local log.
+    /// Whether a later leader would tell the uploaded records from the deleted ones, without the
+    /// local log.
     pub(crate) fn is_start_recorded(&self, id: PartitionId) -> bool {
-        let Some(Start { recorded, .. }) = self.remote.starts.partitions.get(&id) else { return false };
-        recorded.offset == self.recorded_start(id) && (recorded.has_manifest || self.remote.starts.is_manifest_first)
+        let Some(Start { recorded, .. }) = self.remote.starts.partitions.get(&id) else {
+            return false;
+        };
+        recorded.offset == self.recorded_start(id)
+            && (recorded.has_manifest || self.remote.starts.is_manifest_first)
     }
 
     pub(crate) fn start_requests(&self) -> Vec<KlammStartRequest> {

@@ -19,7 +19,13 @@ fn with_written_record() -> Fixture {
     let mut f = Fixture::hosting(&[ME], &[ME]);
     let config = f.cx.config().topic_defaults();
     let log = &mut leader(&mut f).log;
-    log.append_as_leader(&batch(0, 0), LeaderEpoch(0), &config, Timestamp(1000), &mut Ops::default());
+    log.append_as_leader(
+        &batch(0, 0),
+        LeaderEpoch(0),
+        &config,
+        Timestamp(1000),
+        &mut Ops::default(),
+    );
     log.wrote(Offset(1));
     f.check();
     f
@@ -52,7 +58,14 @@ fn no_compacted_batch_stays_cached() {
     let log = leader(&mut f).log.id();
     f.replicas.tails.push(log, batch(0, 0));
     f.check();
-    let cleaned = Cleaned { dirty: Offset(1), until: Offset(0), segments: Vec::new(), has_gaps: true, bytes: 0, fault: None };
+    let cleaned = Cleaned {
+        dirty: Offset(1),
+        until: Offset(0),
+        segments: Vec::new(),
+        has_gaps: true,
+        bytes: 0,
+        fault: None,
+    };
     leader(&mut f).log.take_over_cleaned(&cleaned);
     panics("t-0 is compacted below 1, but older batches are still cached", || f.check());
     f.replicas.tails.forget_below(log, Offset(1));

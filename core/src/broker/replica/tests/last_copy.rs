@@ -1,8 +1,9 @@
 //! A replica that may have the last good copy of its records or producers.
 
 use crate::broker::fixture::{
-    BROKER_EPOCH, CONTROLLER, Fixture, ME, PEER, T0, batch, catches, config, config_with_dirs, corrupt_at, dir_id, found_log, partition,
-    recovered, registration, reopened, topic, topic_config,
+    BROKER_EPOCH, CONTROLLER, Fixture, ME, PEER, T0, batch, catches, config, config_with_dirs,
+    corrupt_at, dir_id, found_log, partition, recovered, registration, reopened, topic,
+    topic_config,
 };
 use klamm_log::log::Recovered;
 use klamm_log::log::producers::SNAPSHOTS_LOST;
@@ -14,8 +15,12 @@ use klamm_protocol::Request;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{BrokerId, DirId, Offset, Uuid};
 use klamm_protocol::probe::Mutation;
-use klamm_protocol::wire::api::assign_replicas_to_dirs::{AssignReplicasToDirsResponse, DirectoryResult, PartitionResult, TopicResult};
-use klamm_protocol::wire::api::list_offsets::{ListOffsetsPartitionResponse, ListOffsetsResponse, ListOffsetsTopicResponse};
+use klamm_protocol::wire::api::assign_replicas_to_dirs::{
+    AssignReplicasToDirsResponse, DirectoryResult, PartitionResult, TopicResult,
+};
+use klamm_protocol::wire::api::list_offsets::{
+    ListOffsetsPartitionResponse, ListOffsetsResponse, ListOffsetsTopicResponse,
+};
 use klamm_protocol::wire::records::metadata::RegisterBrokerRecord;
 
 fn is_reopen(op: &StoreOp) -> bool {
@@ -27,22 +32,31 @@ fn ending_at(end: i64) -> Recovered {
 }
 
 fn written_off(isr: &[BrokerId], epoch: i32) -> Record {
-    let Record::Partition(mut record) = partition(T0, &[ME, PEER], isr, epoch) else { unreachable!() };
+    let Record::Partition(mut record) = partition(T0, &[ME, PEER], isr, epoch) else {
+        unreachable!()
+    };
     record.directories[0] = directory::LOST;
     Record::Partition(record)
 }
 
 /// Answers the assignment that was reported, with `error` for `LOST`. Returns its directories.
 fn answer_assignment(f: &mut Fixture, error: ErrorCode) -> Vec<Uuid> {
-    let assignment = |(call, request)| if let Request::AssignReplicasToDirs(it) = request { Some((call, it)) } else { None };
-    let Some((call, request)) = f.calls().into_iter().find_map(assignment) else { return Vec::new() };
+    let assignment = |(call, request)| {
+        if let Request::AssignReplicasToDirs(it) = request { Some((call, it)) } else { None }
+    };
+    let Some((call, request)) = f.calls().into_iter().find_map(assignment) else {
+        return Vec::new();
+    };
     let dirs: Vec<Uuid> = request.directories.iter().map(|dir| dir.id).collect();
     let result = |id: &Uuid| {
         let error_code = if *id == directory::LOST { error } else { ErrorCode::NONE };
         let partitions = vec![PartitionResult { partition_index: T0.index, error_code }];
         DirectoryResult { id: *id, topics: vec![TopicResult { topic_id: T0.topic, partitions }] }
     };
-    let response = AssignReplicasToDirsResponse { directories: dirs.iter().map(result).collect(), ..Default::default() };
+    let response = AssignReplicasToDirsResponse {
+        directories: dirs.iter().map(result).collect(),
+        ..Default::default()
+    };
     f.replicas.on_response(&mut f.cx, &f.image, call, Ok(response.into()));
     dirs
 }
@@ -54,7 +68,8 @@ fn fence_peer(f: &mut Fixture) {
 
 /// A follower that has found its log corrupt, and has reported that.
 fn corrupt_follower() -> Fixture {
-    let mut f = Fixture::new(config(&[]), recovered(vec![found_log("t-0", Ok(ending_at(5)))], &[])).running();
+    let mut f = Fixture::new(config(&[]), recovered(vec![found_log("t-0", Ok(ending_at(5)))], &[]))
+        .running();
     f.apply([topic("t"), partition(T0, &[ME, PEER], &[PEER, ME], 0)]);
     f.replicas.on_read_fault(&mut f.cx, &f.image, T0, &corrupt_at(0));
     f.replicas.on_peer_seen(&mut f.cx, &f.image, T0, PEER);
@@ -64,7 +79,10 @@ fn corrupt_follower() -> Fixture {
 #[test]
 fn a_log_stays_online_if_the_controller_accepts_only_that_it_is_kept() {
     let mut f = corrupt_follower();
-    assert_eq!(answer_assignment(&mut f, ErrorCode::ELIGIBLE_LEADERS_NOT_AVAILABLE), [directory::LOST, directory::KEPT]);
+    assert_eq!(
+        answer_assignment(&mut f, ErrorCode::ELIGIBLE_LEADERS_NOT_AVAILABLE),
+        [directory::LOST, directory::KEPT]
+    );
     assert!(f.replicas.log(T0).is_some());
 }
 
@@ -115,15 +133,24 @@ fn a_repaired_log_is_replaced_if_another_replica_is_elected() {
     assert_eq!(f.replicas.follower(T0).map(|it| it.leader), Some(None));
     assert_eq!(answer_assignment(&mut f, ErrorCode::NONE), [directory::LOST, directory::KEPT]);
     assert!(f.replicas.log(T0).is_none());
-    let (probe, _) = f.calls().into_iter().rfind(|(_, request)| matches!(request, Request::ListOffsets(_))).unwrap();
+    let (probe, _) = f
+        .calls()
+        .into_iter()
+        .rfind(|(_, request)| matches!(request, Request::ListOffsets(_)))
+        .unwrap();
     let partitions = vec![ListOffsetsPartitionResponse { offset: Offset(0), ..Default::default() }];
-    let response =
-        ListOffsetsResponse { topics: vec![ListOffsetsTopicResponse { name: "t".to_owned(), partitions }], ..Default::default() };
+    let response = ListOffsetsResponse {
+        topics: vec![ListOffsetsTopicResponse { name: "t".to_owned(), partitions }],
+        ..Default::default()
+    };
     f.replicas.on_response(&mut f.cx, &f.image, probe, Ok(response.into()));
     assert!(f.op(removes_marker).is_none());
     f.complete(|op| matches!(op, StoreOp::Restart { .. }), reopened(Recovered::empty()));
     assert!(f.op(removes_marker).is_some());
-    assert_eq!(f.replicas.follower(T0).map(|it| (it.leader, it.log.end())), Some((Some(PEER), Offset::ZERO)));
+    assert_eq!(
+        f.replicas.follower(T0).map(|it| (it.leader, it.log.end())),
+        Some((Some(PEER), Offset::ZERO))
+    );
 }
 
 #[test]
@@ -145,26 +172,42 @@ fn a_repaired_log_that_has_led_follows_like_any_other() {
     f.apply([partition(T0, &[ME, PEER], &[ME], 1)]);
     assert!(f.replicas.leader(T0).is_some() && f.op(removes_marker).is_some());
     f.apply([partition(T0, &[ME, PEER], &[PEER], 2)]);
-    assert_eq!(f.replicas.follower(T0).map(|it| (it.leader, it.log.end())), Some((Some(PEER), Offset(5))));
+    assert_eq!(
+        f.replicas.follower(T0).map(|it| (it.leader, it.log.end())),
+        Some((Some(PEER), Offset(5)))
+    );
 }
 
 #[test]
 fn the_mutant_that_gives_it_up_for_good_is_caught() {
-    catches(Mutation::WrittenOffForGood, a_written_off_log_goes_back_in_use_when_no_other_replica_is_left);
+    catches(
+        Mutation::WrittenOffForGood,
+        a_written_off_log_goes_back_in_use_when_no_other_replica_is_left,
+    );
 }
 
 #[test]
 fn a_page_cache_leader_below_its_minimum_syncs_before_another_replica_may_discard_its_log() {
     let is_sync = |op: &StoreOp| matches!(op, StoreOp::Sync { .. });
-    let mut f = Fixture::new(config(&[("log.durability", "page-cache")]), recovered(Vec::new(), &[])).running();
-    f.apply([topic("t"), topic_config("t", "min.insync.replicas", "2"), partition(T0, &[ME, PEER, CONTROLLER], &[ME, PEER], 0)]);
+    let mut f =
+        Fixture::new(config(&[("log.durability", "page-cache")]), recovered(Vec::new(), &[]))
+            .running();
+    f.apply([
+        topic("t"),
+        topic_config("t", "min.insync.replicas", "2"),
+        partition(T0, &[ME, PEER, CONTROLLER], &[ME, PEER], 0),
+    ]);
     f.flush();
     f.replicas.append(&mut f.cx, T0, &batch(0, 0)).unwrap();
     assert!(f.op(is_sync).is_none());
     f.flush();
     f.peer_fetches(1);
     let waits = |f: &Fixture, replica| f.replicas.awaits_sync_for(&f.image, T0, replica);
-    assert!(!waits(&f, (CONTROLLER, BROKER_EPOCH)) && !waits(&f, (PEER, BROKER_EPOCH)) && waits(&f, (PEER, BROKER_EPOCH + 1)));
+    assert!(
+        !waits(&f, (CONTROLLER, BROKER_EPOCH))
+            && !waits(&f, (PEER, BROKER_EPOCH))
+            && waits(&f, (PEER, BROKER_EPOCH + 1))
+    );
     f.apply([partition(T0, &[ME, PEER, CONTROLLER], &[ME], 1)]);
     assert!(waits(&f, (PEER, -1)));
     f.flush();
@@ -174,7 +217,8 @@ fn a_page_cache_leader_below_its_minimum_syncs_before_another_replica_may_discar
 #[test]
 fn a_log_without_producer_snapshots_is_replaced_unless_it_is_the_last_one() {
     let lost = StoreFault::Damaged { at: Offset(2), why: SNAPSHOTS_LOST.to_owned() };
-    let mut f = Fixture::new(config(&[]), recovered(vec![found_log("t-0", Err(lost))], &[])).running();
+    let mut f =
+        Fixture::new(config(&[]), recovered(vec![found_log("t-0", Err(lost))], &[])).running();
     f.apply([topic("t"), partition(T0, &[ME, PEER], &[PEER], 0)]);
     assert_eq!(answer_assignment(&mut f, ErrorCode::NONE), [directory::LOST, directory::KEPT]);
     assert!(f.op(is_reopen).is_none());
@@ -184,14 +228,25 @@ fn a_log_without_producer_snapshots_is_replaced_unless_it_is_the_last_one() {
 }
 
 #[test]
-fn a_leader_without_producer_snapshots_neither_waits_for_a_dead_replica_nor_yields_to_an_incomplete_one() {
+fn a_leader_without_producer_snapshots_neither_waits_for_a_dead_replica_nor_yields_to_an_incomplete_one()
+ {
     let lost = StoreFault::Damaged { at: Offset(2), why: SNAPSHOTS_LOST.to_owned() };
-    let mut f = Fixture::new(config(&[]), recovered(vec![found_log("t-0", Err(lost))], &[])).running();
-    let Record::Partition(mut record) = partition(T0, &[ME, PEER, CONTROLLER], &[ME], 0) else { unreachable!() };
+    let mut f =
+        Fixture::new(config(&[]), recovered(vec![found_log("t-0", Err(lost))], &[])).running();
+    let Record::Partition(mut record) = partition(T0, &[ME, PEER, CONTROLLER], &[ME], 0) else {
+        unreachable!()
+    };
     record.eligible_leader_replicas = Some(vec![PEER]);
-    f.apply([topic("t"), topic_config("t", "unclean.leader.election.enable", "true"), Record::Partition(record)]);
+    f.apply([
+        topic("t"),
+        topic_config("t", "unclean.leader.election.enable", "true"),
+        Record::Partition(record),
+    ]);
     fence_peer(&mut f);
-    assert_eq!(answer_assignment(&mut f, ErrorCode::ELIGIBLE_LEADERS_NOT_AVAILABLE), [directory::LOST, directory::KEPT]);
+    assert_eq!(
+        answer_assignment(&mut f, ErrorCode::ELIGIBLE_LEADERS_NOT_AVAILABLE),
+        [directory::LOST, directory::KEPT]
+    );
     f.complete(is_reopen, reopened(ending_at(5)));
     assert!(f.replicas.leader(T0).is_some());
 }

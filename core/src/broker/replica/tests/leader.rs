@@ -23,11 +23,22 @@ fn proposing() -> Fixture {
 
 fn produce(f: &mut Fixture, seq: u64, is_acks_all: bool) {
     let appended = f.replicas.append(&mut f.cx, T0, &batch(0, 0)).unwrap();
-    assert!(f.replicas.await_acks(T0, appended.next, is_acks_all, ProduceWait { token: token(seq), at: 0 }));
+    assert!(f.replicas.await_acks(
+        T0,
+        appended.next,
+        is_acks_all,
+        ProduceWait { token: token(seq), at: 0 }
+    ));
 }
 
 fn completed(f: &mut Fixture) -> Vec<(u64, ErrorCode)> {
-    let completion = |event| if let ReplicaEvent::ProduceCompleted { wait, code } = event { Some((wait.token.seq, code)) } else { None };
+    let completion = |event| {
+        if let ReplicaEvent::ProduceCompleted { wait, code } = event {
+            Some((wait.token.seq, code))
+        } else {
+            None
+        }
+    };
     f.events().into_iter().filter_map(completion).collect()
 }
 
@@ -50,17 +61,24 @@ fn a_leader_that_steps_down_fails_the_waiting_produce_requests() {
     produce(&mut f, 0, true);
     f.apply([partition(T0, &[ME, PEER], &[PEER, ME], 1)]);
     assert_eq!(completed(&mut f), [(0, ErrorCode::NOT_LEADER_OR_FOLLOWER)]);
-    assert_eq!(f.replicas.append(&mut f.cx, T0, &batch(0, 0)), Err(ErrorCode::NOT_LEADER_OR_FOLLOWER));
+    assert_eq!(
+        f.replicas.append(&mut f.cx, T0, &batch(0, 0)),
+        Err(ErrorCode::NOT_LEADER_OR_FOLLOWER)
+    );
 }
 
-/// The producer renumbers its batches after that error, while a former leader that still has the missing one could be elected again.
+/// The producer renumbers its batches after that error, while a former leader that still has the
+/// missing one could be elected again.
 #[test]
 fn a_sequence_gap_is_reported_only_after_the_whole_isr_has_fetched() {
     let mut f = proposing();
     f.replicas.append(&mut f.cx, T0, &numbered(0)).unwrap();
     assert_eq!(f.replicas.append(&mut f.cx, T0, &numbered(2)), Err(ErrorCode::NOT_ENOUGH_REPLICAS));
     f.peer_fetches(0);
-    assert_eq!(f.replicas.append(&mut f.cx, T0, &numbered(2)), Err(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER));
+    assert_eq!(
+        f.replicas.append(&mut f.cx, T0, &numbered(2)),
+        Err(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER)
+    );
 }
 
 #[test]
@@ -71,10 +89,21 @@ fn a_batch_that_overtakes_a_retry_at_a_new_leader_is_retried_too() {
     let mut append = |sequence| f.replicas.append(&mut f.cx, T0, &numbered(sequence)).err();
     assert_eq!(
         [2, 3, 1, 2, 3].map(&mut append),
-        [Some(ErrorCode::NOT_ENOUGH_REPLICAS), Some(ErrorCode::NOT_ENOUGH_REPLICAS), None, None, None]
+        [
+            Some(ErrorCode::NOT_ENOUGH_REPLICAS),
+            Some(ErrorCode::NOT_ENOUGH_REPLICAS),
+            None,
+            None,
+            None
+        ]
     );
-    assert_eq!([5, 5].map(&mut append), [Some(ErrorCode::NOT_ENOUGH_REPLICAS), Some(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER)]);
-    let deferred = (6..1000).filter(|sequence| append(*sequence) == Some(ErrorCode::NOT_ENOUGH_REPLICAS)).count();
+    assert_eq!(
+        [5, 5].map(&mut append),
+        [Some(ErrorCode::NOT_ENOUGH_REPLICAS), Some(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER)]
+    );
+    let deferred = (6..1000)
+        .filter(|sequence| append(*sequence) == Some(ErrorCode::NOT_ENOUGH_REPLICAS))
+        .count();
     assert_eq!(deferred, 253);
 }
 
@@ -84,7 +113,12 @@ fn the_time_a_leader_spends_reopening_its_log_does_not_count_as_follower_lag() {
     f.replicas.append(&mut f.cx, T0, &batch(0, 0)).unwrap();
     f.complete(|op| matches!(op, StoreOp::Append { .. }), Err(StoreFault::Full));
     f.advance_ms(40_000);
-    let change = PartitionChangeRecord { topic_id: TOPIC, partition_id: T0.index, isr: Some(vec![ME, PEER]), ..Default::default() };
+    let change = PartitionChangeRecord {
+        topic_id: TOPIC,
+        partition_id: T0.index,
+        isr: Some(vec![ME, PEER]),
+        ..Default::default()
+    };
     f.apply([Record::PartitionChange(change)]);
     f.complete(|op| matches!(op, StoreOp::Reopen { .. }), reopened(Recovered::empty()));
     let isr = f.replicas.leader(T0).and_then(Leader::isr).unwrap();
@@ -117,12 +151,23 @@ fn records_that_the_leader_has_not_written_make_no_follower_lag() {
 fn a_leader_that_learns_of_its_successor_does_not_lead_again_on_older_metadata() {
     let mut f = Fixture::hosting(&[ME, PEER], &[ME, PEER]);
     produce(&mut f, 0, true);
-    f.replicas.on_leader_ahead_of_metadata(&mut f.cx, &f.image, T0, CurrentLeader { leader: Some(PEER), epoch: LeaderEpoch(2) });
+    f.replicas.on_leader_ahead_of_metadata(
+        &mut f.cx,
+        &f.image,
+        T0,
+        CurrentLeader { leader: Some(PEER), epoch: LeaderEpoch(2) },
+    );
     assert_eq!(completed(&mut f), [(0, ErrorCode::NOT_LEADER_OR_FOLLOWER)]);
     f.apply([partition(T0, &[ME, PEER], &[ME], 1)]);
-    assert_eq!(f.replicas.follower(T0).map(|it| (it.epoch, it.leader)), Some((LeaderEpoch(2), None)));
+    assert_eq!(
+        f.replicas.follower(T0).map(|it| (it.epoch, it.leader)),
+        Some((LeaderEpoch(2), None))
+    );
     f.apply([partition(T0, &[ME, PEER], &[PEER], 2)]);
-    assert_eq!(f.replicas.follower(T0).map(|it| (it.epoch, it.leader)), Some((LeaderEpoch(2), Some(PEER))));
+    assert_eq!(
+        f.replicas.follower(T0).map(|it| (it.epoch, it.leader)),
+        Some((LeaderEpoch(2), Some(PEER)))
+    );
 }
 
 #[test]

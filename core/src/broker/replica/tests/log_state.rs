@@ -2,7 +2,8 @@
 
 use crate::broker::RecoveredNode;
 use crate::broker::fixture::{
-    Fixture, ME, PEER, T0, batch, config, config_with_dirs, corrupt_at, found_log, partition, recovered, reopened, topic,
+    Fixture, ME, PEER, T0, batch, config, config_with_dirs, corrupt_at, found_log, partition,
+    recovered, reopened, topic,
 };
 use crate::broker::io::Halt;
 use crate::broker::replica::ReplicaEvent;
@@ -17,7 +18,9 @@ use klamm_protocol::Request;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{DirId, Offset};
 use klamm_protocol::testing::panics;
-use klamm_protocol::wire::api::list_offsets::{ListOffsetsPartitionResponse, ListOffsetsResponse, ListOffsetsTopicResponse};
+use klamm_protocol::wire::api::list_offsets::{
+    ListOffsetsPartitionResponse, ListOffsetsResponse, ListOffsetsTopicResponse,
+};
 
 /// The state of `t-0`, after checking the invariants.
 fn state(f: &Fixture) -> LogState {
@@ -32,7 +35,12 @@ fn is_create(op: &StoreOp) -> bool {
 /// Follows `PEER`, with two records that the store has not written yet.
 fn follower() -> Fixture {
     let mut f = Fixture::hosting(&[ME, PEER], &[PEER]);
-    assert!((0..2).all(|base| f.replicas.append_as_follower(&mut f.cx, T0, &batch(base, 0), false)));
+    assert!((0..2).all(|base| f.replicas.append_as_follower(
+        &mut f.cx,
+        T0,
+        &batch(base, 0),
+        false
+    )));
     f.events();
     f
 }
@@ -46,7 +54,10 @@ fn a_new_replica_has_no_role_until_its_log_is_created() {
     let mut f = Fixture::loading().running();
     f.apply([topic("t"), partition(T0, &[ME], &[ME], 0)]);
     assert_eq!(state(&f), LogState::Opening);
-    assert_eq!(f.replicas.hosted_leader(&f.image, Some(T0)).err(), Some(ErrorCode::NOT_LEADER_OR_FOLLOWER));
+    assert_eq!(
+        f.replicas.hosted_leader(&f.image, Some(T0)).err(),
+        Some(ErrorCode::NOT_LEADER_OR_FOLLOWER)
+    );
     f.complete(is_create, Ok(Stored::Done));
     assert_eq!(state(&f), LogState::Online);
     assert!(f.replicas.leader(T0).is_some());
@@ -96,12 +107,23 @@ fn a_creation_refused_by_a_full_disk_is_repeated_when_there_is_space() {
 
 #[test]
 fn a_log_is_replaced_only_after_its_higher_start_offset_has_left_the_checkpoint() {
-    let log = Recovered { start: Offset(20), segments: vec![Segment::empty(Offset(20))], ..ending_at(25) };
-    let mut f = Fixture::new(config(&[]), recovered(vec![found_log("t-0", Ok(log))], &[(STARTS_FILE, b"0\n1\nt 0 20\n")])).running();
+    let log = Recovered {
+        start: Offset(20),
+        segments: vec![Segment::empty(Offset(20))],
+        ..ending_at(25)
+    };
+    let mut f = Fixture::new(
+        config(&[]),
+        recovered(vec![found_log("t-0", Ok(log))], &[(STARTS_FILE, b"0\n1\nt 0 20\n")]),
+    )
+    .running();
     f.apply([topic("t"), partition(T0, &[ME, PEER], &[PEER], 0)]);
     let is_restart = |op: &StoreOp| matches!(op, StoreOp::Restart { at: Offset(0), .. });
     f.replicas.restart_at(&mut f.cx, T0, Offset(0));
-    assert_eq!(state(&f), LogState::Replacing { leader: Some(PEER), awaits_checkpoint: Some(Offset(0)) });
+    assert_eq!(
+        state(&f),
+        LogState::Replacing { leader: Some(PEER), awaits_checkpoint: Some(Offset(0)) }
+    );
     assert_eq!(f.op(is_restart), None);
     f.flush();
     assert_eq!(state(&f), LogState::Replacing { leader: Some(PEER), awaits_checkpoint: None });
@@ -111,10 +133,15 @@ fn a_log_is_replaced_only_after_its_higher_start_offset_has_left_the_checkpoint(
 
 #[test]
 fn a_log_that_is_corrupt_at_startup_is_offline_and_keeps_its_files() {
-    let mut f = Fixture::new(config(&[]), recovered(vec![found_log("t-0", Err(corrupt_at(4)))], &[])).running();
+    let mut f =
+        Fixture::new(config(&[]), recovered(vec![found_log("t-0", Err(corrupt_at(4)))], &[]))
+            .running();
     f.apply([topic("t"), partition(T0, &[ME], &[ME], 0)]);
     assert_eq!(state(&f), LogState::Offline(Loss::Log));
-    assert_eq!(f.replicas.hosted_leader(&f.image, Some(T0)).err(), Some(ErrorCode::KAFKA_STORAGE_ERROR));
+    assert_eq!(
+        f.replicas.hosted_leader(&f.image, Some(T0)).err(),
+        Some(ErrorCode::KAFKA_STORAGE_ERROR)
+    );
     assert_eq!(f.op(|_| true), None);
 }
 
@@ -127,13 +154,22 @@ fn a_written_off_log_is_replaced_only_once_another_leader_has_answered() {
     assert_eq!(state(&f), LogState::Offline(Loss::Given));
     f.apply([partition(T0, &[ME, PEER], &[PEER], 1)]);
     assert_eq!(state(&f), LogState::Offline(Loss::Given));
-    let (probe, _) = f.calls().into_iter().rfind(|(_, request)| matches!(request, Request::ListOffsets(_))).expect("the leader is asked");
+    let (probe, _) = f
+        .calls()
+        .into_iter()
+        .rfind(|(_, request)| matches!(request, Request::ListOffsets(_)))
+        .expect("the leader is asked");
     let partitions = vec![ListOffsetsPartitionResponse { offset: Offset(0), ..Default::default() }];
-    let response =
-        ListOffsetsResponse { topics: vec![ListOffsetsTopicResponse { name: "t".to_owned(), partitions }], ..Default::default() };
+    let response = ListOffsetsResponse {
+        topics: vec![ListOffsetsTopicResponse { name: "t".to_owned(), partitions }],
+        ..Default::default()
+    };
     f.replicas.on_response(&mut f.cx, &f.image, probe, Ok(response.into()));
     assert_eq!(state(&f), LogState::Replacing { leader: None, awaits_checkpoint: None });
-    f.complete(|op| matches!(op, StoreOp::Restart { at: Offset(0), .. }), reopened(Recovered::empty()));
+    f.complete(
+        |op| matches!(op, StoreOp::Restart { at: Offset(0), .. }),
+        reopened(Recovered::empty()),
+    );
     assert_eq!(f.replicas.follower(T0).unwrap().leader, Some(PEER));
 }
 
@@ -145,12 +181,20 @@ fn a_failed_directory_takes_its_replicas_offline_and_halts_the_node_if_it_has_th
     f.replicas.on_directory_failed(&mut f.cx, &f.image, DirId(1), "I/O error");
     assert_eq!((state(&f), f.halts()), (LogState::Online, vec![]));
     f.replicas.on_directory_failed(&mut f.cx, &f.image, DirId(0), "I/O error");
-    assert_eq!((state(&f), f.halts()), (LogState::Offline(Loss::Directory), vec![Halt::DirsOffline { why: "I/O error".to_owned() }]));
+    assert_eq!(
+        (state(&f), f.halts()),
+        (
+            LogState::Offline(Loss::Directory),
+            vec![Halt::DirsOffline { why: "I/O error".to_owned() }]
+        )
+    );
 }
 
 #[test]
 fn an_illegal_transition_panics() {
     let mut f = follower();
     f.replicas.take_offline(T0, "corrupt".to_owned(), Loss::Log);
-    panics("the log of t-0 cannot go from Offline(Log) to Replacing", || f.replicas.replace_log(&mut f.cx, T0, Offset(0)));
+    panics("the log of t-0 cannot go from Offline(Log) to Replacing", || {
+        f.replicas.replace_log(&mut f.cx, T0, Offset(0))
+    });
 }

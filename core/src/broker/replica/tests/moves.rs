@@ -35,8 +35,13 @@ fn a_move_copies_the_log_switches_to_it_and_reports_the_new_directory() {
     assert_eq!(f.replicas.states.get(T0), LogState::Moving);
     f.flush();
     f.check();
-    assert_eq!((f.replicas.get(T0).unwrap().dir, f.replicas.leader(T0).unwrap().log.end()), (DirId(1), Offset(1)));
-    let [(_, Request::AssignReplicasToDirs(report))] = &f.calls()[..] else { panic!("the directory is not reported") };
+    assert_eq!(
+        (f.replicas.get(T0).unwrap().dir, f.replicas.leader(T0).unwrap().log.end()),
+        (DirId(1), Offset(1))
+    );
+    let [(_, Request::AssignReplicasToDirs(report))] = &f.calls()[..] else {
+        panic!("the directory is not reported")
+    };
     assert_eq!(report.directories[0].id, f.cx.dir(DirId(1)).id);
 }
 
@@ -80,14 +85,17 @@ fn exactly_one_of_the_current_and_the_future_log_is_stale() {
             run_until_switching(&mut f);
         }
         for dir in 0..2 {
-            let (log, stale) = (StaleLog::new(&f.cx, "t-0", TOPIC, DirId(dir)), f.replicas.storage.stale_mut());
+            let (log, stale) =
+                (StaleLog::new(&f.cx, "t-0", TOPIC, DirId(dir)), f.replicas.storage.stale_mut());
             if stale_dirs.contains(&dir) { stale.insert(log) } else { stale.remove(&log) }
         }
         f.check();
     };
     check(false, &[1]);
     check(true, &[0]);
-    panics("the current log of t-0 must be stale exactly during a switch", || check(false, &[0, 1]));
+    panics("the current log of t-0 must be stale exactly during a switch", || {
+        check(false, &[0, 1])
+    });
     panics("the current log of t-0 must be stale exactly during a switch", || check(true, &[]));
     panics("the future log of t-0 must be stale until the switch", || check(false, &[]));
     panics("the future log of t-0 must be stale until the switch", || check(true, &[0, 1]));

@@ -1,6 +1,8 @@
 //! Creation and deletion of replicas.
 
-use crate::broker::fixture::{Fixture, ME, PEER, T0, T1, TOPIC, config, found_log, partition, recovered, topic};
+use crate::broker::fixture::{
+    Fixture, ME, PEER, T0, T1, TOPIC, config, found_log, partition, recovered, topic,
+};
 use klamm_log::log::Recovered;
 use klamm_log::store::op::{StoreOp, Stored};
 use klamm_metadata::controller::Record;

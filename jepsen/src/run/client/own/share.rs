@@ -24,10 +24,24 @@ pub(in crate::run) struct Share {
 impl Share {
     pub(in crate::run) fn new(clients: &Clients, process: Process) -> Self {
         let mut rng = rng::stream(clients.seed, &format!("share consumer of {process}"));
-        let mut config = Config::new(common(clients), GROUP, (0..KEYS).map(|key| topic(Key(key))).collect::<BTreeSet<_>>());
+        let mut config = Config::new(
+            common(clients),
+            GROUP,
+            (0..KEYS).map(|key| topic(Key(key))).collect::<BTreeSet<_>>(),
+        );
         config.fetch_max_wait = Duration::from_millis(100);
-        let consumer = Client::new(ShareConsumer::new(config, rng.random()), clients.clock.clone(), "jepsen-share");
-        Self { sender: Own::new(clients, process), consumer, rng, is_polling: false, held: Vec::new() }
+        let consumer = Client::new(
+            ShareConsumer::new(config, rng.random()),
+            clients.clock.clone(),
+            "jepsen-share",
+        );
+        Self {
+            sender: Own::new(clients, process),
+            consumer,
+            rng,
+            is_polling: false,
+            held: Vec::new(),
+        }
     }
 
     pub(in crate::run) async fn act(&mut self, action: &Action) -> Completion {
@@ -52,7 +66,9 @@ impl Share {
             Ok(other) => return Completion::fail(format!("{other:?}")),
             Err(_) => {}
         }
-        Completion::ok(Action::polled(polled(self.held.iter().map(|it| (it.part.clone(), vec![it.record.clone()])).collect())))
+        Completion::ok(Action::polled(polled(
+            self.held.iter().map(|it| (it.part.clone(), vec![it.record.clone()])).collect(),
+        )))
     }
 
     /// Accepts most records. It rejects or releases some, and lets the locks of a few expire.
@@ -63,8 +79,12 @@ impl Share {
             20..40 => (delivery, Some(Acknowledgement::Reject)),
             _ => (delivery, Some(Acknowledgement::Accept)),
         };
-        let chosen: Vec<(Delivery, _)> = std::mem::take(&mut self.held).into_iter().map(choose).collect();
-        let acknowledgements = chosen.iter().filter_map(|(delivery, kind)| Some((delivery.receipt, (*kind)?))).collect();
+        let chosen: Vec<(Delivery, _)> =
+            std::mem::take(&mut self.held).into_iter().map(choose).collect();
+        let acknowledgements = chosen
+            .iter()
+            .filter_map(|(delivery, kind)| Some((delivery.receipt, (*kind)?)))
+            .collect();
         self.consumer.tell(Command::Acknowledge { token: Token(0), acknowledgements });
         let failed = loop {
             if let Event::Acknowledged { failed, .. } = self.consumer.event().await {
@@ -73,12 +93,19 @@ impl Share {
         };
         let describe = |(delivery, kind): &(Delivery, Option<Acknowledgement>)| {
             let key = key(&delivery.part).expect("only partitions of the workload are read");
-            let mut it = Acknowledged::new(key, Offset(delivery.record.offset.0), delivery.receipt.broker().0, delivery.fetched_at.0);
+            let mut it = Acknowledged::new(
+                key,
+                Offset(delivery.record.offset.0),
+                delivery.receipt.broker().0,
+                delivery.fetched_at.0,
+            );
             it.is_last = delivery.count >= DELIVERIES_MAX;
             it.disposition = match kind {
                 None => Disposition::Ignored,
                 Some(Acknowledgement::Release) => Disposition::Released,
-                Some(_) if failed.iter().any(|(receipt, _)| *receipt == delivery.receipt) => Disposition::Unconfirmed,
+                Some(_) if failed.iter().any(|(receipt, _)| *receipt == delivery.receipt) => {
+                    Disposition::Unconfirmed
+                }
                 Some(_) => Disposition::Confirmed,
             };
             it

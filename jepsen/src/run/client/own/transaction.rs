@@ -1,7 +1,8 @@
 //! Runs the sends and polls of one operation in a transaction.
 //!
-//! As in Jepsen, the operation is `ok` if it committed, `fail` if it certainly did not, and `info` if a commit was requested and its outcome
-//! is unknown. After a failure the consumer seeks back to where the transaction began.
+//! As in Jepsen, the operation is `ok` if it committed, `fail` if it certainly did not, and `info`
+//! if a commit was requested and its outcome is unknown. After a failure the consumer seeks back to
+//! where the transaction began.
 
 use super::writer::Writer;
 use super::{Own, POLL_MAX, drive, polled, words};
@@ -20,7 +21,8 @@ use std::ops::Range;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// The time limit for the sends and polls, and again for the commit or abort. Together they stay below the worker's limit.
+/// The time limit for the sends and polls, and again for the commit or abort. Together they stay
+/// below the worker's limit.
 const PHASE_MAX: Duration = Duration::from_secs(8);
 /// `transaction.timeout.ms`. Longer faults make transactions time out.
 const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -38,9 +40,19 @@ pub(super) struct Transactor {
 
 impl Transactor {
     /// The processes of a thread share an id, so each fences the one before it.
-    pub(super) fn new(transactions: &Transactions, producer: producer::Config, process: u32, clock: Clock, seed: u64) -> Self {
-        let mut config = transactional::Config::new(producer, format!("jepsen-{}", process % transactions.threads));
-        (config.transaction_timeout, config.allows_v2) = (TRANSACTION_TIMEOUT, transactions.allows_v2);
+    pub(super) fn new(
+        transactions: &Transactions,
+        producer: producer::Config,
+        process: u32,
+        clock: Clock,
+        seed: u64,
+    ) -> Self {
+        let mut config = transactional::Config::new(
+            producer,
+            format!("jepsen-{}", process % transactions.threads),
+        );
+        (config.transaction_timeout, config.allows_v2) =
+            (TRANSACTION_TIMEOUT, transactions.allows_v2);
         Self { config, clock, rng: rng::stream(seed, "transactions") }
     }
 
@@ -56,16 +68,20 @@ struct Progress {
     /// The offsets polled from the partitions that the consumer still has.
     polled: BTreeMap<TopicPartition, Range<id::Offset>>,
     rebalances: Vec<Vec<Key>>,
-    /// A partition was revoked after it was polled, so another member may have read the same records.
+    /// A partition was revoked after it was polled, so another member may have read the same
+    /// records.
     is_revoked: bool,
 }
 
 impl Own {
     pub(super) async fn transact(&mut self, mops: &[Mop]) -> Completion {
         let mut progress = Progress { mops: mops.to_vec(), ..Progress::default() };
-        let performed = timeout(PHASE_MAX, self.perform(&mut progress)).await.unwrap_or_else(|_| Err("timed out".to_owned()));
+        let performed = timeout(PHASE_MAX, self.perform(&mut progress))
+            .await
+            .unwrap_or_else(|_| Err("timed out".to_owned()));
         let rng = &mut self.transactor().rng;
-        let (is_abandoned, is_aborted) = (rng.random_ratio(1, ABANDON_ONE_IN), rng.random_ratio(1, ABORT_ONE_IN));
+        let (is_abandoned, is_aborted) =
+            (rng.random_ratio(1, ABANDON_ONE_IN), rng.random_ratio(1, ABORT_ONE_IN));
         let completion = match performed.and_then(|()| self.offsets(&mut progress)) {
             Ok(_) if is_abandoned => {
                 self.producer = self.transactor().producer();
@@ -75,7 +91,10 @@ impl Own {
             Ok(offsets) => self.commit_transaction(&mut progress, offsets).await,
             Err(why) => self.abort(&mut progress, why).await,
         };
-        progress.rebalances.into_iter().fold(completion.seeing(Action::micro(progress.mops)), Completion::rebalanced)
+        progress
+            .rebalances
+            .into_iter()
+            .fold(completion.seeing(Action::micro(progress.mops)), Completion::rebalanced)
     }
 
     fn transactor(&mut self) -> &mut Transactor {
@@ -87,7 +106,8 @@ impl Own {
         for step in 0..progress.mops.len() {
             progress.mops[step] = match progress.mops[step] {
                 Mop::Send { key, value, .. } => {
-                    let written = self.write(key, value).await.map_err(|failure| words(failure.why))?;
+                    let written =
+                        self.write(key, value).await.map_err(|failure| words(failure.why))?;
                     Mop::Send { key, offset: written.base.map(|base| Offset(base.0)), value }
                 }
                 Mop::Poll(_) => Mop::Poll(Some(self.poll_in(progress).await?)),
@@ -103,7 +123,8 @@ impl Own {
         let records = std::mem::take(&mut self.records);
         for (part, records) in &records {
             let Some((first, last)) = records.first().zip(records.last()) else { continue };
-            progress.polled.entry(part.clone()).or_insert(first.offset..first.offset).end = last.offset.plus(1);
+            progress.polled.entry(part.clone()).or_insert(first.offset..first.offset).end =
+                last.offset.plus(1);
         }
         Ok(polled(records))
     }
@@ -123,7 +144,8 @@ impl Own {
         heard
     }
 
-    /// The offsets to commit. A consumer that assigns its own partitions has none: its commits would move the group's members.
+    /// The offsets to commit. A consumer that assigns its own partitions has none: its commits
+    /// would move the group's members.
     fn offsets(&mut self, progress: &mut Progress) -> Result<Option<GroupOffsets>, String> {
         self.hear_all(progress)?;
         if progress.is_revoked {
@@ -133,20 +155,43 @@ impl Own {
             return Ok(None);
         }
         let member = self.consumer.machine().group_offsets().ok_or("partitions lost")?;
-        Ok(Some(GroupOffsets { offsets: progress.polled.iter().map(|(part, range)| (part.clone(), range.end)).collect(), ..member }))
+        Ok(Some(GroupOffsets {
+            offsets: progress
+                .polled
+                .iter()
+                .map(|(part, range)| (part.clone(), range.end))
+                .collect(),
+            ..member
+        }))
     }
 
-    async fn commit_transaction(&mut self, progress: &mut Progress, offsets: Option<GroupOffsets>) -> Completion {
-        let commits = offsets.iter().flat_map(|offsets| &offsets.offsets).filter_map(|(part, next)| Some((key(part)?, Offset(next.0))));
+    async fn commit_transaction(
+        &mut self,
+        progress: &mut Progress,
+        offsets: Option<GroupOffsets>,
+    ) -> Completion {
+        let commits = offsets
+            .iter()
+            .flat_map(|offsets| &offsets.offsets)
+            .filter_map(|(part, next)| Some((key(part)?, Offset(next.0))));
         let commits = commits.collect();
         match self.end(Command::Commit(offsets)).await {
             Some(Ok(())) => {
-                let completion = Completion::ok(Action::micro(progress.mops.clone())).committed(commits);
+                let completion =
+                    Completion::ok(Action::micro(progress.mops.clone())).committed(commits);
                 // The checker follows a member's partitions from poll to poll.
-                if progress.mops.iter().any(|mop| matches!(mop, Mop::Poll(_))) { self.with_holding(completion) } else { completion }
+                if progress.mops.iter().any(|mop| matches!(mop, Mop::Poll(_))) {
+                    self.with_holding(completion)
+                } else {
+                    completion
+                }
             }
-            Some(Err(error @ TransactionError::Aborted(_))) => self.rewind(progress, error.to_string()),
-            Some(Err(error @ TransactionError::Fatal(_))) => Completion::info(error.to_string()).committed(commits),
+            Some(Err(error @ TransactionError::Aborted(_))) => {
+                self.rewind(progress, error.to_string())
+            }
+            Some(Err(error @ TransactionError::Fatal(_))) => {
+                Completion::info(error.to_string()).committed(commits)
+            }
             None => Completion::info("the commit timed out").committed(commits),
         }
     }
@@ -180,7 +225,10 @@ impl Own {
         drop(self.hear_all(progress));
         self.records.retain(|(part, _)| !progress.polled.contains_key(part));
         for (part, range) in &progress.polled {
-            self.consumer.tell(consumer::Command::Seek { part: part.clone(), to: Target::Offset(range.start) });
+            self.consumer.tell(consumer::Command::Seek {
+                part: part.clone(),
+                to: Target::Offset(range.start),
+            });
         }
         Completion::fail(why)
     }

@@ -18,7 +18,11 @@ impl Writer {
 
     pub(super) fn transactional(config: transactional::Config, clock: Clock, seed: u64) -> Self {
         let name = config.producer.common.client_id.clone();
-        Self::Transactional(Box::new(Client::new(TransactionalProducer::new(config, seed), clock, &name)))
+        Self::Transactional(Box::new(Client::new(
+            TransactionalProducer::new(config, seed),
+            clock,
+            &name,
+        )))
     }
 
     pub(super) fn send(&mut self, record: NewRecord) {
@@ -30,7 +34,9 @@ impl Writer {
 
     /// Commits or aborts the open transaction.
     pub(super) fn end(&mut self, command: transactional::Command) {
-        let Self::Transactional(client) = self else { panic!("an idempotent producer has no transactions") };
+        let Self::Transactional(client) = self else {
+            panic!("an idempotent producer has no transactions")
+        };
         client.tell(command);
     }
 

@@ -1,4 +1,5 @@
-//! Finds the JAAS entries of a listener or a client: in `sasl.jaas.config`, or in the file that `java.security.auth.login.config` names.
+//! Finds the JAAS entries of a listener or a client: in `sasl.jaas.config`, or in the file that
+//! `java.security.auth.login.config` names.
 //!
 //! Source: Kafka's `JaasContext`.
 
@@ -27,8 +28,8 @@ pub struct Options {
 }
 
 impl Options {
-    /// The key for the listener and mechanism comes first, then the listener's section, then the general section. Kafka ignores a less
-    /// specific key, so that one comes last.
+    /// The key for the listener and mechanism comes first, then the listener's section, then the
+    /// general section. Kafka ignores a less specific key, so that one comes last.
     pub fn read(scope: &Scope<'_>) -> Result<Self, String> {
         let sections = match scope.listener_name() {
             _ if scope.is_most_specific(KEY) => Vec::new(),
@@ -36,13 +37,16 @@ impl Options {
             None if LOGIN_KEYS.iter().any(|key| scope.get(key).is_some()) => Vec::new(),
             None => vec!["KafkaClient".to_owned()],
         };
-        let options = Self::of_file(scope.system(), &sections)?.map_or_else(|| Self::of_property(scope), Ok)?;
+        let options = Self::of_file(scope.system(), &sections)?
+            .map_or_else(|| Self::of_property(scope), Ok)?;
         for Entry { module: name, .. } in &options.entries {
             if !Mechanism::ALL.map(module).contains(&name.as_str()) {
-                let is_class = name.ends_with("LoginModule") && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '.');
+                let is_class = name.ends_with("LoginModule")
+                    && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '.');
                 let name = if is_class { name } else { "that is named" };
                 let supported = "klamm has Kafka's modules for PLAIN, SCRAM and OAUTHBEARER";
-                return Err(options.error(&format!("the login module {name} is not supported; {supported}")));
+                return Err(options
+                    .error(&format!("the login module {name} is not supported; {supported}")));
             }
             scope.system().check_login_module(name).map_err(|why| options.error(&why))?;
         }
@@ -51,10 +55,14 @@ impl Options {
 
     /// The first of these sections that has entries.
     fn of_file(system: &SystemProperties, names: &[String]) -> Result<Option<Self>, String> {
-        let Some(path) = system.jaas_file().filter(|_| !names.is_empty()).transpose()? else { return Ok(None) };
+        let Some(path) = system.jaas_file().filter(|_| !names.is_empty()).transpose()? else {
+            return Ok(None);
+        };
         let shown = secrets::one_line(&path);
-        let text = encoding::read(Path::new(&path)).map_err(|e| format!("cannot read the JAAS file {shown} (-D{LOGIN_CONFIG}): {e}"))?;
-        let mut sections = syntax::file(&text, system).map_err(|(line, why)| format!("JAAS file {shown}:{line}: {why}"))?;
+        let text = encoding::read(Path::new(&path))
+            .map_err(|e| format!("cannot read the JAAS file {shown} (-D{LOGIN_CONFIG}): {e}"))?;
+        let mut sections = syntax::file(&text, system)
+            .map_err(|(line, why)| format!("JAAS file {shown}:{line}: {why}"))?;
         Ok(names.iter().find_map(|name| {
             let entries = sections.remove(name).filter(|entries| !entries.is_empty())?;
             Some(Self { entries, source: format!("section {name} of {shown}") })
@@ -87,13 +95,24 @@ impl Options {
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.entries.iter().flat_map(|entry| &entry.options).map(|(name, value)| (name.trim(), value.as_str()))
+        self.entries
+            .iter()
+            .flat_map(|entry| &entry.options)
+            .map(|(name, value)| (name.trim(), value.as_str()))
     }
 
-    /// The password of each user of PLAIN. Only the entries of its own module count, and the first one that lists a user decides.
+    /// The password of each user of PLAIN. Only the entries of its own module count, and the first
+    /// one that lists a user decides.
     pub fn plain_users(&self) -> SortedMap<&str, &str> {
-        let options = self.entries.iter().rev().filter(|entry| entry.module == module(Mechanism::Plain)).flat_map(|entry| &entry.options);
-        options.filter_map(|(name, password)| Some((name.strip_prefix("user_")?, password.as_str()))).collect()
+        let options = self
+            .entries
+            .iter()
+            .rev()
+            .filter(|entry| entry.module == module(Mechanism::Plain))
+            .flat_map(|entry| &entry.options);
+        options
+            .filter_map(|(name, password)| Some((name.strip_prefix("user_")?, password.as_str())))
+            .collect()
     }
 
     /// A message about these entries. `why` must not quote them.

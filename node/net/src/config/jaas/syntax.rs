@@ -1,4 +1,5 @@
-//! Parses JAAS entries (`MODULE FLAG name="value" ...;`) and files (`SECTION { ENTRY ... };`). Errors never quote the text.
+//! Parses JAAS entries (`MODULE FLAG name="value" ...;`) and files (`SECTION { ENTRY ... };`).
+//! Errors never quote the text.
 
 use super::tokens::Token::{Invalid, Symbol, Text};
 use super::tokens::{self, Dialect, Token};
@@ -18,7 +19,11 @@ pub(super) fn property(text: &str, dialect: Dialect) -> Result<Entry, String> {
     let (_, tokens) = tokens::split(text, dialect);
     let mut rest = &tokens[..];
     let entry = entry(&mut rest, &|value| Ok(value.to_owned())).map_err(|why| {
-        if rest.is_empty() { format!("{why}. End a continued line with `\\`, and quote a value that contains `/`") } else { why }
+        if rest.is_empty() {
+            format!("{why}. End a continued line with `\\`, and quote a value that contains `/`")
+        } else {
+            why
+        }
     })?;
     if rest.is_empty() { Ok(entry) } else { Err("expected only one entry".to_owned()) }
 }
@@ -36,7 +41,9 @@ pub(super) fn file(text: &str, system: &SystemProperties) -> Result<Sections, (u
 fn sections(rest: &mut &[Token], system: &SystemProperties) -> Result<Sections, String> {
     let mut sections = Sections::new();
     while !rest.is_empty() {
-        let [Text(name), Symbol('{'), more @ ..] = *rest else { return Err(error(rest, "expected a section, such as `KafkaServer {`")) };
+        let [Text(name), Symbol('{'), more @ ..] = *rest else {
+            return Err(error(rest, "expected a section, such as `KafkaServer {`"));
+        };
         if sections.contains_key(name) {
             return Err("an earlier section has the same name".to_owned());
         }
@@ -45,18 +52,28 @@ fn sections(rest: &mut &[Token], system: &SystemProperties) -> Result<Sections, 
         while !matches!(*rest, [] | [Symbol('}'), ..]) {
             entries.push(entry(rest, &|value| system.expand(value))?);
         }
-        let [Symbol('}'), Symbol(';'), more @ ..] = *rest else { return Err("the section must end with `};`".to_owned()) };
+        let [Symbol('}'), Symbol(';'), more @ ..] = *rest else {
+            return Err("the section must end with `};`".to_owned());
+        };
         *rest = more;
         sections.insert(name.clone(), entries);
     }
     Ok(sections)
 }
 
-fn entry(rest: &mut &[Token], expand: &dyn Fn(&str) -> Result<String, String>) -> Result<Entry, String> {
+fn entry(
+    rest: &mut &[Token],
+    expand: &dyn Fn(&str) -> Result<String, String>,
+) -> Result<Entry, String> {
     let [Text(module), Text(flag), more @ ..] = *rest else {
-        return Err(error(rest, "expected a login module, then `required`, then options, then `;`"));
+        return Err(error(
+            rest,
+            "expected a login module, then `required`, then options, then `;`",
+        ));
     };
-    if !["required", "requisite", "sufficient", "optional"].contains(&flag.to_ascii_lowercase().as_str()) {
+    if !["required", "requisite", "sufficient", "optional"]
+        .contains(&flag.to_ascii_lowercase().as_str())
+    {
         return Err(error(rest, "expected `required` after the login module"));
     }
     *rest = more;
@@ -72,7 +89,12 @@ fn entry(rest: &mut &[Token], expand: &dyn Fn(&str) -> Result<String, String>) -
                 *rest = more;
             }
             [] | [Symbol('}'), ..] => return Err("the entry must end with `;`".to_owned()),
-            _ => return Err(error(rest, &format!("option {} is not of the form name=\"value\"", options.len() + 1))),
+            _ => {
+                return Err(error(
+                    rest,
+                    &format!("option {} is not of the form name=\"value\"", options.len() + 1),
+                ));
+            }
         }
     }
 }
@@ -81,7 +103,9 @@ fn entry(rest: &mut &[Token], expand: &dyn Fn(&str) -> Result<String, String>) -
 fn error(rest: &[Token], expected: &str) -> String {
     let cause = |token: &Token| match token {
         Invalid(why) => Some(*why),
-        Text(text) if text.contains('\u{a0}') => Some("replace the no-break space (U+00A0) with a space"),
+        Text(text) if text.contains('\u{a0}') => {
+            Some("replace the no-break space (U+00A0) with a space")
+        }
         Text(_) | Symbol(_) => None,
     };
     rest.iter().take(3).find_map(cause).unwrap_or(expected).to_owned()
@@ -106,8 +130,18 @@ mod tests {
 
     #[test]
     fn errors_do_not_quote_the_entry() {
-        for rest in [" p=\"hunter2\"", " p=\"hunter2;", "hunter2;", " hunter2;", " p=“hunter2”;", "; hunter2"] {
-            assert!(!options(&format!("required{rest}")).unwrap_err().contains("hunter2"), "{rest}");
+        for rest in [
+            " p=\"hunter2\"",
+            " p=\"hunter2;",
+            "hunter2;",
+            " hunter2;",
+            " p=“hunter2”;",
+            "; hunter2",
+        ] {
+            assert!(
+                !options(&format!("required{rest}")).unwrap_err().contains("hunter2"),
+                "{rest}"
+            );
         }
     }
 
@@ -115,7 +149,10 @@ mod tests {
     fn an_error_in_a_file_has_its_line() {
         for end in ["\n", "\r\n", "\r"] {
             let text = ["A {", "M required", "a=b", "};"].join(end);
-            assert_eq!(file(&text, &SystemProperties::default()).err(), Some((4, "the entry must end with `;`".to_owned())));
+            assert_eq!(
+                file(&text, &SystemProperties::default()).err(),
+                Some((4, "the entry must end with `;`".to_owned()))
+            );
         }
     }
 }

@@ -9,7 +9,8 @@ pub(super) enum Dialect {
     File,
     /// `sasl.jaas.config`
     Property,
-    /// The same, but unquoted text may have any character, and quoted text may span lines. Kafka cannot read this.
+    /// The same, but unquoted text may have any character, and quoted text may span lines. Kafka
+    /// cannot read this.
     Lenient {
         /// Whether a slash within a word belongs to it. For Java it starts a comment.
         allows_slash: bool,
@@ -29,9 +30,14 @@ type Cursor<'a> = Peekable<CharIndices<'a>>;
 pub(super) fn split(text: &str, dialect: Dialect) -> (Vec<usize>, Vec<Token>) {
     let is_lenient = matches!(dialect, Dialect::Lenient { .. });
     let is_in_word = |c: char| match dialect {
-        Dialect::Lenient { allows_slash } => !c.is_whitespace() && !"=;\"'".contains(c) && (allows_slash || c != '/'),
+        Dialect::Lenient { allows_slash } => {
+            !c.is_whitespace() && !"=;\"'".contains(c) && (allows_slash || c != '/')
+        }
         Dialect::File | Dialect::Property => {
-            c.is_ascii_alphanumeric() || c >= '\u{a0}' || "_$.-".contains(c) || (c == '*' && dialect == Dialect::File)
+            c.is_ascii_alphanumeric()
+                || c >= '\u{a0}'
+                || "_$.-".contains(c)
+                || (c == '*' && dialect == Dialect::File)
         }
     };
     let (mut tokens, mut chars) = (Vec::new(), text.char_indices().peekable());
@@ -39,7 +45,11 @@ pub(super) fn split(text: &str, dialect: Dialect) -> (Vec<usize>, Vec<Token>) {
         let token = match first {
             _ if first <= ' ' || (is_lenient && first.is_whitespace()) => continue,
             '/' if take(&mut chars, |c| c == '*').is_some() => {
-                while chars.next().is_some_and(|(_, c)| c != '*' || take(&mut chars, |c| c == '/').is_none()) {}
+                while chars
+                    .next()
+                    .is_some_and(|(_, c)| c != '*' || take(&mut chars, |c| c == '/').is_none())
+                {
+                }
                 continue;
             }
             '/' if !is_in_word('/') || take(&mut chars, |c| c == '/').is_some() => {
@@ -48,10 +58,18 @@ pub(super) fn split(text: &str, dialect: Dialect) -> (Vec<usize>, Vec<Token>) {
             }
             '\'' if dialect == Dialect::File => Token::Invalid("use double quotes"),
             '"' | '\'' => quoted(&mut chars, first, is_lenient),
-            '“' | '”' | '„' | '‘' | '’' => Token::Invalid("use straight quotes in place of typographic ones"),
-            '#' if !is_lenient => Token::Invalid("unexpected `#`; start a comment with `//`, and put a value in double quotes"),
-            '0'..='9' | '.' | '-' if !is_lenient => Token::Invalid("put text that starts with a digit, `.` or `-` in double quotes"),
-            _ if is_in_word(first) => Token::Text([first].into_iter().chain(from_fn(|| take(&mut chars, is_in_word))).collect()),
+            '“' | '”' | '„' | '‘' | '’' => {
+                Token::Invalid("use straight quotes in place of typographic ones")
+            }
+            '#' if !is_lenient => Token::Invalid(
+                "unexpected `#`; start a comment with `//`, and put a value in double quotes",
+            ),
+            '0'..='9' | '.' | '-' if !is_lenient => {
+                Token::Invalid("put text that starts with a digit, `.` or `-` in double quotes")
+            }
+            _ if is_in_word(first) => Token::Text(
+                [first].into_iter().chain(from_fn(|| take(&mut chars, is_in_word))).collect(),
+            ),
             _ => Token::Symbol(first),
         };
         tokens.push((at, token));
@@ -80,7 +98,8 @@ fn escaped(chars: &mut Cursor<'_>) -> Option<char> {
         't' => '\t',
         'v' => '\x0b',
         first @ '0'..='7' => {
-            let more = from_fn(|| take(chars, |c| c.is_digit(8))?.to_digit(8)).take(if first <= '3' { 2 } else { 1 });
+            let more = from_fn(|| take(chars, |c| c.is_digit(8))?.to_digit(8))
+                .take(if first <= '3' { 2 } else { 1 });
             char::from_u32(more.fold(first.to_digit(8)?, |code, digit| code * 8 + digit))?
         }
         other => other,

@@ -1,5 +1,6 @@
-//! Compiles a regular expression of Java for `fancy-regex`. Every character, class and anchor is written out with Java's meaning, so no
-//! default of that library applies. A construct that cannot be given the same meaning is an error.
+//! Compiles a regular expression of Java for `fancy-regex`. Every character, class and anchor is
+//! written out with Java's meaning, so no default of that library applies. A construct that cannot
+//! be given the same meaning is an error.
 
 use super::scanner::{Item, Scanner, range};
 use fancy_regex::{Captures, Regex, RegexBuilder};
@@ -9,7 +10,8 @@ const BACKTRACKS_MAX: usize = 200_000;
 const LINE_ENDS: &str = r"\n\r\x{85}\x{2028}\x{2029}";
 const NOT_WITHIN_CRLF: &str = r"(?!(?<=\r)\n)";
 const WORD: &str = "[0-9A-Za-z_]";
-const KEPT_CAPTURE: &str = "a capturing group in a lookaround, an atomic group or a repeated group is not supported here; use (?:...)";
+const KEPT_CAPTURE: &str = "a capturing group in a lookaround, an atomic group or a repeated \
+                            group is not supported here; use (?:...)";
 
 #[derive(Debug)]
 pub(super) struct Pattern {
@@ -24,14 +26,22 @@ pub(super) struct Pattern {
 impl Pattern {
     pub(super) fn compile(java: &str) -> Result<Self, &'static str> {
         let text = Scanner::unquote(java);
-        let mut parser = Parser { scanner: Scanner::new(&text), names: Vec::new(), closed: Vec::new(), char_max: char::MAX };
+        let mut parser = Parser {
+            scanner: Scanner::new(&text),
+            names: Vec::new(),
+            closed: Vec::new(),
+            char_max: char::MAX,
+        };
         let text = parser.alternatives(Flags::default())?.text;
         if parser.scanner.peek().is_some() {
             return Err("a `)` has no `(`");
         }
         let build = |text: &str| {
-            let built = RegexBuilder::new(text).backtrack_limit(BACKTRACKS_MAX).optimize(false).build();
-            built.map_err(|_| "it is too large, or has an unsupported lookbehind, repetition or Unicode property")
+            let built =
+                RegexBuilder::new(text).backtrack_limit(BACKTRACKS_MAX).optimize(false).build();
+            built.map_err(|_| {
+                "it is too large, or has an unsupported lookbehind, repetition or Unicode property"
+            })
         };
         let (whole, part) = (build(&format!(r"\A(?:{text})\z"))?, build(&text)?);
         Ok(Self { whole, part, names: parser.names, char_max: parser.char_max })
@@ -47,7 +57,11 @@ impl Pattern {
     }
 
     /// Java's `replaceAll`, which also finds an empty match directly after another match.
-    pub(super) fn replace_all(&self, text: &str, replace: impl Fn(&Captures<'_, str>, &mut String)) -> Option<String> {
+    pub(super) fn replace_all(
+        &self,
+        text: &str,
+        replace: impl Fn(&Captures<'_, str>, &mut String),
+    ) -> Option<String> {
         let (mut replaced, mut copied, mut from) = (String::new(), 0, 0);
         while let Some(groups) = self.part.captures_from_pos(text, from).ok()? {
             let found = groups.get(0)?.range();
@@ -83,7 +97,8 @@ struct Part {
     varies: bool,
     /// Java finds no maximum length for it, so it cannot be in a lookbehind.
     is_unbounded: bool,
-    /// It has a group that Java does not reset when it backtracks past it. That shows if the match can succeed without this part.
+    /// It has a group that Java does not reset when it backtracks past it. That shows if the match
+    /// can succeed without this part.
     keeps_capture: bool,
     /// It can match without setting one of its groups.
     skips_capture: bool,
@@ -110,7 +125,8 @@ struct Parser<'a> {
 impl Parser<'_> {
     /// Reads up to a `)` or the end.
     fn alternatives(&mut self, mut flags: Flags) -> Result<Part, &'static str> {
-        let (mut all, mut consumes, mut has_choice) = (Part { consumes: true, ..Part::default() }, false, false);
+        let (mut all, mut consumes, mut has_choice) =
+            (Part { consumes: true, ..Part::default() }, false, false);
         let groups_outside = self.names.len();
         while self.scanner.peek().is_some_and(|c| c != ')') {
             if self.scanner.eat("|") {
@@ -135,7 +151,8 @@ impl Parser<'_> {
         Ok(Part { consumes: all.consumes && consumes, varies: all.varies || has_choice, ..all })
     }
 
-    /// Applies the quantifier after `atom`, if there is one. `groups` counts the capturing groups of the atom.
+    /// Applies the quantifier after `atom`, if there is one. `groups` counts the capturing groups
+    /// of the atom.
     fn repeat(&mut self, atom: Part, groups: usize) -> Result<Part, &'static str> {
         let Some((min, max)) = self.scanner.quantifier()? else { return Ok(atom) };
         let is_lazy = self.scanner.eat("?");
@@ -146,13 +163,22 @@ impl Parser<'_> {
         }
         // Java matches each round of a fixed length on its own.
         let is_atomic = is_possessive || (!is_optional && !atom.varies);
-        let inner_groups = groups - usize::from(is_group && !atom.text.starts_with("(?") && !is_possessive);
+        let inner_groups =
+            groups - usize::from(is_group && !atom.text.starts_with("(?") && !is_possessive);
         if atom.keeps_capture || (is_atomic && inner_groups > 0) {
             return Err(KEPT_CAPTURE);
         }
-        let count = format!("{{{min},{}}}{}", max.map(|max| max.to_string()).unwrap_or_default(), if is_lazy { "?" } else { "" });
+        let count = format!(
+            "{{{min},{}}}{}",
+            max.map(|max| max.to_string()).unwrap_or_default(),
+            if is_lazy { "?" } else { "" }
+        );
         Ok(Part {
-            text: if is_possessive { format!("(?>(?>{}){count})", atom.text) } else { atom.text + &count },
+            text: if is_possessive {
+                format!("(?>(?>{}){count})", atom.text)
+            } else {
+                atom.text + &count
+            },
             consumes: atom.consumes && min > 0,
             varies: atom.varies || max != Some(min),
             is_unbounded: atom.is_unbounded || max.is_none() || (is_group && !is_optional),
@@ -168,8 +194,12 @@ impl Parser<'_> {
             '[' => Part::class(&self.scanner.class(flags.ignores_case)?),
             '.' if flags.dot_is_all => Part::class(&range('\0', char::MAX, false)),
             '.' => Part::class(&format!("^{LINE_ENDS}")),
-            '^' if flags.is_multiline => Part::assertion(&format!(r"(?<![^{LINE_ENDS}]){NOT_WITHIN_CRLF}(?!\z)")),
-            '$' if flags.is_multiline => Part::assertion(&format!("(?![^{LINE_ENDS}]){NOT_WITHIN_CRLF}")),
+            '^' if flags.is_multiline => {
+                Part::assertion(&format!(r"(?<![^{LINE_ENDS}]){NOT_WITHIN_CRLF}(?!\z)"))
+            }
+            '$' if flags.is_multiline => {
+                Part::assertion(&format!("(?![^{LINE_ENDS}]){NOT_WITHIN_CRLF}"))
+            }
             '^' => Part::assertion(r"\A"),
             '$' => end_of_last_line(),
             '*' | '+' | '?' | '{' => return Err("a quantifier has nothing to repeat"),
@@ -185,13 +215,20 @@ impl Parser<'_> {
             c @ ('b' | 'B') => {
                 self.char_max = '\x7f';
                 let (after_word, after_other) = if c == 'b' { ('!', '=') } else { ('=', '!') };
-                Part::assertion(&format!("(?<={WORD})(?{after_word}{WORD})|(?<!{WORD})(?{after_other}{WORD})"))
+                Part::assertion(&format!(
+                    "(?<={WORD})(?{after_word}{WORD})|(?<!{WORD})(?{after_other}{WORD})"
+                ))
             }
             'k' if self.scanner.eat("<") => {
                 let name = self.scanner.name()?;
-                self.reference(self.names.iter().position(|known| known == name).map(|at| at + 1), flags)?
+                self.reference(
+                    self.names.iter().position(|known| known == name).map(|at| at + 1),
+                    flags,
+                )?
             }
-            c @ '1'..='9' if self.names.len() < 10 => self.reference(c.to_digit(10).map(|number| number as usize), flags)?,
+            c @ '1'..='9' if self.names.len() < 10 => {
+                self.reference(c.to_digit(10).map(|number| number as usize), flags)?
+            }
             c => match self.scanner.escape(c, flags.ignores_case)? {
                 Item::Char(c) => Part::class(&range(c, c, flags.ignores_case)),
                 Item::Class(class) => Part::class(&class),
@@ -207,7 +244,9 @@ impl Parser<'_> {
 
     fn group(&mut self, outer: &mut Flags) -> Result<Option<Part>, &'static str> {
         let (mut flags, groups_before) = (*outer, self.names.len());
-        let kind = if let Some(kind) = ["?=", "?!", "?<=", "?<!", "?>"].into_iter().find(|kind| self.scanner.eat(kind)) {
+        let kind = if let Some(kind) =
+            ["?=", "?!", "?<=", "?<!", "?>"].into_iter().find(|kind| self.scanner.eat(kind))
+        {
             kind
         } else if self.scanner.eat("?<") {
             let name = self.scanner.name()?.to_owned();
@@ -234,7 +273,9 @@ impl Parser<'_> {
             "?=" | "?>" if part.skips_capture => return Err(KEPT_CAPTURE),
             "?=" | "?>" => part.keeps_capture |= has_groups,
             "?!" | "?<=" | "?<!" if has_groups => return Err(KEPT_CAPTURE),
-            "?<=" | "?<!" if part.is_unbounded => return Err("a lookbehind must have a maximum length, and no repeated group"),
+            "?<=" | "?<!" if part.is_unbounded => {
+                return Err("a lookbehind must have a maximum length, and no repeated group");
+            }
             "?<=" | "?<!" => self.char_max = self.char_max.min('\u{ffff}'),
             _ => {}
         }

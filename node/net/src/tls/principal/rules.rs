@@ -1,12 +1,15 @@
-//! `ssl.principal.mapping.rules` (KIP-371). Source: Kafka's `SslPrincipalMapper` and Java's `Matcher`.
+//! `ssl.principal.mapping.rules` (KIP-371). Source: Kafka's `SslPrincipalMapper` and Java's
+//! `Matcher`.
 
 use super::pattern::Pattern;
 use klamm_metadata::security::sasl::NAME_BYTES_MAX;
 use regex::Regex;
 use std::sync::LazyLock;
 
-static SYNTAX: LazyLock<Regex> =
-    LazyLock::new(|| Regex::new(r"^(?:DEFAULT|RULE:((?:\\.|[^\\/])*)/((?:\\.|[^\\/])*)/([LU])?)[\t-\r ]*(?:,|$)").expect("it is valid"));
+static SYNTAX: LazyLock<Regex> = LazyLock::new(|| {
+    Regex::new(r"^(?:DEFAULT|RULE:((?:\\.|[^\\/])*)/((?:\\.|[^\\/])*)/([LU])?)[\t-\r ]*(?:,|$)")
+        .expect("it is valid")
+});
 
 #[derive(Debug)]
 pub(crate) struct Rules(Vec<Rule>);
@@ -33,28 +36,42 @@ impl Rules {
                 return Ok(Self(rules));
             }
             let number = rules.len() + 1;
-            let parts =
-                SYNTAX.captures(rest).ok_or_else(|| format!("rule {number} is neither DEFAULT nor RULE:pattern/replacement/[LU]"))?;
+            let parts = SYNTAX.captures(rest).ok_or_else(|| {
+                format!("rule {number} is neither DEFAULT nor RULE:pattern/replacement/[LU]")
+            })?;
             rest = &rest[parts[0].len()..];
             let Some(pattern) = parts.get(1) else {
                 rules.push(Rule::Default);
                 continue;
             };
-            let pattern = Box::new(Pattern::compile(pattern.as_str()).map_err(|why| format!("the pattern of rule {number}: {why}"))?);
-            let replacement = replacement(&parts[2], pattern.names())
-                .ok_or_else(|| format!("the replacement of rule {number} has a `$` that names no group; escape a literal one"))?;
-            rules.push(Rule::Replace { pattern, replacement, case: parts.get(3).and_then(|case| case.as_str().chars().next()) });
+            let pattern = Box::new(
+                Pattern::compile(pattern.as_str())
+                    .map_err(|why| format!("the pattern of rule {number}: {why}"))?,
+            );
+            let replacement = replacement(&parts[2], pattern.names()).ok_or_else(|| {
+                format!(
+                    "the replacement of rule {number} has a `$` that names no group; escape a \
+                     literal one"
+                )
+            })?;
+            rules.push(Rule::Replace {
+                pattern,
+                replacement,
+                case: parts.get(3).and_then(|case| case.as_str().chars().next()),
+            });
         }
     }
 
-    /// The user name from the first rule that matches. A rule that cannot be evaluated refuses the client: the next one might give it
-    /// another name than Kafka does.
+    /// The user name from the first rule that matches. A rule that cannot be evaluated refuses the
+    /// client: the next one might give it another name than Kafka does.
     pub(crate) fn apply(&self, subject: &str) -> Option<String> {
         if subject.len() > NAME_BYTES_MAX {
             return None;
         }
         for rule in &self.0 {
-            let Rule::Replace { pattern, replacement, case } = rule else { return Some(subject.to_owned()) };
+            let Rule::Replace { pattern, replacement, case } = rule else {
+                return Some(subject.to_owned());
+            };
             if !pattern.matches(subject)? {
                 continue;
             }
@@ -62,23 +79,33 @@ impl Rules {
                 for piece in replacement {
                     match *piece {
                         Piece::Char(c) => name.push(c),
-                        Piece::Group(group) => name.extend(groups.get(group).map(|text| text.as_str())),
+                        Piece::Group(group) => {
+                            name.extend(groups.get(group).map(|text| text.as_str()))
+                        }
                     }
                 }
             })?;
-            let name = case.map(|case| if case == 'L' { name.to_lowercase() } else { name.to_uppercase() }).unwrap_or(name);
+            let name = case
+                .map(|case| if case == 'L' { name.to_lowercase() } else { name.to_uppercase() })
+                .unwrap_or(name);
             return (name.len() <= NAME_BYTES_MAX).then_some(name);
         }
         None
     }
 }
 
-/// `$12` is the longest number that names a group, `${name}` is a named group, and a backslash escapes the next character.
+/// `$12` is the longest number that names a group, `${name}` is a named group, and a backslash
+/// escapes the next character.
 fn replacement(text: &str, names: &[String]) -> Option<Vec<Piece>> {
     let digit = |c: &char| c.to_digit(10).map(|digit| digit as usize);
     let mut chars: Vec<char> = text.chars().collect();
-    // Kafka escapes a `$` before a number that is too large. It gets that right only once in a replacement.
-    let is_too_large = |at: &usize| !names.is_empty() && chars[*at] == '$' && chars.get(at + 1).and_then(digit) > Some(names.len());
+    // Kafka escapes a `$` before a number that is too large. It gets that right only once in a
+    // replacement.
+    let is_too_large = |at: &usize| {
+        !names.is_empty()
+            && chars[*at] == '$'
+            && chars.get(at + 1).and_then(digit) > Some(names.len())
+    };
     match (0..chars.len()).filter(is_too_large).collect::<Vec<_>>()[..] {
         [] => {}
         [at] => chars.insert(at, '\\'),
@@ -89,13 +116,19 @@ fn replacement(text: &str, names: &[String]) -> Option<Vec<Piece>> {
         pieces.push(match c {
             '\\' => Piece::Char(chars.next()?),
             '$' if chars.next_if_eq(&'{').is_some() => {
-                let name: String = std::iter::from_fn(|| chars.next_if(char::is_ascii_alphanumeric)).collect();
+                let name: String =
+                    std::iter::from_fn(|| chars.next_if(char::is_ascii_alphanumeric)).collect();
                 chars.next().filter(|end| *end == '}' && !name.is_empty())?;
                 Piece::Group(names.iter().position(|known| *known == name)? + 1)
             }
             '$' => {
                 let mut group = digit(&chars.next()?).filter(|group| *group <= names.len())?;
-                while let Some(longer) = chars.peek().and_then(digit).map(|digit| group * 10 + digit).filter(|it| *it <= names.len()) {
+                while let Some(longer) = chars
+                    .peek()
+                    .and_then(digit)
+                    .map(|digit| group * 10 + digit)
+                    .filter(|it| *it <= names.len())
+                {
                     chars.next();
                     group = longer;
                 }

@@ -1,10 +1,13 @@
-//! Reads the escapes, character classes and quantifiers of a Java regular expression. Classes are returned in the `regex` crate's syntax.
+//! Reads the escapes, character classes and quantifiers of a Java regular expression. Classes are
+//! returned in the `regex` crate's syntax.
 
 /// How deeply groups and classes may be nested.
 const DEPTH_MAX: usize = 24;
 const INVALID_ESCAPE: &str = "an escape is invalid or not supported";
-const CATEGORIES: &str = "L Lu Ll Lt Lm Lo M Mn Mc Me N Nd Nl No P Pc Pd Ps Pe Pi Pf Po S Sm Sc Sk So Z Zs Zl Zp Cc Cf Co";
-const POSIX_CLASSES: &str = "Lower Upper ASCII Alpha Digit Alnum Punct Graph Print Blank Cntrl XDigit Space";
+const CATEGORIES: &str = "L Lu Ll Lt Lm Lo M Mn Mc Me N Nd Nl No P Pc Pd Ps Pe Pi Pf Po S Sm Sc \
+                          Sk So Z Zs Zl Zp Cc Cf Co";
+const POSIX_CLASSES: &str =
+    "Lower Upper ASCII Alpha Digit Alnum Punct Graph Print Blank Cntrl XDigit Space";
 
 pub(super) enum Item {
     Char(char),
@@ -66,19 +69,34 @@ impl<'a> Scanner<'a> {
 
     /// The name of a group, up to `>`.
     pub(super) fn name(&mut self) -> Result<&'a str, &'static str> {
-        let is_name = |name: &&str| name.starts_with(|c: char| c.is_ascii_alphabetic()) && name.chars().all(|c| c.is_ascii_alphanumeric());
-        self.until('>').filter(is_name).ok_or("the name of a group must be a letter followed by letters and digits")
+        let is_name = |name: &&str| {
+            name.starts_with(|c: char| c.is_ascii_alphabetic())
+                && name.chars().all(|c| c.is_ascii_alphanumeric())
+        };
+        self.until('>')
+            .filter(is_name)
+            .ok_or("the name of a group must be a letter followed by letters and digits")
     }
 
     /// The least and the most repetitions.
     pub(super) fn quantifier(&mut self) -> Result<Option<(u32, Option<u32>)>, &'static str> {
         if !self.eat("{") {
-            return Ok([("?", (0, Some(1))), ("*", (0, None)), ("+", (1, None))].into_iter().find(|it| self.eat(it.0)).map(|it| it.1));
+            return Ok([("?", (0, Some(1))), ("*", (0, None)), ("+", (1, None))]
+                .into_iter()
+                .find(|it| self.eat(it.0))
+                .map(|it| it.1));
         }
         let counts = self.until('}').and_then(|text| {
             let (min, max) = text.split_once(',').unwrap_or((text, text));
             let min = number(min, 10)?;
-            Some((min, if max.is_empty() { None } else { Some(number(max, 10).filter(|max| *max >= min)?) }))
+            Some((
+                min,
+                if max.is_empty() {
+                    None
+                } else {
+                    Some(number(max, 10).filter(|max| *max >= min)?)
+                },
+            ))
         });
         counts.map(Some).ok_or("expected {n}, {n,} or {n,m}")
     }
@@ -101,10 +119,17 @@ impl<'a> Scanner<'a> {
             }
             members += &match self.member(ignores_case)? {
                 Item::Class(class) => class,
-                Item::Char(c) if ["-]", "-["].iter().any(|end| self.rest.starts_with(end)) || !self.eat("-") => range(c, c, ignores_case),
+                Item::Char(c)
+                    if ["-]", "-["].iter().any(|end| self.rest.starts_with(end))
+                        || !self.eat("-") =>
+                {
+                    range(c, c, ignores_case)
+                }
                 Item::Char(first) => match self.member(ignores_case)? {
                     Item::Char(last) if first <= last => range(first, last, ignores_case),
-                    Item::Char(_) | Item::Class(_) => return Err("a range of characters is invalid"),
+                    Item::Char(_) | Item::Class(_) => {
+                        return Err("a range of characters is invalid");
+                    }
                 },
             };
         }
@@ -130,7 +155,9 @@ impl<'a> Scanner<'a> {
             's' => r"\t-\r\x{20}",
             'v' => r"\n-\r\x{85}\x{2028}\x{2029}",
             'w' => "0-9A-Za-z_",
-            'p' => &self.property(ignores_case).ok_or("a \\p class is not supported; use a general category, a script or a POSIX class")?,
+            'p' => &self.property(ignores_case).ok_or(
+                "a \\p class is not supported; use a general category, a script or a POSIX class",
+            )?,
             _ => return self.character(c).map(Item::Char).ok_or(INVALID_ESCAPE),
         };
         Ok(Item::Class(format!("[{}{members}]", if c.is_ascii_uppercase() { "^" } else { "" })))
@@ -148,7 +175,12 @@ impl<'a> Scanner<'a> {
             'x' => number(self.take(2)?, 16)?,
             'u' => number(self.take(4)?, 16)?,
             '0' => {
-                let digits = self.rest.chars().take(if self.peek()? <= '3' { 3 } else { 2 }).take_while(|c| c.is_digit(8)).count();
+                let digits = self
+                    .rest
+                    .chars()
+                    .take(if self.peek()? <= '3' { 3 } else { 2 })
+                    .take_while(|c| c.is_digit(8))
+                    .count();
                 number(self.take(digits)?, 8)?
             }
             _ if c.is_ascii_alphanumeric() => return None,
@@ -158,13 +190,24 @@ impl<'a> Scanner<'a> {
 
     fn property(&mut self, ignores_case: bool) -> Option<String> {
         let name = if self.eat("{") { self.until('}') } else { self.take(1) }?;
-        let (is_in, bare) = (|list: &str, name| list.split(' ').any(|listed| listed == name), name.strip_prefix("Is").unwrap_or(name));
+        let (is_in, bare) = (
+            |list: &str, name| list.split(' ').any(|listed| listed == name),
+            name.strip_prefix("Is").unwrap_or(name),
+        );
         if is_in(POSIX_CLASSES, name) {
-            Some(format!("[:{}:]", if ignores_case && is_in("Lower Upper", name) { "Alpha" } else { name }.to_ascii_lowercase()))
+            Some(format!(
+                "[:{}:]",
+                if ignores_case && is_in("Lower Upper", name) { "Alpha" } else { name }
+                    .to_ascii_lowercase()
+            ))
         } else if is_in(CATEGORIES, bare) {
-            Some(format!(r"\p{{gc={}}}", if ignores_case && is_in("Lu Ll Lt", bare) { "LC" } else { bare }))
+            Some(format!(
+                r"\p{{gc={}}}",
+                if ignores_case && is_in("Lu Ll Lt", bare) { "LC" } else { bare }
+            ))
         } else {
-            (bare != name && bare.chars().all(|c| c.is_ascii_alphabetic())).then(|| format!(r"\p{{sc={bare}}}"))
+            (bare != name && bare.chars().all(|c| c.is_ascii_alphabetic()))
+                .then(|| format!(r"\p{{sc={bare}}}"))
         }
     }
 
@@ -184,7 +227,8 @@ impl<'a> Scanner<'a> {
 /// The members of a class for these characters. Java ignores the case of ASCII letters only.
 pub(super) fn range(first: char, last: char, ignores_case: bool) -> String {
     let letters = (first..=last.min('z')).filter(|c| ignores_case && c.is_ascii_alphabetic());
-    let cases: String = letters.flat_map(|c| [c.to_ascii_lowercase(), c.to_ascii_uppercase()]).collect();
+    let cases: String =
+        letters.flat_map(|c| [c.to_ascii_lowercase(), c.to_ascii_uppercase()]).collect();
     format!("{}-{}{cases}", code(first), code(last))
 }
 
@@ -194,5 +238,8 @@ fn code(c: char) -> String {
 
 /// Without a sign, and within Java's `int`.
 fn number(digits: &str, radix: u32) -> Option<u32> {
-    i32::from_str_radix(digits, radix).ok().filter(|_| !digits.starts_with(['+', '-'])).map(i32::unsigned_abs)
+    i32::from_str_radix(digits, radix)
+        .ok()
+        .filter(|_| !digits.starts_with(['+', '-']))
+        .map(i32::unsigned_abs)
 }

@@ -1,4 +1,5 @@
-//! Reads JKS and JCEKS, which differ only in how they protect keys. The hashes and the cipher are OpenSSL's.
+//! Reads JKS and JCEKS, which differ only in how they protect keys. The hashes and the cipher are
+//! OpenSSL's.
 
 use super::{Certificate, Contents, Passwords, der};
 use bytes::Buf as _;
@@ -26,7 +27,11 @@ pub(super) fn is_store(bytes: &[u8]) -> bool {
     MAGIC.iter().any(|magic| bytes.starts_with(magic))
 }
 
-pub(super) fn open(bytes: &[u8], passwords: Passwords<'_>, contents: &mut Contents) -> Result<(), &'static str> {
+pub(super) fn open(
+    bytes: &[u8],
+    passwords: Passwords<'_>,
+    contents: &mut Contents,
+) -> Result<(), &'static str> {
     let mut reader = Reader(bytes);
     let (_magic, version, count) = (reader.number()?, reader.number()?, reader.number()?);
     if !(1..=2).contains(&version) {
@@ -39,21 +44,37 @@ pub(super) fn open(bytes: &[u8], passwords: Passwords<'_>, contents: &mut Conten
             KEY_ENTRY => (Some(reader.bytes()?), reader.number()?),
             CERTIFICATE_ENTRY => (None, 1),
             SECRET_KEY_ENTRY => {
-                return Err("a secret key entry is not supported in JCEKS; convert the store with `keytool -importkeystore`");
+                return Err("a secret key entry is not supported in JCEKS; convert the store \
+                            with `keytool -importkeystore`");
             }
             _ => return Err(INVALID),
         };
-        entries.insert(alias, (key, (0..certificates).map(|_| reader.certificate(version)).collect::<Result<Vec<_>, _>>()?));
+        entries.insert(
+            alias,
+            (
+                key,
+                (0..certificates)
+                    .map(|_| reader.certificate(version))
+                    .collect::<Result<Vec<_>, _>>()?,
+            ),
+        );
     }
     let (hashed, digest) = (&bytes[..bytes.len() - reader.0.len()], reader.take(SHA1_BYTES)?);
     // Like Java, skip the integrity check if there is no password.
-    if passwords.store.is_some_and(|password| sha1(&[&utf16(password), DIGEST_SALT, hashed].concat()) != digest) {
+    if passwords
+        .store
+        .is_some_and(|password| sha1(&[&utf16(password), DIGEST_SALT, hashed].concat()) != digest)
+    {
         return Err("the store's password is wrong, or the file is corrupt");
     }
     for (key, chain) in entries.into_values() {
         contents.trusted.extend(chain.first().cloned());
         contents.unlinked.extend(chain.iter().cloned());
-        contents.keys.extend(key.zip(passwords.key).and_then(|(key, password)| decrypt(key, password)).map(|key| (key, chain)));
+        contents.keys.extend(
+            key.zip(passwords.key)
+                .and_then(|(key, password)| decrypt(key, password))
+                .map(|key| (key, chain)),
+        );
     }
     contents.may_be_empty = true;
     Ok(())
@@ -108,21 +129,30 @@ fn decrypt(protected: &[u8], password: &[u8]) -> Option<PKey<Private>> {
 fn decrypt_jks(data: &[u8], password: &[u8]) -> Option<Vec<u8>> {
     let (salt, rest) = data.split_first_chunk::<SHA1_BYTES>()?;
     let (masked, checksum) = rest.split_last_chunk::<SHA1_BYTES>()?;
-    let mask = std::iter::successors(Some(*salt), |previous| Some(sha1(&[password, previous].concat()))).skip(1).flatten();
+    let mask =
+        std::iter::successors(Some(*salt), |previous| Some(sha1(&[password, previous].concat())))
+            .skip(1)
+            .flatten();
     let key: Vec<u8> = masked.iter().zip(mask).map(|(byte, mask)| byte ^ mask).collect();
     (sha1(&[password, &key].concat()) == *checksum).then_some(key)
 }
 
-/// `PBEWithMD5AndTripleDES`: each half of the salt is hashed into one half of the cipher's key and initialization vector.
+/// `PBEWithMD5AndTripleDES`: each half of the salt is hashed into one half of the cipher's key and
+/// initialization vector.
 fn decrypt_jceks(data: &[u8], parameters: &[u8], password: &[u8]) -> Option<Vec<u8>> {
     let [salt, iterations] = der::pair(parameters)?;
     let mut salt: [u8; 8] = der::content(salt)?.try_into().ok()?;
-    let iterations = der::integer(iterations).filter(|count| (1..=ITERATIONS_MAX).contains(count))?;
+    let iterations =
+        der::integer(iterations).filter(|count| (1..=ITERATIONS_MAX).contains(count))?;
     if salt[..4] == salt[4..] {
         salt[..4].reverse();
     }
     let mut md5 = Hasher::new(MessageDigest::md5()).ok()?;
-    let mut step = |state: Vec<u8>, _| md5.update(&[&state, password].concat()).and_then(|()| md5.finish()).map(|digest| digest.to_vec());
+    let mut step = |state: Vec<u8>, _| {
+        md5.update(&[&state, password].concat())
+            .and_then(|()| md5.finish())
+            .map(|digest| digest.to_vec())
+    };
     let halves = salt.chunks(4).map(|half| (0..iterations).try_fold(half.to_vec(), &mut step).ok());
     let derived = halves.collect::<Option<Vec<_>>>()?.concat();
     symm::decrypt(Cipher::des_ede3_cbc(), &derived[..24], Some(&derived[24..]), data).ok()

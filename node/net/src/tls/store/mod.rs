@@ -1,4 +1,5 @@
-//! Reads key stores and trust stores: JKS, JCEKS, PKCS#12 and PEM. The contents decide the format, since Java also opens PKCS#12 as `JKS`.
+//! Reads key stores and trust stores: JKS, JCEKS, PKCS#12 and PEM. The contents decide the format,
+//! since Java also opens PKCS#12 as `JKS`.
 
 mod der;
 mod jks;
@@ -24,8 +25,8 @@ const FILE_BYTES_MAX: u64 = 16 << 20;
 /// PKCS#12 is an ASN.1 sequence.
 const SEQUENCE: u8 = 0x30;
 
-/// The legacy provider has RC2, RC4 and DES, with which older tools encrypt stores. No cipher suite of ours uses them.
-/// It finds the default provider's hashes only if that one is loaded explicitly.
+/// The legacy provider has RC2, RC4 and DES, with which older tools encrypt stores. No cipher suite
+/// of ours uses them. It finds the default provider's hashes only if that one is loaded explicitly.
 static PROVIDERS: LazyLock<[Option<Provider>; 2]> =
     LazyLock::new(|| ["default", "legacy"].map(|name| Provider::try_load(None, name, true).ok()));
 
@@ -52,7 +53,8 @@ struct Contents {
     keys: Vec<(PKey<Private>, Vec<Certificate>)>,
     /// Certificates that may complete the chain of any key.
     unlinked: Vec<Certificate>,
-    /// What Java trusts: the trusted-certificate entries, and the first certificate of each key entry.
+    /// What Java trusts: the trusted-certificate entries, and the first certificate of each key
+    /// entry.
     trusted: Vec<Certificate>,
     revocation_lists: Vec<X509Crl>,
     /// Whether the format can express a store without entries.
@@ -71,7 +73,11 @@ impl Store {
         Self { sources, password: None, key_password: None }
     }
 
-    pub(super) fn with_passwords(self, password: Option<Secret>, key_password: Option<Secret>) -> Self {
+    pub(super) fn with_passwords(
+        self,
+        password: Option<Secret>,
+        key_password: Option<Secret>,
+    ) -> Self {
         Self { password, key_password, ..self }
     }
 
@@ -85,9 +91,19 @@ impl Store {
         let read = |named: &(String, Source)| match &named.1 {
             Source::Text(text) => Ok(text.clone()),
             Source::File(path) | Source::HiddenFile(path) => {
-                let bytes = if named.0 == "ssl.ca.location" && path.is_dir() { read_directory(path) } else { read_file(path) };
-                let hint = if is_contents(path) { "; the value looks like the contents of a store, but must be a file name" } else { "" };
-                bytes.map(Secret::new).map_err(|error| format!("{}: cannot read the file: {error}{hint}", name(named)))
+                let bytes = if named.0 == "ssl.ca.location" && path.is_dir() {
+                    read_directory(path)
+                } else {
+                    read_file(path)
+                };
+                let hint = if is_contents(path) {
+                    "; the value looks like the contents of a store, but must be a file name"
+                } else {
+                    ""
+                };
+                bytes.map(Secret::new).map_err(|error| {
+                    format!("{}: cannot read the file: {error}{hint}", name(named))
+                })
             }
         };
         self.sources.iter().map(read).collect()
@@ -97,8 +113,11 @@ impl Store {
     pub(super) fn identity(&self, read: &[Secret]) -> Result<Identity, String> {
         let store = self.password.as_ref().map(Secret::expose);
         let key = self.key_password.as_ref().map_or(store.unwrap_or_default(), Secret::expose);
-        let Contents { keys, unlinked, .. } = self.open(read, Passwords { store, key: Some(key) })?;
-        let mut problem = "found no private key; if it is encrypted, `ssl.key.password` is wrong or missing".to_owned();
+        let Contents { keys, unlinked, .. } =
+            self.open(read, Passwords { store, key: Some(key) })?;
+        let mut problem = "found no private key; if it is encrypted, `ssl.key.password` is wrong \
+                           or missing"
+            .to_owned();
         for (key, linked) in keys {
             match Identity::new(key, linked, &unlinked) {
                 Ok(identity) => return Ok(identity),
@@ -110,20 +129,31 @@ impl Store {
 
     /// The trusted certificates in what `read` returned.
     pub(super) fn trusted(&self, read: &[Secret]) -> Result<Vec<Certificate>, String> {
-        let contents = self.open(read, Passwords { store: self.password.as_ref().map(Secret::expose), key: None })?;
+        let contents = self.open(
+            read,
+            Passwords { store: self.password.as_ref().map(Secret::expose), key: None },
+        )?;
         if contents.trusted.is_empty() && !contents.may_be_empty {
             return Err(format!("{}: found no certificate", self.name()));
         }
         Ok(self.without_skipped(contents.trusted, read))
     }
 
-    /// Removes the PEM certificates that Kafka skips in the same setting. If it would find none, it would not start.
+    /// Removes the PEM certificates that Kafka skips in the same setting. If it would find none, it
+    /// would not start.
     fn without_skipped(&self, mut trusted: Vec<Certificate>, read: &[Secret]) -> Vec<Certificate> {
-        let sources = self.sources.iter().zip(read).filter(|((key, _), _)| key.contains("ssl.truststore."));
-        let found: Vec<_> = sources.flat_map(|(_, bytes)| pem::read_by_kafka(bytes.expose())).collect();
-        let skipped: Vec<_> = trusted.iter().filter(|it| !found.contains(it)).map(Certificate::subject).collect();
+        let sources =
+            self.sources.iter().zip(read).filter(|((key, _), _)| key.contains("ssl.truststore."));
+        let found: Vec<_> =
+            sources.flat_map(|(_, bytes)| pem::read_by_kafka(bytes.expose())).collect();
+        let skipped: Vec<_> =
+            trusted.iter().filter(|it| !found.contains(it)).map(Certificate::subject).collect();
         if !found.is_empty() && !skipped.is_empty() {
-            warn!("{}: ignoring the certificates {skipped:?}, as Kafka does; put each BEGIN and END marker on its own line", self.name());
+            warn!(
+                "{}: ignoring the certificates {skipped:?}, as Kafka does; put each BEGIN and END \
+                 marker on its own line",
+                self.name()
+            );
             trusted.retain(|it| found.contains(it));
         }
         trusted
@@ -132,12 +162,20 @@ impl Store {
     /// The message for a store in which `trusted` found nothing.
     pub(super) fn why_empty(&self) -> String {
         let password = if self.password.is_none() { "set `ssl.truststore.password`, " } else { "" };
-        format!("{}: found no certificate that is marked as trusted; {password}add one with `keytool -importcert`, or use PEM", self.name())
+        format!(
+            "{}: found no certificate that is marked as trusted; {password}add one with `keytool \
+             -importcert`, or use PEM",
+            self.name()
+        )
     }
 
     pub(super) fn revocation_lists(&self, read: &[Secret]) -> Result<Vec<X509Crl>, String> {
         let lists = self.open(read, Passwords { store: None, key: None })?.revocation_lists;
-        if lists.is_empty() { Err(format!("{}: found no revocation list in PEM format", self.name())) } else { Ok(lists) }
+        if lists.is_empty() {
+            Err(format!("{}: found no revocation list in PEM format", self.name()))
+        } else {
+            Ok(lists)
+        }
     }
 
     fn open(&self, read: &[Secret], passwords: Passwords<'_>) -> Result<Contents, String> {
@@ -146,13 +184,15 @@ impl Store {
         for (source, bytes) in self.sources.iter().zip(read) {
             let opened = match bytes.expose() {
                 bytes if jks::is_store(bytes) => jks::open(bytes, passwords, &mut contents),
-                bytes @ ([SEQUENCE, 0x80..=0x84, ..] | [SEQUENCE, _, 2, 1, ..]) => match Certificate::from_der(bytes) {
-                    Ok(certificate) => {
-                        contents.add(certificate);
-                        Ok(())
+                bytes @ ([SEQUENCE, 0x80..=0x84, ..] | [SEQUENCE, _, 2, 1, ..]) => {
+                    match Certificate::from_der(bytes) {
+                        Ok(certificate) => {
+                            contents.add(certificate);
+                            Ok(())
+                        }
+                        Err(_) => pkcs12::open(bytes, passwords, &mut contents),
                     }
-                    Err(_) => pkcs12::open(bytes, passwords, &mut contents),
-                },
+                }
                 bytes => pem::open(bytes, passwords, &mut contents),
             };
             opened.map_err(|why| format!("{}: {why}", name(source)))?;
@@ -177,7 +217,9 @@ impl Contents {
 
 fn name((key, source): &(String, Source)) -> String {
     match source {
-        Source::File(path) if !is_contents(path) => format!("`{key}` ({})", path.display().to_string().escape_debug()),
+        Source::File(path) if !is_contents(path) => {
+            format!("`{key}` ({})", path.display().to_string().escape_debug())
+        }
         Source::File(_) | Source::HiddenFile(_) | Source::Text(_) => format!("`{key}`"),
     }
 }
@@ -185,7 +227,10 @@ fn name((key, source): &(String, Source)) -> String {
 /// Whether PEM or base64 text was given as a file name. The shortest private key has 64 characters.
 fn is_contents(path: &Path) -> bool {
     let text = path.to_string_lossy();
-    text.contains("-----") || text.split(|c: char| !c.is_ascii_alphanumeric() && !"+/=".contains(c)).any(|run| run.len() >= 64)
+    text.contains("-----")
+        || text
+            .split(|c: char| !c.is_ascii_alphanumeric() && !"+/=".contains(c))
+            .any(|run| run.len() >= 64)
 }
 
 fn read_file(path: &Path) -> io::Result<Vec<u8>> {
@@ -196,15 +241,26 @@ fn read_file(path: &Path) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Like librdkafka, reads only the files that are named after the hash of a subject, such as `5ed36f99.0`.
+/// Like librdkafka, reads only the files that are named after the hash of a subject, such as
+/// `5ed36f99.0`.
 fn read_directory(path: &Path) -> io::Result<Vec<u8>> {
-    let is_hashed =
-        |(hash, number): (&str, &str)| hash.len() == 8 && u32::from_str_radix(hash, 16).is_ok() && number.parse::<u32>().is_ok();
-    let mut files = path.read_dir()?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
-    files.retain(|file| file.is_file() && file.file_name().and_then(|name| name.to_str()?.split_once('.')).is_some_and(is_hashed));
+    let is_hashed = |(hash, number): (&str, &str)| {
+        hash.len() == 8 && u32::from_str_radix(hash, 16).is_ok() && number.parse::<u32>().is_ok()
+    };
+    let mut files =
+        path.read_dir()?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
+    files.retain(|file| {
+        file.is_file()
+            && file
+                .file_name()
+                .and_then(|name| name.to_str()?.split_once('.'))
+                .is_some_and(is_hashed)
+    });
     files.shared_sort();
     if files.is_empty() {
-        return Err(io::Error::other("it is a directory without hashed file names; run `openssl rehash` on it"));
+        return Err(io::Error::other(
+            "it is a directory without hashed file names; run `openssl rehash` on it",
+        ));
     }
     Ok(files.iter().map(|file| read_file(file)).collect::<io::Result<Vec<_>>>()?.join(&b'\n'))
 }

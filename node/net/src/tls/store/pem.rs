@@ -9,12 +9,17 @@ use openssl::x509::X509Crl;
 
 const BEGIN: &str = "-----BEGIN ";
 
-/// The certificates that Kafka finds in PEM text: only the last block that begins on a line, and none on the line where another one ends.
+/// The certificates that Kafka finds in PEM text: only the last block that begins on a line, and
+/// none on the line where another one ends.
 pub(super) fn read_by_kafka(bytes: &[u8]) -> Vec<Certificate> {
     let text = encoding::decode(bytes).unwrap_or_default();
     let (mut lines, mut found) = (text.split(['\r', '\n']), Vec::new());
     while let Some(line) = lines.next() {
-        let Some((_, first)) = line.rsplit_once(BEGIN).and_then(|(_, rest)| rest.split_once("CERTIFICATE-----")) else { continue };
+        let Some((_, first)) =
+            line.rsplit_once(BEGIN).and_then(|(_, rest)| rest.split_once("CERTIFICATE-----"))
+        else {
+            continue;
+        };
         // It needs white space after the marker.
         if first.starts_with(|c: char| !c.is_ascii_whitespace()) {
             continue;
@@ -32,21 +37,34 @@ pub(super) fn read_by_kafka(bytes: &[u8]) -> Vec<Certificate> {
     found
 }
 
-pub(super) fn open(bytes: &[u8], passwords: Passwords<'_>, contents: &mut Contents) -> Result<(), &'static str> {
-    let text = encoding::decode(bytes).filter(|text| text.contains(BEGIN)).ok_or("this is not a JKS, PKCS#12 or PEM store")?;
+pub(super) fn open(
+    bytes: &[u8],
+    passwords: Passwords<'_>,
+    contents: &mut Contents,
+) -> Result<(), &'static str> {
+    let text = encoding::decode(bytes)
+        .filter(|text| text.contains(BEGIN))
+        .ok_or("this is not a JKS, PKCS#12 or PEM store")?;
     let pieces: Vec<&str> = text.split(BEGIN).collect();
     for (before, block) in pieces.iter().zip(&pieces[1..]) {
         if is_commented_out(before, block) {
             continue;
         }
         let (label, rest) = block.split_once("-----").unwrap_or_default();
-        let (body, _) = rest.split_once(&format!("-----END {label}-")).ok_or("a PEM block is cut off")?;
+        let (body, _) =
+            rest.split_once(&format!("-----END {label}-")).ok_or("a PEM block is cut off")?;
         let (headers, der) = decode(body).ok_or("a PEM block is not valid base64")?;
         match (label, passwords.key) {
-            ("CERTIFICATE" | "TRUSTED CERTIFICATE" | "X509 CERTIFICATE", _) => contents.add(Certificate::from_der(&der)?),
-            ("X509 CRL", _) => contents.revocation_lists.push(X509Crl::from_der(&der).map_err(|_| "a revocation list is malformed")?),
+            ("CERTIFICATE" | "TRUSTED CERTIFICATE" | "X509 CERTIFICATE", _) => {
+                contents.add(Certificate::from_der(&der)?)
+            }
+            ("X509 CRL", _) => contents
+                .revocation_lists
+                .push(X509Crl::from_der(&der).map_err(|_| "a revocation list is malformed")?),
             (_, Some(password)) if label.ends_with("PRIVATE KEY") => {
-                contents.keys.extend(key(label, &headers, &der, password).map(|key| (key, Vec::new())));
+                contents
+                    .keys
+                    .extend(key(label, &headers, &der, password).map(|key| (key, Vec::new())));
             }
             _ => {}
         }
@@ -54,13 +72,18 @@ pub(super) fn open(bytes: &[u8], passwords: Passwords<'_>, contents: &mut Conten
     Ok(())
 }
 
-/// In text that has lost its line breaks, a comment that has words of its own is the title of the block.
+/// In text that has lost its line breaks, a comment that has words of its own is the title of the
+/// block.
 fn is_commented_out(before: &str, block: &str) -> bool {
     let start = before.rsplit(['\r', '\n']).next().unwrap_or_default().trim();
-    ["#", ";"].iter().any(|mark| start.ends_with(mark) || (start.starts_with(mark) && block.trim_end().contains(['\r', '\n'])))
+    ["#", ";"].iter().any(|mark| {
+        start.ends_with(mark)
+            || (start.starts_with(mark) && block.trim_end().contains(['\r', '\n']))
+    })
 }
 
-/// The header lines, with which OpenSSL's traditional format describes the encryption of a key, and the data.
+/// The header lines, with which OpenSSL's traditional format describes the encryption of a key, and
+/// the data.
 fn decode(body: &str) -> Option<(String, Vec<u8>)> {
     let (mut words, mut headers) = (body.split_whitespace().peekable(), String::new());
     while let Some(name) = words.next_if(|word| word.ends_with(':')) {

@@ -25,10 +25,18 @@ pub struct Partitions {
 impl Partitions {
     pub(super) fn read(dirs: &[PathBuf]) -> Self {
         let mut all = Self::default();
-        for (name, path) in dirs.iter().flat_map(|dir| names(dir).into_iter().map(|name| (name.clone(), dir.join(name)))) {
+        for (name, path) in dirs
+            .iter()
+            .flat_map(|dir| names(dir).into_iter().map(|name| (name.clone(), dir.join(name))))
+        {
             if name.ends_with("-future") {
-                all.refusals.push(format!("{} is an unfinished move between log directories; let Kafka finish it", path.display()));
-            } else if name != METADATA_FOLDER && name.rsplit_once('-').is_some_and(|(_, index)| index.parse::<u32>().is_ok()) {
+                all.refusals.push(format!(
+                    "{} is an unfinished move between log directories; let Kafka finish it",
+                    path.display()
+                ));
+            } else if name != METADATA_FOLDER
+                && name.rsplit_once('-').is_some_and(|(_, index)| index.parse::<u32>().is_ok())
+            {
                 all.add(&path);
             }
         }
@@ -37,25 +45,40 @@ impl Partitions {
 
     fn add(&mut self, folder: &Path) {
         let files = names(folder);
-        let with = |suffix: &'static str| files.iter().filter(move |name| name.ends_with(suffix)).map(|name| folder.join(name));
-        let bytes = |suffix| with(suffix).filter_map(|path| fs::metadata(path).ok()).map(|file| file.len()).sum::<u64>();
+        let with = |suffix: &'static str| {
+            files.iter().filter(move |name| name.ends_with(suffix)).map(|name| folder.join(name))
+        };
+        let bytes = |suffix| {
+            with(suffix)
+                .filter_map(|path| fs::metadata(path).ok())
+                .map(|file| file.len())
+                .sum::<u64>()
+        };
         self.count += 1;
         self.bytes += bytes(".log");
         self.aborted_transactions += bytes(".txnindex") / ENTRY_BYTES as u64;
         if let Some(path) = with(".log.swap").next() {
-            self.refusals.push(format!("{} is left from an interrupted compaction; start and stop Kafka once", path.display()));
+            self.refusals.push(format!(
+                "{} is left from an interrupted compaction; start and stop Kafka once",
+                path.display()
+            ));
         }
         if let Some(path) = with(".log").find(|path| has_old_format(path)) {
-            self.refusals
-                .push(format!("{} has messages in a format older than Kafka 0.11; delete them, or copy the topic", path.display()));
+            self.refusals.push(format!(
+                "{} has messages in a format older than Kafka 0.11; delete them, or copy the topic",
+                path.display()
+            ));
         }
     }
 }
 
-/// A preallocated segment starts with zeros, and a torn one with anything, so the message's length must fit too.
+/// A preallocated segment starts with zeros, and a torn one with anything, so the message's length
+/// must fit too.
 fn has_old_format(segment: &Path) -> bool {
     let mut start = [0; MAGIC_POSITION + 1];
-    let Ok(size) = File::open(segment).and_then(|mut file| file.read_exact(&mut start).and_then(|()| file.metadata())) else {
+    let Ok(size) = File::open(segment)
+        .and_then(|mut file| file.read_exact(&mut start).and_then(|()| file.metadata()))
+    else {
         return false;
     };
     let length = u32::from_be_bytes([start[8], start[9], start[10], start[11]]);

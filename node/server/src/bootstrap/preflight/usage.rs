@@ -1,4 +1,5 @@
-//! Measures the groups, transactional ids, producer ids and aborted transactions in the log directories against the limits.
+//! Measures the groups, transactional ids, producer ids and aborted transactions in the log
+//! directories against the limits.
 
 use super::segments::batches_from;
 use super::{Inspection, names};
@@ -12,11 +13,13 @@ use klamm_protocol::time::Timestamp;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Bytes read after the producer snapshots of all partitions together. A clean shutdown leaves none to read.
+/// Bytes read after the producer snapshots of all partitions together. A clean shutdown leaves none
+/// to read.
 const REPLAYED_BYTES_MAX: u64 = 4 << 30;
 
 impl Inspection {
-    /// What the node would use of its limits at `now` if it led all its replicas. Unreadable files do not count.
+    /// What the node would use of its limits at `now` if it led all its replicas. Unreadable files
+    /// do not count.
     #[must_use]
     pub fn usage(&self, limits: &Limits, now: Timestamp) -> Vec<Usage> {
         let logs: Vec<_> = self.dirs.iter().flat_map(|dir| logs(dir)).collect();
@@ -27,7 +30,10 @@ impl Inspection {
             let mut producers = producers(folder, &files, REPLAYED_BYTES_MAX / logs.len() as u64);
             producers.expire(Timestamp(now.0.saturating_sub(limits.producer_expiration_ms())));
             counter.add_replica(producers.len(), aborted(folder, &files, &producers));
-            counter.add_coordinator_log(topic, batches_from(folder, &files, Offset::ZERO).map(|(_, batch)| batch));
+            counter.add_coordinator_log(
+                topic,
+                batches_from(folder, &files, Offset::ZERO).map(|(_, batch)| batch),
+            );
         }
         counter.usage(limits)
     }
@@ -47,7 +53,8 @@ fn producers(folder: &Path, files: &[String], mut bytes: u64) -> Producers {
         let offset = Offset(name.strip_suffix(".snapshot")?.parse().ok()?);
         Some((offset, Producers::decode(fs::read(folder.join(name)).ok()?.into()).ok()?))
     };
-    let (from, mut producers) = files.iter().rev().find_map(snapshot).unwrap_or((Offset::ZERO, Producers::default()));
+    let (from, mut producers) =
+        files.iter().rev().find_map(snapshot).unwrap_or((Offset::ZERO, Producers::default()));
     for (_, batch) in batches_from(folder, files, from) {
         producers.replay_batch(&batch);
         let Some(left) = bytes.checked_sub(batch.header().bytes.into()) else { break };
@@ -56,11 +63,21 @@ fn producers(folder: &Path, files: &[String], mut bytes: u64) -> Producers {
     producers
 }
 
-/// Kafka's transaction indexes are always complete. klamm writes that of the active segment only when it stops.
+/// Kafka's transaction indexes are always complete. klamm writes that of the active segment only
+/// when it stops.
 fn aborted(folder: &Path, files: &[String], producers: &Producers) -> usize {
-    let entries =
-        |name: &String| fs::metadata(folder.join(name)).ok().and_then(|file| usize::try_from(file.len()).ok()).unwrap_or(0) / ENTRY_BYTES;
+    let entries = |name: &String| {
+        fs::metadata(folder.join(name))
+            .ok()
+            .and_then(|file| usize::try_from(file.len()).ok())
+            .unwrap_or(0)
+            / ENTRY_BYTES
+    };
     let indexed: usize = files.iter().filter(|name| name.ends_with(".txnindex")).map(entries).sum();
-    let active = files.iter().rev().find_map(|name| name.strip_suffix(".log")).map_or(0, |base| entries(&format!("{base}.txnindex")));
+    let active = files
+        .iter()
+        .rev()
+        .find_map(|name| name.strip_suffix(".log"))
+        .map_or(0, |base| entries(&format!("{base}.txnindex")));
     indexed + producers.transactions().aborted().iter().len().saturating_sub(active)
 }

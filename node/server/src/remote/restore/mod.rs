@@ -1,11 +1,13 @@
-//! Gives a running cluster the topics, records and group offsets that another cluster left in the same bucket (docs/adr/0024).
+//! Gives a running cluster the topics, records and group offsets that another cluster left in the
+//! same bucket (docs/adr/0024).
 //!
 //! ```text
 //!   plan, verify ──► create the topics ──► commit the groups' offsets ──► copy each partition's segments, then its manifest ──► wait for the leaders
 //! ```
 //!
-//! A restored partition serves nothing until its manifest exists. Every step skips what is done, so a failed or interrupted restore is resumed by
-//! making a new [`Plan`]. The source's folder is only read. The plan makes the decisions, and this module the requests.
+//! A restored partition serves nothing until its manifest exists. Every step skips what is done, so
+//! a failed or interrupted restore is resumed by making a new [`Plan`]. The source's folder is only
+//! read. The plan makes the decisions, and this module the requests.
 
 mod cluster;
 mod plan;

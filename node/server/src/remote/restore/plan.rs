@@ -16,20 +16,33 @@ use klamm_sys::clock::Clock;
 /// Reads the bucket and the cluster.
 ///
 /// # Errors
-/// One of them cannot be read, the source is ambiguous, or the cluster has or refuses one of the topics.
-pub async fn plan(bucket: &dyn Bucket, admin: &mut Admin, clock: &Clock, options: &Options) -> Result<Plan, Error> {
+/// One of them cannot be read, the source is ambiguous, or the cluster has or refuses one of the
+/// topics.
+pub async fn plan(
+    bucket: &dyn Bucket,
+    admin: &mut Admin,
+    clock: &Clock,
+    options: &Options,
+) -> Result<Plan, Error> {
     let (store, mut cluster) = (Store::new(bucket), Cluster { admin, timeout: options.timeout });
     let existing = cluster.topics(&[]).await?;
-    let own = existing.values().find_map(|topic| RemoteTopicId::of(topic.hidden.as_ref().ok()?)).map(RemoteTopicId::owner);
+    let own = existing
+        .values()
+        .find_map(|topic| RemoteTopicId::of(topic.hidden.as_ref().ok()?))
+        .map(RemoteTopicId::owner);
     let (source, catalog) = source::find(&store, options.from, own).await?;
     let mut plan = Plan::new(source, catalog, options)?;
     plan.adopt(&existing)?;
     let effective = create_topics(&plan, &mut cluster, true).await?;
     check_bucket(&store, &mut cluster, own, options).await?;
     let uploaded = source::uploads(&store, source).await?;
-    for (id, index) in plan.unlisted_topics(uploaded.as_deref().filter(|_| options.topics.is_empty()).unwrap_or_default()) {
+    for (id, index) in plan.unlisted_topics(
+        uploaded.as_deref().filter(|_| options.topics.is_empty()).unwrap_or_default(),
+    ) {
         if !store.list(&PartitionDir::new(id, index).manifests()).await?.is_empty() {
-            plan.shortfalls.push(format!("partitions in {id} are not restored: they are newer than the catalog of topics"));
+            plan.shortfalls.push(format!(
+                "partitions in {id} are not restored: they are newer than the catalog of topics"
+            ));
         }
     }
     load_manifests(&mut plan, &store, options).await?;
@@ -52,11 +65,18 @@ pub(super) async fn create_topics(
     Ok(results.into_iter().filter_map(|(name, configs)| Some((name, configs.ok()?))).collect())
 }
 
-async fn load_manifests(plan: &mut Plan, store: &Store<'_>, options: &Options) -> Result<(), String> {
+async fn load_manifests(
+    plan: &mut Plan,
+    store: &Store<'_>,
+    options: &Options,
+) -> Result<(), String> {
     let mut parts = Vec::new();
     for (at, topic) in plan.topics.iter().enumerate() {
         let Some(source) = topic.entry.remote else { continue };
-        parts.extend((0..topic.entry.partitions).map(|index| (at, source, topic.target, PartitionIndex(index))));
+        parts.extend(
+            (0..topic.entry.partitions)
+                .map(|index| (at, source, topic.target, PartitionIndex(index))),
+        );
     }
     let load = |at: usize| {
         let (_, source, target, index) = parts[at];
@@ -67,7 +87,9 @@ async fn load_manifests(plan: &mut Plan, store: &Store<'_>, options: &Options) -
             };
             let dir = PartitionDir::new(source, index);
             let source = match store.source_manifest(dir).await? {
-                Some(manifest) if !options.skips_verification => Some(verify::partition(store, dir, manifest).await?),
+                Some(manifest) if !options.skips_verification => {
+                    Some(verify::partition(store, dir, manifest).await?)
+                }
                 found => found.map(Verified::assumed),
             };
             Ok((source, restored))
@@ -79,15 +101,25 @@ async fn load_manifests(plan: &mut Plan, store: &Store<'_>, options: &Options) -
     Ok(())
 }
 
-/// The objects are copied within the store. A cluster with another bucket would get topics that serve nothing.
-async fn check_bucket(store: &Store<'_>, cluster: &mut Cluster<'_>, own: Option<Owner>, options: &Options) -> Result<(), String> {
-    let Some((ours, theirs)) = options.url.as_ref().zip(cluster.url_checksum().await?) else { return Ok(()) };
+/// The objects are copied within the store. A cluster with another bucket would get topics that
+/// serve nothing.
+async fn check_bucket(
+    store: &Store<'_>,
+    cluster: &mut Cluster<'_>,
+    own: Option<Owner>,
+    options: &Options,
+) -> Result<(), String> {
+    let Some((ours, theirs)) = options.url.as_ref().zip(cluster.url_checksum().await?) else {
+        return Ok(());
+    };
     let names = store.list("").await?;
-    if remote::checksum(ours).to_string() == theirs || own.is_some_and(|own| names.contains(&own.to_string())) {
+    if remote::checksum(ours).to_string() == theirs
+        || own.is_some_and(|own| names.contains(&own.to_string()))
+    {
         return Ok(());
     }
     Err(format!(
-        "the cluster has another `{URL}`; copy the source's folder there. If both name the same bucket, create any tiered topic first, \
-         so that the cluster's folder shows it"
+        "the cluster has another `{URL}`; copy the source's folder there. If both name the same \
+         bucket, create any tiered topic first, so that the cluster's folder shows it"
     ))
 }

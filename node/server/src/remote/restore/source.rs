@@ -8,7 +8,11 @@ use klamm_log::restore::{check_source, choose_source};
 use klamm_protocol::time::Timestamp;
 
 /// The cluster that `from` names, or else the only one besides `own`.
-pub(super) async fn find(store: &Store<'_>, from: Option<Owner>, own: Option<Owner>) -> Result<(Owner, Catalog), Error> {
+pub(super) async fn find(
+    store: &Store<'_>,
+    from: Option<Owner>,
+    own: Option<Owner>,
+) -> Result<(Owner, Catalog), Error> {
     if let Some(from) = from {
         check_source(from, own)?;
         if let Some(catalog) = catalog(store, from).await?? {
@@ -18,15 +22,25 @@ pub(super) async fn find(store: &Store<'_>, from: Option<Owner>, own: Option<Own
     let mut found = Vec::new();
     for name in store.list("").await? {
         let Some(owner) = Owner::parse(&name).filter(|owner| Some(*owner) != own) else { continue };
-        found.extend(catalog(store, owner).await.flatten().transpose().map(|catalog| (owner, catalog)));
+        found.extend(
+            catalog(store, owner).await.flatten().transpose().map(|catalog| (owner, catalog)),
+        );
     }
     choose_source(found, from, own, time)
 }
 
 /// The folder may be a copy of the one that its objects name.
-async fn catalog(store: &Store<'_>, owner: Owner) -> Result<Result<Option<Catalog>, String>, String> {
+async fn catalog(
+    store: &Store<'_>,
+    owner: Owner,
+) -> Result<Result<Option<Catalog>, String>, String> {
     let mut catalog = store.newest(&layout::catalog_dir(owner), Catalog::decode).await?;
-    catalog.iter_mut().flatten().flat_map(|it| &mut it.topics).flat_map(|it| &mut it.remote).for_each(|id| *id = id.within(owner));
+    catalog
+        .iter_mut()
+        .flatten()
+        .flat_map(|it| &mut it.topics)
+        .flat_map(|it| &mut it.remote)
+        .for_each(|id| *id = id.within(owner));
     Ok(catalog)
 }
 
@@ -45,22 +59,47 @@ pub(super) async fn groups(
     owner: Owner,
     lost: &mut Vec<String>,
 ) -> Result<(Vec<GroupOffset>, Vec<SharedTopic>), String> {
-    let decode = |content: &[u8]| Ok((GroupOffset::decode_all(content)?, SharedTopic::decode_all(content)?));
+    let decode =
+        |content: &[u8]| Ok((GroupOffset::decode_all(content)?, SharedTopic::decode_all(content)?));
     let dir = layout::groups_dir(owner);
     let names = store.list(&dir).await?;
-    let dirs: Vec<String> = names.iter().filter(|name| name.parse::<u32>().is_ok()).map(|name| format!("{dir}/{name}")).collect();
+    let dirs: Vec<String> = names
+        .iter()
+        .filter(|name| name.parse::<u32>().is_ok())
+        .map(|name| format!("{dir}/{name}"))
+        .collect();
     let files = in_parallel(dirs.len(), |at| store.newest(&dirs[at], decode)).await?;
-    lost.extend(files.iter().filter_map(|file| Some(format!("the offsets of some groups are not restored: {}", file.as_ref().err()?))));
+    lost.extend(files.iter().filter_map(|file| {
+        Some(format!("the offsets of some groups are not restored: {}", file.as_ref().err()?))
+    }));
     let (offsets, shared): (Vec<_>, Vec<_>) = files.into_iter().flatten().flatten().unzip();
-    Ok((offsets.into_iter().flatten().map(|it| GroupOffset { topic: it.topic.within(owner), ..it }).collect(), shared.concat()))
+    Ok((
+        offsets
+            .into_iter()
+            .flatten()
+            .map(|it| GroupOffset { topic: it.topic.within(owner), ..it })
+            .collect(),
+        shared.concat(),
+    ))
 }
 
-/// How far the brokers' uploads had come. `None` if the folder is of a release that does not record that.
-pub(super) async fn uploads(store: &Store<'_>, owner: Owner) -> Result<Option<Vec<Uploaded>>, String> {
-    let is_recorded = store.list(&owner.to_string()).await?.iter().any(|name| Generation::parse(name).is_some());
+/// How far the brokers' uploads had come. `None` if the folder is of a release that does not record
+/// that.
+pub(super) async fn uploads(
+    store: &Store<'_>,
+    owner: Owner,
+) -> Result<Option<Vec<Uploaded>>, String> {
+    let is_recorded =
+        store.list(&owner.to_string()).await?.iter().any(|name| Generation::parse(name).is_some());
     let dir = layout::uploads_dir(owner);
-    let keys: Vec<String> = store.list(&dir).await?.iter().map(|name| format!("{dir}/{name}")).collect();
+    let keys: Vec<String> =
+        store.list(&dir).await?.iter().map(|name| format!("{dir}/{name}")).collect();
     // A corrupt file proves no upload.
-    let files = in_parallel(keys.len(), |at| store.read(&keys[at], Uploaded::decode_all)).await?.into_iter().flatten();
-    Ok(is_recorded.then(|| files.flatten().map(|it| Uploaded { topic: it.topic.within(owner), ..it }).collect()))
+    let files = in_parallel(keys.len(), |at| store.read(&keys[at], Uploaded::decode_all))
+        .await?
+        .into_iter()
+        .flatten();
+    Ok(is_recorded.then(|| {
+        files.flatten().map(|it| Uploaded { topic: it.topic.within(owner), ..it }).collect()
+    }))
 }

@@ -4,7 +4,8 @@ use crate::remote::Bucket;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use klamm_log::remote::layout::{self, PartitionDir};
 use klamm_log::remote::{
-    Inspection, LoadStep, Manifest, ManifestLoader, Rebuilder, RemoteFault, RemoteOp, RemoteOutcome, RemoteReply, RemoteSegment,
+    Inspection, LoadStep, Manifest, ManifestLoader, Rebuilder, RemoteFault, RemoteOp,
+    RemoteOutcome, RemoteReply, RemoteSegment,
 };
 use klamm_protocol::id::Offset;
 use std::future::Future;
@@ -26,21 +27,36 @@ pub(super) struct Store<'a> {
 
 impl<'a> Store<'a> {
     pub(super) fn new(bucket: &'a dyn Bucket) -> Self {
-        Self { bucket, requests: Semaphore::new(REQUESTS_MAX), memory: Semaphore::new(DOWNLOAD_BYTES_MAX as usize) }
+        Self {
+            bucket,
+            requests: Semaphore::new(REQUESTS_MAX),
+            memory: Semaphore::new(DOWNLOAD_BYTES_MAX as usize),
+        }
     }
 
     pub(super) async fn list(&self, dir: &str) -> Result<Vec<String>, String> {
         retry(|| self.list_once(dir)).await
     }
 
-    /// Reads an intact copy of the newest catalog or group file in a folder. A running cluster may replace it between the listing and the read.
-    /// The inner error says that all copies are corrupt.
-    pub(super) async fn newest<T>(&self, dir: &str, decode: fn(&[u8]) -> Result<T, String>) -> Result<Result<Option<T>, String>, String> {
+    /// Reads an intact copy of the newest catalog or group file in a folder. A running cluster may
+    /// replace it between the listing and the read. The inner error says that all copies are
+    /// corrupt.
+    pub(super) async fn newest<T>(
+        &self,
+        dir: &str,
+        decode: fn(&[u8]) -> Result<T, String>,
+    ) -> Result<Result<Option<T>, String>, String> {
         confirm(|| async move {
             let mut found = Ok(Ok(None));
-            for key in layout::newest(&self.list_once(dir).await?).map(|name| format!("{dir}/{name}")) {
+            for key in
+                layout::newest(&self.list_once(dir).await?).map(|name| format!("{dir}/{name}"))
+            {
                 let unreadable = |why: String| format!("cannot read {key}: {why}");
-                found = match self.perform(RemoteOp::Get { key: key.clone() }).await.map(|reply| decode(&reply.into_content())) {
+                found = match self
+                    .perform(RemoteOp::Get { key: key.clone() })
+                    .await
+                    .map(|reply| decode(&reply.into_content()))
+                {
                     Ok(Ok(document)) => return Ok(Ok(Some(document))),
                     Ok(Err(why)) => found.and(Ok(Err(unreadable(why)))),
                     Err(fault) => Err(unreadable(fault.to_string())),
@@ -52,16 +68,26 @@ impl<'a> Store<'a> {
     }
 
     /// The inner error says that the object is corrupt.
-    pub(super) async fn read<T>(&self, key: &str, decode: fn(&[u8]) -> Result<T, String>) -> Result<Result<T, String>, String> {
+    pub(super) async fn read<T>(
+        &self,
+        key: &str,
+        decode: fn(&[u8]) -> Result<T, String>,
+    ) -> Result<Result<T, String>, String> {
         confirm(|| async move {
-            let reply = self.perform(RemoteOp::Get { key: key.to_owned() }).await.map_err(|fault| format!("cannot read {key}: {fault}"))?;
+            let reply = self
+                .perform(RemoteOp::Get { key: key.to_owned() })
+                .await
+                .map_err(|fault| format!("cannot read {key}: {fault}"))?;
             Ok(decode(&reply.into_content()))
         })
         .await
     }
 
     /// Rebuilds it from the segments if necessary.
-    pub(super) async fn source_manifest(&self, dir: PartitionDir) -> Result<Option<Manifest>, String> {
+    pub(super) async fn source_manifest(
+        &self,
+        dir: PartitionDir,
+    ) -> Result<Option<Manifest>, String> {
         retry(|| async move {
             let (mut rebuilder, mut op) = Rebuilder::start(dir, Offset::ZERO);
             loop {
@@ -75,9 +101,17 @@ impl<'a> Store<'a> {
     }
 
     /// The inner error says that the segment is missing or corrupt.
-    pub(super) async fn inspect(&self, dir: PartitionDir, segment: RemoteSegment) -> Result<Result<Inspection, String>, String> {
+    pub(super) async fn inspect(
+        &self,
+        dir: PartitionDir,
+        segment: RemoteSegment,
+    ) -> Result<Result<Inspection, String>, String> {
         confirm(|| async move {
-            let _memory = self.memory.acquire_many(segment.bytes.min(DOWNLOAD_BYTES_MAX)).await.expect("the semaphore is never closed");
+            let _memory = self
+                .memory
+                .acquire_many(segment.bytes.min(DOWNLOAD_BYTES_MAX))
+                .await
+                .expect("the semaphore is never closed");
             match self.perform(dir.inspect(segment.name)).await {
                 Ok(reply) => Ok(reply.into_inspection().and_then(|found| found.matching(&segment))),
                 Err(fault) => self.absence(dir, segment, fault).await.map(Err),
@@ -86,9 +120,17 @@ impl<'a> Store<'a> {
         .await
     }
 
-    /// Succeeds if a request has failed because the segment does not exist. Some stores deny access to a missing object.
-    async fn absence(&self, dir: PartitionDir, segment: RemoteSegment, fault: RemoteFault) -> Result<String, String> {
-        if fault != RemoteFault::NotFound && self.list_once(&dir.segments()).await?.contains(&segment.name.to_string()) {
+    /// Succeeds if a request has failed because the segment does not exist. Some stores deny access
+    /// to a missing object.
+    async fn absence(
+        &self,
+        dir: PartitionDir,
+        segment: RemoteSegment,
+        fault: RemoteFault,
+    ) -> Result<String, String> {
+        if fault != RemoteFault::NotFound
+            && self.list_once(&dir.segments()).await?.contains(&segment.name.to_string())
+        {
             return Err(format!("cannot read or copy {}: {fault}", dir.segment(segment.name)));
         }
         Ok(RemoteFault::NotFound.to_string())
@@ -107,13 +149,26 @@ impl<'a> Store<'a> {
         .await
     }
 
-    /// Returns `false` if the original does not exist. A copy that `is_listed` is kept if it is whole.
-    pub(super) async fn copy(&self, from: PartitionDir, to: PartitionDir, segment: RemoteSegment, is_listed: bool) -> Result<bool, String> {
+    /// Returns `false` if the original does not exist. A copy that `is_listed` is kept if it is
+    /// whole.
+    pub(super) async fn copy(
+        &self,
+        from: PartitionDir,
+        to: PartitionDir,
+        segment: RemoteSegment,
+        is_listed: bool,
+    ) -> Result<bool, String> {
         if is_listed && self.check_size(to, segment).await.is_ok() {
             return Ok(true);
         }
         let copy = || async move {
-            match self.perform(RemoteOp::Copy { from: from.segment(segment.name), to: to.segment(segment.name) }).await {
+            match self
+                .perform(RemoteOp::Copy {
+                    from: from.segment(segment.name),
+                    to: to.segment(segment.name),
+                })
+                .await
+            {
                 Ok(_) => Ok(true),
                 Err(fault) => self.absence(from, segment, fault).await.map(|_| false),
             }
@@ -127,15 +182,26 @@ impl<'a> Store<'a> {
     /// Azure accepts a copy before it has finished.
     async fn check_size(&self, dir: PartitionDir, segment: RemoteSegment) -> Result<(), String> {
         let (key, size) = (dir.segment(segment.name), segment.object_bytes());
-        match self.perform(RemoteOp::GetRanges { key: key.clone(), ranges: std::iter::once(size - 1..size).collect() }).await {
+        match self
+            .perform(RemoteOp::GetRanges {
+                key: key.clone(),
+                ranges: std::iter::once(size - 1..size).collect(),
+            })
+            .await
+        {
             Ok(RemoteReply::Ranges(parts)) if parts.iter().any(|part| !part.is_empty()) => Ok(()),
             Ok(_) => Err(format!("the copy {key} is incomplete")),
             Err(fault) => Err(format!("the copy {key} is incomplete: {fault}")),
         }
     }
 
-    /// Creates a partition's first manifest, unless an earlier attempt has. Its leader may have replaced that one already.
-    pub(super) async fn publish(&self, manifest: &Manifest, dir: PartitionDir) -> Result<(), String> {
+    /// Creates a partition's first manifest, unless an earlier attempt has. Its leader may have
+    /// replaced that one already.
+    pub(super) async fn publish(
+        &self,
+        manifest: &Manifest,
+        dir: PartitionDir,
+    ) -> Result<(), String> {
         retry(|| async move {
             if layout::sequences(&self.list_once(&dir.manifests()).await?).next().is_some() {
                 return Ok(());
@@ -151,7 +217,8 @@ impl<'a> Store<'a> {
     async fn list_once(&self, dir: &str) -> Result<Vec<String>, String> {
         let what = if dir.is_empty() { "the bucket" } else { dir };
         let outcome = self.perform(RemoteOp::List { dir: dir.to_owned() }).await;
-        let mut names = outcome.map_err(|fault| format!("cannot list {what}: {fault}"))?.into_names();
+        let mut names =
+            outcome.map_err(|fault| format!("cannot list {what}: {fault}"))?.into_names();
         names.sort();
         Ok(names)
     }
@@ -162,7 +229,9 @@ impl<'a> Store<'a> {
     }
 }
 
-async fn retry<T, F: Future<Output = Result<T, String>>>(attempt: impl Fn() -> F) -> Result<T, String> {
+async fn retry<T, F: Future<Output = Result<T, String>>>(
+    attempt: impl Fn() -> F,
+) -> Result<T, String> {
     for failures in 0..RETRIES {
         if let Ok(done) = attempt().await {
             return Ok(done);
@@ -173,7 +242,9 @@ async fn retry<T, F: Future<Output = Result<T, String>>>(attempt: impl Fn() -> F
 }
 
 /// Like `retry`, but also repeats an attempt that finds damage, which may have happened in transit.
-async fn confirm<T, F: Future<Output = Result<Result<T, String>, String>>>(attempt: impl Fn() -> F) -> Result<Result<T, String>, String> {
+async fn confirm<T, F: Future<Output = Result<Result<T, String>, String>>>(
+    attempt: impl Fn() -> F,
+) -> Result<Result<T, String>, String> {
     for _ in 0..RETRIES {
         if let Ok(intact) = retry(&attempt).await? {
             return Ok(Ok(intact));
@@ -182,7 +253,8 @@ async fn confirm<T, F: Future<Output = Result<Result<T, String>, String>>>(attem
     retry(attempt).await
 }
 
-/// Runs `count` tasks, a bounded number at a time, and returns their results in order. The first error cancels the others.
+/// Runs `count` tasks, a bounded number at a time, and returns their results in order. The first
+/// error cancels the others.
 pub(super) async fn in_parallel<T, F: Future<Output = Result<T, String>>>(
     count: usize,
     task: impl Fn(usize) -> F,

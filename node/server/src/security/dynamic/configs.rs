@@ -33,7 +33,11 @@ impl Effect {
         let key = Key::parse(name);
         if !key.is_active(config) {
             Self::Inactive
-        } else if can_apply && security::is_applied(name) && !key.is_of_http(config) && !key.weakens_client_auth(config, value) {
+        } else if can_apply
+            && security::is_applied(name)
+            && !key.is_of_http(config)
+            && !key.weakens_client_auth(config, value)
+        {
             Self::Applied
         } else if key.is_in_file(config, String::from_utf8_lossy(value.expose()).trim()) {
             Self::Redundant
@@ -46,9 +50,12 @@ impl Effect {
     pub(super) fn explain(self, name: &str) -> Option<String> {
         let why = match self {
             Self::Applied | Self::Redundant => return None,
-            Self::Inactive => "has no effect: its listener, protocol or SASL mechanism is not in use",
+            Self::Inactive => {
+                "has no effect: its listener, protocol or SASL mechanism is not in use"
+            }
             Self::Conflict => {
-                "differs from the configuration file, and klamm cannot apply it; set the same value in the file, or remove the dynamic config"
+                "differs from the configuration file, and klamm cannot apply it; set the same \
+                 value in the file, or remove the dynamic config"
             }
         };
         Some(format!("the dynamic config `{}` {why}", name.escape_debug()))
@@ -67,7 +74,8 @@ impl<'a> Key<'a> {
     fn parse(name: &'a str) -> Self {
         let property = known::without_listener(name);
         let mut prefix = name[..name.len() - property.len()].split_terminator('.').skip(2);
-        let (listener, implied) = (prefix.next(), property.starts_with("sasl.oauthbearer.").then_some("oauthbearer"));
+        let (listener, implied) =
+            (prefix.next(), property.starts_with("sasl.oauthbearer.").then_some("oauthbearer"));
         Self { name, listener, mechanism: prefix.next().or(implied), property }
     }
 
@@ -77,10 +85,12 @@ impl<'a> Key<'a> {
 
     /// The HTTP port has settings like a listener, but only from the file.
     fn is_of_http(&self, config: &Config) -> bool {
-        self.listener == Some("http") && !listeners::in_use(&config.given).iter().any(|(name, _)| self.covers(name))
+        self.listener == Some("http")
+            && !listeners::in_use(&config.given).iter().any(|(name, _)| self.covers(name))
     }
 
-    /// Kafka and release ad398ea may have run with such a config without applying it, so an upgrade would open the listener.
+    /// Kafka and release ad398ea may have run with such a config without applying it, so an upgrade
+    /// would open the listener.
     fn weakens_client_auth(&self, config: &Config, value: &Secret) -> bool {
         self.property == CLIENT_AUTH
             && self.scope(config).text(CLIENT_AUTH).eq_ignore_ascii_case("required")
@@ -88,7 +98,10 @@ impl<'a> Key<'a> {
     }
 
     fn scope<'c>(&self, config: &'c Config) -> Scope<'c> {
-        self.listener.map_or_else(|| Scope::global(&config.given), |listener| Scope::listener(&config.given, listener))
+        self.listener.map_or_else(
+            || Scope::global(&config.given),
+            |listener| Scope::listener(&config.given, listener),
+        )
     }
 
     fn is_active(&self, config: &Config) -> bool {
@@ -97,13 +110,20 @@ impl<'a> Key<'a> {
             if self.property.starts_with("ssl.") {
                 return protocol.has_tls();
             }
-            let mut enabled = Scope::listener(&config.given, listener).list("sasl.enabled.mechanisms");
+            let mut enabled =
+                Scope::listener(&config.given, listener).list("sasl.enabled.mechanisms");
             enabled.extend([BROKER_MECHANISM, CONTROLLER_MECHANISM].map(|key| global.text(key)));
-            protocol.has_sasl() && self.mechanism.is_none_or(|own| enabled.iter().any(|it| it.eq_ignore_ascii_case(own)))
+            protocol.has_sasl()
+                && self
+                    .mechanism
+                    .is_none_or(|own| enabled.iter().any(|it| it.eq_ignore_ascii_case(own)))
         };
         !known::is_tls_or_sasl(self.name)
             || self.is_of_http(config)
-            || listeners::in_use(&config.given).iter().filter(|(name, _)| self.covers(name)).any(is_used_by)
+            || listeners::in_use(&config.given)
+                .iter()
+                .filter(|(name, _)| self.covers(name))
+                .any(is_used_by)
     }
 
     /// Whether the file, or else the default, gives the setting this value.
@@ -112,7 +132,9 @@ impl<'a> Key<'a> {
         let names = [Scope::global(given).name(self.name), self.scope(config).name(self.property)];
         match names.iter().find(|name| given.get(name).is_some()) {
             Some(name) => [given.get(name), given.as_written(name)].contains(&Some(value)),
-            None if known::class(self.name) == Some(Class::Refused) => known::is_allowed(self.name, value),
+            None if known::class(self.name) == Some(Class::Refused) => {
+                known::is_allowed(self.name, value)
+            }
             None => broker::key(self.property).and_then(|key| key.default) == Some(value),
         }
     }
@@ -120,7 +142,10 @@ impl<'a> Key<'a> {
 
 /// The security configs that are set for `resource`.
 pub(super) fn stored(image: &Image, resource: &Resource) -> Configs {
-    security::select(image.properties(resource)).into_iter().map(|(name, value)| (name, Secret::new(value))).collect()
+    security::select(image.properties(resource))
+        .into_iter()
+        .map(|(name, value)| (name, Secret::new(value)))
+        .collect()
 }
 
 /// Those of a node's configs that it applies.
@@ -129,7 +154,10 @@ pub(super) fn applied(config: &Config, mut configs: Configs) -> Configs {
     configs
 }
 
-pub(super) fn of_listener<'a>(configs: &'a Configs, listener: &'a str) -> impl Iterator<Item = (&'a String, &'a Secret)> {
+pub(super) fn of_listener<'a>(
+    configs: &'a Configs,
+    listener: &'a str,
+) -> impl Iterator<Item = (&'a String, &'a Secret)> {
     configs.iter().filter(move |(name, _)| Key::parse(name).covers(listener))
 }
 

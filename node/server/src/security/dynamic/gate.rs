@@ -5,12 +5,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How long a new connection waits for the settings. It is then closed, so that its client tries another broker.
+/// How long a new connection waits for the settings. It is then closed, so that its client tries
+/// another broker.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
 pub(super) struct State {
-    /// Whether the node has caught up with the metadata log, and has acted on the newest configs in it.
+    /// Whether the node has caught up with the metadata log, and has acted on the newest configs in
+    /// it.
     pub(super) is_current: bool,
     /// The listeners whose configs cannot be applied.
     pub(super) failed: BTreeSet<String>,
@@ -30,13 +32,22 @@ impl Gate {
         Self { state, is_for_quorum }
     }
 
-    /// Waits until a new connection may start its handshake. `None` refuses it. The returned future completes if the connection turns out to have
-    /// been admitted with stale settings.
-    pub(crate) async fn enter(&self, listener: &Listener) -> Option<impl Future<Output = ()> + use<>> {
+    /// Waits until a new connection may start its handshake. `None` refuses it. The returned future
+    /// completes if the connection turns out to have been admitted with stale settings.
+    pub(crate) async fn enter(
+        &self,
+        listener: &Listener,
+    ) -> Option<impl Future<Output = ()> + use<>> {
         let mut provisional = None;
         if listener.tls.is_some() {
             let mut state = self.state.clone();
-            let ready = tokio::time::timeout(WAIT_MAX, state.wait_for(|state| state.is_current || self.is_for_quorum)).await.ok()?.ok()?;
+            let ready = tokio::time::timeout(
+                WAIT_MAX,
+                state.wait_for(|state| state.is_current || self.is_for_quorum),
+            )
+            .await
+            .ok()?
+            .ok()?;
             if ready.failed.contains(&listener.name) {
                 return None;
             }

@@ -1,7 +1,9 @@
-//! Dynamic TLS configs (KIP-226): validates a requested change, and applies the committed configs to listeners and outgoing connections.
+//! Dynamic TLS configs (KIP-226): validates a requested change, and applies the committed configs
+//! to listeners and outgoing connections.
 //!
-//! A node starts with the configs in its own copy of the metadata log (`startup`), which it needs to reach the controllers. Its listeners for clients
-//! wait until it has caught up (`gate`). Stores are read on other threads, so the driver never waits for them.
+//! A node starts with the configs in its own copy of the metadata log (`startup`), which it needs
+//! to reach the controllers. Its listeners for clients wait until it has caught up (`gate`). Stores
+//! are read on other threads, so the driver never waits for them.
 
 mod configs;
 mod gate;
@@ -53,14 +55,28 @@ struct Targets {
 
 impl DynamicSecurity {
     pub(crate) fn start(config: &Config, security: &Security) -> Self {
-        let controller = listeners::controller_names(&config.given).into_iter().next().unwrap_or_default();
-        let outgoing = [(&config.listeners.inter_broker, security.to_brokers().tls()), (&controller, security.to_controllers().tls())];
-        let all = security.listeners().iter().map(|listener| (&listener.name, listener.tls.as_ref())).chain(outgoing);
+        let controller =
+            listeners::controller_names(&config.given).into_iter().next().unwrap_or_default();
+        let outgoing = [
+            (&config.listeners.inter_broker, security.to_brokers().tls()),
+            (&controller, security.to_controllers().tls()),
+        ];
+        let all = security
+            .listeners()
+            .iter()
+            .map(|listener| (&listener.name, listener.tls.as_ref()))
+            .chain(outgoing);
         let tls = all.filter_map(|(name, tls)| Some((name.clone(), tls?.clone()))).collect();
         let targets = Arc::new(Targets { config: config.clone(), tls });
-        let (committed, gate) = (watch::Sender::new(None), watch::Sender::new(gate::State::default()));
+        let (committed, gate) =
+            (watch::Sender::new(None), watch::Sender::new(gate::State::default()));
         if !targets.tls.is_empty() {
-            tokio::spawn(follow(Arc::clone(&targets), security.0.dynamic.clone(), committed.subscribe(), gate.clone()));
+            tokio::spawn(follow(
+                Arc::clone(&targets),
+                security.0.dynamic.clone(),
+                committed.subscribe(),
+                gate.clone(),
+            ));
         }
         Self { targets, seen: None, committed, gate, validating: Arc::new(Semaphore::new(1)) }
     }
@@ -69,14 +85,17 @@ impl DynamicSecurity {
         Gate::new(self.gate.subscribe(), is_for_quorum)
     }
 
-    /// Call it before the effects of each input, so that no client learns of a change and then connects with the previous settings.
+    /// Call it before the effects of each input, so that no client learns of a change and then
+    /// connects with the previous settings.
     pub(crate) fn refresh(&mut self, view: View<'_>) {
         if !view.is_caught_up() || self.seen.replace(view.applied()) == Some(view.applied()) {
             return;
         }
         let configs = Some(stored(view.image(), &Resource::broker(view.id())));
         if configs != *self.committed.borrow() {
-            Security::ignored_configs(&self.targets.config, view.image()).iter().for_each(|line| warn!("{line}"));
+            Security::ignored_configs(&self.targets.config, view.image())
+                .iter()
+                .for_each(|line| warn!("{line}"));
             self.gate.send_modify(|gate| {
                 gate.is_current = false;
                 self.committed.send_replace(configs);
@@ -85,33 +104,51 @@ impl DynamicSecurity {
     }
 
     /// Decides whether the node could have these security configs instead of its current ones.
-    pub(crate) fn validate(&self, requested: Configs) -> impl Future<Output = Result<(), String>> + use<> {
+    pub(crate) fn validate(
+        &self,
+        requested: Configs,
+    ) -> impl Future<Output = Result<(), String>> + use<> {
         let (targets, validating) = (Arc::clone(&self.targets), Arc::clone(&self.validating));
         let current = self.committed.borrow().clone();
         let validation = async move {
             let current = current.ok_or("this node has not caught up with the metadata log yet")?;
             let permit = validating.acquire_owned().await;
-            blocking::run(move || (targets.validate(current, requested), permit).0).await.map_err(|error| error.to_string())?
+            blocking::run(move || (targets.validate(current, requested), permit).0)
+                .await
+                .map_err(|error| error.to_string())?
         };
-        async move { timeout(VALIDATION_MAX, validation).await.unwrap_or_else(|_| Err("timed out reading the stores".to_owned())) }
+        async move {
+            timeout(VALIDATION_MAX, validation)
+                .await
+                .unwrap_or_else(|_| Err("timed out reading the stores".to_owned()))
+        }
     }
 }
 
 impl Targets {
     fn validate(&self, current: Configs, requested: Configs) -> Result<(), String> {
-        for (name, value) in requested.iter().filter(|(name, value)| current.get(*name) != Some(value)) {
+        for (name, value) in
+            requested.iter().filter(|(name, value)| current.get(*name) != Some(value))
+        {
             let effect = Effect::of(&self.config, (name, value), true);
-            // As in a file, a request for client certificates must not be lost to a misspelled listener.
-            if effect == Effect::Conflict || (effect == Effect::Inactive && name.ends_with(CLIENT_AUTH)) {
+            // As in a file, a request for client certificates must not be lost to a misspelled
+            // listener.
+            if effect == Effect::Conflict
+                || (effect == Effect::Inactive && name.ends_with(CLIENT_AUTH))
+            {
                 return Err(effect.explain(name).unwrap_or_default());
             }
         }
         // Operators set the same values again after they have replaced a store's file.
-        let current = if current == requested { Configs::new() } else { applied(&self.config, current) };
+        let current =
+            if current == requested { Configs::new() } else { applied(&self.config, current) };
         let requested = applied(&self.config, requested);
         let given = overlay(&self.config, &requested)?.given;
-        self.changed(&current, &requested)
-            .try_for_each(|name| self.tls[name].validate(&Scope::listener(&given, name)).map_err(|why| format!("listener {name}: {why}")))
+        self.changed(&current, &requested).try_for_each(|name| {
+            self.tls[name]
+                .validate(&Scope::listener(&given, name))
+                .map_err(|why| format!("listener {name}: {why}"))
+        })
     }
 
     /// The listeners for which the two sets of configs differ.
@@ -120,7 +157,9 @@ impl Targets {
     }
 
     fn apply(&self, listener: &str, configs: &Configs) -> Result<(), String> {
-        let own = of_listener(configs, listener).map(|(name, value)| (name.clone(), value.clone())).collect();
+        let own = of_listener(configs, listener)
+            .map(|(name, value)| (name.clone(), value.clone()))
+            .collect();
         self.tls[listener].apply(&Scope::listener(&overlay(&self.config, &own)?.given, listener))
     }
 }
@@ -140,14 +179,21 @@ async fn follow(
         let mut due = failed.clone();
         due.extend(targets.changed(&before, &current).cloned());
         for listener in &due {
-            let (targets, name, configs) = (Arc::clone(&targets), listener.clone(), current.clone());
-            match blocking::run(move || targets.apply(&name, &configs)).await.unwrap_or_else(|error| Err(error.to_string())) {
+            let (targets, name, configs) =
+                (Arc::clone(&targets), listener.clone(), current.clone());
+            match blocking::run(move || targets.apply(&name, &configs))
+                .await
+                .unwrap_or_else(|error| Err(error.to_string()))
+            {
                 Ok(()) => {
                     failed.remove(listener);
                     info!("listener {listener}: applied its dynamic TLS configs");
                 }
                 Err(why) if failed.insert(listener.clone()) => {
-                    error!("listener {listener}: refusing new connections until its dynamic TLS configs can be applied: {why}");
+                    error!(
+                        "listener {listener}: refusing new connections until its dynamic TLS \
+                         configs can be applied: {why}"
+                    );
                 }
                 Err(_) => {}
             }

@@ -1,4 +1,5 @@
-//! The HTTP control endpoint: triggers faults and returns the timeline. It has no login, and listens on loopback only.
+//! The HTTP control endpoint: triggers faults and returns the timeline. It has no login, and
+//! listens on loopback only.
 
 use super::fault::Fault;
 use super::timeline::{Event, State, Timeline};
@@ -50,12 +51,22 @@ impl Site for Control {
     async fn answer(&self, request: &Request) -> Answer {
         let parts: Vec<&str> = request.parts.iter().map(String::as_str).collect();
         match (&request.method, parts.as_slice()) {
-            (&Method::GET, ["timeline"]) => respond(StatusCode::OK, &json!({ "seed": self.seed, "events": self.timeline.events() })),
+            (&Method::GET, ["timeline"]) => respond(
+                StatusCode::OK,
+                &json!({ "seed": self.seed, "events": self.timeline.events() }),
+            ),
             (&Method::POST, ["faults"]) => self.trigger(&request.body, Until::Ended).await,
-            (&Method::POST, ["faults", "start"]) => self.trigger(&request.body, Until::InEffect).await,
+            (&Method::POST, ["faults", "start"]) => {
+                self.trigger(&request.body, Until::InEffect).await
+            }
             (_, ["timeline"]) => error(StatusCode::METHOD_NOT_ALLOWED, "use GET"),
-            (_, ["faults"] | ["faults", "start"]) => error(StatusCode::METHOD_NOT_ALLOWED, "use POST"),
-            _ => error(StatusCode::NOT_FOUND, "the routes are POST /faults, POST /faults/start and GET /timeline"),
+            (_, ["faults"] | ["faults", "start"]) => {
+                error(StatusCode::METHOD_NOT_ALLOWED, "use POST")
+            }
+            _ => error(
+                StatusCode::NOT_FOUND,
+                "the routes are POST /faults, POST /faults/start and GET /timeline",
+            ),
         }
     }
 }
@@ -69,10 +80,17 @@ impl Control {
             Err(why) => return error(StatusCode::BAD_REQUEST, &why),
         };
         let (reply, replied) = oneshot::channel();
-        if let Err(mpsc::error::TrySendError::Full(_)) = self.queue.try_send(Triggered { fault, waiter: Waiter { until, reply } }) {
-            return error(StatusCode::TOO_MANY_REQUESTS, &format!("{QUEUED_MAX} faults are already queued; try again later"));
+        if let Err(mpsc::error::TrySendError::Full(_)) =
+            self.queue.try_send(Triggered { fault, waiter: Waiter { until, reply } })
+        {
+            return error(
+                StatusCode::TOO_MANY_REQUESTS,
+                &format!("{QUEUED_MAX} faults are already queued; try again later"),
+            );
         }
-        let Ok(event) = replied.await else { return error(StatusCode::SERVICE_UNAVAILABLE, "the cluster is shutting down") };
+        let Ok(event) = replied.await else {
+            return error(StatusCode::SERVICE_UNAVAILABLE, "the cluster is shutting down");
+        };
         let status = match event.state {
             State::Started => StatusCode::ACCEPTED,
             State::Finished => StatusCode::OK,
@@ -92,20 +110,30 @@ impl<S: Site> Site for NoWebPages<S> {
     }
 
     fn router(self: Arc<Self>) -> Router {
-        Arc::clone(&self.0).router().layer(from_fn(|request: axum::extract::Request, next: Next| async move {
-            if is_local_program(request.headers()) {
-                return next.run(request).await;
-            }
-            error(StatusCode::FORBIDDEN, "requests from web pages are refused; send no Origin header, and Host 127.0.0.1 or localhost")
+        Arc::clone(&self.0).router().layer(from_fn(
+            |request: axum::extract::Request, next: Next| async move {
+                if is_local_program(request.headers()) {
+                    return next.run(request).await;
+                }
+                error(
+                    StatusCode::FORBIDDEN,
+                    "requests from web pages are refused; send no Origin header, and Host \
+                     127.0.0.1 or localhost",
+                )
                 .into_response()
-        }))
+            },
+        ))
     }
 }
 
-/// Browsers send `Origin` with every POST. A page that has rebound its DNS name to loopback still sends that name as `Host`.
+/// Browsers send `Origin` with every POST. A page that has rebound its DNS name to loopback still
+/// sends that name as `Host`.
 fn is_local_program(headers: &HeaderMap) -> bool {
     let host = headers.get(HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok());
-    !headers.contains_key(ORIGIN) && host.is_some_and(|it| it.host() == "127.0.0.1" || it.host().eq_ignore_ascii_case("localhost"))
+    !headers.contains_key(ORIGIN)
+        && host.is_some_and(|it| {
+            it.host() == "127.0.0.1" || it.host().eq_ignore_ascii_case("localhost")
+        })
 }
 
 fn respond(status: StatusCode, body: &Value) -> Answer {

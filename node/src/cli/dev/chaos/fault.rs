@@ -1,4 +1,5 @@
-//! The faults. One type defines the subcommands of `klamm chaos`, the JSON of the control endpoint and the steps of the schedule.
+//! The faults. One type defines the subcommands of `klamm chaos`, the JSON of the control endpoint
+//! and the steps of the schedule.
 
 use clap::Subcommand;
 use serde::{Deserialize, Serialize};
@@ -85,21 +86,27 @@ impl Fault {
     /// Checks the arguments for a cluster of `brokers`.
     pub(super) fn check(&self, brokers: i32) -> Result<(), String> {
         let (broker, millis) = match *self {
-            Self::LeaderChange { topic: Some(ref topic) } if !(1..=TOPIC_BYTES_MAX).contains(&topic.len()) => {
+            Self::LeaderChange { topic: Some(ref topic) }
+                if !(1..=TOPIC_BYTES_MAX).contains(&topic.len()) =>
+            {
                 return Err(format!("a topic name has 1 to {TOPIC_BYTES_MAX} bytes"));
             }
             Self::LeaderChange { .. } | Self::CoordinatorMove {} => (None, 0),
-            Self::Restart { broker, duration_ms } | Self::StallDisk { broker, duration_ms } | Self::FillDisk { broker, duration_ms } => {
-                (Some(broker), duration_ms)
-            }
+            Self::Restart { broker, duration_ms }
+            | Self::StallDisk { broker, duration_ms }
+            | Self::FillDisk { broker, duration_ms } => (Some(broker), duration_ms),
             Self::LostResponses { broker, duration_ms } => (broker, duration_ms),
             Self::Delay { broker, duration_ms, delay_ms } => (broker, duration_ms.max(delay_ms)),
         };
         if let Some(broker) = broker.filter(|id| !(1..=brokers).contains(id)) {
-            return Err(format!("broker {broker} does not exist; the broker ids are 1 to {brokers}"));
+            return Err(format!(
+                "broker {broker} does not exist; the broker ids are 1 to {brokers}"
+            ));
         }
         if millis > MILLIS_MAX {
-            return Err(format!("{millis} ms is too long; a duration or delay is at most {MILLIS_MAX} ms"));
+            return Err(format!(
+                "{millis} ms is too long; a duration or delay is at most {MILLIS_MAX} ms"
+            ));
         }
         Ok(())
     }
@@ -108,15 +115,26 @@ impl Fault {
 /// The arguments of `klamm chaos` that trigger this fault.
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let only = |broker: &Option<i32>| broker.map(|id| format!(" --broker {id}")).unwrap_or_default();
+        let only =
+            |broker: &Option<i32>| broker.map(|id| format!(" --broker {id}")).unwrap_or_default();
         match self {
             Self::LeaderChange { topic: None } => write!(f, "leader-change"),
-            Self::LeaderChange { topic: Some(topic) } => write!(f, "leader-change --topic {}", topic.escape_debug()),
+            Self::LeaderChange { topic: Some(topic) } => {
+                write!(f, "leader-change --topic {}", topic.escape_debug())
+            }
             Self::CoordinatorMove {} => write!(f, "coordinator-move"),
-            Self::Restart { broker, duration_ms } => write!(f, "restart --broker {broker} --duration-ms {duration_ms}"),
-            Self::StallDisk { broker, duration_ms } => write!(f, "stall-disk --broker {broker} --duration-ms {duration_ms}"),
-            Self::FillDisk { broker, duration_ms } => write!(f, "fill-disk --broker {broker} --duration-ms {duration_ms}"),
-            Self::LostResponses { broker, duration_ms } => write!(f, "lost-responses{} --duration-ms {duration_ms}", only(broker)),
+            Self::Restart { broker, duration_ms } => {
+                write!(f, "restart --broker {broker} --duration-ms {duration_ms}")
+            }
+            Self::StallDisk { broker, duration_ms } => {
+                write!(f, "stall-disk --broker {broker} --duration-ms {duration_ms}")
+            }
+            Self::FillDisk { broker, duration_ms } => {
+                write!(f, "fill-disk --broker {broker} --duration-ms {duration_ms}")
+            }
+            Self::LostResponses { broker, duration_ms } => {
+                write!(f, "lost-responses{} --duration-ms {duration_ms}", only(broker))
+            }
             Self::Delay { broker, duration_ms, delay_ms } => {
                 write!(f, "delay{} --duration-ms {duration_ms} --delay-ms {delay_ms}", only(broker))
             }

@@ -1,4 +1,5 @@
-//! Moves partition leaders with Kafka's admin requests. These use the brokers' internal listener, which has no proxy.
+//! Moves partition leaders with Kafka's admin requests. These use the brokers' internal listener,
+//! which has no proxy.
 
 use super::ports::Ports;
 use crate::cli::ask::accept;
@@ -28,7 +29,10 @@ pub(super) struct Leaders(Vec<Admin>);
 
 impl Leaders {
     pub(super) fn new(ports: Ports, brokers: i32) -> Self {
-        let address = |node| Address { host: ports.internal(node).ip().to_string(), port: ports.internal(node).port() };
+        let address = |node| Address {
+            host: ports.internal(node).ip().to_string(),
+            port: ports.internal(node).port(),
+        };
         Self((1..=brokers).map(|node| Admin::new(vec![address(node)])).collect())
     }
 
@@ -36,12 +40,21 @@ impl Leaders {
         Ok(partitions(&self.0[0].metadata(None).await?).any(|(topic, _)| topic == name))
     }
 
-    /// Gives each partition of the selected topics to its next in-sync replica. Returns how many partitions moved.
-    pub(super) async fn rotate(&mut self, is_selected: impl Fn(&str) -> bool) -> Result<usize, String> {
+    /// Gives each partition of the selected topics to its next in-sync replica. Returns how many
+    /// partitions moved.
+    pub(super) async fn rotate(
+        &mut self,
+        is_selected: impl Fn(&str) -> bool,
+    ) -> Result<usize, String> {
         let mut moves = Moves::new();
-        for (topic, partition) in partitions(&self.0[0].metadata(None).await?).filter(|(topic, _)| is_selected(topic)) {
+        for (topic, partition) in
+            partitions(&self.0[0].metadata(None).await?).filter(|(topic, _)| is_selected(topic))
+        {
             if let Some(replicas) = rotated(partition) {
-                moves.entry(topic.to_owned()).or_default().insert(partition.partition_index, replicas);
+                moves
+                    .entry(topic.to_owned())
+                    .or_default()
+                    .insert(partition.partition_index, replicas);
             }
         }
         if !moves.is_empty() {
@@ -55,7 +68,8 @@ impl Leaders {
     pub(super) async fn wait_until_in_sync(&mut self) -> Result<(), String> {
         let brokers = self.0.len();
         self.wait_until("all replicas to be in sync", |metadata| {
-            metadata.brokers.len() == brokers && partitions(metadata).all(|(_, it)| it.isr_nodes.len() == it.replica_nodes.len())
+            metadata.brokers.len() == brokers
+                && partitions(metadata).all(|(_, it)| it.isr_nodes.len() == it.replica_nodes.len())
         })
         .await
     }
@@ -63,44 +77,69 @@ impl Leaders {
     /// Returns to a restarted broker the partitions of which it is the preferred leader.
     pub(super) async fn restore(&mut self, broker: BrokerId) -> Result<(), String> {
         let mut moves = Moves::new();
-        for (topic, it) in partitions(&self.0[0].metadata(None).await?).filter(|(_, it)| it.replica_nodes.first() == Some(&broker)) {
-            moves.entry(topic.to_owned()).or_default().insert(it.partition_index, it.replica_nodes.clone());
+        for (topic, it) in partitions(&self.0[0].metadata(None).await?)
+            .filter(|(_, it)| it.replica_nodes.first() == Some(&broker))
+        {
+            moves
+                .entry(topic.to_owned())
+                .or_default()
+                .insert(it.partition_index, it.replica_nodes.clone());
         }
         self.elect(&moves).await
     }
 
     async fn reassign(&mut self, moves: &Moves) -> Result<(), String> {
         let topics = moves.iter().map(|(name, partitions)| {
-            let partitions =
-                partitions.iter().map(|(index, to)| ReassignablePartition { partition_index: *index, replicas: Some(to.clone()) });
+            let partitions = partitions.iter().map(|(index, to)| ReassignablePartition {
+                partition_index: *index,
+                replicas: Some(to.clone()),
+            });
             ReassignableTopic { name: name.clone(), partitions: partitions.collect() }
         });
         let request = AlterPartitionReassignmentsRequest {
             timeout_ms: REQUEST_TIMEOUT_MS,
-            // The metadata of a partition that is being reassigned lists both its old and its new replicas.
+            // The metadata of a partition that is being reassigned lists both its old and its new
+            // replicas.
             allow_replication_factor_change: false,
             topics: topics.collect(),
         };
         let response = self.0[0].send(Request::AlterPartitionReassignments(request), 1).await?;
-        let Response::AlterPartitionReassignments(response) = response else { return Err(unexpected_response(&response)) };
+        let Response::AlterPartitionReassignments(response) = response else {
+            return Err(unexpected_response(&response));
+        };
         accept("cannot reorder replicas", response.error_code, response.error_message.as_deref())?;
-        let mut all = response.responses.iter().flat_map(|topic| topic.partitions.iter().map(move |it| (&topic.name, it)));
+        let mut all = response
+            .responses
+            .iter()
+            .flat_map(|topic| topic.partitions.iter().map(move |it| (&topic.name, it)));
         all.try_for_each(|(topic, it)| {
-            accept(&format!("cannot reorder the replicas of {topic}-{}", it.partition_index), it.error_code, it.error_message.as_deref())
+            accept(
+                &format!("cannot reorder the replicas of {topic}-{}", it.partition_index),
+                it.error_code,
+                it.error_message.as_deref(),
+            )
         })
     }
 
     async fn elect(&mut self, moves: &Moves) -> Result<(), String> {
-        let topics = moves
-            .iter()
-            .map(|(name, partitions)| TopicPartitions { topic: name.clone(), partitions: partitions.keys().copied().collect() });
-        let request = ElectLeadersRequest { election_type: 0, topic_partitions: Some(topics.collect()), timeout_ms: REQUEST_TIMEOUT_MS };
+        let topics = moves.iter().map(|(name, partitions)| TopicPartitions {
+            topic: name.clone(),
+            partitions: partitions.keys().copied().collect(),
+        });
+        let request = ElectLeadersRequest {
+            election_type: 0,
+            topic_partitions: Some(topics.collect()),
+            timeout_ms: REQUEST_TIMEOUT_MS,
+        };
         let response = self.0[0].send(Request::ElectLeaders(request), 2).await?;
-        let Response::ElectLeaders(response) = response else { return Err(unexpected_response(&response)) };
+        let Response::ElectLeaders(response) = response else {
+            return Err(unexpected_response(&response));
+        };
         accept("cannot elect the preferred leaders", response.error_code, None)?;
         self.wait_until("the new leaders", |metadata| {
             partitions(metadata).all(|(topic, it)| {
-                let replicas = moves.get(topic).and_then(|partitions| partitions.get(&it.partition_index));
+                let replicas =
+                    moves.get(topic).and_then(|partitions| partitions.get(&it.partition_index));
                 replicas.is_none_or(|replicas| replicas[0] == it.leader_id)
             })
         })
@@ -108,12 +147,19 @@ impl Leaders {
     }
 
     /// Waits until the condition holds in the metadata of every broker.
-    async fn wait_until(&mut self, what: &str, holds: impl Fn(&MetadataResponse) -> bool) -> Result<(), String> {
+    async fn wait_until(
+        &mut self,
+        what: &str,
+        holds: impl Fn(&MetadataResponse) -> bool,
+    ) -> Result<(), String> {
         let deadline = Instant::now() + SETTLE_TIMEOUT;
         for admin in &mut self.0 {
             while !admin.metadata(None).await.is_ok_and(|metadata| holds(&metadata)) {
                 if Instant::now() >= deadline {
-                    return Err(format!("timed out after {} s waiting for {what}", SETTLE_TIMEOUT.as_secs()));
+                    return Err(format!(
+                        "timed out after {} s waiting for {what}",
+                        SETTLE_TIMEOUT.as_secs()
+                    ));
                 }
                 sleep(POLL_INTERVAL).await;
             }
@@ -122,16 +168,23 @@ impl Leaders {
     }
 }
 
-fn partitions(metadata: &MetadataResponse) -> impl Iterator<Item = (&str, &MetadataResponsePartition)> {
-    metadata.topics.iter().flat_map(|topic| topic.partitions.iter().map(|it| (topic.name.as_deref().unwrap_or_default(), it)))
+fn partitions(
+    metadata: &MetadataResponse,
+) -> impl Iterator<Item = (&str, &MetadataResponsePartition)> {
+    metadata.topics.iter().flat_map(|topic| {
+        topic.partitions.iter().map(|it| (topic.name.as_deref().unwrap_or_default(), it))
+    })
 }
 
-/// The replicas, rotated so that the next in-sync replica after the leader comes first. `None` if there is no such replica.
+/// The replicas, rotated so that the next in-sync replica after the leader comes first. `None` if
+/// there is no such replica.
 fn rotated(partition: &MetadataResponsePartition) -> Option<Vec<BrokerId>> {
     let mut replicas = partition.replica_nodes.clone();
     let leader = replicas.iter().position(|id| *id == partition.leader_id)?;
     replicas.rotate_left(leader);
-    let next = replicas.iter().position(|id| *id != partition.leader_id && partition.isr_nodes.contains(id))?;
+    let next = replicas
+        .iter()
+        .position(|id| *id != partition.leader_id && partition.isr_nodes.contains(id))?;
     replicas.rotate_left(next);
     Some(replicas)
 }

@@ -1,6 +1,8 @@
-//! `klamm dev --chaos`: injects scheduled and triggered faults into the development cluster, one at a time.
+//! `klamm dev --chaos`: injects scheduled and triggered faults into the development cluster, one at
+//! a time.
 //!
-//! The broker has no code for this. Faults come from proxies, from admin requests, from stopping and starting nodes, and from the file system layer.
+//! The broker has no code for this. Faults come from proxies, from admin requests, from stopping
+//! and starting nodes, and from the file system layer.
 
 mod control;
 mod fault;
@@ -33,10 +35,12 @@ use tokio::time::sleep;
 
 #[derive(Debug, Args)]
 pub(super) struct Options {
-    /// Inject leader changes, restarts, stalled disks, lost responses, delays and coordinator moves, and print their timeline
+    /// Inject leader changes, restarts, stalled disks, lost responses, delays and coordinator
+    /// moves, and print their timeline
     #[arg(long, conflicts_with = "secure")]
     pub(super) chaos: bool,
-    /// Seed of the fault schedule. It repeats the faults, but not the timing of clients [default: random]
+    /// Seed of the fault schedule. It repeats the faults, but not the timing of clients [default:
+    /// random]
     #[arg(long, value_name = "N", requires = "chaos", conflicts_with = "secure")]
     seed: Option<u64>,
     /// Inject only the faults that are triggered with `klamm chaos` or over HTTP
@@ -64,17 +68,29 @@ pub(super) struct Chaos {
 
 impl Chaos {
     /// Opens the proxies and the control endpoint.
-    pub(super) async fn listen(options: &Options, ports: Ports, brokers: i32, is_public: bool) -> Result<Self, String> {
+    pub(super) async fn listen(
+        options: &Options,
+        ports: Ports,
+        brokers: i32,
+        is_public: bool,
+    ) -> Result<Self, String> {
         let random = || u64::from(getrandom::u32().expect("the system gives random bytes"));
         let seed = (!options.no_schedule).then(|| options.seed.unwrap_or_else(random));
         let mut proxies = Vec::new();
         for node in 1..=brokers {
-            let address = if is_public { (std::net::Ipv4Addr::UNSPECIFIED, ports.proxy(node).port()).into() } else { ports.proxy(node) };
+            let address = if is_public {
+                (std::net::Ipv4Addr::UNSPECIFIED, ports.proxy(node).port()).into()
+            } else {
+                ports.proxy(node)
+            };
             proxies.push(Proxy::spawn(bind(address).await?, ports.behind_proxy(node)));
         }
         let (timeline, (queue, triggered)) = (Arc::new(Timeline::new()), mpsc::channel(QUEUED_MAX));
         let control = Arc::new(Control { seed, brokers, timeline: Arc::clone(&timeline), queue });
-        tokio::spawn(crate::monitoring::http::serve(bind(ports.control()).await?, Arc::new(NoWebPages(control))));
+        tokio::spawn(crate::monitoring::http::serve(
+            bind(ports.control()).await?,
+            Arc::new(NoWebPages(control)),
+        ));
         Ok(Self { ports, brokers, seed, proxies, timeline, triggered })
     }
 
@@ -82,7 +98,10 @@ impl Chaos {
     pub(super) async fn run(&mut self, nodes: &mut Nodes<'_>) -> String {
         outln!("chaos: control endpoint http://{}", self.ports.control());
         match self.seed {
-            Some(seed) => outln!("chaos: `--seed {seed}` repeats this schedule of faults, but not the timing of clients"),
+            Some(seed) => outln!(
+                "chaos: `--seed {seed}` repeats this schedule of faults, but not the timing of \
+                 clients"
+            ),
             None => outln!("chaos: no schedule; trigger faults with `klamm chaos`"),
         }
         let mut leaders = self.leaders();
@@ -96,7 +115,8 @@ impl Chaos {
         }
         drop(leaders);
         let brokers = self.brokers;
-        let mut steps = self.seed.into_iter().flat_map(|seed| schedule::steps(seed, brokers)).peekable();
+        let mut steps =
+            self.seed.into_iter().flat_map(|seed| schedule::steps(seed, brokers)).peekable();
         loop {
             let pause = steps.peek().map(|(pause, _)| *pause);
             let (fault, waiter) = tokio::select! {
@@ -112,7 +132,12 @@ impl Chaos {
     }
 
     /// Applies a fault, records it, and responds to its trigger. Fails only if a node does.
-    async fn inject(&self, fault: &Fault, mut waiter: Option<Waiter>, nodes: &mut Nodes<'_>) -> Result<(), String> {
+    async fn inject(
+        &self,
+        fault: &Fault,
+        mut waiter: Option<Waiter>,
+        nodes: &mut Nodes<'_>,
+    ) -> Result<(), String> {
         let source = if waiter.is_some() { Source::Trigger } else { Source::Schedule };
         let started = self.timeline.record(source, State::Started, fault, fault.to_string());
         let in_effect = || {
@@ -134,21 +159,32 @@ impl Chaos {
     }
 
     /// A fault with a duration calls `in_effect` when that duration begins.
-    async fn apply(&self, fault: &Fault, nodes: &mut Nodes<'_>, in_effect: impl FnOnce()) -> Result<String, Problem> {
+    async fn apply(
+        &self,
+        fault: &Fault,
+        nodes: &mut Nodes<'_>,
+        in_effect: impl FnOnce(),
+    ) -> Result<String, Problem> {
         let hold = async |duration_ms| {
             in_effect();
             sleep(Duration::from_millis(duration_ms)).await;
         };
         match *fault {
-            Fault::LeaderChange { topic: None } => self.move_leaders("the application's topics", |topic| !is_internal(topic)).await,
+            Fault::LeaderChange { topic: None } => {
+                self.move_leaders("the application's topics", |topic| !is_internal(topic)).await
+            }
             Fault::LeaderChange { topic: Some(ref name) } => {
                 if !self.leaders().has_topic(name).await.map_err(Problem::Failed)? {
                     return Err(Problem::Skipped(format!("topic {name:?} does not exist")));
                 }
                 self.move_leaders(&format!("topic {name:?}"), |topic| topic == name).await
             }
-            Fault::CoordinatorMove {} => self.move_leaders("the coordinators' topics", is_internal).await,
-            Fault::Restart { broker, duration_ms } => self.restart(broker, nodes, hold(duration_ms)).await,
+            Fault::CoordinatorMove {} => {
+                self.move_leaders("the coordinators' topics", is_internal).await
+            }
+            Fault::Restart { broker, duration_ms } => {
+                self.restart(broker, nodes, hold(duration_ms)).await
+            }
             Fault::StallDisk { broker, duration_ms } => {
                 let stall = nodes.stall_disks(index_of(broker));
                 hold(duration_ms).await;
@@ -167,20 +203,36 @@ impl Chaos {
                 Ok(format!("closed {broken} connection(s) that lost responses"))
             }
             Fault::Delay { broker, duration_ms, delay_ms } => {
-                self.disturb(broker, Responses::Delayed(Duration::from_millis(delay_ms)), hold(duration_ms)).await;
+                self.disturb(
+                    broker,
+                    Responses::Delayed(Duration::from_millis(delay_ms)),
+                    hold(duration_ms),
+                )
+                .await;
                 Ok("responses are no longer delayed".to_owned())
             }
         }
     }
 
-    async fn move_leaders(&self, topics: &str, is_selected: impl Fn(&str) -> bool) -> Result<String, Problem> {
+    async fn move_leaders(
+        &self,
+        topics: &str,
+        is_selected: impl Fn(&str) -> bool,
+    ) -> Result<String, Problem> {
         match self.leaders().rotate(is_selected).await.map_err(Problem::Failed)? {
-            0 => Err(Problem::Skipped(format!("found no partition of {topics} with a second in-sync replica"))),
+            0 => Err(Problem::Skipped(format!(
+                "found no partition of {topics} with a second in-sync replica"
+            ))),
             moved => Ok(format!("changed the leader of {moved} partition(s) of {topics}")),
         }
     }
 
-    async fn restart(&self, broker: i32, nodes: &mut Nodes<'_>, offline: impl Future<Output = ()>) -> Result<String, Problem> {
+    async fn restart(
+        &self,
+        broker: i32,
+        nodes: &mut Nodes<'_>,
+        offline: impl Future<Output = ()>,
+    ) -> Result<String, Problem> {
         let at = index_of(broker);
         nodes.stop_one(at).await.map_err(Problem::Fatal)?;
         offline.await;
@@ -197,8 +249,14 @@ impl Chaos {
     }
 
     /// Changes the responses of one broker, or of all, while `during` runs.
-    async fn disturb(&self, broker: Option<i32>, responses: Responses, during: impl Future<Output = ()>) {
-        let selected = (1..).zip(&self.proxies).filter(|(id, _)| broker.is_none_or(|only| only == *id));
+    async fn disturb(
+        &self,
+        broker: Option<i32>,
+        responses: Responses,
+        during: impl Future<Output = ()>,
+    ) {
+        let selected =
+            (1..).zip(&self.proxies).filter(|(id, _)| broker.is_none_or(|only| only == *id));
         selected.for_each(|(_, proxy)| proxy.set(responses));
         during.await;
         self.proxies.iter().for_each(|proxy| proxy.set(Responses::Forwarded));
@@ -215,5 +273,7 @@ fn index_of(broker: i32) -> usize {
 }
 
 async fn bind(address: SocketAddr) -> Result<TcpListener, String> {
-    TcpListener::bind(address).await.map_err(|e| format!("cannot listen on {address}: {e}; stop the process that uses it, or set --port"))
+    TcpListener::bind(address).await.map_err(|e| {
+        format!("cannot listen on {address}: {e}; stop the process that uses it, or set --port")
+    })
 }

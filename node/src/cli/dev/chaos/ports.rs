@@ -1,6 +1,7 @@
 //! The ports and listeners of a cluster with fault injection, or with clients on another host.
 //!
-//! With faults, clients reach each broker through a proxy. Brokers reach each other directly, on a listener of their own.
+//! With faults, clients reach each broker through a proxy. Brokers reach each other directly, on a
+//! listener of their own.
 
 use klamm_protocol::address::Address;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -16,16 +17,30 @@ pub(in crate::cli::dev) struct Ports(pub(in crate::cli::dev) u16);
 impl Ports {
     /// A node's `listeners`, without that of the controller.
     pub(in crate::cli::dev) fn listeners(self, node: i32, has_proxy: bool) -> String {
-        let for_clients = if has_proxy { self.behind_proxy(node).to_string() } else { format!(":{}", self.proxy(node).port()) };
+        let for_clients = if has_proxy {
+            self.behind_proxy(node).to_string()
+        } else {
+            format!(":{}", self.proxy(node).port())
+        };
         format!("PLAINTEXT://{for_clients},INTERNAL://{}", self.internal(node))
     }
 
     /// The properties that send clients to `host`, and other brokers to a listener of their own.
-    pub(in crate::cli::dev) fn properties(self, node: i32, host: &str) -> [(&'static str, String); 3] {
+    pub(in crate::cli::dev) fn properties(
+        self,
+        node: i32,
+        host: &str,
+    ) -> [(&'static str, String); 3] {
         let for_clients = Address { host: host.to_owned(), port: self.proxy(node).port() };
         [
-            ("advertised.listeners", format!("PLAINTEXT://{for_clients},INTERNAL://{}", self.internal(node))),
-            ("listener.security.protocol.map", "PLAINTEXT:PLAINTEXT,INTERNAL:PLAINTEXT,CONTROLLER:PLAINTEXT".to_owned()),
+            (
+                "advertised.listeners",
+                format!("PLAINTEXT://{for_clients},INTERNAL://{}", self.internal(node)),
+            ),
+            (
+                "listener.security.protocol.map",
+                "PLAINTEXT:PLAINTEXT,INTERNAL:PLAINTEXT,CONTROLLER:PLAINTEXT".to_owned(),
+            ),
             ("inter.broker.listener.name", "INTERNAL".to_owned()),
         ]
     }
@@ -47,6 +62,10 @@ impl Ports {
     }
 
     fn address(self, node: i32, above: u16) -> SocketAddr {
-        (Ipv4Addr::LOCALHOST, self.0 + above + u16::try_from(node - 1).expect("node ids are small and start at 1")).into()
+        (
+            Ipv4Addr::LOCALHOST,
+            self.0 + above + u16::try_from(node - 1).expect("node ids are small and start at 1"),
+        )
+            .into()
     }
 }

@@ -1,4 +1,5 @@
-//! A TCP proxy in front of one broker. It delays or discards the broker's bytes, and does not parse them.
+//! A TCP proxy in front of one broker. It delays or discards the broker's bytes, and does not parse
+//! them.
 
 use std::io;
 use std::net::SocketAddr;
@@ -39,7 +40,11 @@ pub(super) struct Proxy {
 
 impl Proxy {
     pub(super) fn spawn(listener: TcpListener, broker: SocketAddr) -> Arc<Self> {
-        let proxy = Arc::new(Self { broker, responses: watch::Sender::new(Responses::Forwarded), broken: AtomicUsize::new(0) });
+        let proxy = Arc::new(Self {
+            broker,
+            responses: watch::Sender::new(Responses::Forwarded),
+            broken: AtomicUsize::new(0),
+        });
         tokio::spawn(Arc::clone(&proxy).accept(listener));
         proxy
     }
@@ -58,7 +63,12 @@ impl Proxy {
             match listener.accept().await {
                 Ok((client, _)) => {
                     let proxy = Arc::clone(&self);
-                    tokio::spawn(async move { proxy.relay(client).await.inspect_err(|e| debug!("proxied connection failed: {e}")) });
+                    tokio::spawn(async move {
+                        proxy
+                            .relay(client)
+                            .await
+                            .inspect_err(|e| debug!("proxied connection failed: {e}"))
+                    });
                 }
                 Err(e) => {
                     error!("cannot accept a client connection: {e}");
@@ -68,12 +78,14 @@ impl Proxy {
         }
     }
 
-    /// Runs until there are no more responses to deliver. If the broker is offline, the client's connection is closed at once.
+    /// Runs until there are no more responses to deliver. If the broker is offline, the client's
+    /// connection is closed at once.
     async fn relay(&self, mut client: TcpStream) -> io::Result<()> {
         let mut broker = TcpStream::connect(self.broker).await?;
         client.set_nodelay(true)?;
         broker.set_nodelay(true)?;
-        let ((mut from_client, to_client), (from_broker, mut to_broker)) = (client.split(), broker.split());
+        let ((mut from_client, to_client), (from_broker, mut to_broker)) =
+            (client.split(), broker.split());
         let requests = async {
             // After an error or a half-close, earlier responses may still be on their way.
             drop(copy(&mut from_client, &mut to_broker).await);
@@ -81,14 +93,24 @@ impl Proxy {
             std::future::pending().await
         };
         let (queue, queued) = mpsc::channel(CHUNKS_MAX);
-        let responses = async { tokio::try_join!(self.read_responses(from_broker, queue), write_responses(queued, to_client)).map(drop) };
+        let responses = async {
+            tokio::try_join!(
+                self.read_responses(from_broker, queue),
+                write_responses(queued, to_client)
+            )
+            .map(drop)
+        };
         tokio::select! {
             result = requests => result,
             result = responses => result,
         }
     }
 
-    async fn read_responses(&self, mut from_broker: ReadHalf<'_>, queue: mpsc::Sender<Chunk>) -> io::Result<()> {
+    async fn read_responses(
+        &self,
+        mut from_broker: ReadHalf<'_>,
+        queue: mpsc::Sender<Chunk>,
+    ) -> io::Result<()> {
         let (mut buffer, mut responses) = (vec![0; CHUNK_BYTES_MAX], self.responses.subscribe());
         loop {
             let Ok(length @ 1..) = from_broker.read(&mut buffer).await else { return Ok(()) };
@@ -111,7 +133,10 @@ impl Proxy {
     }
 }
 
-async fn write_responses(mut queued: mpsc::Receiver<Chunk>, mut to_client: WriteHalf<'_>) -> io::Result<()> {
+async fn write_responses(
+    mut queued: mpsc::Receiver<Chunk>,
+    mut to_client: WriteHalf<'_>,
+) -> io::Result<()> {
     while let Some((bytes, due)) = queued.recv().await {
         if let Some(due) = due {
             sleep_until(due).await;

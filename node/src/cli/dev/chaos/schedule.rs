@@ -12,12 +12,20 @@ pub(super) type Step = (Duration, Fault);
 /// An endless sequence of rounds. Each ends with a stalled disk, the longest fault.
 pub(super) fn steps(seed: u64, brokers: i32) -> impl Iterator<Item = Step> {
     let (mut rng, mut of_disks) = (rng::stream(seed, "chaos"), rng::stream(seed, "chaos disks"));
-    let mut stall =
-        move || (Duration::from_secs(1), Fault::StallDisk { broker: of_disks.random_range(1..=brokers), duration_ms: STALL_MS_DEFAULT });
+    let mut stall = move || {
+        (
+            Duration::from_secs(1),
+            Fault::StallDisk {
+                broker: of_disks.random_range(1..=brokers),
+                duration_ms: STALL_MS_DEFAULT,
+            },
+        )
+    };
     std::iter::repeat_with(move || round(&mut rng, brokers).into_iter().chain([stall()])).flatten()
 }
 
-/// The other kinds of faults in random order, so that a short test meets them all. Responses are lost twice: on one broker, and on all.
+/// The other kinds of faults in random order, so that a short test meets them all. Responses are
+/// lost twice: on one broker, and on all.
 fn round(rng: &mut Rng, brokers: i32) -> [Step; 6] {
     let broker = |rng: &mut Rng| rng.random_range(1..=brokers);
     let duration = |rng: &mut Rng| rng.random_range(10..=25_u64) * 100;
@@ -27,7 +35,11 @@ fn round(rng: &mut Rng, brokers: i32) -> [Step; 6] {
         Fault::Restart { broker: broker(rng), duration_ms: duration(rng) },
         Fault::LostResponses { broker: Some(broker(rng)), duration_ms: duration(rng) },
         Fault::LostResponses { broker: None, duration_ms: duration(rng) },
-        Fault::Delay { broker: Some(broker(rng)), duration_ms: duration(rng), delay_ms: rng.random_range(1..=10_u64) * 100 },
+        Fault::Delay {
+            broker: Some(broker(rng)),
+            duration_ms: duration(rng),
+            delay_ms: rng.random_range(1..=10_u64) * 100,
+        },
     ];
     faults.shuffle(rng);
     faults.map(|fault| (Duration::from_millis(rng.random_range(10..=20_u64) * 100), fault))
@@ -52,7 +64,10 @@ mod tests {
     fn every_round_has_every_kind_of_fault_with_valid_arguments() {
         for (seed, brokers) in (0..100).zip((1..=5).cycle()) {
             for round in first(21, seed, brokers).chunks(7) {
-                let kinds: BTreeSet<String> = round.iter().map(|(_, fault)| serde_json::json!(fault)["fault"].to_string()).collect();
+                let kinds: BTreeSet<String> = round
+                    .iter()
+                    .map(|(_, fault)| serde_json::json!(fault)["fault"].to_string())
+                    .collect();
                 assert_eq!(kinds.len(), 6, "{round:?}");
                 round.iter().for_each(|(_, fault)| assert_eq!(fault.check(brokers), Ok(())));
             }

@@ -52,7 +52,13 @@ impl fmt::Display for Event {
             State::Skipped => "skipped",
             State::Failed => "failed",
         };
-        write!(f, "{:4}.{:03} s  {source:8}  {state:8}  {}", self.at_ms / 1000, self.at_ms % 1000, self.message)
+        write!(
+            f,
+            "{:4}.{:03} s  {source:8}  {state:8}  {}",
+            self.at_ms / 1000,
+            self.at_ms % 1000,
+            self.message
+        )
     }
 }
 
@@ -67,7 +73,13 @@ impl Timeline {
         Self { start: Instant::now(), events: Mutex::default() }
     }
 
-    pub(super) fn record(&self, source: Source, state: State, fault: &Fault, message: String) -> Event {
+    pub(super) fn record(
+        &self,
+        source: Source,
+        state: State,
+        fault: &Fault,
+        message: String,
+    ) -> Event {
         let at_ms = u64::try_from(self.start.elapsed().as_millis()).unwrap_or(u64::MAX);
         let event = Event { at_ms, source, state, fault: fault.clone(), message };
         outln!("{event}");

@@ -36,11 +36,21 @@ pub(in crate::cli) struct Trigger {
 
 impl Trigger {
     pub(in crate::cli) fn run(&self) -> Result<(), Failure> {
-        let url = format!("http://{}/faults{}", super::Ports(self.port).control(), if self.no_wait { "/start" } else { "" });
+        let url = format!(
+            "http://{}/faults{}",
+            super::Ports(self.port).control(),
+            if self.no_wait { "/start" } else { "" }
+        );
         let hint = format!("is `klamm dev --chaos --port {}` running?", self.port);
         run(async {
-            let question = Question { method: &Method::POST, url: &url, headers: &BTreeMap::new(), body: json!(self.fault).to_string() };
-            let (status, body) = fetch(question, RESPONSE_TIMEOUT).await.map_err(|why| format!("{why}; {hint}"))?;
+            let question = Question {
+                method: &Method::POST,
+                url: &url,
+                headers: &BTreeMap::new(),
+                body: json!(self.fault).to_string(),
+            };
+            let (status, body) =
+                fetch(question, RESPONSE_TIMEOUT).await.map_err(|why| format!("{why}; {hint}"))?;
             let unexpected = || format!("{url}: unexpected response with status {status}; {hint}");
             if !status.is_success() {
                 let error: Value = serde_json::from_str(&body).unwrap_or_default();

@@ -1,7 +1,8 @@
 //! Burrow's templates: Go's `text/template` with Burrow's field names and helper functions.
 //!
-//! The engine has only maps, lists and scalars, while Burrow's values have methods and its status is both a number and a name. The parse tree is
-//! therefore rewritten: method calls become function calls, and a status that is compared with a number is converted first.
+//! The engine has only maps, lists and scalars, while Burrow's values have methods and its status
+//! is both a number and a name. The parse tree is therefore rewritten: method calls become function
+//! calls, and a status that is compared with a number is converted first.
 
 use super::{Sink, layout};
 use gotmpl::parse::{CommandNode, Expr, ListNode, Node, PipeNode, Pos};
@@ -14,7 +15,15 @@ use std::collections::{BTreeMap, BTreeSet};
 const NAME: &str = "notifier";
 /// How Go prints a time.
 const TIME_LAYOUT: &str = "2006-01-02 15:04:05.999 -0700 MST";
-const STATUSES: [Status; 7] = [Status::NotFound, Status::Ok, Status::Warn, Status::Err, Status::Stop, Status::Stall, Status::Rewind];
+const STATUSES: [Status; 7] = [
+    Status::NotFound,
+    Status::Ok,
+    Status::Warn,
+    Status::Err,
+    Status::Stop,
+    Status::Stall,
+    Status::Rewind,
+];
 
 /// The fields of a group's status: their names in JSON and in Go.
 const FIELDS: &[(&str, &str)] = &[
@@ -43,7 +52,8 @@ const FIELDS: &[(&str, &str)] = &[
 const COMPARISONS: [&str; 6] = ["eq", "ne", "lt", "le", "gt", "ge"];
 /// Functions whose result is already escaped.
 const ESCAPERS: [&str; 3] = ["html", "js", "urlquery"];
-const OTHER_BUILTINS: [&str; 10] = ["and", "call", "index", "len", "not", "or", "print", "printf", "println", "slice"];
+const OTHER_BUILTINS: [&str; 10] =
+    ["and", "call", "index", "len", "not", "or", "print", "printf", "println", "slice"];
 /// Methods and fields that yield the value they are applied to, as it is represented here.
 const IDENTITIES: [&str; 4] = ["String", "Value", "UTC", "Local"];
 const TIME_METHODS: [&str; 3] = ["Format", "Unix", "UnixMilli"];
@@ -60,9 +70,17 @@ const FUNCTIONS: &[(&str, Function)] = &[
     ("minus", |args| arithmetic(args, i64::checked_sub)),
     ("multiply", |args| arithmetic(args, i64::checked_mul)),
     ("divide", |args| arithmetic(args, i64::checked_div)),
-    ("maxlag", |args| Some(Value::Int(to_json(args.first()?)["current_lag"].as_i64().unwrap_or(0)))),
+    ("maxlag", |args| {
+        Some(Value::Int(to_json(args.first()?)["current_lag"].as_i64().unwrap_or(0)))
+    }),
     ("formattimestamp", |args| {
-        Some(layout::format(Timestamp::from_millisecond(args.first()?.as_int()?).ok()?, text(args.get(1)?)?).into())
+        Some(
+            layout::format(
+                Timestamp::from_millisecond(args.first()?.as_int()?).ok()?,
+                text(args.get(1)?)?,
+            )
+            .into(),
+        )
     }),
     ("Format", |args| Some(layout::format(time(args.first()?)?, text(args.get(1)?)?).into())),
     ("Unix", |args| Some(Value::Int(time(args.first()?)?.as_second()))),
@@ -73,24 +91,35 @@ const FUNCTIONS: &[(&str, Function)] = &[
 const EMIT: &str = "Emit";
 
 pub(super) fn render(source: &str, values: &Json, sink: &Sink) -> Result<(), String> {
-    parse(source, sink)?.execute_template(&mut sink.clone(), NAME, &data(values)).map_err(|e| e.to_string())
+    parse(source, sink)?
+        .execute_template(&mut sink.clone(), NAME, &data(values))
+        .map_err(|e| e.to_string())
 }
 
 /// Parses a template whose values will be written to `sink`.
 pub(super) fn parse(source: &str, sink: &Sink) -> Result<Template, String> {
     let sink = sink.clone();
     let mut template = Template::new(NAME).func(EMIT, move |args| {
-        let text = args.first().filter(|value| !matches!(value, Value::Nil)).map(ToString::to_string).unwrap_or_default();
+        let text = args
+            .first()
+            .filter(|value| !matches!(value, Value::Nil))
+            .map(ToString::to_string)
+            .unwrap_or_default();
         sink.value(&text, || sink.push(&text));
         Ok("".into())
     });
     for &(name, function) in FUNCTIONS {
-        template =
-            template.func(name, move |args| function(args).ok_or_else(|| TemplateError::Exec(format!("invalid arguments for {name}"))));
+        template = template.func(name, move |args| {
+            function(args)
+                .ok_or_else(|| TemplateError::Exec(format!("invalid arguments for {name}")))
+        });
     }
     template = template.parse(source).map_err(|e| e.to_string())?;
-    let trees: Vec<_> =
-        template.templates().into_iter().filter_map(|name| Some((name.to_owned(), template.lookup(name)?.clone()))).collect();
+    let trees: Vec<_> = template
+        .templates()
+        .into_iter()
+        .filter_map(|name| Some((name.to_owned(), template.lookup(name)?.clone())))
+        .collect();
     for (name, mut tree) in trees {
         rewrite_list(&mut tree)?;
         template = template.add_parse_tree(&name, tree);
@@ -111,7 +140,9 @@ fn rewrite_list(list: &mut ListNode) -> Result<(), String> {
             }
             Node::Action(action) => {
                 rewrite_pipe(&mut action.pipe)?;
-                if action.pipe.decl.is_empty() && !action.pipe.commands.last().is_some_and(|last| calls(last, &ESCAPERS)) {
+                if action.pipe.decl.is_empty()
+                    && !action.pipe.commands.last().is_some_and(|last| calls(last, &ESCAPERS))
+                {
                     action.pipe.commands.push(call(action.pos, EMIT, Vec::new()));
                 }
             }
@@ -127,9 +158,13 @@ fn rewrite_pipe(pipe: &mut PipeNode) -> Result<(), String> {
         let compares_with_number = has_number && calls(command, &COMPARISONS);
         for (nth, mut arg) in std::mem::take(&mut command.args).into_iter().enumerate() {
             match rewrite_expr(&mut arg)? {
-                Some(method) if nth == 0 => command.args = call(command.pos, method, vec![arg]).args,
+                Some(method) if nth == 0 => {
+                    command.args = call(command.pos, method, vec![arg]).args
+                }
                 Some(method) => command.args.push(nested_call(method, arg)),
-                None if nth > 0 && compares_with_number => command.args.push(nested_call("StatusNumber", arg)),
+                None if nth > 0 && compares_with_number => {
+                    command.args.push(nested_call("StatusNumber", arg))
+                }
                 None => command.args.push(arg),
             }
         }
@@ -137,7 +172,8 @@ fn rewrite_pipe(pipe: &mut PipeNode) -> Result<(), String> {
     Ok(())
 }
 
-/// Removes the methods from the end of a chain of fields, and returns the one that must be called on the rest.
+/// Removes the methods from the end of a chain of fields, and returns the one that must be called
+/// on the rest.
 fn rewrite_expr(expr: &mut Expr) -> Result<Option<&'static str>, String> {
     let fields = match expr {
         Expr::Field(_, fields) | Expr::Variable(_, _, fields) => fields,
@@ -147,13 +183,26 @@ fn rewrite_expr(expr: &mut Expr) -> Result<Option<&'static str>, String> {
         }
         Expr::Pipe(_, pipe) => return rewrite_pipe(pipe).map(|()| None),
         Expr::Identifier(pos, name) => {
-            let mut known = FUNCTIONS.iter().map(|(name, _)| name).chain(&COMPARISONS).chain(&ESCAPERS).chain(&OTHER_BUILTINS);
+            let mut known = FUNCTIONS
+                .iter()
+                .map(|(name, _)| name)
+                .chain(&COMPARISONS)
+                .chain(&ESCAPERS)
+                .chain(&OTHER_BUILTINS);
             let is_known = known.any(|known| *known == name.as_str());
-            return if is_known { Ok(None) } else { Err(format!("line {}: unknown function `{name}`", pos.line)) };
+            return if is_known {
+                Ok(None)
+            } else {
+                Err(format!("line {}: unknown function `{name}`", pos.line))
+            };
         }
-        Expr::Dot(_) | Expr::String(..) | Expr::Number(..) | Expr::Bool(..) | Expr::Nil(_) => return Ok(None),
+        Expr::Dot(_) | Expr::String(..) | Expr::Number(..) | Expr::Bool(..) | Expr::Nil(_) => {
+            return Ok(None);
+        }
     };
-    let method = TIME_METHODS.into_iter().find(|method| fields.last().is_some_and(|last| last.as_str() == *method));
+    let method = TIME_METHODS
+        .into_iter()
+        .find(|method| fields.last().is_some_and(|last| last.as_str() == *method));
     fields.retain(|field| !IDENTITIES.contains(&field.as_str()) && method != Some(field.as_str()));
     if matches!(expr, Expr::Field(_, fields) if fields.is_empty()) {
         *expr = Expr::Dot(expr.pos());
@@ -166,20 +215,35 @@ fn calls(command: &CommandNode, functions: &[&str]) -> bool {
 }
 
 fn call(pos: Pos, function: &str, args: Vec<Expr>) -> CommandNode {
-    CommandNode { pos, args: [Expr::Identifier(pos, function.into())].into_iter().chain(args).collect() }
+    CommandNode {
+        pos,
+        args: [Expr::Identifier(pos, function.into())].into_iter().chain(args).collect(),
+    }
 }
 
 /// `(function arg)`
 fn nested_call(function: &str, arg: Expr) -> Expr {
     let pos = arg.pos();
-    Expr::Pipe(pos, PipeNode { pos, decl: Vec::new(), commands: vec![call(pos, function, vec![arg])], is_assign: false })
+    Expr::Pipe(
+        pos,
+        PipeNode {
+            pos,
+            decl: Vec::new(),
+            commands: vec![call(pos, function, vec![arg])],
+            is_assign: false,
+        },
+    )
 }
 
 /// A notification with Burrow's field names.
 fn data(values: &Json) -> Value {
-    let start = values["start"].as_i64().and_then(|ms| Timestamp::from_millisecond(ms).ok()).unwrap_or_default();
+    let start = values["start"]
+        .as_i64()
+        .and_then(|ms| Timestamp::from_millisecond(ms).ok())
+        .unwrap_or_default();
     let extras = values["extras"].as_object().into_iter().flatten();
-    let extras: BTreeMap<String, Value> = extras.map(|(name, value)| (name.to_lowercase(), from_json(value, &[]))).collect();
+    let extras: BTreeMap<String, Value> =
+        extras.map(|(name, value)| (name.to_lowercase(), from_json(value, &[]))).collect();
     let fields = [
         ("Cluster", from_json(&values["cluster"], &[])),
         ("Group", from_json(&values["group"], &[])),
@@ -198,12 +262,22 @@ fn from_json(json: &Json, names: &[(&str, &str)]) -> Value {
     match json {
         Json::Null => Value::Nil,
         Json::Bool(truth) => Value::Bool(*truth),
-        Json::Number(number) => number.as_i64().map_or_else(|| Value::Float(number.as_f64().unwrap_or_default()), Value::Int),
+        Json::Number(number) => number
+            .as_i64()
+            .map_or_else(|| Value::Float(number.as_f64().unwrap_or_default()), Value::Int),
         Json::String(text) => text.as_str().into(),
-        Json::Array(items) => items.iter().map(|item| from_json(item, names)).collect::<Vec<_>>().into(),
+        Json::Array(items) => {
+            items.iter().map(|item| from_json(item, names)).collect::<Vec<_>>().into()
+        }
         Json::Object(fields) => {
-            let rename = |key: &str| names.iter().find(|(json, _)| *json == key).map_or(key, |(_, go)| *go).to_owned();
-            fields.iter().map(|(key, value)| (rename(key), from_json(value, names))).collect::<BTreeMap<_, _>>().into()
+            let rename = |key: &str| {
+                names.iter().find(|(json, _)| *json == key).map_or(key, |(_, go)| *go).to_owned()
+            };
+            fields
+                .iter()
+                .map(|(key, value)| (rename(key), from_json(value, names)))
+                .collect::<BTreeMap<_, _>>()
+                .into()
         }
     }
 }
@@ -218,7 +292,9 @@ fn to_json(value: &Value) -> Json {
         Value::String(text) => Json::from(&**text),
         Value::List(items) => items.iter().map(to_json).collect(),
         Value::Map(fields) => {
-            let rename = |key: &str| FIELDS.iter().find(|(_, go)| *go == key).map_or(key, |(json, _)| *json).to_owned();
+            let rename = |key: &str| {
+                FIELDS.iter().find(|(_, go)| *go == key).map_or(key, |(json, _)| *json).to_owned()
+            };
             fields.iter().map(|(key, value)| (rename(key), to_json(value))).collect()
         }
     }
@@ -248,13 +324,17 @@ fn topics_by_status(args: &[Value]) -> Option<Value> {
     let partitions = to_json(args.first()?);
     let mut topics = BTreeMap::<&str, BTreeSet<&str>>::new();
     for partition in partitions.as_array()? {
-        topics.entry(partition["status"].as_str()?).or_default().insert(partition["topic"].as_str()?);
+        topics
+            .entry(partition["status"].as_str()?)
+            .or_default()
+            .insert(partition["topic"].as_str()?);
     }
     Some(from_json(&json!(topics), &[]))
 }
 
 fn partition_counts(args: &[Value]) -> Option<Value> {
-    let mut counts = BTreeMap::from(["warn", "stop", "stall", "rewind", "unknown"].map(|status| (status, 0)));
+    let mut counts =
+        BTreeMap::from(["warn", "stop", "stall", "rewind", "unknown"].map(|status| (status, 0)));
     for partition in to_json(args.first()?).as_array()? {
         if let Some(count) = counts.get_mut(partition["status"].as_str()?.to_lowercase().as_str()) {
             *count += 1;

@@ -1,8 +1,10 @@
-//! Formats a time by a Go layout, which spells out the reference time `Mon Jan 2 15:04:05 MST 2006`. Always in UTC.
+//! Formats a time by a Go layout, which spells out the reference time
+//! `Mon Jan 2 15:04:05 MST 2006`. Always in UTC.
 
 use jiff::Timestamp;
 
-/// The elements of a layout and their `strftime` equivalents. One that is a prefix of another comes after it.
+/// The elements of a layout and their `strftime` equivalents. One that is a prefix of another comes
+/// after it.
 const ELEMENTS: &[(&str, &str)] = &[
     ("January", "%B"),
     ("Jan", "%b"),
@@ -46,7 +48,11 @@ pub(super) fn format(time: Timestamp, layout: &str) -> String {
     let (mut pattern, mut rest) = (String::new(), layout);
     while let Some(next) = rest.chars().next() {
         let literal = &rest[..next.len_utf8()];
-        let (element, equivalent) = ELEMENTS.iter().copied().find(|(element, _)| rest.starts_with(element)).unwrap_or((literal, literal));
+        let (element, equivalent) = ELEMENTS
+            .iter()
+            .copied()
+            .find(|(element, _)| rest.starts_with(element))
+            .unwrap_or((literal, literal));
         pattern += equivalent;
         rest = &rest[element.len()..];
     }

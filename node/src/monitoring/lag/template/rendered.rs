@@ -1,11 +1,13 @@
-//! The output of a template, in which inserted values can be told from the template's own text and escaped for their destination.
+//! The output of a template, in which inserted values can be told from the template's own text and
+//! escaped for their destination.
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 /// Everything but the unreserved characters of RFC 3986.
-const URL_COMPONENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+const URL_COMPONENT: &AsciiSet =
+    &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// A rendered template.
 #[derive(Debug, Default)]
@@ -45,15 +47,19 @@ impl Rendered {
         let is_dots = |text: &str| matches!(text, "." | "..");
         let path = url.split(['?', '#']).next().unwrap_or_default();
         // URL parsers resolve such a segment even if it is percent-encoded.
-        if path.split('/').any(is_dots) && self.0.iter().any(|piece| piece.is_value && is_dots(&piece.text)) {
+        if path.split('/').any(is_dots)
+            && self.0.iter().any(|piece| piece.is_value && is_dots(&piece.text))
+        {
             return Err("a name that is `.` or `..` cannot be part of a URL's path".to_owned());
         }
         Ok(url)
     }
 
-    /// With values escaped where they are inside a JSON string. Text that does not start like JSON is left alone.
+    /// With values escaped where they are inside a JSON string. Text that does not start like JSON
+    /// is left alone.
     pub(in crate::monitoring::lag) fn json(&self) -> String {
-        if !self.0.first().is_some_and(|first| first.text.trim_start().starts_with(['{', '[', '"'])) {
+        if !self.0.first().is_some_and(|first| first.text.trim_start().starts_with(['{', '[', '"']))
+        {
             return self.plain();
         }
         let (mut json, mut is_in_string, mut is_after_backslash) = (String::new(), false, false);
@@ -91,14 +97,20 @@ impl Rendered {
         lines
     }
 
-    /// The value of this line if the template wrote it as the mail header `name`. Control characters become spaces.
+    /// The value of this line if the template wrote it as the mail header `name`. Control
+    /// characters become spaces.
     pub(in crate::monitoring::lag) fn header(&self, name: &str) -> Option<String> {
         let (given, _) = self.0.first().filter(|first| !first.is_value)?.text.split_once(':')?;
-        given.eq_ignore_ascii_case(name).then(|| self.plain()[given.len() + 1..].replace(char::is_control, " ").trim().to_owned())
+        given.eq_ignore_ascii_case(name).then(|| {
+            self.plain()[given.len() + 1..].replace(char::is_control, " ").trim().to_owned()
+        })
     }
 
     fn escaped(&self, escape: impl Fn(&str) -> String) -> String {
-        self.0.iter().map(|piece| if piece.is_value { escape(&piece.text) } else { piece.text.clone() }).collect()
+        self.0
+            .iter()
+            .map(|piece| if piece.is_value { escape(&piece.text) } else { piece.text.clone() })
+            .collect()
     }
 
     fn push(&mut self, text: &str, is_value: bool) {
@@ -111,9 +123,13 @@ impl Rendered {
 }
 
 impl Sink {
-    /// A sink that treats these values, the operator's `extras`, like the template's own text: one may be a whole path or JSON fragment.
+    /// A sink that treats these values, the operator's `extras`, like the template's own text: one
+    /// may be a whole path or JSON fragment.
     pub(super) fn trusting<'a>(trusted: impl Iterator<Item = &'a str>) -> Self {
-        Self(Arc::new(Mutex::new(SinkState { trusted: trusted.map(str::to_owned).collect(), ..SinkState::default() })))
+        Self(Arc::new(Mutex::new(SinkState {
+            trusted: trusted.map(str::to_owned).collect(),
+            ..SinkState::default()
+        })))
     }
 
     /// Marks what `write` writes, which is `text`, as an inserted value.

@@ -29,7 +29,9 @@ impl Socket {
 
     /// Joins the halves of a new connection.
     pub fn of(reader: super::Reader, writer: super::Writer) -> Self {
-        let (Reading::Plain(reader), Writing::Plain(writer)) = (reader.0, writer.0) else { unreachable!("TLS is started once") };
+        let (Reading::Plain(reader), Writing::Plain(writer)) = (reader.0, writer.0) else {
+            unreachable!("TLS is started once")
+        };
         Self::new(reader.reunite(writer).expect("they are the halves of one connection"))
     }
 }
@@ -56,8 +58,13 @@ impl Reader {
                 match pin!(self.0.read_buf(buf)).poll(cx) {
                     Poll::Ready(Ok(len @ 1..)) => got += len,
                     Poll::Pending if got == 0 => return Poll::Pending,
-                    // Many clients close without a TLS alert. Frames have lengths, so a truncation is still noticed.
-                    Poll::Ready(Err(error)) if got == 0 && error.kind() != io::ErrorKind::UnexpectedEof => return Poll::Ready(Err(error)),
+                    // Many clients close without a TLS alert. Frames have lengths, so a truncation
+                    // is still noticed.
+                    Poll::Ready(Err(error))
+                        if got == 0 && error.kind() != io::ErrorKind::UnexpectedEof =>
+                    {
+                        return Poll::Ready(Err(error));
+                    }
                     Poll::Ready(_) | Poll::Pending => break,
                 }
             }
@@ -77,10 +84,16 @@ impl Writer {
     }
 
     /// Encrypts and sends bytes until the socket is full. `None` if it is full already.
-    pub(super) fn try_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> io::Result<Option<usize>> {
+    pub(super) fn try_write(
+        &mut self,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> io::Result<Option<usize>> {
         let mut sent = 0;
         while sent < bytes.len() {
-            let Poll::Ready(more) = Pin::new(&mut self.0.0).poll_write(cx, &bytes[sent..])? else { break };
+            let Poll::Ready(more) = Pin::new(&mut self.0.0).poll_write(cx, &bytes[sent..])? else {
+                break;
+            };
             sent += more;
         }
         Ok((sent > 0).then_some(sent))

@@ -1,6 +1,7 @@
 //! Keeps the result of a slow name lookup for the next attempt.
 //!
-//! A request to another node may time out before the resolver answers. If the result were dropped with it, every attempt would fail.
+//! A request to another node may time out before the resolver answers. If the result were dropped
+//! with it, every attempt would fail.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -20,7 +21,13 @@ impl LateResults {
     }
 
     /// Keeps a result for a few times as long as its lookup took.
-    pub(super) fn insert(&mut self, name: &str, addresses: &[SocketAddr], began: Instant, now: Instant) {
+    pub(super) fn insert(
+        &mut self,
+        name: &str,
+        addresses: &[SocketAddr],
+        began: Instant,
+        now: Instant,
+    ) {
         self.0.retain(|(other, _, expiry)| other != name && *expiry > now);
         let took = now.duration_since(began);
         if took >= SLOW {
@@ -29,7 +36,10 @@ impl LateResults {
     }
 
     pub(super) fn get(&self, name: &str, now: Instant) -> Option<Vec<SocketAddr>> {
-        self.0.iter().find(|(other, _, expiry)| other == name && *expiry > now).map(|(_, addresses, _)| addresses.clone())
+        self.0
+            .iter()
+            .find(|(other, _, expiry)| other == name && *expiry > now)
+            .map(|(_, addresses, _)| addresses.clone())
     }
 }
 

@@ -1,4 +1,5 @@
-//! Finds the requests and responses in the bytes that a connection sends, so that the simulator can delay a chosen one.
+//! Finds the requests and responses in the bytes that a connection sends, so that the simulator can
+//! delay a chosen one.
 
 use super::Wire;
 use bytes::Buf as _;
@@ -28,7 +29,8 @@ thread_local! {
     static DELAY: Cell<fn(Message) -> Option<Duration>> = const { Cell::new(|_| None) };
 }
 
-/// Sets the function that decides how long each message on this thread is delayed. Later messages on its connection wait behind it.
+/// Sets the function that decides how long each message on this thread is delayed. Later messages
+/// on its connection wait behind it.
 pub fn set_message_delay(delay: fn(Message) -> Option<Duration>) {
     DELAY.set(delay);
 }
@@ -67,7 +69,12 @@ impl Frames {
     fn message(&self, wire: &Wire) -> Option<Message> {
         let (mut head, peer) = (&self.head[4..], wire.peer.ip());
         if !wire.outgoing.carries_requests() {
-            return Some(Message { api: wire.incoming.on_response(head.get_i32())?, is_response: true, client: peer, server: wire.local });
+            return Some(Message {
+                api: wire.incoming.on_response(head.get_i32())?,
+                is_response: true,
+                client: peer,
+                server: wire.local,
+            });
         }
         let (api, _version) = (ApiKey::from_number(head.get_i16())?, head.get_i16());
         wire.outgoing.on_request(head.get_i32(), api);

@@ -1,5 +1,5 @@
-//! Network faults that the simulator adds to madsim's: broken connections, links that drop or refuse traffic, and power loss. The state is
-//! thread-local, because each run has its own thread.
+//! Network faults that the simulator adds to madsim's: broken connections, links that drop or
+//! refuse traffic, and power loss. The state is thread-local, because each run has its own thread.
 
 pub use super::messages::{Message, set_message_delay};
 pub use super::window::set_window;
@@ -13,12 +13,14 @@ use std::ops::Range;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// What becomes of a dial over a link that is cut. Of what stands already, one hears nothing, whoever dies at the other end.
+/// What becomes of a dial over a link that is cut. Of what stands already, one hears nothing,
+/// whoever dies at the other end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Barrier {
     /// Nobody answers, as where packets are dropped.
     Swallows,
-    /// It is refused, as by a firewall that says so: to whoever dials, like a machine on which nobody listens.
+    /// It is refused, as by a firewall that says so: to whoever dials, like a machine on which
+    /// nobody listens.
     Refuses,
 }
 
@@ -48,8 +50,9 @@ fn with<T>(look: impl FnOnce(&mut Weather) -> T) -> T {
     WEATHER.with_borrow_mut(look)
 }
 
-/// Lets a connection break on the way, whoever it belongs to: `bytes` more are written on all connections together (counted from the break before,
-/// if one is due), then the one whose turn it is breaks within what it was writing.
+/// Lets a connection break on the way, whoever it belongs to: `bytes` more are written on all
+/// connections together (counted from the break before, if one is due), then the one whose turn it
+/// is breaks within what it was writing.
 pub fn tear_after(bytes: u64) {
     with(|weather| weather.tears.push_back(bytes));
 }
@@ -70,7 +73,8 @@ pub fn bar(machine: NodeId, address: IpAddr, barrier: Option<Barrier>) {
     });
 }
 
-/// The machine at `address` loses power: nothing comes from it any more, not even that its connections have ended.
+/// The machine at `address` loses power: nothing comes from it any more, not even that its
+/// connections have ended.
 pub fn darken(address: IpAddr) {
     with(|weather| {
         weather.dark.insert(address);
@@ -83,7 +87,8 @@ pub fn lighten(address: IpAddr) {
     with(|weather| weather.dark.remove(&address));
 }
 
-/// Nothing more comes for so long by the next connection by which the machine gets something. Nothing is lost on it, and others pass it by.
+/// Nothing more comes for so long by the next connection by which the machine gets something.
+/// Nothing is lost on it, and others pass it by.
 pub fn stall(machine: NodeId, lasts: Duration) {
     with(|weather| weather.stalls.insert(machine, Instant::now() + lasts));
 }
@@ -93,20 +98,35 @@ pub fn slow_down(machine: NodeId, address: IpAddr, by: Duration, lasts: Duration
     with(|weather| weather.slow.insert((machine, address), (by, Instant::now() + lasts)));
 }
 
-/// What the machine fetches from that listener within this time from now comes at its end. Whatever else it asks there is answered as ever.
+/// What the machine fetches from that listener within this time from now comes at its end. Whatever
+/// else it asks there is answered as ever.
 pub fn hold_fetches(machine: NodeId, listener: SocketAddr, during: Range<Duration>) {
-    with(|weather| weather.fetches.insert((machine, listener), Instant::now() + during.start..Instant::now() + during.end));
+    with(|weather| {
+        weather
+            .fetches
+            .insert((machine, listener), Instant::now() + during.start..Instant::now() + during.end)
+    });
 }
 
 pub(super) fn fetches_held_until(machine: NodeId, listener: SocketAddr) -> Option<Instant> {
-    with(|weather| weather.fetches.get(&(machine, listener)).filter(|during| during.contains(&Instant::now())).map(|during| during.end))
+    with(|weather| {
+        weather
+            .fetches
+            .get(&(machine, listener))
+            .filter(|during| during.contains(&Instant::now()))
+            .map(|during| during.end)
+    })
 }
 
 /// A machine got something from an address: until when nothing more comes by that connection.
 pub(super) fn held_until(machine: NodeId, address: IpAddr) -> Option<Instant> {
     with(|weather| {
-        let slow = weather.slow.get(&(machine, address)).filter(|(_, until)| *until > Instant::now());
-        weather.stalls.remove(&machine).or_else(|| Some(Instant::now() + thread_rng().gen_range(Duration::ZERO..=slow?.0)))
+        let slow =
+            weather.slow.get(&(machine, address)).filter(|(_, until)| *until > Instant::now());
+        weather
+            .stalls
+            .remove(&machine)
+            .or_else(|| Some(Instant::now() + thread_rng().gen_range(Duration::ZERO..=slow?.0)))
     })
 }
 

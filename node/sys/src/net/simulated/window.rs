@@ -1,4 +1,5 @@
-//! Backpressure: a writer waits while its peer has a window's worth of bytes unread, as with full socket buffers.
+//! Backpressure: a writer waits while its peer has a window's worth of bytes unread, as with full
+//! socket buffers.
 //!
 //! Both ends share a window, so it also holds what they need to delay a message.
 
@@ -17,7 +18,8 @@ type Backlog = VecDeque<(Window, Window)>;
 
 thread_local! {
     static BYTES: Cell<usize> = const { Cell::new(usize::MAX) };
-    /// By the client's and the listener's address. A client may reuse its port while an earlier connection is still waiting, so there is a queue.
+    /// By the client's and the listener's address. A client may reuse its port while an earlier
+    /// connection is still waiting, so there is a queue.
     static BACKLOGS: RefCell<SortedMap<(SocketAddr, SocketAddr), Backlog>> = const { RefCell::new(SortedMap::new()) };
 }
 
@@ -41,10 +43,13 @@ struct State {
     held_until: Option<Instant>,
 }
 
-/// The incoming and the outgoing window of one end of a connection. The client calls this before the server.
+/// The incoming and the outgoing window of one end of a connection. The client calls this before
+/// the server.
 pub(super) fn windows(local: SocketAddr, peer: SocketAddr) -> (Window, Window) {
     BACKLOGS.with_borrow_mut(|backlogs| {
-        if let Some((outgoing, incoming)) = backlogs.get_mut(&(peer, local)).and_then(Backlog::pop_front) {
+        if let Some((outgoing, incoming)) =
+            backlogs.get_mut(&(peer, local)).and_then(Backlog::pop_front)
+        {
             return (incoming, outgoing);
         }
         let windows = <(Window, Window)>::default();
@@ -66,8 +71,8 @@ impl Window {
         if state.is_closed { usize::MAX } else { BYTES.get().saturating_sub(state.unread) }
     }
 
-    /// As in Linux, a blocked writer resumes only when much of the window is free. Otherwise its packets would get ever smaller, and madsim
-    /// delivers at most one per millisecond.
+    /// As in Linux, a blocked writer resumes only when much of the window is free. Otherwise its
+    /// packets would get ever smaller, and madsim delivers at most one per millisecond.
     pub(super) async fn wait_for_room(&self) -> usize {
         let needed = if self.room() == 0 { BYTES.get().div_ceil(2) } else { 1 };
         poll_fn(|cx| match self.room() {
@@ -137,7 +142,8 @@ mod tests {
     #[test]
     fn both_ends_share_their_windows_when_a_port_is_reused() {
         set_window(100);
-        let (client, listener) = (SocketAddr::from(([10, 0, 0, 1], 2)), SocketAddr::from(([10, 0, 0, 2], 9093)));
+        let (client, listener) =
+            (SocketAddr::from(([10, 0, 0, 1], 2)), SocketAddr::from(([10, 0, 0, 2], 9093)));
         let _never_accepted = windows(client, listener);
         clear_backlog(listener);
         let connected = [windows(client, listener), windows(client, listener)];

@@ -11,7 +11,12 @@ use klamm_protocol::wire::api::describe_acls::*;
 use klamm_protocol::wire::api::metadata::{MetadataRequest, MetadataRequestTopic};
 use std::collections::BTreeSet;
 
-fn for_everyone(permission_type: i8, operation: Operation, resource: Resource, resource_name: String) -> AclCreation {
+fn for_everyone(
+    permission_type: i8,
+    operation: Operation,
+    resource: Resource,
+    resource_name: String,
+) -> AclCreation {
     AclCreation {
         resource_type: resource as i8,
         resource_name,
@@ -56,12 +61,14 @@ fn deleting(names: BTreeSet<String>) -> DeleteAclsRequest {
     DeleteAclsRequest { filters: names.into_iter().map(Some).map(all_named).collect() }
 }
 
-/// Finds out once how ACLs apply to this client. Kafka does not describe the values of the authorizer's configs.
+/// Finds out once how ACLs apply to this client. Kafka does not describe the values of the
+/// authorizer's configs.
 async fn access(client: &mut Client<'_>) -> Outcome<Access> {
     if let Some(access) = client.model().admin.access {
         return Ok(access);
     }
-    let has_authorizer = client.model().cluster.setting("authorizer.class.name").is_some_and(|it| !it.is_empty());
+    let has_authorizer =
+        client.model().cluster.setting("authorizer.class.name").is_some_and(|it| !it.is_empty());
     let access = if has_authorizer { probe(client).await? } else { Access::NoAuthorizer };
     client.update(|model| model.admin.access = Some(access));
     Ok(access)
@@ -69,20 +76,52 @@ async fn access(client: &mut Client<'_>) -> Outcome<Access> {
 
 async fn probe(client: &mut Client<'_>) -> Outcome<Access> {
     let names = ["denied", "unrelated"].map(|it| client.name(it));
-    let [denied, unrelated] = names.clone().map(|name| for_everyone(DENY, Operation::All, Resource::Topic, name));
+    let [denied, unrelated] =
+        names.clone().map(|name| for_everyone(DENY, Operation::All, Resource::Topic, name));
     let to = To::Broker(client.brokers()[0]);
     client
-        .call(to.clone(), 1, CreateAclsRequest { creations: vec![denied, AclCreation { principal: nobody(client), ..unrelated }] })
+        .call(
+            to.clone(),
+            1,
+            CreateAclsRequest {
+                creations: vec![denied, AclCreation { principal: nobody(client), ..unrelated }],
+            },
+        )
         .await?;
     client.propagate().await?;
-    let topics = Some(names.clone().map(|name| MetadataRequestTopic { name: Some(name), ..Default::default() }).into());
-    let shown = client.unchecked(To::Any, 9, MetadataRequest { topics, allow_auto_topic_creation: false, ..Default::default() }).await?;
+    let topics = Some(
+        names
+            .clone()
+            .map(|name| MetadataRequestTopic { name: Some(name), ..Default::default() })
+            .into(),
+    );
+    let shown = client
+        .unchecked(
+            To::Any,
+            9,
+            MetadataRequest { topics, allow_auto_topic_creation: false, ..Default::default() },
+        )
+        .await?;
     client.call(to, 1, deleting(names.into())).await?;
     client.propagate().await?;
-    let has_super_users = client.model().cluster.broker_configs.get("super.users").is_some_and(|it| it.config_source != DEFAULT_SOURCE);
-    match shown.topics.iter().filter(|it| it.error_code == ErrorCode::TOPIC_AUTHORIZATION_FAILED).count() {
+    let has_super_users = client
+        .model()
+        .cluster
+        .broker_configs
+        .get("super.users")
+        .is_some_and(|it| it.config_source != DEFAULT_SOURCE);
+    match shown
+        .topics
+        .iter()
+        .filter(|it| it.error_code == ErrorCode::TOPIC_AUTHORIZATION_FAILED)
+        .count()
+    {
         0 if has_super_users => Ok(Access::SuperUser),
-        0 => Err(Failure::Violation("Metadata ignores an ACL that denies everything to everyone, and super.users is not set".into())),
+        0 => Err(Failure::Violation(
+            "Metadata ignores an ACL that denies everything to everyone, and super.users is not \
+             set"
+            .into(),
+        )),
         1 => Ok(Access::Granted),
         _ => Ok(Access::Open),
     }
@@ -100,11 +139,13 @@ pub(super) async fn create(client: &mut Client<'_>) -> Outcome {
     let (access, draw) = (access(client).await?, &client.draw);
     let (resource, name) = resource(client);
     let creations = entries(client, || {
-        let operation = if draw.chance(30) { Operation::All } else { draw.pick(resource.operations()) };
+        let operation =
+            if draw.chance(30) { Operation::All } else { draw.pick(resource.operations()) };
         let name = name[..name.len() - draw.pick(&[0, 0, 0, 1, 2])].to_owned();
         let acl = for_everyone(draw.pick(&[ALLOW, ALLOW, DENY]), operation, resource, name);
         let would_grant = acl.permission_type == ALLOW && access != Access::Open;
-        let principal = if draw.chance(15) || would_grant { nobody(client) } else { EVERYONE.into() };
+        let principal =
+            if draw.chance(15) || would_grant { nobody(client) } else { EVERYONE.into() };
         AclCreation {
             resource_pattern_type: draw.pick(&[LITERAL, PREFIXED]),
             principal: draw.mostly(principal, &[client.name("no-type")]),
@@ -120,9 +161,13 @@ pub(super) async fn create(client: &mut Client<'_>) -> Outcome {
 pub(super) async fn deny(client: &mut Client<'_>) -> Outcome {
     let access = access(client).await?;
     let (resource, name) = resource(client);
-    let operation = client.draw.pick(&resource.operations()[..client.draw.pick(&[2, resource.operations().len()])]);
+    let operation = client
+        .draw
+        .pick(&resource.operations()[..client.draw.pick(&[2, resource.operations().len()])]);
     let mut creations = vec![for_everyone(DENY, operation, resource, name.clone())];
-    creations.extend((access == Access::Open).then(|| for_everyone(ALLOW, Operation::All, resource, name)));
+    creations.extend(
+        (access == Access::Open).then(|| for_everyone(ALLOW, Operation::All, resource, name)),
+    );
     client.send(To::Any, CreateAclsRequest { creations }).await?;
     client.propagate().await
 }
@@ -130,7 +175,9 @@ pub(super) async fn deny(client: &mut Client<'_>) -> Outcome {
 /// Draws a filter that can match only the sequence's ACLs.
 fn filter(client: &Client<'_>) -> DeleteAclsFilter {
     let draw = &client.draw;
-    let Some(acl) = draw.any(&client.model().admin.acls).cloned() else { return all_named(Some(client.topic())) };
+    let Some(acl) = draw.any(&client.model().admin.acls).cloned() else {
+        return all_named(Some(client.topic()));
+    };
     let number = |own, other| draw.mostly(draw.pick(&[ANY, own]), &[other]);
     let text = |own, other: &str| draw.mostly(draw.pick(&[None, Some(own)]), &[Some(other.into())]);
     DeleteAclsFilter {
@@ -148,7 +195,8 @@ pub(super) async fn describe(client: &mut Client<'_>) -> Outcome {
     access(client).await?;
     let mut filter = filter(client);
     if client.draw.chance(30) {
-        (filter.pattern_type_filter, filter.resource_name_filter) = (MATCH, Some(resource(client).1));
+        (filter.pattern_type_filter, filter.resource_name_filter) =
+            (MATCH, Some(resource(client).1));
     }
     filter.resource_name_filter.take_if(|_| client.draw.chance(30));
     client.send(To::Any, describing(filter)).await.map(drop)
@@ -164,7 +212,12 @@ pub(super) async fn delete_all(client: &mut Client<'_>) -> Outcome {
     if client.model().admin.acls.is_empty() {
         return Ok(());
     }
-    client.send(To::Any, deleting(client.model().admin.acls.iter().map(|it| it.name.clone()).collect())).await?;
+    client
+        .send(
+            To::Any,
+            deleting(client.model().admin.acls.iter().map(|it| it.name.clone()).collect()),
+        )
+        .await?;
     client.propagate().await
 }
 
@@ -173,7 +226,11 @@ pub(crate) async fn remove_acls(client: &mut Client<'_>) -> Outcome {
     // A failed step may not have waited for its change.
     let propagated = client.propagate().await;
     let listed = client.unchecked(To::Any, 1, describing(all_named(None))).await?.resources;
-    let names: BTreeSet<_> = listed.into_iter().map(|it| it.resource_name).filter(|name| client.model().owns(name)).collect();
+    let names: BTreeSet<_> = listed
+        .into_iter()
+        .map(|it| it.resource_name)
+        .filter(|name| client.model().owns(name))
+        .collect();
     if names.is_empty() {
         return propagated;
     }

@@ -1,4 +1,5 @@
-//! Actions on configs. A change that would make a log unpredictable, for example by retention, is only validated.
+//! Actions on configs. A change that would make a log unpredictable, for example by retention, is
+//! only validated.
 
 use super::{entries, or_invalid};
 use crate::client::{Client, Outcome, To};
@@ -21,8 +22,16 @@ type Values = (&'static str, &'static [&'static str], &'static [&'static str]);
 
 /// The configs that affect the responses of other APIs, or the layout of a log.
 const FREQUENT: &[Values] = &[
-    ("cleanup.policy", &["delete", "compact", "compact,delete", "delete,compact", ""], &["Delete", "delete,delete", "compact, delete"]),
-    ("compression.type", &["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"], &["none", "GZIP", " lz4 "]),
+    (
+        "cleanup.policy",
+        &["delete", "compact", "compact,delete", "delete,compact", ""],
+        &["Delete", "delete,delete", "compact, delete"],
+    ),
+    (
+        "compression.type",
+        &["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"],
+        &["none", "GZIP", " lz4 "],
+    ),
     ("max.message.bytes", &["300", "1000", "100000"], &["-1", "0", "2147483647", "2147483648"]),
     ("message.timestamp.type", &["CreateTime", "LogAppendTime"], &["createtime"]),
     ("message.timestamp.before.max.ms", &["3600000", LONG_MAX], &["-1", "0"]),
@@ -40,7 +49,11 @@ const RARE: &[Values] = &[
     ("file.delete.delay.ms", &["1000"], &["-1", "0"]),
     ("flush.messages", &["1", LONG_MAX], &["0"]),
     ("flush.ms", &["0", LONG_MAX], &["-1"]),
-    ("follower.replication.throttled.replicas", &["", "9:1", "9:2", "9:1,9:2", "9:2,9:1"], &["*", "9", "9:-1", "*,9:1"]),
+    (
+        "follower.replication.throttled.replicas",
+        &["", "9:1", "9:2", "9:1,9:2", "9:2,9:1"],
+        &["*", "9", "9:-1", "*,9:1"],
+    ),
     ("leader.replication.throttled.replicas", &["", "9:1"], &["*", "9:1, 9:2", "9:1,,9:2", "a:b"]),
     ("local.retention.bytes", &["-2"], &["-3", "-1"]),
     ("local.retention.ms", &["-2"], &["-3", "-1"]),
@@ -55,10 +68,14 @@ const RARE: &[Values] = &[
     ("unclean.leader.election.enable", &["false"], &["true", "False", "no"]),
 ];
 
-/// The configs that keep a topic's records, as far as it lacks them. For an unknown topic, the broker's defaults count.
+/// The configs that keep a topic's records, as far as it lacks them. For an unknown topic, the
+/// broker's defaults count.
 pub(super) fn missing_safeguards(model: &Model, topic: &str) -> Vec<(&'static str, &'static str)> {
-    let is_below = |key, least| model.topic_config(topic, key).parse().is_ok_and(|it: i64| (0..least).contains(&it));
-    let compacts = model.topic_config(topic, "cleanup.policy").contains("compact") && is_below("min.compaction.lag.ms", DAY_MS);
+    let is_below = |key, least| {
+        model.topic_config(topic, key).parse().is_ok_and(|it: i64| (0..least).contains(&it))
+    };
+    let compacts = model.topic_config(topic, "cleanup.policy").contains("compact")
+        && is_below("min.compaction.lag.ms", DAY_MS);
     let all = [
         (is_below("retention.ms", DAY_MS), ("retention.ms", "-1")),
         (is_below("retention.bytes", 1 << 24), ("retention.bytes", "-1")),
@@ -72,18 +89,32 @@ pub(super) fn missing_safeguards(model: &Model, topic: &str) -> Vec<(&'static st
 pub(super) fn is_safe(client: &Client<'_>, request: &impl Rule) -> bool {
     let mut model = client.model().clone();
     request.assume(&mut model, &Call::default());
-    let is_usable = |(key, value): (&String, &String)| FREQUENT.iter().chain(RARE).any(|it| it.0 == key && it.1.contains(&&**value));
-    model.topics.iter().all(|(name, topic)| topic.configs.iter().all(is_usable) && missing_safeguards(&model, name).is_empty())
+    let is_usable = |(key, value): (&String, &String)| {
+        FREQUENT.iter().chain(RARE).any(|it| it.0 == key && it.1.contains(&&**value))
+    };
+    model.topics.iter().all(|(name, topic)| {
+        topic.configs.iter().all(is_usable) && missing_safeguards(&model, name).is_empty()
+    })
 }
 
 fn values(client: &Client<'_>) -> Values {
-    client.draw.pick(client.draw.pick(&[&FREQUENT[..1], FREQUENT, FREQUENT, FREQUENT, FREQUENT, RARE, RARE, RARE]))
+    client.draw.pick(client.draw.pick(&[
+        &FREQUENT[..1],
+        FREQUENT,
+        FREQUENT,
+        FREQUENT,
+        FREQUENT,
+        RARE,
+        RARE,
+        RARE,
+    ]))
 }
 
 /// Draws valid configs that keep a topic's records.
 pub(super) fn usable(client: &Client<'_>) -> Vec<(String, Option<String>)> {
     let drawn = (0..client.draw.below(4)).map(|_| values(client));
-    let mut configs: BTreeMap<_, _> = drawn.map(|(key, usable, _)| (key, client.draw.pick(usable))).collect();
+    let mut configs: BTreeMap<_, _> =
+        drawn.map(|(key, usable, _)| (key, client.draw.pick(usable))).collect();
     if configs.contains_key("cleanup.policy") || configs.contains_key("min.compaction.lag.ms") {
         configs.extend([("min.compaction.lag.ms", WEEK), ("max.compaction.lag.ms", LONG_MAX)]);
     }
@@ -96,8 +127,14 @@ pub(super) fn any(client: &Client<'_>) -> Vec<(String, Option<String>)> {
     let (mut configs, draw) = (usable(client), &client.draw);
     if draw.chance(40) {
         let (key, _, unusual) = values(client);
-        let value = draw.mostly(Some(draw.pick(unusual)), &[None, Some(""), Some("1.5"), Some("9223372036854775808")]);
-        configs.push((draw.mostly(key, &["no.such.config", "log.retention.ms"]).into(), value.map(Into::into)));
+        let value = draw.mostly(
+            Some(draw.pick(unusual)),
+            &[None, Some(""), Some("1.5"), Some("9223372036854775808")],
+        );
+        configs.push((
+            draw.mostly(key, &["no.such.config", "log.retention.ms"]).into(),
+            value.map(Into::into),
+        ));
     }
     configs
 }
@@ -110,15 +147,27 @@ pub(super) async fn alter(client: &mut Client<'_>) -> Outcome {
     let draw = &client.draw;
     let change = |(name, value): (String, _)| {
         let is_list = name == "cleanup.policy" || name.contains("throttled");
-        let config_operation =
-            if is_list { draw.pick(&[SET, DELETE, APPEND, SUBTRACT]) } else { draw.mostly(SET, &[DELETE, DELETE, APPEND]) };
+        let config_operation = if is_list {
+            draw.pick(&[SET, DELETE, APPEND, SUBTRACT])
+        } else {
+            draw.mostly(SET, &[DELETE, DELETE, APPEND])
+        };
         AlterableConfig { name, config_operation, value }
     };
     let resources = entries(client, || {
         let (resource_type, resource_name) = resource(client);
         let mut configs: Vec<_> = any(client).into_iter().map(change).collect();
-        let set = client.model().topics.get(&resource_name).and_then(|it| draw.any(it.configs.keys())).filter(|_| draw.chance(25));
-        configs.extend(set.map(|name| AlterableConfig { name: name.clone(), config_operation: DELETE, value: None }));
+        let set = client
+            .model()
+            .topics
+            .get(&resource_name)
+            .and_then(|it| draw.any(it.configs.keys()))
+            .filter(|_| draw.chance(25));
+        configs.extend(set.map(|name| AlterableConfig {
+            name: name.clone(),
+            config_operation: DELETE,
+            value: None,
+        }));
         AlterConfigsResource { resource_type, resource_name, configs }
     });
     let mut request = IncrementalAlterConfigsRequest { resources, validate_only: draw.chance(10) };
@@ -130,7 +179,10 @@ pub(super) async fn alter(client: &mut Client<'_>) -> Outcome {
 pub(super) async fn replace(client: &mut Client<'_>) -> Outcome {
     let mut resources = entries(client, || {
         let (resource_type, resource_name) = resource(client);
-        let configs = any(client).into_iter().map(|(name, value)| legacy::AlterableConfig { name, value }).collect();
+        let configs = any(client)
+            .into_iter()
+            .map(|(name, value)| legacy::AlterableConfig { name, value })
+            .collect();
         legacy::AlterConfigsResource { resource_type, resource_name, configs }
     });
     // Kafka 4.3.1 never responds if a resource is repeated.
@@ -144,7 +196,11 @@ pub(super) async fn replace(client: &mut Client<'_>) -> Outcome {
 
 pub(super) async fn read_back(client: &mut Client<'_>) -> Outcome {
     client.propagate().await?;
-    let all = |name: &String| DescribeConfigsResource { resource_type: TOPIC, resource_name: name.clone(), configuration_keys: None };
+    let all = |name: &String| DescribeConfigsResource {
+        resource_type: TOPIC,
+        resource_name: name.clone(),
+        configuration_keys: None,
+    };
     let resources = client.model().topics.keys().map(all).collect();
     client.send(To::Any, DescribeConfigsRequest { resources, ..Default::default() }).await.map(drop)
 }
@@ -153,20 +209,39 @@ pub(super) async fn describe(client: &mut Client<'_>) -> Outcome {
     let draw = &client.draw;
     let mut resources = entries(client, || {
         let (resource_type, resource_name) = resource(client);
-        let keys = entries(client, || draw.mostly(values(client).0, &["no.such.config"]).to_owned());
-        DescribeConfigsResource { resource_type, resource_name, configuration_keys: draw.pick(&[None, Some(Vec::new()), Some(keys)]) }
+        let keys =
+            entries(client, || draw.mostly(values(client).0, &["no.such.config"]).to_owned());
+        DescribeConfigsResource {
+            resource_type,
+            resource_name,
+            configuration_keys: draw.pick(&[None, Some(Vec::new()), Some(keys)]),
+        }
     });
     if draw.chance(20) {
-        let resource_name = draw.mostly(client.brokers()[0].to_string(), &[i32::MAX.to_string(), client.name("broker")]);
-        let configuration_keys = draw.any(client.model().cluster.broker_configs.keys()).map(|key| vec![key.clone()]);
-        resources.push(DescribeConfigsResource { resource_type: BROKER, resource_name, configuration_keys });
+        let resource_name = draw.mostly(
+            client.brokers()[0].to_string(),
+            &[i32::MAX.to_string(), client.name("broker")],
+        );
+        let configuration_keys =
+            draw.any(client.model().cluster.broker_configs.keys()).map(|key| vec![key.clone()]);
+        resources.push(DescribeConfigsResource {
+            resource_type: BROKER,
+            resource_name,
+            configuration_keys,
+        });
     }
-    let request = DescribeConfigsRequest { resources, include_synonyms: draw.chance(50), include_documentation: draw.chance(10) };
+    let request = DescribeConfigsRequest {
+        resources,
+        include_synonyms: draw.chance(50),
+        include_documentation: draw.chance(10),
+    };
     client.send(To::Any, request).await.map(drop)
 }
 
 pub(super) async fn list(client: &mut Client<'_>) -> Outcome {
     let draw = &client.draw;
-    let resource_types = (0..draw.below(3)).map(|_| draw.mostly(draw.pick(&RESOURCE_TYPES), &[UNKNOWN_TYPE])).collect();
+    let resource_types = (0..draw.below(3))
+        .map(|_| draw.mostly(draw.pick(&RESOURCE_TYPES), &[UNKNOWN_TYPE]))
+        .collect();
     client.send(To::Any, ListConfigResourcesRequest { resource_types }).await.map(drop)
 }

@@ -12,8 +12,14 @@ use klamm_protocol::wire::api::describe_topic_partitions::*;
 use klamm_protocol::wire::api::metadata::*;
 
 pub(super) async fn api_versions(client: &mut Client<'_>) -> Outcome {
-    let text = || client.draw.mostly("klamm-spec", &["", "1", "1.0", "-a", "a.", "a b", "a_b", "é"]).to_owned();
-    let request = ApiVersionsRequest { client_software_name: text(), client_software_version: text() };
+    let text = || {
+        client
+            .draw
+            .mostly("klamm-spec", &["", "1", "1.0", "-a", "a.", "a b", "a_b", "é"])
+            .to_owned()
+    };
+    let request =
+        ApiVersionsRequest { client_software_name: text(), client_software_version: text() };
     client.send(To::Any, request).await.map(drop)
 }
 
@@ -35,10 +41,17 @@ pub(super) async fn metadata(client: &mut Client<'_>) -> Outcome {
         let name = or_invalid(client, client.topic());
         let has_id = uses_ids && version >= 10 && draw.chance(85);
         let topic_id = if has_id { current_or_old_id(client, &client.topic()) } else { Uuid::ZERO };
-        MetadataRequestTopic { topic_id, name: (topic_id == Uuid::ZERO || draw.chance(30)).then_some(name) }
+        MetadataRequestTopic {
+            topic_id,
+            name: (topic_id == Uuid::ZERO || draw.chance(30)).then_some(name),
+        }
     });
     let request = MetadataRequest {
-        topics: if draw.chance(80) { Some(topics) } else { (version == 0 || draw.chance(30)).then(Vec::new) },
+        topics: if draw.chance(80) {
+            Some(topics)
+        } else {
+            (version == 0 || draw.chance(30)).then(Vec::new)
+        },
         allow_auto_topic_creation: may_create && draw.chance(50),
         include_cluster_authorized_operations: draw.chance(50),
         include_topic_authorized_operations: draw.chance(70),
@@ -56,8 +69,15 @@ pub(super) async fn describe_partitions(client: &mut Client<'_>) -> Outcome {
     let draw = &client.draw;
     let topics = entries(client, || TopicRequest { name: or_invalid(client, client.topic()) });
     let topic_name = draw.mostly(draw.pick(&topics).name, &[client.topic()]);
-    let cursor = draw.chance(30).then(|| Cursor { topic_name, partition_index: PartitionIndex(draw.pick(&[-1, 0, 1, 2, 9])) });
-    let mut request = DescribeTopicPartitionsRequest { topics, response_partition_limit: draw.pick(&[-1, 0, 1, 2, 3, 2000]), cursor };
+    let cursor = draw.chance(30).then(|| Cursor {
+        topic_name,
+        partition_index: PartitionIndex(draw.pick(&[-1, 0, 1, 2, 9])),
+    });
+    let mut request = DescribeTopicPartitionsRequest {
+        topics,
+        response_partition_limit: draw.pick(&[-1, 0, 1, 2, 3, 2000]),
+        cursor,
+    };
     for _ in 0..3 {
         request.cursor = client.send(To::Any, request.clone()).await?.next_cursor;
         if request.cursor.is_none() {

@@ -1,7 +1,7 @@
 //! Actions on topics, configs, replicas, ACLs and quotas.
 //!
-//! Even an invalid change names only resources under the sequence's prefix, because a faulty broker might accept it. An action returns
-//! when its change has reached every broker.
+//! Even an invalid change names only resources under the sequence's prefix, because a faulty broker
+//! might accept it. An action returns when its change has reached every broker.
 
 mod acls;
 mod configs;
@@ -49,12 +49,22 @@ const TIMEOUT_MS: i32 = 30_000;
 
 /// Checks what the rules assume, and creates the first topics.
 pub(super) async fn set_up(client: &mut Client<'_>) -> Outcome {
-    let request = DescribeClusterRequest { include_cluster_authorized_operations: true, ..Default::default() };
-    if client.unchecked(To::Any, 0, request).await?.cluster_authorized_operations & CLUSTER_OPERATIONS != CLUSTER_OPERATIONS {
-        return Err(Failure::Undecided("the client lacks permissions: allow it all operations on the cluster resource".into()));
+    let request = DescribeClusterRequest {
+        include_cluster_authorized_operations: true,
+        ..Default::default()
+    };
+    if client.unchecked(To::Any, 0, request).await?.cluster_authorized_operations
+        & CLUSTER_OPERATIONS
+        != CLUSTER_OPERATIONS
+    {
+        return Err(Failure::Undecided(
+            "the client lacks permissions: allow it all operations on the cluster resource".into(),
+        ));
     }
     if client.model().cluster.setting("delete.topic.enable") == Some("false") {
-        return Err(Failure::Undecided("cannot clean up on a cluster with delete.topic.enable=false".into()));
+        return Err(Failure::Undecided(
+            "cannot clean up on a cluster with delete.topic.enable=false".into(),
+        ));
     }
     topics::create_first(client).await
 }
@@ -72,7 +82,11 @@ pub(super) async fn clean_up(client: &mut Client<'_>) -> Outcome {
 }
 
 fn succeeded(error: ErrorCode, action: &str) -> Outcome {
-    if error.is_none() { Ok(()) } else { Err(Failure::Undecided(format!("cannot {action}: {} ({})", error.message(), error.name()))) }
+    if error.is_none() {
+        Ok(())
+    } else {
+        Err(Failure::Undecided(format!("cannot {action}: {} ({})", error.message(), error.name())))
+    }
 }
 
 /// Draws the entries of a request: usually one, and up to three.
@@ -82,7 +96,9 @@ fn entries<T>(client: &Client<'_>, draw: impl Fn() -> T) -> Vec<T> {
 
 /// Usually `name`, and sometimes an invalid topic name.
 fn or_invalid(client: &Client<'_>, name: String) -> String {
-    client.draw.mostly(name, &[client.name("a b"), client.name("é"), format!("{:x<250}", client.name(""))])
+    client
+        .draw
+        .mostly(name, &[client.name("a b"), client.name("é"), format!("{:x<250}", client.name(""))])
 }
 
 /// Shows the model where new or moved partitions are. The ACLs are deleted if they hide one.

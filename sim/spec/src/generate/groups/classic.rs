@@ -1,9 +1,13 @@
 //! Actions of classic members.
 //!
-//! Requests that wait for other members travel on separate connections, so their order of arrival is unknown. Either a description
-//! shows that such a request has arrived, or it is followed only by requests for which the order does not matter. None outlives its step.
+//! Requests that wait for other members travel on separate connections, so their order of arrival
+//! is unknown. Either a description shows that such a request has arrived, or it is followed only
+//! by requests for which the order does not matter. None outlives its step.
 
-use super::{Identity, REBALANCE_TIMEOUT_MS, catch_up, identity, instance, leaving, members, offsets, or_empty, predict, submit};
+use super::{
+    Identity, REBALANCE_TIMEOUT_MS, catch_up, identity, instance, leaving, members, offsets,
+    or_empty, predict, submit,
+};
 use crate::client::{Client, Failure, Outcome, To};
 use crate::model::Model;
 use crate::model::admin::{Operation, Resource};
@@ -22,7 +26,8 @@ const MEMBERS_MAX: usize = 4;
 /// The timeout of a member that is meant to expire.
 const SHORT_TIMEOUT_MS: i32 = 100;
 
-/// Sends a JoinGroup. If it waits, sends a few other requests and then lets the remaining members join.
+/// Sends a JoinGroup. If it waits, sends a few other requests and then lets the remaining members
+/// join.
 pub(super) async fn join(client: &mut Client<'_>) -> Outcome {
     let id = &classic_group(client);
     join_one(client, id).await?;
@@ -49,10 +54,16 @@ pub(super) async fn rebalance(client: &mut Client<'_>) -> Outcome {
 
 pub(super) async fn sync(client: &mut Client<'_>) -> Outcome {
     let (id, version) = (classic_group(client), client.version(ApiKey::SyncGroup));
-    let mut request = SyncGroupRequest { group_id: or_empty(client, &id), ..sync_request(client, &id, identity(client, &id)) };
-    request.protocol_type = client.draw.mostly(request.protocol_type, &[None, Some("other".into())]);
-    request.protocol_name = client.draw.mostly(request.protocol_name, &[None, Some("other".into())]);
-    if predict(client, &id, version, request.clone().into()).is_some_and(|it| has_waiting(&it, &id)) {
+    let mut request = SyncGroupRequest {
+        group_id: or_empty(client, &id),
+        ..sync_request(client, &id, identity(client, &id))
+    };
+    request.protocol_type =
+        client.draw.mostly(request.protocol_type, &[None, Some("other".into())]);
+    request.protocol_name =
+        client.draw.mostly(request.protocol_name, &[None, Some("other".into())]);
+    if predict(client, &id, version, request.clone().into()).is_some_and(|it| has_waiting(&it, &id))
+    {
         return sync_all(client, &id).await;
     }
     submit(client, &[id], version, request).await
@@ -61,8 +72,12 @@ pub(super) async fn sync(client: &mut Client<'_>) -> Outcome {
 pub(super) async fn heartbeat(client: &mut Client<'_>) -> Outcome {
     let id = classic_group(client);
     let Identity { member, instance, epoch } = identity(client, &id);
-    let request =
-        HeartbeatRequest { group_id: or_empty(client, &id), generation_id: epoch, member_id: member, group_instance_id: instance };
+    let request = HeartbeatRequest {
+        group_id: or_empty(client, &id),
+        generation_id: epoch,
+        member_id: member,
+        group_instance_id: instance,
+    };
     submit(client, &[id], client.version(ApiKey::Heartbeat), request).await
 }
 
@@ -70,42 +85,61 @@ pub(super) async fn leave(client: &mut Client<'_>) -> Outcome {
     leave_group(client, &client.group()).await
 }
 
-/// Adds a member that sends nothing after its join. It must be removed when its session ends or, if it is alone, when the time for its
-/// SyncGroup ends.
+/// Adds a member that sends nothing after its join. It must be removed when its session ends or, if
+/// it is alone, when the time for its SyncGroup ends.
 pub(super) async fn expire(client: &mut Client<'_>) -> Outcome {
     let id = &classic_group(client);
     catch_up(client, std::slice::from_ref(id)).await?;
-    let (before, mut request) = (group(client.model(), id), join_request(client, id, Identity::default()));
+    let (before, mut request) =
+        (group(client.model(), id), join_request(client, id, Identity::default()));
     if before.state == State::Empty && client.draw.chance(50) {
         request.rebalance_timeout_ms = SHORT_TIMEOUT_MS;
     } else {
         request.session_timeout_ms = SHORT_TIMEOUT_MS;
     }
     let is_added = |after: Model| group(&after, id).members.len() > before.members.len();
-    if !before.pending.is_empty() || !predict(client, id, 3, request.clone().into()).is_some_and(is_added) {
+    if !before.pending.is_empty()
+        || !predict(client, id, 3, request.clone().into()).is_some_and(is_added)
+    {
         return Ok(());
     }
     let began = client.now().at;
     send_join(client, To::Group(id.clone()), id, 3, request).await?;
     join_rest(client, id).await?;
     let expired = Vec::from_iter(members(client.model(), id).pop().map(leaving));
-    client.update(|model| drop(model.groups.classic.get_mut(id).map(|it| it.leave(&expired, &mut model.groups.replies))));
+    client.update(|model| {
+        drop(
+            model
+                .groups
+                .classic
+                .get_mut(id)
+                .map(|it| it.leave(&expired, &mut model.groups.replies)),
+        )
+    });
     client.fork(&|model| model.with_group_expired(id));
     await_description(client, id, "a silent member has not expired").await?;
     let waited = client.now().at.since(began);
     if waited < Duration::from_millis(SHORT_TIMEOUT_MS as u64 * 9 / 10) {
-        return Err(Failure::Violation(format!("a member with a timeout of {SHORT_TIMEOUT_MS} ms expired within {waited:?}")));
+        return Err(Failure::Violation(format!(
+            "a member with a timeout of {SHORT_TIMEOUT_MS} ms expired within {waited:?}"
+        )));
     }
     Ok(())
 }
 
-/// After a fault, checks the members of a group and then removes them, so that its possible states differ only in the generation.
+/// After a fault, checks the members of a group and then removes them, so that its possible states
+/// differ only in the generation.
 pub(super) async fn reset(client: &mut Client<'_>, id: &str) -> Outcome {
     if has_waiting(client.model(), id) {
         return Err(interrupted());
     }
     client.fork(&|model| model.with_group_expired(id));
-    client.send(To::Group(id.into()), DescribeGroupsRequest { groups: vec![id.into()], ..Default::default() }).await?;
+    client
+        .send(
+            To::Group(id.into()),
+            DescribeGroupsRequest { groups: vec![id.into()], ..Default::default() },
+        )
+        .await?;
     if client.model().allows(Operation::Read, Resource::Group, id) {
         remove_members(client, id, group(client.model(), id).issued).await?;
         client.update(|model| model.groups.uncertain.retain(|it| it != id));
@@ -114,19 +148,41 @@ pub(super) async fn reset(client: &mut Client<'_>, id: &str) -> Outcome {
 }
 
 async fn remove_members(client: &mut Client<'_>, id: &str, ids: Vec<String>) -> Outcome {
-    let members = ids.into_iter().map(|member_id| MemberIdentity { member_id, ..Default::default() }).collect();
-    client.call(To::Group(id.into()), 3, LeaveGroupRequest { group_id: id.into(), members, ..Default::default() }).await.map(drop)
+    let members = ids
+        .into_iter()
+        .map(|member_id| MemberIdentity { member_id, ..Default::default() })
+        .collect();
+    client
+        .call(
+            To::Group(id.into()),
+            3,
+            LeaveGroupRequest { group_id: id.into(), members, ..Default::default() },
+        )
+        .await
+        .map(drop)
 }
 
 async fn join_one(client: &mut Client<'_>, id: &String) -> Outcome {
     catch_up(client, std::slice::from_ref(id)).await?;
     let (before, version) = (group(client.model(), id), client.version(ApiKey::JoinGroup));
-    let is_new = client.draw.chance(if before.members.len() + before.pending.len() < MEMBERS_MAX { 60 } else { 5 });
-    let member = if is_new { Identity { instance: instance(client, 60), ..Identity::default() } } else { identity(client, id) };
-    let mut request = JoinGroupRequest { group_id: or_empty(client, id), ..join_request(client, id, member) };
+    let is_new = client.draw.chance(if before.members.len() + before.pending.len() < MEMBERS_MAX {
+        60
+    } else {
+        5
+    });
+    let member = if is_new {
+        Identity { instance: instance(client, 60), ..Identity::default() }
+    } else {
+        identity(client, id)
+    };
+    let mut request =
+        JoinGroupRequest { group_id: or_empty(client, id), ..join_request(client, id, member) };
     let (shortest, longest) = client.model().session_timeouts().into_inner();
     match client.draw.below(40) {
-        0 => request.session_timeout_ms = client.draw.pick(&[shortest - 1, longest.saturating_add(1)]),
+        0 => {
+            request.session_timeout_ms =
+                client.draw.pick(&[shortest - 1, longest.saturating_add(1)])
+        }
         1 => request.protocol_type = client.draw.pick(&["", "other"]).into(),
         2 => request.protocols.clear(),
         3..=14 => request.protocols = protocols(client),
@@ -136,17 +192,31 @@ async fn join_one(client: &mut Client<'_>, id: &String) -> Outcome {
     let issued = group(client.model(), id).pending.pop().filter(|it| !before.pending.contains(it));
     if let Some(member_id) = issued.filter(|_| client.draw.chance(80)) {
         catch_up(client, std::slice::from_ref(id)).await?;
-        send_join(client, To::Group(id.clone()), id, version, JoinGroupRequest { member_id, group_instance_id: None, ..request }).await?;
+        send_join(
+            client,
+            To::Group(id.clone()),
+            id,
+            version,
+            JoinGroupRequest { member_id, group_instance_id: None, ..request },
+        )
+        .await?;
     }
     Ok(())
 }
 
-async fn send_join(client: &mut Client<'_>, to: To, id: &str, version: i16, request: JoinGroupRequest) -> Outcome {
+async fn send_join(
+    client: &mut Client<'_>,
+    to: To,
+    id: &str,
+    version: i16,
+    request: JoinGroupRequest,
+) -> Outcome {
     if predict(client, id, version, request.clone().into()).is_none() {
         return Ok(());
     }
     let before = group(client.model(), id);
-    let is_invisible = before.state == State::PreparingRebalance && before.members.iter().any(|it| it.id == request.member_id);
+    let is_invisible = before.state == State::PreparingRebalance
+        && before.members.iter().any(|it| it.id == request.member_id);
     let call = client.start(to, version, request);
     if !client.model().groups.replies.contains_key(&call) {
         if is_invisible {
@@ -155,7 +225,8 @@ async fn send_join(client: &mut Client<'_>, to: To, id: &str, version: i16, requ
         await_description(client, id, "a JoinGroup has not arrived").await?;
     }
     finish_due(client).await?;
-    // The empty group may have been deleted with its pending ids. Whether later joins wait must not depend on that.
+    // The empty group may have been deleted with its pending ids. Whether later joins wait must not
+    // depend on that.
     let after = group(client.model(), id);
     if before.state == State::Empty && after.state != State::Empty && !after.pending.is_empty() {
         remove_members(client, id, after.pending).await?;
@@ -176,7 +247,11 @@ async fn join_rest(client: &mut Client<'_>, id: &str) -> Outcome {
         }
     }
     for member in group.members.into_iter().filter(|it| it.waiting.is_none()) {
-        let request = join_request(client, id, Identity { member: member.id, instance: member.instance, epoch: group.generation });
+        let request = join_request(
+            client,
+            id,
+            Identity { member: member.id, instance: member.instance, epoch: group.generation },
+        );
         client.start(To::Group(id.into()), client.version(ApiKey::JoinGroup), request);
     }
     finish_due(client).await
@@ -193,17 +268,30 @@ async fn sync_all(client: &mut Client<'_>, id: &str) -> Outcome {
         if member.is_leader {
             leader = identity;
         } else if client.draw.chance(70) {
-            client.start(to.clone(), client.version(ApiKey::SyncGroup), sync_request(client, id, identity));
+            client.start(
+                to.clone(),
+                client.version(ApiKey::SyncGroup),
+                sync_request(client, id, identity),
+            );
         }
     }
     // This gives the followers' requests time to arrive first.
-    client.send(to.clone(), DescribeGroupsRequest { groups: vec![id.into()], ..Default::default() }).await?;
+    client
+        .send(to.clone(), DescribeGroupsRequest { groups: vec![id.into()], ..Default::default() })
+        .await?;
     if !can_rebalance(client, id) {
         return Err(interrupted());
     }
     if client.draw.chance(10) {
         client
-            .send(to, LeaveGroupRequest { group_id: id.into(), member_id: leader.member.clone(), members: vec![leaving(leader)] })
+            .send(
+                to,
+                LeaveGroupRequest {
+                    group_id: id.into(),
+                    member_id: leader.member.clone(),
+                    members: vec![leaving(leader)],
+                },
+            )
             .await?;
     } else {
         client.send(to, sync_request(client, id, leader)).await?;
@@ -213,14 +301,26 @@ async fn sync_all(client: &mut Client<'_>, id: &str) -> Outcome {
 
 async fn leave_group(client: &mut Client<'_>, id: &str) -> Outcome {
     let some = (0..client.draw.pick(&[0, 1, 1, 1, 2])).map(|_| identity(client, id)).collect();
-    let mut members: Vec<_> = if client.draw.chance(40) { members(client.model(), id) } else { some }.into_iter().map(leaving).collect();
-    members.iter_mut().filter(|it| it.group_instance_id.is_some() && client.draw.chance(40)).for_each(|it| it.member_id.clear());
-    let request = LeaveGroupRequest { group_id: or_empty(client, id), member_id: identity(client, id).member, members };
+    let mut members: Vec<_> =
+        if client.draw.chance(40) { members(client.model(), id) } else { some }
+            .into_iter()
+            .map(leaving)
+            .collect();
+    members
+        .iter_mut()
+        .filter(|it| it.group_instance_id.is_some() && client.draw.chance(40))
+        .for_each(|it| it.member_id.clear());
+    let request = LeaveGroupRequest {
+        group_id: or_empty(client, id),
+        member_id: identity(client, id).member,
+        members,
+    };
     submit(client, &[id.into()], client.version(ApiKey::LeaveGroup), request).await?;
     finish_due(client).await
 }
 
-/// Checks the responses that are due. The newest comes first, because it can show a member id that the others contain.
+/// Checks the responses that are due. The newest comes first, because it can show a member id that
+/// the others contain.
 async fn finish_due(client: &mut Client<'_>) -> Outcome {
     for call in Vec::from_iter(client.model().groups.replies.keys().rev().copied()) {
         client.finish(call).await?;
@@ -230,7 +330,9 @@ async fn finish_due(client: &mut Client<'_>) -> Outcome {
 
 async fn await_description(client: &mut Client<'_>, id: &str, cause: &'static str) -> Outcome {
     let request = DescribeGroupsRequest { groups: vec![id.into()], ..Default::default() };
-    client.eventually(cause, To::Group(id.into()), client.version(ApiKey::DescribeGroups), request).await?;
+    client
+        .eventually(cause, To::Group(id.into()), client.version(ApiKey::DescribeGroups), request)
+        .await?;
     if can_rebalance(client, id) { Ok(()) } else { Err(interrupted()) }
 }
 
@@ -239,15 +341,28 @@ fn interrupted() -> Failure {
 }
 
 /// A valid join. A known member keeps its protocols, and a new one copies another's.
-fn join_request(client: &Client<'_>, id: &str, Identity { member, instance, .. }: Identity) -> JoinGroupRequest {
+fn join_request(
+    client: &Client<'_>,
+    id: &str,
+    Identity { member, instance, .. }: Identity,
+) -> JoinGroupRequest {
     let group = group(client.model(), id);
-    let known = group.members.iter().find(|it| it.id == member || (instance.is_some() && it.instance == instance));
+    let known = group
+        .members
+        .iter()
+        .find(|it| it.id == member || (instance.is_some() && it.instance == instance));
     JoinGroupRequest {
         group_id: id.into(),
         session_timeout_ms: *client.model().session_timeouts().end(),
         rebalance_timeout_ms: REBALANCE_TIMEOUT_MS,
-        protocols: known.or(group.members.first()).map_or_else(|| protocols(client), |it| it.protocols.clone()),
-        protocol_type: if group.state == State::Empty { client.draw.mostly(CONSUMER, &["connect"]).into() } else { group.protocol_type },
+        protocols: known
+            .or(group.members.first())
+            .map_or_else(|| protocols(client), |it| it.protocols.clone()),
+        protocol_type: if group.state == State::Empty {
+            client.draw.mostly(CONSUMER, &["connect"]).into()
+        } else {
+            group.protocol_type
+        },
         member_id: member,
         group_instance_id: instance,
         reason: client.draw.chance(20).then(|| "a reason".into()),
@@ -257,15 +372,31 @@ fn join_request(client: &Client<'_>, id: &str, Identity { member, instance, .. }
 fn protocols(client: &Client<'_>) -> Vec<JoinGroupRequestProtocol> {
     let protocol = |name: &&str| {
         let topics = (0..client.draw.below(3)).map(|_| client.topic()).collect();
-        let subscription = ConsumerProtocolSubscription { topics, ..Default::default() }.encode(client.draw.pick(&[0, 1, 2, 3]));
-        JoinGroupRequestProtocol { name: (*name).into(), metadata: if client.draw.chance(4) { Bytes::new() } else { subscription } }
+        let subscription = ConsumerProtocolSubscription { topics, ..Default::default() }
+            .encode(client.draw.pick(&[0, 1, 2, 3]));
+        JoinGroupRequestProtocol {
+            name: (*name).into(),
+            metadata: if client.draw.chance(4) { Bytes::new() } else { subscription },
+        }
     };
-    client.draw.pick(&[&["a", "b"][..], &["a", "b"], &["b", "a"], &["c", "b", "a"], &["a"], &["b"]]).iter().map(protocol).collect()
+    client
+        .draw
+        .pick(&[&["a", "b"][..], &["a", "b"], &["b", "a"], &["c", "b", "a"], &["a"], &["b"]])
+        .iter()
+        .map(protocol)
+        .collect()
 }
 
-fn sync_request(client: &Client<'_>, id: &str, Identity { member, instance, epoch }: Identity) -> SyncGroupRequest {
+fn sync_request(
+    client: &Client<'_>,
+    id: &str,
+    Identity { member, instance, epoch }: Identity,
+) -> SyncGroupRequest {
     let group = group(client.model(), id);
-    let assignment = |member_id| SyncGroupRequestAssignment { member_id, assignment: client.draw.below(1000).to_string().into() };
+    let assignment = |member_id| SyncGroupRequestAssignment {
+        member_id,
+        assignment: client.draw.below(1000).to_string().into(),
+    };
     SyncGroupRequest {
         group_id: id.into(),
         generation_id: epoch,
@@ -273,13 +404,24 @@ fn sync_request(client: &Client<'_>, id: &str, Identity { member, instance, epoc
         group_instance_id: instance,
         protocol_type: Some(group.protocol_type),
         protocol_name: Some(group.protocol),
-        assignments: group.issued.into_iter().filter(|_| client.draw.chance(85)).map(assignment).collect(),
+        assignments: group
+            .issued
+            .into_iter()
+            .filter(|_| client.draw.chance(85))
+            .map(assignment)
+            .collect(),
     }
 }
 
 /// Draws a group, preferably one that has classic members.
 fn classic_group(client: &Client<'_>) -> String {
-    let active = client.model().groups.classic.iter().filter(|(_, it)| it.state != State::Empty).map(|(id, _)| id.clone());
+    let active = client
+        .model()
+        .groups
+        .classic
+        .iter()
+        .filter(|(_, it)| it.state != State::Empty)
+        .map(|(id, _)| id.clone());
     client.draw.any(active).filter(|_| client.draw.chance(90)).unwrap_or_else(|| client.group())
 }
 
@@ -293,5 +435,7 @@ fn has_waiting(model: &Model, id: &str) -> bool {
 
 fn can_rebalance(client: &Client<'_>, id: &str) -> bool {
     !client.model().groups.uncertain.contains(id)
-        && [Operation::Read, Operation::Describe].into_iter().all(|it| client.model().allows(it, Resource::Group, id))
+        && [Operation::Read, Operation::Describe]
+            .into_iter()
+            .all(|it| client.model().allows(it, Resource::Group, id))
 }

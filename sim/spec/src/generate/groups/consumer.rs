@@ -10,12 +10,26 @@ use klamm_protocol::wire::api::consumer_group_heartbeat::ConsumerGroupHeartbeatR
 
 /// Sends a few heartbeats to one group, and describes it after each.
 pub(super) async fn heartbeats(client: &mut Client<'_>) -> Outcome {
-    let active = client.model().groups.consumer.iter().filter(|(_, it)| !it.members.is_empty()).map(|(id, _)| id.clone());
-    let id = client.draw.any(active).filter(|_| client.draw.chance(95)).unwrap_or_else(|| client.group());
+    let active = client
+        .model()
+        .groups
+        .consumer
+        .iter()
+        .filter(|(_, it)| !it.members.is_empty())
+        .map(|(id, _)| id.clone());
+    let id = client
+        .draw
+        .any(active)
+        .filter(|_| client.draw.chance(95))
+        .unwrap_or_else(|| client.group());
     for _ in 0..client.draw.range(1..=5) {
         let group = client.model().groups.consumer.get(&id).cloned().unwrap_or_default();
         let joins = client.draw.chance([90, 40, 20, 10][group.members.len().min(3)]);
-        let mut request = if joins { join(client, &group) } else { heartbeat(client, &group, identity(client, &id)) };
+        let mut request = if joins {
+            join(client, &group)
+        } else {
+            heartbeat(client, &group, identity(client, &id))
+        };
         request.group_id = or_empty(client, &id);
         vary(client, &mut request);
         catch_up(client, std::slice::from_ref(&id)).await?;
@@ -23,11 +37,17 @@ pub(super) async fn heartbeats(client: &mut Client<'_>) -> Outcome {
         if predict(client, &id, version, request.clone().into()).is_none() {
             continue;
         }
-        // It is not retried, because a retry could replace a target assignment that the model has not seen.
+        // It is not retried, because a retry could replace a target assignment that the model has
+        // not seen.
         let call = client.start(client.usually(To::Group(id.clone())), version, request);
         client.finish(call).await?;
         client.fork(&|model| model.with_group_expired(&id));
-        client.send(To::Group(id.clone()), ConsumerGroupDescribeRequest { group_ids: vec![id.clone()], ..Default::default() }).await?;
+        client
+            .send(
+                To::Group(id.clone()),
+                ConsumerGroupDescribeRequest { group_ids: vec![id.clone()], ..Default::default() },
+            )
+            .await?;
     }
     Ok(())
 }
@@ -38,20 +58,35 @@ fn join(client: &Client<'_>, group: &ConsumerGroup) -> ConsumerGroupHeartbeatReq
     ConsumerGroupHeartbeatRequest {
         member_id: member_id.into(),
         member_epoch: JOIN,
-        instance_id: group.members.get(member_id).map_or_else(|| instance(client, 45), |it| it.instance.clone()),
+        instance_id: group
+            .members
+            .get(member_id)
+            .map_or_else(|| instance(client, 45), |it| it.instance.clone()),
         rebalance_timeout_ms: REBALANCE_TIMEOUT_MS,
-        subscribed_topic_names: Some(shared.map_or_else(|| topics(client), |it| it.topics.iter().cloned().collect())),
+        subscribed_topic_names: Some(
+            shared.map_or_else(|| topics(client), |it| it.topics.iter().cloned().collect()),
+        ),
         topic_partitions: Some(Vec::new()),
         ..Default::default()
     }
 }
 
-fn heartbeat(client: &Client<'_>, group: &ConsumerGroup, identity: Identity) -> ConsumerGroupHeartbeatRequest {
+fn heartbeat(
+    client: &Client<'_>,
+    group: &ConsumerGroup,
+    identity: Identity,
+) -> ConsumerGroupHeartbeatRequest {
     let member = group.members.get(&identity.member).cloned().unwrap_or_default();
     if member.epoch == STATIC_LEAVE && client.draw.chance(70) {
-        return ConsumerGroupHeartbeatRequest { instance_id: member.instance, ..join(client, group) };
+        return ConsumerGroupHeartbeatRequest {
+            instance_id: member.instance,
+            ..join(client, group)
+        };
     }
-    let owned = client.draw.mostly(if client.draw.chance(70) { member.assigned.clone() } else { member.held() }, &[Partitions::new()]);
+    let owned = client.draw.mostly(
+        if client.draw.chance(70) { member.assigned.clone() } else { member.held() },
+        &[Partitions::new()],
+    );
     let mut request = ConsumerGroupHeartbeatRequest {
         member_id: identity.member,
         member_epoch: identity.epoch,
@@ -65,7 +100,8 @@ fn heartbeat(client: &Client<'_>, group: &ConsumerGroup, identity: Identity) -> 
         5 | 6 => request.member_epoch = member.previous_epoch,
         7..=9 => request.subscribed_topic_names = Some(topics(client)),
         10 | 11 => {
-            (request.subscribed_topic_names, request.rebalance_timeout_ms) = (Some(Vec::from_iter(member.topics)), REBALANCE_TIMEOUT_MS)
+            (request.subscribed_topic_names, request.rebalance_timeout_ms) =
+                (Some(Vec::from_iter(member.topics)), REBALANCE_TIMEOUT_MS)
         }
         _ => {}
     }

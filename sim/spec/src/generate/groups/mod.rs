@@ -56,20 +56,36 @@ struct Identity {
 }
 
 fn members(model: &Model, id: &str) -> Vec<Identity> {
-    let identity =
-        |member: &String, instance: &Option<String>, epoch| Identity { member: member.clone(), instance: instance.clone(), epoch };
+    let identity = |member: &String, instance: &Option<String>, epoch| Identity {
+        member: member.clone(),
+        instance: instance.clone(),
+        epoch,
+    };
     if let Some(group) = model.groups.classic.get(id) {
         let pending = group.pending.iter().map(|it| identity(it, &None, group.generation));
-        return group.members.iter().map(|it| identity(&it.id, &it.instance, group.generation)).chain(pending).collect();
+        return group
+            .members
+            .iter()
+            .map(|it| identity(&it.id, &it.instance, group.generation))
+            .chain(pending)
+            .collect();
     }
-    model.groups.consumer.get(id).iter().flat_map(|it| &it.members).map(|(id, it)| identity(id, &it.instance, it.epoch)).collect()
+    model
+        .groups
+        .consumer
+        .get(id)
+        .iter()
+        .flat_map(|it| &it.members)
+        .map(|(id, it)| identity(id, &it.instance, it.epoch))
+        .collect()
 }
 
 /// Draws a member of the group if it has one, sometimes with a wrong field.
 fn identity(client: &Client<'_>, group: &str) -> Identity {
     let anonymous = Identity { epoch: -1, ..Identity::default() };
     let it = client.draw.any(members(client.model(), group)).unwrap_or(anonymous.clone());
-    let issued = client.model().groups.classic.get(group).and_then(|it| client.draw.any(&it.issued));
+    let issued =
+        client.model().groups.classic.get(group).and_then(|it| client.draw.any(&it.issued));
     match client.draw.below(24) {
         0 => anonymous,
         1 => Identity { member: "unknown".into(), ..it },
@@ -98,7 +114,8 @@ fn several(client: &Client<'_>) -> Vec<String> {
     (0..client.draw.pick(&[1, 1, 2, 3])).map(|_| client.group()).collect()
 }
 
-/// Waits for the coordinator's background writes, and lets the model allow what its timers may have done.
+/// Waits for the coordinator's background writes, and lets the model allow what its timers may have
+/// done.
 async fn catch_up(client: &mut Client<'_>, groups: &[String]) -> Outcome {
     for id in groups {
         if client.model().groups.uncommitted.contains(id) || client.had_fault() {
@@ -118,11 +135,17 @@ async fn catch_up(client: &mut Client<'_>, groups: &[String]) -> Outcome {
 }
 
 async fn fetch_all(client: &mut Client<'_>, id: &str, require_stable: bool) -> Outcome {
-    let request = OffsetFetchRequest { group_id: id.into(), topics: None, require_stable, ..Default::default() };
+    let request = OffsetFetchRequest {
+        group_id: id.into(),
+        topics: None,
+        require_stable,
+        ..Default::default()
+    };
     client.call(To::Group(id.into()), 7, request).await.map(drop)
 }
 
-/// The model after a request to the group's coordinator, unless the rules do not cover that request.
+/// The model after a request to the group's coordinator, unless the rules do not cover that
+/// request.
 fn predict(client: &Client<'_>, group: &str, version: i16, request: Request) -> Option<Model> {
     let (model, request) = (client.model(), request_in(version, request));
     let call = Call { broker: model.cluster.group_coordinator(group), version, ..Call::default() };
@@ -130,8 +153,14 @@ fn predict(client: &Client<'_>, group: &str, version: i16, request: Request) -> 
     model.groups.unspecified.is_none().then_some(model)
 }
 
-/// Sends a request about the given groups, if the rules cover it. It must not wait for other requests.
-async fn submit<R: Rule + Clone>(client: &mut Client<'_>, groups: &[String], version: i16, request: R) -> Outcome {
+/// Sends a request about the given groups, if the rules cover it. It must not wait for other
+/// requests.
+async fn submit<R: Rule + Clone>(
+    client: &mut Client<'_>,
+    groups: &[String],
+    version: i16,
+    request: R,
+) -> Outcome {
     catch_up(client, groups).await?;
     if predict(client, &groups[0], version, request.clone().into()).is_some() {
         client.call(client.usually(To::Group(groups[0].clone())), version, request).await?;
@@ -140,35 +169,65 @@ async fn submit<R: Rule + Clone>(client: &mut Client<'_>, groups: &[String], ver
 }
 
 async fn describe(client: &mut Client<'_>) -> Outcome {
-    let request = DescribeGroupsRequest { groups: several(client), include_authorized_operations: client.draw.chance(50) };
+    let request = DescribeGroupsRequest {
+        groups: several(client),
+        include_authorized_operations: client.draw.chance(50),
+    };
     submit(client, &request.groups.clone(), client.version(ApiKey::DescribeGroups), request).await
 }
 
 async fn describe_consumers(client: &mut Client<'_>) -> Outcome {
     let groups = several(client);
     let group_ids = groups.iter().map(|it| or_empty(client, it)).collect();
-    let request = ConsumerGroupDescribeRequest { group_ids, include_authorized_operations: client.draw.chance(50) };
+    let request = ConsumerGroupDescribeRequest {
+        group_ids,
+        include_authorized_operations: client.draw.chance(50),
+    };
     submit(client, &groups, client.version(ApiKey::ConsumerGroupDescribe), request).await
 }
 
 async fn list(client: &mut Client<'_>) -> Outcome {
-    let filter = |names: &[&str]| (0..client.draw.pick(&[0, 0, 1, 3])).map(|_| client.draw.pick(names).to_owned()).collect();
-    let states = ["Empty", " stable ", "Stable", "PreparingRebalance", "COMPLETINGREBALANCE", "Assigning", "Reconciling", "Dead", "other"];
-    let request = ListGroupsRequest { states_filter: filter(&states), types_filter: filter(&["classic", "Consumer", "other"]) };
+    let filter = |names: &[&str]| {
+        (0..client.draw.pick(&[0, 0, 1, 3])).map(|_| client.draw.pick(names).to_owned()).collect()
+    };
+    let states = [
+        "Empty",
+        " stable ",
+        "Stable",
+        "PreparingRebalance",
+        "COMPLETINGREBALANCE",
+        "Assigning",
+        "Reconciling",
+        "Dead",
+        "other",
+    ];
+    let request = ListGroupsRequest {
+        states_filter: filter(&states),
+        types_filter: filter(&["classic", "Consumer", "other"]),
+    };
     catch_up(client, &GROUPS.map(|it| client.name(it))).await?;
     client.send(To::Any, request).await.map(drop)
 }
 
 async fn delete(client: &mut Client<'_>) -> Outcome {
     let groups = several(client);
-    submit(client, &groups, client.version(ApiKey::DeleteGroups), DeleteGroupsRequest { groups_names: groups.clone() }).await
+    submit(
+        client,
+        &groups,
+        client.version(ApiKey::DeleteGroups),
+        DeleteGroupsRequest { groups_names: groups.clone() },
+    )
+    .await
 }
 
 async fn find_coordinator(client: &mut Client<'_>) -> Outcome {
     let key_type = client.draw.mostly(client.draw.pick(&[0, 1]), &[-1, 3]);
     let key = || if key_type == 1 { client.transactional_id() } else { client.group() };
     let coordinator_keys = (0..client.draw.below(4)).map(|_| key()).collect();
-    client.send(To::Any, FindCoordinatorRequest { key: key(), key_type, coordinator_keys }).await.map(drop)
+    client
+        .send(To::Any, FindCoordinatorRequest { key: key(), key_type, coordinator_keys })
+        .await
+        .map(drop)
 }
 
 /// Reads all offsets, so that no commit or deletion remains unchecked.
@@ -183,15 +242,40 @@ pub(super) async fn conclude(client: &mut Client<'_>) -> Outcome {
 pub(super) async fn clean_up(client: &mut Client<'_>) -> Outcome {
     for id in GROUPS.map(|it| client.name(it)) {
         let (to, groups) = (To::Group(id.clone()), vec![id.clone()]);
-        let mut ids = client.model().groups.classic.get(&id).map(|it| it.pending.clone()).unwrap_or_default();
-        let classic = client.unchecked(to.clone(), 0, DescribeGroupsRequest { groups: groups.clone(), ..Default::default() }).await?;
+        let mut ids =
+            client.model().groups.classic.get(&id).map(|it| it.pending.clone()).unwrap_or_default();
+        let classic = client
+            .unchecked(
+                to.clone(),
+                0,
+                DescribeGroupsRequest { groups: groups.clone(), ..Default::default() },
+            )
+            .await?;
         ids.extend(classic.groups.into_iter().flat_map(|it| it.members).map(|it| it.member_id));
         if client.model().cluster.versions(ApiKey::ConsumerGroupDescribe).is_some() {
-            let request = ConsumerGroupDescribeRequest { group_ids: groups.clone(), ..Default::default() };
-            ids.extend(client.unchecked(to.clone(), 0, request).await?.groups.into_iter().flat_map(|it| it.members).map(|it| it.member_id));
+            let request =
+                ConsumerGroupDescribeRequest { group_ids: groups.clone(), ..Default::default() };
+            ids.extend(
+                client
+                    .unchecked(to.clone(), 0, request)
+                    .await?
+                    .groups
+                    .into_iter()
+                    .flat_map(|it| it.members)
+                    .map(|it| it.member_id),
+            );
         }
-        let members = ids.into_iter().map(|member_id| MemberIdentity { member_id, ..Default::default() }).collect();
-        client.unchecked(to.clone(), 3, LeaveGroupRequest { group_id: id, members, ..Default::default() }).await?;
+        let members = ids
+            .into_iter()
+            .map(|member_id| MemberIdentity { member_id, ..Default::default() })
+            .collect();
+        client
+            .unchecked(
+                to.clone(),
+                3,
+                LeaveGroupRequest { group_id: id, members, ..Default::default() },
+            )
+            .await?;
         client.unchecked(to, 0, DeleteGroupsRequest { groups_names: groups }).await?;
     }
     Ok(())

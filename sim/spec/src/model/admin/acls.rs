@@ -1,7 +1,7 @@
 //! ACLs, and the decisions of Kafka's standard authorizer.
 //!
-//! The model does not know the client's principal or address. A generated ACL therefore applies to everyone, or names a principal or a
-//! host that no client has.
+//! The model does not know the client's principal or address. A generated ACL therefore applies to
+//! everyone, or names a principal or a host that no client has.
 
 use super::{Checked, code, nth};
 use crate::model::Model;
@@ -47,7 +47,9 @@ impl Resource {
     pub(crate) fn operations(self) -> &'static [Operation] {
         use Operation::*;
         match self {
-            Self::Topic => &[Read, Write, Create, Delete, Alter, Describe, DescribeConfigs, AlterConfigs],
+            Self::Topic => {
+                &[Read, Write, Create, Delete, Alter, Describe, DescribeConfigs, AlterConfigs]
+            }
             Self::Group => &[Read, Delete, Describe, DescribeConfigs, AlterConfigs],
             Self::TransactionalId => &[Write, Describe],
         }
@@ -86,7 +88,9 @@ impl Acl {
         let text = |wanted: &Option<String>, own: &str| wanted.as_ref().is_none_or(|it| it == own);
         let pattern = match filter.pattern_type_filter {
             MATCH => filter.resource_name_filter.as_ref().is_none_or(|name| self.covers(name)),
-            wanted => number(wanted, self.pattern) && text(&filter.resource_name_filter, &self.name),
+            wanted => {
+                number(wanted, self.pattern) && text(&filter.resource_name_filter, &self.name)
+            }
         };
         pattern
             && number(filter.resource_type_filter, self.resource)
@@ -101,9 +105,12 @@ impl Model {
     /// Whether the ACLs allow this client the operation.
     pub(crate) fn allows(&self, operation: Operation, resource: Resource, name: &str) -> bool {
         use Operation::*;
-        let acls = || self.admin.acls.iter().filter(|it| it.resource == resource as i8 && it.covers(name));
+        let acls =
+            || self.admin.acls.iter().filter(|it| it.resource == resource as i8 && it.covers(name));
         let has = |permission: i8, operations: &[Operation]| {
-            let mut own = acls().filter(|it| it.principal == EVERYONE && it.host == "*" && it.permission == permission);
+            let mut own = acls().filter(|it| {
+                it.principal == EVERYONE && it.host == "*" && it.permission == permission
+            });
             own.any(|acl| operations.iter().any(|it| *it as i8 == acl.operation))
         };
         let is_allowed = has(ALLOW, &[All, operation])
@@ -112,13 +119,20 @@ impl Model {
         match self.admin.access {
             None | Some(Access::NoAuthorizer | Access::SuperUser) => true,
             Some(Access::Granted) => !has(DENY, &[All, operation]),
-            Some(Access::Open) => !has(DENY, &[All, operation]) && (is_allowed || acls().next().is_none()),
+            Some(Access::Open) => {
+                !has(DENY, &[All, operation]) && (is_allowed || acls().next().is_none())
+            }
         }
     }
 
     /// The bit field of the operations that this client may perform on a resource.
     pub(crate) fn authorized_operations(&self, resource: Resource, name: &str) -> i32 {
-        resource.operations().iter().filter(|it| self.allows(**it, resource, name)).map(|it| 1 << *it as i32).sum()
+        resource
+            .operations()
+            .iter()
+            .filter(|it| self.allows(**it, resource, name))
+            .map(|it| 1 << *it as i32)
+            .sum()
     }
 
     pub(super) fn check_topic_acl(&self, operation: Operation, topic: &str) -> Checked {
@@ -131,11 +145,18 @@ fn check_authorizer(model: &Model) -> Checked {
 }
 
 impl Rule for CreateAclsRequest {
-    fn expect(&self, model: &mut Model, _: &Call, actual: &CreateAclsResponse) -> Verdict<CreateAclsResponse> {
+    fn expect(
+        &self,
+        model: &mut Model,
+        _: &Call,
+        actual: &CreateAclsResponse,
+    ) -> Verdict<CreateAclsResponse> {
         let mut results = Vec::new();
         for it in self.creations.clone() {
-            let is_valid = it.principal.contains(':') && [LITERAL, PREFIXED].contains(&it.resource_pattern_type);
-            let error_code = code(&check_authorizer(model).and(check(is_valid, ErrorCode::INVALID_REQUEST)));
+            let is_valid = it.principal.contains(':')
+                && [LITERAL, PREFIXED].contains(&it.resource_pattern_type);
+            let error_code =
+                code(&check_authorizer(model).and(check(is_valid, ErrorCode::INVALID_REQUEST)));
             if error_code.is_none() {
                 model.admin.acls.insert(Acl {
                     resource: it.resource_type,
@@ -147,7 +168,8 @@ impl Rule for CreateAclsRequest {
                     permission: it.permission_type,
                 });
             }
-            let error_message = message(error_code, &nth(&actual.results, results.len()).error_message);
+            let error_message =
+                message(error_code, &nth(&actual.results, results.len()).error_message);
             results.push(AclCreationResult { error_code, error_message });
         }
         Ok(CreateAclsResponse { results, ..Default::default() })
@@ -155,7 +177,12 @@ impl Rule for CreateAclsRequest {
 }
 
 impl Rule for DeleteAclsRequest {
-    fn expect(&self, model: &mut Model, _: &Call, actual: &DeleteAclsResponse) -> Verdict<DeleteAclsResponse> {
+    fn expect(
+        &self,
+        model: &mut Model,
+        _: &Call,
+        actual: &DeleteAclsResponse,
+    ) -> Verdict<DeleteAclsResponse> {
         let error_code = code(&check_authorizer(model));
         let mut filter_results = Vec::new();
         // An ACL is listed for every filter that matches it.
@@ -172,10 +199,21 @@ impl Rule for DeleteAclsRequest {
                 operation: it.operation,
                 permission_type: it.permission,
             };
-            let mut matching_acls: Vec<_> = model.admin.acls.iter().filter(|it| it.matches(filter)).cloned().map(describe).collect();
+            let mut matching_acls: Vec<_> = model
+                .admin
+                .acls
+                .iter()
+                .filter(|it| it.matches(filter))
+                .cloned()
+                .map(describe)
+                .collect();
             order_like(&mut matching_acls, &shown.matching_acls, Clone::clone);
             let error_message = message(error_code, &shown.error_message);
-            filter_results.push(DeleteAclsFilterResult { error_code, error_message, matching_acls });
+            filter_results.push(DeleteAclsFilterResult {
+                error_code,
+                error_message,
+                matching_acls,
+            });
         }
         model.admin.acls.retain(|acl| !self.filters.iter().any(|it| acl.matches(it)));
         Ok(DeleteAclsResponse { filter_results, ..Default::default() })
@@ -183,7 +221,12 @@ impl Rule for DeleteAclsRequest {
 }
 
 impl Rule for DescribeAclsRequest {
-    fn expect(&self, model: &mut Model, _: &Call, actual: &DescribeAclsResponse) -> Verdict<DescribeAclsResponse> {
+    fn expect(
+        &self,
+        model: &mut Model,
+        _: &Call,
+        actual: &DescribeAclsResponse,
+    ) -> Verdict<DescribeAclsResponse> {
         let filter = DeleteAclsFilter {
             resource_type_filter: self.resource_type_filter,
             resource_name_filter: self.resource_name_filter.clone(),
@@ -193,11 +236,21 @@ impl Rule for DescribeAclsRequest {
             operation: self.operation,
             permission_type: self.permission_type,
         };
-        let key = |it: &DescribeAclsResource| (it.resource_type, it.resource_name.clone(), it.pattern_type);
+        let key = |it: &DescribeAclsResource| {
+            (it.resource_type, it.resource_name.clone(), it.pattern_type)
+        };
         let lists_others = self.resource_name_filter.is_none() || self.pattern_type_filter == MATCH;
-        let mut resources: Vec<_> = actual.resources.iter().filter(|it| lists_others && !model.owns(&it.resource_name)).cloned().collect();
-        let matching: Vec<_> = model.admin.acls.iter().filter(|it| it.matches(&filter)).cloned().collect();
-        for same in matching.chunk_by(|a, b| (a.resource, &a.name, a.pattern) == (b.resource, &b.name, b.pattern)) {
+        let mut resources: Vec<_> = actual
+            .resources
+            .iter()
+            .filter(|it| lists_others && !model.owns(&it.resource_name))
+            .cloned()
+            .collect();
+        let matching: Vec<_> =
+            model.admin.acls.iter().filter(|it| it.matches(&filter)).cloned().collect();
+        for same in matching
+            .chunk_by(|a, b| (a.resource, &a.name, a.pattern) == (b.resource, &b.name, b.pattern))
+        {
             let describe = |it: Acl| AclDescription {
                 principal: it.principal,
                 host: it.host,
@@ -216,6 +269,11 @@ impl Rule for DescribeAclsRequest {
         }
         order_like(&mut resources, &actual.resources, key);
         let error_code = code(&check_authorizer(model));
-        Ok(DescribeAclsResponse { error_code, error_message: message(error_code, &actual.error_message), resources, ..Default::default() })
+        Ok(DescribeAclsResponse {
+            error_code,
+            error_message: message(error_code, &actual.error_message),
+            resources,
+            ..Default::default()
+        })
     }
 }

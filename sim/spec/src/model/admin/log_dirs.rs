@@ -1,4 +1,5 @@
-//! Log directories, and moves between them. A move is complete at once in the model, so a sequence repeats DescribeLogDirs after one.
+//! Log directories, and moves between them. A move is complete at once in the model, so a sequence
+//! repeats DescribeLogDirs after one.
 
 use super::{Checked, code};
 use crate::model::differences::Difference;
@@ -10,28 +11,63 @@ use klamm_protocol::wire::api::alter_replica_log_dirs::*;
 use klamm_protocol::wire::api::describe_log_dirs::*;
 
 impl Rule for DescribeLogDirsRequest {
-    fn expect(&self, model: &mut Model, call: &Call, actual: &DescribeLogDirsResponse) -> Verdict<DescribeLogDirsResponse> {
-        require!(!actual.results.is_empty(), "DescribeLogDirs lists no directory (error code {})", actual.error_code);
-        if call.after_fault && actual.results.iter().any(|it| it.error_code == ErrorCode::KAFKA_STORAGE_ERROR) {
+    fn expect(
+        &self,
+        model: &mut Model,
+        call: &Call,
+        actual: &DescribeLogDirsResponse,
+    ) -> Verdict<DescribeLogDirsResponse> {
+        require!(
+            !actual.results.is_empty(),
+            "DescribeLogDirs lists no directory (error code {})",
+            actual.error_code
+        );
+        if call.after_fault
+            && actual.results.iter().any(|it| it.error_code == ErrorCode::KAFKA_STORAGE_ERROR)
+        {
             return Err(Rejection::Transient("a log directory is offline"));
         }
         let first_seen = || actual.results.iter().map(|it| (it.log_dir.clone(), false)).collect();
         let mut dirs = model.admin.log_dirs.remove(&call.broker).unwrap_or_else(first_seen);
         let replicas = locate(self, model, call, actual)?;
-        let may_cordon = model.cluster.setting("cordoned.log.dirs").is_some_and(|it| !it.is_empty());
+        let may_cordon =
+            model.cluster.setting("cordoned.log.dirs").is_some_and(|it| !it.is_empty());
         let mut results = Vec::new();
         for (dir, is_cordoned) in &mut dirs {
             let shown = entry(&actual.results, |it| it.log_dir == *dir);
-            let mut topics: Vec<_> = shown.topics.iter().filter(|it| self.topics.is_none() && !model.owns(&it.name)).cloned().collect();
+            let mut topics: Vec<_> = shown
+                .topics
+                .iter()
+                .filter(|it| self.topics.is_none() && !model.owns(&it.name))
+                .cloned()
+                .collect();
             for (name, topic) in &model.topics {
-                let (shown, mut partitions) = (entry(&shown.topics, |it| it.name == *name).partitions, Vec::new());
-                for &((_, partition_index), _) in replicas.iter().filter(|((topic, _), found)| topic == name && found == dir) {
-                    let size = entry(&shown, |it| it.partition_index == partition_index).partition_size.max(0);
-                    let partition_size = if topic.partitions[partition_index.0 as usize].log.is_unused() { 0 } else { size };
-                    partitions.push(DescribeLogDirsPartition { partition_index, partition_size, offset_lag: 0, is_future_key: false });
+                let (shown, mut partitions) =
+                    (entry(&shown.topics, |it| it.name == *name).partitions, Vec::new());
+                for &((_, partition_index), _) in
+                    replicas.iter().filter(|((topic, _), found)| topic == name && found == dir)
+                {
+                    let size = entry(&shown, |it| it.partition_index == partition_index)
+                        .partition_size
+                        .max(0);
+                    let partition_size =
+                        if topic.partitions[partition_index.0 as usize].log.is_unused() {
+                            0
+                        } else {
+                            size
+                        };
+                    partitions.push(DescribeLogDirsPartition {
+                        partition_index,
+                        partition_size,
+                        offset_lag: 0,
+                        is_future_key: false,
+                    });
                 }
                 order_like(&mut partitions, &shown, |it| it.partition_index);
-                topics.extend((!partitions.is_empty()).then(|| DescribeLogDirsTopic { name: name.clone(), partitions }));
+                topics.extend(
+                    (!partitions.is_empty())
+                        .then(|| DescribeLogDirsTopic { name: name.clone(), partitions }),
+                );
             }
             order_like(&mut topics, &shown.topics, |it| it.name.clone());
             *is_cordoned |= may_cordon && shown.is_cordoned;
@@ -48,11 +84,16 @@ impl Rule for DescribeLogDirsRequest {
         model.admin.log_dirs.insert(call.broker, dirs);
         order_like(&mut results, &actual.results, |it| it.log_dir.clone());
         // Kafka has no such field, and the model has no bucket.
-        Ok(DescribeLogDirsResponse { results, klamm_tiers: actual.klamm_tiers.clone(), ..Default::default() })
+        Ok(DescribeLogDirsResponse {
+            results,
+            klamm_tiers: actual.klamm_tiers.clone(),
+            ..Default::default()
+        })
     }
 }
 
-/// The directory of each requested replica on the broker. The broker chooses it for a new replica, and may choose again after a fault.
+/// The directory of each requested replica on the broker. The broker chooses it for a new replica,
+/// and may choose again after a fault.
 fn locate(
     request: &DescribeLogDirsRequest,
     model: &mut Model,
@@ -62,11 +103,16 @@ fn locate(
     let mut located = Vec::new();
     for (name, topic) in &model.topics {
         for (partition, index) in topic.partitions.iter().zip((0..).map(PartitionIndex)) {
-            let asks = |it: &DescribableLogDirTopic| it.topic == *name && it.partitions.contains(&index);
-            if !partition.replicas.contains(&call.broker) || request.topics.as_ref().is_some_and(|all| !all.iter().any(asks)) {
+            let asks =
+                |it: &DescribableLogDirTopic| it.topic == *name && it.partitions.contains(&index);
+            if !partition.replicas.contains(&call.broker)
+                || request.topics.as_ref().is_some_and(|all| !all.iter().any(asks))
+            {
                 continue;
             }
-            let holds = |it: &DescribeLogDirsTopic| it.name == *name && it.partitions.iter().any(|it| it.partition_index == index);
+            let holds = |it: &DescribeLogDirsTopic| {
+                it.name == *name && it.partitions.iter().any(|it| it.partition_index == index)
+            };
             let shown = entry(&actual.results, |dir| dir.topics.iter().any(holds)).log_dir;
             require!(!shown.is_empty(), "DescribeLogDirs omits the replica of {name}-{index}");
             let dirs = model.admin.replica_dirs.entry((name.clone(), index)).or_default();
@@ -79,26 +125,46 @@ fn locate(
 
 /// The broker's directories must have been described before, and a topic may be listed only once.
 impl Rule for AlterReplicaLogDirsRequest {
-    fn expect(&self, model: &mut Model, call: &Call, actual: &Self::Response) -> Verdict<Self::Response> {
+    fn expect(
+        &self,
+        model: &mut Model,
+        call: &Call,
+        actual: &Self::Response,
+    ) -> Verdict<Self::Response> {
         let mut results = Vec::new();
         for dir in &self.dirs {
             for topic in &dir.topics {
                 let shown = entry(&actual.results, |it| it.topic_name == topic.name).partitions;
-                let refused = shown.iter().filter(|it| it.error_code == ErrorCode::REPLICA_NOT_AVAILABLE);
-                let may_be_busy =
-                    |it: &Partition| it.replicas.contains(&call.broker) && (it.was_moved || it.log.is_unused() || call.after_fault);
+                let refused =
+                    shown.iter().filter(|it| it.error_code == ErrorCode::REPLICA_NOT_AVAILABLE);
+                let may_be_busy = |it: &Partition| {
+                    it.replicas.contains(&call.broker)
+                        && (it.was_moved || it.log.is_unused() || call.after_fault)
+                };
                 if model.differs(Difference::MoveNeedsIdleReplica)
-                    && refused.filter_map(|it| model.partition(&topic.name, it.partition_index)).any(may_be_busy)
+                    && refused
+                        .filter_map(|it| model.partition(&topic.name, it.partition_index))
+                        .any(may_be_busy)
                 {
-                    return Err(Rejection::Transient("a log is opening, or its previous move is being cleaned up"));
+                    return Err(Rejection::Transient(
+                        "a log is opening, or its previous move is being cleaned up",
+                    ));
                 }
                 let result = |&partition_index| AlterReplicaLogDirPartitionResult {
                     partition_index,
-                    error_code: code(&move_replica(model, call.broker, (topic.name.clone(), partition_index), &dir.path)),
+                    error_code: code(&move_replica(
+                        model,
+                        call.broker,
+                        (topic.name.clone(), partition_index),
+                        &dir.path,
+                    )),
                 };
                 let mut partitions: Vec<_> = topic.partitions.iter().map(result).collect();
                 order_like(&mut partitions, &shown, |it| it.partition_index);
-                results.push(AlterReplicaLogDirTopicResult { topic_name: topic.name.clone(), partitions });
+                results.push(AlterReplicaLogDirTopicResult {
+                    topic_name: topic.name.clone(),
+                    partitions,
+                });
             }
         }
         order_like(&mut results, &actual.results, |it| it.topic_name.clone());
@@ -107,7 +173,12 @@ impl Rule for AlterReplicaLogDirsRequest {
 }
 
 fn move_replica(model: &mut Model, broker: BrokerId, key: TopicPartition, dir: &str) -> Checked {
-    let is_cordoned = model.admin.log_dirs.get(&broker).and_then(|dirs| dirs.get(dir)).ok_or(ErrorCode::LOG_DIR_NOT_FOUND)?;
+    let is_cordoned = model
+        .admin
+        .log_dirs
+        .get(&broker)
+        .and_then(|dirs| dirs.get(dir))
+        .ok_or(ErrorCode::LOG_DIR_NOT_FOUND)?;
     check(!is_cordoned, ErrorCode::INVALID_REPLICA_ASSIGNMENT)?;
     let partition = model.partition(&key.0, key.1).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
     check(partition.replicas.contains(&broker), ErrorCode::REPLICA_NOT_AVAILABLE)?;

@@ -1,7 +1,7 @@
 //! Topics, their configs and replicas, ACLs and quotas.
 //!
-//! The rules assume that the client may perform every operation on the cluster resource, and that all registered brokers are running
-//! when the sequence starts.
+//! The rules assume that the client may perform every operation on the cluster resource, and that
+//! all registered brokers are running when the sequence starts.
 
 pub(crate) mod acls;
 mod brokers;
@@ -33,7 +33,8 @@ pub(crate) struct Admin {
     quotas: quotas::Quotas,
     /// The changes of placement whose results no response has shown yet.
     pending: BTreeMap<TopicPartition, placement::Change>,
-    /// Each broker's log directories, once a response has shown them, and whether they are cordoned.
+    /// Each broker's log directories, once a response has shown them, and whether they are
+    /// cordoned.
     log_dirs: BTreeMap<BrokerId, BTreeMap<String, bool>>,
     /// The directory of each replica, once a response has shown it or a request has chosen it.
     replica_dirs: BTreeMap<TopicPartition, BTreeMap<BrokerId, String>>,
@@ -58,12 +59,16 @@ fn distinct<'a, T, K: PartialEq>(entries: &'a [T], key: impl Fn(&'a T) -> K) -> 
     found
 }
 
-/// The entry of a response at a position. If it is missing, the result is a default entry, and the comparison fails later.
+/// The entry of a response at a position. If it is missing, the result is a default entry, and the
+/// comparison fails later.
 fn nth<T: Clone + Default>(actual: &[T], position: usize) -> T {
     actual.get(position).cloned().unwrap_or_default()
 }
 
 fn check_topic_name(name: &str) -> Checked {
     let is_legal = name.bytes().all(|it| it.is_ascii_alphanumeric() || b"._-".contains(&it));
-    check(is_legal && name.len() <= 249 && !["", ".", ".."].contains(&name), ErrorCode::INVALID_TOPIC_EXCEPTION)
+    check(
+        is_legal && name.len() <= 249 && !["", ".", ".."].contains(&name),
+        ErrorCode::INVALID_TOPIC_EXCEPTION,
+    )
 }

@@ -27,15 +27,21 @@ impl Kind {
         let int = |min| Self::Int { min, max: i32::MAX };
         Some(match key {
             "cleanup.policy" => Self::Policies,
-            "compression.type" => Self::Choice(&["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"]),
+            "compression.type" => {
+                Self::Choice(&["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"])
+            }
             "compression.gzip.level" => Self::GzipLevel,
             "compression.lz4.level" => Self::Int { min: 1, max: 17 },
             "compression.zstd.level" => Self::Int { min: -131_072, max: 22 },
             "message.timestamp.type" => Self::Choice(&["CreateTime", "LogAppendTime"]),
             "min.cleanable.dirty.ratio" => Self::Ratio,
-            "leader.replication.throttled.replicas" | "follower.replication.throttled.replicas" => Self::Replicas,
+            "leader.replication.throttled.replicas" | "follower.replication.throttled.replicas" => {
+                Self::Replicas
+            }
             "preallocate" | "unclean.leader.election.enable" => Self::Boolean,
-            "remote.storage.enable" | "remote.log.copy.disable" | "remote.log.delete.on.disable" => Self::Boolean,
+            "remote.storage.enable"
+            | "remote.log.copy.disable"
+            | "remote.log.delete.on.disable" => Self::Boolean,
             "index.interval.bytes" | "max.message.bytes" => int(0),
             "min.insync.replicas" => int(1),
             "segment.index.bytes" => int(4),
@@ -43,8 +49,13 @@ impl Kind {
             "retention.bytes" => Self::Long { min: i64::MIN },
             "local.retention.bytes" | "local.retention.ms" => Self::Long { min: -2 },
             "retention.ms" => Self::Long { min: -1 },
-            "delete.retention.ms" | "file.delete.delay.ms" | "flush.ms" | "min.compaction.lag.ms" => Self::Long { min: 0 },
-            "message.timestamp.after.max.ms" | "message.timestamp.before.max.ms" | "segment.jitter.ms" => Self::Long { min: 0 },
+            "delete.retention.ms"
+            | "file.delete.delay.ms"
+            | "flush.ms"
+            | "min.compaction.lag.ms" => Self::Long { min: 0 },
+            "message.timestamp.after.max.ms"
+            | "message.timestamp.before.max.ms"
+            | "segment.jitter.ms" => Self::Long { min: 0 },
             "flush.messages" | "max.compaction.lag.ms" | "segment.ms" => Self::Long { min: 1 },
             _ => return None,
         })
@@ -70,28 +81,43 @@ pub(super) fn is_list(key: &str) -> bool {
 /// A value as DescribeConfigs prints it, or `None` if it or its key is invalid.
 pub(super) fn canonical(key: &str, value: &str) -> Option<String> {
     let value = value.trim();
-    let number = |min: i64, max: i64| value.parse::<i64>().ok().filter(|it| (min..=max).contains(it)).map(|it| it.to_string());
+    let number = |min: i64, max: i64| {
+        value.parse::<i64>().ok().filter(|it| (min..=max).contains(it)).map(|it| it.to_string())
+    };
     let items: Vec<_> = value.split(',').map(str::trim).filter(|_| !value.is_empty()).collect();
     match Kind::of(key)? {
-        Kind::Boolean => Some(value.to_ascii_lowercase()).filter(|it| it == "true" || it == "false"),
+        Kind::Boolean => {
+            Some(value.to_ascii_lowercase()).filter(|it| it == "true" || it == "false")
+        }
         Kind::Choice(choices) => choices.contains(&value).then(|| value.into()),
         Kind::Int { min, max } => number(min.into(), max.into()),
         Kind::Long { min } => number(min, i64::MAX),
         Kind::GzipLevel => number(1, 9).or(number(-1, -1)),
-        Kind::Ratio => value.parse::<f64>().ok().filter(|it| (0.0..=1.0).contains(it)).map(|it| format!("{it:?}")),
+        Kind::Ratio => value
+            .parse::<f64>()
+            .ok()
+            .filter(|it| (0.0..=1.0).contains(it))
+            .map(|it| format!("{it:?}")),
         Kind::Policies => {
-            let policies: Vec<_> = distinct(&items, |it| it).into_iter().map(|(it, _)| *it).collect();
+            let policies: Vec<_> =
+                distinct(&items, |it| it).into_iter().map(|(it, _)| *it).collect();
             policies.iter().all(|it| ["compact", "delete"].contains(it)).then(|| policies.join(","))
         }
         Kind::Replicas => {
-            let is_number = |text: &str| !text.is_empty() && text.bytes().all(|it| it.is_ascii_digit());
-            let is_replica = |item: &str| item.split_once(':').is_some_and(|(partition, broker)| is_number(partition) && is_number(broker));
-            (items.concat() == "*" || items.iter().all(|it| it.is_empty() || is_replica(it))).then(|| items.join(","))
+            let is_number =
+                |text: &str| !text.is_empty() && text.bytes().all(|it| it.is_ascii_digit());
+            let is_replica = |item: &str| {
+                item.split_once(':')
+                    .is_some_and(|(partition, broker)| is_number(partition) && is_number(broker))
+            };
+            (items.concat() == "*" || items.iter().all(|it| it.is_empty() || is_replica(it)))
+                .then(|| items.join(","))
         }
     }
 }
 
-/// Validates all of a topic's configs, and makes them canonical. Lists stay as they were sent, because later changes edit that text.
+/// Validates all of a topic's configs, and makes them canonical. Lists stay as they were sent,
+/// because later changes edit that text.
 pub(super) fn validate(model: &Model, mut configs: Overrides) -> Checked<Overrides> {
     for (key, value) in &mut configs {
         let canonical = canonical(key, value).ok_or(ErrorCode::INVALID_CONFIG)?;
@@ -99,15 +125,24 @@ pub(super) fn validate(model: &Model, mut configs: Overrides) -> Checked<Overrid
             *value = canonical;
         }
     }
-    let number = |key| configs.get(key).map_or(model.topic_config("", key), String::as_str).parse::<i64>().ok();
-    check(number("min.compaction.lag.ms") <= number("max.compaction.lag.ms"), ErrorCode::INVALID_CONFIG)?;
+    let number = |key| {
+        configs.get(key).map_or(model.topic_config("", key), String::as_str).parse::<i64>().ok()
+    };
+    check(
+        number("min.compaction.lag.ms") <= number("max.compaction.lag.ms"),
+        ErrorCode::INVALID_CONFIG,
+    )?;
     // klamm refuses to promise syncs in a mode that never syncs.
     let promises_syncs = configs.get("flush.messages").is_some_and(|it| it.parse() != Ok(i64::MAX));
-    check(!promises_syncs || model.cluster.setting("log.durability") != Some("page-cache"), ErrorCode::INVALID_CONFIG)?;
+    check(
+        !promises_syncs || model.cluster.setting("log.durability") != Some("page-cache"),
+        ErrorCode::INVALID_CONFIG,
+    )?;
     Ok(configs)
 }
 
-/// Sets `min.insync.replicas` to a majority of `factor` replicas, unless it is set or the cluster has no such default.
+/// Sets `min.insync.replicas` to a majority of `factor` replicas, unless it is set or the cluster
+/// has no such default.
 pub(super) fn add_default_min_isr(model: &Model, configs: &mut Overrides, factor: usize) {
     if model.cluster.needs_majority && factor > 1 {
         configs.entry(MIN_ISR.into()).or_insert((factor / 2 + 1).to_string());

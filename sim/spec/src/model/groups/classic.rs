@@ -1,7 +1,8 @@
 //! The state machine of a classic group.
 //!
-//! JoinGroup and SyncGroup change the group on arrival, and their responses can become due through later requests. The broker chooses
-//! member ids, the successor of a leader, and one of the protocols with the most votes. The model learns these from the responses.
+//! JoinGroup and SyncGroup change the group on arrival, and their responses can become due through
+//! later requests. The broker chooses member ids, the successor of a leader, and one of the
+//! protocols with the most votes. The model learns these from the responses.
 
 use super::most_voted;
 use crate::model::rule::{check, one_of};
@@ -49,11 +50,13 @@ pub(crate) struct ClassicGroup {
     pub protocol_type: String,
     pub protocol: String,
     pub members: Vec<Member>,
-    /// The ids that were issued with `MEMBER_ID_REQUIRED` and have not joined. A rebalance waits for them.
+    /// The ids that were issued with `MEMBER_ID_REQUIRED` and have not joined. A rebalance waits
+    /// for them.
     pub pending: Vec<String>,
     /// Every member id that the broker has issued.
     pub issued: Vec<String>,
-    /// The topics that the members subscribed to when the generation began, if all their metadata is valid.
+    /// The topics that the members subscribed to when the generation began, if all their metadata
+    /// is valid.
     subscribed: Option<BTreeSet<String>>,
     /// The group as its last record has it.
     stored: Option<Box<ClassicGroup>>,
@@ -91,7 +94,8 @@ impl ClassicGroup {
         group
     }
 
-    /// The coordinator writes a group when it is empty or stable, without pending members and with only the selected protocol.
+    /// The coordinator writes a group when it is empty or stable, without pending members and with
+    /// only the selected protocol.
     pub(super) fn store(&mut self) {
         let mut record = Self { pending: Vec::new(), stored: None, ..self.clone() };
         for member in &mut record.members {
@@ -103,7 +107,11 @@ impl ClassicGroup {
     }
 
     pub(super) fn reload(&mut self) {
-        *self = Self { issued: self.issued.clone(), stored: self.stored.clone(), ..*self.stored.clone().unwrap_or_default() };
+        *self = Self {
+            issued: self.issued.clone(),
+            stored: self.stored.clone(),
+            ..*self.stored.clone().unwrap_or_default()
+        };
     }
 
     /// Returns the reply, unless it depends on a rebalance.
@@ -114,9 +122,15 @@ impl ClassicGroup {
         call: u64,
         replies: &mut Replies,
     ) -> Result<Option<Reply>, ErrorCode> {
-        let has_type =
-            if self.state == State::Empty { !request.protocol_type.is_empty() } else { request.protocol_type == self.protocol_type };
-        check(has_type && request.protocols.iter().any(|it| self.all_support(&it.name)), ErrorCode::INCONSISTENT_GROUP_PROTOCOL)?;
+        let has_type = if self.state == State::Empty {
+            !request.protocol_type.is_empty()
+        } else {
+            request.protocol_type == self.protocol_type
+        };
+        check(
+            has_type && request.protocols.iter().any(|it| self.all_support(&it.name)),
+            ErrorCode::INCONSISTENT_GROUP_PROTOCOL,
+        )?;
         let (id, instance) = (&request.member_id, &request.group_instance_id);
         let index = match self.static_member(instance) {
             Some(index) if id.is_empty() => {
@@ -125,23 +139,33 @@ impl ClassicGroup {
                 let former_id = std::mem::take(&mut member.id);
                 member.answer(Reply::Refused(ErrorCode::FENCED_INSTANCE_ID, former_id), replies);
                 (member.protocols, member.last_join) = (request.protocols.clone(), call);
-                if self.state == State::Stable && self.preferred_protocols().contains(&self.protocol) {
+                if self.state == State::Stable
+                    && self.preferred_protocols().contains(&self.protocol)
+                {
                     return Ok(Some(Reply::Returned { former_leader }));
                 }
                 index
             }
-            None if id.is_empty() && instance.is_none() && version >= 4 => return Ok(Some(Reply::MemberIdRequired)),
+            None if id.is_empty() && instance.is_none() && version >= 4 => {
+                return Ok(Some(Reply::MemberIdRequired));
+            }
             _ if id.is_empty() || self.pending.contains(id) => {
                 self.pending.retain(|it| it != id);
                 self.protocol_type = request.protocol_type.clone();
                 let is_leader = self.members.is_empty();
-                self.members.push(Member { id: id.clone(), instance: instance.clone(), is_leader, ..Member::default() });
+                self.members.push(Member {
+                    id: id.clone(),
+                    instance: instance.clone(),
+                    is_leader,
+                    ..Member::default()
+                });
                 self.members.len() - 1
             }
             _ => {
                 let index = self.find(id, instance)?;
                 let member = &mut self.members[index];
-                let keeps_generation = self.state == State::CompletingRebalance || (self.state == State::Stable && !member.is_leader);
+                let keeps_generation = self.state == State::CompletingRebalance
+                    || (self.state == State::Stable && !member.is_leader);
                 if keeps_generation && member.protocols == request.protocols {
                     member.last_join = call;
                     return Ok(Some(Reply::Joined));
@@ -152,7 +176,8 @@ impl ClassicGroup {
         let is_first = self.state == State::Empty;
         self.prepare_rebalance(replies);
         let member = &mut self.members[index];
-        (member.protocols, member.waiting, member.last_join) = (request.protocols.clone(), Some(call), call);
+        (member.protocols, member.waiting, member.last_join) =
+            (request.protocols.clone(), Some(call), call);
         // The first rebalance ends after the initial delay, whether or not members are pending.
         if is_first || self.have_all_joined() {
             self.next_generation(replies);
@@ -160,10 +185,20 @@ impl ClassicGroup {
         Ok(None)
     }
 
-    pub(super) fn sync(&mut self, request: &SyncGroupRequest, call: u64, replies: &mut Replies) -> Result<(), ErrorCode> {
-        let index = self.find_current(&request.member_id, &request.group_instance_id, request.generation_id)?;
-        let is_consistent = request.protocol_type.as_ref().is_none_or(|it| *it == self.protocol_type)
-            && request.protocol_name.as_ref().is_none_or(|it| *it == self.protocol);
+    pub(super) fn sync(
+        &mut self,
+        request: &SyncGroupRequest,
+        call: u64,
+        replies: &mut Replies,
+    ) -> Result<(), ErrorCode> {
+        let index = self.find_current(
+            &request.member_id,
+            &request.group_instance_id,
+            request.generation_id,
+        )?;
+        let is_consistent =
+            request.protocol_type.as_ref().is_none_or(|it| *it == self.protocol_type)
+                && request.protocol_name.as_ref().is_none_or(|it| *it == self.protocol);
         check(is_consistent, ErrorCode::INCONSISTENT_GROUP_PROTOCOL)?;
         check(self.state != State::PreparingRebalance, ErrorCode::REBALANCE_IN_PROGRESS)?;
         self.members[index].waiting = Some(call);
@@ -176,14 +211,23 @@ impl ClassicGroup {
             self.store();
         }
         if self.state == State::Stable {
-            self.members.iter_mut().for_each(|it| it.answer(Reply::Assigned(it.assignment.clone()), replies));
+            self.members
+                .iter_mut()
+                .for_each(|it| it.answer(Reply::Assigned(it.assignment.clone()), replies));
         }
         Ok(())
     }
 
     /// Removes members that leave or have expired.
-    pub(crate) fn leave(&mut self, members: &[MemberIdentity], replies: &mut Replies) -> Vec<ErrorCode> {
-        let errors: Vec<_> = members.iter().map(|it| super::code(self.remove(&it.member_id, &it.group_instance_id, replies))).collect();
+    pub(crate) fn leave(
+        &mut self,
+        members: &[MemberIdentity],
+        replies: &mut Replies,
+    ) -> Vec<ErrorCode> {
+        let errors: Vec<_> = members
+            .iter()
+            .map(|it| super::code(self.remove(&it.member_id, &it.group_instance_id, replies)))
+            .collect();
         if errors.contains(&ErrorCode::NONE) && self.state != State::Empty {
             self.prepare_rebalance(replies);
             if self.have_all_joined() {
@@ -194,7 +238,12 @@ impl ClassicGroup {
     }
 
     /// The index of a member that is in the current generation.
-    pub(super) fn find_current(&self, id: &str, instance: &Option<String>, generation: i32) -> Result<usize, ErrorCode> {
+    pub(super) fn find_current(
+        &self,
+        id: &str,
+        instance: &Option<String>,
+        generation: i32,
+    ) -> Result<usize, ErrorCode> {
         let index = self.find(id, instance)?;
         check(generation == self.generation, ErrorCode::ILLEGAL_GENERATION).map(|()| index)
     }
@@ -205,7 +254,9 @@ impl ClassicGroup {
 
     /// Each member votes for the first of its protocols that all members support.
     pub(super) fn preferred_protocols(&self) -> Vec<String> {
-        let votes = self.members.iter().filter_map(|member| member.protocols.iter().map(|it| &it.name).find(|it| self.all_support(it)));
+        let votes = self.members.iter().filter_map(|member| {
+            member.protocols.iter().map(|it| &it.name).find(|it| self.all_support(it))
+        });
         most_voted(&votes.collect::<Vec<_>>())
     }
 
@@ -223,7 +274,9 @@ impl ClassicGroup {
 
     pub(super) fn read_subscriptions(&mut self) {
         self.subscribed = self.members.iter().try_fold(BTreeSet::new(), |mut topics, member| {
-            topics.extend(ConsumerProtocolSubscription::decode(member.metadata(&self.protocol)?).ok()?.topics);
+            topics.extend(
+                ConsumerProtocolSubscription::decode(member.metadata(&self.protocol)?).ok()?.topics,
+            );
             Some(topics)
         });
     }
@@ -232,13 +285,24 @@ impl ClassicGroup {
         self.state != State::Empty && self.subscribed.as_ref().is_none_or(|it| it.contains(topic))
     }
 
-    fn remove(&mut self, id: &str, instance: &Option<String>, replies: &mut Replies) -> Result<(), ErrorCode> {
+    fn remove(
+        &mut self,
+        id: &str,
+        instance: &Option<String>,
+        replies: &mut Replies,
+    ) -> Result<(), ErrorCode> {
         if let Some(index) = self.pending.iter().position(|it| it == id) {
             self.pending.remove(index);
             return Ok(());
         }
-        let index = if id.is_empty() { self.static_member(instance).ok_or(ErrorCode::UNKNOWN_MEMBER_ID) } else { self.find(id, instance) }?;
-        self.members.remove(index).answer(Reply::Refused(ErrorCode::UNKNOWN_MEMBER_ID, String::new()), replies);
+        let index = if id.is_empty() {
+            self.static_member(instance).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)
+        } else {
+            self.find(id, instance)
+        }?;
+        self.members
+            .remove(index)
+            .answer(Reply::Refused(ErrorCode::UNKNOWN_MEMBER_ID, String::new()), replies);
         Ok(())
     }
 
@@ -246,7 +310,10 @@ impl ClassicGroup {
         if self.state == State::CompletingRebalance {
             for member in &mut self.members {
                 member.assignment = Bytes::new();
-                member.answer(Reply::Refused(ErrorCode::REBALANCE_IN_PROGRESS, String::new()), replies);
+                member.answer(
+                    Reply::Refused(ErrorCode::REBALANCE_IN_PROGRESS, String::new()),
+                    replies,
+                );
             }
         }
         self.state = State::PreparingRebalance;
@@ -255,7 +322,8 @@ impl ClassicGroup {
     pub(super) fn next_generation(&mut self, replies: &mut Replies) {
         self.generation += 1;
         self.protocol.clear();
-        self.state = if self.members.is_empty() { State::Empty } else { State::CompletingRebalance };
+        self.state =
+            if self.members.is_empty() { State::Empty } else { State::CompletingRebalance };
         self.members.iter_mut().for_each(|it| it.answer(Reply::Joined, replies));
         if self.state == State::Empty {
             self.store();
@@ -275,7 +343,11 @@ impl ClassicGroup {
     }
 
     fn find(&self, id: &str, instance: &Option<String>) -> Result<usize, ErrorCode> {
-        let found = if instance.is_some() { self.static_member(instance) } else { self.members.iter().position(|it| it.id == id) };
+        let found = if instance.is_some() {
+            self.static_member(instance)
+        } else {
+            self.members.iter().position(|it| it.id == id)
+        };
         let index = found.ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
         check(self.members[index].id == id, ErrorCode::FENCED_INSTANCE_ID).map(|()| index)
     }

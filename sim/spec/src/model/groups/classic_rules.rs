@@ -5,12 +5,20 @@ use super::{Unspecified, client_host, code};
 use crate::model::Model;
 use crate::model::admin::Operation;
 use crate::model::differences::{Difference, KafkaDefect};
-use crate::model::rule::{Call, Rejection, Rule, Verdict, check, entry, message, one_of, order_like};
+use crate::model::rule::{
+    Call, Rejection, Rule, Verdict, check, entry, message, one_of, order_like,
+};
 use klamm_protocol::error::ErrorCode;
-use klamm_protocol::wire::api::describe_groups::{DescribeGroupsRequest, DescribeGroupsResponse, DescribedGroup, DescribedGroupMember};
+use klamm_protocol::wire::api::describe_groups::{
+    DescribeGroupsRequest, DescribeGroupsResponse, DescribedGroup, DescribedGroupMember,
+};
 use klamm_protocol::wire::api::heartbeat::{HeartbeatRequest, HeartbeatResponse};
-use klamm_protocol::wire::api::join_group::{JoinGroupRequest, JoinGroupResponse, JoinGroupResponseMember};
-use klamm_protocol::wire::api::leave_group::{LeaveGroupRequest, LeaveGroupResponse, MemberIdentity, MemberResponse};
+use klamm_protocol::wire::api::join_group::{
+    JoinGroupRequest, JoinGroupResponse, JoinGroupResponseMember,
+};
+use klamm_protocol::wire::api::leave_group::{
+    LeaveGroupRequest, LeaveGroupResponse, MemberIdentity, MemberResponse,
+};
 use klamm_protocol::wire::api::sync_group::{SyncGroupRequest, SyncGroupResponse};
 use std::ops::RangeInclusive;
 
@@ -18,7 +26,8 @@ impl Model {
     /// The session timeouts that a classic member may request, in milliseconds.
     pub(crate) fn session_timeouts(&self) -> RangeInclusive<i32> {
         let setting = |key, default| self.cluster.number(key, default) as i32;
-        setting("group.min.session.timeout.ms", 6000)..=setting("group.max.session.timeout.ms", 1_800_000)
+        setting("group.min.session.timeout.ms", 6000)
+            ..=setting("group.max.session.timeout.ms", 1_800_000)
     }
 }
 
@@ -26,15 +35,24 @@ impl Rule for JoinGroupRequest {
     fn begin(&self, model: &mut Model, call: &Call) {
         let reply = match model.authorize_group(Operation::Read, &self.group_id) {
             Err(error) => Some(Reply::Refused(error, String::new())),
-            Ok(()) => join(self, model, call).unwrap_or_else(|error| Some(Reply::Refused(error, self.member_id.clone()))),
+            Ok(()) => join(self, model, call)
+                .unwrap_or_else(|error| Some(Reply::Refused(error, self.member_id.clone()))),
         };
         model.groups.replies.extend(reply.map(|it| (call.id, it)));
     }
 
-    fn expect(&self, model: &mut Model, call: &Call, actual: &JoinGroupResponse) -> Verdict<JoinGroupResponse> {
+    fn expect(
+        &self,
+        model: &mut Model,
+        call: &Call,
+        actual: &JoinGroupResponse,
+    ) -> Verdict<JoinGroupResponse> {
         let protocol_name = (call.version < 7).then(String::new);
-        let refusal = |error_code, member_id| Ok(JoinGroupResponse { error_code, member_id, protocol_name, ..Default::default() });
-        match (model.groups.replies.remove(&call.id), model.groups.classic.get_mut(&self.group_id)) {
+        let refusal = |error_code, member_id| {
+            Ok(JoinGroupResponse { error_code, member_id, protocol_name, ..Default::default() })
+        };
+        match (model.groups.replies.remove(&call.id), model.groups.classic.get_mut(&self.group_id))
+        {
             // Kafka echoes the member id only if the join was waiting when the coordinator moved.
             (Some(Reply::Refused(error @ ErrorCode::NOT_COORDINATOR, id)), _) => {
                 refusal(error, one_of(&actual.member_id, &[id, String::new()]))
@@ -45,27 +63,44 @@ impl Rule for JoinGroupRequest {
                 group.pending.push(id.clone());
                 refusal(ErrorCode::MEMBER_ID_REQUIRED, id)
             }
-            (Some(Reply::Joined), Some(group)) => joined(group, &model.cluster.client_id, call, actual),
+            (Some(Reply::Joined), Some(group)) => {
+                joined(group, &model.cluster.client_id, call, actual)
+            }
             (Some(Reply::Returned { former_leader }), Some(group)) => {
-                joined(group, &model.cluster.client_id, call, actual).inspect(|_| group.store()).map(|it| match call.version {
-                    9.. => JoinGroupResponse { skip_assignment: it.leader == it.member_id, ..it },
-                    // An older client would compute an assignment if it saw itself as the leader.
-                    _ => JoinGroupResponse { leader: former_leader, members: Vec::new(), ..it },
-                })
+                joined(group, &model.cluster.client_id, call, actual)
+                    .inspect(|_| group.store())
+                    .map(|it| match call.version {
+                        9.. => {
+                            JoinGroupResponse { skip_assignment: it.leader == it.member_id, ..it }
+                        }
+                        // An older client would compute an assignment if it saw itself as the
+                        // leader.
+                        _ => JoinGroupResponse { leader: former_leader, members: Vec::new(), ..it },
+                    })
             }
             _ => Err(Rejection::Wrong("JoinGroup: answered before all members had joined".into())),
         }
     }
 }
 
-fn join(request: &JoinGroupRequest, model: &mut Model, call: &Call) -> Result<Option<Reply>, ErrorCode> {
+fn join(
+    request: &JoinGroupRequest,
+    model: &mut Model,
+    call: &Call,
+) -> Result<Option<Reply>, ErrorCode> {
     let (id, member_id) = (&request.group_id, &request.member_id);
     check(!id.is_empty(), ErrorCode::INVALID_GROUP_ID)?;
-    check(model.session_timeouts().contains(&request.session_timeout_ms), ErrorCode::INVALID_SESSION_TIMEOUT)?;
+    check(
+        model.session_timeouts().contains(&request.session_timeout_ms),
+        ErrorCode::INVALID_SESSION_TIMEOUT,
+    )?;
     model.check_group_coordinator(id, call)?;
-    let may_create =
-        !(model.differs(Difference::RefusedJoinCreatesNothing) && (request.protocol_type.is_empty() || request.protocols.is_empty()));
-    let (continues, is_hidden) = (model.differs(Difference::EpochContinues), model.authorize_group(Operation::Describe, id).is_err());
+    let may_create = !(model.differs(Difference::RefusedJoinCreatesNothing)
+        && (request.protocol_type.is_empty() || request.protocols.is_empty()));
+    let (continues, is_hidden) = (
+        model.differs(Difference::EpochContinues),
+        model.authorize_group(Operation::Describe, id).is_err(),
+    );
     let groups = &mut model.groups;
     groups.exclude_if(is_hidden, Unspecified::Unobservable);
     groups.exclude_if(groups.uncertain.contains(id), Unspecified::UncertainGroup);
@@ -73,30 +108,53 @@ fn join(request: &JoinGroupRequest, model: &mut Model, call: &Call) -> Result<Op
         Some(group) => group,
         None => {
             groups.exclude_if(groups.is_active(id), Unspecified::MixedGroup);
-            groups.exclude_if(groups.exists(id) && !member_id.is_empty(), Unspecified::UnwrittenChange);
+            groups.exclude_if(
+                groups.exists(id) && !member_id.is_empty(),
+                Unspecified::UnwrittenChange,
+            );
             check(member_id.is_empty(), ErrorCode::UNKNOWN_MEMBER_ID)?;
             check(may_create, ErrorCode::INCONSISTENT_GROUP_PROTOCOL)?;
             groups.uncommitted.insert(id.clone());
-            ClassicGroup::starting_at(groups.consumer.remove(id).filter(|_| continues).map_or(0, |it| it.epoch))
+            ClassicGroup::starting_at(
+                groups.consumer.remove(id).filter(|_| continues).map_or(0, |it| it.epoch),
+            )
         }
     };
-    let is_full = (group.members.len() + group.pending.len()) as i64 >= model.cluster.number("group.max.size", i64::MAX);
-    let is_known = group.pending.contains(member_id) || group.members.iter().any(|it| it.id == *member_id);
+    let is_full = (group.members.len() + group.pending.len()) as i64
+        >= model.cluster.number("group.max.size", i64::MAX);
+    let is_known =
+        group.pending.contains(member_id) || group.members.iter().any(|it| it.id == *member_id);
     groups.exclude_if(is_full && (member_id.is_empty() || !is_known), Unspecified::FullGroup);
-    groups.exclude_if(group.members.iter().any(|it| it.id == *member_id && it.waiting.is_some()), Unspecified::SupersededJoin);
-    groups.exclude_if(group.pending.contains(member_id) && request.group_instance_id.is_some(), Unspecified::ChangedInstanceId);
+    groups.exclude_if(
+        group.members.iter().any(|it| it.id == *member_id && it.waiting.is_some()),
+        Unspecified::SupersededJoin,
+    );
+    groups.exclude_if(
+        group.pending.contains(member_id) && request.group_instance_id.is_some(),
+        Unspecified::ChangedInstanceId,
+    );
     let before = group.preferred_protocols();
     let reply = group.join(request, call.version, call.id, &mut groups.replies);
     let after = group.preferred_protocols();
-    groups.exclude_if(group.state == State::Stable && after.len() > 1 && after != before, Unspecified::TiedVote);
-    if matches!(reply, Ok(Some(Reply::Returned { .. }))) && model.differs(Difference::ReturnUpdatesSubscription) {
+    groups.exclude_if(
+        group.state == State::Stable && after.len() > 1 && after != before,
+        Unspecified::TiedVote,
+    );
+    if matches!(reply, Ok(Some(Reply::Returned { .. })))
+        && model.differs(Difference::ReturnUpdatesSubscription)
+    {
         group.read_subscriptions();
     }
     model.groups.classic.insert(id.clone(), group);
     reply
 }
 
-fn joined(group: &mut ClassicGroup, client_id: &str, call: &Call, actual: &JoinGroupResponse) -> Verdict<JoinGroupResponse> {
+fn joined(
+    group: &mut ClassicGroup,
+    client_id: &str,
+    call: &Call,
+    actual: &JoinGroupResponse,
+) -> Verdict<JoinGroupResponse> {
     let Some(index) = group.members.iter().position(|it| it.last_join == call.id) else {
         return Err(Rejection::Wrong("JoinGroup: the member is no longer in the group".into()));
     };
@@ -107,7 +165,11 @@ fn joined(group: &mut ClassicGroup, client_id: &str, call: &Call, actual: &JoinG
         group_instance_id: it.instance.clone(),
         metadata: it.metadata(&group.protocol).unwrap_or_default(),
     };
-    let mut members = if group.members[index].is_leader { group.members.iter().map(listed).collect() } else { Vec::new() };
+    let mut members = if group.members[index].is_leader {
+        group.members.iter().map(listed).collect()
+    } else {
+        Vec::new()
+    };
     order_like(&mut members, &actual.members, |it| it.member_id.clone());
     Ok(JoinGroupResponse {
         generation_id: group.generation,
@@ -123,14 +185,21 @@ fn joined(group: &mut ClassicGroup, client_id: &str, call: &Call, actual: &JoinG
 /// Names the member whose id no response has shown yet. The generator keeps it to one at a time.
 fn learn_member_id(group: &mut ClassicGroup, client_id: &str, actual: &str) {
     if let Some(index) = group.members.iter().position(|it| it.id.is_empty()) {
-        group.members[index].id = new_member_id(group, client_id, &group.members[index].instance.clone(), actual);
+        group.members[index].id =
+            new_member_id(group, client_id, &group.members[index].instance.clone(), actual);
     }
 }
 
 /// A member id is the instance id or the client id, followed by a new UUID.
-fn new_member_id(group: &mut ClassicGroup, client_id: &str, instance: &Option<String>, actual: &str) -> String {
+fn new_member_id(
+    group: &mut ClassicGroup,
+    client_id: &str,
+    instance: &Option<String>,
+    actual: &str,
+) -> String {
     let prefix = format!("{}-", instance.as_deref().unwrap_or(client_id));
-    let is_valid = actual.strip_prefix(&prefix).is_some_and(|uuid| uuid.len() == 36) && !group.issued.iter().any(|it| it == actual);
+    let is_valid = actual.strip_prefix(&prefix).is_some_and(|uuid| uuid.len() == 36)
+        && !group.issued.iter().any(|it| it == actual);
     let id = if is_valid { actual.to_owned() } else { format!("{prefix}<new UUID>") };
     group.issued.push(id.clone());
     id
@@ -138,30 +207,56 @@ fn new_member_id(group: &mut ClassicGroup, client_id: &str, instance: &Option<St
 
 impl Rule for SyncGroupRequest {
     fn begin(&self, model: &mut Model, call: &Call) {
-        let names_protocol = call.version < 5 || (self.protocol_type.is_some() && self.protocol_name.is_some());
+        let names_protocol =
+            call.version < 5 || (self.protocol_type.is_some() && self.protocol_name.is_some());
         let result = check(names_protocol, ErrorCode::INCONSISTENT_GROUP_PROTOCOL).and_then(|()| {
             admit_member(model, &self.group_id, call)?;
-            model.groups.classic.get_mut(&self.group_id).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?.sync(self, call.id, &mut model.groups.replies)
+            model.groups.classic.get_mut(&self.group_id).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?.sync(
+                self,
+                call.id,
+                &mut model.groups.replies,
+            )
         });
         if let Err(error) = result {
             model.groups.replies.insert(call.id, Reply::Refused(error, String::new()));
         }
     }
 
-    fn expect(&self, model: &mut Model, call: &Call, _: &SyncGroupResponse) -> Verdict<SyncGroupResponse> {
-        let (protocol_type, protocol_name) = (self.protocol_type.clone(), self.protocol_name.clone());
+    fn expect(
+        &self,
+        model: &mut Model,
+        call: &Call,
+        _: &SyncGroupResponse,
+    ) -> Verdict<SyncGroupResponse> {
+        let (protocol_type, protocol_name) =
+            (self.protocol_type.clone(), self.protocol_name.clone());
         match model.groups.replies.remove(&call.id) {
-            Some(Reply::Refused(error_code, _)) => Ok(SyncGroupResponse { error_code, ..Default::default() }),
-            Some(Reply::Assigned(assignment)) => Ok(SyncGroupResponse { protocol_type, protocol_name, assignment, ..Default::default() }),
-            _ => Err(Rejection::Wrong("SyncGroup: answered before the leader had sent the assignments".into())),
+            Some(Reply::Refused(error_code, _)) => {
+                Ok(SyncGroupResponse { error_code, ..Default::default() })
+            }
+            Some(Reply::Assigned(assignment)) => Ok(SyncGroupResponse {
+                protocol_type,
+                protocol_name,
+                assignment,
+                ..Default::default()
+            }),
+            _ => Err(Rejection::Wrong(
+                "SyncGroup: answered before the leader had sent the assignments".into(),
+            )),
         }
     }
 }
 
 impl Rule for HeartbeatRequest {
-    fn expect(&self, model: &mut Model, call: &Call, _: &HeartbeatResponse) -> Verdict<HeartbeatResponse> {
+    fn expect(
+        &self,
+        model: &mut Model,
+        call: &Call,
+        _: &HeartbeatResponse,
+    ) -> Verdict<HeartbeatResponse> {
         let result = admit_member(model, &self.group_id, call).and_then(|()| {
-            let group = model.groups.classic.get(&self.group_id).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
+            let group =
+                model.groups.classic.get(&self.group_id).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
             group.find_current(&self.member_id, &self.group_instance_id, self.generation_id)?;
             check(group.state != State::PreparingRebalance, ErrorCode::REBALANCE_IN_PROGRESS)
         });
@@ -171,18 +266,30 @@ impl Rule for HeartbeatRequest {
 
 fn admit_member(model: &mut Model, id: &str, call: &Call) -> Result<(), ErrorCode> {
     model.admit_to_group(Operation::Read, id, call)?;
-    model.groups.exclude_if(model.groups.consumer.contains_key(id) && model.groups.is_active(id), Unspecified::MixedGroup);
+    model.groups.exclude_if(
+        model.groups.consumer.contains_key(id) && model.groups.is_active(id),
+        Unspecified::MixedGroup,
+    );
     Ok(())
 }
 
 impl Rule for LeaveGroupRequest {
-    fn expect(&self, model: &mut Model, call: &Call, _: &LeaveGroupResponse) -> Verdict<LeaveGroupResponse> {
+    fn expect(
+        &self,
+        model: &mut Model,
+        call: &Call,
+        _: &LeaveGroupResponse,
+    ) -> Verdict<LeaveGroupResponse> {
         if let Err(error_code) = model.admit_to_group(Operation::Read, &self.group_id, call) {
             return Ok(LeaveGroupResponse { error_code, ..Default::default() });
         }
         let single = [MemberIdentity { member_id: self.member_id.clone(), ..Default::default() }];
-        let (leaving, metadata) = (if call.version < 3 { &single } else { &self.members[..] }, model.topic_metadata());
-        let errors = match (model.groups.classic.get_mut(&self.group_id), model.groups.consumer.get_mut(&self.group_id)) {
+        let (leaving, metadata) =
+            (if call.version < 3 { &single } else { &self.members[..] }, model.topic_metadata());
+        let errors = match (
+            model.groups.classic.get_mut(&self.group_id),
+            model.groups.consumer.get_mut(&self.group_id),
+        ) {
             (Some(group), _) => group.leave(leaving, &mut model.groups.replies),
             (_, Some(group)) => group.leave(leaving, metadata),
             (None, None) => vec![ErrorCode::UNKNOWN_MEMBER_ID; leaving.len()],
@@ -195,15 +302,21 @@ impl Rule for LeaveGroupRequest {
             group_instance_id: it.group_instance_id,
             error_code,
         };
-        Ok(LeaveGroupResponse { members: leaving.iter().cloned().zip(errors).map(result).collect(), ..Default::default() })
+        Ok(LeaveGroupResponse {
+            members: leaving.iter().cloned().zip(errors).map(result).collect(),
+            ..Default::default()
+        })
     }
 }
 
 impl Model {
-    /// A response lacks this group. It is requested again if the group's first record may be uncommitted.
+    /// A response lacks this group. It is requested again if the group's first record may be
+    /// uncommitted.
     pub(super) fn await_new_group(&self, id: &str) -> Verdict {
         // A group that only holds offsets was committed with them.
-        let is_joining = |group: &ClassicGroup| group.state != State::Stable && !(group.members.is_empty() && group.pending.is_empty());
+        let is_joining = |group: &ClassicGroup| {
+            group.state != State::Stable && !(group.members.is_empty() && group.pending.is_empty())
+        };
         let may_be_new = self.groups.classic.get(id).is_some_and(is_joining);
         if may_be_new && self.tolerates(KafkaDefect::NewGroupInvisible) {
             return Err(Rejection::Transient("a new group's record is not committed"));
@@ -213,14 +326,22 @@ impl Model {
 }
 
 impl Rule for DescribeGroupsRequest {
-    fn expect(&self, model: &mut Model, call: &Call, actual: &DescribeGroupsResponse) -> Verdict<DescribeGroupsResponse> {
+    fn expect(
+        &self,
+        model: &mut Model,
+        call: &Call,
+        actual: &DescribeGroupsResponse,
+    ) -> Verdict<DescribeGroupsResponse> {
         let mut groups = Vec::new();
         for id in &self.groups {
             let actual = entry(&actual.groups, |it| it.group_id == *id);
             if actual.group_state == "Dead" {
                 model.await_new_group(id)?;
             }
-            let described = match (model.admit_to_group(Operation::Describe, id, call), model.groups.classic.get_mut(id)) {
+            let described = match (
+                model.admit_to_group(Operation::Describe, id, call),
+                model.groups.classic.get_mut(id),
+            ) {
                 (Err(error_code), _) => DescribedGroup { error_code, ..Default::default() },
                 (Ok(()), Some(group)) => describe(group, &model.cluster.client_id, &actual),
                 (Ok(()), None) => {
@@ -231,7 +352,10 @@ impl Rule for DescribeGroupsRequest {
             groups.push(DescribedGroup {
                 group_id: id.clone(),
                 error_message: message(described.error_code, &actual.error_message),
-                authorized_operations: model.group_operations(id, self.include_authorized_operations && described.error_code.is_none()),
+                authorized_operations: model.group_operations(
+                    id,
+                    self.include_authorized_operations && described.error_code.is_none(),
+                ),
                 ..described
             });
         }
@@ -241,13 +365,20 @@ impl Rule for DescribeGroupsRequest {
 }
 
 fn describe(group: &mut ClassicGroup, client_id: &str, actual: &DescribedGroup) -> DescribedGroup {
-    learn_member_id(group, client_id, &entry(&actual.members, |it| !group.issued.contains(&it.member_id)).member_id);
-    let protocol_data = if group.state == State::Stable { group.protocol.clone() } else { String::new() };
+    learn_member_id(
+        group,
+        client_id,
+        &entry(&actual.members, |it| !group.issued.contains(&it.member_id)).member_id,
+    );
+    let protocol_data =
+        if group.state == State::Stable { group.protocol.clone() } else { String::new() };
     let described = |member: &Member| DescribedGroupMember {
         member_id: member.id.clone(),
         group_instance_id: member.instance.clone(),
         client_id: client_id.into(),
-        client_host: client_host(&entry(&actual.members, |it| it.member_id == member.id).client_host),
+        client_host: client_host(
+            &entry(&actual.members, |it| it.member_id == member.id).client_host,
+        ),
         member_metadata: member.metadata(&protocol_data).unwrap_or_default(),
         member_assignment: member.assignment.clone(),
     };

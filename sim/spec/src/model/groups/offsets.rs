@@ -14,7 +14,8 @@ use klamm_protocol::wire::api::offset_fetch::*;
 use klamm_protocol::wire::api::txn_offset_commit::*;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A group's commits in the order of their writing. A partition's offset is its last commit outside an open transaction.
+/// A group's commits in the order of their writing. A partition's offset is its last commit outside
+/// an open transaction.
 pub(super) type Offsets = Vec<Commit>;
 
 #[derive(Clone, Debug)]
@@ -28,9 +29,21 @@ pub(super) struct Commit {
 
 impl Model {
     /// Applies a transaction marker to one partition of the offsets topic.
-    pub(crate) fn complete_offsets(&mut self, partition: PartitionIndex, producer: ProducerId, is_commit: bool) {
-        for (_, offsets) in self.groups.offsets.iter_mut().filter(|(group, _)| self.cluster.offsets_partition(group) == partition) {
-            offsets.retain_mut(|it| it.open_transaction.take_if(|open| *open == producer).is_none() || is_commit);
+    pub(crate) fn complete_offsets(
+        &mut self,
+        partition: PartitionIndex,
+        producer: ProducerId,
+        is_commit: bool,
+    ) {
+        for (_, offsets) in self
+            .groups
+            .offsets
+            .iter_mut()
+            .filter(|(group, _)| self.cluster.offsets_partition(group) == partition)
+        {
+            offsets.retain_mut(|it| {
+                it.open_transaction.take_if(|open| *open == producer).is_none() || is_commit
+            });
         }
     }
 
@@ -48,23 +61,51 @@ impl Model {
 }
 
 /// The name of a topic, which a request gives by its id from version 10.
-fn resolve<'a>(model: &'a Model, call: &Call, name: &'a String, id: Uuid) -> Result<&'a String, ErrorCode> {
-    if call.version >= 10 { model.topic_name(id).ok_or(ErrorCode::UNKNOWN_TOPIC_ID) } else { Ok(name) }
+fn resolve<'a>(
+    model: &'a Model,
+    call: &Call,
+    name: &'a String,
+    id: Uuid,
+) -> Result<&'a String, ErrorCode> {
+    if call.version >= 10 {
+        model.topic_name(id).ok_or(ErrorCode::UNKNOWN_TOPIC_ID)
+    } else {
+        Ok(name)
+    }
 }
 
-fn readable(model: &Model, topic: &str, index: PartitionIndex) -> Result<TopicPartition, ErrorCode> {
-    check(model.allows(Operation::Read, Resource::Topic, topic), ErrorCode::TOPIC_AUTHORIZATION_FAILED)?;
-    model.partition(topic, index).map(|_| (topic.to_owned(), index)).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)
+fn readable(
+    model: &Model,
+    topic: &str,
+    index: PartitionIndex,
+) -> Result<TopicPartition, ErrorCode> {
+    check(
+        model.allows(Operation::Read, Resource::Topic, topic),
+        ErrorCode::TOPIC_AUTHORIZATION_FAILED,
+    )?;
+    model
+        .partition(topic, index)
+        .map(|_| (topic.to_owned(), index))
+        .ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)
 }
 
 impl Rule for OffsetCommitRequest {
-    fn expect(&self, model: &mut Model, call: &Call, actual: &OffsetCommitResponse) -> Verdict<OffsetCommitResponse> {
+    fn expect(
+        &self,
+        model: &mut Model,
+        call: &Call,
+        actual: &OffsetCommitResponse,
+    ) -> Verdict<OffsetCommitResponse> {
         let mut errors = commit(self, None, model, call).into_iter();
         let mut topics = Vec::new();
         for OffsetCommitRequestTopic { name, topic_id, partitions } in self.topics.iter().cloned() {
             let results = partitions.iter().map(|it| it.partition_index).zip(&mut errors);
-            let mut partitions: Vec<_> =
-                results.map(|(partition_index, error_code)| OffsetCommitResponsePartition { partition_index, error_code }).collect();
+            let mut partitions: Vec<_> = results
+                .map(|(partition_index, error_code)| OffsetCommitResponsePartition {
+                    partition_index,
+                    error_code,
+                })
+                .collect();
             let actual = entry(&actual.topics, |it| it.name == name && it.topic_id == topic_id);
             order_like(&mut partitions, &actual.partitions, |it| it.partition_index);
             topics.push(OffsetCommitResponseTopic { name, topic_id, partitions });
@@ -75,15 +116,31 @@ impl Rule for OffsetCommitRequest {
 }
 
 impl Rule for TxnOffsetCommitRequest {
-    fn expect(&self, model: &mut Model, call: &Call, actual: &TxnOffsetCommitResponse) -> Verdict<TxnOffsetCommitResponse> {
-        let mut errors = commit(&without_transaction(self.clone()), Some(self), model, call).into_iter();
+    fn expect(
+        &self,
+        model: &mut Model,
+        call: &Call,
+        actual: &TxnOffsetCommitResponse,
+    ) -> Verdict<TxnOffsetCommitResponse> {
+        let mut errors =
+            commit(&without_transaction(self.clone()), Some(self), model, call).into_iter();
         let mut topics = Vec::new();
         for TxnOffsetCommitRequestTopic { name, partitions } in self.topics.iter().cloned() {
             let results = partitions.iter().map(|it| it.partition_index).zip(&mut errors);
-            let mut partitions: Vec<_> =
-                results.map(|(partition_index, error_code)| TxnOffsetCommitResponsePartition { partition_index, error_code }).collect();
-            order_like(&mut partitions, &entry(&actual.topics, |it| it.name == name).partitions, |it| it.partition_index);
-            for (own, shown) in partitions.iter_mut().zip(entry(&actual.topics, |it| it.name == name).partitions) {
+            let mut partitions: Vec<_> = results
+                .map(|(partition_index, error_code)| TxnOffsetCommitResponsePartition {
+                    partition_index,
+                    error_code,
+                })
+                .collect();
+            order_like(
+                &mut partitions,
+                &entry(&actual.topics, |it| it.name == name).partitions,
+                |it| it.partition_index,
+            );
+            for (own, shown) in
+                partitions.iter_mut().zip(entry(&actual.topics, |it| it.name == name).partitions)
+            {
                 own.error_code = model.verification_error(own.error_code, shown.error_code);
             }
             topics.push(TxnOffsetCommitResponseTopic { name, partitions });
@@ -94,15 +151,32 @@ impl Rule for TxnOffsetCommitRequest {
 }
 
 fn without_transaction(request: TxnOffsetCommitRequest) -> OffsetCommitRequest {
-    let partition = |TxnOffsetCommitRequestPartition { partition_index, committed_offset, committed_leader_epoch, committed_metadata }| {
-        OffsetCommitRequestPartition { partition_index, committed_offset, committed_leader_epoch, committed_metadata }
+    let partition = |TxnOffsetCommitRequestPartition {
+                         partition_index,
+                         committed_offset,
+                         committed_leader_epoch,
+                         committed_metadata,
+                     }| {
+        OffsetCommitRequestPartition {
+            partition_index,
+            committed_offset,
+            committed_leader_epoch,
+            committed_metadata,
+        }
     };
     let topic = |TxnOffsetCommitRequestTopic { name, partitions }| OffsetCommitRequestTopic {
         name,
         topic_id: Uuid::ZERO,
         partitions: partitions.into_iter().map(partition).collect(),
     };
-    let TxnOffsetCommitRequest { group_id, generation_id, member_id, group_instance_id, topics, .. } = request;
+    let TxnOffsetCommitRequest {
+        group_id,
+        generation_id,
+        member_id,
+        group_instance_id,
+        topics,
+        ..
+    } = request;
     let topics = topics.into_iter().map(topic).collect();
     OffsetCommitRequest {
         group_id,
@@ -114,11 +188,19 @@ fn without_transaction(request: TxnOffsetCommitRequest) -> OffsetCommitRequest {
     }
 }
 
-/// Returns the error of each partition. The broker's own checks precede the coordinator's, which fail all remaining partitions.
-fn commit(request: &OffsetCommitRequest, transaction: Option<&TxnOffsetCommitRequest>, model: &mut Model, call: &Call) -> Vec<ErrorCode> {
-    let may_write = transaction.is_none_or(|it| model.allows(Operation::Write, Resource::TransactionalId, &it.transactional_id));
-    let authorized =
-        check(may_write, ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED).and(model.authorize_group(Operation::Read, &request.group_id));
+/// Returns the error of each partition. The broker's own checks precede the coordinator's, which
+/// fail all remaining partitions.
+fn commit(
+    request: &OffsetCommitRequest,
+    transaction: Option<&TxnOffsetCommitRequest>,
+    model: &mut Model,
+    call: &Call,
+) -> Vec<ErrorCode> {
+    let may_write = transaction.is_none_or(|it| {
+        model.allows(Operation::Write, Resource::TransactionalId, &it.transactional_id)
+    });
+    let authorized = check(may_write, ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
+        .and(model.authorize_group(Operation::Read, &request.group_id));
     let mut commits = Vec::new();
     for topic in &request.topics {
         let name = authorized.and(resolve(model, call, &topic.name, topic.topic_id));
@@ -133,9 +215,15 @@ fn commit(request: &OffsetCommitRequest, transaction: Option<&TxnOffsetCommitReq
         }));
     }
     let limit = model.offset_metadata_max();
-    let check_size = |it: &Commit| check(it.metadata.encode_utf16().count() <= limit, ErrorCode::OFFSET_METADATA_TOO_LARGE);
+    let check_size = |it: &Commit| {
+        check(it.metadata.encode_utf16().count() <= limit, ErrorCode::OFFSET_METADATA_TOO_LARGE)
+    };
     let valid = commits.iter().flatten().filter(|it| check_size(it).is_ok()).cloned().collect();
-    let written = if commits.iter().any(Result::is_ok) { write(request, transaction, valid, model, call) } else { Ok(()) };
+    let written = if commits.iter().any(Result::is_ok) {
+        write(request, transaction, valid, model, call)
+    } else {
+        Ok(())
+    };
     commits.into_iter().map(|it| code(it.and_then(|it| written.and(check_size(&it))))).collect()
 }
 
@@ -158,7 +246,9 @@ fn write(
     }
     let offsets = model.groups.offsets.entry(id.clone()).or_default();
     for commit in commits {
-        offsets.retain(|it| it.partition != commit.partition || it.open_transaction != commit.open_transaction);
+        offsets.retain(|it| {
+            it.partition != commit.partition || it.open_transaction != commit.open_transaction
+        });
         offsets.push(commit);
     }
     Ok(())
@@ -173,7 +263,9 @@ fn check_committer(
 ) -> Result<(), ErrorCode> {
     let (id, epoch) = (&request.group_id, request.generation_id_or_member_epoch);
     let is_anonymous = request.member_id.is_empty() && request.group_instance_id.is_none();
-    if (epoch < 0 && !model.groups.is_active(id)) || (epoch == -1 && is_anonymous && is_transactional) {
+    if (epoch < 0 && !model.groups.is_active(id))
+        || (epoch == -1 && is_anonymous && is_transactional)
+    {
         return Ok(());
     }
     if let Some(group) = model.groups.classic.get(id) {
@@ -181,40 +273,62 @@ fn check_committer(
             return check(is_transactional, ErrorCode::UNKNOWN_MEMBER_ID);
         }
         group.find_current(&request.member_id, &request.group_instance_id, epoch)?;
-        return check(is_transactional || group.state != State::CompletingRebalance, ErrorCode::REBALANCE_IN_PROGRESS);
+        return check(
+            is_transactional || group.state != State::CompletingRebalance,
+            ErrorCode::REBALANCE_IN_PROGRESS,
+        );
     }
     // Older versions, and all those of TxnOffsetCommit, lack the errors of the consumer protocol.
     let newer = |error| if version >= 9 { error } else { ErrorCode::ILLEGAL_GENERATION };
     let group = model.groups.consumer.get(id).ok_or(newer(ErrorCode::GROUP_ID_NOT_FOUND))?;
     let member = group.members.get(&request.member_id).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
     check(is_transactional || version >= 9, ErrorCode::UNSUPPORTED_VERSION)?;
-    let holds_all = commits.iter().all(|it| member.may_commit(epoch, (model.topics[&it.partition.0].id, it.partition.1)));
+    let holds_all = commits
+        .iter()
+        .all(|it| member.may_commit(epoch, (model.topics[&it.partition.0].id, it.partition.1)));
     check(epoch <= member.epoch && holds_all, newer(ErrorCode::STALE_MEMBER_EPOCH))
 }
 
 impl Rule for OffsetDeleteRequest {
-    fn expect(&self, model: &mut Model, call: &Call, actual: &OffsetDeleteResponse) -> Verdict<OffsetDeleteResponse> {
+    fn expect(
+        &self,
+        model: &mut Model,
+        call: &Call,
+        actual: &OffsetDeleteResponse,
+    ) -> Verdict<OffsetDeleteResponse> {
         let id = &self.group_id;
         let (classic, consumer) = (model.groups.classic.get(id), model.groups.consumer.get(id));
         let admitted = model
             .admit_to_group(Operation::Delete, id, call)
             .and(check(model.groups.exists(id), ErrorCode::GROUP_ID_NOT_FOUND))
-            .and(check(classic.is_none_or(|it| it.state == State::Empty || it.protocol_type == CONSUMER), ErrorCode::NON_EMPTY_GROUP));
+            .and(check(
+                classic.is_none_or(|it| it.state == State::Empty || it.protocol_type == CONSUMER),
+                ErrorCode::NON_EMPTY_GROUP,
+            ));
         if let Err(error_code) = admitted {
             return Ok(OffsetDeleteResponse { error_code, ..Default::default() });
         }
         let mut topics = Vec::new();
         for OffsetDeleteRequestTopic { name, partitions: requested } in &self.topics {
-            let is_subscribed = classic.is_some_and(|it| it.subscribes_to(name)) || consumer.is_some_and(|it| it.subscribes_to(name));
+            let is_subscribed = classic.is_some_and(|it| it.subscribes_to(name))
+                || consumer.is_some_and(|it| it.subscribes_to(name));
             let mut partitions = Vec::new();
             for partition_index in requested.iter().map(|it| it.partition_index) {
-                let result = readable(model, name, partition_index).and(check(!is_subscribed, ErrorCode::GROUP_SUBSCRIBED_TO_TOPIC));
+                let result = readable(model, name, partition_index)
+                    .and(check(!is_subscribed, ErrorCode::GROUP_SUBSCRIBED_TO_TOPIC));
                 if let (Ok(()), Some(offsets)) = (result, model.groups.offsets.get_mut(id)) {
                     offsets.retain(|it| it.partition != (name.clone(), partition_index));
                 }
-                partitions.push(OffsetDeleteResponsePartition { partition_index, error_code: code(result) });
+                partitions.push(OffsetDeleteResponsePartition {
+                    partition_index,
+                    error_code: code(result),
+                });
             }
-            order_like(&mut partitions, &entry(&actual.topics, |it| it.name == *name).partitions, |it| it.partition_index);
+            order_like(
+                &mut partitions,
+                &entry(&actual.topics, |it| it.name == *name).partitions,
+                |it| it.partition_index,
+            );
             topics.push(OffsetDeleteResponseTopic { name: name.clone(), partitions });
         }
         order_like(&mut topics, &actual.topics, |it| it.name.clone());
@@ -223,11 +337,17 @@ impl Rule for OffsetDeleteRequest {
 }
 
 impl Rule for OffsetFetchRequest {
-    fn expect(&self, model: &mut Model, call: &Call, actual: &OffsetFetchResponse) -> Verdict<OffsetFetchResponse> {
+    fn expect(
+        &self,
+        model: &mut Model,
+        call: &Call,
+        actual: &OffsetFetchResponse,
+    ) -> Verdict<OffsetFetchResponse> {
         if call.version < 8 {
             return Ok(fetch_single_group(self, model, call, actual));
         }
-        let mut groups: Vec<_> = self.groups.iter().map(|it| fetch(it, self.require_stable, model, call)).collect();
+        let mut groups: Vec<_> =
+            self.groups.iter().map(|it| fetch(it, self.require_stable, model, call)).collect();
         order_like(&mut groups, &actual.groups, |it| it.group_id.clone());
         for (group, actual) in groups.iter_mut().zip(&actual.groups) {
             order_like(&mut group.topics, &actual.topics, |it| (it.name.clone(), it.topic_id));
@@ -239,31 +359,68 @@ impl Rule for OffsetFetchRequest {
     }
 }
 
-fn fetch_single_group(request: &OffsetFetchRequest, model: &mut Model, call: &Call, actual: &OffsetFetchResponse) -> OffsetFetchResponse {
-    let topic =
-        |OffsetFetchRequestTopic { name, partition_indexes }| OffsetFetchRequestTopics { name, topic_id: Uuid::ZERO, partition_indexes };
+fn fetch_single_group(
+    request: &OffsetFetchRequest,
+    model: &mut Model,
+    call: &Call,
+    actual: &OffsetFetchResponse,
+) -> OffsetFetchResponse {
+    let topic = |OffsetFetchRequestTopic { name, partition_indexes }| OffsetFetchRequestTopics {
+        name,
+        topic_id: Uuid::ZERO,
+        partition_indexes,
+    };
     let topics = request.topics.clone().map(|it| it.into_iter().map(topic).collect());
-    let group = OffsetFetchRequestGroup { group_id: request.group_id.clone(), topics, ..Default::default() };
+    let group = OffsetFetchRequestGroup {
+        group_id: request.group_id.clone(),
+        topics,
+        ..Default::default()
+    };
     let fetched = fetch(&group, request.require_stable, model, call);
-    let partition = |OffsetFetchResponsePartitions { partition_index, committed_offset, committed_leader_epoch, metadata, error_code }| {
-        OffsetFetchResponsePartition { partition_index, committed_offset, committed_leader_epoch, metadata, error_code }
+    let partition = |OffsetFetchResponsePartitions {
+                         partition_index,
+                         committed_offset,
+                         committed_leader_epoch,
+                         metadata,
+                         error_code,
+                     }| {
+        OffsetFetchResponsePartition {
+            partition_index,
+            committed_offset,
+            committed_leader_epoch,
+            metadata,
+            error_code,
+        }
     };
     let mut topics = Vec::new();
     for OffsetFetchResponseTopics { name, partitions, .. } in fetched.topics {
         let mut partitions: Vec<_> = partitions.into_iter().map(partition).collect();
-        order_like(&mut partitions, &entry(&actual.topics, |it| it.name == name).partitions, |it| it.partition_index);
+        order_like(
+            &mut partitions,
+            &entry(&actual.topics, |it| it.name == name).partitions,
+            |it| it.partition_index,
+        );
         topics.push(OffsetFetchResponseTopic { name, partitions });
     }
     order_like(&mut topics, &actual.topics, |it| it.name.clone());
     OffsetFetchResponse { topics, error_code: fetched.error_code, ..Default::default() }
 }
 
-fn fetch(request: &OffsetFetchRequestGroup, is_stable: bool, model: &mut Model, call: &Call) -> OffsetFetchResponseGroup {
+fn fetch(
+    request: &OffsetFetchRequestGroup,
+    is_stable: bool,
+    model: &mut Model,
+    call: &Call,
+) -> OffsetFetchResponseGroup {
     let group_id = request.group_id.clone();
-    let admitted = model.admit_to_group(Operation::Describe, &group_id, call).and(check_fetcher(request, model));
+    let admitted = model
+        .admit_to_group(Operation::Describe, &group_id, call)
+        .and(check_fetcher(request, model));
     match admitted {
         // Version 1 has no field for a group's error, and repeats it for each partition.
-        Err(error_code) if call.version > 1 => return OffsetFetchResponseGroup { group_id, topics: Vec::new(), error_code },
+        Err(error_code) if call.version > 1 => {
+            return OffsetFetchResponseGroup { group_id, topics: Vec::new(), error_code };
+        }
         Ok(()) if is_stable => drop(model.groups.uncommitted.remove(&group_id)),
         _ => {}
     }
@@ -272,43 +429,74 @@ fn fetch(request: &OffsetFetchRequestGroup, is_stable: bool, model: &mut Model, 
     for topic in request.topics.clone().unwrap_or_else(|| committed_topics(offsets, model, call)) {
         let look_up = |index| {
             let name = admitted.and(resolve(model, call, &topic.name, topic.topic_id))?;
-            check(model.allows(Operation::Describe, Resource::Topic, name), ErrorCode::TOPIC_AUTHORIZATION_FAILED)?;
-            let mut commits = offsets.iter().filter(|it| it.partition.0 == *name && it.partition.1 == index);
-            let relevant = if model.differs(Difference::SupersededOffsetIsStable) { 1 } else { usize::MAX };
             check(
-                !is_stable || commits.clone().rev().take(relevant).all(|it| it.open_transaction.is_none()),
+                model.allows(Operation::Describe, Resource::Topic, name),
+                ErrorCode::TOPIC_AUTHORIZATION_FAILED,
+            )?;
+            let mut commits =
+                offsets.iter().filter(|it| it.partition.0 == *name && it.partition.1 == index);
+            let relevant =
+                if model.differs(Difference::SupersededOffsetIsStable) { 1 } else { usize::MAX };
+            check(
+                !is_stable
+                    || commits.clone().rev().take(relevant).all(|it| it.open_transaction.is_none()),
                 ErrorCode::UNSTABLE_OFFSET_COMMIT,
             )?;
             Ok(commits.rfind(|it| it.open_transaction.is_none()))
         };
-        let partitions = topic.partition_indexes.iter().map(|index| fetched(*index, look_up(*index))).collect();
-        topics.push(OffsetFetchResponseTopics { name: topic.name, topic_id: topic.topic_id, partitions });
+        let partitions =
+            topic.partition_indexes.iter().map(|index| fetched(*index, look_up(*index))).collect();
+        topics.push(OffsetFetchResponseTopics {
+            name: topic.name,
+            topic_id: topic.topic_id,
+            partitions,
+        });
     }
     OffsetFetchResponseGroup { group_id, topics, error_code: ErrorCode::NONE }
 }
 
 /// Only a consumer group validates the member that fetches.
 fn check_fetcher(request: &OffsetFetchRequestGroup, model: &Model) -> Result<(), ErrorCode> {
-    let (Some(group), Some(id)) = (model.groups.consumer.get(&request.group_id), &request.member_id) else { return Ok(()) };
-    check(group.members.get(id).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?.epoch == request.member_epoch, ErrorCode::STALE_MEMBER_EPOCH)
+    let (Some(group), Some(id)) =
+        (model.groups.consumer.get(&request.group_id), &request.member_id)
+    else {
+        return Ok(());
+    };
+    check(
+        group.members.get(id).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?.epoch == request.member_epoch,
+        ErrorCode::STALE_MEMBER_EPOCH,
+    )
 }
 
 /// What a request for all offsets stands for.
-fn committed_topics(offsets: &[Commit], model: &Model, call: &Call) -> Vec<OffsetFetchRequestTopics> {
+fn committed_topics(
+    offsets: &[Commit],
+    model: &Model,
+    call: &Call,
+) -> Vec<OffsetFetchRequestTopics> {
     let mut topics = BTreeMap::<&String, BTreeSet<PartitionIndex>>::new();
-    for (name, index) in offsets.iter().filter(|it| it.open_transaction.is_none()).map(|it| &it.partition) {
+    for (name, index) in
+        offsets.iter().filter(|it| it.open_transaction.is_none()).map(|it| &it.partition)
+    {
         if model.allows(Operation::Describe, Resource::Topic, name) {
             topics.entry(name).or_default().insert(*index);
         }
     }
     let topic = |(name, indexes): (&String, _)| {
-        let (name, topic_id) = if call.version >= 10 { (String::new(), model.topics[name].id) } else { (name.clone(), Uuid::ZERO) };
+        let (name, topic_id) = if call.version >= 10 {
+            (String::new(), model.topics[name].id)
+        } else {
+            (name.clone(), Uuid::ZERO)
+        };
         OffsetFetchRequestTopics { name, topic_id, partition_indexes: Vec::from_iter(indexes) }
     };
     topics.into_iter().map(topic).collect()
 }
 
-fn fetched(partition_index: PartitionIndex, result: Result<Option<&Commit>, ErrorCode>) -> OffsetFetchResponsePartitions {
+fn fetched(
+    partition_index: PartitionIndex,
+    result: Result<Option<&Commit>, ErrorCode>,
+) -> OffsetFetchResponsePartitions {
     let commit = result.ok().flatten();
     OffsetFetchResponsePartitions {
         partition_index,

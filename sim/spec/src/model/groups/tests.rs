@@ -20,17 +20,32 @@ const TOPIC_ID: Uuid = Uuid([1; 16]);
 
 /// One broker, with a topic `t` of two partitions.
 fn checker() -> Checker {
-    let mut cluster = Cluster { client_id: "klamm".into(), group_coordinators: vec![BrokerId(0)], ..Cluster::default() };
+    let mut cluster = Cluster {
+        client_id: "klamm".into(),
+        group_coordinators: vec![BrokerId(0)],
+        ..Cluster::default()
+    };
     cluster.api_versions.finalized_features.push(Default::default());
     let feature = &mut cluster.api_versions.finalized_features[0];
     (feature.name, feature.max_version_level) = ("group.version".into(), 1);
-    let topic = Topic { id: TOPIC_ID, partitions: vec![Partition::default(); 2], ..Topic::default() };
-    Checker::new(Model { cluster: cluster.into(), topics: [("t".into(), topic)].into(), ..Model::default() })
+    let topic =
+        Topic { id: TOPIC_ID, partitions: vec![Partition::default(); 2], ..Topic::default() };
+    Checker::new(Model {
+        cluster: cluster.into(),
+        topics: [("t".into(), topic)].into(),
+        ..Model::default()
+    })
 }
 
 /// A rejected exchange leaves the checker unchanged.
-fn accepts<R: Rule>(checker: &mut Checker, version: i16, request: R, response: R::Response) -> bool {
-    let (mut next, request, call) = (checker.clone(), request.into(), Call { version, ..Call::default() });
+fn accepts<R: Rule>(
+    checker: &mut Checker,
+    version: i16,
+    request: R,
+    response: R::Response,
+) -> bool {
+    let (mut next, request, call) =
+        (checker.clone(), request.into(), Call { version, ..Call::default() });
     next.update(&|model| rule(&request).begin(model, &call));
     next.check(&request, &call, &response.into()).map(|()| *checker = next).is_ok()
 }
@@ -39,15 +54,33 @@ fn member_id(instance: &str, number: u8) -> String {
     format!("{instance}-{number:036}")
 }
 
-/// A static member joins without an id. The response makes the first member of instance `a` the leader.
+/// A static member joins without an id. The response makes the first member of instance `a` the
+/// leader.
 fn joins(checker: &mut Checker, instance: &str, number: u8, generation_id: i32) -> bool {
-    let (id, leader, group_instance_id) = (member_id(instance, number), member_id("a", 1), Some(instance.to_owned()));
-    let listed = JoinGroupResponseMember { member_id: id.clone(), group_instance_id: group_instance_id.clone(), ..Default::default() };
+    let (id, leader, group_instance_id) =
+        (member_id(instance, number), member_id("a", 1), Some(instance.to_owned()));
+    let listed = JoinGroupResponseMember {
+        member_id: id.clone(),
+        group_instance_id: group_instance_id.clone(),
+        ..Default::default()
+    };
     let protocols = vec![JoinGroupRequestProtocol { name: "p".into(), ..Default::default() }];
-    let request =
-        JoinGroupRequest { group_id: "g".into(), session_timeout_ms: 10_000, protocol_type: "other".into(), ..Default::default() };
-    let (members, protocol_name) = (Vec::from_iter((id == leader).then_some(listed)), Some("p".into()));
-    let response = JoinGroupResponse { generation_id, protocol_name, leader, member_id: id, members, ..Default::default() };
+    let request = JoinGroupRequest {
+        group_id: "g".into(),
+        session_timeout_ms: 10_000,
+        protocol_type: "other".into(),
+        ..Default::default()
+    };
+    let (members, protocol_name) =
+        (Vec::from_iter((id == leader).then_some(listed)), Some("p".into()));
+    let response = JoinGroupResponse {
+        generation_id,
+        protocol_name,
+        leader,
+        member_id: id,
+        members,
+        ..Default::default()
+    };
     accepts(checker, 5, JoinGroupRequest { group_instance_id, protocols, ..request }, response)
 }
 
@@ -55,7 +88,12 @@ fn stable_group() -> Checker {
     let mut checker = checker();
     assert!(!joins(&mut checker, "a", 1, 2));
     assert!(joins(&mut checker, "a", 1, 1));
-    let request = SyncGroupRequest { group_id: "g".into(), generation_id: 1, member_id: member_id("a", 1), ..Default::default() };
+    let request = SyncGroupRequest {
+        group_id: "g".into(),
+        generation_id: 1,
+        member_id: member_id("a", 1),
+        ..Default::default()
+    };
     assert!(accepts(&mut checker, 3, request, SyncGroupResponse::default()));
     checker
 }
@@ -70,28 +108,65 @@ fn a_replaced_static_member_stays_fenced_after_a_reload() {
     let mut checker = stable_group();
     assert!(joins(&mut checker, "a", 2, 1));
     checker.fork(&|model| Some(model.with_group_reloaded("g")));
-    let request =
-        HeartbeatRequest { group_id: "g".into(), generation_id: 1, member_id: member_id("a", 1), group_instance_id: Some("a".into()) };
-    let mut gets = |error_code| accepts(&mut checker, 3, request.clone(), HeartbeatResponse { error_code, ..Default::default() });
-    assert!(!gets(ErrorCode::NONE) && !gets(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS) && gets(ErrorCode::FENCED_INSTANCE_ID));
+    let request = HeartbeatRequest {
+        group_id: "g".into(),
+        generation_id: 1,
+        member_id: member_id("a", 1),
+        group_instance_id: Some("a".into()),
+    };
+    let mut gets = |error_code| {
+        accepts(
+            &mut checker,
+            3,
+            request.clone(),
+            HeartbeatResponse { error_code, ..Default::default() },
+        )
+    };
+    assert!(
+        !gets(ErrorCode::NONE)
+            && !gets(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)
+            && gets(ErrorCode::FENCED_INSTANCE_ID)
+    );
 }
 
 /// Whether t-0 may have this offset, even after a reload and the periodic deletion of groups.
 fn fetches(checker: &mut Checker, offset: i64) -> bool {
     checker.fork(&|model| Some(model.with_group_reloaded("g")));
     checker.fork(&|model| model.with_group_expired("g"));
-    let topics = Some(vec![OffsetFetchRequestTopic { name: "t".into(), partition_indexes: vec![PartitionIndex(0)] }]);
-    let partitions = vec![OffsetFetchResponsePartition { committed_offset: Offset(offset), ..Default::default() }];
-    let response = OffsetFetchResponse { topics: vec![OffsetFetchResponseTopic { name: "t".into(), partitions }], ..Default::default() };
-    accepts(checker, 7, OffsetFetchRequest { group_id: "g".into(), topics, ..Default::default() }, response)
+    let topics = Some(vec![OffsetFetchRequestTopic {
+        name: "t".into(),
+        partition_indexes: vec![PartitionIndex(0)],
+    }]);
+    let partitions = vec![OffsetFetchResponsePartition {
+        committed_offset: Offset(offset),
+        ..Default::default()
+    }];
+    let response = OffsetFetchResponse {
+        topics: vec![OffsetFetchResponseTopic { name: "t".into(), partitions }],
+        ..Default::default()
+    };
+    accepts(
+        checker,
+        7,
+        OffsetFetchRequest { group_id: "g".into(), topics, ..Default::default() },
+        response,
+    )
 }
 
 #[test]
 fn a_committed_offset_stays_and_a_deleted_one_does_not_return() {
     let checker = &mut checker();
-    let topics = vec![OffsetCommitRequestTopic { name: "t".into(), partitions: vec![Default::default()], ..Default::default() }];
+    let topics = vec![OffsetCommitRequestTopic {
+        name: "t".into(),
+        partitions: vec![Default::default()],
+        ..Default::default()
+    }];
     let request = OffsetCommitRequest { group_id: "g".into(), topics, ..Default::default() };
-    let topics = vec![OffsetCommitResponseTopic { name: "t".into(), partitions: vec![Default::default()], ..Default::default() }];
+    let topics = vec![OffsetCommitResponseTopic {
+        name: "t".into(),
+        partitions: vec![Default::default()],
+        ..Default::default()
+    }];
     assert!(accepts(checker, 9, request, OffsetCommitResponse { topics, ..Default::default() }));
     assert!(!fetches(checker, -1) && fetches(checker, 0));
     let results = vec![DeletableGroupResult { group_id: "g".into(), error_code: ErrorCode::NONE }];
@@ -104,7 +179,8 @@ fn a_committed_offset_stays_and_a_deleted_one_does_not_return() {
     assert!(!fetches(checker, 0) && fetches(checker, -1));
 }
 
-/// Whether a first member may get this epoch and this many partitions, if a description then shows it with `described` partitions.
+/// Whether a first member may get this epoch and this many partitions, if a description then shows
+/// it with `described` partitions.
 fn is_assigned(member_epoch: i32, sent: i32, described: i32) -> bool {
     let (checker, partitions) = (&mut checker(), |count| (0..count).map(PartitionIndex).collect());
     let request = ConsumerGroupHeartbeatRequest {
@@ -115,11 +191,30 @@ fn is_assigned(member_epoch: i32, sent: i32, described: i32) -> bool {
         topic_partitions: Some(Vec::new()),
         ..Default::default()
     };
-    let assignment = Some(Assignment { topic_partitions: vec![TopicPartitions { topic_id: TOPIC_ID, partitions: partitions(sent) }] });
-    let response = ConsumerGroupHeartbeatResponse { member_epoch, heartbeat_interval_ms: 5000, assignment, ..Default::default() };
-    assert!(accepts(checker, 1, request, ConsumerGroupHeartbeatResponse { member_id: Some("m".into()), ..response }));
+    let assignment = Some(Assignment {
+        topic_partitions: vec![TopicPartitions {
+            topic_id: TOPIC_ID,
+            partitions: partitions(sent),
+        }],
+    });
+    let response = ConsumerGroupHeartbeatResponse {
+        member_epoch,
+        heartbeat_interval_ms: 5000,
+        assignment,
+        ..Default::default()
+    };
+    assert!(accepts(
+        checker,
+        1,
+        request,
+        ConsumerGroupHeartbeatResponse { member_id: Some("m".into()), ..response }
+    ));
 
-    let topic = describe::TopicPartitions { topic_id: TOPIC_ID, topic_name: "t".into(), partitions: partitions(described) };
+    let topic = describe::TopicPartitions {
+        topic_id: TOPIC_ID,
+        topic_name: "t".into(),
+        partitions: partitions(described),
+    };
     let assignment = describe::Assignment { topic_partitions: vec![topic] };
     let member = describe::Member {
         member_id: "m".into(),
@@ -141,8 +236,16 @@ fn is_assigned(member_epoch: i32, sent: i32, described: i32) -> bool {
         members: vec![member],
         ..Default::default()
     };
-    let request = describe::ConsumerGroupDescribeRequest { group_ids: vec!["g".into()], ..Default::default() };
-    accepts(checker, 0, request, describe::ConsumerGroupDescribeResponse { groups: vec![group], throttle_time_ms: 0 })
+    let request = describe::ConsumerGroupDescribeRequest {
+        group_ids: vec!["g".into()],
+        ..Default::default()
+    };
+    accepts(
+        checker,
+        0,
+        request,
+        describe::ConsumerGroupDescribeResponse { groups: vec![group], throttle_time_ms: 0 },
+    )
 }
 
 #[test]

@@ -10,7 +10,8 @@ use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{BrokerId, LeaderEpoch, Offset, PartitionIndex, Uuid};
 use klamm_protocol::wire::Records;
 use klamm_protocol::wire::api::fetch::{
-    EpochEndOffset, FetchPartition, FetchRequest, FetchResponse, FetchableTopicResponse, LeaderIdAndEpoch, NodeEndpoint, PartitionData,
+    EpochEndOffset, FetchPartition, FetchRequest, FetchResponse, FetchableTopicResponse,
+    LeaderIdAndEpoch, NodeEndpoint, PartitionData,
 };
 use std::collections::BTreeMap;
 
@@ -42,18 +43,31 @@ pub(crate) struct Cached {
     reported: Option<(Offset, Offset)>,
 }
 
-/// Takes the request's session out of the model, or starts one, and applies the request's changes to it.
-fn take_session(request: &FetchRequest, model: &mut Model, call: &Call) -> Result<Session, ErrorCode> {
+/// Takes the request's session out of the model, or starts one, and applies the request's changes
+/// to it.
+fn take_session(
+    request: &FetchRequest,
+    model: &mut Model,
+    call: &Call,
+) -> Result<Session, ErrorCode> {
     let (id, uses_topic_ids) = ((call.broker, request.session_id), call.version >= 13);
     if request.session_epoch > 0 {
         let session = model.sessions.get(&id).ok_or(ErrorCode::FETCH_SESSION_ID_NOT_FOUND)?;
         check(session.epoch == request.session_epoch, ErrorCode::INVALID_FETCH_SESSION_EPOCH)?;
         check(session.uses_topic_ids == uses_topic_ids, ErrorCode::FETCH_SESSION_TOPIC_ID_ERROR)?;
     }
-    let mut partitions = model.sessions.remove(&id).filter(|_| request.session_epoch > 0).map_or(Vec::new(), |it| it.partitions);
+    let mut partitions = model
+        .sessions
+        .remove(&id)
+        .filter(|_| request.session_epoch > 0)
+        .map_or(Vec::new(), |it| it.partitions);
     let forget = |partitions: &mut Vec<Cached>| {
         for topic in request.forgotten_topics_data.iter().filter(|_| request.session_epoch > 0) {
-            partitions.retain(|Cached { key, .. }| key.0 != topic.topic || key.1 != topic.topic_id || !topic.partitions.contains(&key.2));
+            partitions.retain(|Cached { key, .. }| {
+                key.0 != topic.topic
+                    || key.1 != topic.topic_id
+                    || !topic.partitions.contains(&key.2)
+            });
         }
     };
     let forgets_first = model.differs(Difference::SessionForgetsFirst);
@@ -61,16 +75,22 @@ fn take_session(request: &FetchRequest, model: &mut Model, call: &Call) -> Resul
         forget(&mut partitions);
     }
     for topic in &request.topics {
-        let name = if uses_topic_ids { model.topic_name(topic.topic_id) } else { Some(&topic.topic) };
+        let name =
+            if uses_topic_ids { model.topic_name(topic.topic_id) } else { Some(&topic.topic) };
         for wanted in topic.partitions.iter().cloned() {
             let key = (topic.topic.clone(), topic.topic_id, wanted.partition);
             match partitions.iter_mut().find(|it| it.key == key) {
                 Some(cached) => {
-                    let is_new_epoch = cached.wanted.current_leader_epoch != wanted.current_leader_epoch;
-                    cached.reported.take_if(|_| is_new_epoch && model.differs(Difference::SessionResendsOffsets));
+                    let is_new_epoch =
+                        cached.wanted.current_leader_epoch != wanted.current_leader_epoch;
+                    cached.reported.take_if(|_| {
+                        is_new_epoch && model.differs(Difference::SessionResendsOffsets)
+                    });
                     cached.wanted = wanted;
                 }
-                None => partitions.push(Cached { key, topic: name.cloned(), wanted, reported: None }),
+                None => {
+                    partitions.push(Cached { key, topic: name.cloned(), wanted, reported: None })
+                }
             }
         }
     }
@@ -84,29 +104,50 @@ fn take_session(request: &FetchRequest, model: &mut Model, call: &Call) -> Resul
     Ok(Session { epoch: request.session_epoch + 1, uses_topic_ids, partitions })
 }
 
-/// Checks a fetch position. Returns the end of the last common epoch if the client's log has diverged.
+/// Checks a fetch position. Returns the end of the last common epoch if the client's log has
+/// diverged.
 fn locate(
     model: &Model,
     call: &Call,
     Cached { key, topic, wanted, .. }: &Cached,
     actual: &PartitionData,
 ) -> Result<Option<EpochEndOffset>, ErrorCode> {
-    let is_forgotten = key.1 != Uuid::ZERO && model.topic_name(key.1).is_none() && model.differs(Difference::SessionForgetsNames);
+    let is_forgotten = key.1 != Uuid::ZERO
+        && model.topic_name(key.1).is_none()
+        && model.differs(Difference::SessionForgetsNames);
     let topic = topic.as_ref().filter(|_| !is_forgotten).ok_or(ErrorCode::UNKNOWN_TOPIC_ID)?;
-    let partition = model.access(Operation::Read, topic, wanted.partition)?.on_replica(call, NO_EPOCH)?;
-    check(key.1 == Uuid::ZERO || key.1 == model.topics[topic].id, ErrorCode::INCONSISTENT_TOPIC_ID)?;
-    let needs_zstd = model.topic_config(topic, "compression.type") == "zstd" && model.differs(Difference::ZstdNeedsFetchVersion);
+    let partition =
+        model.access(Operation::Read, topic, wanted.partition)?.on_replica(call, NO_EPOCH)?;
+    check(
+        key.1 == Uuid::ZERO || key.1 == model.topics[topic].id,
+        ErrorCode::INCONSISTENT_TOPIC_ID,
+    )?;
+    let needs_zstd = model.topic_config(topic, "compression.type") == "zstd"
+        && model.differs(Difference::ZstdNeedsFetchVersion);
     check(call.version >= 10 || !needs_zstd, ErrorCode::UNSUPPORTED_COMPRESSION_TYPE)?;
     let leadership = if call.version >= 11 { Ok(()) } else { partition.on_leader(call) };
-    model.first_error(&[partition.on_replica(call, wanted.current_leader_epoch).map(drop), leadership], actual.error_code)?;
+    model.first_error(
+        &[partition.on_replica(call, wanted.current_leader_epoch).map(drop), leadership],
+        actual.error_code,
+    )?;
     check(wanted.fetch_offset >= partition.log.start, ErrorCode::OFFSET_OUT_OF_RANGE)?;
     if wanted.last_fetched_epoch != NO_EPOCH {
-        let (epoch, end_offset) = partition.epoch_end(wanted.last_fetched_epoch).ok_or(ErrorCode::OFFSET_OUT_OF_RANGE)?;
-        // A session can continue in a version without the diverging epoch. Then only the lack of records shows it.
-        let is_empty = actual.records.as_ref().and_then(Records::bytes).is_none_or(|it| it.is_empty());
-        let is_shown = |epoch: &LeaderEpoch| if call.version >= 12 { *epoch == actual.diverging_epoch.epoch } else { is_empty };
-        let written = partition.log.entries.last().map(|it| it.header.leader_epoch).filter(is_shown);
-        let epoch = written.filter(|_| epoch == partition.leader_epoch && model.differs(Difference::EmptyEpochDiverges)).unwrap_or(epoch);
+        let (epoch, end_offset) =
+            partition.epoch_end(wanted.last_fetched_epoch).ok_or(ErrorCode::OFFSET_OUT_OF_RANGE)?;
+        // A session can continue in a version without the diverging epoch. Then only the lack of
+        // records shows it.
+        let is_empty =
+            actual.records.as_ref().and_then(Records::bytes).is_none_or(|it| it.is_empty());
+        let is_shown = |epoch: &LeaderEpoch| {
+            if call.version >= 12 { *epoch == actual.diverging_epoch.epoch } else { is_empty }
+        };
+        let written =
+            partition.log.entries.last().map(|it| it.header.leader_epoch).filter(is_shown);
+        let epoch = written
+            .filter(|_| {
+                epoch == partition.leader_epoch && model.differs(Difference::EmptyEpochDiverges)
+            })
+            .unwrap_or(epoch);
         let epoch = model.epoch_of_emptied(&partition.log, epoch, actual.diverging_epoch.epoch);
         if epoch < wanted.last_fetched_epoch || end_offset < wanted.fetch_offset {
             return Ok(Some(EpochEndOffset { epoch, end_offset }));
@@ -115,7 +156,8 @@ fn locate(
     check(wanted.fetch_offset <= partition.log.end(), ErrorCode::OFFSET_OUT_OF_RANGE).map(|()| None)
 }
 
-/// The result for one partition. Those before it have returned `used` bytes, and may have taken `reserved` from the limit.
+/// The result for one partition. Those before it have returned `used` bytes, and may have taken
+/// `reserved` from the limit.
 fn read(
     request: &FetchRequest,
     model: &mut Model,
@@ -134,8 +176,9 @@ fn read(
         records: Some(Records::default()),
         ..Default::default()
     };
-    let [bytes, promised] =
-        [used, reserved].map(|it| (request.max_bytes as usize).saturating_sub(it).min(wanted.partition_max_bytes as usize));
+    let [bytes, promised] = [used, reserved].map(|it| {
+        (request.max_bytes as usize).saturating_sub(it).min(wanted.partition_max_bytes as usize)
+    });
     let limits = Limits {
         bytes,
         promised,
@@ -144,13 +187,28 @@ fn read(
         may_have_rolled: call.after_reload,
     };
     let names_leader = call.version >= 16 || model.differs(Difference::EarlyLeaderHint);
-    let may_be_stale = request.max_wait_ms >= LONG_POLL_MS && model.tolerates(KafkaDefect::StaleWatermarks);
-    let Some(partition) = cached.topic.as_ref().and_then(|topic| model.partition_mut(topic, wanted.partition)) else { return Ok(data) };
-    if names_leader && [ErrorCode::NOT_LEADER_OR_FOLLOWER, ErrorCode::FENCED_LEADER_EPOCH].contains(&data.error_code) {
-        data.current_leader = LeaderIdAndEpoch { leader_id: partition.leader, leader_epoch: partition.leader_epoch };
+    let may_be_stale =
+        request.max_wait_ms >= LONG_POLL_MS && model.tolerates(KafkaDefect::StaleWatermarks);
+    let Some(partition) =
+        cached.topic.as_ref().and_then(|topic| model.partition_mut(topic, wanted.partition))
+    else {
+        return Ok(data);
+    };
+    if names_leader
+        && [ErrorCode::NOT_LEADER_OR_FOLLOWER, ErrorCode::FENCED_LEADER_EPOCH]
+            .contains(&data.error_code)
+    {
+        data.current_leader =
+            LeaderIdAndEpoch { leader_id: partition.leader, leader_epoch: partition.leader_epoch };
     }
     let (Ok(diverging), log) = (located, &mut partition.log) else { return Ok(data) };
-    let watermark = |current: Offset, shown| if may_be_stale && (wanted.fetch_offset..current).contains(&shown) { shown } else { current };
+    let watermark = |current: Offset, shown| {
+        if may_be_stale && (wanted.fetch_offset..current).contains(&shown) {
+            shown
+        } else {
+            current
+        }
+    };
     data.high_watermark = watermark(log.end(), actual.high_watermark);
     data.last_stable_offset = watermark(log.last_stable(), actual.last_stable_offset);
     data.log_start_offset = log.start;
@@ -158,8 +216,15 @@ fn read(
         return Ok(PartitionData { diverging_epoch: diverging.unwrap_or_default(), ..data });
     }
     let records = actual.records.as_ref().and_then(Records::bytes).unwrap_or_default();
-    let next = log.check_read(wanted.fetch_offset..log.readable_end(request.isolation_level), &limits, &records)?;
-    let aborted = log.aborted(wanted.fetch_offset..next, actual.aborted_transactions.as_deref().unwrap_or_default());
+    let next = log.check_read(
+        wanted.fetch_offset..log.readable_end(request.isolation_level),
+        &limits,
+        &records,
+    )?;
+    let aborted = log.aborted(
+        wanted.fetch_offset..next,
+        actual.aborted_transactions.as_deref().unwrap_or_default(),
+    );
     if request.isolation_level == 1 && !aborted.is_empty() {
         data.aborted_transactions = Some(aborted);
     }
@@ -167,29 +232,55 @@ fn read(
 }
 
 impl Rule for FetchRequest {
-    fn expect(&self, model: &mut Model, call: &Call, actual: &FetchResponse) -> Verdict<FetchResponse> {
-        if model.cluster.has_quotas && actual.throttle_time_ms > 0 && actual.responses.is_empty() && self.session_epoch <= 0 {
+    fn expect(
+        &self,
+        model: &mut Model,
+        call: &Call,
+        actual: &FetchResponse,
+    ) -> Verdict<FetchResponse> {
+        if model.cluster.has_quotas
+            && actual.throttle_time_ms > 0
+            && actual.responses.is_empty()
+            && self.session_epoch <= 0
+        {
             return Err(Rejection::Transient("the client is throttled"));
         }
         // In a cache without room for everyone, followers evict the sessions of consumers.
-        let is_cache_small = model.cluster.number("max.incremental.fetch.session.cache.slots", 1000) < 10;
-        if (call.after_fault || is_cache_small) && actual.error_code == ErrorCode::FETCH_SESSION_ID_NOT_FOUND {
+        let is_cache_small =
+            model.cluster.number("max.incremental.fetch.session.cache.slots", 1000) < 10;
+        if (call.after_fault || is_cache_small)
+            && actual.error_code == ErrorCode::FETCH_SESSION_ID_NOT_FOUND
+        {
             model.sessions.remove(&(call.broker, self.session_id));
         }
         let mut session = match take_session(self, model, call) {
             Ok(session) => session,
             Err(error_code) => return Ok(FetchResponse { error_code, ..Default::default() }),
         };
-        let keyed =
-            |topic: &FetchableTopicResponse, it: &PartitionData| ((topic.topic.clone(), topic.topic_id, it.partition_index), it.clone());
-        let shown: Vec<_> = actual.responses.iter().flat_map(|topic| topic.partitions.iter().map(move |it| keyed(topic, it))).collect();
-        let (mut results, mut served, mut used, mut is_idle) = (Vec::new(), Vec::new(), 0, !session.partitions.is_empty());
+        let keyed = |topic: &FetchableTopicResponse, it: &PartitionData| {
+            ((topic.topic.clone(), topic.topic_id, it.partition_index), it.clone())
+        };
+        let shown: Vec<_> = actual
+            .responses
+            .iter()
+            .flat_map(|topic| topic.partitions.iter().map(move |it| keyed(topic, it)))
+            .collect();
+        let (mut results, mut served, mut used, mut is_idle) =
+            (Vec::new(), Vec::new(), 0, !session.partitions.is_empty());
         let mut reserved = 0;
         for cached in &mut session.partitions {
             let shown = shown.iter().find(|it| it.0 == cached.key).map(|it| it.1.clone());
-            let data = read(self, model, call, cached, [used, reserved], &shown.clone().unwrap_or_default())?;
+            let data = read(
+                self,
+                model,
+                call,
+                cached,
+                [used, reserved],
+                &shown.clone().unwrap_or_default(),
+            )?;
             let size = data.records.as_ref().map_or(0, Records::len);
-            let may_reserve = data.high_watermark > cached.wanted.fetch_offset && model.differs(Difference::DiskReadsReserveBytes);
+            let may_reserve = data.high_watermark > cached.wanted.fetch_offset
+                && model.differs(Difference::DiskReadsReserveBytes);
             let limit = cached.wanted.partition_max_bytes as usize;
             reserved += match may_reserve {
                 // The excess of an oversized batch can displace any later partition.
@@ -197,7 +288,8 @@ impl Rule for FetchRequest {
                 true => limit,
                 false => size,
             };
-            let has_news = size > 0 || !data.error_code.is_none() || data.diverging_epoch.epoch != NO_EPOCH;
+            let has_news =
+                size > 0 || !data.error_code.is_none() || data.diverging_epoch.epoch != NO_EPOCH;
             let offsets = Some((data.high_watermark, data.log_start_offset));
             if data.error_code == ErrorCode::TOPIC_AUTHORIZATION_FAILED
                 && shown.is_none()
@@ -206,7 +298,10 @@ impl Rule for FetchRequest {
             {
                 continue;
             }
-            (used, is_idle) = (used + size, is_idle && !has_news && data.last_stable_offset >= cached.wanted.fetch_offset);
+            (used, is_idle) = (
+                used + size,
+                is_idle && !has_news && data.last_stable_offset >= cached.wanted.fetch_offset,
+            );
             served.extend((size > 0).then(|| cached.key.clone()));
             if std::mem::replace(&mut cached.reported, offsets) != offsets || has_news {
                 results.push((cached.key.clone(), data));
@@ -219,25 +314,45 @@ impl Rule for FetchRequest {
             // Partitions that returned records move to the end, so that none starves.
             session.partitions.sort_by_key(|it| served.contains(&it.key));
             response.session_id = self.session_id;
-        } else if self.session_epoch == 0 && !model.sessions.contains_key(&(call.broker, actual.session_id)) {
-            // A broker may decline to create a session. Partitions that did not reach their log come last in a new one.
-            let early = [ErrorCode::UNKNOWN_TOPIC_ID, ErrorCode::TOPIC_AUTHORIZATION_FAILED, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION];
+        } else if self.session_epoch == 0
+            && !model.sessions.contains_key(&(call.broker, actual.session_id))
+        {
+            // A broker may decline to create a session. Partitions that did not reach their log
+            // come last in a new one.
+            let early = [
+                ErrorCode::UNKNOWN_TOPIC_ID,
+                ErrorCode::TOPIC_AUTHORIZATION_FAILED,
+                ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
+            ];
             if model.differs(Difference::SessionRotatesAtOnce) {
                 session.partitions.sort_by_key(|it| served.contains(&it.key));
             } else {
-                session
-                    .partitions
-                    .sort_by_key(|cached| results.iter().any(|(key, it)| *key == cached.key && early.contains(&it.error_code)));
+                session.partitions.sort_by_key(|cached| {
+                    results
+                        .iter()
+                        .any(|(key, it)| *key == cached.key && early.contains(&it.error_code))
+                });
             }
             response.session_id = actual.session_id;
         }
         if response.session_id != 0 {
             model.sessions.insert((call.broker, response.session_id), session);
         }
-        for it in
-            model.cluster.brokers.values().filter(|it| results.iter().any(|(_, data)| data.current_leader.leader_id == it.node_id)).cloned()
+        for it in model
+            .cluster
+            .brokers
+            .values()
+            .filter(|it| {
+                results.iter().any(|(_, data)| data.current_leader.leader_id == it.node_id)
+            })
+            .cloned()
         {
-            response.node_endpoints.push(NodeEndpoint { node_id: it.node_id, host: it.host, port: it.port, rack: it.rack });
+            response.node_endpoints.push(NodeEndpoint {
+                node_id: it.node_id,
+                host: it.host,
+                port: it.port,
+                rack: it.rack,
+            });
         }
         order_like(&mut response.node_endpoints, &actual.node_endpoints, |it| it.node_id);
         order_like(&mut results, &shown, |it| it.0.clone());
@@ -252,20 +367,34 @@ impl Rule for FetchRequest {
 
 /// A fetch waits while it has nothing to return, and no longer.
 fn check_wait(request: &FetchRequest, call: &Call, bytes: usize, is_idle: bool) -> Verdict {
-    let (waited, max_wait) = (call.received.at.since(call.sent.at).as_millis() as i32, request.max_wait_ms);
+    let (waited, max_wait) =
+        (call.received.at.since(call.sent.at).as_millis() as i32, request.max_wait_ms);
     let must_wait = is_idle && request.min_bytes.min(request.max_bytes) > 0;
     let must_wake = max_wait >= LONG_POLL_MS && bytes >= request.min_bytes as usize;
-    require!(call.after_fault || !must_wait || waited >= max_wait / 2, "Fetch: returned nothing after {waited} of {max_wait} ms");
-    require!(call.after_fault || !must_wake || waited < max_wait, "Fetch: waited for {waited} ms although records had arrived");
+    require!(
+        call.after_fault || !must_wait || waited >= max_wait / 2,
+        "Fetch: returned nothing after {waited} of {max_wait} ms"
+    );
+    require!(
+        call.after_fault || !must_wake || waited < max_wait,
+        "Fetch: waited for {waited} ms although records had arrived"
+    );
     Ok(())
 }
 
 /// Groups consecutive partitions by topic. A topic may appear more than once.
-fn group_like(results: Vec<(Key, PartitionData)>, actual: &[FetchableTopicResponse]) -> Vec<FetchableTopicResponse> {
+fn group_like(
+    results: Vec<(Key, PartitionData)>,
+    actual: &[FetchableTopicResponse],
+) -> Vec<FetchableTopicResponse> {
     let mut topics: Vec<FetchableTopicResponse> = Vec::new();
     for ((topic, topic_id, _), data) in results {
-        let size = actual.get(topics.len().wrapping_sub(1)).map_or(usize::MAX, |it| it.partitions.len());
-        match topics.last_mut().filter(|it| it.topic == topic && it.topic_id == topic_id && it.partitions.len() < size) {
+        let size =
+            actual.get(topics.len().wrapping_sub(1)).map_or(usize::MAX, |it| it.partitions.len());
+        match topics
+            .last_mut()
+            .filter(|it| it.topic == topic && it.topic_id == topic_id && it.partitions.len() < size)
+        {
             Some(last) => last.partitions.push(data),
             None => topics.push(FetchableTopicResponse { topic, topic_id, partitions: vec![data] }),
         }

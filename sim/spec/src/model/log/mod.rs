@@ -1,4 +1,5 @@
-//! A partition's log: the list of all batches ever appended. Producer state, transactions and leader epochs are derived from that list.
+//! A partition's log: the list of all batches ever appended. Producer state, transactions and
+//! leader epochs are derived from that list.
 //!
 //! Actions wait until their writes are replicated, so the high watermark is the log end offset.
 
@@ -39,7 +40,8 @@ pub(crate) struct Entry {
     pub header: BatchHeader,
     pub records: Vec<Record>,
     marker: Option<Marker>,
-    /// False until a response shows the time that the broker chose, and a marker's coordinator epoch.
+    /// False until a response shows the time that the broker chose, and a marker's coordinator
+    /// epoch.
     is_time_known: bool,
     /// False until a fetch shows the size of a batch that the broker recompressed.
     is_size_known: bool,
@@ -88,7 +90,10 @@ impl Log {
     }
 
     pub(crate) fn last_stable(&self) -> Offset {
-        self.transactions().iter().find(|it| it.end.is_none()).map_or(self.end(), |it| it.first.max(self.start))
+        self.transactions()
+            .iter()
+            .find(|it| it.end.is_none())
+            .map_or(self.end(), |it| it.first.max(self.start))
     }
 
     pub(crate) fn is_marker(&self, offset: Offset) -> bool {
@@ -97,9 +102,18 @@ impl Log {
 
     /// Whether the offset holds a record of an aborted transaction.
     pub(crate) fn is_aborted(&self, offset: Offset) -> bool {
-        let Some(entry) = self.entries_from(offset).first().filter(|it| it.header.is_transactional()) else { return false };
-        let mut own = self.transactions().into_iter().filter(|it| it.producer == entry.header.producer_id);
-        own.any(|it| it.end.is_some_and(|(marker, is_commit)| !is_commit && (it.first..marker).contains(&offset)))
+        let Some(entry) =
+            self.entries_from(offset).first().filter(|it| it.header.is_transactional())
+        else {
+            return false;
+        };
+        let mut own =
+            self.transactions().into_iter().filter(|it| it.producer == entry.header.producer_id);
+        own.any(|it| {
+            it.end.is_some_and(|(marker, is_commit)| {
+                !is_commit && (it.first..marker).contains(&offset)
+            })
+        })
     }
 
     /// The offset up to which a consumer with this isolation level can read.
@@ -115,16 +129,20 @@ impl Partition {
             return (epoch == self.leader_epoch).then(|| (epoch, self.log.end()));
         }
         let entries = self.log.entries_from(self.log.start);
-        let (older, newer) = entries.split_at(entries.partition_point(|it| it.header.leader_epoch <= epoch));
-        let end = newer.first().map_or(self.log.end(), |it| it.header.base_offset.max(self.log.start));
+        let (older, newer) =
+            entries.split_at(entries.partition_point(|it| it.header.leader_epoch <= epoch));
+        let end =
+            newer.first().map_or(self.log.end(), |it| it.header.base_offset.max(self.log.start));
         Some((older.last().map_or(epoch, |it| it.header.leader_epoch), end))
     }
 
-    /// Checks that the broker has a replica, and that the client knows the current leader epoch or gives none.
+    /// Checks that the broker has a replica, and that the client knows the current leader epoch or
+    /// gives none.
     fn on_replica(&self, call: &Call, epoch: LeaderEpoch) -> Result<&Self, ErrorCode> {
         check(self.replicas.contains(&call.broker), ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
         check(epoch <= self.leader_epoch, ErrorCode::UNKNOWN_LEADER_EPOCH)?;
-        check(epoch == self.leader_epoch || epoch == NO_EPOCH, ErrorCode::FENCED_LEADER_EPOCH).map(|()| self)
+        check(epoch == self.leader_epoch || epoch == NO_EPOCH, ErrorCode::FENCED_LEADER_EPOCH)
+            .map(|()| self)
     }
 
     fn on_leader(&self, call: &Call) -> Result<(), ErrorCode> {
@@ -133,27 +151,58 @@ impl Partition {
 }
 
 impl Model {
-    /// Looks up a partition for a request. Authorization comes first, so that an error does not reveal whether the topic exists.
-    pub(crate) fn access(&self, operation: Operation, topic: &str, index: PartitionIndex) -> Result<&Partition, ErrorCode> {
-        check(self.allows(operation, Resource::Topic, topic), ErrorCode::TOPIC_AUTHORIZATION_FAILED)?;
+    /// Looks up a partition for a request. Authorization comes first, so that an error does not
+    /// reveal whether the topic exists.
+    pub(crate) fn access(
+        &self,
+        operation: Operation,
+        topic: &str,
+        index: PartitionIndex,
+    ) -> Result<&Partition, ErrorCode> {
+        check(
+            self.allows(operation, Resource::Topic, topic),
+            ErrorCode::TOPIC_AUTHORIZATION_FAILED,
+        )?;
         self.partition(topic, index).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)
     }
 
     /// The result of independent checks, which are given in Kafka's order.
-    fn first_error(&self, checks: &[Result<(), ErrorCode>], actual: ErrorCode) -> Result<(), ErrorCode> {
-        check(!(self.differs(Difference::ErrorPrecedence) && checks.contains(&Err(actual))), actual)?;
+    fn first_error(
+        &self,
+        checks: &[Result<(), ErrorCode>],
+        actual: ErrorCode,
+    ) -> Result<(), ErrorCode> {
+        check(
+            !(self.differs(Difference::ErrorPrecedence) && checks.contains(&Err(actual))),
+            actual,
+        )?;
         checks.iter().copied().collect()
     }
 
     /// `shown` if an emptied log may report it in place of the later epoch `expected`.
-    fn epoch_of_emptied(&self, log: &Log, expected: LeaderEpoch, shown: LeaderEpoch) -> LeaderEpoch {
-        let is_kept = log.start == log.end() && log.entries.last().is_some_and(|it| it.header.leader_epoch == shown);
-        if is_kept && self.differs(Difference::EmptiedLogKeepsEpoch) { shown.min(expected) } else { expected }
+    fn epoch_of_emptied(
+        &self,
+        log: &Log,
+        expected: LeaderEpoch,
+        shown: LeaderEpoch,
+    ) -> LeaderEpoch {
+        let is_kept = log.start == log.end()
+            && log.entries.last().is_some_and(|it| it.header.leader_epoch == shown);
+        if is_kept && self.differs(Difference::EmptiedLogKeepsEpoch) {
+            shown.min(expected)
+        } else {
+            expected
+        }
     }
 
     /// A topic config that is a limit.
     pub(crate) fn topic_limit(&self, topic: &str, key: &str) -> i64 {
-        self.topic_config(topic, key).trim().parse().ok().filter(|limit| *limit >= 0).unwrap_or(i64::MAX)
+        self.topic_config(topic, key)
+            .trim()
+            .parse()
+            .ok()
+            .filter(|limit| *limit >= 0)
+            .unwrap_or(i64::MAX)
     }
 
     fn uses_append_time(&self, topic: &str) -> bool {
@@ -161,32 +210,58 @@ impl Model {
     }
 
     /// Appends a transaction marker, if the partition still exists.
-    pub(super) fn append_marker(&mut self, topic: &str, index: PartitionIndex, marker: Marker, about: Timestamp) {
-        let batch = if self.uses_append_time(topic) { marker.batch(about).append_time(about) } else { marker.batch(about) };
+    pub(super) fn append_marker(
+        &mut self,
+        topic: &str,
+        index: PartitionIndex,
+        marker: Marker,
+        about: Timestamp,
+    ) {
+        let batch = if self.uses_append_time(topic) {
+            marker.batch(about).append_time(about)
+        } else {
+            marker.batch(about)
+        };
         let entry = Entry::decode(&batch).expect("the codec decodes its markers");
         self.append(topic, index, Entry { is_time_known: false, ..entry });
     }
 
     fn has_small_segments(&self, topic: &str) -> bool {
-        let large = [("segment.ms", 24 * 3_600_000), ("segment.bytes", 1 << 20), ("segment.index.bytes", 1 << 20)];
+        let large = [
+            ("segment.ms", 24 * 3_600_000),
+            ("segment.bytes", 1 << 20),
+            ("segment.index.bytes", 1 << 20),
+        ];
         large.iter().any(|(key, large)| self.topic_limit(topic, key) < *large)
     }
 
-    /// A copy in another directory or on another broker appends all batches again, and rolls its segments by the current configuration.
+    /// A copy in another directory or on another broker appends all batches again, and rolls its
+    /// segments by the current configuration.
     pub(crate) fn on_moved(&mut self, topic: &str, index: PartitionIndex) {
         let may_roll = self.has_small_segments(topic);
         let partition = self.partition_mut(topic, index).expect("the partition exists");
         partition.was_moved = true;
         partition.deferred.clear();
-        partition.log.entries.iter_mut().filter(|_| may_roll).for_each(|entry| Rc::make_mut(entry).may_roll = true);
+        partition
+            .log
+            .entries
+            .iter_mut()
+            .filter(|_| may_roll)
+            .for_each(|entry| Rc::make_mut(entry).may_roll = true);
     }
 
     fn append(&mut self, topic: &str, index: PartitionIndex, mut entry: Entry) {
         let may_roll = self.has_small_segments(topic);
-        let Some(Partition { log, leader_epoch, .. }) = self.partition_mut(topic, index) else { return };
+        let Some(Partition { log, leader_epoch, .. }) = self.partition_mut(topic, index) else {
+            return;
+        };
         entry.may_roll = may_roll || log.entries.last().is_some_and(|it| it.may_roll);
         (entry.header.base_offset, entry.header.leader_epoch) = (log.end(), *leader_epoch);
-        entry.records.iter_mut().zip(log.end().0..).for_each(|(record, offset)| record.offset = Offset(offset));
+        entry
+            .records
+            .iter_mut()
+            .zip(log.end().0..)
+            .for_each(|(record, offset)| record.offset = Offset(offset));
         log.end_verification(&entry.header);
         log.entries.push(Rc::new(entry));
     }

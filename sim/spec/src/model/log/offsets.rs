@@ -9,13 +9,16 @@ use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{LeaderEpoch, Offset};
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::api::delete_records::{
-    DeleteRecordsPartition, DeleteRecordsPartitionResult, DeleteRecordsRequest, DeleteRecordsResponse, DeleteRecordsTopicResult,
+    DeleteRecordsPartition, DeleteRecordsPartitionResult, DeleteRecordsRequest,
+    DeleteRecordsResponse, DeleteRecordsTopicResult,
 };
 use klamm_protocol::wire::api::list_offsets::{
-    ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic, ListOffsetsTopicResponse,
+    ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse,
+    ListOffsetsTopic, ListOffsetsTopicResponse,
 };
 use klamm_protocol::wire::api::offset_for_leader_epoch::{
-    EpochEndOffset, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse, OffsetForLeaderTopicResult,
+    EpochEndOffset, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse,
+    OffsetForLeaderTopicResult,
 };
 
 const LATEST: i64 = -1;
@@ -23,7 +26,8 @@ const EARLIEST: i64 = -2;
 const MAX_TIMESTAMP: i64 = -3;
 const EARLIEST_LOCAL: i64 = -4;
 /// Each special timestamp with the first version that has it. The last two concern tiered storage.
-const SPECIAL: [(i64, i16); 6] = [(LATEST, 0), (EARLIEST, 0), (MAX_TIMESTAMP, 7), (EARLIEST_LOCAL, 8), (-5, 9), (-6, 11)];
+const SPECIAL: [(i64, i16); 6] =
+    [(LATEST, 0), (EARLIEST, 0), (MAX_TIMESTAMP, 7), (EARLIEST_LOCAL, 8), (-5, 9), (-6, 11)];
 
 type Position = (Offset, Timestamp, LeaderEpoch);
 const NOT_FOUND: Position = (Offset::UNKNOWN, Timestamp::NONE, NO_EPOCH);
@@ -34,13 +38,25 @@ impl Log {
         let mut all = Vec::new();
         for entry in self.entries_from(from) {
             for record in entry.records.iter().filter(|it| it.offset >= from) {
-                // A time that no response has shown yet is taken to be the one that best explains the result.
-                let otherwise = Timestamp(if actual == NOT_FOUND && record.offset >= end { i64::MAX } else { i64::MIN });
-                let time = entry.time(record.timestamp, if record.offset == actual.0 { actual.1 } else { otherwise });
+                // A time that no response has shown yet is taken to be the one that best explains
+                // the result.
+                let otherwise = Timestamp(if actual == NOT_FOUND && record.offset >= end {
+                    i64::MAX
+                } else {
+                    i64::MIN
+                });
+                let time = entry.time(
+                    record.timestamp,
+                    if record.offset == actual.0 { actual.1 } else { otherwise },
+                );
                 all.push((record.offset, time, entry.header.leader_epoch));
             }
         }
-        let least = if target == MAX_TIMESTAMP { all.iter().map(|it| it.1.0).max().unwrap_or(0) } else { target };
+        let least = if target == MAX_TIMESTAMP {
+            all.iter().map(|it| it.1.0).max().unwrap_or(0)
+        } else {
+            target
+        };
         all.into_iter().find(|it| it.1.0 >= least && it.0 < end).unwrap_or(NOT_FOUND)
     }
 }
@@ -55,23 +71,38 @@ fn list_offset(
 ) -> Result<Position, ErrorCode> {
     let actual = (shown.offset, shown.timestamp, shown.leader_epoch);
     let (index, target) = (wanted.partition_index, wanted.timestamp.0);
-    check(model.allows(Operation::Describe, Resource::Topic, &topic.name), ErrorCode::TOPIC_AUTHORIZATION_FAILED)?;
-    check(topic.partitions.iter().filter(|it| it.partition_index == index).count() == 1, ErrorCode::INVALID_REQUEST)?;
-    let is_supported = target >= 0 || SPECIAL.iter().any(|(special, since)| *special == target && call.version >= *since);
+    check(
+        model.allows(Operation::Describe, Resource::Topic, &topic.name),
+        ErrorCode::TOPIC_AUTHORIZATION_FAILED,
+    )?;
+    check(
+        topic.partitions.iter().filter(|it| it.partition_index == index).count() == 1,
+        ErrorCode::INVALID_REQUEST,
+    )?;
+    let is_supported = target >= 0
+        || SPECIAL.iter().any(|(special, since)| *special == target && call.version >= *since);
     let found = model.access(Operation::Describe, &topic.name, index);
     let epoch = found.and_then(|it| it.on_replica(call, wanted.current_leader_epoch)).map(drop);
     model.first_error(
-        &[check(is_supported, ErrorCode::UNSUPPORTED_VERSION), epoch, found.and_then(|it| it.on_leader(call))],
+        &[
+            check(is_supported, ErrorCode::UNSUPPORTED_VERSION),
+            epoch,
+            found.and_then(|it| it.on_leader(call)),
+        ],
         shown.error_code,
     )?;
     let partition = found?;
     let (log, end) = (&partition.log, partition.log.readable_end(isolation_level));
-    let deleted =
-        log.entries.iter().filter(|it| it.header.base_offset < log.start && model.tolerates(KafkaDefect::LookupSeesDeletedRecords));
+    let deleted = log.entries.iter().filter(|it| {
+        it.header.base_offset < log.start && model.tolerates(KafkaDefect::LookupSeesDeletedRecords)
+    });
     let mut allowed = vec![match target {
         LATEST => (end, Timestamp::NONE, partition.leader_epoch),
         EARLIEST | EARLIEST_LOCAL => {
-            let epoch = log.entries_from(log.start).first().map_or(partition.leader_epoch, |it| it.header.leader_epoch);
+            let epoch = log
+                .entries_from(log.start)
+                .first()
+                .map_or(partition.leader_epoch, |it| it.header.leader_epoch);
             (log.start, Timestamp::NONE, model.epoch_of_emptied(log, epoch, shown.leader_epoch))
         }
         MAX_TIMESTAMP | 0.. => log.search(log.start, end, target, actual),
@@ -90,15 +121,28 @@ fn list_offset(
 }
 
 impl Rule for ListOffsetsRequest {
-    fn expect(&self, model: &mut Model, call: &Call, actual: &ListOffsetsResponse) -> Verdict<ListOffsetsResponse> {
+    fn expect(
+        &self,
+        model: &mut Model,
+        call: &Call,
+        actual: &ListOffsetsResponse,
+    ) -> Verdict<ListOffsetsResponse> {
         let mut topics = Vec::new();
         for topic in &self.topics {
-            let (shown, mut partitions) = (entry(&actual.topics, |it| it.name == topic.name).partitions, Vec::new());
+            let (shown, mut partitions) =
+                (entry(&actual.topics, |it| it.name == topic.name).partitions, Vec::new());
             for wanted @ &ListOffsetsPartition { partition_index, .. } in &topic.partitions {
                 let shown = entry(&shown, |it| it.partition_index == partition_index);
                 let found = list_offset(model, call, self.isolation_level, topic, wanted, &shown);
-                let ((offset, timestamp, leader_epoch), error_code) = (found.unwrap_or(NOT_FOUND), found.err().unwrap_or_default());
-                let result = ListOffsetsPartitionResponse { partition_index, error_code, timestamp, offset, leader_epoch };
+                let ((offset, timestamp, leader_epoch), error_code) =
+                    (found.unwrap_or(NOT_FOUND), found.err().unwrap_or_default());
+                let result = ListOffsetsPartitionResponse {
+                    partition_index,
+                    error_code,
+                    timestamp,
+                    offset,
+                    leader_epoch,
+                };
                 if error_code != ErrorCode::INVALID_REQUEST || !partitions.contains(&result) {
                     partitions.push(result);
                 }
@@ -112,22 +156,42 @@ impl Rule for ListOffsetsRequest {
 }
 
 impl Rule for OffsetForLeaderEpochRequest {
-    fn expect(&self, model: &mut Model, call: &Call, actual: &OffsetForLeaderEpochResponse) -> Verdict<OffsetForLeaderEpochResponse> {
+    fn expect(
+        &self,
+        model: &mut Model,
+        call: &Call,
+        actual: &OffsetForLeaderEpochResponse,
+    ) -> Verdict<OffsetForLeaderEpochResponse> {
         let mut topics = Vec::new();
         for topic in &self.topics {
             let mut partitions = Vec::new();
             for wanted in &topic.partitions {
                 let found = if model.cluster.allows_cluster_action {
-                    model.partition(&topic.topic, wanted.partition).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)
+                    model
+                        .partition(&topic.topic, wanted.partition)
+                        .ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)
                 } else {
                     model.access(Operation::Describe, &topic.topic, wanted.partition)
                 };
-                let shown = entry(&entry(&actual.topics, |it| it.topic == topic.topic).partitions, |it| it.partition == wanted.partition);
-                let epoch = found.and_then(|it| it.on_replica(call, wanted.current_leader_epoch)).map(drop);
-                let found = model.first_error(&[epoch, found.and_then(|it| it.on_leader(call))], shown.error_code).and(found);
-                let (leader_epoch, end_offset) =
-                    found.ok().and_then(|it| it.epoch_end(wanted.leader_epoch)).unwrap_or((NO_EPOCH, Offset::UNKNOWN));
-                let leader_epoch = found.map_or(leader_epoch, |it| model.epoch_of_emptied(&it.log, leader_epoch, shown.leader_epoch));
+                let shown =
+                    entry(&entry(&actual.topics, |it| it.topic == topic.topic).partitions, |it| {
+                        it.partition == wanted.partition
+                    });
+                let epoch =
+                    found.and_then(|it| it.on_replica(call, wanted.current_leader_epoch)).map(drop);
+                let found = model
+                    .first_error(
+                        &[epoch, found.and_then(|it| it.on_leader(call))],
+                        shown.error_code,
+                    )
+                    .and(found);
+                let (leader_epoch, end_offset) = found
+                    .ok()
+                    .and_then(|it| it.epoch_end(wanted.leader_epoch))
+                    .unwrap_or((NO_EPOCH, Offset::UNKNOWN));
+                let leader_epoch = found.map_or(leader_epoch, |it| {
+                    model.epoch_of_emptied(&it.log, leader_epoch, shown.leader_epoch)
+                });
                 partitions.push(EpochEndOffset {
                     error_code: found.err().unwrap_or_default(),
                     partition: wanted.partition,
@@ -142,7 +206,12 @@ impl Rule for OffsetForLeaderEpochRequest {
     }
 }
 
-fn delete_records(model: &mut Model, call: &Call, topic: &str, wanted: &DeleteRecordsPartition) -> Result<Offset, ErrorCode> {
+fn delete_records(
+    model: &mut Model,
+    call: &Call,
+    topic: &str,
+    wanted: &DeleteRecordsPartition,
+) -> Result<Offset, ErrorCode> {
     model.access(Operation::Delete, topic, wanted.partition_index)?.on_leader(call)?;
     let policy = model.topic_config(topic, "cleanup.policy");
     check(policy.contains("delete") || !policy.contains("compact"), ErrorCode::POLICY_VIOLATION)?;
@@ -154,16 +223,30 @@ fn delete_records(model: &mut Model, call: &Call, topic: &str, wanted: &DeleteRe
 }
 
 impl Rule for DeleteRecordsRequest {
-    fn expect(&self, model: &mut Model, call: &Call, actual: &DeleteRecordsResponse) -> Verdict<DeleteRecordsResponse> {
+    fn expect(
+        &self,
+        model: &mut Model,
+        call: &Call,
+        actual: &DeleteRecordsResponse,
+    ) -> Verdict<DeleteRecordsResponse> {
         let mut topics = Vec::new();
         for topic in &self.topics {
             let mut partitions = Vec::new();
             for wanted in &topic.partitions {
                 let start = delete_records(model, call, &topic.name, wanted);
-                let (low_watermark, error_code) = (start.unwrap_or(Offset::UNKNOWN), start.err().unwrap_or_default());
-                partitions.push(DeleteRecordsPartitionResult { partition_index: wanted.partition_index, low_watermark, error_code });
+                let (low_watermark, error_code) =
+                    (start.unwrap_or(Offset::UNKNOWN), start.err().unwrap_or_default());
+                partitions.push(DeleteRecordsPartitionResult {
+                    partition_index: wanted.partition_index,
+                    low_watermark,
+                    error_code,
+                });
             }
-            order_like(&mut partitions, &entry(&actual.topics, |it| it.name == topic.name).partitions, |it| it.partition_index);
+            order_like(
+                &mut partitions,
+                &entry(&actual.topics, |it| it.name == topic.name).partitions,
+                |it| it.partition_index,
+            );
             topics.push(DeleteRecordsTopicResult { name: topic.name.clone(), partitions });
         }
         order_like(&mut topics, &actual.topics, |it| it.name.clone());

@@ -4,15 +4,18 @@ use super::Entry;
 use crate::model::Model;
 use crate::model::admin::{Operation, Resource};
 use crate::model::differences::{Difference, KafkaDefect};
-use crate::model::rule::{CLOCK_SKEW_MS, Call, Rule, Verdict, broker_time, check, entry, message, one_of, order_like};
+use crate::model::rule::{
+    CLOCK_SKEW_MS, Call, Rule, Verdict, broker_time, check, entry, message, one_of, order_like,
+};
 use crate::model::transactions::Enlistment;
 use bytes::Bytes;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::Offset;
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::api::produce::{
-    BatchIndexAndErrorMessage, LeaderIdAndEpoch, NodeEndpoint, PartitionProduceData, PartitionProduceResponse, ProduceRequest,
-    ProduceResponse, TopicProduceData, TopicProduceResponse,
+    BatchIndexAndErrorMessage, LeaderIdAndEpoch, NodeEndpoint, PartitionProduceData,
+    PartitionProduceResponse, ProduceRequest, ProduceResponse, TopicProduceData,
+    TopicProduceResponse,
 };
 use klamm_protocol::wire::batch::{Batch, BatchHeader, Compression, HEADER_BYTES};
 use klamm_protocol::wire::compress::decompress;
@@ -29,38 +32,80 @@ fn bytes_of(data: &PartitionProduceData) -> Bytes {
 }
 
 impl Rule for ProduceRequest {
-    fn expect(&self, model: &mut Model, call: &Call, actual: &ProduceResponse) -> Verdict<ProduceResponse> {
-        let mut batches = self.topic_data.iter().flat_map(|it| &it.partition_data).flat_map(|it| BatchHeader::read(&bytes_of(it)));
+    fn expect(
+        &self,
+        model: &mut Model,
+        call: &Call,
+        actual: &ProduceResponse,
+    ) -> Verdict<ProduceResponse> {
+        let mut batches = self
+            .topic_data
+            .iter()
+            .flat_map(|it| &it.partition_data)
+            .flat_map(|it| BatchHeader::read(&bytes_of(it)));
         let is_authorized = !batches.any(|it| it.is_transactional())
-            || self.transactional_id.as_ref().is_some_and(|id| model.allows(Operation::Write, Resource::TransactionalId, id));
-        let races_with_markers = self.transactional_id.as_ref().is_some_and(|id| model.has_markers_in_flight(id));
+            || self
+                .transactional_id
+                .as_ref()
+                .is_some_and(|id| model.allows(Operation::Write, Resource::TransactionalId, id));
+        let races_with_markers =
+            self.transactional_id.as_ref().is_some_and(|id| model.has_markers_in_flight(id));
         let mut response = ProduceResponse::default();
         for topic in &self.topic_data {
-            let shown = entry(&actual.responses, |it| it.name == topic.name && it.topic_id == topic.topic_id).partition_responses;
-            let name = if call.version >= 13 { model.topic_name(topic.topic_id).cloned() } else { Some(topic.name.clone()) };
+            let shown = entry(&actual.responses, |it| {
+                it.name == topic.name && it.topic_id == topic.topic_id
+            })
+            .partition_responses;
+            let name = if call.version >= 13 {
+                model.topic_name(topic.topic_id).cloned()
+            } else {
+                Some(topic.name.clone())
+            };
             let mut partition_responses = Vec::new();
             for data in &topic.partition_data {
                 let actual = &entry(&shown, |it| it.index == data.index);
-                model.excuse_markers(self.transactional_id.as_deref().unwrap_or(""), actual.error_code)?;
-                let mut result = PartitionProduceResponse { index: data.index, base_offset: Offset::UNKNOWN, ..Default::default() };
+                model.excuse_markers(
+                    self.transactional_id.as_deref().unwrap_or(""),
+                    actual.error_code,
+                )?;
+                let mut result = PartitionProduceResponse {
+                    index: data.index,
+                    base_offset: Offset::UNKNOWN,
+                    ..Default::default()
+                };
                 result.error_code = match &name {
                     _ if !is_authorized => ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
                     None => ErrorCode::UNKNOWN_TOPIC_ID,
                     Some(topic) => {
-                        let mut append = Append { model, call, topic, races_with_markers, actual, result: &mut result };
+                        let mut append = Append {
+                            model,
+                            call,
+                            topic,
+                            races_with_markers,
+                            actual,
+                            result: &mut result,
+                        };
                         append.run(self, &bytes_of(data)).err().unwrap_or_default()
                     }
                 };
                 result.error_message = message(result.error_code, &actual.error_message);
-                if let Some(partition) = name.as_ref().and_then(|name| model.partition(name, data.index))
+                if let Some(partition) =
+                    name.as_ref().and_then(|name| model.partition(name, data.index))
                     && result.error_code == ErrorCode::NOT_LEADER_OR_FOLLOWER
                 {
-                    result.current_leader = LeaderIdAndEpoch { leader_id: partition.leader, leader_epoch: partition.leader_epoch };
+                    result.current_leader = LeaderIdAndEpoch {
+                        leader_id: partition.leader,
+                        leader_epoch: partition.leader_epoch,
+                    };
                 }
                 partition_responses.push(result);
             }
             order_like(&mut partition_responses, &shown, |it| it.index);
-            response.responses.push(TopicProduceResponse { name: topic.name.clone(), topic_id: topic.topic_id, partition_responses });
+            response.responses.push(TopicProduceResponse {
+                name: topic.name.clone(),
+                topic_id: topic.topic_id,
+                partition_responses,
+            });
         }
         for it in model.cluster.brokers.values().cloned() {
             if response
@@ -69,7 +114,12 @@ impl Rule for ProduceRequest {
                 .flat_map(|topic| &topic.partition_responses)
                 .any(|result| result.current_leader.leader_id == it.node_id)
             {
-                response.node_endpoints.push(NodeEndpoint { node_id: it.node_id, host: it.host, port: it.port, rack: it.rack });
+                response.node_endpoints.push(NodeEndpoint {
+                    node_id: it.node_id,
+                    host: it.host,
+                    port: it.port,
+                    rack: it.rack,
+                });
             }
         }
         order_like(&mut response.responses, &actual.responses, |it| (it.name.clone(), it.topic_id));
@@ -79,10 +129,16 @@ impl Rule for ProduceRequest {
 
     fn parts(&self) -> Vec<Self> {
         let single = |topic: &TopicProduceData, data: &PartitionProduceData| Self {
-            topic_data: vec![TopicProduceData { partition_data: vec![data.clone()], ..topic.clone() }],
+            topic_data: vec![TopicProduceData {
+                partition_data: vec![data.clone()],
+                ..topic.clone()
+            }],
             ..self.clone()
         };
-        self.topic_data.iter().flat_map(|topic| topic.partition_data.iter().map(|data| single(topic, data))).collect()
+        self.topic_data
+            .iter()
+            .flat_map(|topic| topic.partition_data.iter().map(|data| single(topic, data)))
+            .collect()
     }
 }
 
@@ -99,30 +155,49 @@ struct Append<'a> {
 impl Append<'_> {
     fn run(&mut self, request: &ProduceRequest, bytes: &Bytes) -> Result<(), ErrorCode> {
         let (topic, index, version) = (self.topic, self.result.index, self.call.version);
-        let (found, header) = (self.model.access(Operation::Write, topic, index), BatchHeader::read(bytes));
-        let (leadership, start) = (found.and_then(|it| it.on_leader(self.call)), found.map_or(Offset::UNKNOWN, |it| it.log.start));
+        let (found, header) =
+            (self.model.access(Operation::Write, topic, index), BatchHeader::read(bytes));
+        let (leadership, start) = (
+            found.and_then(|it| it.on_leader(self.call)),
+            found.map_or(Offset::UNKNOWN, |it| it.log.start),
+        );
         let checks = [
             found.map(drop),
             check(
                 version >= 7 || !header.is_ok_and(|it| it.compression() == Some(Compression::Zstd)),
                 ErrorCode::UNSUPPORTED_COMPRESSION_TYPE,
             ),
-            check(header.is_ok_and(|it| it.bytes as usize == bytes.len()), ErrorCode::INVALID_RECORD),
+            check(
+                header.is_ok_and(|it| it.bytes as usize == bytes.len()),
+                ErrorCode::INVALID_RECORD,
+            ),
             check((-1..=1).contains(&request.acks), ErrorCode::INVALID_REQUIRED_ACKS),
             leadership,
         ];
         self.model.first_error(&checks, self.actual.error_code)?;
         let header = header.expect("it was checked");
         self.forget_attempts(&header);
-        let verified = request.transactional_id.iter().filter(|_| header.is_transactional()).try_for_each(|id| self.verify(id, &header));
+        let verified = request
+            .transactional_id
+            .iter()
+            .filter(|_| header.is_transactional())
+            .try_for_each(|id| self.verify(id, &header));
         let validated = self.validate(&header, bytes);
-        if verified.is_err() && self.model.first_error(&[verified, validated.clone().map(drop)], self.actual.error_code) == verified {
+        if verified.is_err()
+            && self
+                .model
+                .first_error(&[verified, validated.clone().map(drop)], self.actual.error_code)
+                == verified
+        {
             self.result.record_errors.clear();
             return verified;
         }
         let entry = validated.inspect_err(|error| {
-            let is_omitted = self.model.differs(Difference::InvalidBatchLogStart) && self.actual.log_start_offset == Offset::UNKNOWN;
-            if ![ErrorCode::MESSAGE_TOO_LARGE, ErrorCode::CORRUPT_MESSAGE].contains(error) && !is_omitted {
+            let is_omitted = self.model.differs(Difference::InvalidBatchLogStart)
+                && self.actual.log_start_offset == Offset::UNKNOWN;
+            if ![ErrorCode::MESSAGE_TOO_LARGE, ErrorCode::CORRUPT_MESSAGE].contains(error)
+                && !is_omitted
+            {
                 self.result.log_start_offset = start;
             }
         })?;
@@ -132,31 +207,57 @@ impl Append<'_> {
             && self.actual.error_code == ErrorCode::INVALID_TXN_STATE
             && self.model.tolerates(KafkaDefect::MarkerCancelsVerification)
         {
-            self.model.partition_mut(topic, index).expect("it was found").log.verifications.remove(&header.producer_id);
+            self.model
+                .partition_mut(topic, index)
+                .expect("it was found")
+                .log
+                .verifications
+                .remove(&header.producer_id);
             return Err(ErrorCode::INVALID_TXN_STATE);
         }
 
         let partition = self.model.partition(topic, index).expect("it was found");
         if header.is_idempotent() {
-            let outcomes: Vec<_> =
-                partition.histories(header.producer_id, self.call).iter().map(|it| partition.log.check_sequence(it, &header)).collect();
-            let is_new_leader =
-                partition.leader_epoch.0 > 0 && partition.replicated_epoch != Some(partition.leader_epoch) && partition.replicas.len() > 1;
-            let attempt = (partition.leader_epoch, header.producer_id, header.producer_epoch, header.base_sequence);
-            let may_overtake = (partition.leader_epoch.0 > 0 || partition.was_moved) && !partition.deferred.contains(&attempt);
+            let outcomes: Vec<_> = partition
+                .histories(header.producer_id, self.call)
+                .iter()
+                .map(|it| partition.log.check_sequence(it, &header))
+                .collect();
+            let is_new_leader = partition.leader_epoch.0 > 0
+                && partition.replicated_epoch != Some(partition.leader_epoch)
+                && partition.replicas.len() > 1;
+            let attempt = (
+                partition.leader_epoch,
+                header.producer_id,
+                header.producer_epoch,
+                header.base_sequence,
+            );
+            let may_overtake = (partition.leader_epoch.0 > 0 || partition.was_moved)
+                && !partition.deferred.contains(&attempt);
             if (is_new_leader || may_overtake)
                 && self.model.differs(Difference::DefersSequenceError)
                 && self.actual.error_code == ErrorCode::NOT_ENOUGH_REPLICAS
-                && outcomes.iter().any(|it| matches!(it, Err(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER)))
+                && outcomes
+                    .iter()
+                    .any(|it| matches!(it, Err(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER)))
             {
-                self.model.partition_mut(topic, index).expect("it was found").deferred.insert(attempt);
+                self.model
+                    .partition_mut(topic, index)
+                    .expect("it was found")
+                    .deferred
+                    .insert(attempt);
                 return Err(ErrorCode::NOT_ENOUGH_REPLICAS);
             }
-            let shown =
-                check(self.actual.error_code.is_none(), self.actual.error_code).map(|()| self.actual.base_offset < partition.log.end());
-            if let Some(original) = (*outcomes.iter().find(|it| it.map(|original| original.is_some()) == shown).unwrap_or(&outcomes[0]))? {
+            let shown = check(self.actual.error_code.is_none(), self.actual.error_code)
+                .map(|()| self.actual.base_offset < partition.log.end());
+            if let Some(original) = (*outcomes
+                .iter()
+                .find(|it| it.map(|original| original.is_some()) == shown)
+                .unwrap_or(&outcomes[0]))?
+            {
                 // Kafka reports the original's timestamp even if it is not an append time.
-                self.result.log_append_time_ms = original.time(original.header.max_timestamp, self.actual.log_append_time_ms);
+                self.result.log_append_time_ms =
+                    original.time(original.header.max_timestamp, self.actual.log_append_time_ms);
                 self.result.base_offset = original.header.base_offset;
                 return Ok(());
             }
@@ -166,34 +267,50 @@ impl Append<'_> {
             self.result.log_append_time_ms = entry.header.max_timestamp;
         }
         self.model.append(topic, index, entry);
-        if let Some(partition) = self.model.partition_mut(topic, index).filter(|_| request.acks == -1) {
+        if let Some(partition) =
+            self.model.partition_mut(topic, index).filter(|_| request.acks == -1)
+        {
             partition.replicated_epoch = Some(partition.leader_epoch);
         }
         Ok(())
     }
 
-    /// Only the leader's open log remembers rejected attempts, so they may be forgotten once the partition or its leader has moved.
+    /// Only the leader's open log remembers rejected attempts, so they may be forgotten once the
+    /// partition or its leader has moved.
     fn forget_attempts(&mut self, header: &BatchHeader) {
-        let may_forget = self.model.differs(Difference::VerificationPerConnection) || self.call.after_reload;
-        let partition = self.model.partition_mut(self.topic, self.result.index).expect("it was found");
-        let is_outside = !header.is_transactional() && self.actual.error_code == ErrorCode::INVALID_TXN_STATE;
+        let may_forget =
+            self.model.differs(Difference::VerificationPerConnection) || self.call.after_reload;
+        let partition =
+            self.model.partition_mut(self.topic, self.result.index).expect("it was found");
+        let is_outside =
+            !header.is_transactional() && self.actual.error_code == ErrorCode::INVALID_TXN_STATE;
         let passed_sequence_check = self.actual.base_offset == partition.log.end() || is_outside;
-        if passed_sequence_check && (may_forget || partition.was_moved || partition.leader_epoch.0 > 0) {
+        if passed_sequence_check
+            && (may_forget || partition.was_moved || partition.leader_epoch.0 > 0)
+        {
             partition.log.verifications.remove(&header.producer_id);
         }
     }
 
     /// Has the coordinator confirm a transaction's first batch in this partition.
     fn verify(&mut self, id: &str, header: &BatchHeader) -> Result<(), ErrorCode> {
-        let (index, version, is_lenient) =
-            (self.result.index, self.call.version, self.model.differs(Difference::VerificationPerConnection));
+        let (index, version, is_lenient) = (
+            self.result.index,
+            self.call.version,
+            self.model.differs(Difference::VerificationPerConnection),
+        );
         let log = &mut self.model.partition_mut(self.topic, index).expect("it was found").log;
 
         if !log.begin_verification(header, version >= 12)? {
             return Ok(());
         }
         self.model
-            .enlist(id, (header.producer_id, header.producer_epoch), (self.topic.to_owned(), index), Enlistment::of(version, 12))
+            .enlist(
+                id,
+                (header.producer_id, header.producer_epoch),
+                (self.topic.to_owned(), index),
+                Enlistment::of(version, 12),
+            )
             .map_err(|error| self.model.verification_error(error, self.actual.error_code))?;
         let log = &self.model.partition(self.topic, index).expect("it was found").log;
         if is_lenient
@@ -207,54 +324,92 @@ impl Append<'_> {
         Ok(())
     }
 
-    /// Checks the batch against the topic's configs, and converts it to the form in which it is stored.
+    /// Checks the batch against the topic's configs, and converts it to the form in which it is
+    /// stored.
     fn validate(&mut self, header: &BatchHeader, bytes: &Bytes) -> Result<Entry, ErrorCode> {
         let max_bytes = self.model.topic_limit(self.topic, "max.message.bytes") as usize;
         check(header.base_offset == Offset::ZERO, ErrorCode::INVALID_RECORD)?;
         check(bytes.len() <= max_bytes, ErrorCode::MESSAGE_TOO_LARGE)?;
-        check(klamm_protocol::wire::batch::build(*header, &bytes[HEADER_BYTES..]).header().crc == header.crc, ErrorCode::CORRUPT_MESSAGE)?;
-        check(header.records > 0 && header.last_offset_delta == header.records - 1 && !header.is_control(), ErrorCode::INVALID_RECORD)?;
+        check(
+            klamm_protocol::wire::batch::build(*header, &bytes[HEADER_BYTES..]).header().crc
+                == header.crc,
+            ErrorCode::CORRUPT_MESSAGE,
+        )?;
+        check(
+            header.records > 0
+                && header.last_offset_delta == header.records - 1
+                && !header.is_control(),
+            ErrorCode::INVALID_RECORD,
+        )?;
         check(!header.is_idempotent() || header.base_sequence.0 >= 0, ErrorCode::INVALID_RECORD)?;
-        let mut entry = Batch::first(bytes).ok().as_ref().and_then(Entry::decode).ok_or(ErrorCode::INVALID_RECORD)?;
+        let mut entry = Batch::first(bytes)
+            .ok()
+            .as_ref()
+            .and_then(Entry::decode)
+            .ok_or(ErrorCode::INVALID_RECORD)?;
 
         if self.model.uses_append_time(self.topic) {
             let time = broker_time(self.call.sent.wall, self.actual.log_append_time_ms);
             entry.is_time_known = time == self.actual.log_append_time_ms;
-            entry.records.iter_mut().for_each(|it| it.timestamp = if entry.is_time_known { time } else { self.call.sent.wall });
+            entry.records.iter_mut().for_each(|it| {
+                it.timestamp = if entry.is_time_known { time } else { self.call.sent.wall }
+            });
             entry.header.attributes |= LOG_APPEND_TIME_BIT;
         }
-        entry.header.max_timestamp = entry.records.iter().map(|it| it.timestamp).max().unwrap_or(Timestamp::NONE);
+        entry.header.max_timestamp =
+            entry.records.iter().map(|it| it.timestamp).max().unwrap_or(Timestamp::NONE);
         self.validate_records(&entry)?;
 
-        let codec = CODECS.iter().position(|it| *it == self.model.topic_config(self.topic, "compression.type"));
-        if let Some(codec) = codec.map(|it| it as i16).filter(|it| *it != header.attributes & CODEC_BITS) {
-            let plain = decompress(header.compression().unwrap_or_default(), &bytes.slice(HEADER_BYTES..), 1 << 24).unwrap_or_default();
+        let codec = CODECS
+            .iter()
+            .position(|it| *it == self.model.topic_config(self.topic, "compression.type"));
+        if let Some(codec) =
+            codec.map(|it| it as i16).filter(|it| *it != header.attributes & CODEC_BITS)
+        {
+            let plain = decompress(
+                header.compression().unwrap_or_default(),
+                &bytes.slice(HEADER_BYTES..),
+                1 << 24,
+            )
+            .unwrap_or_default();
             let may_be_too_large = HEADER_BYTES + plain.len() + CODEC_OVERHEAD > max_bytes;
-            check(!may_be_too_large || self.actual.error_code != ErrorCode::MESSAGE_TOO_LARGE, ErrorCode::MESSAGE_TOO_LARGE)?;
-            (entry.header.attributes, entry.is_size_known) = (entry.header.attributes & !CODEC_BITS | codec, false);
+            check(
+                !may_be_too_large || self.actual.error_code != ErrorCode::MESSAGE_TOO_LARGE,
+                ErrorCode::MESSAGE_TOO_LARGE,
+            )?;
+            (entry.header.attributes, entry.is_size_known) =
+                (entry.header.attributes & !CODEC_BITS | codec, false);
         }
         Ok(entry)
     }
 
     fn validate_records(&mut self, batch: &Entry) -> Result<(), ErrorCode> {
         let needs_key = self.model.topic_config(self.topic, "cleanup.policy").contains("compact");
-        let [before, after] =
-            ["before", "after"].map(|side| self.model.topic_limit(self.topic, &format!("message.timestamp.{side}.max.ms")));
+        let [before, after] = ["before", "after"].map(|side| {
+            self.model.topic_limit(self.topic, &format!("message.timestamp.{side}.max.ms"))
+        });
         let lacks_key = needs_key && batch.records.iter().any(|it| it.payload.key.is_none());
-        let ignores_times = batch.header.is_log_append_time() || (lacks_key && self.model.differs(Difference::ErrorPrecedence));
+        let ignores_times = batch.header.is_log_append_time()
+            || (lacks_key && self.model.differs(Difference::ErrorPrecedence));
         let mut error = ErrorCode::INVALID_RECORD;
         for (record, batch_index) in batch.records.iter().zip(0..) {
             let shown = self.actual.record_errors.iter().find(|it| it.batch_index == batch_index);
-            let is_rejected = self.actual.error_code == ErrorCode::INVALID_TIMESTAMP && (shown.is_some() || self.call.version < 8);
+            let is_rejected = self.actual.error_code == ErrorCode::INVALID_TIMESTAMP
+                && (shown.is_some() || self.call.version < 8);
             let ahead = record.timestamp.0 - self.call.sent.wall.0;
-            let is_out_of_range = [0, -CLOCK_SKEW_MS, CLOCK_SKEW_MS].map(|skew| ahead + skew > after || skew - ahead > before);
+            let is_out_of_range = [0, -CLOCK_SKEW_MS, CLOCK_SKEW_MS]
+                .map(|skew| ahead + skew > after || skew - ahead > before);
             if !needs_key || record.payload.key.is_some() {
                 if ignores_times || !one_of(&is_rejected, &is_out_of_range) {
                     continue;
                 }
                 error = ErrorCode::INVALID_TIMESTAMP;
             }
-            self.result.record_errors.push(shown.cloned().unwrap_or(BatchIndexAndErrorMessage { batch_index, ..Default::default() }));
+            self.result.record_errors.push(
+                shown
+                    .cloned()
+                    .unwrap_or(BatchIndexAndErrorMessage { batch_index, ..Default::default() }),
+            );
         }
         check(self.result.record_errors.is_empty(), error)
     }

@@ -1,6 +1,8 @@
-//! The transaction coordinator's state machine, for both versions of the protocol (KIP-98 and KIP-890).
+//! The transaction coordinator's state machine, for both versions of the protocol (KIP-98 and
+//! KIP-890).
 //!
-//! The model writes a transaction's markers at once. The action that ends a transaction waits until the coordinator has done so too.
+//! The model writes a transaction's markers at once. The action that ends a transaction waits until
+//! the coordinator has done so too.
 
 mod rules;
 
@@ -62,7 +64,8 @@ pub(super) enum Enlistment {
 }
 
 impl Enlistment {
-    /// For a request whose API adds partitions from version `adds_from`. The version before that introduced `TRANSACTION_ABORTABLE`.
+    /// For a request whose API adds partitions from version `adds_from`. The version before that
+    /// introduced `TRANSACTION_ABORTABLE`.
     pub(super) fn of(version: i16, adds_from: i16) -> Self {
         match version - adds_from {
             0.. => Self::Add,
@@ -74,14 +77,24 @@ impl Enlistment {
 
 impl Transactions {
     fn current(&mut self, id: &str, producer: Producer) -> Result<&mut Transaction, ErrorCode> {
-        let transaction = self.by_id.get_mut(id).filter(|it| it.producer.0 == producer.0).ok_or(ErrorCode::INVALID_PRODUCER_ID_MAPPING)?;
+        let transaction = self
+            .by_id
+            .get_mut(id)
+            .filter(|it| it.producer.0 == producer.0)
+            .ok_or(ErrorCode::INVALID_PRODUCER_ID_MAPPING)?;
         check(transaction.producer == producer, ErrorCode::PRODUCER_FENCED).map(|()| transaction)
     }
 
-    fn add(&mut self, id: &str, producer: Producer, partitions: Vec<TopicPartition>) -> Result<(), ErrorCode> {
+    fn add(
+        &mut self,
+        id: &str,
+        producer: Producer,
+        partitions: Vec<TopicPartition>,
+    ) -> Result<(), ErrorCode> {
         let transaction = self.current(id, producer)?;
         if transaction.state != State::Ongoing {
-            (transaction.state, transaction.started, transaction.has_markers_in_flight) = (State::Ongoing, None, false);
+            (transaction.state, transaction.started, transaction.has_markers_in_flight) =
+                (State::Ongoing, None, false);
         }
         transaction.partitions.extend(partitions);
         Ok(())
@@ -94,26 +107,51 @@ fn without_fenced(error: ErrorCode) -> ErrorCode {
 }
 
 impl Model {
-    /// Verifies that the group's partition of the offsets topic is in the transaction, or adds it from version 5.
-    pub(crate) fn verify_offset_commit(&mut self, request: &TxnOffsetCommitRequest, version: i16) -> Result<(), ErrorCode> {
-        let partition = (OFFSETS_TOPIC.to_owned(), self.cluster.offsets_partition(&request.group_id));
-        self.enlist(&request.transactional_id, (request.producer_id, request.producer_epoch), partition, Enlistment::of(version, 5))
+    /// Verifies that the group's partition of the offsets topic is in the transaction, or adds it
+    /// from version 5.
+    pub(crate) fn verify_offset_commit(
+        &mut self,
+        request: &TxnOffsetCommitRequest,
+        version: i16,
+    ) -> Result<(), ErrorCode> {
+        let partition =
+            (OFFSETS_TOPIC.to_owned(), self.cluster.offsets_partition(&request.group_id));
+        self.enlist(
+            &request.transactional_id,
+            (request.producer_id, request.producer_epoch),
+            partition,
+            Enlistment::of(version, 5),
+        )
     }
 
-    pub(super) fn enlist(&mut self, id: &str, producer: Producer, partition: TopicPartition, how: Enlistment) -> Result<(), ErrorCode> {
+    pub(super) fn enlist(
+        &mut self,
+        id: &str,
+        producer: Producer,
+        partition: TopicPartition,
+        how: Enlistment,
+    ) -> Result<(), ErrorCode> {
         let result = match how {
             Enlistment::Add => self.transactions.add(id, producer, vec![partition]),
-            Enlistment::Verify(error) => {
-                self.transactions.current(id, producer).and_then(|it| check(it.partitions.contains(&partition), error))
-            }
+            Enlistment::Verify(error) => self
+                .transactions
+                .current(id, producer)
+                .and_then(|it| check(it.partitions.contains(&partition), error)),
         };
         result.map_err(without_fenced)
     }
 
-    /// The error to expect from a transactional write, given the one that its own version calls for.
+    /// The error to expect from a transactional write, given the one that its own version calls
+    /// for.
     pub(crate) fn verification_error(&self, expected: ErrorCode, actual: ErrorCode) -> ErrorCode {
-        let are_alike = [expected, actual].iter().all(|it| [ErrorCode::INVALID_TXN_STATE, ErrorCode::TRANSACTION_ABORTABLE].contains(it));
-        if are_alike && self.tolerates(KafkaDefect::SharedVerificationVersion) { actual } else { expected }
+        let are_alike = [expected, actual].iter().all(|it| {
+            [ErrorCode::INVALID_TXN_STATE, ErrorCode::TRANSACTION_ABORTABLE].contains(it)
+        });
+        if are_alike && self.tolerates(KafkaDefect::SharedVerificationVersion) {
+            actual
+        } else {
+            expected
+        }
     }
 
     pub(super) fn has_markers_in_flight(&self, id: &str) -> bool {
@@ -129,7 +167,10 @@ impl Model {
     }
 
     fn authorize_transaction(&self, operation: Operation, id: &str) -> Result<(), ErrorCode> {
-        check(self.allows(operation, Resource::TransactionalId, id), ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
+        check(
+            self.allows(operation, Resource::TransactionalId, id),
+            ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+        )
     }
 
     fn coordinates_transaction(&self, call: &Call, id: &str) -> Result<(), ErrorCode> {
@@ -142,37 +183,60 @@ impl Model {
         call: &Call,
         actual: &InitProducerIdResponse,
     ) -> Result<Producer, ErrorCode> {
-        request.transactional_id.iter().try_for_each(|id| self.authorize_transaction(Operation::Write, id))?;
-        check((request.producer_id.0 == -1) == (request.producer_epoch.0 == -1), ErrorCode::INVALID_REQUEST)?;
+        request
+            .transactional_id
+            .iter()
+            .try_for_each(|id| self.authorize_transaction(Operation::Write, id))?;
+        check(
+            (request.producer_id.0 == -1) == (request.producer_epoch.0 == -1),
+            ErrorCode::INVALID_REQUEST,
+        )?;
         let Some(id) = &request.transactional_id else {
             self.transactions.idempotent.extend(Some(actual.producer_id).filter(|id| id.0 >= 0));
             return Ok((actual.producer_id, ProducerEpoch(0)));
         };
-        let (timeout_ms, max_timeout_ms) = (request.transaction_timeout_ms, self.cluster.number("transaction.max.timeout.ms", 900_000));
-        check((1..=max_timeout_ms).contains(&timeout_ms.into()), ErrorCode::INVALID_TRANSACTION_TIMEOUT)?;
+        let (timeout_ms, max_timeout_ms) = (
+            request.transaction_timeout_ms,
+            self.cluster.number("transaction.max.timeout.ms", 900_000),
+        );
+        check(
+            (1..=max_timeout_ms).contains(&timeout_ms.into()),
+            ErrorCode::INVALID_TRANSACTION_TIMEOUT,
+        )?;
         self.coordinates_transaction(call, id)?;
 
         let known = self.transactions.by_id.get(id).cloned();
         let claimed = Some(request.producer_epoch).filter(|epoch| epoch.0 != -1 && known.is_some());
         if let Some(Transaction { producer, state, .. }) = known {
-            check(claimed.is_none() || request.producer_id == producer.0, ErrorCode::PRODUCER_FENCED)?;
+            check(
+                claimed.is_none() || request.producer_id == producer.0,
+                ErrorCode::PRODUCER_FENCED,
+            )?;
             if state == State::Ongoing {
                 check(
-                    claimed.is_none_or(|it| it == producer.1) || !self.differs(Difference::StaleInitKeepsTransaction),
+                    claimed.is_none_or(|it| it == producer.1)
+                        || !self.differs(Difference::StaleInitKeepsTransaction),
                     ErrorCode::PRODUCER_FENCED,
                 )?;
                 self.complete(id, call, false, true);
-                let (is_version_2, waits) = (self.cluster.feature("transaction.version") >= 2, self.differs(Difference::WaitsForMarkers));
-                let previous_epoch = if waits { claimed } else { is_version_2.then_some(producer.1) };
-                self.transactions
-                    .by_id
-                    .entry(id.clone())
-                    .and_modify(|it| (it.previous_epoch, it.is_version_2) = (previous_epoch, is_version_2));
+                let (is_version_2, waits) = (
+                    self.cluster.feature("transaction.version") >= 2,
+                    self.differs(Difference::WaitsForMarkers),
+                );
+                let previous_epoch =
+                    if waits { claimed } else { is_version_2.then_some(producer.1) };
+                self.transactions.by_id.entry(id.clone()).and_modify(|it| {
+                    (it.previous_epoch, it.is_version_2) = (previous_epoch, is_version_2)
+                });
                 let has_waited = waits && actual.error_code != ErrorCode::CONCURRENT_TRANSACTIONS;
                 check(has_waited, ErrorCode::CONCURRENT_TRANSACTIONS)?;
             }
         }
-        let transaction = self.transactions.by_id.entry(id.clone()).or_insert(Transaction { producer: NO_PRODUCER, ..Default::default() });
+        let transaction = self
+            .transactions
+            .by_id
+            .entry(id.clone())
+            .or_insert(Transaction { producer: NO_PRODUCER, ..Default::default() });
         let mut producer = transaction.producer;
         if producer.0 == ProducerId::NONE {
             producer.0 = actual.producer_id;
@@ -182,24 +246,47 @@ impl Model {
         } else {
             // The previous epoch is not in the coordinator's log.
             let is_forgotten = call.after_reload && !actual.error_code.is_none();
-            check(claimed == transaction.previous_epoch && !is_forgotten, ErrorCode::PRODUCER_FENCED)?;
+            check(
+                claimed == transaction.previous_epoch && !is_forgotten,
+                ErrorCode::PRODUCER_FENCED,
+            )?;
         }
-        *transaction = Transaction { producer, previous_epoch: claimed, timeout_ms, started: Some(Timestamp::NONE), ..Default::default() };
+        *transaction = Transaction {
+            producer,
+            previous_epoch: claimed,
+            timeout_ms,
+            started: Some(Timestamp::NONE),
+            ..Default::default()
+        };
         Ok(producer)
     }
 
-    fn end_transaction(&mut self, id: &str, producer: Producer, is_commit: bool, call: &Call) -> Result<Producer, ErrorCode> {
+    fn end_transaction(
+        &mut self,
+        id: &str,
+        producer: Producer,
+        is_commit: bool,
+        call: &Call,
+    ) -> Result<Producer, ErrorCode> {
         self.authorize_transaction(Operation::Write, id)?;
         self.coordinates_transaction(call, id)?;
-        // From version 5, each transaction ends with an epoch bump, so a retry has the previous epoch.
+        // From version 5, each transaction ends with an epoch bump, so a retry has the previous
+        // epoch.
         let bumps = call.version >= 5;
         let after = (producer.0, ProducerEpoch(producer.1.0 + i16::from(bumps)));
         let may_be_stale = self.tolerates(KafkaDefect::StaleEndTxnSucceeds);
-        if let Ok(Transaction { state: state @ (State::CompleteCommit | State::CompleteAbort), is_version_2, .. }) =
-            self.transactions.current(id, after)
+        if let Ok(Transaction {
+            state: state @ (State::CompleteCommit | State::CompleteAbort),
+            is_version_2,
+            ..
+        }) = self.transactions.current(id, after)
             && (!bumps || *is_version_2 || may_be_stale)
         {
-            return check((*state == State::CompleteCommit) == is_commit, ErrorCode::INVALID_TXN_STATE).map(|()| after);
+            return check(
+                (*state == State::CompleteCommit) == is_commit,
+                ErrorCode::INVALID_TXN_STATE,
+            )
+            .map(|()| after);
         }
         let transaction = self.transactions.current(id, producer)?;
         if transaction.state != State::Ongoing {
@@ -223,7 +310,12 @@ impl Model {
             if topic == OFFSETS_TOPIC {
                 self.complete_offsets(index, producer, is_commit);
             } else {
-                self.append_marker(&topic, index, Marker { producer, epoch, is_commit, coordinator_epoch: 0 }, call.sent.wall);
+                self.append_marker(
+                    &topic,
+                    index,
+                    Marker { producer, epoch, is_commit, coordinator_epoch: 0 },
+                    call.sent.wall,
+                );
             }
         }
     }

@@ -1,4 +1,5 @@
-//! Expands the incremental fetches of followers: each also repeats the positions that its session holds (KIP-227).
+//! Expands the incremental fetches of followers: each also repeats the positions that its session
+//! holds (KIP-227).
 
 use super::Step;
 use klamm_core::broker::View;
@@ -21,25 +22,43 @@ pub(super) struct FetchSessions {
 
 impl FetchSessions {
     /// Visits every position that the fetches of this step report.
-    pub(super) fn expand(&mut self, step: Step<'_>, mut visit: impl FnMut(&ReplicaState, PartitionId, &FetchPartition)) {
+    pub(super) fn expand(
+        &mut self,
+        step: Step<'_>,
+        mut visit: impl FnMut(&ReplicaState, PartitionId, &FetchPartition),
+    ) {
         let events = step.events;
         self.held.retain(|(conn, _)| !events.closed.contains(conn));
         let held = std::mem::take(&mut self.held);
-        let arrived =
-            events.requests.iter().filter_map(|(conn, it)| if let Request::Fetch(fetch) = it { Some((conn, fetch)) } else { None });
+        let arrived = events.requests.iter().filter_map(|(conn, it)| {
+            if let Request::Fetch(fetch) = it { Some((conn, fetch)) } else { None }
+        });
         for (conn, fetch) in held.iter().map(|(conn, fetch)| (conn, fetch)).chain(arrived) {
-            let error = events.fetch_responses.iter().find(|(of, ..)| of == conn).map(|(_, error, _)| *error);
-            if error.is_some_and(|error| !error.is_none()) || fetch.topics.iter().any(|topic| topic.topic_id == View::METADATA.topic) {
+            let error = events
+                .fetch_responses
+                .iter()
+                .find(|(of, ..)| of == conn)
+                .map(|(_, error, _)| *error);
+            if error.is_some_and(|error| !error.is_none())
+                || fetch.topics.iter().any(|topic| topic.topic_id == View::METADATA.topic)
+            {
                 continue;
             }
             if error.is_none() && !step.view.is_serving() {
                 self.held.push((*conn, fetch.clone()));
             } else {
-                self.update(*conn, fetch).iter().for_each(|(id, position)| visit(&fetch.replica_state, *id, position));
+                self.update(*conn, fetch)
+                    .iter()
+                    .for_each(|(id, position)| visit(&fetch.replica_state, *id, position));
             }
         }
         for (conn, _, session) in &events.fetch_responses {
-            self.sessions.extend(self.opening.remove(conn).filter(|_| *session != 0).map(|positions| (*session, positions)));
+            self.sessions.extend(
+                self.opening
+                    .remove(conn)
+                    .filter(|_| *session != 0)
+                    .map(|positions| (*session, positions)),
+            );
         }
         events.closed.iter().for_each(|conn| drop(self.opening.remove(conn)));
     }
@@ -57,7 +76,9 @@ impl FetchSessions {
             }
         }
         for topic in &fetch.topics {
-            positions.extend(topic.partitions.iter().map(|it| (PartitionId { topic: topic.topic_id, index: it.partition }, it.clone())));
+            positions.extend(topic.partitions.iter().map(|it| {
+                (PartitionId { topic: topic.topic_id, index: it.partition }, it.clone())
+            }));
         }
         positions
     }

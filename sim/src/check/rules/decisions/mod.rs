@@ -1,7 +1,9 @@
-//! Checks a node's decisions against the messages that it has received, on its own clock. No fault or load excuses a violation.
+//! Checks a node's decisions against the messages that it has received, on its own clock. No fault
+//! or load excuses a violation.
 //!
-//! A broker fires its expired timers before it handles a request. So a timeout is judged by what arrived before a [`Step`], and every deadline up to the
-//! step's time must have been met at its end, even after a pause.
+//! A broker fires its expired timers before it handles a request. So a timeout is judged by what
+//! arrived before a [`Step`], and every deadline up to the step's time must have been met at its
+//! end, even after a pause.
 
 mod fencing;
 mod fetch_sessions;
@@ -72,7 +74,8 @@ struct Term {
     active: Option<(fencing::Fencing, isr_records::IsrRecords)>,
 }
 
-/// The unanswered requests of a connection. One that matters here has its body until it reaches the head.
+/// The unanswered requests of a connection. One that matters here has its body until it reaches the
+/// head.
 type Queue = VecDeque<(CorrelationId, Option<Box<Request>>)>;
 
 /// The checks of one process.
@@ -94,14 +97,23 @@ impl Decisions {
             let matters = super::is_replica_fetch(body)
                 || matches!(
                     header.api,
-                    ApiKey::FetchSnapshot | ApiKey::BrokerHeartbeat | ApiKey::BrokerRegistration | ApiKey::AlterPartition | ApiKey::Vote
+                    ApiKey::FetchSnapshot
+                        | ApiKey::BrokerHeartbeat
+                        | ApiKey::BrokerRegistration
+                        | ApiKey::AlterPartition
+                        | ApiKey::Vote
                 );
-            self.queues.entry(*conn).or_default().push_back((header.correlation, matters.then(|| Box::new(body.clone()))));
+            self.queues
+                .entry(*conn)
+                .or_default()
+                .push_back((header.correlation, matters.then(|| Box::new(body.clone()))));
             self.start_next(*conn);
         } else if let Input::Closed { conn } = input {
             self.on_closed(*conn);
         } else if let Input::Answer { call, outcome, .. } = input {
-            self.events.refused.extend(self.probes.remove(call).filter(|_| matches!(outcome, Err(Unreachable::Refused))));
+            self.events.refused.extend(
+                self.probes.remove(call).filter(|_| matches!(outcome, Err(Unreachable::Refused))),
+            );
         }
     }
 
@@ -112,7 +124,12 @@ impl Decisions {
                 if let Response::Fetch(fetch) = body {
                     self.events.fetch_responses.push((*conn, fetch.error_code, fetch.session_id));
                 }
-                if self.queues.get_mut(conn).and_then(|queue| queue.pop_front_if(|(first, _)| first == correlation)).is_some() {
+                if self
+                    .queues
+                    .get_mut(conn)
+                    .and_then(|queue| queue.pop_front_if(|(first, _)| first == correlation))
+                    .is_some()
+                {
                     self.start_next(*conn);
                 }
             }
@@ -120,15 +137,23 @@ impl Decisions {
                 self.events.requests.retain(|(of, _)| of != conn);
                 self.on_closed(*conn);
             }
-            Effect::Call { call, to, body: Request::ApiVersions(_), .. } => drop(self.probes.insert(*call, to.id)),
+            Effect::Call { call, to, body: Request::ApiVersions(_), .. } => {
+                drop(self.probes.insert(*call, to.id))
+            }
             Effect::Store { op: StoreOp::Save { name, .. }, .. } if name == ELECTION_FILE => {
                 self.resignation.on_election_change(view.now())
             }
             Effect::Store { op: StoreOp::Append { log, batches, .. }, .. }
-                if view.quorum_led().is_some() && view.partition(View::METADATA).is_some_and(|metadata| metadata.log == *log) =>
+                if view.quorum_led().is_some()
+                    && view
+                        .partition(View::METADATA)
+                        .is_some_and(|metadata| metadata.log == *log) =>
             {
-                let entries = batches.iter().flat_map(|batch| read_entries(batch).unwrap_or_default());
-                self.events.records.extend(entries.filter_map(|(_, entry)| if let Entry::Cluster(it) = entry { Some(it) } else { None }));
+                let entries =
+                    batches.iter().flat_map(|batch| read_entries(batch).unwrap_or_default());
+                self.events.records.extend(entries.filter_map(|(_, entry)| {
+                    if let Entry::Cluster(it) = entry { Some(it) } else { None }
+                }));
             }
             _ => {}
         }
@@ -138,20 +163,34 @@ impl Decisions {
     pub(super) fn on_view(&mut self, view: View<'_>, bounds: &Bounds) -> Verdict {
         let events = std::mem::take(&mut self.events);
         let step = Step { now: view.now(), view, bounds, events: &events };
-        let named = |rule: &'static str| move |what: String| format!("{rule}: node {} {what}", view.id());
+        let named =
+            |rule: &'static str| move |what: String| format!("{rule}: node {} {what}", view.id());
         self.isr.check(step).map_err(named("isr"))?;
         self.resignation.check(step).map_err(named("resignation"))?;
 
         self.term.take_if(|term| view.quorum_led() != Some(term.epoch));
-        let Some(leader) = view.quorum_led().and_then(|_| view.partition(View::METADATA)).and_then(Partition::leader) else {
+        let Some(leader) = view
+            .quorum_led()
+            .and_then(|_| view.partition(View::METADATA))
+            .and_then(Partition::leader)
+        else {
             return Ok(());
         };
         let term = self.term.get_or_insert_with(|| {
-            let voters = view.quorum_voters().into_iter().flat_map(|voters| voters.iter()).map(|voter| voter.id).collect();
+            let voters = view
+                .quorum_voters()
+                .into_iter()
+                .flat_map(|voters| voters.iter())
+                .map(|voter| voter.id)
+                .collect();
             Term { epoch: leader.epoch, end: leader.log.end(), voters, active: None }
         });
-        if leader.high() >= std::mem::replace(&mut term.end, leader.log.end()) && leader.high() > leader.epoch_start {
-            term.active.get_or_insert_with(|| (fencing::Fencing::new(step, &term.voters), Default::default()));
+        if leader.high() >= std::mem::replace(&mut term.end, leader.log.end())
+            && leader.high() > leader.epoch_start
+        {
+            term.active.get_or_insert_with(|| {
+                (fencing::Fencing::new(step, &term.voters), Default::default())
+            });
         }
         let Some((fencing, isr_records)) = &mut term.active else { return Ok(()) };
         fencing.check(step).map_err(named("fencing"))?;

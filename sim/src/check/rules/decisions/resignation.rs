@@ -1,5 +1,6 @@
-//! The leader of the metadata quorum resigns exactly when no majority has fetched for 1.5 × `controller.quorum.fetch.timeout.ms` (KAFKA-15489), unless it
-//! shuts down, cannot write its log, is removed from the voters or learns of a newer epoch.
+//! The leader of the metadata quorum resigns exactly when no majority has fetched for 1.5 ×
+//! `controller.quorum.fetch.timeout.ms` (KAFKA-15489), unless it shuts down, cannot write its log,
+//! is removed from the voters or learns of a newer epoch.
 
 use super::{Since, Step};
 use klamm_core::broker::View;
@@ -28,13 +29,20 @@ impl Resignation {
 
     pub(super) fn check(&mut self, step: Step<'_>) -> Verdict {
         let (view, led) = (step.view, std::mem::replace(&mut self.epoch, step.view.quorum_led()));
-        let Some(voters) = led.or(self.epoch).and_then(|_| view.quorum_voters()) else { return Ok(()) };
+        let Some(voters) = led.or(self.epoch).and_then(|_| view.quorum_voters()) else {
+            return Ok(());
+        };
         let metadata = view.partition(View::METADATA);
         if led != self.epoch {
-            let has_resigned = self.epoch.is_none() && metadata.and_then(Partition::follower).map(|it| it.epoch) == led;
+            let has_resigned = self.epoch.is_none()
+                && metadata.and_then(Partition::follower).map(|it| it.epoch) == led;
             let had_majority = self.has_majority(step, voters, |since| since.earliest);
             self.heard.clear();
-            if has_resigned && had_majority && voters.get(view.id()).is_some() && !view.is_on_its_way_down() && !view.is_metadata_stalled()
+            if has_resigned
+                && had_majority
+                && voters.get(view.id()).is_some()
+                && !view.is_on_its_way_down()
+                && !view.is_metadata_stalled()
             {
                 return Err("resigned, although a majority of the voters was fetching".to_owned());
             }
@@ -46,8 +54,11 @@ impl Resignation {
             self.heard.entry(voter.id).or_insert(Since { earliest, latest: step.now });
         }
         for (_, request) in &step.events.requests {
-            let sender = fetcher(request).filter(|(replica, of)| *of == epoch && voters.contains(*replica));
-            let Some(heard) = sender.and_then(|((id, _), _)| self.heard.get_mut(&id)) else { continue };
+            let sender =
+                fetcher(request).filter(|(replica, of)| *of == epoch && voters.contains(*replica));
+            let Some(heard) = sender.and_then(|((id, _), _)| self.heard.get_mut(&id)) else {
+                continue;
+            };
             heard.latest = step.now;
             // The request for a snapshot that is gone need not count.
             if matches!(request, Request::Fetch(_)) {
@@ -57,12 +68,20 @@ impl Resignation {
         if self.has_majority(step, voters, |since| since.latest) {
             return Ok(());
         }
-        Err(format!("still leads the quorum, although no majority of the voters is fetching [epoch {epoch}]"))
+        Err(format!(
+            "still leads the quorum, although no majority of the voters is fetching [epoch \
+             {epoch}]"
+        ))
     }
 
     fn has_majority(&self, step: Step<'_>, voters: &Voters, time: fn(&Since) -> Instant) -> bool {
         let is_recent = |since| step.now.since(time(since)) < step.bounds.quorum_fetch * 3 / 2;
-        voters.iter().filter(|voter| voter.id == step.view.id() || self.heard.get(&voter.id).is_none_or(is_recent)).count()
+        voters
+            .iter()
+            .filter(|voter| {
+                voter.id == step.view.id() || self.heard.get(&voter.id).is_none_or(is_recent)
+            })
+            .count()
             > voters.len() / 2
     }
 }
@@ -70,10 +89,26 @@ impl Resignation {
 /// Who fetches the metadata log or a snapshot of it, and in which epoch.
 fn fetcher(request: &Request) -> Option<(Replica, LeaderEpoch)> {
     if let Request::FetchSnapshot(fetch) = request {
-        let partition = fetch.topics.first().filter(|topic| topic.name == METADATA_TOPIC)?.partitions.first()?;
-        return Some(((fetch.replica_id, partition.replica_directory_id), partition.current_leader_epoch));
+        let partition = fetch
+            .topics
+            .first()
+            .filter(|topic| topic.name == METADATA_TOPIC)?
+            .partitions
+            .first()?;
+        return Some((
+            (fetch.replica_id, partition.replica_directory_id),
+            partition.current_leader_epoch,
+        ));
     }
     let Request::Fetch(fetch) = request else { return None };
-    let partition = fetch.topics.first().filter(|topic| topic.topic_id == View::METADATA.topic)?.partitions.first()?;
-    Some(((fetch.replica_state.replica_id, partition.replica_directory_id), partition.current_leader_epoch))
+    let partition = fetch
+        .topics
+        .first()
+        .filter(|topic| topic.topic_id == View::METADATA.topic)?
+        .partitions
+        .first()?;
+    Some((
+        (fetch.replica_state.replica_id, partition.replica_directory_id),
+        partition.current_leader_epoch,
+    ))
 }

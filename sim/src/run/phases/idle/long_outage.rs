@@ -1,4 +1,5 @@
-//! Faults that would be too expensive under load. They are healed, and the cluster must recover by a deadline that does not depend on their length.
+//! Faults that would be too expensive under load. They are healed, and the cluster must recover by
+//! a deadline that does not depend on their length.
 
 use super::{Disruption, Exit, IdlePhases, POLL, Tier};
 use crate::plan::SECOND;
@@ -12,7 +13,8 @@ use klamm_protocol::rng::{self, Rng};
 use rand::seq::SliceRandom as _;
 use std::time::Duration;
 
-/// The most that a slow link adds to a message. Writes come ten times as often, so a follower is almost never at its leader's log end.
+/// The most that a slow link adds to a message. Writes come ten times as often, so a follower is
+/// almost never at its leader's log end.
 const LINK_DELAY: u64 = SECOND / 10;
 
 impl<T: Tier> IdlePhases<'_, T> {
@@ -22,7 +24,9 @@ impl<T: Tier> IdlePhases<'_, T> {
             self.long_outage(&mut rng).await
         } else if self.plan.nodes > 1 && self.plan.lag_ms <= 1_000 {
             self.slow_replication().await
-        } else if self.plan.nodes > 1 && self.plan.durability == Durability::Fsync && self.plan.bounds().disk_stall > Duration::from_secs(1)
+        } else if self.plan.nodes > 1
+            && self.plan.durability == Durability::Fsync
+            && self.plan.bounds().disk_stall > Duration::from_secs(1)
         {
             self.slow_down_all_disks().await
         } else {
@@ -36,26 +40,38 @@ impl<T: Tier> IdlePhases<'_, T> {
         nodes.shuffle(rng);
         let (victims, others) = nodes.split_at(rng.random_range(1..self.plan.nodes) as usize);
         let (began, lasts) = (self.tier.now(), rng.random_range(60..=180u64) * SECOND);
-        let cut = |refuses| others.iter().map(|other| Disruption::Cut { other: *other, refuses }).collect();
+        let cut = |refuses| {
+            others.iter().map(|other| Disruption::Cut { other: *other, refuses }).collect()
+        };
         let (name, disruptions) = match rng.random_range(0..8) {
             0 => ("pause", vec![Disruption::Pause]),
             1 => ("network partition", cut(false)),
             2..=3 => ("network partition", cut(true)),
-            // In page-cache mode a crashed broker leaves the ISR and the ELR, possibly as their last member.
-            4 if self.plan.durability == Durability::Fsync => ("crash", vec![Disruption::Down(Exit::Crash)]),
+            // In page-cache mode a crashed broker leaves the ISR and the ELR, possibly as their
+            // last member.
+            4 if self.plan.durability == Durability::Fsync => {
+                ("crash", vec![Disruption::Down(Exit::Crash)])
+            }
             _ => ("shutdown", vec![Disruption::Down(Exit::Shutdown)]),
         };
         self.tier.oracle(|oracle| oracle.health().affect_all(u64::MAX));
         for victim in victims {
-            disruptions.iter().for_each(|disruption| self.tier.disrupt(*victim, *disruption, lasts));
+            disruptions
+                .iter()
+                .for_each(|disruption| self.tier.disrupt(*victim, *disruption, lasts));
         }
         self.tier.run_until(began + 15 * SECOND).await.then_some(())?;
         let entry = self.plan.brokers().find(|node| others.contains(node)).unwrap_or(self.entry);
         self.stream(entry, 5, Duration::from_secs(1));
-        self.recover(began + lasts, &format!("a long {name} [nodes {victims:?}, {} s]", lasts / SECOND)).await
+        self.recover(
+            began + lasts,
+            &format!("a long {name} [nodes {victims:?}, {} s]", lasts / SECOND),
+        )
+        .await
     }
 
-    /// Keeps followers a round trip behind their leader, for several times `replica.lag.time.max.ms`.
+    /// Keeps followers a round trip behind their leader, for several times
+    /// `replica.lag.time.max.ms`.
     async fn slow_replication(&mut self) -> Option<()> {
         let (began, lasts) = (self.tier.now(), 5 * SECOND);
         self.tier.oracle(|oracle| oracle.health().affect_all(u64::MAX));
@@ -70,30 +86,46 @@ impl<T: Tier> IdlePhases<'_, T> {
 
     /// Writes to a new topic with a replica on every broker.
     pub(super) fn stream(&mut self, entry: u32, count: u32, interval: Duration) {
-        let replicas = i16::try_from(self.plan.brokers().count()).expect("the number of nodes is limited");
-        self.add_client(ClientId(SCENARIOS + 50), Stream { topic: "stream", entry, replicas, count, interval }.client(self.book));
+        let replicas =
+            i16::try_from(self.plan.brokers().count()).expect("the number of nodes is limited");
+        self.add_client(
+            ClientId(SCENARIOS + 50),
+            Stream { topic: "stream", entry, replicas, count, interval }.client(self.book),
+        );
     }
 
-    /// Waits for the whole deadline, because the metadata of a cluster without a quorum looks healthy.
+    /// Waits for the whole deadline, because the metadata of a cluster without a quorum looks
+    /// healthy.
     pub(super) async fn recover(&mut self, healed: u64, cause: &str) -> Option<()> {
         let (plan, mut until) = (self.plan, healed);
         self.tier.run_until(until).await.then_some(())?;
         self.tier.remove_clients(|_| true);
         // The time to open the logs depends on their number of segments.
-        while until < healed + UP_LIMIT && self.tier.oracle(|oracle| plan.nodes().any(|node| !oracle.is_running(node))) {
+        while until < healed + UP_LIMIT
+            && self.tier.oracle(|oracle| plan.nodes().any(|node| !oracle.is_running(node)))
+        {
             until += POLL;
             self.tier.run_until(until).await.then_some(())?;
         }
         let deadline = plan.bounds().recovery();
         until += u64::try_from(deadline.as_nanos()).expect("timeouts are limited");
         // Tiny chunks make a snapshot take seconds.
-        let limit = until + if plan.metadata.is_some_and(|knobs| knobs.piece_bytes < 1_000) { SNAPSHOTS_LIMIT } else { 0 };
+        let limit = until
+            + if plan.metadata.is_some_and(|knobs| knobs.piece_bytes < 1_000) {
+                SNAPSHOTS_LIMIT
+            } else {
+                0
+            };
         loop {
             let applied = self.tier.oracle(|oracle| oracle.applied());
             self.tier.run_until(until).await.then_some(())?;
-            let Some(missing) = self.tier.oracle(|oracle| oracle.unrecovered(plan, applied)) else { return Some(()) };
+            let Some(missing) = self.tier.oracle(|oracle| oracle.unrecovered(plan, applied)) else {
+                return Some(());
+            };
             if until >= limit {
-                self.tier.report(format!("recovery: {missing}, [{deadline:?}] after the end of {cause}"));
+                self.tier.report(format!(
+                    "recovery: {missing}, [{deadline:?}] after the end of {cause}"
+                ));
             }
             until += 5 * SECOND;
         }

@@ -1,4 +1,5 @@
-//! The end of a run on both tiers, when the cluster has recovered and the workload has been checked.
+//! The end of a run on both tiers, when the cluster has recovered and the workload has been
+//! checked.
 //!
 //! 1. All clients leave. After a long outage in some runs, scenarios talk to the idle cluster.
 //! 2. Every node must return to its baseline.
@@ -44,7 +45,8 @@ struct IdlePhases<'a, T> {
 
 pub(crate) async fn run(tier: &mut impl Tier, plan: &Plan, book: &Book) {
     if !plan.absent.contains(&IDLE_PHASES) {
-        let (mut rng, brokers) = (rng::stream(plan.seed, "finale"), plan.brokers().collect::<Vec<_>>());
+        let (mut rng, brokers) =
+            (rng::stream(plan.seed, "finale"), plan.brokers().collect::<Vec<_>>());
         let entry = *brokers.choose(&mut rng).expect("a plan has a broker");
         IdlePhases { tier, plan, book, rng, entry, silent: None }.run().await;
     }
@@ -60,21 +62,38 @@ impl<T: Tier> IdlePhases<'_, T> {
         self.tier.oracle(|oracle| oracle.on_clients_gone(self.plan));
         self.inject_healed_faults().await?;
         self.tier.oracle(Oracle::on_idle);
-        // With small fetches, followers fall behind its producers by more than a handover waits for. Kafka's brokers do not hand over.
-        let can_hand_over = !self.plan.fetchers.is_some_and(FetcherKnobs::are_small) && !self.plan.has_kafka_without_extensions();
+        // With small fetches, followers fall behind its producers by more than a handover waits
+        // for. Kafka's brokers do not hand over.
+        let can_hand_over = !self.plan.fetchers.is_some_and(FetcherKnobs::are_small)
+            && !self.plan.has_kafka_without_extensions();
         if rng::stream(self.plan.seed, "handover").random_ratio(1, 2) && can_hand_over {
             self.run_handovers().await?;
         }
 
         let outage = self.choose_outage().map(|outage| self.with_sick_disk(outage));
         if let Some(Outage::Pause(victim) | Outage::Isolation(victim)) = outage {
-            self.silent = Some(victim).filter(|victim| *victim != self.entry && self.rng.random_bool(0.5));
+            self.silent =
+                Some(victim).filter(|victim| *victim != self.entry && self.rng.random_bool(0.5));
         }
         self.play(&[(0, scenarios::SETUP)]).await?;
-        let chosen: Vec<_> = (1..).zip(scenarios::AT_REST).filter(|(_, (_, one_in))| self.rng.random_ratio(1, *one_in)).collect();
-        self.play(&chosen.into_iter().map(|(number, (scenario, _))| (number, scenario)).collect::<Vec<_>>()).await?;
+        let chosen: Vec<_> = (1..)
+            .zip(scenarios::AT_REST)
+            .filter(|(_, (_, one_in))| self.rng.random_ratio(1, *one_in))
+            .collect();
+        self.play(
+            &chosen
+                .into_iter()
+                .map(|(number, (scenario, _))| (number, scenario))
+                .collect::<Vec<_>>(),
+        )
+        .await?;
         if rng::stream(self.plan.seed, "single replica and quotas").random_ratio(1, 3) {
-            self.play(&[(17, scenarios::SINGLE_REPLICA), (18, scenarios::QUOTAS), (24, scenarios::CLIENT_METRICS)]).await?;
+            self.play(&[
+                (17, scenarios::SINGLE_REPLICA),
+                (18, scenarios::QUOTAS),
+                (24, scenarios::CLIENT_METRICS),
+            ])
+            .await?;
         }
         if self.plan.has_share_group() {
             let removable = self.tier.oracle(|oracle| oracle.removable(KEYED));
@@ -95,7 +114,8 @@ impl<T: Tier> IdlePhases<'_, T> {
             self.play(&[(19, scenarios::LIMITS)]).await?;
         }
         if self.rng.random_ratio(1, 3) {
-            // It appends hundreds of batches at once. One sync for each can take longer than `replica.lag.time.max.ms`.
+            // It appends hundreds of batches at once. One sync for each can take longer than
+            // `replica.lag.time.max.ms`.
             let is_overload = self.plan.fetchers.is_some_and(FetcherKnobs::are_small);
             self.tier.oracle(|oracle| oracle.health().set_overloaded(is_overload));
             self.tier.misuse_sockets(self.entry).await;
@@ -112,7 +132,9 @@ impl<T: Tier> IdlePhases<'_, T> {
         self.run_sequence().await?;
         self.tier.oracle(Oracle::check_abandoned);
 
-        canary::clients(self.plan, self.book, canary::AT_THE_END).into_iter().for_each(|(id, actor)| self.add_client(id, actor));
+        canary::clients(self.plan, self.book, canary::AT_THE_END)
+            .into_iter()
+            .for_each(|(id, actor)| self.add_client(id, actor));
         self.wait(2 * SECOND).await?;
         let outage = self.choose_unreachable().or(outage).or_else(|| self.choose_cut())?;
         self.survive(outage).await
@@ -129,9 +151,16 @@ impl<T: Tier> IdlePhases<'_, T> {
     }
 
     fn start(&mut self, (number, scenario): (u32, Scenario)) {
-        let (image, controller) = self.tier.oracle(|oracle| (oracle.image().clone(), oracle.quorum().map_or(1, |(node, _)| node)));
+        let (image, controller) = self
+            .tier
+            .oracle(|oracle| (oracle.image().clone(), oracle.quorum().map_or(1, |(node, _)| node)));
         let id = ClientId(SCENARIOS + number);
-        let actor = scenario.client(id, self.plan, self.book, Start { image, controller, entry: self.entry, silent: self.silent });
+        let actor = scenario.client(
+            id,
+            self.plan,
+            self.book,
+            Start { image, controller, entry: self.entry, silent: self.silent },
+        );
         self.tier.add_client(id, actor);
     }
 
@@ -154,8 +183,13 @@ impl<T: Tier> IdlePhases<'_, T> {
     async fn rest(&mut self) -> Option<()> {
         let mut until = self.tier.now();
         for node in self.plan.nodes() {
-            let (limit, deleted) = (until + REST_LIMIT, self.tier.resources(node).await.map(|it| it.deleted_files()).unwrap_or_default());
-            let excess = |held: Option<Resources>| held.map_or(Some("is not running".to_owned()), |it| it.excess(self.plan, &deleted));
+            let (limit, deleted) = (
+                until + REST_LIMIT,
+                self.tier.resources(node).await.map(|it| it.deleted_files()).unwrap_or_default(),
+            );
+            let excess = |held: Option<Resources>| {
+                held.map_or(Some("is not running".to_owned()), |it| it.excess(self.plan, &deleted))
+            };
             while let Some(excess) = excess(self.tier.resources(node).await) {
                 if until >= limit {
                     self.tier.report(format!("at-rest: node {node} {excess}"));
@@ -170,8 +204,10 @@ impl<T: Tier> IdlePhases<'_, T> {
     /// An outage of a broker that the quorum can do without.
     fn choose_outage(&mut self) -> Option<Outage> {
         let voters = self.tier.oracle(|oracle| Some(oracle.quorum()?.1.to_vec()))?;
-        let has_majority = |node: &u32| voters.iter().filter(|voter| *voter != node).count() > voters.len() / 2;
-        let victim = *self.plan.brokers().filter(has_majority).collect::<Vec<_>>().choose(&mut self.rng)?;
+        let has_majority =
+            |node: &u32| voters.iter().filter(|voter| *voter != node).count() > voters.len() / 2;
+        let victim =
+            *self.plan.brokers().filter(has_majority).collect::<Vec<_>>().choose(&mut self.rng)?;
         match self.rng.random_range(0..12) {
             0..=3 => Some(Outage::CrashWhileJoining(victim)),
             4 if self.plan.durability == Durability::Fsync => Some(Outage::PowerLoss(victim)),
@@ -182,29 +218,52 @@ impl<T: Tier> IdlePhases<'_, T> {
         }
     }
 
-    /// In half of the runs that allow it, the leader of a canary's partition. Its followers must give up on it before it removes them.
+    /// In half of the runs that allow it, the leader of a canary's partition. Its followers must
+    /// give up on it before it removes them.
     fn choose_unreachable(&mut self) -> Option<Outage> {
         let plan = self.plan;
-        let is_possible = plan.controllers > 0 && plan.lag_ms >= 30_000 && !plan.absent.contains(&canary::AT_THE_END);
-        (is_possible && self.silent.is_none() && rng::stream(plan.seed, "unreachable leader").random_bool(0.5)).then_some(())?;
+        let is_possible = plan.controllers > 0
+            && plan.lag_ms >= 30_000
+            && !plan.absent.contains(&canary::AT_THE_END);
+        (is_possible
+            && self.silent.is_none()
+            && rng::stream(plan.seed, "unreachable leader").random_bool(0.5))
+        .then_some(())?;
         self.tier.oracle(|oracle| {
-            let state = oracle.image().topic(canary::TOPIC)?.partitions.get(&PartitionIndex(0)).filter(|state| state.isr.len() > 2)?;
+            let state = oracle
+                .image()
+                .topic(canary::TOPIC)?
+                .partitions
+                .get(&PartitionIndex(0))
+                .filter(|state| state.isr.len() > 2)?;
             Some(Outage::Unreachable(state.leader?.0.cast_unsigned()))
         })
     }
 
-    /// A cut between the leader and a follower of a canary's partition. Both still reach the active controller.
+    /// A cut between the leader and a follower of a canary's partition. Both still reach the active
+    /// controller.
     fn choose_cut(&mut self) -> Option<Outage> {
         let has_writer = !self.plan.absent.contains(&canary::AT_THE_END);
         self.tier.oracle(|oracle| {
-            let (state, controller) = (oracle.image().topic(canary::TOPIC)?.partitions.get(&PartitionIndex(0))?, oracle.quorum()?.0);
-            let leader = state.leader.map(|id| id.0.cast_unsigned()).filter(|leader| has_writer && *leader != controller)?;
-            let follower = state.isr.iter().map(|id| id.0.cast_unsigned()).find(|node| ![leader, controller].contains(node))?;
+            let (state, controller) = (
+                oracle.image().topic(canary::TOPIC)?.partitions.get(&PartitionIndex(0))?,
+                oracle.quorum()?.0,
+            );
+            let leader = state
+                .leader
+                .map(|id| id.0.cast_unsigned())
+                .filter(|leader| has_writer && *leader != controller)?;
+            let follower = state
+                .isr
+                .iter()
+                .map(|id| id.0.cast_unsigned())
+                .find(|node| ![leader, controller].contains(node))?;
             Some(Outage::Cut(leader, follower))
         })
     }
 
-    /// No leader has added the restarted broker to an ISR. That is right only if there was none to add it to.
+    /// No leader has added the restarted broker to an ISR. That is right only if there was none to
+    /// add it to.
     async fn await_recovery(&mut self) -> Option<()> {
         self.wait(SECOND).await?;
         let brokers: Vec<u32> = self.plan.brokers().collect();
@@ -227,9 +286,13 @@ impl<T: Tier> IdlePhases<'_, T> {
         }
         self.tier.inject(outage).await;
         let mut until = self.tier.now();
-        while self.book.borrow().scenarios > 0 || self.tier.oracle(|oracle| oracle.is_recovering()) {
+        while self.book.borrow().scenarios > 0 || self.tier.oracle(|oracle| oracle.is_recovering())
+        {
             if until > began + OUTAGE_LIMIT {
-                self.tier.report(format!("progress: the cluster does not come to rest after {}", outage.describe()));
+                self.tier.report(format!(
+                    "progress: the cluster does not come to rest after {}",
+                    outage.describe()
+                ));
             }
             until += POLL;
             self.tier.run_until(until).await.then_some(())?;

@@ -1,4 +1,5 @@
-//! Runs the scenarios that have nodes of the idle cluster restarted: a generated sequence, and planned leader changes.
+//! Runs the scenarios that have nodes of the idle cluster restarted: a generated sequence, and
+//! planned leader changes.
 
 use super::{Exit, IdlePhases, POLL, Tier};
 use crate::check::Oracle;
@@ -10,7 +11,8 @@ use klamm_config::Durability;
 use klamm_protocol::id::BrokerId;
 use klamm_protocol::rng::{self, Rng};
 
-/// A cluster that has been complete for this long has recovered. A new controller may fence brokers until the shorter sessions have passed.
+/// A cluster that has been complete for this long has recovered. A new controller may fence brokers
+/// until the shorter sessions have passed.
 const STABLE_FOR: u64 = 4 * SECOND;
 const RECOVERY_LIMIT: u64 = 120 * SECOND;
 
@@ -49,7 +51,11 @@ impl<T: Tier> IdlePhases<'_, T> {
     /// Restarts a node, and waits until the cluster has recovered.
     async fn restart(&mut self, (node, exit, down): Restart) -> Option<()> {
         let brokers: Vec<u32> = self.plan.brokers().collect();
-        let epoch = |tier: &mut T| tier.oracle(|oracle| oracle.image().brokers().get(&BrokerId(node.cast_signed())).map(|it| it.epoch));
+        let epoch = |tier: &mut T| {
+            tier.oracle(|oracle| {
+                oracle.image().brokers().get(&BrokerId(node.cast_signed())).map(|it| it.epoch)
+            })
+        };
         let (before, began) = (epoch(self.tier), self.tier.now());
         self.tier.oracle(Oracle::check_abandoned);
         self.tier.oracle(|oracle| oracle.health().on_busy());
@@ -58,12 +64,18 @@ impl<T: Tier> IdlePhases<'_, T> {
         while until < stable_since + STABLE_FOR {
             until += POLL;
             self.tier.run_until(until).await.then_some(())?;
-            let is_back = (before.is_none() || epoch(self.tier) > before) && self.tier.oracle(|oracle| oracle.is_running(node));
+            let is_back = (before.is_none() || epoch(self.tier) > before)
+                && self.tier.oracle(|oracle| oracle.is_running(node));
             let missing = self.tier.oracle(|oracle| oracle.incomplete(&brokers).pop());
-            if let Some(missing) = if is_back { missing } else { Some("it has not returned".to_owned()) } {
+            if let Some(missing) =
+                if is_back { missing } else { Some("it has not returned".to_owned()) }
+            {
                 stable_since = until;
                 if until > began + RECOVERY_LIMIT {
-                    self.tier.report(format!("progress: long after node {node} of an idle cluster was restarted, {missing}"));
+                    self.tier.report(format!(
+                        "progress: long after node {node} of an idle cluster was restarted, \
+                         {missing}"
+                    ));
                 }
             }
         }

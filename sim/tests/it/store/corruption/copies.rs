@@ -1,4 +1,5 @@
-//! A restart keeps the old segments, and a repair takes lost batches from them or from another replica.
+//! A restart keeps the old segments, and a repair takes lost batches from them or from another
+//! replica.
 
 use super::*;
 use klamm_log::log::replaced;
@@ -15,7 +16,11 @@ impl Node {
     }
 
     fn replaced(&self) -> usize {
-        self.disk.contents("t-0").iter().filter(|(path, _)| path.ends_with(".replaced.deleted")).count()
+        self.disk
+            .contents("t-0")
+            .iter()
+            .filter(|(path, _)| path.ends_with(".replaced.deleted"))
+            .count()
     }
 
     /// Restarts the log at 0, and replicates it again up to `end`.
@@ -28,12 +33,15 @@ impl Node {
 
     /// Returns the first offsets of the ranges that were restored, and of those that were lost.
     fn repair_from(&self, other: &Self) -> (Vec<i64>, Vec<i64>) {
-        let others = [other.slow.block_on(Directory::lock(other.disk.clone())).expect("the node is down")];
+        let others =
+            [other.slow.block_on(Directory::lock(other.disk.clone())).expect("the node is down")];
         self.slow.block_on(async {
             let dir = Directory::lock(self.disk.clone()).await.expect("the node is down");
             let damage = dir.check_with("t-0", &others).await.expect("readable").expect("corrupt");
             dir.repair(&damage).await.expect("repaired");
-            let starts = |ranges: &[std::ops::Range<Offset>]| ranges.iter().map(|range| range.start.0).collect();
+            let starts = |ranges: &[std::ops::Range<Offset>]| {
+                ranges.iter().map(|range| range.start.0).collect()
+            };
             (starts(damage.restored()), starts(damage.lost()))
         })
     }
@@ -125,9 +133,15 @@ fn a_compacted_log_gets_back_only_the_batch_that_it_had() {
 fn replaced_segments_that_have_diverged_do_not_continue_the_log() {
     let mut node = Node::filled("t-0");
     node.re_replicate(40);
-    node.ask(StoreOp::Append { log: node.log, at: Offset(40), batches: vec![contract::batch(40, EPOCH + 1, 10, 1000, 2)] });
+    node.ask(StoreOp::Append {
+        log: node.log,
+        at: Offset(40),
+        batches: vec![contract::batch(40, EPOCH + 1, 10, 1000, 2)],
+    });
     node.crash(false);
-    let offsets = node.slow.block_on(async { Directory::lock(node.disk.clone()).await?.replaced_offsets("t-0").await });
+    let offsets = node.slow.block_on(async {
+        Directory::lock(node.disk.clone()).await?.replaced_offsets("t-0").await
+    });
     assert_eq!(offsets.expect("readable"), None);
 }
 
@@ -136,7 +150,11 @@ fn a_repair_takes_nothing_from_a_replica_that_has_diverged_or_lost_the_same_batc
     let mut node = Node::killed();
     let mut peer = node.peer();
     peer.ask(StoreOp::Truncate { log: peer.log, to: Offset(50) });
-    peer.ask(StoreOp::Append { log: peer.log, at: Offset(50), batches: vec![contract::batch(50, EPOCH + 1, 10, 1000, 2)] });
+    peer.ask(StoreOp::Append {
+        log: peer.log,
+        at: Offset(50),
+        batches: vec![contract::batch(50, EPOCH + 1, 10, 1000, 2)],
+    });
     peer.crash(false);
     [(0, 1), (40, 1)].into_iter().for_each(|(base, batch)| node.corrupt(base, batch));
     peer.corrupt(0, 1);
@@ -152,7 +170,10 @@ fn a_repair_puts_replaced_segments_back() {
         node.crash(true);
         node.slow.block_on(async {
             let dir = Directory::lock(node.disk.clone()).await.expect("the node is down");
-            assert_eq!(dir.replaced_offsets("t-0").await.expect("readable"), Some(Offset(end)..Offset(60)));
+            assert_eq!(
+                dir.replaced_offsets("t-0").await.expect("readable"),
+                Some(Offset(end)..Offset(60))
+            );
             dir.restore_replaced("t-0").await.expect("restored");
             assert!(dir.check("t-0").await.expect("readable").is_none());
         });

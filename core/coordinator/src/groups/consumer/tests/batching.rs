@@ -6,7 +6,8 @@ use crate::groups::capacity::{ENTRY_BYTES, Growth};
 use std::cell::Cell;
 use std::collections::BTreeSet;
 
-/// Counts lookups by name. Every pass over all members, for the metadata hash or for an assignment, makes one.
+/// Counts lookups by name. Every pass over all members, for the metadata hash or for an assignment,
+/// makes one.
 struct Counted<'a>(&'a Catalog, Cell<usize>);
 
 impl Topics for Counted<'_> {
@@ -52,7 +53,11 @@ fn assignments(table: &Table) -> usize {
 #[test]
 fn joins_within_the_interval_share_one_assignment() {
     let (mut table, mut consumers) = large_group();
-    assert_eq!(assignments(&table), consumers.len(), "while the group is small, every join has its own");
+    assert_eq!(
+        assignments(&table),
+        consumers.len(),
+        "while the group is small, every join has its own"
+    );
     let (before, epoch) = (assignments(&table), table.group.assignment_epoch());
     let late = join(&mut table, consumers.len()..PARTITIONS / 2);
     assert!(late.iter().all(|consumer| (consumer.epoch, consumer.count()) == (epoch, 0)));
@@ -71,7 +76,8 @@ fn a_delayed_join_or_leave_makes_no_pass_over_the_members() {
     let (table, consumers) = large_group();
     let topics = Counted(&table.catalog, Cell::new(0));
     let turn = Turn { topics: &topics, ..table.turn() };
-    let (joined, _) = table.group.plan_heartbeat(&consumer(PARTITIONS).beat, turn).expect("it is admitted");
+    let (joined, _) =
+        table.group.plan_heartbeat(&consumer(PARTITIONS).beat, turn).expect("it is admitted");
     let left = table.group.plan_leave(&consumers[0].leave(), turn).expect("a member");
     assert_eq!(topics.1.get(), 0);
     let next = Change::Epoch(Some(Epoch { epoch: table.group.epoch() + 1, ..table.group.epoch }));
@@ -90,14 +96,20 @@ fn changes_of_topics_and_subscriptions_are_assigned_at_once() {
     assert_eq!(of_another_topic.owned, owned(U, &[0, 1, 2]));
 
     settle(&mut table, &mut consumers.iter_mut().collect::<Vec<_>>());
-    let unsubscribe = Beat { topics: Some(BTreeSet::new()), owned: Some(consumers[0].owned.clone()), ..consumers[0].short() };
+    let unsubscribe = Beat {
+        topics: Some(BTreeSet::new()),
+        owned: Some(consumers[0].owned.clone()),
+        ..consumers[0].short()
+    };
     assert_eq!(table.send(&unsubscribe).expect("a member").assignment, Some(Parts::new()));
 }
 
 #[test]
 fn a_classic_member_joins_at_the_group_epoch() {
     let (mut table, _) = large_group();
-    let beaten = table.send(&Beat { classic: Some(Classic::default()), ..consumer(PARTITIONS).beat }).expect("it is admitted");
+    let beaten = table
+        .send(&Beat { classic: Some(Classic::default()), ..consumer(PARTITIONS).beat })
+        .expect("it is admitted");
     assert_eq!(beaten.epoch, table.group.epoch());
 }
 
@@ -117,8 +129,13 @@ fn a_join_leaves_room_for_the_partitions_of_members_that_left() {
     let (mut table, consumers) = large_group();
     join(&mut table, PARTITIONS..PARTITIONS + 1);
     let growth = |table: &Table| {
-        let (changes, _) = table.group.plan_heartbeat(&consumer(PARTITIONS + 1).beat, table.turn()).expect("it is admitted");
-        let Growth::Members(bytes) = table.group.growth("g", &changes) else { panic!("a join adds a member") };
+        let (changes, _) = table
+            .group
+            .plan_heartbeat(&consumer(PARTITIONS + 1).beat, table.turn())
+            .expect("it is admitted");
+        let Growth::Members(bytes) = table.group.growth("g", &changes) else {
+            panic!("a join adds a member")
+        };
         bytes
     };
     let (before, unassigned) = (growth(&table), consumers[0].count());

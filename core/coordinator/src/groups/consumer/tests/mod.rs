@@ -78,7 +78,8 @@ impl Table {
 
     fn send(&mut self, beat: &Beat) -> Result<Beaten, Refused> {
         let (changes, beaten) = self.group.plan_heartbeat(beat, self.turn())?;
-        let is_told = beat.epoch == 0 || changes.iter().any(|change| matches!(change, Change::Current(..)));
+        let is_told =
+            beat.epoch == 0 || changes.iter().any(|change| matches!(change, Change::Current(..)));
         self.write(changes);
         let (config, catalog) = (self.config.clone(), self.catalog.clone());
         let turn = Turn {
@@ -124,7 +125,11 @@ struct Consumer {
 }
 
 fn owned(topic: Uuid, indexes: &[i32]) -> Parts {
-    if indexes.is_empty() { Parts::new() } else { Parts::from([(topic, indexes.iter().map(|i| PartitionIndex(*i)).collect())]) }
+    if indexes.is_empty() {
+        Parts::new()
+    } else {
+        Parts::from([(topic, indexes.iter().map(|i| PartitionIndex(*i)).collect())])
+    }
 }
 
 impl Consumer {
@@ -157,7 +162,8 @@ impl Consumer {
 
     fn join(&mut self, table: &mut Table) -> Result<(), Refused> {
         (self.epoch, self.owned) = (0, Parts::new());
-        let beaten = table.send(&Beat { epoch: 0, owned: Some(Parts::new()), ..self.beat.clone() })?;
+        let beaten =
+            table.send(&Beat { epoch: 0, owned: Some(Parts::new()), ..self.beat.clone() })?;
         self.hear(beaten);
         Ok(())
     }
@@ -170,7 +176,15 @@ impl Consumer {
     }
 
     fn short(&self) -> Beat {
-        Beat { epoch: self.epoch, rebalance_ms: None, topics: None, regex: None, assignor: None, owned: None, ..self.beat.clone() }
+        Beat {
+            epoch: self.epoch,
+            rebalance_ms: None,
+            topics: None,
+            regex: None,
+            assignor: None,
+            owned: None,
+            ..self.beat.clone()
+        }
     }
 
     fn hear(&mut self, beaten: Beaten) {
@@ -181,7 +195,11 @@ impl Consumer {
     }
 
     fn leave(&self) -> Leave {
-        Leave { member: self.beat.member.clone(), instance: self.beat.instance.clone(), for_a_while: false }
+        Leave {
+            member: self.beat.member.clone(),
+            instance: self.beat.instance.clone(),
+            for_a_while: false,
+        }
     }
 
     fn count(&self) -> usize {
@@ -211,7 +229,10 @@ fn one_member_joins_gets_all_and_leaves() {
     assert_eq!(table.group.state(), State::Empty);
     a.join(&mut table).expect("it is let in");
     assert_eq!((a.epoch, &a.owned), (1, &owned(T, &[0, 1, 2, 3, 4, 5])));
-    assert_eq!((table.group.state(), table.group.epoch(), table.group.assignment_epoch()), (State::Stable, 1, 1));
+    assert_eq!(
+        (table.group.state(), table.group.epoch(), table.group.assignment_epoch()),
+        (State::Stable, 1, 1)
+    );
     a.tell(&mut table).expect("it says what it has");
     let quiet = table.send(&a.short()).expect("it lives");
     assert_eq!((quiet.epoch, quiet.assignment), (1, None), "nothing is new");
@@ -222,7 +243,8 @@ fn one_member_joins_gets_all_and_leaves() {
 
 #[test]
 fn a_second_member_is_given_what_the_first_gives_up() {
-    let (mut table, mut a, mut b) = (Table::new(), Consumer::new("a", &["t"]), Consumer::new("b", &["t"]));
+    let (mut table, mut a, mut b) =
+        (Table::new(), Consumer::new("a", &["t"]), Consumer::new("b", &["t"]));
     a.join(&mut table).expect("it is let in");
     b.join(&mut table).expect("it is let in");
     assert_eq!((b.epoch, b.count(), table.group.state()), (2, 0, State::Reconciling));
@@ -231,7 +253,11 @@ fn a_second_member_is_given_what_the_first_gives_up() {
     assert_eq!((a.epoch, a.count()), (1, 3), "it is told to give up three, and stays in its epoch");
     b.tell(&mut table).expect("a member");
     assert_eq!(b.count(), 0, "they are not given up yet");
-    assert_eq!(table.send(&Beat { owned: Some(had), ..a.short() }).map(|beaten| beaten.epoch), Ok(1), "it still has them");
+    assert_eq!(
+        table.send(&Beat { owned: Some(had), ..a.short() }).map(|beaten| beaten.epoch),
+        Ok(1),
+        "it still has them"
+    );
     a.tell(&mut table).expect("a member");
     assert_eq!((a.epoch, a.count()), (2, 3));
     b.tell(&mut table).expect("a member");
@@ -240,29 +266,37 @@ fn a_second_member_is_given_what_the_first_gives_up() {
 
 #[test]
 fn what_only_a_late_join_was_told_the_member_is_told_again() {
-    let (mut table, mut a, mut b) = (Table::new(), Consumer::new("a", &["u"]), Consumer::new("b", &["u"]));
+    let (mut table, mut a, mut b) =
+        (Table::new(), Consumer::new("a", &["u"]), Consumer::new("b", &["u"]));
     a.join(&mut table).expect("it is let in");
     b.join(&mut table).expect("it is let in");
     a.tell(&mut table).expect("it is told to give up one");
     a.tell(&mut table).expect("it has given it up");
-    let late = table.send(&b.beat).expect("it was long on its way, and nobody waits for the answer");
+    let late =
+        table.send(&b.beat).expect("it was long on its way, and nobody waits for the answer");
     assert_eq!((late.epoch, late.assignment.map(|parts| parts.len())), (b.epoch, Some(1)));
     for says in [Some(Parts::new()), None, None] {
         let told = table.send(&Beat { owned: says, ..b.short() }).expect("a member");
-        assert_eq!(told.assignment.as_ref().map(BTreeMap::len), Some(1), "it has not said that it heard");
+        assert_eq!(
+            told.assignment.as_ref().map(BTreeMap::len),
+            Some(1),
+            "it has not said that it heard"
+        );
         b.hear(told);
     }
     b.tell(&mut table).expect("a member");
     assert_eq!((b.count(), table.group.state()), (1, State::Stable));
     assert_eq!(table.send(&b.short()).map(|beaten| beaten.assignment), Ok(None));
     table.group.resume(table.now.at, &table.config);
-    let after_loading = [0, 1].map(|_| table.send(&b.short()).map(|beaten| beaten.assignment.is_some()));
+    let after_loading =
+        [0, 1].map(|_| table.send(&b.short()).map(|beaten| beaten.assignment.is_some()));
     assert_eq!(after_loading, [Ok(true), Ok(false)], "once, lest it had not heard before");
 }
 
 #[test]
 fn the_place_of_a_member_that_left_is_filled_by_the_next_heartbeat() {
-    let (mut table, mut a, mut b) = (Table::new(), Consumer::new("a", &["t"]), Consumer::new("b", &["t"]));
+    let (mut table, mut a, mut b) =
+        (Table::new(), Consumer::new("a", &["t"]), Consumer::new("b", &["t"]));
     a.join(&mut table).expect("it is let in");
     b.join(&mut table).expect("it is let in");
     settle(&mut table, &mut [&mut a, &mut b]);
@@ -275,7 +309,8 @@ fn the_place_of_a_member_that_left_is_filled_by_the_next_heartbeat() {
 #[test]
 fn uniform_moves_no_more_than_it_must() {
     let mut table = Table::new();
-    let mut members: Vec<Consumer> = ["a", "b", "c"].iter().map(|id| Consumer::new(id, &["t"])).collect();
+    let mut members: Vec<Consumer> =
+        ["a", "b", "c"].iter().map(|id| Consumer::new(id, &["t"])).collect();
     members[0].join(&mut table).expect("it is let in");
     members[1].join(&mut table).expect("it is let in");
     settle(&mut table, &mut members.iter_mut().collect::<Vec<_>>()[..2]);
@@ -297,26 +332,42 @@ fn range_splits_topics_of_one_size_alike() {
     a.join(&mut table).expect("it is let in");
     b.join(&mut table).expect("it is let in");
     settle(&mut table, &mut [&mut a, &mut b]);
-    assert_eq!((&a.owned[&T], &a.owned[&U]), (&owned(T, &[0, 1, 2])[&T], &owned(T, &[0, 1, 2])[&T]));
-    assert_eq!((&b.owned[&T], &b.owned[&U]), (&owned(T, &[3, 4, 5])[&T], &owned(T, &[3, 4, 5])[&T]));
+    assert_eq!(
+        (&a.owned[&T], &a.owned[&U]),
+        (&owned(T, &[0, 1, 2])[&T], &owned(T, &[0, 1, 2])[&T])
+    );
+    assert_eq!(
+        (&b.owned[&T], &b.owned[&U]),
+        (&owned(T, &[3, 4, 5])[&T], &owned(T, &[3, 4, 5])[&T])
+    );
     assert_eq!(table.group.assignor(&table.config), Assignor::Range);
 }
 
 #[test]
 fn the_assignor_that_most_would_like_is_taken() {
     let config = GroupConfig::default();
-    let wish = |assignor: Option<&str>| Subscription { assignor: assignor.map(str::to_owned), ..Subscription::default() };
-    let of = |wishes: &[Option<&str>]| preferred(wishes.iter().map(|w| wish(*w)).collect::<Vec<_>>().iter(), &config);
+    let wish = |assignor: Option<&str>| Subscription {
+        assignor: assignor.map(str::to_owned),
+        ..Subscription::default()
+    };
+    let of = |wishes: &[Option<&str>]| {
+        preferred(wishes.iter().map(|w| wish(*w)).collect::<Vec<_>>().iter(), &config)
+    };
     assert_eq!(of(&[None, None]), Assignor::Uniform);
     assert_eq!(of(&[None, Some("range")]), Assignor::Range);
-    assert_eq!(of(&[Some("uniform"), Some("range")]), Assignor::Uniform, "the order of the configuration decides");
+    assert_eq!(
+        of(&[Some("uniform"), Some("range")]),
+        Assignor::Uniform,
+        "the order of the configuration decides"
+    );
     assert_eq!(of(&[Some("uniform"), Some("range"), Some("range")]), Assignor::Range);
     assert_eq!(of(&[Some("gone")]), Assignor::Uniform);
 }
 
 #[test]
 fn each_member_reads_only_what_it_wants() {
-    let (mut table, mut a, mut b) = (Table::new(), Consumer::new("a", &["t"]), Consumer::new("b", &["u"]));
+    let (mut table, mut a, mut b) =
+        (Table::new(), Consumer::new("a", &["t"]), Consumer::new("b", &["u"]));
     a.join(&mut table).expect("it is let in");
     b.join(&mut table).expect("it is let in");
     settle(&mut table, &mut [&mut a, &mut b]);
@@ -324,7 +375,11 @@ fn each_member_reads_only_what_it_wants() {
     assert!(table.group.reads("t") && table.group.reads("u") && !table.group.reads("v"));
     b.beat.topics = Some(["t".to_owned()].into());
     let told = table.send(&Beat { topics: b.beat.topics.clone(), ..b.short() }).expect("a member");
-    assert_eq!((told.epoch, table.group.epoch()), (b.epoch, 3), "what it reads no longer must be given up first");
+    assert_eq!(
+        (told.epoch, table.group.epoch()),
+        (b.epoch, 3),
+        "what it reads no longer must be given up first"
+    );
     b.hear(told);
     settle(&mut table, &mut [&mut a, &mut b]);
     assert_eq!((a.count(), b.count(), table.group.reads("u")), (3, 3, false));
@@ -348,7 +403,10 @@ fn an_expression_stands_for_the_topics_that_match_it_now() {
     a.hear(told);
     settle(&mut table, &mut [&mut a]);
     assert_eq!(a.owned, owned(U, &[0, 1]), "an empty one stands for none");
-    assert_eq!(error(table.send(&Beat { regex: Some("(".into()), ..a.short() })), ErrorCode::INVALID_REGULAR_EXPRESSION);
+    assert_eq!(
+        error(table.send(&Beat { regex: Some("(".into()), ..a.short() })),
+        ErrorCode::INVALID_REGULAR_EXPRESSION
+    );
 }
 
 #[test]
@@ -368,7 +426,11 @@ fn topics_that_come_grow_and_go_begin_a_new_epoch() {
     table.catalog.0.insert("t".into(), (Uuid([4; 16]), 8));
     table.topics_version += 1;
     settle(&mut table, &mut [&mut a]);
-    assert_eq!((a.count(), a.owned.contains_key(&T), a.owned.contains_key(&Uuid([4; 16]))), (9, false, true), "another topic of that name");
+    assert_eq!(
+        (a.count(), a.owned.contains_key(&T), a.owned.contains_key(&Uuid([4; 16]))),
+        (9, false, true),
+        "another topic of that name"
+    );
     table.catalog.0.clear();
     table.topics_version += 1;
     settle(&mut table, &mut [&mut a]);
@@ -377,16 +439,29 @@ fn topics_that_come_grow_and_go_begin_a_new_epoch() {
 
 #[test]
 fn a_member_of_another_epoch_is_fenced() {
-    let (mut table, mut a, mut b) = (Table::new(), Consumer::new("a", &["t"]), Consumer::new("b", &["t"]));
+    let (mut table, mut a, mut b) =
+        (Table::new(), Consumer::new("a", &["t"]), Consumer::new("b", &["t"]));
     a.join(&mut table).expect("it is let in");
     let early = Beat { epoch: 2, ..a.short() };
     assert_eq!(error(table.send(&early)), ErrorCode::FENCED_MEMBER_EPOCH);
     b.join(&mut table).expect("it is let in");
     settle(&mut table, &mut [&mut a, &mut b]);
     let behind = |owned: Option<Parts>| Beat { epoch: 1, owned, ..a.short() };
-    assert_eq!(error(table.send(&behind(None))), ErrorCode::FENCED_MEMBER_EPOCH, "it does not say what it has");
-    assert_eq!(error(table.send(&behind(Some(b.owned.clone())))), ErrorCode::FENCED_MEMBER_EPOCH, "it has what it was not given");
-    assert_eq!(table.send(&behind(Some(a.owned.clone()))).map(|beaten| beaten.epoch), Ok(2), "an answer was lost");
+    assert_eq!(
+        error(table.send(&behind(None))),
+        ErrorCode::FENCED_MEMBER_EPOCH,
+        "it does not say what it has"
+    );
+    assert_eq!(
+        error(table.send(&behind(Some(b.owned.clone())))),
+        ErrorCode::FENCED_MEMBER_EPOCH,
+        "it has what it was not given"
+    );
+    assert_eq!(
+        table.send(&behind(Some(a.owned.clone()))).map(|beaten| beaten.epoch),
+        Ok(2),
+        "an answer was lost"
+    );
     a.join(&mut table).expect("who was fenced comes back under its id");
     assert_eq!((a.epoch, a.count()), (2, 3));
 }
@@ -396,9 +471,16 @@ fn an_answer_that_was_lost_is_given_again() {
     let (mut table, mut a) = (Table::new(), Consumer::new("a", &["t"]));
     table.send(&a.beat).expect("it is let in");
     a.join(&mut table).expect("it asks again");
-    assert_eq!((a.epoch, a.count(), table.group.epoch(), table.group.members().len()), (1, 6, 1, 1));
+    assert_eq!(
+        (a.epoch, a.count(), table.group.epoch(), table.group.members().len()),
+        (1, 6, 1, 1)
+    );
     let full = Beat { epoch: 1, owned: Some(Parts::new()), ..a.beat.clone() };
-    assert_eq!(table.send(&full).map(|beaten| beaten.assignment), Ok(Some(a.owned.clone())), "whoever says all is told all");
+    assert_eq!(
+        table.send(&full).map(|beaten| beaten.assignment),
+        Ok(Some(a.owned.clone())),
+        "whoever says all is told all"
+    );
 }
 
 #[test]
@@ -413,7 +495,8 @@ fn a_full_group_takes_nobody_more() {
 
 #[test]
 fn who_is_not_heard_of_is_taken_out() {
-    let (mut table, mut a, mut b) = (Table::new(), Consumer::new("a", &["t"]), Consumer::new("b", &["t"]));
+    let (mut table, mut a, mut b) =
+        (Table::new(), Consumer::new("a", &["t"]), Consumer::new("b", &["t"]));
     a.join(&mut table).expect("it is let in");
     table.pass(30);
     b.join(&mut table).expect("it is let in");
@@ -428,14 +511,17 @@ fn who_is_not_heard_of_is_taken_out() {
 
 #[test]
 fn who_does_not_give_up_in_time_is_taken_out() {
-    let (mut table, mut a, mut b) = (Table::new(), Consumer::new("a", &["t"]), Consumer::new("b", &["t"]));
+    let (mut table, mut a, mut b) =
+        (Table::new(), Consumer::new("a", &["t"]), Consumer::new("b", &["t"]));
     a.join(&mut table).expect("it is let in");
     b.join(&mut table).expect("it is let in");
     let had = a.owned.clone();
     a.tell(&mut table).expect("it is told to give up");
     for _ in 0..5 {
         table.pass(11);
-        table.send(&Beat { owned: Some(had.clone()), ..a.short() }).expect("it lives, and holds on");
+        table
+            .send(&Beat { owned: Some(had.clone()), ..a.short() })
+            .expect("it lives, and holds on");
         b.tell(&mut table).expect("a member");
     }
     table.pass(5);
@@ -446,7 +532,8 @@ fn who_does_not_give_up_in_time_is_taken_out() {
 
 #[test]
 fn who_joins_again_has_all_its_time_again() {
-    let (mut table, mut a, mut b) = (Table::new(), Consumer::new("a", &["t"]), Consumer::new("b", &["t"]));
+    let (mut table, mut a, mut b) =
+        (Table::new(), Consumer::new("a", &["t"]), Consumer::new("b", &["t"]));
     a.join(&mut table).expect("it is let in");
     b.join(&mut table).expect("it is let in");
     a.tell(&mut table).expect("it is told to give up");
@@ -458,7 +545,8 @@ fn who_joins_again_has_all_its_time_again() {
 
 #[test]
 fn who_gave_up_in_time_stays() {
-    let (mut table, mut a, mut b) = (Table::new(), Consumer::new("a", &["t"]), Consumer::new("b", &["t"]));
+    let (mut table, mut a, mut b) =
+        (Table::new(), Consumer::new("a", &["t"]), Consumer::new("b", &["t"]));
     a.join(&mut table).expect("it is let in");
     b.join(&mut table).expect("it is let in");
     settle(&mut table, &mut [&mut a, &mut b]);
@@ -472,8 +560,13 @@ fn who_gave_up_in_time_stays() {
 #[test]
 fn commits_are_taken_of_members_of_their_epoch_and_of_what_they_kept() {
     passes!("a commit of a partition that a consumer no longer holds was refused");
-    let (mut table, mut a, mut b) = (Table::new(), Consumer::new("a", &["t"]), Consumer::new("b", &["t"]));
-    assert_eq!(table.group.validate_commit("", -1, 9), Ok(()), "an admin tool may write where nobody is");
+    let (mut table, mut a, mut b) =
+        (Table::new(), Consumer::new("a", &["t"]), Consumer::new("b", &["t"]));
+    assert_eq!(
+        table.group.validate_commit("", -1, 9),
+        Ok(()),
+        "an admin tool may write where nobody is"
+    );
     a.join(&mut table).expect("it is let in");
     assert_eq!(table.group.validate_commit("", -1, 9), Err(ErrorCode::UNKNOWN_MEMBER_ID));
     assert_eq!(table.group.validate_commit("a", 1, 8), Err(ErrorCode::UNSUPPORTED_VERSION));
@@ -484,7 +577,12 @@ fn commits_are_taken_of_members_of_their_epoch_and_of_what_they_kept() {
     assert_eq!(a.epoch, 2);
     let kept = a.owned[&T].first().copied().expect("three of them");
     let lost = b.owned[&T].first().copied().expect("three of them");
-    let commit = |epoch, index| table.group.validate_commit("a", epoch, 9).and_then(|()| table.group.may_commit_of("a", epoch, T, index));
+    let commit = |epoch, index| {
+        table
+            .group
+            .validate_commit("a", epoch, 9)
+            .and_then(|()| table.group.may_commit_of("a", epoch, T, index))
+    };
     assert_eq!((commit(1, kept), commit(2, kept)), (Ok(()), Ok(())));
     assert_eq!(commit(1, lost), Err(ErrorCode::STALE_MEMBER_EPOCH), "it is another's by now");
     assert_eq!(commit(0, kept), Err(ErrorCode::STALE_MEMBER_EPOCH), "it was not its own then");
@@ -503,7 +601,8 @@ fn offsets_are_told_to_members_of_their_epoch_and_to_tools() {
 
 /// A group in which `a` has been told to revoke three of its six partitions for `b`.
 fn revoking() -> (Table, Consumer, Consumer) {
-    let (mut table, mut a, mut b) = (Table::new(), Consumer::new("a", &["t"]), Consumer::new("b", &["t"]));
+    let (mut table, mut a, mut b) =
+        (Table::new(), Consumer::new("a", &["t"]), Consumer::new("b", &["t"]));
     a.join(&mut table).unwrap();
     b.join(&mut table).unwrap();
     a.tell(&mut table).unwrap();
@@ -517,7 +616,12 @@ fn a_second_revocation_fences_commits_for_the_partitions_of_the_first() {
     Consumer::new("c", &["t"]).join(&mut table).unwrap();
     a.tell(&mut table).unwrap();
     assert_eq!((a.epoch, a.count()), (2, 2));
-    assert_eq!((0..6).filter(|index| table.group.may_commit_of("a", 1, T, PartitionIndex(*index)).is_ok()).count(), 3);
+    assert_eq!(
+        (0..6)
+            .filter(|index| table.group.may_commit_of("a", 1, T, PartitionIndex(*index)).is_ok())
+            .count(),
+        3
+    );
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! Many members, topics that change, lost answers, restarts: no partition is ever read by two, the log is the state, and in the end all is read.
+//! Many members, topics that change, lost answers, restarts: no partition is ever read by two, the
+//! log is the state, and in the end all is read.
 
 use super::records::{compacted, without_timers};
 use super::*;
@@ -104,7 +105,14 @@ impl World {
             if at % 3 == 1 {
                 consumer = consumer.would_like("range");
             }
-            Client { consumer, is_in: false, reads: BTreeSet::new(), lives_until: Instant(0), says_until: None, lives: 0 }
+            Client {
+                consumer,
+                is_in: false,
+                reads: BTreeSet::new(),
+                lives_until: Instant(0),
+                says_until: None,
+                lives: 0,
+            }
         };
         Self { table, clients: (0..MEMBERS).map(client).collect() }
     }
@@ -123,7 +131,8 @@ impl World {
             }
             Step::Subscribe(who, topics) => {
                 let client = &mut self.clients[*who];
-                client.consumer.beat.topics = Some(topics.iter().map(|topic| TOPICS[*topic].to_owned()).collect());
+                client.consumer.beat.topics =
+                    Some(topics.iter().map(|topic| TOPICS[*topic].to_owned()).collect());
                 self.tell(*who, true);
             }
             Step::Leave { who, for_a_while } => self.leave(*who, *for_a_while),
@@ -134,7 +143,8 @@ impl World {
             }
             Step::Pass(seconds) => self.pass(*seconds),
             Step::Restart { compact } => {
-                let log = if *compact { compacted(&self.table.log) } else { self.table.log.clone() };
+                let log =
+                    if *compact { compacted(&self.table.log) } else { self.table.log.clone() };
                 self.table.group = Group::default();
                 log.iter().for_each(|change| self.table.group.replay(change));
                 self.table.group.resume(self.table.now.at, &self.table.config);
@@ -147,7 +157,11 @@ impl World {
     fn tell(&mut self, who: usize, heard: bool) {
         let client = &mut self.clients[who];
         let beat = if client.is_in {
-            Beat { epoch: client.consumer.epoch, owned: Some(grouped(&client.reads)), ..client.consumer.beat.clone() }
+            Beat {
+                epoch: client.consumer.epoch,
+                owned: Some(grouped(&client.reads)),
+                ..client.consumer.beat.clone()
+            }
         } else {
             // Who joins has stopped reading first.
             client.stop();
@@ -175,7 +189,8 @@ impl World {
                 } else if has_said {
                     client.says_until = None;
                 }
-                // What is new it reads at once; what it is to give up it goes on reading for a while.
+                // What is new it reads at once; what it is to give up it goes on reading for a
+                // while.
                 client.reads.extend(flat(&client.consumer.owned));
             }
             Err(refused) => {
@@ -208,12 +223,16 @@ impl World {
         client.stop();
     }
 
-    /// A client that was not answered for a session's time, did not say what it has, or holds on to what it is to give up, stops by itself.
+    /// A client that was not answered for a session's time, did not say what it has, or holds on to
+    /// what it is to give up, stops by itself.
     fn pass(&mut self, seconds: u64) {
         let end = self.table.now.at.after(Duration::from_secs(seconds));
         for client in &mut self.clients {
             let holds_on = client.reads != flat(&client.consumer.owned);
-            if client.lives_until <= end || client.says_until.is_some_and(|until| until <= end) || holds_on {
+            if client.lives_until <= end
+                || client.says_until.is_some_and(|until| until <= end)
+                || holds_on
+            {
                 client.stop();
             }
         }

@@ -1,4 +1,5 @@
-//! What is written can be read, looks as Kafka's, and rebuilds the group in whatever order the cleaner left it.
+//! What is written can be read, looks as Kafka's, and rebuilds the group in whatever order the
+//! cleaner left it.
 
 use super::*;
 use crate::groups::consumer::records::{decode, encode};
@@ -29,12 +30,22 @@ fn all() -> Vec<Change> {
         assignor: Some("range".into()),
         classic: Some(Classic {
             session_ms: 7,
-            protocols: vec![Protocol { name: "range".into(), metadata: bytes::Bytes::from_static(b"m") }],
+            protocols: vec![Protocol {
+                name: "range".into(),
+                metadata: bytes::Bytes::from_static(b"m"),
+            }],
         }),
     };
-    let holding = |index: i32, epoch: i32| Holding::from([(T, [(PartitionIndex(index), epoch)].into())]);
+    let holding =
+        |index: i32, epoch: i32| Holding::from([(T, [(PartitionIndex(index), epoch)].into())]);
     let states = [Progress::Stable, Progress::Unrevoked, Progress::Unreleased, Progress::Unknown];
-    let current = |progress| Current { epoch: 5, previous: 4, progress, assigned: holding(1, 5), revoking: holding(2, 3) };
+    let current = |progress| Current {
+        epoch: 5,
+        previous: 4,
+        progress,
+        assigned: holding(1, 5),
+        revoking: holding(2, 3),
+    };
     let mut all = vec![
         Change::Epoch(Some(Epoch { epoch: 3, metadata_hash: -7 })),
         Change::Topics(Some(())),
@@ -47,7 +58,11 @@ fn all() -> Vec<Change> {
     ];
     all.extend(states.map(|progress| Change::Current(id(), Some(current(progress)))));
     all.extend([Change::Epoch(None), Change::Topics(None), Change::Member(id(), None)]);
-    all.extend([Change::AssignmentEpoch(None), Change::Target(id(), None), Change::Current(id(), None)]);
+    all.extend([
+        Change::AssignmentEpoch(None),
+        Change::Target(id(), None),
+        Change::Current(id(), None),
+    ]);
     all
 }
 
@@ -71,22 +86,39 @@ fn records_have_kafkas_keys_and_forms() {
     assert_eq!(epoch, Some(b"\0\0\0\0\0\x02\0".to_vec()));
     let assignment = bytes(Change::AssignmentEpoch(Some(2))).1;
     assert_eq!(assignment, Some(b"\0\0\0\0\0\x02\0".to_vec()));
-    let member =
-        Subscription { client: Client { id: "c".into(), host: "/h".into() }, topics: ["t".into()].into(), ..Subscription::default() };
-    let member = bytes(Change::Member(id(), Some(Subscription { rebalance_ms: 7, ..member }))).1.expect("a value");
-    assert_eq!(member[..16], *b"\0\0\0\0\x02c\x03/h\x02\x02t\0\0\0\0"[..].first_chunk::<16>().expect("sixteen"));
+    let member = Subscription {
+        client: Client { id: "c".into(), host: "/h".into() },
+        topics: ["t".into()].into(),
+        ..Subscription::default()
+    };
+    let member = bytes(Change::Member(id(), Some(Subscription { rebalance_ms: 7, ..member })))
+        .1
+        .expect("a value");
+    assert_eq!(
+        member[..16],
+        *b"\0\0\0\0\x02c\x03/h\x02\x02t\0\0\0\0"[..].first_chunk::<16>().expect("sixteen")
+    );
 }
 
 #[test]
 fn holdings_of_older_versions_count_from_the_members_epoch() {
     let change = Change::Current(
         MemberId::new("m"),
-        Some(Current { epoch: 6, assigned: Holding::from([(T, [(PartitionIndex(1), 2)].into())]), ..Current::default() }),
+        Some(Current {
+            epoch: 6,
+            assigned: Holding::from([(T, [(PartitionIndex(1), 2)].into())]),
+            ..Current::default()
+        }),
     );
-    let CoordinatorRecord::ConsumerGroupCurrentMemberAssignment(key, value) = encode("g".into(), change) else { panic!("of that kind") };
+    let CoordinatorRecord::ConsumerGroupCurrentMemberAssignment(key, value) =
+        encode("g".into(), change)
+    else {
+        panic!("of that kind")
+    };
     let mut value = value.expect("no tombstone");
     value.assigned_partitions[0].assignment_epochs = None;
-    let Some((_, Change::Current(_, Some(current)))) = decode(CoordinatorRecord::ConsumerGroupCurrentMemberAssignment(key, Some(value)))
+    let Some((_, Change::Current(_, Some(current)))) =
+        decode(CoordinatorRecord::ConsumerGroupCurrentMemberAssignment(key, Some(value)))
     else {
         panic!("a current assignment")
     };
@@ -102,14 +134,26 @@ fn rebuilt<'a>(changes: impl IntoIterator<Item = &'a Change>) -> Group {
 
 pub(super) fn without_timers(group: &Group) -> Group {
     let (sessions, revocations) = (Sessions::default(), Sessions::default());
-    Group { sessions, revocations, unheard: BTreeSet::new(), untold: BTreeSet::new(), topics_seen: None, ..group.clone() }
+    Group {
+        sessions,
+        revocations,
+        unheard: BTreeSet::new(),
+        untold: BTreeSet::new(),
+        topics_seen: None,
+        ..group.clone()
+    }
 }
 
 /// The last change of each key, in the order in which the cleaner leaves them.
 pub(super) fn compacted(log: &[Change]) -> Vec<Change> {
     let key = |change: &Change| encode("g".into(), change.clone()).encode().0;
-    let last: SortedMap<_, usize> = log.iter().enumerate().map(|(at, change)| (key(change), at)).collect();
-    log.iter().enumerate().filter(|(at, change)| last[&key(change)] == *at).map(|(_, change)| change.clone()).collect()
+    let last: SortedMap<_, usize> =
+        log.iter().enumerate().map(|(at, change)| (key(change), at)).collect();
+    log.iter()
+        .enumerate()
+        .filter(|(at, change)| last[&key(change)] == *at)
+        .map(|(_, change)| change.clone())
+        .collect()
 }
 
 #[test]
@@ -129,13 +173,15 @@ fn the_log_rebuilds_the_group_compacted_or_not() {
     let short = compacted(&table.log);
     assert!(short.len() < table.log.len());
     assert_eq!(rebuilt(&short), live);
-    let without_tombstones: Vec<Change> = short.into_iter().filter(|change| !change.is_tombstone()).collect();
+    let without_tombstones: Vec<Change> =
+        short.into_iter().filter(|change| !change.is_tombstone()).collect();
     assert_eq!(rebuilt(&without_tombstones), live);
 }
 
 #[test]
 fn a_loaded_group_takes_out_who_does_not_come_and_compares_its_topics() {
-    let (mut table, mut a, mut b) = (Table::new(), Consumer::new("a", &["t"]), Consumer::new("b", &["t"]));
+    let (mut table, mut a, mut b) =
+        (Table::new(), Consumer::new("a", &["t"]), Consumer::new("b", &["t"]));
     a.join(&mut table).expect("it is let in");
     b.join(&mut table).expect("it is let in");
     a.tell(&mut table).expect("it is told to give up three");
@@ -159,7 +205,10 @@ fn a_group_ends_with_a_tombstone_for_each_record() {
     let (mut table, mut a) = (Table::new(), Consumer::new("a", &["t"]));
     table.write(vec![Change::Topics(Some(()))]);
     a.join(&mut table).expect("it is let in");
-    assert!(table.log.contains(&Change::Topics(None)), "what Kafka before 4.1 wrote of the topics goes with the first epoch");
+    assert!(
+        table.log.contains(&Change::Topics(None)),
+        "what Kafka before 4.1 wrote of the topics goes with the first epoch"
+    );
     table.leave(&a.leave()).expect("a member");
     let end = table.group.tombstones();
     table.write(end);

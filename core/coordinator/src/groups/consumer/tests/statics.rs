@@ -1,4 +1,5 @@
-//! Static members (KIP-345 under KIP-848): they leave for a while, come back to their place, and fence who is not them.
+//! Static members (KIP-345 under KIP-848): they leave for a while, come back to their place, and
+//! fence who is not them.
 
 use super::*;
 
@@ -8,7 +9,8 @@ fn away(consumer: &Consumer) -> Leave {
 
 /// `a` under instance `i`, and `b`, with three partitions each.
 fn pair() -> (Table, Consumer, Consumer) {
-    let (mut table, mut a, mut b) = (Table::new(), Consumer::new("a", &["t"]).under("i"), Consumer::new("b", &["t"]));
+    let (mut table, mut a, mut b) =
+        (Table::new(), Consumer::new("a", &["t"]).under("i"), Consumer::new("b", &["t"]));
     a.join(&mut table).expect("it is let in");
     b.join(&mut table).expect("it is let in");
     settle(&mut table, &mut [&mut a, &mut b]);
@@ -21,11 +23,17 @@ fn who_comes_back_finds_its_partitions_and_nobody_else_notices() {
     let epoch = table.group.epoch();
     table.leave(&away(&a)).expect("a static member");
     b.tell(&mut table).expect("a member");
-    assert_eq!((b.count(), table.group.epoch(), table.group.state()), (3, epoch, State::Reconciling));
+    assert_eq!(
+        (b.count(), table.group.epoch(), table.group.state()),
+        (3, epoch, State::Reconciling)
+    );
     let mut again = Consumer::new("a2", &["t"]).under("i");
     again.join(&mut table).expect("its place is free");
     assert_eq!((again.epoch, &again.owned), (epoch, &a.owned));
-    assert_eq!((table.group.epoch(), table.group.state(), table.group.members().len()), (epoch, State::Stable, 2));
+    assert_eq!(
+        (table.group.epoch(), table.group.state(), table.group.members().len()),
+        (epoch, State::Stable, 2)
+    );
     b.tell(&mut table).expect("a member");
     assert_eq!((b.epoch, b.count()), (epoch, 3));
 }
@@ -54,7 +62,10 @@ fn a_place_that_is_taken_is_not_given_away() {
     assert_eq!(error(a.tell(&mut table)), ErrorCode::FENCED_INSTANCE_ID);
     assert_eq!(error(table.leave(&a.leave())), ErrorCode::FENCED_INSTANCE_ID);
     let unknown = Consumer::new("x", &["t"]).under("j");
-    assert_eq!(error(table.send(&Beat { epoch: 1, ..unknown.beat.clone() })), ErrorCode::UNKNOWN_MEMBER_ID);
+    assert_eq!(
+        error(table.send(&Beat { epoch: 1, ..unknown.beat.clone() })),
+        ErrorCode::UNKNOWN_MEMBER_ID
+    );
     assert_eq!(error(table.leave(&unknown.leave())), ErrorCode::UNKNOWN_MEMBER_ID);
 }
 
@@ -85,7 +96,8 @@ fn who_leaves_for_good_frees_its_instance() {
 
 #[test]
 fn what_it_was_to_give_up_is_free_when_it_leaves_for_a_while() {
-    let (mut table, mut a, mut b) = (Table::new(), Consumer::new("a", &["t"]).under("i"), Consumer::new("b", &["t"]));
+    let (mut table, mut a, mut b) =
+        (Table::new(), Consumer::new("a", &["t"]).under("i"), Consumer::new("b", &["t"]));
     a.join(&mut table).expect("it is let in");
     b.join(&mut table).expect("it is let in");
     a.tell(&mut table).expect("it is told to give up three");

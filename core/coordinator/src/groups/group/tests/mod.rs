@@ -49,7 +49,8 @@ impl Table {
 
     fn turn<T>(&mut self, call: impl FnOnce(&mut Group, &mut Turn<'_>) -> T) -> T {
         let mut out = Outcome::default();
-        let mut turn = Turn { now: self.now, config: &self.config, rng: &mut self.rng, out: &mut out };
+        let mut turn =
+            Turn { now: self.now, config: &self.config, rng: &mut self.rng, out: &mut out };
         let result = call(&mut self.group, &mut turn);
         self.group.check();
         for (token, answer) in out.answers {
@@ -82,11 +83,27 @@ impl Table {
         token
     }
 
-    fn sync(&mut self, member: &MemberId, generation: i32, assignments: &[(&MemberId, &'static str)]) -> Token {
+    fn sync(
+        &mut self,
+        member: &MemberId,
+        generation: i32,
+        assignments: &[(&MemberId, &'static str)],
+    ) -> Token {
         let token = self.token();
-        let assignments = assignments.iter().map(|(id, a)| (id.to_string(), Bytes::from_static(a.as_bytes()))).collect();
+        let assignments = assignments
+            .iter()
+            .map(|(id, a)| (id.to_string(), Bytes::from_static(a.as_bytes())))
+            .collect();
         let member = member.to_string();
-        let sync = Sync { token, member, instance: None, generation, protocol_type: None, protocol: None, assignments };
+        let sync = Sync {
+            token,
+            member,
+            instance: None,
+            generation,
+            protocol_type: None,
+            protocol: None,
+            assignments,
+        };
         self.turn(|group, turn| group.sync(sync, turn));
         token
     }
@@ -120,7 +137,9 @@ impl Table {
 
     fn synced(&self, token: Token) -> Result<&[u8], ErrorCode> {
         match self.answers.get(&token) {
-            Some(Answer::Sync(outcome)) => outcome.as_ref().map(|synced| &*synced.assignment).map_err(|error| *error),
+            Some(Answer::Sync(outcome)) => {
+                outcome.as_ref().map(|synced| &*synced.assignment).map_err(|error| *error)
+            }
             other => panic!("{token:?} is no sync that was answered: {other:?}"),
         }
     }
@@ -133,7 +152,8 @@ impl Table {
         (self.join(consumer(&id)), MemberId::new(&id))
     }
 
-    /// A stable group of `count` members with assignments `m0`, `m1`, … and the ids in the order of their joins.
+    /// A stable group of `count` members with assignments `m0`, `m1`, … and the ids in the order of
+    /// their joins.
     fn stable(count: usize) -> (Self, Vec<MemberId>) {
         let mut table = Self::new();
         let joins: Vec<_> = (0..count).map(|_| table.arrive()).collect();
@@ -149,7 +169,8 @@ impl Table {
         let generation = self.group.generation();
         let assignments: Vec<_> = ids.iter().zip(NAMES).collect();
         for id in ids {
-            let assignments = if self.group.is_leader(&id.0) { assignments.as_slice() } else { &[] };
+            let assignments =
+                if self.group.is_leader(&id.0) { assignments.as_slice() } else { &[] };
             self.sync(id, generation, assignments);
         }
         assert_eq!(self.state(), "Stable");
@@ -259,7 +280,10 @@ fn the_assignment_comes_with_the_leaders_sync_and_is_written() {
     };
     assert_eq!(table.state(), "Stable");
     let [written] = &table.written[..] else { panic!("one record, not {:?}", table.written) };
-    assert_eq!((written.generation, written.protocol.as_deref(), written.leader.as_deref()), (1, Some("range"), Some(&*ids[0].0)));
+    assert_eq!(
+        (written.generation, written.protocol.as_deref(), written.leader.as_deref()),
+        (1, Some("range"), Some(&*ids[0].0))
+    );
     let b = written.members.iter().find(|m| *m.id == *ids[1].0).unwrap();
     assert_eq!((&*b.assignment, b.session_ms, b.rebalance_ms), (&b"p1"[..], 10_000, 60_000));
 }
@@ -315,7 +339,10 @@ fn a_group_takes_only_its_own_kind_and_a_protocol_that_all_know() {
         assert_eq!(table.refused(token).0, ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
     }
     let mut empty = Table::new();
-    for join in [Join { protocols: Vec::new(), ..consumer("") }, Join { protocol_type: String::new(), ..consumer("") }] {
+    for join in [
+        Join { protocols: Vec::new(), ..consumer("") },
+        Join { protocol_type: String::new(), ..consumer("") },
+    ] {
         let token = empty.join(join);
         assert_eq!(empty.refused(token).0, ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
     }
@@ -338,8 +365,16 @@ fn the_protocol_with_the_most_votes_among_those_that_all_know_wins() {
 #[test]
 fn other_kinds_of_groups_are_opaque() {
     let mut table = Table::new();
-    let opaque = Protocol { name: "default".into(), metadata: Bytes::from_static(b"\xff\xff not a subscription") };
-    let token = table.join(Join { version: 3, protocol_type: "connect".into(), protocols: vec![opaque.clone()], ..consumer("") });
+    let opaque = Protocol {
+        name: "default".into(),
+        metadata: Bytes::from_static(b"\xff\xff not a subscription"),
+    };
+    let token = table.join(Join {
+        version: 3,
+        protocol_type: "connect".into(),
+        protocols: vec![opaque.clone()],
+        ..consumer("")
+    });
     table.pass(seconds(3));
     assert_eq!(table.joined(token).members[0].metadata, opaque.metadata);
     assert!(!table.group.reads("t"));
@@ -359,16 +394,29 @@ fn a_group_of_consumers_reads_what_its_members_subscribed_to() {
 #[test]
 fn a_commit_is_fenced_by_member_and_generation() {
     let (mut table, ids) = Table::stable(1);
-    let commit = |table: &Table, member: &str, generation| table.group.validate_commit(member, None, generation);
+    let commit = |table: &Table, member: &str, generation| {
+        table.group.validate_commit(member, None, generation)
+    };
     assert_eq!(commit(&table, &ids[0].0, 1), Ok(()));
     assert_eq!(commit(&table, &ids[0].0, 0), Err(ErrorCode::ILLEGAL_GENERATION));
     assert_eq!(commit(&table, "nobody", 1), Err(ErrorCode::UNKNOWN_MEMBER_ID));
-    assert_eq!(commit(&table, "", -1), Err(ErrorCode::UNKNOWN_MEMBER_ID), "no bare commits while there are members");
-    assert_eq!(table.group.validate_commit(&ids[0].0, Some("i"), 1), Err(ErrorCode::UNKNOWN_MEMBER_ID));
+    assert_eq!(
+        commit(&table, "", -1),
+        Err(ErrorCode::UNKNOWN_MEMBER_ID),
+        "no bare commits while there are members"
+    );
+    assert_eq!(
+        table.group.validate_commit(&ids[0].0, Some("i"), 1),
+        Err(ErrorCode::UNKNOWN_MEMBER_ID)
+    );
 
     let again = table.join(consumer(&ids[0].0));
     assert_eq!(table.joined(again).generation, 2);
-    assert_eq!(commit(&table, &ids[0].0, 2), Err(ErrorCode::REBALANCE_IN_PROGRESS), "it owns nothing yet");
+    assert_eq!(
+        commit(&table, &ids[0].0, 2),
+        Err(ErrorCode::REBALANCE_IN_PROGRESS),
+        "it owns nothing yet"
+    );
     table.leave(&ids[0].0, None).unwrap();
     assert_eq!(commit(&table, "", -1), Ok(()), "an empty group takes bare commits");
     assert_eq!(commit(&table, &ids[0].0, 2), Err(ErrorCode::UNKNOWN_MEMBER_ID));
@@ -406,7 +454,11 @@ fn age_counts_from_the_commit_or_from_when_the_group_became_empty() {
     table.pass(seconds(100));
     assert_eq!(table.state(), "Empty");
     assert!(matches!(table.group.offsets_age(), Some(Age::Since(Timestamp(at))) if at > 1_000_000));
-    assert_eq!(Group::new(Timestamp(5)).offsets_age(), Some(Age::OfCommit), "a group without a kind");
+    assert_eq!(
+        Group::new(Timestamp(5)).offsets_age(),
+        Some(Age::OfCommit),
+        "a group without a kind"
+    );
     table.arrive();
     assert_eq!(table.group.offsets_age(), None, "never during a rebalance");
 }

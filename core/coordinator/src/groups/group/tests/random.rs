@@ -46,14 +46,20 @@ struct Known {
 struct World {
     table: Table,
     clients: Vec<Known>,
-    /// Who was given a part, by generation and part: assignments are member ids, so a part has one owner.
+    /// Who was given a part, by generation and part: assignments are member ids, so a part has one
+    /// owner.
     owners: SortedMap<i32, BTreeMap<String, usize>>,
     newest: i32,
 }
 
 impl World {
     fn new() -> Self {
-        Self { table: Table::new(), clients: vec![Known::default(); 5], owners: SortedMap::new(), newest: 0 }
+        Self {
+            table: Table::new(),
+            clients: vec![Known::default(); 5],
+            owners: SortedMap::new(),
+            newest: 0,
+        }
     }
 
     fn instance(who: usize) -> Option<String> {
@@ -68,13 +74,17 @@ impl World {
             Step::Heartbeat(who) => {
                 let Known { member, generation, .. } = self.clients[who].clone();
                 let instance = Self::instance(who);
-                let _ = self.table.turn(|group, turn| group.heartbeat(&member, instance.as_deref(), generation, turn));
+                let _ = self.table.turn(|group, turn| {
+                    group.heartbeat(&member, instance.as_deref(), generation, turn)
+                });
             }
             Step::Leave(who) => {
                 let member = self.clients[who].member.clone();
                 let _ = self.table.leave(&member, Self::instance(who).as_deref());
             }
-            Step::Forget(who) => self.clients[who] = Known { topic: self.clients[who].topic, ..Known::default() },
+            Step::Forget(who) => {
+                self.clients[who] = Known { topic: self.clients[who].topic, ..Known::default() }
+            }
             Step::Pass(ms) => self.table.pass(Duration::from_millis(ms.into())),
             Step::Crash => self.crash(),
         }
@@ -89,16 +99,33 @@ impl World {
         }
         let topic = ["t", "u", "v"][usize::from(known.topic)];
         let protocols = vec![protocol("range", topic), protocol("sticky", topic)];
-        let join = Join { instance: Self::instance(who), protocols, rebalance: seconds(20), ..consumer(&known.member.clone()) };
+        let join = Join {
+            instance: Self::instance(who),
+            protocols,
+            rebalance: seconds(20),
+            ..consumer(&known.member.clone())
+        };
         self.clients[who].join = Some(self.table.join(join));
     }
 
     fn sync(&mut self, who: usize) {
         let known = self.clients[who].clone();
         let token = self.table.token();
-        let assignments = known.leads.iter().map(|id| (id.to_string(), Bytes::copy_from_slice(id.0.as_bytes()))).collect();
+        let assignments = known
+            .leads
+            .iter()
+            .map(|id| (id.to_string(), Bytes::copy_from_slice(id.0.as_bytes())))
+            .collect();
         let (member, instance) = (known.member, Self::instance(who));
-        let sync = Sync { token, member, instance, generation: known.generation, protocol_type: None, protocol: None, assignments };
+        let sync = Sync {
+            token,
+            member,
+            instance,
+            generation: known.generation,
+            protocol_type: None,
+            protocol: None,
+            assignments,
+        };
         self.table.turn(|group, turn| group.sync(sync, turn));
         self.clients[who].sync = Some(token);
     }
@@ -114,14 +141,30 @@ impl World {
             };
             match take(&mut known.join) {
                 Some(Answer::Join(Ok(joined))) => {
-                    assert!(joined.generation >= known.generation, "a client saw the generation go back");
-                    assert!(joined.leader == joined.member || joined.members.is_empty(), "only the leader learns the members");
+                    assert!(
+                        joined.generation >= known.generation,
+                        "a client saw the generation go back"
+                    );
+                    assert!(
+                        joined.leader == joined.member || joined.members.is_empty(),
+                        "only the leader learns the members"
+                    );
                     known.member = joined.member.to_string();
                     known.generation = joined.generation;
-                    known.leads = if joined.skip_assignment { Vec::new() } else { joined.members.into_iter().map(|m| m.id).collect() };
+                    known.leads = if joined.skip_assignment {
+                        Vec::new()
+                    } else {
+                        joined.members.into_iter().map(|m| m.id).collect()
+                    };
                 }
-                Some(Answer::Join(Err(refused))) if refused.error != ErrorCode::REBALANCE_IN_PROGRESS => {
-                    known.member = if refused.error == ErrorCode::MEMBER_ID_REQUIRED { refused.member } else { String::new() };
+                Some(Answer::Join(Err(refused)))
+                    if refused.error != ErrorCode::REBALANCE_IN_PROGRESS =>
+                {
+                    known.member = if refused.error == ErrorCode::MEMBER_ID_REQUIRED {
+                        refused.member
+                    } else {
+                        String::new()
+                    };
                     known.generation = 0;
                 }
                 Some(Answer::Join(Err(_)) | Answer::Sync(_)) | None => {}
@@ -130,8 +173,13 @@ impl World {
                 && !synced.assignment.is_empty()
             {
                 let part = String::from_utf8(synced.assignment.to_vec()).unwrap();
-                let owner = self.owners.entry(known.generation).or_default().entry(part).or_insert(who);
-                assert_eq!(*owner, who, "two owners of one part in generation {}", known.generation);
+                let owner =
+                    self.owners.entry(known.generation).or_default().entry(part).or_insert(who);
+                assert_eq!(
+                    *owner, who,
+                    "two owners of one part in generation {}",
+                    known.generation
+                );
             }
         }
     }
@@ -140,9 +188,16 @@ impl World {
     fn check_records(&mut self) {
         let group = &self.table.group;
         let Some(last) = self.table.written.last() else { return };
-        assert!(self.table.written.windows(2).all(|pair| pair[0].generation <= pair[1].generation), "a written generation went back");
+        assert!(
+            self.table.written.windows(2).all(|pair| pair[0].generation <= pair[1].generation),
+            "a written generation went back"
+        );
         if matches!(group.state(), State::Empty | State::Stable(_)) {
-            assert_eq!(Group::restore(last).snapshot(), group.snapshot(), "the log says something else than the group");
+            assert_eq!(
+                Group::restore(last).snapshot(),
+                group.snapshot(),
+                "the log says something else than the group"
+            );
         }
         assert!(group.generation() >= last.generation);
         self.newest = self.newest.max(last.generation);
@@ -153,7 +208,11 @@ impl World {
         for (token, answer) in self.table.group.waiting() {
             assert!(self.table.answers.insert(token, answer).is_none());
         }
-        self.table.group = self.table.written.last().map_or_else(|| Group::new(self.table.now.wall), Group::restore);
+        self.table.group = self
+            .table
+            .written
+            .last()
+            .map_or_else(|| Group::new(self.table.now.wall), Group::restore);
         self.table.turn(Group::resume);
         for known in &mut self.clients {
             // A client whose generation never was is told so by its next request.

@@ -56,7 +56,8 @@ fn a_newcomer_makes_everybody_join_again() {
 #[test]
 fn who_does_not_join_in_time_is_out() {
     let (mut table, ids) = Table::stable(2);
-    let joined = table.join(Join { protocols: vec![protocol("range", "u")], ..consumer(&ids[1].0) });
+    let joined =
+        table.join(Join { protocols: vec![protocol("range", "u")], ..consumer(&ids[1].0) });
     for _ in 0..14 {
         table.pass(seconds(4));
         assert_eq!(table.heartbeat(&ids[0], 1), Err(ErrorCode::REBALANCE_IN_PROGRESS));
@@ -94,7 +95,11 @@ fn a_member_whose_join_waits_needs_no_heartbeat() {
 #[test]
 fn a_new_member_that_vanishes_in_a_long_join_is_given_up() {
     let (mut table, ids) = Table::stable(1);
-    let patient = |member: &str| Join { rebalance: seconds(3600), session: seconds(1700), ..consumer(member) };
+    let patient = |member: &str| Join {
+        rebalance: seconds(3600),
+        session: seconds(1700),
+        ..consumer(member)
+    };
     let again = table.join(patient(&ids[0].0));
     assert_eq!(table.joined(again).generation, 2);
     table.settle(&ids);
@@ -204,7 +209,10 @@ fn leaving_rebalances_the_others_and_the_last_one_empties_the_group() {
     assert_eq!(table.leave(&ids[1].0, None), Ok(()));
     assert_eq!(table.state(), "Empty");
     let empty = table.written.last().unwrap();
-    assert_eq!((empty.generation, empty.protocol.as_deref(), empty.leader.as_deref()), (3, None, None));
+    assert_eq!(
+        (empty.generation, empty.protocol.as_deref(), empty.leader.as_deref()),
+        (3, None, None)
+    );
     assert_eq!((empty.members.len(), &*empty.protocol_type), (0, "consumer"));
 }
 
@@ -229,7 +237,11 @@ fn the_group_takes_no_more_than_its_limit() {
     table.config.max_size = 1;
     let first = table.join(consumer(&ids[0].0));
     let last = table.join(consumer(&ids[1].0));
-    assert_eq!(table.refused(last).0, ErrorCode::GROUP_MAX_SIZE_REACHED, "the limit was lowered: the last one to come back goes");
+    assert_eq!(
+        table.refused(last).0,
+        ErrorCode::GROUP_MAX_SIZE_REACHED,
+        "the limit was lowered: the last one to come back goes"
+    );
     assert_eq!(table.joined(first).members.len(), 1);
 }
 

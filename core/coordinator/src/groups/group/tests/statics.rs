@@ -29,7 +29,10 @@ fn a_static_member_that_comes_back_unchanged_causes_no_rebalance() {
     let (mut table, ids) = pair();
     let back = table.join(fixed("", "b"));
     let joined = table.joined(back);
-    assert_eq!((joined.generation, joined.skip_assignment, joined.leader), (1, false, ids[0].clone()));
+    assert_eq!(
+        (joined.generation, joined.skip_assignment, joined.leader),
+        (1, false, ids[0].clone())
+    );
     assert_ne!(joined.member, ids[1]);
     assert_eq!(table.state(), "Stable");
     assert_eq!(table.written.len(), 2, "its new id is written before it is told");
@@ -46,7 +49,10 @@ fn the_old_id_is_fenced_everywhere() {
     let (mut table, ids) = pair();
     table.join(fixed("", "b"));
     let old = &ids[1];
-    assert_eq!(table.group.validate_commit(&old.0, Some("b"), 1), Err(ErrorCode::FENCED_INSTANCE_ID));
+    assert_eq!(
+        table.group.validate_commit(&old.0, Some("b"), 1),
+        Err(ErrorCode::FENCED_INSTANCE_ID)
+    );
     assert_eq!(table.group.validate_commit(&old.0, None, 1), Err(ErrorCode::UNKNOWN_MEMBER_ID));
     let beat = table.turn(|group, turn| group.heartbeat(&old.0, Some("b"), 1, turn));
     assert_eq!(beat, Err(ErrorCode::FENCED_INSTANCE_ID));
@@ -86,7 +92,8 @@ fn who_waits_under_the_old_id_is_fenced_at_once() {
     assert_eq!(table.refused(waiting), (ErrorCode::FENCED_INSTANCE_ID, ids[0].to_string()));
     let other = table.join(fixed(&ids[1].0, "b"));
     assert_eq!((table.joined(back).generation, table.joined(other).generation), (2, 2));
-    // In `CompletingRebalance` the leader may have assigned to the old id already, so all join again.
+    // In `CompletingRebalance` the leader may have assigned to the old id already, so all join
+    // again.
     let sync = table.sync(&ids[1], 2, &[]);
     let again = table.join(fixed("", "b"));
     assert_eq!(table.synced(sync), Err(ErrorCode::FENCED_INSTANCE_ID));
@@ -102,7 +109,11 @@ fn an_absent_static_member_keeps_its_place_until_its_session_ends() {
         table.pass(seconds(9));
         let _ = table.turn(|group, turn| group.heartbeat(&ids[1].0, Some("b"), 1, turn));
     }
-    assert_eq!(table.joined(joined).members.len(), 2, "the rebalance went on, and it is still a member");
+    assert_eq!(
+        table.joined(joined).members.len(),
+        2,
+        "the rebalance went on, and it is still a member"
+    );
     table.pass(seconds(60));
     assert!(table.group.members().holder("b").is_none());
 }
@@ -122,7 +133,8 @@ fn an_operator_removes_a_static_member_by_its_instance() {
 fn a_generation_of_absent_static_members_stays_open() {
     passes!("nobody joined but absent static members");
     let (mut table, ids) = pair();
-    let patient = |id: &MemberId, instance| Join { session: seconds(300), ..fixed(&id.0, instance) };
+    let patient =
+        |id: &MemberId, instance| Join { session: seconds(300), ..fixed(&id.0, instance) };
     for (id, instance) in ids.iter().zip(["a", "b"]) {
         table.join(Join { protocols: vec![protocol("range", "u")], ..patient(id, instance) });
     }

@@ -49,7 +49,8 @@ pub(super) struct Parked {
 }
 
 impl World {
-    /// Fetches, if nothing is under way and everything is durable: the offset asked for tells what is.
+    /// Fetches, if nothing is under way and everything is durable: the offset asked for tells what
+    /// is.
     pub(super) fn fetch(&mut self, i: usize) {
         let now = self.now;
         let node = &mut self.nodes[i];
@@ -58,7 +59,8 @@ impl World {
         }
         let Some(quorum) = &mut node.quorum else { return };
         let Some(target) = quorum.fetch_target(now) else { return };
-        let (epoch, last_epoch, from) = (quorum.epoch(), node.disk.last_epoch(), offset(node.disk.log.len()));
+        let (epoch, last_epoch, from) =
+            (quorum.epoch(), node.disk.last_epoch(), offset(node.disk.log.len()));
         self.seq += 1;
         let fetch = Fetch { number: self.seq, replica: node.replica, epoch, from, last_epoch };
         let to = self.index_of(&target.address);
@@ -70,7 +72,10 @@ impl World {
     }
 
     pub(super) fn fetch_late(&mut self, i: usize, number: u64) {
-        let Some(waiting) = self.nodes[i].waiting.take_if(|waiting| waiting.number == number) else { return };
+        let Some(waiting) = self.nodes[i].waiting.take_if(|waiting| waiting.number == number)
+        else {
+            return;
+        };
         // A dead process refuses its connections, which a real broker learns sooner.
         let gone = self.nodes[waiting.to].quorum.is_none();
         let id = self.id(waiting.to);
@@ -94,7 +99,12 @@ impl World {
         let disk = &self.nodes[i].disk;
         let (epoch, end) = disk.end_of(fetch.last_epoch);
         if epoch != fetch.last_epoch || offset(end) < fetch.from {
-            return self.answer_fetch(i, from, fetch.number, Outcome::Diverging { epoch, end: offset(end) });
+            return self.answer_fetch(
+                i,
+                from,
+                fetch.number,
+                Outcome::Diverging { epoch, end: offset(end) },
+            );
         }
         let (replica, at) = (fetch.replica, fetch.from);
         self.with(i, |quorum, now, _| quorum.fetched(now, replica, at));
@@ -115,7 +125,10 @@ impl World {
             let disk = &self.nodes[i].disk;
             if !leads || epoch != fetch.epoch {
                 self.answer_fetch(i, from, fetch.number, Outcome::Refused);
-            } else if disk.log.len() > place(fetch.from) || high != told || late == Some(fetch.number) {
+            } else if disk.log.len() > place(fetch.from)
+                || high != told
+                || late == Some(fetch.number)
+            {
                 let entries = disk.log[place(fetch.from)..].iter().take(MOST).cloned().collect();
                 self.answer_fetch(i, from, fetch.number, Outcome::Records { entries, high });
             } else {
@@ -140,8 +153,15 @@ impl World {
             if refused {
                 quorum.fetch_failed(now.at);
             }
-            quorum.heard(now.at, epoch, leader.as_ref().map(|(id, _)| *id), leader.map(|(_, address)| address));
-            let follows = !quorum.is_leader() && quorum.epoch() == epoch && quorum.leader().is_some_and(|(leader, _)| leader == id);
+            quorum.heard(
+                now.at,
+                epoch,
+                leader.as_ref().map(|(id, _)| *id),
+                leader.map(|(_, address)| address),
+            );
+            let follows = !quorum.is_leader()
+                && quorum.epoch() == epoch
+                && quorum.leader().is_some_and(|(leader, _)| leader == id);
             if follows && !refused {
                 quorum.fetch_answered(now.at, epoch);
             }
@@ -175,7 +195,9 @@ impl World {
     fn take_records(&mut self, i: usize, entries: Vec<Entry>, high: Option<Offset>) {
         if !entries.is_empty() {
             let text = entries.iter().any(|entry| matches!(entry.value, Value::Voters(_)));
-            self.note(|| format!("{i} appends {} records, voters among them: {text}", entries.len()));
+            self.note(|| {
+                format!("{i} appends {} records, voters among them: {text}", entries.len())
+            });
             self.append(i, entries);
         }
         let node = &mut self.nodes[i];

@@ -39,7 +39,11 @@ pub(super) fn place(offset: Offset) -> usize {
 
 impl Disk {
     pub(super) fn tail(&self) -> Tail {
-        Tail { end: offset(self.log.len()), epoch: self.last_epoch(), durable: offset(self.durable) }
+        Tail {
+            end: offset(self.log.len()),
+            epoch: self.last_epoch(),
+            durable: offset(self.durable),
+        }
     }
 
     pub(super) fn last_epoch(&self) -> LeaderEpoch {

@@ -99,7 +99,12 @@ impl World {
         let mut rng = stream(seed, "world");
         let (voters, observers) = (rng.random_range(1..=5), rng.random_range(0..=2));
         let count = voters + observers;
-        let replica = |i: usize| (BrokerId(i32::try_from(i).expect("few") + 1), Uuid([u8::try_from(i).expect("few") + 1; 16]));
+        let replica = |i: usize| {
+            (
+                BrokerId(i32::try_from(i).expect("few") + 1),
+                Uuid([u8::try_from(i).expect("few") + 1; 16]),
+            )
+        };
         let initial: Voters = (0..voters).map(|i| voter(replica(i))).collect();
         let changes = rng.random_bool(0.4);
         let unkind = Unkind {
@@ -173,7 +178,8 @@ impl World {
             self.queue.insert((self.now.after(delay), self.seq), (i, life, event));
             return true;
         }
-        // What a process asked of its disk and its clock ends with it; what is on the network does not.
+        // What a process asked of its disk and its clock ends with it; what is on the network does
+        // not.
         let stale = life != node.life && !matches!(event, Event::Arrive { .. });
         if !stale {
             self.seen.events += 1;
@@ -189,7 +195,8 @@ impl World {
         self.now = end;
     }
 
-    /// Faults and work for a while, then peace: the cluster must come to rest, with everything that was committed.
+    /// Faults and work for a while, then peace: the cluster must come to rest, with everything that
+    /// was committed.
     pub(super) fn run(&mut self, seed: u64) {
         let end = Instant(0).after(ms(self.rng.random_range(1500..4000)));
         while self.now < end {
@@ -208,11 +215,14 @@ impl World {
         self.at_rest();
     }
 
-    /// In peace the leader dies for good, and all know it at once. How many epochs it takes until another one leads, if enough voters are left.
+    /// In peace the leader dies for good, and all know it at once. How many epochs it takes until
+    /// another one leads, if enough voters are left.
     pub(super) fn succession(&mut self) -> Option<i32> {
         self.calm = true;
         self.run_until(self.now.after(ms(2000)));
-        let leader = |world: &Self| world.nodes.iter().position(|node| node.quorum.as_ref().is_some_and(Quorum::is_leader));
+        let leader = |world: &Self| {
+            world.nodes.iter().position(|node| node.quorum.as_ref().is_some_and(Quorum::is_leader))
+        };
         let dead = leader(self).filter(|_| self.initial.len() > 2)?;
         let before = self.quorum(dead).epoch();
         self.nodes[dead].quorum = None;
@@ -276,7 +286,8 @@ impl World {
 
     /// Sends, or loses.
     fn send(&mut self, from: usize, to: usize, message: Message) {
-        let cut = self.cut.contains(&(from, to)) || (!self.calm && self.rng.random_bool(self.unkind.drop));
+        let cut = self.cut.contains(&(from, to))
+            || (!self.calm && self.rng.random_bool(self.unkind.drop));
         let down = self.nodes[to].quorum.is_none();
         if let Message::Ask { call, .. } = &message
             && (cut || down)
@@ -292,7 +303,8 @@ impl World {
         let copies = 1 + u32::from(!self.calm && self.rng.random_bool(self.unkind.twice));
         for _ in 0..copies {
             let slow = !self.calm && self.rng.random_bool(self.unkind.slow);
-            let delay = ms(if slow { self.rng.random_range(20..600) } else { self.rng.random_range(1..8) });
+            let delay =
+                ms(if slow { self.rng.random_range(20..600) } else { self.rng.random_range(1..8) });
             self.after(delay, to, Event::Arrive { from, message: message.clone() });
         }
     }

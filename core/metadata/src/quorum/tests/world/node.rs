@@ -66,7 +66,11 @@ impl World {
     }
 
     /// Lets the quorum of `i` do something, if it is up, and does what it then asks for.
-    pub(super) fn with<T>(&mut self, i: usize, act: impl FnOnce(&mut Quorum, Now, &Disk) -> T) -> Option<T> {
+    pub(super) fn with<T>(
+        &mut self,
+        i: usize,
+        act: impl FnOnce(&mut Quorum, Now, &Disk) -> T,
+    ) -> Option<T> {
         let now = Now { at: self.now, ..Now::default() };
         let node = &mut self.nodes[i];
         let out = node.quorum.as_mut().map(|quorum| act(quorum, now, &node.disk));
@@ -80,12 +84,19 @@ impl World {
         let node = &mut self.nodes[i];
         node.life += 1;
         let rng = stream(seed ^ (node.life << 8), &config.me.to_string());
-        let mut quorum = Quorum::new(config, node.disk.election, initial, node.disk.tail(), now, rng);
+        let mut quorum =
+            Quorum::new(config, node.disk.election, initial, node.disk.tail(), now, rng);
         for (at, voters) in node.disk.voters() {
             quorum.voters_changed(now, at, voters);
         }
-        assert!(quorum.epoch() >= node.told, "{i} forgot epoch {}, and is at {}", node.told, quorum.epoch());
-        (node.epoch, node.stopping, node.tick, node.high) = (quorum.epoch(), false, None, Offset::ZERO);
+        assert!(
+            quorum.epoch() >= node.told,
+            "{i} forgot epoch {}, and is at {}",
+            node.told,
+            quorum.epoch()
+        );
+        (node.epoch, node.stopping, node.tick, node.high) =
+            (quorum.epoch(), false, None, Offset::ZERO);
         node.quorum = Some(quorum);
         let state = (self.quorum(i).epoch(), self.quorum(i).role(), self.nodes[i].disk.tail());
         self.note(|| format!("{i} starts: {state:?}"));
@@ -117,7 +128,8 @@ impl World {
         self.after(delay, i, Event::Restart);
     }
 
-    /// The disk of a voter is replaced: the node comes back with another directory and nothing else.
+    /// The disk of a voter is replaced: the node comes back with another directory and nothing
+    /// else.
     pub(super) fn wipe(&mut self, i: usize) {
         if self.seen.wipes > 0 || i >= self.initial.len() {
             return;
@@ -132,7 +144,9 @@ impl World {
     }
 
     pub(super) fn suspect(&mut self, i: usize) {
-        let Some((leader, _)) = self.nodes[i].quorum.as_ref().and_then(Quorum::leader) else { return };
+        let Some((leader, _)) = self.nodes[i].quorum.as_ref().and_then(Quorum::leader) else {
+            return;
+        };
         self.with(i, |quorum, now, _| quorum.gone(now.at, leader));
     }
 
@@ -146,7 +160,9 @@ impl World {
 
     pub(super) fn propose(&mut self) {
         for i in 0..self.nodes.len() {
-            if self.nodes[i].paused <= self.now && self.nodes[i].quorum.as_ref().is_some_and(Quorum::is_leader) {
+            if self.nodes[i].paused <= self.now
+                && self.nodes[i].quorum.as_ref().is_some_and(Quorum::is_leader)
+            {
                 self.next_value += 1;
                 let (epoch, value) = (self.quorum(i).epoch(), Value::Data(self.next_value));
                 self.append(i, vec![Entry { epoch, value }]);
@@ -156,7 +172,10 @@ impl World {
 
     /// Somebody adds or removes a voter, by whoever leads.
     pub(super) fn change_voters(&mut self) {
-        let leads = |i: &usize| self.nodes[*i].paused <= self.now && self.nodes[*i].quorum.as_ref().is_some_and(Quorum::is_leader);
+        let leads = |i: &usize| {
+            self.nodes[*i].paused <= self.now
+                && self.nodes[*i].quorum.as_ref().is_some_and(Quorum::is_leader)
+        };
         let Some(leader) = (0..self.nodes.len()).find(leads) else { return };
         let i = self.rng.random_range(0..self.nodes.len());
         let (voter_id, voter_directory_id) = self.nodes[i].replica;
@@ -165,7 +184,8 @@ impl World {
         let token = self.token(leader);
         self.with(leader, |quorum, now, disk| {
             if quorum.voters().contains((voter_id, voter_directory_id)) {
-                let body = RemoveRaftVoterRequest { cluster_id: None, voter_id, voter_directory_id };
+                let body =
+                    RemoveRaftVoterRequest { cluster_id: None, voter_id, voter_directory_id };
                 quorum.remove_voter(now.at, token, body, disk.tail());
             } else {
                 let body = AddRaftVoterRequest {
@@ -194,7 +214,9 @@ impl World {
             }
             Event::Saved(number) => {
                 let disk = &mut self.nodes[i].disk;
-                while let Some((_, election)) = disk.saving.pop_front_if(|(saving, _)| *saving <= number) {
+                while let Some((_, election)) =
+                    disk.saving.pop_front_if(|(saving, _)| *saving <= number)
+                {
                     disk.election = election;
                 }
                 self.with(i, |quorum, now, _| quorum.saved(now.at, number));
@@ -205,7 +227,9 @@ impl World {
                 self.with(i, |quorum, now, disk| quorum.durable(now.at, disk.tail()));
             }
             Event::Synced(_, _) => {}
-            Event::Arrive { from, message } if self.nodes[i].quorum.is_some() => self.arrive(i, from, message),
+            Event::Arrive { from, message } if self.nodes[i].quorum.is_some() => {
+                self.arrive(i, from, message)
+            }
             Event::Arrive { .. } => {}
             Event::FetchLate(number) => self.fetch_late(i, number),
             Event::Unpark(number) => self.unpark(i, Some(number)),
@@ -218,7 +242,9 @@ impl World {
         match message {
             Message::Ask { call, body } => self.asked(i, from, call, body),
             Message::Answer { call, outcome } => {
-                self.with(i, |quorum, now, disk| quorum.on_response(now.at, call, outcome, disk.tail()));
+                self.with(i, |quorum, now, disk| {
+                    quorum.on_response(now.at, call, outcome, disk.tail())
+                });
             }
             Message::Fetch(fetch) => self.serve_fetch(i, from, fetch),
             Message::Fetched(fetched) => self.take_fetched(i, from, fetched),
@@ -286,7 +312,11 @@ impl World {
             Action::High(high) => {
                 let voters = self.quorum(i).voters().clone();
                 self.majority_has(i, &voters, high);
-                assert!(high >= self.nodes[i].high, "the high watermark of {i} went from {} to {high}", self.nodes[i].high);
+                assert!(
+                    high >= self.nodes[i].high,
+                    "the high watermark of {i} went from {} to {high}",
+                    self.nodes[i].high
+                );
                 self.nodes[i].high = high;
                 let epoch = self.quorum(i).epoch();
                 self.seen.committed += self.truth.commits(i, epoch, high, &self.nodes[i].disk);
@@ -308,7 +338,8 @@ impl World {
     fn reply(&mut self, i: usize, token: Token, body: Response) {
         let Some((to, call, candidate)) = self.nodes[i].asked.remove(&token) else { return };
         if let Response::Vote(vote) = &body
-            && let (Some((epoch, candidate)), true) = (candidate, vote.topics.iter().any(|topic| topic.partitions[0].vote_granted))
+            && let (Some((epoch, candidate)), true) =
+                (candidate, vote.topics.iter().any(|topic| topic.partitions[0].vote_granted))
         {
             self.truth.votes(self.nodes[i].replica, epoch, candidate);
         }
@@ -358,8 +389,12 @@ fn epoch_asked(body: &Request) -> Option<LeaderEpoch> {
 fn epoch_answered(body: &Response) -> Option<LeaderEpoch> {
     match body {
         Response::Vote(body) => body.topics.first().map(|topic| topic.partitions[0].leader_epoch),
-        Response::BeginQuorumEpoch(body) => body.topics.first().map(|topic| topic.partitions[0].leader_epoch),
-        Response::EndQuorumEpoch(body) => body.topics.first().map(|topic| topic.partitions[0].leader_epoch),
+        Response::BeginQuorumEpoch(body) => {
+            body.topics.first().map(|topic| topic.partitions[0].leader_epoch)
+        }
+        Response::EndQuorumEpoch(body) => {
+            body.topics.first().map(|topic| topic.partitions[0].leader_epoch)
+        }
         _ => None,
     }
 }

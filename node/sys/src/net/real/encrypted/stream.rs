@@ -1,4 +1,5 @@
-//! Runs OpenSSL over a socket. OpenSSL reads from and writes to memory, so that one system call carries several records.
+//! Runs OpenSSL over a socket. OpenSSL reads from and writes to memory, so that one system call
+//! carries several records.
 
 use super::{PIECE_BYTES, Socket};
 use bytes::{Buf as _, BytesMut};
@@ -21,7 +22,8 @@ const UNSENT_BYTES_MAX: usize = 2 * PIECE_BYTES;
 
 pub const NOT_TLS: &str = "the peer does not use TLS";
 
-/// A TLS connection. It has no buffers while it is idle. What was written is certain to be sent only after a flush.
+/// A TLS connection. It has no buffers while it is idle. What was written is certain to be sent
+/// only after a flush.
 #[derive(Debug)]
 pub struct Stream {
     tls: SslStream<Buffers>,
@@ -32,7 +34,11 @@ pub struct Stream {
 
 impl Stream {
     pub fn new(connection: Ssl, socket: Socket) -> io::Result<Self> {
-        Ok(Self { tls: SslStream::new(connection, Buffers::default())?, socket: socket.0, failure: None })
+        Ok(Self {
+            tls: SslStream::new(connection, Buffers::default())?,
+            socket: socket.0,
+            failure: None,
+        })
     }
 
     pub fn connection(&self) -> &SslRef {
@@ -56,16 +62,23 @@ impl Stream {
     }
 
     /// `None` if OpenSSL needs more input.
-    fn call<T>(&mut self, operation: impl FnOnce(&mut SslStream<Buffers>) -> Result<T, ssl::Error>) -> io::Result<Option<T>> {
+    fn call<T>(
+        &mut self,
+        operation: impl FnOnce(&mut SslStream<Buffers>) -> Result<T, ssl::Error>,
+    ) -> io::Result<Option<T>> {
         if let Some(why) = self.failure {
             return Err(io::Error::new(io::ErrorKind::InvalidData, why));
         }
-        // OpenSSL would take an error that other code has left in this thread's queue for an error of this connection.
+        // OpenSSL would take an error that other code has left in this thread's queue for an error
+        // of this connection.
         drop(ErrorStack::get());
         match operation(&mut self.tls) {
             Ok(result) => Ok(Some(result)),
             Err(error) if error.code() == ErrorCode::WANT_READ => Ok(None),
-            Err(error) => Err(io::Error::new(io::ErrorKind::InvalidData, *self.failure.insert(describe(&error)))),
+            Err(error) => Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                *self.failure.insert(describe(&error)),
+            )),
         }
     }
 
@@ -75,7 +88,11 @@ impl Stream {
         if self.socket.poll_read_ready(cx)?.is_ready() {
             received.reserve(PIECE_BYTES);
             if let Poll::Ready(len) = pin!(self.socket.read_buf(received)).poll(cx)? {
-                return Poll::Ready(if len == 0 { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(()) });
+                return Poll::Ready(if len == 0 {
+                    Err(io::ErrorKind::UnexpectedEof.into())
+                } else {
+                    Ok(())
+                });
             }
         }
         if received.is_empty() {
@@ -100,7 +117,8 @@ impl Stream {
     fn encrypt(&mut self, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
         let total = pieces.iter().map(|piece| piece.len()).sum::<usize>().min(PIECE_BYTES);
         self.tls.get_mut().unsent.reserve(total + OVERHEAD_BYTES);
-        let (mut records, mut left) = (BufWriter::with_capacity(total.min(RECORD_BYTES), Plaintext(self)), total);
+        let (mut records, mut left) =
+            (BufWriter::with_capacity(total.min(RECORD_BYTES), Plaintext(self)), total);
         for piece in pieces {
             let len = piece.len().min(left);
             records.write_all(&piece[..len])?;
@@ -111,8 +129,15 @@ impl Stream {
 }
 
 impl AsyncRead for Stream {
-    #[expect(unsafe_code, reason = "initializing the buffer would write every received byte once more")]
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    #[expect(
+        unsafe_code,
+        reason = "initializing the buffer would write every received byte once more"
+    )]
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        into: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         loop {
             // SAFETY: OpenSSL writes only initialized bytes to the buffer.
             let unfilled = unsafe { into.unfilled_mut() };
@@ -128,16 +153,28 @@ impl AsyncRead for Stream {
 }
 
 /// Returns 0 after the peer's closing alert.
-fn decrypt(tls: &mut SslStream<Buffers>, into: &mut [MaybeUninit<u8>]) -> Result<usize, ssl::Error> {
-    tls.ssl_read_uninit(into).or_else(|error| if error.code() == ErrorCode::ZERO_RETURN { Ok(0) } else { Err(error) })
+fn decrypt(
+    tls: &mut SslStream<Buffers>,
+    into: &mut [MaybeUninit<u8>],
+) -> Result<usize, ssl::Error> {
+    tls.ssl_read_uninit(into)
+        .or_else(|error| if error.code() == ErrorCode::ZERO_RETURN { Ok(0) } else { Err(error) })
 }
 
 impl AsyncWrite for Stream {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(cx, &[IoSlice::new(bytes)])
     }
 
-    fn poll_write_vectored(mut self: Pin<&mut Self>, cx: &mut Context<'_>, pieces: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        pieces: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
         ready!(self.poll_send(cx))?;
         let len = self.encrypt(pieces)?;
         let _sent: Poll<()> = self.poll_send(cx)?;
@@ -166,7 +203,8 @@ fn describe(error: &ssl::Error) -> &'static str {
     match error.ssl_error().and_then(|stack| stack.errors().first()?.reason()) {
         Some("wrong version number" | "http request" | "https proxy request") => NOT_TLS,
         Some("peer did not return a certificate") => {
-            "the client sent no certificate; it may have none with a trusted issuer and a supported key"
+            "the client sent no certificate; it may have none with a trusted issuer and a \
+             supported key"
         }
         Some(reason) => reason,
         None => "the TLS connection was closed",
@@ -178,7 +216,9 @@ struct Plaintext<'a>(&'a mut Stream);
 
 impl Write for Plaintext<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.call(|tls| tls.ssl_write(bytes))?.ok_or_else(|| io::Error::other("the peer sent an incomplete TLS handshake message"))
+        self.0
+            .call(|tls| tls.ssl_write(bytes))?
+            .ok_or_else(|| io::Error::other("the peer sent an incomplete TLS handshake message"))
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -195,7 +235,11 @@ struct Buffers {
 
 impl Read for Buffers {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        if self.received.is_empty() { Err(io::ErrorKind::WouldBlock.into()) } else { (&mut self.received).reader().read(into) }
+        if self.received.is_empty() {
+            Err(io::ErrorKind::WouldBlock.into())
+        } else {
+            (&mut self.received).reader().read(into)
+        }
     }
 }
 
