@@ -135,7 +135,7 @@ pub fn register(cache: Weak<dyn FileCache>) {
 
 /// Closes the cached files of every store in the process and returns how many there were. They are
 /// reopened on demand.
-pub(crate) fn close_cached_files() -> usize {
+pub fn close_cached_files() -> usize {
     caches().iter().map(|cache| cache.close_all()).sum()
 }
 

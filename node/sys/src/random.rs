@@ -8,6 +8,6 @@ pub fn fill(bytes: &mut [u8]) {
 
 /// The simulator is the operating system here, and a run must repeat from its seed.
 #[cfg(madsim)]
-pub(crate) fn fill(bytes: &mut [u8]) {
+pub fn fill(bytes: &mut [u8]) {
     madsim::rand::Rng::fill(&mut madsim::rand::thread_rng(), bytes);
 }

@@ -101,7 +101,7 @@ fn newest_quorum(dir: &FoundDir, can_fetch: bool) -> Result<Option<QuorumOf>, St
             Ok(quorum) => return Ok(Some(quorum)),
             Err(_) if (is_whole || can_fetch) && id.end.0 > 0 => {}
             Err(why) => {
-                drop(damage.get_or_insert_with(|| format!("the snapshot {name} is corrupt: {why}")))
+                damage.get_or_insert_with(|| format!("the snapshot {name} is corrupt: {why}"));
             }
         }
     }

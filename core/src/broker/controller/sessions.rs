@@ -243,7 +243,7 @@ impl QuorumController {
                 }
             }
             Err(Unreachable::Lost) if !mutant!(DialOnce) => {
-                drop(self.timers.set(cx, PROBE_RETRY, Timer::ProbeBroker(broker)))
+                self.timers.set(cx, PROBE_RETRY, Timer::ProbeBroker(broker));
             }
             Ok(_) | Err(Unreachable::Lost | Unreachable::TimedOut) => {}
         }

@@ -52,7 +52,7 @@ pub(super) fn check(index: &Index<'_>, orders: &Orders, findings: &mut Findings)
                 drop(group.members.remove(&op.process))
             }
             (Action::Subscribe { .. }, Stage::Ok) => {
-                drop(group.members.entry(op.process).or_default())
+                group.members.entry(op.process).or_default();
             }
             (Action::Micro { .. }, Stage::Ok) => group.poll(op, index, orders, findings),
             _ => {}

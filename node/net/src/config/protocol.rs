@@ -97,7 +97,6 @@ pub(super) fn check(
 
 /// How a listener is used, which decides what its certificate must satisfy.
 #[derive(Clone, Debug, Default)]
-#[cfg_attr(not(feature = "http"), expect(dead_code, reason = "only TLS reads it"))]
 pub struct Usage {
     pub name: String,
     /// Nodes connect to it with its own trust store.

@@ -12,11 +12,11 @@ const UNAVAILABLE: &str = "this build of klamm has no OAUTHBEARER";
 pub struct Validator;
 
 impl Validator {
-    pub(crate) fn new(_: &Scope<'_>) -> Result<Self, String> {
+    pub fn new(_: &Scope<'_>) -> Result<Self, String> {
         Err(UNAVAILABLE.to_owned())
     }
 
-    pub(crate) async fn verify(self, _: Secret, _: Timestamp) -> Result<Verified, String> {
+    pub async fn verify(self, _: Secret, _: Timestamp) -> Result<Verified, String> {
         Err(UNAVAILABLE.to_owned())
     }
 }

@@ -13,11 +13,11 @@ const UNAVAILABLE: &str = "this build of klamm has no TLS";
 pub enum Tls {}
 
 impl Tls {
-    pub(crate) fn of_listener(_: &Scope<'_>, _: Protocol, _: Usage) -> Result<Self, String> {
+    pub fn of_listener(_: &Scope<'_>, _: Protocol, _: Usage) -> Result<Self, String> {
         Err(UNAVAILABLE.to_owned())
     }
 
-    pub(crate) fn of_client(_: &Scope<'_>) -> Result<Self, String> {
+    pub fn of_client(_: &Scope<'_>) -> Result<Self, String> {
         Err(UNAVAILABLE.to_owned())
     }
 
@@ -25,15 +25,15 @@ impl Tls {
         Err(UNAVAILABLE.to_owned())
     }
 
-    pub(crate) fn validate(&self, _: &Scope<'_>) -> Result<(), String> {
+    pub fn validate(&self, _: &Scope<'_>) -> Result<(), String> {
         match *self {}
     }
 
-    pub(crate) fn apply(&self, _: &Scope<'_>) -> Result<(), String> {
+    pub fn apply(&self, _: &Scope<'_>) -> Result<(), String> {
         match *self {}
     }
 
-    pub(crate) async fn accept(
+    pub async fn accept(
         &self,
         _: Reader,
         _: Writer,
@@ -45,7 +45,7 @@ impl Tls {
         false
     }
 
-    pub(crate) fn is_plaintext_peer(_: &io::Error) -> bool {
+    pub fn is_plaintext_peer(_: &io::Error) -> bool {
         false
     }
 

@@ -281,7 +281,7 @@ impl Writer {
     }
 
     /// Writes as much of `bytes` as the socket takes. `None` if it is full.
-    pub(crate) async fn try_write(&mut self, bytes: &[u8]) -> io::Result<Option<usize>> {
+    pub async fn try_write(&mut self, bytes: &[u8]) -> io::Result<Option<usize>> {
         let len = bytes.len().min(PIECE_BYTES).min(self.wire.outgoing.room());
         if len == 0 {
             return Ok(None);
@@ -293,7 +293,7 @@ impl Writer {
 
     /// Always `Unsupported`: the simulated disk has no page cache that would keep the verified
     /// bytes.
-    pub(crate) fn try_send_file(
+    pub fn try_send_file(
         &mut self,
         _: &impl Sendable,
         _: u64,
@@ -303,7 +303,7 @@ impl Writer {
     }
 
     /// Waits until the socket takes more.
-    pub(crate) async fn writable(&mut self) -> io::Result<()> {
+    pub async fn writable(&mut self) -> io::Result<()> {
         self.room().await.map(drop)
     }
 

@@ -37,7 +37,7 @@ impl WrongBucket {
         let Effect::Remote { ticket, op } = effect else { return Ok(()) };
         match op {
             RemoteOp::List { dir } if !dir.contains('/') => {
-                drop(self.requests.insert(*ticket, self.next_generation))
+                self.requests.insert(*ticket, self.next_generation);
             }
             RemoteOp::Put { .. }
             | RemoteOp::Copy { .. }

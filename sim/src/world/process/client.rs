@@ -68,7 +68,7 @@ impl Producer {
                     );
                 }
                 producer::Event::Rejected { record, why } => {
-                    drop(settled.insert(record, Err(Failure { why, maybe_written: false })))
+                    settled.insert(record, Err(Failure { why, maybe_written: false }));
                 }
                 producer::Event::Flushed { .. } => {}
             }

@@ -138,7 +138,7 @@ impl Decisions {
                 self.on_closed(*conn);
             }
             Effect::Call { call, to, body: Request::ApiVersions(_), .. } => {
-                drop(self.probes.insert(*call, to.id))
+                self.probes.insert(*call, to.id);
             }
             Effect::Store { op: StoreOp::Save { name, .. }, .. } if name == ELECTION_FILE => {
                 self.resignation.on_election_change(view.now())
