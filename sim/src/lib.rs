@@ -16,3 +16,8 @@ pub mod report;
 pub mod run;
 pub mod workload;
 pub mod world;
+
+/// Compiles the Rust in the manual.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/testing/applications.md")]
+struct Manual;

@@ -7,6 +7,7 @@ mod config;
 mod links;
 mod metrics;
 mod mutants;
+mod rust;
 
 use std::path::{Path, PathBuf};
 
