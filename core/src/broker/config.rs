@@ -1,10 +1,12 @@
 //! What a broker is started with: its configuration, and what the store recovered from disk.
 
+use super::SaslConfig;
 use bytes::Bytes;
 use klamm_config::{BrokerConfig, QuorumConfig};
 use klamm_log::log::FoundDir;
 use klamm_metadata::quorum::startup;
-use klamm_protocol::id::DirId;
+use klamm_protocol::id::{DirId, LogId, Offset};
+use klamm_protocol::time::Timestamp;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -24,6 +26,14 @@ pub struct Config {
     pub tail_bytes_max: u64,
     /// A log directory with fewer free bytes rejects produce requests.
     pub reserve_bytes: u64,
+    /// The SASL settings. By default, a SASL listener accepts nobody.
+    pub sasl: SaslConfig,
+    /// Whether the driver performs [`Effect::Remote`](super::Effect::Remote) on the bucket that
+    /// `remote.log.storage.url` names. If not, the cluster can have no tiered topics.
+    pub has_bucket: bool,
+    /// Whether the driver validates and applies this node's dynamic TLS configs. If not, requests
+    /// to change them are refused.
+    pub has_dynamic_security: bool,
 }
 
 impl Config {
@@ -49,6 +59,9 @@ impl Config {
             broker,
             tail_bytes_max: TAIL_BYTES_DEFAULT,
             reserve_bytes: RESERVE_BYTES_DEFAULT,
+            sasl: SaslConfig::default(),
+            has_bucket: false,
+            has_dynamic_security: false,
         }
     }
 }
@@ -61,6 +74,9 @@ pub struct RecoveredNode {
     /// The directories that could not be opened, with the reason. The directory of the metadata log
     /// is never among them.
     pub offline: Vec<(DirId, String)>,
+    /// The modification times of the segments, by log and base offset. A segment without one is
+    /// retained as if it had been written at the first retention check.
+    pub write_times: Vec<(LogId, Offset, Timestamp)>,
 }
 
 /// The small files of the metadata log's directory, by name.

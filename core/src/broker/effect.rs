@@ -86,8 +86,8 @@ pub enum Effect {
         /// The reason.
         why: Halt,
     },
-    /// Performs an operation on the bucket. Only a driver that has called
-    /// [`enable_bucket`](super::Broker::enable_bucket) gets it.
+    /// Performs an operation on the bucket. It is emitted only with
+    /// [`Config::has_bucket`](super::Config::has_bucket).
     Remote {
         /// Identifies the operation in `Input::Remote`.
         ticket: Ticket,

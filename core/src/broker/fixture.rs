@@ -73,6 +73,7 @@ pub(crate) fn recovered(logs: Vec<FoundLog>, files: &[(&str, &[u8])]) -> Recover
     RecoveredNode {
         dirs: vec![FoundDir { dir: DirId(0), id: dir_id(0), clean: None, logs, saved }],
         offline: Vec::new(),
+        write_times: Vec::new(),
     }
 }
 

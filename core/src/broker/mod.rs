@@ -75,9 +75,9 @@ use fetcher::ReplicaFetchers;
 use klamm_log::files::DIR_IDS_FILE;
 use klamm_log::files::PENDING_MOVES_FILE;
 use klamm_metadata::controller::Image;
-use klamm_protocol::id::{BrokerId, ConnId, LogId, Offset};
+use klamm_protocol::id::{BrokerId, ConnId, Offset};
 use klamm_protocol::rng::Rng;
-use klamm_protocol::time::{Instant, Now, Timestamp};
+use klamm_protocol::time::{Instant, Now};
 use lifecycle::Lifecycle;
 use maintenance::LogMaintenance;
 use metadata::MetadataManager;
@@ -110,7 +110,7 @@ pub struct Broker {
 impl Broker {
     /// Starts a broker on what the store has recovered. All its randomness derives from `seed`.
     #[must_use]
-    pub fn new(mut config: Config, seed: u64, recovered: RecoveredNode) -> Self {
+    pub fn new(mut config: Config, seed: u64, mut recovered: RecoveredNode) -> Self {
         let files = recovered
             .dirs
             .iter()
@@ -119,6 +119,7 @@ impl Broker {
             .unwrap_or_default();
         restore_dir_ids(&mut config.broker.dirs, files.get(DIR_IDS_FILE).map_or(&[], |file| file));
         let tail_bytes_max = config.tail_bytes_max;
+        let write_times = std::mem::take(&mut recovered.write_times);
         let mut cx = Context::new(config, seed);
         let lifecycle = Lifecycle::new(&cx, &recovered, &files);
         // An old copy of the disk looks like a crash, whatever `log.durability` is.
@@ -148,33 +149,8 @@ impl Broker {
             cx,
         };
         broker.deliver_events();
+        broker.replicas.add_write_times(write_times);
         broker
-    }
-
-    /// Supplies the modification times of the recovered segments, by log and base offset. Call it
-    /// before the first input. Without them, segments are retained as if they had been written at
-    /// the first retention check.
-    pub fn set_write_times(&mut self, times: impl IntoIterator<Item = (LogId, Offset, Timestamp)>) {
-        self.replicas.set_write_times(times);
-    }
-
-    /// Supplies the SASL settings. Call it before the first input. Without them, a SASL listener
-    /// accepts nobody.
-    pub fn set_sasl(&mut self, config: SaslConfig) {
-        self.api.authentication.configure(config);
-    }
-
-    /// Declares that the driver handles [`SecurityEvent::ValidateConfigs`], and applies this node's
-    /// dynamic TLS configs. Without it, requests to change them are refused.
-    pub fn enable_security_configs(&mut self) {
-        self.api.admission.security_configs.enable();
-    }
-
-    /// Declares that the driver performs [`Effect::Remote`] on the bucket that
-    /// `remote.log.storage.url` names. Call it before the first input. Without it, the cluster can
-    /// have no tiered topics.
-    pub fn enable_bucket(&mut self) {
-        self.cx.enable_bucket();
     }
 
     /// Names the user of a connection after its client certificate. Call it between `Input::Opened`

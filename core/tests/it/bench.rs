@@ -103,7 +103,7 @@ pub(crate) const CLIENT: ConnId = ConnId(1);
 /// Where another node comes in.
 pub(crate) const NODE: ConnId = ConnId(2);
 
-fn endpoint(name: &str, port: u16) -> Endpoint {
+pub(crate) fn endpoint(name: &str, port: u16) -> Endpoint {
     Endpoint { name: name.to_owned(), host: "localhost".to_owned(), port, security: 0 }
 }
 
@@ -134,7 +134,7 @@ impl Bench {
         bench
     }
 
-    fn config(fixed: &[(&str, &str)], dirs: &[&str]) -> BrokerConfig {
+    pub(crate) fn config(fixed: &[(&str, &str)], dirs: &[&str]) -> BrokerConfig {
         let fixed: Properties =
             fixed.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         let dir = |(path, id): (&&str, u8)| LogDir { path: (*path).to_owned(), id: Uuid([id; 16]) };
@@ -149,7 +149,7 @@ impl Bench {
         .expect("a valid file")
     }
 
-    fn of(config: Config) -> Self {
+    pub(crate) fn of(config: Config) -> Self {
         let mut bench = Self {
             broker: Broker::new(config.clone(), 7, RecoveredNode::default()),
             config: config.broker,
@@ -771,7 +771,7 @@ impl Bench {
         self.broker = Broker::new(
             Config::new(self.config.clone()),
             self.seed,
-            RecoveredNode { dirs, offline },
+            RecoveredNode { dirs, offline, write_times: Vec::new() },
         );
         self.open(CLIENT);
         self.settle();

@@ -32,8 +32,8 @@ const ANN: ConnId = ConnId(77);
 
 /// A broker with the topic `t`. `CLIENT` is a super user, and `ANN` is not.
 fn secured() -> Bench {
-    let mut bench =
-        Bench::among(&[(AUTHORIZER, STANDARD_AUTHORIZER), (SUPER_USERS, "User:ANONYMOUS")], |_| {});
+    let fixed = [(AUTHORIZER, STANDARD_AUTHORIZER), (SUPER_USERS, "User:ANONYMOUS")];
+    let mut bench = Bench::among(&fixed, |config| config.has_dynamic_security = true);
     assert_eq!(create_topic(&mut bench, CLIENT, "t", 1), E::NONE);
     bench.open(ANN);
     bench.broker.set_certificate_name(ANN, "ann");
@@ -354,7 +354,6 @@ fn set_trust_store(
     }];
     let resources =
         vec![AlterConfigsResource { resource_type: 4, resource_name: broker.to_owned(), configs }];
-    bench.broker.enable_security_configs();
     let (sent, now) =
         (bench.send(conn, 2, AlterConfigsRequest { resources, validate_only: false }), bench.now());
     let was_asked = std::iter::from_fn(|| bench.broker.poll_security())

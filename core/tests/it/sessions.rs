@@ -1,8 +1,8 @@
 //! A SASL session ends with its credential or token.
 
 use crate::answer;
-use crate::bench::{Bench, CLIENT};
-use klamm_core::broker::{Input, SaslConfig};
+use crate::bench::{Bench, CLIENT, endpoint};
+use klamm_core::broker::{Config, Input, SaslConfig};
 use klamm_metadata::security::Secret;
 use klamm_metadata::security::sasl::{Client, Listener, Login, Mechanism, Verified};
 use klamm_metadata::security::scram::Scram;
@@ -24,15 +24,22 @@ const FIRST: ConnId = ConnId(71);
 const SECOND: ConnId = ConnId(72);
 const THIRD: ConnId = ConnId(73);
 
-/// A broker with the topic `t` and three users. `CLIENT` has connected before its listener needed a
+/// A broker with the topic `t` and three users. `CLIENT` is on a second listener, which needs no
 /// login.
 fn with_users() -> Bench {
-    let (mut bench, mut listener) = (Bench::new(&[]), Listener::default());
+    let mut listener = Listener::default();
     listener.enable(SCRAM, None);
     listener.enable(Mechanism::OAuthBearer, None);
     let sasl =
         SaslConfig::new([(ListenerId(0), listener)].into(), Duration::ZERO, |nonce| nonce.fill(1));
-    bench.broker.set_sasl(sasl.with_node_users(vec!["node".to_owned()]));
+    let sasl = sasl.with_node_users(vec!["node".to_owned()]);
+    let mut config = Bench::config(&[], &["/data"]);
+    config.endpoints.push(endpoint("ADMIN", 9094));
+    let mut bench = Bench::of(Config { sasl, ..Config::new(config) });
+    bench.settle();
+    bench.input(Input::Closed { conn: CLIENT });
+    let peer = ([127, 0, 0, 1], 5).into();
+    bench.input(Input::Opened { conn: CLIENT, listener: ListenerId(1), peer });
     let topics = vec![CreatableTopic {
         name: "t".to_owned(),
         num_partitions: 1,

@@ -299,7 +299,11 @@ impl Trio {
         offline.iter().for_each(|(dir, _)| config.dirs[usize::from(dir.0)].id = Uuid::ZERO);
         let mut config = Config::of(config, DIRS[0], &dirs).expect("valid");
         config.tail_bytes_max = member.tail_bytes.unwrap_or(config.tail_bytes_max);
-        let mut broker = Broker::new(config, member.seed, RecoveredNode { dirs, offline });
+        let mut broker = Broker::new(
+            config,
+            member.seed,
+            RecoveredNode { dirs, offline, write_times: Vec::new() },
+        );
         let peer = ([127, 0, 0, 1], 5).into();
         for conn in CLIENTS.map(ConnId).chain((0..1000).map(|at| ConnId(10_000 + at))) {
             broker.handle_input(

@@ -151,7 +151,7 @@ impl Driver {
         mut broker: Broker,
         clock: Clock,
         peers: Peers,
-        store: StoreQueues,
+        (store, bucket): (StoreQueues, Option<Arc<dyn Bucket>>),
         unsent_records: Limiter,
         (security, dynamic): (Security, DynamicSecurity),
         events: mpsc::Sender<Event>,
@@ -168,7 +168,7 @@ impl Driver {
             conns,
             peers,
             store,
-            bucket: None,
+            bucket,
             appending,
             unsent_records,
             security,
@@ -176,12 +176,6 @@ impl Driver {
             events,
             last_input: Instant(0),
         }
-    }
-
-    /// Enables tiered storage.
-    pub(crate) fn set_bucket(&mut self, bucket: Arc<dyn Bucket>) {
-        self.broker.enable_bucket();
-        self.bucket = Some(bucket);
     }
 
     /// Runs until the core says halt; says why.

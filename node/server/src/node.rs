@@ -9,7 +9,7 @@ use crate::connection_limits::{DynamicLimits, Limiter, Limits};
 use crate::driver::{Driver, EVENTS_MAX, Event, Inbox, Look};
 use crate::observer::{self, Activity};
 use crate::peer::{Peers, SetupTimeout};
-use crate::remote::{self, Bucket};
+use crate::remote::Bucket;
 use crate::security::{DynamicSecurity, Security};
 use crate::slow_lane::SlowLane;
 use crate::storage;
@@ -157,39 +157,17 @@ impl Viewer {
 impl Node {
     /// Recovers the logs, then opens the listeners: a port that takes connections is served.
     ///
+    /// `security` is loaded from the same configuration. `bucket` is that of
+    /// [`remote::open`](crate::remote::open), or a simulation of it.
+    ///
     /// # Errors
-    /// One line: an address that cannot be bound, a directory that cannot be used, a TLS or SASL
-    /// setting that is wrong.
+    /// One line: an address that cannot be bound, a directory that cannot be used, a setting that
+    /// is wrong.
     pub async fn start<F: Fs<File: Sendable>>(
         config: &Config,
-        world: World<F>,
-    ) -> Result<Self, String> {
-        Self::start_with(config, Security::load(config)?, world).await
-    }
-
-    /// Like [`start`](Self::start), with the security settings that were loaded from the same
-    /// configuration.
-    ///
-    /// # Errors
-    /// As `start`.
-    pub async fn start_with<F: Fs<File: Sendable>>(
-        config: &Config,
         security: Security,
-        world: World<F>,
-    ) -> Result<Self, String> {
-        Self::start_with_bucket(config, security, world, remote::open(config)?).await
-    }
-
-    /// Like [`start_with`](Self::start_with), with a bucket in place of the one that
-    /// `remote.log.storage.url` names.
-    ///
-    /// # Errors
-    /// As `start`.
-    pub async fn start_with_bucket<F: Fs<File: Sendable>>(
-        config: &Config,
-        security: Security,
-        world: World<F>,
         bucket: Option<Arc<dyn Bucket>>,
+        world: World<F>,
     ) -> Result<Self, String> {
         // An address that cannot be had, and a setting that cannot be, are told before the logs are
         // touched: their marks of a clean shutdown are used up by that.
@@ -202,9 +180,9 @@ impl Node {
         let limiter = Arc::new(Limiter::new(config.listeners.protected()));
         let limits = DynamicLimits::start(Limits::of(config), Arc::clone(&limiter)).await;
         let disks: Vec<AnyFs> = world.disks.iter().cloned().map(AnyFs::new).collect();
-        let (mut store, recovered) =
+        let (mut store, mut recovered) =
             open(config, &world.cluster, world.disks, world.sizes.store).await?;
-        let write_times = store::write_times(&disks, &recovered.dirs).await;
+        recovered.write_times = store::write_times(&disks, &recovered.dirs).await;
         let (listeners, addresses) = bind(config).await?;
         let ports = listeners
             .iter()
@@ -216,6 +194,9 @@ impl Node {
         let told = broker::Config {
             tail_bytes_max,
             reserve_bytes,
+            sasl: security.sasl(),
+            has_bucket: bucket.is_some(),
+            has_dynamic_security: true,
             ..broker::Config::of(told, config.metadata_dir, &recovered.dirs)?
         };
         let remedy = metadata_remedy(config, &world.cluster, told.quorum.dir);
@@ -231,13 +212,10 @@ impl Node {
         };
         let journals = store.journal_counters().into_iter().filter_map(with_path).collect();
         let observed = IS_SIMULATED.then(|| recovered.clone());
-        let mut broker = Broker::new(told, world.seed, recovered);
+        let broker = Broker::new(told, world.seed, recovered);
         observed
             .into_iter()
             .for_each(|recovered| observer::notify(broker.view(), Activity::Recovered(&recovered)));
-        broker.set_write_times(write_times);
-        broker.set_sasl(security.sasl());
-        broker.enable_security_configs();
         let dynamic = DynamicSecurity::start(config, &security);
 
         let (events, from_conns) = mpsc::channel(EVENTS_MAX);
@@ -306,12 +284,11 @@ impl Node {
             broker,
             world.clock,
             peers,
-            to_store,
+            (to_store, bucket),
             unsent_records,
             (security, dynamic),
             events,
         );
-        bucket.into_iter().for_each(|bucket| driver.set_bucket(bucket));
         let (end, ended) = oneshot::channel();
         let (durability, paths) = (config.durability, config.log_dirs.clone());
         tokio::spawn(async move {

@@ -9,7 +9,8 @@ use klamm_net::config::Config;
 use klamm_net::config::bucket::ENABLE;
 use klamm_server::bootstrap::identity::{self, Found};
 use klamm_server::bootstrap::preflight;
-use klamm_server::{Node, Stopped};
+use klamm_server::security::Security;
+use klamm_server::{Node, Stopped, remote};
 use klamm_store::{CLEAN_FILE, Identity, takeover};
 use klamm_sys::fs::Disk;
 use std::path::{Path, PathBuf};
@@ -76,7 +77,9 @@ async fn recover(config: &Config) -> Result<(), String> {
     else {
         return Err(format!("{} is not formatted; check `log.dirs`", config.log_dirs[0].display()));
     };
-    let mut node = Node::start(config, world(cluster, disks, 1)).await?;
+    let security = Security::load(config)?;
+    let mut node =
+        Node::start(config, security, remote::open(config)?, world(cluster, disks, 1)).await?;
     node.stop();
     if let Stopped::Failed(why) = node.stopped().await {
         return Err(why);

@@ -20,7 +20,7 @@ use klamm_server::bootstrap::identity::{self, Found, NamedDisk};
 use klamm_server::bootstrap::initial_voters::{self as founding, Founders};
 use klamm_server::bootstrap::preflight::{self, Inspection};
 use klamm_server::security::Security;
-use klamm_server::{Node, Sizes, Stopped, World};
+use klamm_server::{Node, Sizes, Stopped, World, remote};
 use klamm_store::{CLEAN_FILE, Identity, MetaProperties, takeover};
 use klamm_sys::clock::Clock;
 use klamm_sys::fs::Disk;
@@ -137,8 +137,9 @@ impl Serve {
         let pages = Pages::open(config, &disks, has_acls).await?;
         let was_closed = config.log_dirs.iter().any(|dir| dir.join(CLEAN_FILE).is_file());
         let guard = takeover::keep_kafka_out(disks.iter().map(|(_, disk)| disk.clone()).collect());
+        let world = world(cluster.clone(), disks, 1);
         let mut starting =
-            std::pin::pin!(Node::start_with(config, security, world(cluster.clone(), disks, 1)));
+            std::pin::pin!(Node::start(config, security, remote::open(config)?, world));
         let started = tokio::select! {
             biased;
             started = &mut starting => Some(started?),

@@ -13,6 +13,7 @@ use klamm_protocol::wire::api::list_offsets::ListOffsetsRequest;
 use klamm_protocol::wire::api::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use klamm_protocol::{ApiKey, Request, RequestHeader, Response, decode_response, encode_request};
 use klamm_server::bootstrap::identity::{self, Plan};
+use klamm_server::security::Security;
 use klamm_server::{Node, Stopped, StoreTask, World};
 use klamm_store::{CLEAN_FILE, Identity};
 use klamm_sys::clock::Clock;
@@ -106,7 +107,8 @@ async fn launch_in(dirs: &[PathBuf], options: &[&str]) -> Result<Node, String> {
             Ok(())
         }),
     };
-    Node::start(&config, world).await
+    Node::start(&config, Security::load(&config)?, klamm_server::remote::open(&config)?, world)
+        .await
 }
 
 /// Asks one question over a connection of its own.

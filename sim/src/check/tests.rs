@@ -533,7 +533,7 @@ pub(super) fn broker(active: i64, end: i64) -> Broker {
     Broker::new(
         Config::of(config, DirId(0), &dirs).unwrap(),
         7,
-        RecoveredNode { dirs, offline: Vec::new() },
+        RecoveredNode { dirs, ..Default::default() },
     )
 }
 

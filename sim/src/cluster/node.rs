@@ -128,7 +128,7 @@ impl Node {
             config.broker.fixed.remove(key);
             config.broker.fixed.extend(value.map(|value| (key.to_owned(), value)));
         }
-        config
+        Config { sasl: identities::sasl(&self.spec.config.broker), has_bucket: true, ..config }
     }
 
     /// The disk of its metadata in this life.
@@ -354,14 +354,12 @@ impl Node {
                     recovered.offline.iter().for_each(|(dir, _)| {
                         config.broker.dirs[usize::from(dir.0)].id = Uuid::ZERO
                     });
-                    let mut broker = Broker::new(
+                    let broker = Broker::new(
                         config,
                         self.spec.seed.wrapping_add(self.lives),
                         recovered.clone(),
                     );
                     observe(broker.view(), &self.disks, Activity::Recovered(&recovered));
-                    broker.enable_bucket();
-                    broker.set_sasl(identities::sasl(&self.spec.config.broker));
                     self.life = Life::Up(Box::new(Up {
                         broker,
                         store: opened.store,

@@ -38,8 +38,7 @@ const SASL_PROTOCOLS: [i16; 2] = [2, 3];
 const UNEXPECTED: &str = "Unexpected Kafka request during SASL authentication.";
 const REVOKED: &str = "its user was deleted, or has a new password";
 
-/// The SASL settings of a node. They hold secrets, so they are not part of its
-/// [`Config`](crate::broker::Config).
+/// The SASL settings of a node. `Debug` hides their secrets.
 #[derive(Clone, Debug)]
 pub struct SaslConfig {
     listeners: BTreeMap<ListenerId, sasl::Listener>,
@@ -156,8 +155,8 @@ pub(crate) struct Authentication {
 }
 
 impl Authentication {
-    pub(crate) fn configure(&mut self, config: SaslConfig) {
-        self.config = config;
+    pub(super) fn new(config: SaslConfig) -> Self {
+        Self { config, ..Self::default() }
     }
 
     pub(super) fn on_opened(

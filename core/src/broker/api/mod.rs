@@ -98,7 +98,7 @@ impl Api {
             connections: connections::Connections::default(),
             log_level: log_level::LogLevel::default(),
             client_metrics: client_metrics::ClientMetrics::default(),
-            authentication: authentication::Authentication::default(),
+            authentication: authentication::Authentication::new(cx.sasl_config().clone()),
             admission: admission::Admission::default(),
             forwarder: forward::Forwarder::default(),
             log_gate: log_gate::LogGate::default(),

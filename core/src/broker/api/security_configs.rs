@@ -23,16 +23,10 @@ use klamm_protocol::wire::api::incremental_alter_configs::IncrementalAlterConfig
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SecurityConfigs {
-    /// Whether the driver handles `SecurityEvent::ValidateConfigs`.
-    is_enabled: bool,
     waiting: SortedMap<ConnId, (Token, QueuedRequest)>,
 }
 
 impl SecurityConfigs {
-    pub(crate) fn enable(&mut self) {
-        self.is_enabled = true;
-    }
-
     /// Moves the resources with an invalid change of security configs to `rejected`. If the driver
     /// has yet to validate one, returns the configs that it would result in, and leaves the request
     /// as it is.
@@ -65,7 +59,7 @@ impl SecurityConfigs {
             }
             let after = after()?;
             dynamic::validate_change(before(resource), &after, true).map_err(invalid)?;
-            if !self.is_enabled {
+            if !cx.has_dynamic_security() {
                 return Err(invalid(
                     "This node cannot update security configs dynamically.".to_owned(),
                 ));

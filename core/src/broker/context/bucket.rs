@@ -9,20 +9,15 @@ use klamm_protocol::time::Throttle;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Bucket {
-    is_enabled: bool,
     errors: u64,
     warnings: Throttle,
     written: Generation,
 }
 
 impl Context {
-    pub(crate) fn enable_bucket(&mut self) {
-        self.bucket.is_enabled = true;
-    }
-
     /// `None` unless one is configured, and the driver serves it.
     pub(crate) fn bucket_url(&self) -> Option<&str> {
-        self.config().fixed.get(URL).map(String::as_str).filter(|_| self.bucket.is_enabled)
+        self.config().fixed.get(URL).map(String::as_str).filter(|_| self.config.has_bucket)
     }
 
     pub(crate) fn remote(&mut self, op: RemoteOp) -> Ticket {

@@ -25,7 +25,7 @@ pub(crate) use timers::{Deadline, TimerKind, Timers, earliest};
 
 use super::config::Config;
 use super::io::{Halt, Level};
-use crate::broker::Effect;
+use crate::broker::{Effect, SaslConfig};
 use klamm_config::{BrokerConfig, LogDir, Properties, QuorumConfig, broker};
 use klamm_metadata::controller::{Image, Planner};
 use klamm_metadata::security::Authorizer;
@@ -112,6 +112,15 @@ impl Context {
     /// See [`Config::reserve_bytes`].
     pub(crate) fn reserve_bytes(&self) -> u64 {
         self.config.reserve_bytes
+    }
+
+    pub(crate) fn sasl_config(&self) -> &SaslConfig {
+        &self.config.sasl
+    }
+
+    /// See [`Config::has_dynamic_security`].
+    pub(crate) fn has_dynamic_security(&self) -> bool {
+        self.config.has_dynamic_security
     }
 
     /// The configured path and id of a log directory.

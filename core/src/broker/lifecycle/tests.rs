@@ -282,7 +282,7 @@ fn previous_epoch(durability: Durability, clean: &[bool], has_corrupt_log: bool)
     });
     let files = [(EPOCH_FILE.to_owned(), Bytes::from(format!("5 {durability:?}\n")))].into();
     let cx = Context::new(config_with_dirs(2, &[]), 7);
-    Lifecycle::new(&cx, &RecoveredNode { dirs: dirs.collect(), offline: Vec::new() }, &files)
+    Lifecycle::new(&cx, &RecoveredNode { dirs: dirs.collect(), ..Default::default() }, &files)
         .epoch_file
         .previous()
 }

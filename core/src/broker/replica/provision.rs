@@ -283,14 +283,11 @@ impl ReplicaManager {
         }
     }
 
-    /// See `Broker::set_write_times`.
-    pub(crate) fn set_write_times(
-        &mut self,
-        times: impl IntoIterator<Item = (LogId, Offset, Timestamp)>,
-    ) {
-        times
-            .into_iter()
-            .for_each(|(log, base, time)| self.storage.add_write_time(log, base, time));
+    /// See `RecoveredNode::write_times`.
+    pub(crate) fn add_write_times(&mut self, times: Vec<(LogId, Offset, Timestamp)>) {
+        for (log, base, time) in times {
+            self.storage.add_write_time(log, base, time);
+        }
     }
 
     /// Adds a replica that is offline from the start.

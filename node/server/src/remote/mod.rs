@@ -41,15 +41,16 @@ pub fn connect(url: &str, options: &[(String, String)]) -> Result<Arc<dyn Bucket
 
 /// The bucket that `remote.log.storage.url` names, if it is set. It is tested in the background.
 #[cfg(feature = "http")]
-pub(crate) fn open(config: &Config) -> Result<Option<Arc<dyn Bucket>>, String> {
+pub fn open(config: &Config) -> Result<Option<Arc<dyn Bucket>>, String> {
     let Some((url, options)) = settings(config) else { return Ok(None) };
     let client = client::Client::new(&url, &options)?;
     client.probe_in_background(url);
     Ok(Some(Arc::new(client)))
 }
 
+/// Fails if `remote.log.storage.url` is set: this build has no client for a bucket.
 #[cfg(not(feature = "http"))]
-pub(crate) fn open(config: &Config) -> Result<Option<Arc<dyn Bucket>>, String> {
+pub fn open(config: &Config) -> Result<Option<Arc<dyn Bucket>>, String> {
     bucket::url(&config.given).map_or(Ok(None), |_| {
         Err("`remote.log.storage.url` needs a build with the feature `http`".to_owned())
     })

@@ -4,7 +4,8 @@ use crate::cli::http::Pages;
 use crate::cli::serve::{disks, world};
 use klamm_core::broker::View;
 use klamm_net::config::Config;
-use klamm_server::{Node, Stopped};
+use klamm_server::security::Security;
+use klamm_server::{Node, Stopped, remote};
 use klamm_sys::fs::Disk;
 use std::future::poll_fn;
 use std::task::Poll;
@@ -125,9 +126,10 @@ impl<'a> Nodes<'a> {
         let pages = Pages::open(config, &disks, false).await?;
         let world = world(self.cluster.to_owned(), disks, self.configs.len());
         let disks = world.disks.clone();
-        let node = Node::start(config, world)
-            .await
-            .map_err(|why| format!("node {}: {why}", config.node))?;
+        let of_node = |why: String| format!("node {}: {why}", config.node);
+        let security = Security::load(config).map_err(of_node)?;
+        let bucket = remote::open(config).map_err(of_node)?;
+        let node = Node::start(config, security, bucket, world).await.map_err(of_node)?;
         pages.iter().for_each(|pages| pages.show(config, &node));
         Ok(Started { node, pages, disks })
     }

@@ -125,7 +125,7 @@ fn config(i: usize) -> BrokerConfig {
 fn born(i: usize, life: u64, dirs: Vec<FoundDir>) -> Broker {
     let config = Config::of(config(i), DIR, &dirs).expect("valid");
     // Each process has an id of its own, drawn by chance.
-    Broker::new(config, life * 8 + i as u64, RecoveredNode { dirs, offline: Vec::new() })
+    Broker::new(config, life * 8 + i as u64, RecoveredNode { dirs, ..Default::default() })
 }
 
 impl Node {

@@ -225,8 +225,7 @@ impl Host {
         let mut stop = self.stop.subscribe();
         let config = self.config.lock().expect("nothing panics holding it").clone();
         let mut node =
-            Node::start_with_bucket(&config, Security::load(&config)?, world, self.bucket.clone())
-                .await?;
+            Node::start(&config, Security::load(&config)?, self.bucket.clone(), world).await?;
         *self.viewer.lock().expect("nothing panics holding it") = Some(node.viewer());
         let stopped = tokio::select! {
             biased;
