@@ -3,8 +3,12 @@
 //! No effect depends on the completion of another: the broker holds a dependent effect back until
 //! the `Stored` input arrives. A driver may therefore start each effect as soon as it is polled, in
 //! order per connection and per log.
+//!
+//! Within one input, the effects that prepare the driver for the others come first: `Security`,
+//! then `SetLogLevel`, then `CheckRecords` and `ProduceDecided`.
 
 use super::io::{Halt, Lane, Level, Peer};
+use super::{RecordCheck, SecurityEvent};
 use klamm_log::remote::RemoteOp;
 use klamm_log::store::op::StoreOp;
 use klamm_protocol::id::{CallId, ConnId, CorrelationId, Ticket};
@@ -94,6 +98,50 @@ pub enum Effect {
         /// The operation.
         op: RemoteOp,
     },
+    /// An event about authentication or authorization.
+    Security(SecurityEvent),
+    /// Changes the log level of the process, as a client has requested.
+    SetLogLevel {
+        /// `TRACE`, `DEBUG`, `INFO`, `WARN`, `ERROR` or `FATAL`.
+        level: &'static str,
+    },
+    /// Runs `check`, and returns it as [`Input::RecordsChecked`](super::Input::RecordsChecked). A
+    /// connection has at most one check outstanding.
+    CheckRecords {
+        /// The connection whose request waits for it.
+        conn: ConnId,
+        /// What to run.
+        check: Box<RecordCheck>,
+    },
+    /// The oldest queued produce request of a connection was handled. This precedes all appends of
+    /// the same input, which include those of the request. It is emitted only for requests given as
+    /// [`Input::Produce`](super::Input::Produce).
+    ProduceDecided {
+        /// The connection.
+        conn: ConnId,
+    },
+}
+
+impl Effect {
+    /// Queued effects are polled in ascending rank, and within a rank in the order of emission.
+    pub(super) fn rank(&self) -> u8 {
+        match self {
+            Self::Security(_) => 0,
+            Self::SetLogLevel { .. } => 1,
+            Self::CheckRecords { .. } | Self::ProduceDecided { .. } => 2,
+            Self::Reply { .. }
+            | Self::Done { .. }
+            | Self::Mute { .. }
+            | Self::Unmute { .. }
+            | Self::Call { .. }
+            | Self::HangUp { .. }
+            | Self::Store { .. }
+            | Self::Close { .. }
+            | Self::Note { .. }
+            | Self::Halt { .. }
+            | Self::Remote { .. } => 3,
+        }
+    }
 }
 
 /// Whether a call goes to a controller listener. Other calls go to the inter-broker listener, whose

@@ -67,7 +67,7 @@ pub enum Input {
     /// `Halt::Stopped`.
     Stop,
     /// As `Request` for a produce request, except that the broker never reads or compresses its
-    /// records: it asks the driver to, through [`poll_produce`](super::Broker::poll_produce). All
+    /// records: it asks the driver to, with `Effect::CheckRecords`. All
     /// produce requests of a connection must come in the same way.
     Produce {
         /// The connection.
@@ -79,7 +79,7 @@ pub enum Input {
         /// Its records.
         batches: ProduceBatches,
     },
-    /// The driver has run a [`ProduceEvent::Check`](super::ProduceEvent::Check).
+    /// The driver has performed an [`Effect::CheckRecords`](super::Effect::CheckRecords).
     RecordsChecked {
         /// The connection whose request waits for it.
         conn: ConnId,

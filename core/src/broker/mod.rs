@@ -47,7 +47,6 @@ mod view;
 
 pub use api::authentication::SaslConfig;
 pub use api::client_metrics::PushedMetrics;
-pub use api::produce::gate::ProduceEvent;
 pub use api::produce::record_check::{ProduceBatches, RecordCheck};
 pub use config::{Config, RESERVE_BYTES_DEFAULT, RecoveredNode, TAIL_BYTES_DEFAULT};
 pub use context::{Alert, SecurityCounts, SecurityEvent};
@@ -217,6 +216,7 @@ impl Broker {
         while self.run_pending_work() {}
         self.replicas.flush_checkpoints(&mut self.cx);
         self.lifecycle.halt_if_drained(&mut self.cx, &mut self.replicas);
+        self.cx.report_suppressed_audits();
     }
 
     /// The handlers, and the components that those of share groups use.
@@ -231,31 +231,14 @@ impl Broker {
         self.api.admission.throttling.charge_time(&self.cx, conn, took);
     }
 
-    /// The next event about authentication and authorization. Drain to `None` after each input,
-    /// before the effects.
-    pub fn poll_security(&mut self) -> Option<SecurityEvent> {
-        self.cx.poll_security()
-    }
-
     /// Reports the log level, for `DescribeConfigs`.
     pub fn set_log_level(&mut self, level: String) {
         self.api.log_level.set_current(level);
     }
 
-    /// The log level that a client has set since the last call: `TRACE`, `DEBUG`, `INFO`, `WARN`,
-    /// `ERROR` or `FATAL`.
-    pub fn poll_log_level(&mut self) -> Option<&'static str> {
-        self.api.log_level.take_requested()
-    }
-
     /// The next effect. Drain to `None` after each input.
     pub fn poll_effect(&mut self) -> Option<Effect> {
         self.cx.poll_effect()
-    }
-
-    /// The next event about produce requests. Drain to `None` after each input.
-    pub fn poll_produce(&mut self) -> Option<ProduceEvent> {
-        self.api.produce.gate.poll_event()
     }
 
     /// When to send `Input::Tick`, and why.

@@ -166,7 +166,8 @@ impl Broker {
                 describe_configs::describe(cx.config(), metadata.image(), &api.log_level, &body),
             ),
             Request::IncrementalAlterConfigs(body) if log_level::is_requested(&body) => {
-                cx.reply(token, api.log_level.alter(cx.me(), &body))
+                let response = api.log_level.alter(cx, &body);
+                cx.reply(token, response);
             }
             Request::ListConfigResources(body) => {
                 cx.reply(token, lists::config_resources(metadata.image(), version, &body))

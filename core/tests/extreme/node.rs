@@ -3,7 +3,7 @@
 use crate::answer;
 use crate::bench::Bench;
 use bytes::Bytes;
-use klamm_core::broker::{Input, ProduceBatches, ProduceEvent};
+use klamm_core::broker::{Input, ProduceBatches};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{ConnId, CorrelationId, ListenerId, ProducerId, Uuid};
 use klamm_protocol::wire::api::create_topics::{
@@ -75,18 +75,13 @@ fn produce(
 ) -> Served {
     let inline_budget =
         INLINE_WORK_MAX.min(INLINE_WORK_BASE + INLINE_WORK_PER_BYTE * frame_bytes as u64);
-    let (mut inline, mut offloaded, now) =
-        (Work::new(inline_budget), Work::unlimited(), bench.now());
+    let (mut inline, mut offloaded) = (Work::new(inline_budget), Work::unlimited());
     let batches = ProduceBatches::take(&mut body, frame_bytes, &mut inline);
-    bench.broker.handle_input(now, Input::Produce { conn, header, body, batches });
-    while let Some(event) = bench.broker.poll_produce() {
-        if let ProduceEvent::Check { conn, mut check } = event {
-            check.run(&mut offloaded).expect("the budget is unlimited");
-            bench.broker.handle_input(now, Input::RecordsChecked { conn, check });
-        }
+    bench.input(Input::Produce { conn, header, body, batches });
+    while let Some(mut check) = bench.checks.pop() {
+        check.run(&mut offloaded).expect("the budget is unlimited");
+        bench.input(Input::RecordsChecked { conn, check: Box::new(check) });
     }
-    // Collects the effects.
-    bench.input(Input::Tick);
     Served {
         inline_budget,
         inline_work: inline.spent(),

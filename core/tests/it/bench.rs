@@ -4,7 +4,9 @@
 use bytes::Bytes;
 use klamm_config::{BrokerConfig, Endpoint, LogDir, Properties};
 use klamm_core::broker::io::Peer;
-use klamm_core::broker::{Broker, Config, Effect, Input, RecoveredNode};
+use klamm_core::broker::{
+    Broker, Config, Effect, Input, RecordCheck, RecoveredNode, SecurityEvent,
+};
 use klamm_log::log::producers::Producers;
 use klamm_log::log::{FoundDir, FoundLog, Recovered};
 use klamm_log::store::op::{StoreOp, Stored};
@@ -95,6 +97,11 @@ pub(crate) struct Bench {
     pub(crate) halted: Option<String>,
     /// Whom it has asked something.
     pub(crate) called: Vec<Peer>,
+    pub(crate) security: Vec<SecurityEvent>,
+    /// The record checks that it has asked for.
+    pub(crate) checks: Vec<RecordCheck>,
+    /// The number of `Effect::ProduceDecided`.
+    pub(crate) decided: usize,
     now: Now,
     next: i32,
 }
@@ -167,6 +174,9 @@ impl Bench {
             notes: Vec::new(),
             halted: None,
             called: Vec::new(),
+            security: Vec::new(),
+            checks: Vec::new(),
+            decided: 0,
             now: Now { at: Instant(1), wall: Timestamp(1_000_000) },
             next: 0,
         };
@@ -203,10 +213,14 @@ impl Bench {
                 Effect::Halt { why } => self.halted = Some(format!("{why:?}")),
                 Effect::Close { why, .. } => self.notes.push(format!("closed: {why}")),
                 Effect::Call { to, .. } => self.called.push(to),
+                Effect::Security(event) => self.security.push(event),
+                Effect::CheckRecords { check, .. } => self.checks.push(*check),
+                Effect::ProduceDecided { .. } => self.decided += 1,
                 Effect::Done { .. }
                 | Effect::Mute { .. }
                 | Effect::Unmute { .. }
-                | Effect::HangUp { .. } => {}
+                | Effect::HangUp { .. }
+                | Effect::SetLogLevel { .. } => {}
                 other @ Effect::Remote { .. } => panic!("unhandled effect {other:?}"),
             }
         }

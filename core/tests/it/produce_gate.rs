@@ -4,7 +4,7 @@
 use crate::answer;
 use crate::bench::{Bench, CLIENT};
 use bytes::Bytes;
-use klamm_core::broker::{Input, ProduceBatches, ProduceEvent, RecordCheck};
+use klamm_core::broker::{Input, ProduceBatches, RecordCheck};
 use klamm_log::store::op::StoreOp;
 use klamm_protocol::error::ErrorCode as E;
 use klamm_protocol::id::{ConnId, CorrelationId, Offset};
@@ -124,15 +124,9 @@ fn offer(
 }
 
 /// The check that the broker asks for, if any, and how many requests it has decided.
-fn events(bench: &mut Bench) -> (Option<Box<RecordCheck>>, usize) {
-    let (mut asked, mut decided) = (None, 0);
-    while let Some(event) = bench.broker.poll_produce() {
-        match event {
-            ProduceEvent::Check { check, .. } => assert!(asked.replace(check).is_none()),
-            ProduceEvent::Decided { .. } => decided += 1,
-        }
-    }
-    (asked, decided)
+fn events(bench: &mut Bench) -> (Option<RecordCheck>, usize) {
+    assert!(bench.checks.len() <= 1);
+    (bench.checks.pop(), std::mem::take(&mut bench.decided))
 }
 
 fn run(bench: &mut Bench, mut check: RecordCheck) {
@@ -159,7 +153,7 @@ fn a_request_that_needs_no_check_stays_behind_one_that_does() {
     offer(&mut bench, 100, "t", Compression::Gzip, None, Work::new(0));
     offer(&mut bench, 101, "t", Compression::None, None, Work::unlimited());
     let (Some(check), 0) = events(&mut bench) else { panic!("both wait") };
-    run(&mut bench, *check);
+    run(&mut bench, check);
     assert!(matches!(events(&mut bench), (None, 2)));
     let outcomes = [100, 101].map(|id| outcome(&mut bench, CorrelationId(id)));
     assert_eq!(outcomes, [Some((E::NONE, Offset(0))), Some((E::NONE, Offset(1)))]);
@@ -177,7 +171,7 @@ fn the_broker_itself_neither_recompresses_nor_looks_for_keys() {
         offer(&mut bench, 100, "t", Compression::Lz4, key, Work::unlimited());
         let (check, _) = events(&mut bench);
         assert_eq!(check.is_some(), needs_check, "{config:?}");
-        check.into_iter().for_each(|check| run(&mut bench, *check));
+        check.into_iter().for_each(|check| run(&mut bench, check));
         assert_eq!(
             outcome(&mut bench, CorrelationId(100)).map(|(code, _)| code),
             Some(code),

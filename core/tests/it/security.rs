@@ -289,7 +289,7 @@ fn the_audit_log_is_limited_and_counts_what_it_leaves_out() {
         assert_eq!(fetched(bench.ask_by(ANN, 12, fetch(0))).0, E::TOPIC_AUTHORIZATION_FAILED)
     });
     bench.later(Duration::from_secs(1));
-    let events: Vec<SecurityEvent> = std::iter::from_fn(|| bench.broker.poll_security()).collect();
+    let events = bench.security;
     assert!(
         matches!(&events[0], SecurityEvent::Denied { identity, api: "Fetch", name, .. } if identity.name() == "ann" && name == "t")
     );
@@ -356,7 +356,9 @@ fn set_trust_store(
         vec![AlterConfigsResource { resource_type: 4, resource_name: broker.to_owned(), configs }];
     let (sent, now) =
         (bench.send(conn, 2, AlterConfigsRequest { resources, validate_only: false }), bench.now());
-    let was_asked = std::iter::from_fn(|| bench.broker.poll_security())
+    let was_asked = bench
+        .security
+        .drain(..)
         .any(|event| matches!(event, SecurityEvent::ValidateConfigs { .. }));
     bench.broker.handle_input(now, Input::ConfigsValidated { conn, outcome: verdict });
     bench.later(Duration::ZERO);

@@ -573,7 +573,13 @@ impl Trio {
                     ));
                 }
             }
-            Effect::Done { .. } | Effect::Mute { .. } | Effect::Unmute { .. } => {}
+            Effect::Done { .. }
+            | Effect::Mute { .. }
+            | Effect::Unmute { .. }
+            | Effect::Security(_)
+            | Effect::SetLogLevel { .. }
+            | Effect::CheckRecords { .. }
+            | Effect::ProduceDecided { .. } => {}
             other @ Effect::Remote { .. } => panic!("unhandled effect {other:?}"),
         }
     }

@@ -15,7 +15,7 @@ use crate::slow_lane::Admission;
 use crate::storage::StoreQueues;
 use bytes::Bytes;
 use klamm_core::broker::io::{Halt, Level};
-use klamm_core::broker::{Broker, Effect, Input, ProduceEvent, RecordCheck, SecurityEvent, View};
+use klamm_core::broker::{Broker, Effect, Input, RecordCheck, SecurityEvent, View};
 use klamm_log::store::op::StoreOp;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{ConnId, CorrelationId, ListenerId, Ticket};
@@ -316,28 +316,10 @@ impl Driver {
         None
     }
 
-    /// Starts the record checks that the core asks for. Returns the memory of the produce requests
-    /// that it has decided.
-    fn drain_produce(&mut self) -> Option<Arc<Vec<Charge>>> {
-        let mut decided = Vec::new();
-        while let Some(event) = self.broker.poll_produce() {
-            match event {
-                ProduceEvent::Check { conn, check } => {
-                    drop(self.conns.get(&conn).map(|link| link.checks.send(check)))
-                }
-                ProduceEvent::Decided { conn } => decided
-                    .extend(self.conns.get_mut(&conn).and_then(|link| link.undecided.pop_front())),
-            }
-        }
-        (!decided.is_empty()).then(|| Arc::new(decided))
-    }
-
-    fn drain_security(&mut self) {
-        self.dynamic.refresh(self.broker.view());
-        while let Some(event) = self.broker.poll_security() {
-            if let SecurityEvent::Authenticated { conn } = event {
-                self.tell(conn, Out::Authenticated);
-            } else if let SecurityEvent::VerifyToken { conn, listener, token } = event {
+    fn on_security(&mut self, event: SecurityEvent) {
+        match event {
+            SecurityEvent::Authenticated { conn } => self.tell(conn, Out::Authenticated),
+            SecurityEvent::VerifyToken { conn, listener, token } => {
                 let sasl = self.security.listeners()[usize::from(listener.0)].sasl.as_ref();
                 let validator = sasl
                     .and_then(|sasl| sasl.validator.clone())
@@ -347,21 +329,17 @@ impl Driver {
                     let outcome = validator.verify(token, now).await;
                     drop(events.send(Event::Input(Input::TokenVerified { conn, outcome })).await);
                 });
-            } else if let SecurityEvent::ValidateConfigs { conn, configs } = event {
+            }
+            SecurityEvent::ValidateConfigs { conn, configs } => {
                 let (events, outcome) = (self.events.clone(), self.dynamic.validate(configs));
                 tokio::spawn(async move {
-                    drop(
-                        events
-                            .send(Event::Input(Input::ConfigsValidated {
-                                conn,
-                                outcome: outcome.await,
-                            }))
-                            .await,
-                    )
+                    let input = Input::ConfigsValidated { conn, outcome: outcome.await };
+                    drop(events.send(Event::Input(input)).await);
                 });
-            } else {
-                audit::log(&event);
             }
+            SecurityEvent::Denied { .. }
+            | SecurityEvent::LoginFailed { .. }
+            | SecurityEvent::Suppressed { .. } => audit::log(&event),
         }
     }
 
@@ -379,13 +357,9 @@ impl Driver {
     }
 
     fn start_effects(&mut self) -> Option<Halt> {
-        self.drain_security();
-        if let Some(level) = self.broker.poll_log_level() {
-            info!("log level set to {level} by an admin request");
-            // Only FATAL has no counterpart.
-            logging::change(Some(level.parse().unwrap_or(tracing::Level::ERROR)));
-        }
-        let decided = self.drain_produce();
+        self.dynamic.refresh(self.broker.view());
+        // The memory of the produce requests that the last input has decided.
+        let mut decided: Option<Arc<Vec<Charge>>> = None;
         while let Some(effect) = self.broker.poll_effect() {
             observer::notify(self.broker.view(), Activity::Effect(&effect));
             match effect {
@@ -433,6 +407,25 @@ impl Driver {
                     Level::Error => error!("{text}"),
                 },
                 Effect::Halt { why } => return Some(why),
+                Effect::Security(event) => self.on_security(event),
+                Effect::SetLogLevel { level } => {
+                    info!("log level set to {level} by an admin request");
+                    // Only FATAL has no counterpart.
+                    logging::change(Some(level.parse().unwrap_or(tracing::Level::ERROR)));
+                }
+                Effect::CheckRecords { conn, check } => {
+                    if let Some(link) = self.conns.get(&conn) {
+                        drop(link.checks.send(check));
+                    }
+                }
+                Effect::ProduceDecided { conn } => {
+                    let link = self.conns.get_mut(&conn);
+                    if let Some(charge) = link.and_then(|link| link.undecided.pop_front()) {
+                        Arc::get_mut(decided.get_or_insert_default())
+                            .expect("`ProduceDecided` precedes the appends of its input")
+                            .push(charge);
+                    }
+                }
             }
         }
         None

@@ -260,13 +260,12 @@ impl Node {
         }
     }
 
-    /// The broker's next effect.
+    /// The broker's next effect. Those that only concern a node's driver are dropped here, so that
+    /// they do not count towards a planned crash.
     pub(crate) fn poll_effect(&mut self) -> Option<Effect> {
         match &mut self.life {
-            Life::Up(up) => {
-                while up.broker.poll_security().is_some() {}
-                up.broker.poll_effect()
-            }
+            Life::Up(up) => std::iter::from_fn(|| up.broker.poll_effect())
+                .find(|effect| !matches!(effect, Effect::Security(_) | Effect::SetLogLevel { .. })),
             Life::Down | Life::Recovering(_) | Life::Closing(_) => None,
         }
     }

@@ -13,6 +13,7 @@
 use super::connections::Connections;
 use super::delayed::Delayed;
 use super::{Origin, errors};
+use crate::broker::Effect;
 use crate::broker::config::ms;
 use crate::broker::context::{Context, Deadline, LOCAL, SecurityEvent};
 use crate::broker::controller::is_internal_controller_api;
@@ -429,11 +430,11 @@ impl Authentication {
             }
             Step::Verify { token, authorization_id } => {
                 session.state = State::Verifying { attempt, origin, authorization_id };
-                cx.emit_security(SecurityEvent::VerifyToken {
+                cx.emit(Effect::Security(SecurityEvent::VerifyToken {
                     conn,
                     listener: session.listener,
                     token,
-                });
+                }));
             }
             Step::Accepted { user, .. }
                 if attempt.is_reauthentication && user != session.identity.name() =>
@@ -468,7 +469,7 @@ impl Authentication {
                     expires: lifetime.map(|lifetime| cx.now().after(lifetime)),
                 };
                 cx.security_counts_mut().logins += 1;
-                cx.emit_security(SecurityEvent::Authenticated { conn });
+                cx.emit(Effect::Security(SecurityEvent::Authenticated { conn }));
                 respond(
                     cx,
                     message,

@@ -1,6 +1,8 @@
 //! The log level as a config of type `BROKER_LOGGER` (KIP-412). klamm has one logger, `root`. A
 //! change is local to the node, and lasts until it restarts.
 
+use crate::broker::Effect;
+use crate::broker::context::Context;
 use klamm_metadata::controller::Refusal;
 use klamm_metadata::controller::image::ResourceKind;
 use klamm_protocol::error::ErrorCode;
@@ -22,8 +24,6 @@ const SET: i8 = 0;
 pub(crate) struct LogLevel {
     /// What the driver last reported, or a client set since.
     current: Option<String>,
-    /// A change that the driver has not taken yet.
-    requested: Option<&'static str>,
 }
 
 /// Whether the request is only about loggers, and so is not for the controller.
@@ -38,10 +38,6 @@ pub(crate) fn is_requested(body: &IncrementalAlterConfigsRequest) -> bool {
 impl LogLevel {
     pub(crate) fn set_current(&mut self, level: String) {
         self.current = Some(level);
-    }
-
-    pub(crate) fn take_requested(&mut self) -> Option<&'static str> {
-        self.requested.take()
     }
 
     pub(super) fn describe(
@@ -61,13 +57,14 @@ impl LogLevel {
 
     pub(crate) fn alter(
         &mut self,
-        me: BrokerId,
+        cx: &mut Context,
         body: &IncrementalAlterConfigsRequest,
     ) -> IncrementalAlterConfigsResponse {
+        let mut requested = None;
         let respond = |resource: &AlterConfigsResource| {
-            let outcome = requested_level(me, resource);
+            let outcome = requested_level(cx.me(), resource);
             if let (&Ok(Some(level)), false) = (&outcome, body.validate_only) {
-                (self.current, self.requested) = (Some(level.to_owned()), Some(level));
+                requested = Some(level);
             }
             let (error_code, error_message) = outcome.map_or_else(
                 |refusal| (refusal.code, refusal.message),
@@ -77,10 +74,12 @@ impl LogLevel {
                 (resource.resource_type, resource.resource_name.clone());
             AlterConfigsResourceResponse { error_code, error_message, resource_type, resource_name }
         };
-        IncrementalAlterConfigsResponse {
-            responses: body.resources.iter().map(respond).collect(),
-            ..Default::default()
+        let responses = body.resources.iter().map(respond).collect();
+        if let Some(level) = requested {
+            self.current = Some(level.to_owned());
+            cx.emit(Effect::SetLogLevel { level });
         }
+        IncrementalAlterConfigsResponse { responses, ..Default::default() }
     }
 }
 

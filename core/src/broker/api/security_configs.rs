@@ -5,6 +5,7 @@
 use super::authorization::Access;
 use super::connections::QueuedRequest;
 use super::errors::{Rejected, standard_message};
+use crate::broker::Effect;
 use crate::broker::context::{Context, SecurityEvent};
 use crate::broker::metadata::MetadataManager;
 use klamm_config::{Properties, dynamic, security};
@@ -129,7 +130,7 @@ impl SecurityConfigs {
             .map(|(name, value)| (name, Secret::new(value)))
             .collect();
         self.waiting.insert(token.conn, (token, request));
-        cx.emit_security(SecurityEvent::ValidateConfigs { conn: token.conn, configs });
+        cx.emit(Effect::Security(SecurityEvent::ValidateConfigs { conn: token.conn, configs }));
     }
 
     /// Returns the request, which is to pass admission again.

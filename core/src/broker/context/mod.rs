@@ -62,7 +62,7 @@ pub(crate) struct Context {
     disks: Disks,
     network: calls::Network,
     authorizer: Authorizer,
-    security: security::Outbox,
+    security: security::Counters,
 }
 
 impl Context {
@@ -70,7 +70,7 @@ impl Context {
         let mut rng = rng::stream(seed, "broker");
         Self {
             authorizer: Authorizer::new(&config.broker.fixed),
-            security: security::Outbox::default(),
+            security: security::Counters::default(),
             disks: Disks::new(config.broker.dirs.len()),
             config,
             now: Now::default(),
@@ -255,7 +255,13 @@ impl Context {
     }
 
     pub(crate) fn emit(&mut self, effect: Effect) {
-        self.effects.push_back(effect);
+        let rank = effect.rank();
+        if self.effects.back().is_none_or(|last| last.rank() <= rank) {
+            self.effects.push_back(effect);
+        } else {
+            let at = self.effects.partition_point(|queued| queued.rank() <= rank);
+            self.effects.insert(at, effect);
+        }
     }
 
     pub(crate) fn poll_effect(&mut self) -> Option<Effect> {

@@ -2,21 +2,19 @@
 //! audit log.
 
 use super::Context;
+use crate::broker::Effect;
 use klamm_metadata::security::acl::{Operation, ResourceType};
 use klamm_metadata::security::{Authorizer, Identity, Secret};
 use klamm_protocol::id::{ConnId, ListenerId};
 use klamm_protocol::time::Instant;
 use std::collections::BTreeMap;
-use std::collections::VecDeque;
 use std::net::IpAddr;
 use std::time::Duration;
 
 /// Audit events per second. Clients can cause them at will.
 const AUDITS_PER_SECOND: u32 = 100;
-/// Events that wait for a driver. One that never polls loses further audit events.
-const QUEUED_MAX: usize = 1024;
 
-/// An event of [`Broker::poll_security`](crate::broker::Broker::poll_security).
+/// The content of [`Effect::Security`].
 #[derive(Clone, Debug)]
 pub enum SecurityEvent {
     /// A connection has completed a SASL exchange. This precedes the effect with the last response.
@@ -90,8 +88,7 @@ pub struct SecurityCounts {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Outbox {
-    events: VecDeque<SecurityEvent>,
+pub(super) struct Counters {
     counts: SecurityCounts,
     second_ends: Instant,
     audited: u32,
@@ -111,39 +108,34 @@ impl Context {
         &mut self.security.counts
     }
 
-    pub(crate) fn emit_security(&mut self, event: SecurityEvent) {
-        self.security.events.push_back(event);
-    }
-
     /// Emits an event for the audit log, within its rate limit.
     pub(crate) fn audit(&mut self, event: impl FnOnce() -> SecurityEvent) {
         self.begin_audit_second();
-        let outbox = &mut self.security;
-        if outbox.audited < AUDITS_PER_SECOND && outbox.events.len() < QUEUED_MAX {
-            outbox.audited += 1;
-            outbox.events.push_back(event());
+        if self.security.audited < AUDITS_PER_SECOND {
+            self.security.audited += 1;
+            self.emit(Effect::Security(event()));
         } else {
-            outbox.suppressed += 1;
+            self.security.suppressed += 1;
         }
     }
 
-    pub(crate) fn poll_security(&mut self) -> Option<SecurityEvent> {
+    /// Reports how many audit events were left out, once their second has ended.
+    pub(crate) fn report_suppressed_audits(&mut self) {
         if self.security.suppressed > 0 {
             self.begin_audit_second();
         }
-        self.security.events.pop_front()
     }
 
     fn begin_audit_second(&mut self) {
-        let (now, outbox) = (self.now(), &mut self.security);
-        if now < outbox.second_ends || outbox.events.len() >= QUEUED_MAX {
+        let now = self.now();
+        if now < self.security.second_ends {
             return;
         }
-        (outbox.second_ends, outbox.audited) = (now.after(Duration::from_secs(1)), 0);
-        if outbox.suppressed > 0 {
-            outbox.events.push_back(SecurityEvent::Suppressed {
-                count: std::mem::take(&mut outbox.suppressed),
-            });
+        self.security.second_ends = now.after(Duration::from_secs(1));
+        self.security.audited = 0;
+        let count = std::mem::take(&mut self.security.suppressed);
+        if count > 0 {
+            self.emit(Effect::Security(SecurityEvent::Suppressed { count }));
         }
     }
 }

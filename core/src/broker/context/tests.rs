@@ -1,9 +1,11 @@
-use super::{CONTROL_TIMEOUT, Calls, Operations, TimerKind, Timers, earliest};
+use super::{
+    CONTROL_TIMEOUT, Calls, Context, Operations, SecurityEvent, TimerKind, Timers, earliest,
+};
 use crate::broker::Effect;
-use crate::broker::fixture::{CONTROLLER, Fixture, ME, PEER, address, at_ms};
+use crate::broker::fixture::{CONTROLLER, Fixture, ME, PEER, address, at_ms, config};
 use crate::broker::io::{Lane, Peer};
 use klamm_log::store::op::StoreOp;
-use klamm_protocol::id::{BrokerId, CallId, DirId, LogId};
+use klamm_protocol::id::{BrokerId, CallId, ConnId, DirId, LogId};
 use klamm_protocol::passes;
 use klamm_protocol::wire::api::api_versions::ApiVersionsRequest;
 use std::time::Duration;
@@ -145,4 +147,28 @@ fn the_store_counts_as_idle_with_only_background_operations_in_flight() {
     let (ticket, _) = f.op(|op| matches!(op, StoreOp::Sync { .. })).unwrap();
     f.cx.complete_ticket(ticket);
     assert_eq!((f.cx.is_store_idle(), operations.take(ticket)), (true, Some("sync")));
+}
+
+#[test]
+fn logins_and_decided_produce_requests_are_polled_before_the_other_effects() {
+    let mut cx = Context::new(config(&[]), 7);
+    cx.emit(Effect::Mute { conn: ConnId(1) });
+    cx.emit(Effect::ProduceDecided { conn: ConnId(2) });
+    cx.emit(Effect::Unmute { conn: ConnId(3) });
+    cx.emit(Effect::ProduceDecided { conn: ConnId(4) });
+    cx.emit(Effect::Security(SecurityEvent::Authenticated { conn: ConnId(5) }));
+    let effects: Vec<Effect> = std::iter::from_fn(|| cx.poll_effect()).collect();
+    assert!(
+        matches!(
+            effects[..],
+            [
+                Effect::Security(_),
+                Effect::ProduceDecided { conn: ConnId(2) },
+                Effect::ProduceDecided { conn: ConnId(4) },
+                Effect::Mute { .. },
+                Effect::Unmute { .. },
+            ]
+        ),
+        "{effects:?}"
+    );
 }

@@ -92,7 +92,11 @@ impl State {
             Effect::Done { .. }
             | Effect::Mute { .. }
             | Effect::Unmute { .. }
-            | Effect::Note { .. } => {}
+            | Effect::Note { .. }
+            | Effect::Security(_)
+            | Effect::SetLogLevel { .. }
+            | Effect::CheckRecords { .. }
+            | Effect::ProduceDecided { .. } => {}
             Effect::Remote { .. } => unreachable!("the model has no bucket"),
         }
         Ok(())

@@ -402,6 +402,12 @@ impl Mesh {
             }
             // Flow control is the business of the driver, which the madsim tier runs.
             Effect::Done { .. } | Effect::Mute { .. } | Effect::Unmute { .. } => {}
+            Effect::Security(_) | Effect::SetLogLevel { .. } => {
+                unreachable!("the node drops these")
+            }
+            Effect::CheckRecords { .. } | Effect::ProduceDecided { .. } => {
+                unreachable!("the mesh checks records before the broker gets them")
+            }
         }
         None
     }

@@ -4,6 +4,7 @@
 use super::Target;
 use super::record_check::{Item, RecordCheck};
 use super::validate::Rules;
+use crate::broker::Effect;
 use crate::broker::api::connections::{Connections, QueuedRequest};
 use crate::broker::context::Context;
 use crate::broker::replica::ReplicaManager;
@@ -11,36 +12,13 @@ use klamm_metadata::controller::Image;
 use klamm_protocol::Request;
 use klamm_protocol::collections::SortedSet;
 use klamm_protocol::id::ConnId;
-use std::collections::VecDeque;
-
-/// What the broker tells a driver about the requests given as
-/// [`Input::Produce`](crate::broker::Input::Produce).
-#[derive(Clone, Debug)]
-pub enum ProduceEvent {
-    /// Run `check`, then pass it as
-    /// [`Input::RecordsChecked`](crate::broker::Input::RecordsChecked). A connection has at most
-    /// one check outstanding.
-    Check {
-        /// The connection whose request waits for it.
-        conn: ConnId,
-        /// What to run.
-        check: Box<RecordCheck>,
-    },
-    /// The connection's oldest queued produce request was handled. Its appends, if any, are among
-    /// the effects of the same input.
-    Decided {
-        /// The connection.
-        conn: ConnId,
-    },
-}
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ProduceGate {
-    /// Connections whose driver polls for `ProduceEvent`s. For the others, records are checked
+    /// Connections whose driver runs their record checks. For the others, records are checked
     /// within `Broker::handle_input`.
     offloading: SortedSet<ConnId>,
     checking: SortedSet<ConnId>,
-    events: VecDeque<ProduceEvent>,
 }
 
 impl ProduceGate {
@@ -48,15 +26,11 @@ impl ProduceGate {
         self.offloading.insert(conn);
     }
 
-    pub(crate) fn poll_event(&mut self) -> Option<ProduceEvent> {
-        self.events.pop_front()
-    }
-
     /// Whether the request at the head of `conn` can be handled now. If not, the gate resumes the
     /// connection when that may have changed.
     pub(crate) fn admits(
         &mut self,
-        cx: &Context,
+        cx: &mut Context,
         image: &Image,
         replicas: &ReplicaManager,
         conn: ConnId,
@@ -94,10 +68,8 @@ impl ProduceGate {
             return true;
         }
         self.checking.insert(conn);
-        self.events.push_back(ProduceEvent::Check {
-            conn,
-            check: Box::new(RecordCheck::new(items, cx.wall())),
-        });
+        let check = Box::new(RecordCheck::new(items, cx.wall()));
+        cx.emit(Effect::CheckRecords { conn, check });
         false
     }
 
@@ -118,9 +90,9 @@ impl ProduceGate {
         }
     }
 
-    pub(super) fn on_handled(&mut self, conn: ConnId) {
+    pub(super) fn on_handled(&self, cx: &mut Context, conn: ConnId) {
         if self.offloading.contains(&conn) {
-            self.events.push_back(ProduceEvent::Decided { conn });
+            cx.emit(Effect::ProduceDecided { conn });
         }
     }
 

@@ -76,7 +76,7 @@ impl ProduceHandler {
     ) {
         let (token, mut pending, mut batches, mut appended) =
             (origin.token, PendingProduce::default(), batches.into_iter(), Vec::new());
-        self.gate.on_handled(token.conn);
+        self.gate.on_handled(cx, token.conn);
         for topic in &body.topic_data {
             pending.topics.push((topic.name.clone(), topic.topic_id, topic.partition_data.len()));
             for data in &topic.partition_data {
