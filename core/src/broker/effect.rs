@@ -114,8 +114,8 @@ pub enum Effect {
         check: Box<RecordCheck>,
     },
     /// The oldest queued produce request of a connection was handled. This precedes all appends of
-    /// the same input, which include those of the request. It is emitted only for requests given as
-    /// [`Input::Produce`](super::Input::Produce).
+    /// the same input, which include those of the request. It is emitted only for requests whose
+    /// batches come from [`ProduceBatches::take`](super::ProduceBatches::take).
     ProduceDecided {
         /// The connection.
         conn: ConnId,

@@ -13,6 +13,7 @@ use klamm_protocol::wire::batch::{BadBatch, Batch};
 use klamm_protocol::wire::{Records, structure};
 use klamm_protocol::{Request, RequestHeader, Response};
 use std::net::SocketAddr;
+use std::time::Duration;
 
 /// An event that the driver passes to the broker.
 #[derive(Clone, Debug, Hash)]
@@ -27,6 +28,8 @@ pub enum Input {
         listener: ListenerId,
         /// The client's address.
         peer: SocketAddr,
+        /// The user that the client's certificate names, if any.
+        certificate_name: Option<String>,
     },
     /// A decoded request. The requests of one connection arrive in the order in which they were
     /// received.
@@ -37,9 +40,8 @@ pub enum Input {
         header: RequestHeader,
         /// The request body.
         body: Request,
-        /// For `Produce`, the batch of each partition in request order, with its checksum verified.
-        /// Empty for other APIs.
-        batches: Vec<Result<Batch, BadBatch>>,
+        /// The records of a `Produce` request. Empty for other APIs.
+        batches: ProduceBatches,
     },
     /// A connection was closed. No more responses are sent on it.
     Closed {
@@ -66,19 +68,6 @@ pub enum Input {
     /// A shutdown was requested. The broker finishes outstanding work and then emits
     /// `Halt::Stopped`.
     Stop,
-    /// As `Request` for a produce request, except that the broker never reads or compresses its
-    /// records: it asks the driver to, with `Effect::CheckRecords`. All
-    /// produce requests of a connection must come in the same way.
-    Produce {
-        /// The connection.
-        conn: ConnId,
-        /// The API, version, correlation id and client id.
-        header: RequestHeader,
-        /// The request body, without its records.
-        body: ProduceRequest,
-        /// Its records.
-        batches: ProduceBatches,
-    },
     /// The driver has performed an [`Effect::CheckRecords`](super::Effect::CheckRecords).
     RecordsChecked {
         /// The connection whose request waits for it.
@@ -113,13 +102,33 @@ pub enum Input {
         /// The call.
         call: CallId,
     },
+    /// The broker only stores this. It ignores the time, does no pending work and emits no effect.
+    Report(Report),
+}
+
+/// A fact that only the driver can observe, and that affects later inputs.
+#[derive(Clone, Debug, Hash)]
+pub enum Report {
+    /// The time that a connection's last request took. It is charged to its `request_percentage`
+    /// quota, if it has one.
+    RequestTime {
+        /// The connection.
+        conn: ConnId,
+        /// How long the broker took to handle the input.
+        took: Duration,
+    },
+    /// The log level of the process, for `DescribeConfigs`.
+    LogLevel(String),
+    /// Whether fetch responses must refer to segment files even for batches that are in memory, so
+    /// that unsent responses keep none alive. Initially `false`.
+    FetchFromFiles(bool),
 }
 
 /// Validates the batches of a request before the broker handles it. Returns one result per
 /// partition for `Produce`, and none for other APIs.
 ///
 /// Decompresses every batch, which can be slow. A driver that serves many clients uses
-/// [`ProduceBatches`] instead.
+/// [`ProduceBatches::take`] instead.
 #[must_use]
 pub fn batches_of(body: &Request) -> Vec<Result<Batch, BadBatch>> {
     if let Request::Produce(body) = body { produced_batches(body) } else { Vec::new() }

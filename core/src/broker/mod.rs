@@ -52,7 +52,7 @@ pub use config::{Config, RESERVE_BYTES_DEFAULT, RecoveredNode, TAIL_BYTES_DEFAUL
 pub use context::{Alert, SecurityCounts, SecurityEvent};
 pub use effect::{Effect, is_for_controller};
 pub use health_reports::HEALTH_TOPIC;
-pub use input::{Input, batches_of, fetched_of};
+pub use input::{Input, Report, batches_of, fetched_of};
 pub use maintenance::ScrubGauges;
 pub use metrics::{
     ClusterGauges, DirGauges, Gauges, LeaderGauges, QuorumGauges, ReplicaGauges, TieringGauges,
@@ -64,7 +64,6 @@ pub use view::View;
 use alter_partition::AlterPartitionManager;
 use api::Api;
 use api::connections::QueuedRequest;
-use api::produce::record_check::checked_before;
 use api::share::Components;
 use context::{Context, Phase, earliest};
 use controller::QuorumController;
@@ -74,14 +73,13 @@ use fetcher::ReplicaFetchers;
 use klamm_log::files::DIR_IDS_FILE;
 use klamm_log::files::PENDING_MOVES_FILE;
 use klamm_metadata::controller::Image;
-use klamm_protocol::id::{BrokerId, ConnId, Offset};
+use klamm_protocol::id::{BrokerId, Offset};
 use klamm_protocol::rng::Rng;
 use klamm_protocol::time::{Instant, Now};
 use lifecycle::Lifecycle;
 use maintenance::LogMaintenance;
 use metadata::MetadataManager;
 use replica::ReplicaManager;
-use std::time::Duration;
 use storage::{LogManager, restore_dir_ids};
 use tiering::Tiering;
 
@@ -152,36 +150,21 @@ impl Broker {
         broker
     }
 
-    /// Names the user of a connection after its client certificate. Call it between `Input::Opened`
-    /// and the first request.
-    pub fn set_certificate_name(&mut self, conn: ConnId, name: &str) {
-        self.api.authentication.set_certificate_name(conn, name);
-    }
-
     /// Processes one input and everything that follows from it. It cannot fail: a bad request gets
     /// a response, and a bad disk causes an effect.
     pub fn handle_input(&mut self, now: Now, input: Input) {
-        self.cx.set_clock(now);
+        if !matches!(input, Input::Report(_)) {
+            self.cx.set_clock(now);
+        }
         match input {
+            Input::Report(report) => return self.on_report(report),
             Input::Tick => {}
-            Input::Opened { conn, listener, peer } => {
-                self.api.on_opened(&self.cx, conn, listener, peer)
+            Input::Opened { conn, listener, peer, certificate_name } => {
+                self.api.on_opened(&self.cx, conn, listener, peer, certificate_name.as_deref())
             }
             Input::Request { conn, header, body, batches } => {
-                let request = QueuedRequest::new(
-                    &self.cx,
-                    header,
-                    body,
-                    batches.into_iter().map(checked_before).collect(),
-                );
-                self.api.connections.enqueue(conn, request);
-            }
-            Input::Produce { conn, header, body, batches } => {
-                if self
-                    .api
-                    .connections
-                    .enqueue(conn, QueuedRequest::new(&self.cx, header, body.into(), batches.0))
-                {
+                let request = QueuedRequest::new(&self.cx, header, body, batches.submitted);
+                if self.api.connections.enqueue(conn, request) && batches.is_offloaded {
                     self.api.produce.gate.offload_checks(conn);
                 }
             }
@@ -219,21 +202,20 @@ impl Broker {
         self.cx.report_suppressed_audits();
     }
 
+    fn on_report(&mut self, report: Report) {
+        match report {
+            Report::RequestTime { conn, took } => {
+                self.api.admission.throttling.charge_time(&self.cx, conn, took)
+            }
+            Report::LogLevel(level) => self.api.log_level.set_current(level),
+            Report::FetchFromFiles(is_set) => self.replicas.bypass_tails(is_set),
+        }
+    }
+
     /// The handlers, and the components that those of share groups use.
     fn sharing(&mut self) -> (&mut Api, Components<'_>) {
         let Self { cx, metadata, replicas, persister, api, .. } = self;
         (api, Components { cx, metadata, replicas, persister })
-    }
-
-    /// Charges the time that a connection's last request took to its `request_percentage` quota, if
-    /// it has one.
-    pub fn charge_request_time(&mut self, conn: ConnId, took: Duration) {
-        self.api.admission.throttling.charge_time(&self.cx, conn, took);
-    }
-
-    /// Reports the log level, for `DescribeConfigs`.
-    pub fn set_log_level(&mut self, level: String) {
-        self.api.log_level.set_current(level);
     }
 
     /// The next effect. Drain to `None` after each input.
@@ -251,12 +233,6 @@ impl Broker {
             self.share_state.coordinator_deadline(),
             self.metadata.quorum_deadline(&self.replicas),
         ])
-    }
-
-    /// While set, fetch responses refer to segment files even for batches that are in memory, so
-    /// that unsent responses keep none alive.
-    pub fn fetch_from_files(&mut self, is_set: bool) {
-        self.replicas.bypass_tails(is_set);
     }
 
     /// Replaces the random number generators. Exhaustive exploration needs equal states to have

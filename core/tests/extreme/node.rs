@@ -47,11 +47,16 @@ pub(crate) fn serve(
 ) -> Option<Served> {
     let (header, body) = decode_request(frame.clone()).ok()?;
     let (version, mut served) = (header.version, Served::default());
-    bench.input(Input::Opened { conn, listener, peer: ([127, 0, 0, 1], 5).into() });
+    bench.input(Input::Opened {
+        conn,
+        listener,
+        peer: ([127, 0, 0, 1], 5).into(),
+        certificate_name: None,
+    });
     if let Request::Produce(body) = body {
         served = produce(bench, conn, header, body, frame.len());
     } else {
-        bench.input(Input::Request { conn, header, body, batches: Vec::new() });
+        bench.input(Input::Request { conn, header, body, batches: ProduceBatches::default() });
     }
     bench.settle();
     for (_, correlation, response) in bench.replies.drain(..).filter(|(to, ..)| *to == conn) {
@@ -77,7 +82,7 @@ fn produce(
         INLINE_WORK_MAX.min(INLINE_WORK_BASE + INLINE_WORK_PER_BYTE * frame_bytes as u64);
     let (mut inline, mut offloaded) = (Work::new(inline_budget), Work::unlimited());
     let batches = ProduceBatches::take(&mut body, frame_bytes, &mut inline);
-    bench.input(Input::Produce { conn, header, body, batches });
+    bench.input(Input::Request { conn, header, body: body.into(), batches });
     while let Some(mut check) = bench.checks.pop() {
         check.run(&mut offloaded).expect("the budget is unlimited");
         bench.input(Input::RecordsChecked { conn, check: Box::new(check) });

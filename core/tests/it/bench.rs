@@ -5,7 +5,7 @@ use bytes::Bytes;
 use klamm_config::{BrokerConfig, Endpoint, LogDir, Properties};
 use klamm_core::broker::io::Peer;
 use klamm_core::broker::{
-    Broker, Config, Effect, Input, RecordCheck, RecoveredNode, SecurityEvent,
+    Broker, Config, Effect, Input, ProduceBatches, RecordCheck, RecoveredNode, SecurityEvent,
 };
 use klamm_log::log::producers::Producers;
 use klamm_log::log::{FoundDir, FoundLog, Recovered};
@@ -190,14 +190,21 @@ impl Bench {
             conn: NODE,
             listener: ListenerId(1),
             peer: ([127, 0, 0, 1], 6).into(),
+            certificate_name: None,
         });
     }
 
     pub(crate) fn open(&mut self, conn: ConnId) {
+        self.open_as(conn, None);
+    }
+
+    /// Opens a connection whose client certificate names `user`.
+    pub(crate) fn open_as(&mut self, conn: ConnId, user: Option<&str>) {
         self.input(Input::Opened {
             conn,
             listener: ListenerId(0),
             peer: ([127, 0, 0, 1], 5).into(),
+            certificate_name: user.map(str::to_owned),
         });
     }
 
@@ -456,7 +463,7 @@ impl Bench {
         self.next += 1;
         let correlation = CorrelationId(self.next);
         let header = RequestHeader::new(body.api(), version, correlation, None);
-        self.input(Input::Request { conn, header, body, batches: Vec::new() });
+        self.input(Input::Request { conn, header, body, batches: ProduceBatches::default() });
         correlation
     }
 
@@ -606,6 +613,7 @@ impl Bench {
         self.next += 1;
         let (correlation, body) = (CorrelationId(self.next), Request::from(request));
         let header = RequestHeader::new(body.api(), version, correlation, None);
+        let batches = ProduceBatches::checked(batches);
         self.input(Input::Request { conn, header, body, batches });
         correlation
     }

@@ -4,7 +4,7 @@
 use crate::answer;
 use crate::bench::{Bench, CLIENT};
 use bytes::Bytes;
-use klamm_core::broker::{Input, ProduceBatches, RecordCheck};
+use klamm_core::broker::{Input, ProduceBatches, RecordCheck, Report};
 use klamm_log::store::op::StoreOp;
 use klamm_protocol::error::ErrorCode as E;
 use klamm_protocol::id::{ConnId, CorrelationId, Offset};
@@ -119,7 +119,9 @@ fn offer(
     // Version 6 cannot carry zstd, but a topic may store it.
     let header = RequestHeader::new(ApiKey::Produce, 6, CorrelationId(id), None);
     let now = bench.now();
-    bench.broker.handle_input(now, Input::Produce { conn: CLIENT, header, body, batches });
+    bench
+        .broker
+        .handle_input(now, Input::Request { conn: CLIENT, header, body: body.into(), batches });
     bench.later(Duration::ZERO);
 }
 
@@ -189,7 +191,7 @@ fn fetches_can_be_kept_from_holding_batches_in_memory() {
     let fetch = FetchRequest { max_bytes: 1000, topics, ..Default::default() };
     let from_memory = bench.send(CLIENT, 11, fetch.clone());
     assert!(bench.answer(from_memory).is_some());
-    bench.broker.fetch_from_files(true);
+    bench.input(Input::Report(Report::FetchFromFiles(true)));
     bench.send(CLIENT, 11, fetch);
     bench.settle_until(|op| matches!(op, StoreOp::Locate { .. }));
 }

@@ -3,7 +3,7 @@
 
 use crate::answer;
 use crate::bench::{Bench, CLIENT, NODE};
-use klamm_core::broker::{Input, SecurityEvent};
+use klamm_core::broker::{Input, Report, SecurityEvent};
 use klamm_metadata::controller::features::SUPPORTED;
 use klamm_metadata::security::acl::{Operation, Permission, ResourceType};
 use klamm_metadata::security::{AUTHORIZER, STANDARD_AUTHORIZER, SUPER_USERS, quota};
@@ -35,8 +35,7 @@ fn secured() -> Bench {
     let fixed = [(AUTHORIZER, STANDARD_AUTHORIZER), (SUPER_USERS, "User:ANONYMOUS")];
     let mut bench = Bench::among(&fixed, |config| config.has_dynamic_security = true);
     assert_eq!(create_topic(&mut bench, CLIENT, "t", 1), E::NONE);
-    bench.open(ANN);
-    bench.broker.set_certificate_name(ANN, "ann");
+    bench.open_as(ANN, Some("ann"));
     bench
 }
 
@@ -144,8 +143,7 @@ fn a_client_that_ignores_throttle_times_gets_its_byte_rate() {
 /// Opens another connection of ann.
 fn reconnect(bench: &mut Bench, number: u64) -> ConnId {
     let conn = ConnId(100 + number);
-    bench.open(conn);
-    bench.broker.set_certificate_name(conn, "ann");
+    bench.open_as(conn, Some("ann"));
     conn
 }
 
@@ -205,7 +203,10 @@ fn a_new_connection_waits_for_the_throttle_time_of_its_client() {
         assert_eq!(add(&mut bench, acl("t", Operation::WRITE, Permission::ALLOW)), E::NONE);
         set_quota(&mut bench, key, 20.0);
         bench.send_records(ANN, 1, 1000, &[1]);
-        bench.broker.charge_request_time(ANN, Duration::from_millis(700));
+        bench.input(Input::Report(Report::RequestTime {
+            conn: ANN,
+            took: Duration::from_millis(700),
+        }));
         let conn = reconnect(&mut bench, 0);
         let sent = bench.send_records(conn, 1, 1000, &[1]);
         bench.settle();
@@ -275,8 +276,7 @@ fn partitions_are_created_at_the_mutation_rate() {
     assert_eq!(create_topic(&mut bench, ANN, "burst", 15), E::NONE);
     // The first connection is throttled.
     let other = ConnId(78);
-    bench.open(other);
-    bench.broker.set_certificate_name(other, "ann");
+    bench.open_as(other, Some("ann"));
     assert_eq!(create_topic(&mut bench, other, "next", 1), E::THROTTLING_QUOTA_EXCEEDED);
     bench.later(Duration::from_secs(5));
     assert_eq!(create_topic(&mut bench, other, "next", 1), E::NONE);

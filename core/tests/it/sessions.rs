@@ -39,7 +39,12 @@ fn with_users() -> Bench {
     bench.settle();
     bench.input(Input::Closed { conn: CLIENT });
     let peer = ([127, 0, 0, 1], 5).into();
-    bench.input(Input::Opened { conn: CLIENT, listener: ListenerId(1), peer });
+    bench.input(Input::Opened {
+        conn: CLIENT,
+        listener: ListenerId(1),
+        peer,
+        certificate_name: None,
+    });
     let topics = vec![CreatableTopic {
         name: "t".to_owned(),
         num_partitions: 1,

@@ -4,7 +4,9 @@
 use bytes::Bytes;
 use klamm_config::{BrokerConfig, Endpoint, LogDir, Properties};
 use klamm_core::broker::io::{Halt, Lane, Unreachable};
-use klamm_core::broker::{Broker, Config, Effect, Input, RecoveredNode, fetched_of};
+use klamm_core::broker::{
+    Broker, Config, Effect, Input, ProduceBatches, RecoveredNode, fetched_of,
+};
 use klamm_log::log::checkpoint::{SYNCED_METADATA, encode_tail};
 use klamm_log::log::producers::Producers;
 use klamm_log::log::segments::Segment;
@@ -259,13 +261,14 @@ impl Trio {
         self.members[&node].broker.is_some()
     }
 
-    /// A client of the node's current process is this user.
+    /// A client connects again to the node's current process, as this user.
     pub(crate) fn name_client(&mut self, client: u64, node: i32, user: &str) {
-        self.member(node)
-            .broker
-            .as_mut()
-            .expect("it is up")
-            .set_certificate_name(ConnId(client), user);
+        assert!(self.is_up(node));
+        let (conn, peer) = (ConnId(client), ([127, 0, 0, 1], 5).into());
+        let certificate_name = Some(user.to_owned());
+        let opened = Input::Opened { conn, listener: ListenerId(0), peer, certificate_name };
+        self.inputs.extend([(node, Input::Closed { conn }), (node, opened)]);
+        self.settle();
     }
 
     /// The process starts, and the directory of its topics cannot be opened.
@@ -308,13 +311,13 @@ impl Trio {
         for conn in CLIENTS.map(ConnId).chain((0..1000).map(|at| ConnId(10_000 + at))) {
             broker.handle_input(
                 self.now_at(node),
-                Input::Opened { conn, listener: ListenerId(0), peer },
+                Input::Opened { conn, listener: ListenerId(0), peer, certificate_name: None },
             );
         }
         for conn in (0..1000).map(|at| ConnId(QUORUM.0 + at)) {
             broker.handle_input(
                 self.now_at(node),
-                Input::Opened { conn, listener: ListenerId(1), peer },
+                Input::Opened { conn, listener: ListenerId(1), peer, certificate_name: None },
             );
         }
         self.member(node).broker = Some(broker);
@@ -350,7 +353,12 @@ impl Trio {
             self.inputs.push_back((other, Input::Closed { conn }));
             self.inputs.push_back((
                 other,
-                Input::Opened { conn, listener, peer: ([127, 0, 0, 1], 5).into() },
+                Input::Opened {
+                    conn,
+                    listener,
+                    peer: ([127, 0, 0, 1], 5).into(),
+                    certificate_name: None,
+                },
             ));
         }
         self.settle();
@@ -383,7 +391,12 @@ impl Trio {
         let header = RequestHeader::new(ApiKey::BrokerHeartbeat, 1, CorrelationId(self.next), None);
         self.inputs.push_back((
             to,
-            Input::Request { conn: QUORUM, header, body: body.into(), batches: Vec::new() },
+            Input::Request {
+                conn: QUORUM,
+                header,
+                body: body.into(),
+                batches: ProduceBatches::default(),
+            },
         ));
         self.settle();
     }
@@ -527,7 +540,7 @@ impl Trio {
                 );
                 self.inputs.push_back((
                     target,
-                    Input::Request { conn, header, body, batches: Vec::new() },
+                    Input::Request { conn, header, body, batches: ProduceBatches::default() },
                 ));
             }
             Effect::HangUp { call } => {
@@ -569,6 +582,7 @@ impl Trio {
                             conn,
                             listener: ListenerId(0),
                             peer: ([127, 0, 0, 1], 5).into(),
+                            certificate_name: None,
                         },
                     ));
                 }
@@ -681,7 +695,7 @@ impl Trio {
         self.next += 1;
         let correlation = CorrelationId(self.next);
         let header = RequestHeader::new(body.api(), version, correlation, None);
-        let batches = batches.into_iter().map(Ok).collect();
+        let batches = ProduceBatches::checked(batches.into_iter().map(Ok).collect());
         self.inputs
             .push_back((node, Input::Request { conn: ConnId(client), header, body, batches }));
         self.settle();

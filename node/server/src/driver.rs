@@ -15,13 +15,13 @@ use crate::slow_lane::Admission;
 use crate::storage::StoreQueues;
 use bytes::Bytes;
 use klamm_core::broker::io::{Halt, Level};
-use klamm_core::broker::{Broker, Effect, Input, RecordCheck, SecurityEvent, View};
+use klamm_core::broker::{Broker, Effect, Input, RecordCheck, Report, SecurityEvent, View};
 use klamm_log::store::op::StoreOp;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{ConnId, CorrelationId, ListenerId, Ticket};
 use klamm_protocol::mutant;
 use klamm_protocol::probe::IS_SIMULATED;
-use klamm_protocol::time::Instant;
+use klamm_protocol::time::{Instant, Now};
 use klamm_protocol::{Request, Response};
 use klamm_sys::clock::Clock;
 use klamm_sys::limiter::{Charge, Limiter};
@@ -133,8 +133,8 @@ pub(crate) struct Driver {
     /// For the outcomes of verifications and validations. It also keeps the queue open when no
     /// connection and no listener is left.
     events: mpsc::Sender<Event>,
-    /// When the core was last given an input.
-    last_input: Instant,
+    /// When the core was last given an input other than a report.
+    last_input: Now,
 }
 
 /// What made the driver turn.
@@ -174,7 +174,7 @@ impl Driver {
             security,
             dynamic,
             events,
-            last_input: Instant(0),
+            last_input: Now::default(),
         }
     }
 
@@ -187,6 +187,7 @@ impl Driver {
 
     async fn take_inputs(&mut self, mut inbox: Inbox) -> Halt {
         let mut alarm = Alarm::default();
+        let mut fetches_from_files = false;
         let mut news = Vec::with_capacity(AT_ONCE);
         let mut events = Vec::with_capacity(AT_ONCE);
         if let Some(halt) = self.settle() {
@@ -202,7 +203,10 @@ impl Driver {
             }
             alarm.set(&self.clock, self.broker.deadline().map(|(at, _)| at));
             let turn = wait(&mut inbox, &mut alarm, &mut news, &mut events).await;
-            self.broker.fetch_from_files(self.unsent_records.is_exceeded());
+            if self.unsent_records.is_exceeded() != fetches_from_files {
+                fetches_from_files = !fetches_from_files;
+                self.report(Report::FetchFromFiles(fetches_from_files));
+            }
             for (ticket, outcome) in inbox.stored.take() {
                 self.appending.remove(&ticket);
                 if let Some(halt) = self.input(Input::Stored { ticket, outcome }) {
@@ -232,7 +236,7 @@ impl Driver {
             if let Some(halt) = self.event(event) {
                 return Some(halt);
             }
-            if self.last_input.since(slice_start) >= SLICE {
+            if self.last_input.at.since(slice_start) >= SLICE {
                 self.store.flush();
                 tokio::task::yield_now().await;
                 slice_start = self.clock.at();
@@ -245,27 +249,21 @@ impl Driver {
         match event {
             Event::Opened { conn, listener, peer, user, link } => {
                 self.conns.insert(conn, link);
-                self.decide(Input::Opened { conn, listener, peer });
-                user.iter().for_each(|user| self.broker.set_certificate_name(conn, user));
-                self.settle()
+                self.input(Input::Opened { conn, listener, peer, certificate_name: user })
             }
             Event::Produce { conn, input, charge } => {
                 self.conns.get_mut(&conn)?.undecided.push_back(charge);
-                self.decide(input);
-                self.broker.charge_request_time(conn, self.clock.at().since(self.last_input));
+                self.decide_request(conn, input);
                 self.settle()
             }
             Event::Request { conn, input, admission } => {
                 // The level can also be changed over HTTP.
-                if let Input::Request { body: Request::DescribeConfigs(_), .. } = input {
-                    logging::level()
-                        .into_iter()
-                        .for_each(|level| self.broker.set_log_level(level.to_uppercase()));
+                if let Input::Request { body: Request::DescribeConfigs(_), .. } = input
+                    && let Some(level) = logging::level()
+                {
+                    self.report(Report::LogLevel(level.to_uppercase()));
                 }
-                self.decide(input);
-                let took = self.clock.at().since(self.last_input);
-                self.broker.charge_request_time(conn, took);
-                admission.finish(took);
+                admission.finish(self.decide_request(conn, input));
                 self.settle()
             }
             Event::Input(input) => {
@@ -295,9 +293,23 @@ impl Driver {
 
     fn decide(&mut self, input: Input) {
         observer::notify(self.broker.view(), Activity::Input(&input));
-        let now = self.clock.now();
-        self.last_input = now.at;
-        self.broker.handle_input(now, input);
+        self.last_input = self.clock.now();
+        self.broker.handle_input(self.last_input, input);
+    }
+
+    /// Reports and returns the time that the core took.
+    fn decide_request(&mut self, conn: ConnId, input: Input) -> Duration {
+        self.decide(input);
+        let took = self.clock.at().since(self.last_input.at);
+        self.report(Report::RequestTime { conn, took });
+        took
+    }
+
+    /// A report has no effects, and needs no reading of the clock.
+    fn report(&mut self, report: Report) {
+        let input = Input::Report(report);
+        observer::notify(self.broker.view(), Activity::Input(&input));
+        self.broker.handle_input(self.last_input, input);
     }
 
     /// Starts all effects, and those of the answers that follow at once: a call that is given up

@@ -327,17 +327,6 @@ impl Oracle {
 
     /// A node is about to get an input.
     pub(crate) fn input(&mut self, node: u32, input: &Input) {
-        if let Input::Produce { conn, header, body, .. } = input {
-            return self.input(
-                node,
-                &Input::Request {
-                    conn: *conn,
-                    header: header.clone(),
-                    body: body.clone().into(),
-                    batches: Vec::new(),
-                },
-            );
-        }
         if let Input::Request { conn, header, body, .. } = input {
             self.access.on_request(node, *conn, header);
             self.features.on_request((node, &self.newest.1), header.version, body);

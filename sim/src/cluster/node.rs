@@ -251,13 +251,9 @@ impl Node {
     /// Tells the broker of a client's new connection, and who that is.
     pub(super) fn accept(&mut self, now: Now, conn: ConnId, client: ClientId, of_link: ListenerId) {
         let (listener, name) = identities::arrival(&self.spec.config.broker, client, of_link);
-        self.handle_input(
-            now,
-            Input::Opened { conn, listener, peer: ([10, 0, 0, 1], 40_000).into() },
-        );
-        if let (Life::Up(up), Some(name)) = (&mut self.life, name) {
-            up.broker.set_certificate_name(conn, name);
-        }
+        let peer = ([10, 0, 0, 1], 40_000).into();
+        let certificate_name = name.map(str::to_owned);
+        self.handle_input(now, Input::Opened { conn, listener, peer, certificate_name });
     }
 
     /// The broker's next effect. Those that only concern a node's driver are dropped here, so that

@@ -166,27 +166,19 @@ impl Authentication {
         conn: ConnId,
         listener: ListenerId,
         ip: IpAddr,
+        certificate_name: Option<&str>,
     ) {
         let endpoint =
             cx.config().endpoints.iter().chain(&cx.config().controllers).nth(listener.0.into());
         let has_sasl = endpoint.is_some_and(|it| SASL_PROTOCOLS.contains(&it.security))
             || self.config.listeners.contains_key(&listener);
         let state = if has_sasl { State::AwaitingHandshake } else { State::WithoutSasl };
-        self.sessions.insert(
-            conn,
-            Session { listener, identity: Identity::anonymous(ip), state, is_from_node: false },
-        );
-    }
-
-    /// As in Kafka, a certificate names the principal only on a listener without SASL.
-    pub(crate) fn set_certificate_name(&mut self, conn: ConnId, name: &str) {
-        if let Some(session) = self
-            .sessions
-            .get_mut(&conn)
-            .filter(|session| matches!(session.state, State::WithoutSasl))
-        {
-            session.identity = Identity::user(name, session.identity.ip());
-        }
+        // As in Kafka, a certificate names the principal only on a listener without SASL.
+        let identity = match certificate_name {
+            Some(name) if !has_sasl => Identity::user(name, ip),
+            Some(_) | None => Identity::anonymous(ip),
+        };
+        self.sessions.insert(conn, Session { listener, identity, state, is_from_node: false });
     }
 
     pub(crate) fn sender(&self, cx: &Context, conn: ConnId) -> Sender {

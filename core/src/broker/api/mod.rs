@@ -124,9 +124,10 @@ impl Api {
         conn: ConnId,
         listener: ListenerId,
         peer: SocketAddr,
+        certificate_name: Option<&str>,
     ) {
         self.connections.add(conn, listener, peer);
-        self.authentication.on_opened(cx, conn, listener, peer.ip());
+        self.authentication.on_opened(cx, conn, listener, peer.ip(), certificate_name);
     }
 
     /// Takes the next request whose turn has come on its connection. Requests wait here for their

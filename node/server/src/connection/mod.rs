@@ -249,7 +249,7 @@ impl<F: Fs> Reading<'_, F> {
                 );
                 Event::Produce {
                     conn,
-                    input: Input::Produce { conn, header, body, batches },
+                    input: Input::Request { conn, header, body: body.into(), batches },
                     charge,
                 }
             }
@@ -258,7 +258,12 @@ impl<F: Fs> Reading<'_, F> {
                 flow.begin(place, Arrived { api: header.api, at, charge: Some(charge) });
                 Event::Request {
                     conn,
-                    input: Input::Request { conn, header, body, batches: Vec::new() },
+                    input: Input::Request {
+                        conn,
+                        header,
+                        body,
+                        batches: ProduceBatches::default(),
+                    },
                     admission,
                 }
             }

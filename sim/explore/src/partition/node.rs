@@ -332,7 +332,12 @@ fn found(i: usize, logs: Vec<FoundLog>, saved: BTreeMap<String, Bytes>) -> Found
 }
 
 pub(super) fn opening(conn: ConnId) -> Input {
-    Input::Opened { conn, listener: ListenerId(0), peer: ([127, 0, 0, 1], 5).into() }
+    Input::Opened {
+        conn,
+        listener: ListenerId(0),
+        peer: ([127, 0, 0, 1], 5).into(),
+        certificate_name: None,
+    }
 }
 
 impl Machine for Broker {

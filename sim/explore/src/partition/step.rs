@@ -6,7 +6,7 @@ use super::script::{CONTROLLER_EPOCH, NAME, TOPIC, WALL};
 use super::{BROKERS, CONTROLLER, State};
 use crate::show;
 use klamm_core::broker::io::Unreachable;
-use klamm_core::broker::{Effect, Input, View, fetched_of};
+use klamm_core::broker::{Effect, Input, ProduceBatches, View, fetched_of};
 use klamm_metadata::invariant::Verdict;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{BrokerId, CallId, ConnId, CorrelationId, Offset, PartitionIndex};
@@ -245,7 +245,12 @@ impl State {
                 let header = RequestHeader::new(body.api(), *version, correlation, None);
                 self.feed(
                     to,
-                    Input::Request { conn, header, body: body.clone(), batches: Vec::new() },
+                    Input::Request {
+                        conn,
+                        header,
+                        body: body.clone(),
+                        batches: ProduceBatches::default(),
+                    },
                 )?;
                 if call.is_none() {
                     self.feed(to, Input::Closed { conn })?;
@@ -323,7 +328,12 @@ impl State {
         let header = RequestHeader::new(request.api(), 9, CorrelationId(number.into()), None);
         self.feed(
             i,
-            Input::Request { conn: CLIENT, header, body: request, batches: vec![Ok(batch)] },
+            Input::Request {
+                conn: CLIENT,
+                header,
+                body: request,
+                batches: ProduceBatches::checked(vec![Ok(batch)]),
+            },
         )
     }
 

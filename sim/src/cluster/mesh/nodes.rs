@@ -9,7 +9,7 @@ use crate::report::State;
 use crate::world::bucket::Pending;
 use crate::world::disk::Disk;
 use klamm_core::broker::io::{Halt, Unreachable};
-use klamm_core::broker::{Effect, Input, View};
+use klamm_core::broker::{Effect, Input, ProduceBatches, View};
 use klamm_protocol::id::{CallId, ConnId, CorrelationId, LogId, Ticket};
 use klamm_protocol::probe;
 use klamm_protocol::wire::{Chunk, Records};
@@ -65,6 +65,7 @@ impl Mesh {
             ToNode::Request { header, body, batches } if is_open => {
                 self.recorder.keep(|recording| recording.comes(now, id, true));
                 self.trace.note(now, node, "request", &*body);
+                let batches = ProduceBatches::checked(batches);
                 return self.input(node, Input::Request { conn, header, body: *body, batches });
             }
             ToNode::Close if is_open => {

@@ -49,11 +49,6 @@ pub(super) enum Progress {
     Done,
 }
 
-/// A batch as `Input::Request` carries it.
-pub(crate) fn checked_before(batch: Result<Batch, BadBatch>) -> Submitted {
-    batch.map(|batch| Candidate { batch, progress: Progress::Read(None) }).map_err(of_bad_batch)
-}
-
 impl Candidate {
     /// Whether completing it reads records.
     pub(super) fn is_expensive(&self, rules: Rules<'_>) -> bool {
@@ -101,13 +96,28 @@ impl Candidate {
     }
 }
 
-/// The batches of a produce request, one for each partition in the request's order.
-#[derive(Clone, Debug)]
-pub struct ProduceBatches(pub(crate) Vec<Submitted>);
+/// The batches of a produce request, one for each partition in the request's order. All
+/// produce requests of a connection must use the same constructor.
+#[derive(Clone, Debug, Default)]
+pub struct ProduceBatches {
+    pub(crate) submitted: Vec<Submitted>,
+    /// Whether the driver runs the remaining checks.
+    pub(crate) is_offloaded: bool,
+}
 
 impl ProduceBatches {
+    /// Wraps batches whose checksums and records are verified, as by
+    /// [`batches_of`](crate::broker::batches_of). The broker applies the topic's rules itself.
+    #[must_use]
+    pub fn checked(batches: Vec<Result<Batch, BadBatch>>) -> Self {
+        let read = |batch| Candidate { batch, progress: Progress::Read(None) };
+        let submitted = batches.into_iter().map(|batch| batch.map(read).map_err(of_bad_batch));
+        Self { submitted: submitted.collect(), is_offloaded: false }
+    }
+
     /// Moves the batches out of `request`, verifies their checksums, and checks their records until
-    /// `work` runs out.
+    /// `work` runs out. The broker never reads or compresses these records: it asks the driver to,
+    /// with [`Effect::CheckRecords`](crate::broker::Effect::CheckRecords).
     ///
     /// `buffer_bytes` is the size of the buffer that the request was decoded from. The newest
     /// batches of a log stay in memory, so one that is a small part of the buffer is copied.
@@ -132,19 +142,24 @@ impl ProduceBatches {
             unread.read(PLAIN_BYTES_MAX, work).unwrap_or(Ok(unread))
         };
         let partitions = request.topic_data.iter_mut().flat_map(|topic| &mut topic.partition_data);
-        Self(partitions.map(|partition| submitted(partition.records.take())).collect())
+        let submitted = partitions.map(|partition| submitted(partition.records.take())).collect();
+        Self { submitted, is_offloaded: true }
     }
 
     /// The total size of the batches.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.0.iter().flatten().map(|candidate| candidate.batch.header().bytes as usize).sum()
+        self.submitted
+            .iter()
+            .flatten()
+            .map(|candidate| candidate.batch.header().bytes as usize)
+            .sum()
     }
 }
 
 impl Hash for ProduceBatches {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        self.0.iter().for_each(|submitted| hash_submitted(submitted, state));
+        self.submitted.iter().for_each(|submitted| hash_submitted(submitted, state));
     }
 }
 
