@@ -20,13 +20,6 @@ pub fn keys() -> &'static [Key] {
     KEYS
 }
 
-/// An entry of [`BrokerConfig::fixed`] that lists, separated by commas, the properties whose values
-/// DescribeConfigs must hide.
-pub const HIDDEN_PROPERTIES: &str = "klamm.hidden.properties";
-/// An entry of [`BrokerConfig::fixed`] that is present if the last of [`BrokerConfig::dirs`] holds
-/// only the metadata log.
-pub const SEPARATE_METADATA_DIR: &str = "klamm.separate.metadata.dir";
-
 /// Where clients find a listener.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Endpoint {
@@ -84,11 +77,15 @@ pub struct BrokerConfig {
     pub inter_broker: String,
     /// By `DirId`.
     pub dirs: Vec<LogDir>,
+    /// Whether the last of `dirs` holds only the metadata log.
+    pub has_separate_metadata_dir: bool,
     /// `log.durability`
     pub durability: Durability,
     /// The properties that were set in the file, on the command line or in the environment, with
     /// Kafka's names; defaults are not in it.
     pub fixed: Properties,
+    /// The names in `fixed` whose values DescribeConfigs must hide.
+    pub hidden: BTreeSet<String>,
     /// While other nodes have more protective settings: this node's dynamic configs, with those
     /// settings on top.
     pub overrides: Option<Properties>,
@@ -203,6 +200,8 @@ impl BrokerConfig {
             } else {
                 Durability::Fsync
             },
+            has_separate_metadata_dir: false,
+            hidden: BTreeSet::new(),
             overrides: None,
             num_partitions: int("num.partitions"),
             replication_factor: short("default.replication.factor")?,
@@ -307,9 +306,7 @@ impl BrokerConfig {
     /// The directories that hold partitions: all but a `metadata.log.dir` that is not one of
     /// `log.dirs`, which comes last.
     pub fn data_dirs(&self) -> impl Iterator<Item = (DirId, &LogDir)> {
-        self.dirs().take(
-            self.dirs.len().saturating_sub(self.fixed.contains_key(SEPARATE_METADATA_DIR).into()),
-        )
+        self.dirs().take(self.dirs.len().saturating_sub(self.has_separate_metadata_dir.into()))
     }
 
     /// What holds for a topic that sets nothing, before anything was changed while running.

@@ -5,6 +5,7 @@
 use super::log_level::LogLevel;
 use klamm_config::known::{self, Class};
 use klamm_config::layers::Layers;
+use klamm_config::limits::DETECTED_MEMORY;
 use klamm_config::topic::{self, TopicKey};
 use klamm_config::{
     BrokerConfig, Key, Kind, Source, Synonym, broker, client_metrics, dynamic, group, remote,
@@ -255,18 +256,10 @@ impl Configs<'_> {
         // Keys that are set but unused by klamm are listed too, because the operator configured
         // them.
         let mut unused = SortedMap::new();
-        let is_internal = |name: &str| {
-            [
-                broker::HIDDEN_PROPERTIES,
-                broker::SEPARATE_METADATA_DIR,
-                klamm_config::limits::DETECTED_MEMORY,
-            ]
-            .contains(&name)
-        };
         for (source, properties) in self.layers().each() {
             for (name, value) in properties
                 .iter()
-                .filter(|(name, _)| broker::key(name).is_none() && !is_internal(name))
+                .filter(|(name, _)| broker::key(name).is_none() && *name != DETECTED_MEMORY)
             {
                 unused.entry(name).or_insert((value, source));
             }
@@ -293,9 +286,8 @@ impl Configs<'_> {
         &self,
         mut config: DescribeConfigsResourceResult,
     ) -> DescribeConfigsResourceResult {
-        let Some(hidden) = self.config.fixed.get(broker::HIDDEN_PROPERTIES) else { return config };
         let is_hidden = |name: &str, source: i8| {
-            source == Source::Static.wire() && hidden.split(',').any(|hidden| hidden == name)
+            source == Source::Static.wire() && self.config.hidden.contains(name)
         };
         if is_hidden(&config.name, config.config_source) {
             (config.value, config.is_sensitive) = (None, true);

@@ -31,6 +31,7 @@ use klamm_sys::host::host_name;
 use klamm_sys::net::Sockets;
 use listeners::Listeners;
 use protocol::Protocol;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use take::Taker;
@@ -124,19 +125,20 @@ impl Config {
             .iter()
             .zip(dirs)
             .map(|(path, id)| LogDir { path: absolute(path), id: *id });
-        let config = BrokerConfig::new(
-            self.node,
-            cluster,
-            endpoints,
-            dirs.collect(),
-            self.core_properties(),
-        )?;
-        Ok(BrokerConfig { controllers, unadvertised, inter_broker: inter_broker.clone(), ..config })
+        let (fixed, hidden) = self.core_properties();
+        Ok(BrokerConfig {
+            controllers,
+            unadvertised,
+            inter_broker: inter_broker.clone(),
+            has_separate_metadata_dir: self.has_separate_metadata_dir(),
+            hidden,
+            ..BrokerConfig::new(self.node, cluster, endpoints, dirs.collect(), fixed)?
+        })
     }
 
-    /// The properties that the core gets. It learns which passwords are set, but not their values.
-    /// Unknown keys may be secrets too.
-    fn core_properties(&self) -> Properties {
+    /// The properties that the core gets, and the names of those that it must hide. It learns which
+    /// passwords are set, but not their values. Unknown keys may be secrets too.
+    fn core_properties(&self) -> (Properties, BTreeSet<String>) {
         // Metadata responses tell these to every client anyway.
         const PUBLISHED: [&str; 4] =
             ["advertised.listeners", "broker.id", "broker.rack", "node.id"];
@@ -154,20 +156,12 @@ impl Config {
         };
         let hidden = known()
             .filter(|(key, value)| self.given.is_hidden(key, value) && !PUBLISHED.contains(key));
-        let hidden: Vec<&str> = hidden.map(|(key, _)| key).collect();
-        let hidden =
-            (!hidden.is_empty()).then(|| (broker::HIDDEN_PROPERTIES.to_owned(), hidden.join(",")));
-        known()
+        let fixed = known()
             .map(|(key, value)| {
                 (key.to_owned(), if is_password(key) { secrets::HIDDEN } else { value }.to_owned())
             })
-            .chain(hidden)
-            .chain(klamm_sys::memory::property())
-            .chain(
-                self.has_separate_metadata_dir()
-                    .then(|| (broker::SEPARATE_METADATA_DIR.to_owned(), String::new())),
-            )
-            .collect()
+            .chain(klamm_sys::memory::property());
+        (fixed.collect(), hidden.map(|(key, _)| key.to_owned()).collect())
     }
 
     /// Whether the last of `log_dirs` holds only the metadata log.
