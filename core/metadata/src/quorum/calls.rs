@@ -1,8 +1,8 @@
 //! Requests to peers, their timeouts, and the choice of the node to fetch from.
 
 use super::role::Role;
-use super::round::Ask;
-use super::{Quorum, replies};
+use super::round::RequestState;
+use super::{Quorum, responses};
 use crate::quorum::io::Action;
 use klamm_protocol::Request;
 use klamm_protocol::address::Address;
@@ -13,104 +13,106 @@ use klamm_protocol::wire::api::{begin_quorum_epoch as begin, end_quorum_epoch as
 use rand::RngExt as _;
 use std::time::Duration;
 
-/// The first wait after a failure; it doubles up to `backoff_max`.
-const RETRY_FIRST: Duration = Duration::from_millis(50);
+/// The initial retry backoff. It doubles up to `backoff_max`.
+const RETRY_BACKOFF_INITIAL: Duration = Duration::from_millis(50);
 
-/// What a call asked.
+/// The request type of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum CallKind {
     Vote { pre: bool },
     Begin,
     End,
 }
 
-/// A call that is outstanding.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Called {
+pub(super) struct InFlightCall {
     pub(super) to: BrokerId,
     pub(super) epoch: LeaderEpoch,
-    pub(super) kind: Kind,
-    /// It is given up then.
+    pub(super) kind: CallKind,
+    /// When the call times out.
     pub(super) until: Instant,
 }
 
-/// When to fetch next.
+/// When to fetch next, and from which node.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Pace {
-    /// Not before.
+pub(super) struct FetchBackoff {
+    /// The earliest time of the next fetch.
     pub(super) next: Instant,
-    /// Fetches that came to nothing, in a row.
+    /// The number of consecutive failed fetches.
     failed: u32,
-    /// Whether the broker was told to wait, so that `deadline` must remind it.
-    pub(super) asked: bool,
-    /// Whose turn it is to be asked who leads, once somebody was.
+    /// Whether `fetch_target` made the broker wait, so that `deadline` must wake it.
+    pub(super) is_waiting: bool,
+    /// The round-robin position for leader discovery. `None` before the first attempt.
     turn: Option<usize>,
 }
 
-impl Pace {
+impl FetchBackoff {
     pub(super) fn new(now: Instant) -> Self {
-        Self { next: now, failed: 0, asked: false, turn: None }
+        Self { next: now, failed: 0, is_waiting: false, turn: None }
     }
 }
 
 impl Quorum {
-    /// Asks whoever is due.
-    pub(super) fn ask(&mut self, now: Instant) {
+    /// Sends the current role's request to each peer for which it is due.
+    pub(super) fn send_due_requests(&mut self, now: Instant) {
         let due = self.role.round().map(|round| round.due(now)).unwrap_or_default();
         for (id, tries) in due {
             let Some(voter) = self.voters().get(id) else { continue };
-            let (to, address) = (voter.replica(), voter.address.clone());
+            let to = voter.replica();
+            let address = voter.address.clone();
             let (kind, body) = match &self.role {
-                Role::Prospective(_) => (Kind::Vote { pre: true }, self.vote_request(to, true)),
-                Role::Candidate(_) => (Kind::Vote { pre: false }, self.vote_request(to, false)),
-                Role::Leader(_) => (Kind::Begin, self.begin_request(to)),
-                Role::Resigned(resigned) => (Kind::End, self.end_request(&resigned.successors)),
+                Role::Prospective(_) => (CallKind::Vote { pre: true }, self.vote_request(to, true)),
+                Role::Candidate(_) => (CallKind::Vote { pre: false }, self.vote_request(to, false)),
+                Role::Leader(_) => (CallKind::Begin, self.begin_request(to)),
+                Role::Resigned(resigned) => (CallKind::End, self.end_request(&resigned.successors)),
                 Role::Unattached(_) | Role::Follower(_) => continue,
             };
             let call = CallId(self.next_call);
             self.next_call += 1;
             let until = now.after(self.config.request_timeout);
-            self.calls.insert(call, Called { to: id, epoch: self.election.epoch, kind, until });
+            self.calls
+                .insert(call, InFlightCall { to: id, epoch: self.election.epoch, kind, until });
             if let Some(round) = self.role.round() {
-                round.set(id, Ask::Out { call, tries });
+                round.set(id, RequestState::InFlight { call, tries });
             }
             self.emit(Action::Call { call, to: Peer { id, address, lane: Lane::Quorum }, body });
         }
     }
 
-    /// Gives up calls that take too long.
+    /// Cancels the calls that have timed out.
     pub(super) fn expire_calls(&mut self, now: Instant) {
-        let late: Vec<CallId> = self
+        let expired: Vec<CallId> = self
             .calls
             .iter()
-            .filter(|(_, called)| called.until <= now)
+            .filter(|(_, in_flight)| in_flight.until <= now)
             .map(|(call, _)| *call)
             .collect();
-        for call in late {
-            let Some(called) = self.calls.remove(&call) else { continue };
-            // While a disk is stalled, calls that have never left would pile up.
+        for call in expired {
+            let Some(in_flight) = self.calls.remove(&call) else { continue };
+            // While the disk is stalled, calls that were never sent would accumulate.
             match self.held.iter().position(
                 |(_, action)| matches!(action, Action::Call { call: held, .. } if *held == call),
             ) {
                 Some(at) => drop(self.held.remove(at)),
                 None => self.emit(Action::HangUp { call }),
             }
-            self.ask_again(now, call, called.to);
+            self.schedule_retry(now, call, in_flight.to);
         }
     }
 
-    /// A call came to nothing.
-    pub(super) fn ask_again(&mut self, now: Instant, call: CallId, to: BrokerId) {
+    /// Schedules the retry of a failed call.
+    pub(super) fn schedule_retry(&mut self, now: Instant, call: CallId, to: BrokerId) {
         let Some(tries) = self.role.round().and_then(|round| round.tries(to, call)) else { return };
-        let at = now.after(self.retry(tries));
+        let at = now.after(self.retry_backoff(tries));
         if let Some(round) = self.role.round() {
-            round.set(to, Ask::Due { at, tries: tries + 1 });
+            round.set(to, RequestState::Due { at, tries: tries + 1 });
         }
     }
 
-    /// How long to wait after `tries` earlier failures: doubled each time, and by chance.
-    pub(super) fn retry(&mut self, tries: u32) -> Duration {
-        let doubled = RETRY_FIRST.saturating_mul(1 << tries.min(20)).min(self.config.backoff_max);
+    /// The exponential backoff, with jitter, after `tries` earlier failures.
+    pub(super) fn retry_backoff(&mut self, tries: u32) -> Duration {
+        let doubled =
+            RETRY_BACKOFF_INITIAL.saturating_mul(1 << tries.min(20)).min(self.config.backoff_max);
         doubled.mul_f64(self.rng.random_range(0.5..1.0))
     }
 
@@ -130,7 +132,7 @@ impl Quorum {
             cluster_id: Some(self.config.cluster.clone()),
             voter_id: to.0,
             topics: vec![vote::TopicData {
-                topic_name: replies::TOPIC.into(),
+                topic_name: responses::TOPIC.into(),
                 partitions: vec![partition],
             }],
         })
@@ -148,7 +150,7 @@ impl Quorum {
             cluster_id: Some(self.config.cluster.clone()),
             voter_id: to.0,
             topics: vec![begin::TopicData {
-                topic_name: replies::TOPIC.into(),
+                topic_name: responses::TOPIC.into(),
                 partitions: vec![partition],
             }],
             leader_endpoints: vec![begin::LeaderEndpoint {
@@ -175,7 +177,7 @@ impl Quorum {
         Request::EndQuorumEpoch(end::EndQuorumEpochRequest {
             cluster_id: Some(self.config.cluster.clone()),
             topics: vec![end::TopicData {
-                topic_name: replies::TOPIC.into(),
+                topic_name: responses::TOPIC.into(),
                 partitions: vec![partition],
             }],
             leader_endpoints: vec![end::LeaderEndpoint {
@@ -186,18 +188,18 @@ impl Quorum {
         })
     }
 
-    /// Whom a node that does not lead should fetch from: the leader, or, while none is known, the
-    /// voters and bootstrap servers by turns. `None` while there is nobody, while it is too early
-    /// (`deadline` says when to ask again), and while an election is not yet durable.
+    /// The node that a non-leader should fetch from: the leader or, while none is known, the voters
+    /// and bootstrap servers in turn. Returns `None` if there is no such node, during the backoff
+    /// (`deadline` says when it ends), and while the election state is not yet durable.
     pub fn fetch_target(&mut self, now: Instant) -> Option<Peer> {
         if matches!(self.role, Role::Leader(_)) || self.saved < self.last_save {
             return None;
         }
-        if now < self.pace.next {
-            self.pace.asked = true;
+        if now < self.fetch_backoff.next {
+            self.fetch_backoff.is_waiting = true;
             return None;
         }
-        self.pace.asked = false;
+        self.fetch_backoff.is_waiting = false;
         if let Some(known) = self.role.leader() {
             return Some(Peer {
                 id: known.id,
@@ -205,23 +207,26 @@ impl Quorum {
                 lane: Lane::Metadata,
             });
         }
-        let target = self.somebody()?;
-        self.pace.next = now.after(self.pause());
+        let target = self.next_discovery_peer()?;
+        self.fetch_backoff.next = now.after(self.fetch_delay());
         Some(target)
     }
 
-    /// It grows when all have been asked in vain: that one is dead says nothing of the next. A
-    /// leader is asked well before it is doubted.
-    fn pause(&mut self) -> Duration {
+    /// During leader discovery the backoff grows only after every peer has failed, because one
+    /// peer's failure says nothing about the next. A known leader is retried well before the fetch
+    /// timeout.
+    fn fetch_delay(&mut self) -> Duration {
         if self.role.leader().is_some() {
-            return self.retry(self.pace.failed).min(self.config.fetch_timeout / 2);
+            return self
+                .retry_backoff(self.fetch_backoff.failed)
+                .min(self.config.fetch_timeout / 2);
         }
-        let round = self.informants().len().max(1);
-        self.retry(self.pace.failed / u32::try_from(round).unwrap_or(u32::MAX))
+        let round = self.discovery_peers().len().max(1);
+        self.retry_backoff(self.fetch_backoff.failed / u32::try_from(round).unwrap_or(u32::MAX))
     }
 
-    /// Who may know who leads.
-    fn informants(&self) -> Vec<(BrokerId, Address)> {
+    /// The nodes that may know the leader.
+    fn discovery_peers(&self) -> Vec<(BrokerId, Address)> {
         let voters = self
             .voters()
             .iter()
@@ -237,26 +242,25 @@ impl Quorum {
         peers
     }
 
-    fn somebody(&mut self) -> Option<Peer> {
-        let mut peers = self.informants();
+    fn next_discovery_peer(&mut self) -> Option<Peer> {
+        let mut peers = self.discovery_peers();
         if peers.is_empty() {
             return None;
         }
-        let turn =
-            self.pace.turn.unwrap_or_else(|| self.rng.random_range(0..peers.len())) % peers.len();
-        self.pace.turn = Some(turn + 1);
+        let turn = self.fetch_backoff.turn.unwrap_or_else(|| self.rng.random_range(0..peers.len()))
+            % peers.len();
+        self.fetch_backoff.turn = Some(turn + 1);
         let (id, address) = peers.swap_remove(turn);
         Some(Peer { id, address, lane: Lane::Metadata })
     }
 
-    /// A fetch from `fetch_target` came to nothing, or to an error: the next one waits a little.
+    /// Reports that a fetch from `fetch_target` failed or returned an error, which delays the next.
     pub fn fetch_failed(&mut self, now: Instant) {
-        self.pace.next = self.pace.next.max(now.after(self.pause()));
-        self.pace.failed = self.pace.failed.saturating_add(1);
+        self.fetch_backoff.next = self.fetch_backoff.next.max(now.after(self.fetch_delay()));
+        self.fetch_backoff.failed = self.fetch_backoff.failed.saturating_add(1);
     }
 
-    /// Fetches get on.
-    pub(super) fn fetch_went_well(&mut self, now: Instant) {
-        self.pace = Pace::new(now);
+    pub(super) fn reset_fetch_backoff(&mut self, now: Instant) {
+        self.fetch_backoff = FetchBackoff::new(now);
     }
 }

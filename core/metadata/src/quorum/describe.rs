@@ -1,7 +1,7 @@
 //! `DescribeQuorum`: each replica's progress, as seen by the leader.
 
-use super::lead::{Leader, Progress};
-use super::replies::TOPIC;
+use super::leader::{Leader, Progress};
+use super::responses::TOPIC;
 use super::role::Role;
 use super::{Quorum, Replica, Tail, Voter};
 use crate::quorum::io::Action;
@@ -16,16 +16,16 @@ use klamm_protocol::wire::api::describe_quorum::{
 };
 
 impl Quorum {
-    /// Somebody wants to see the quorum.
+    /// Handles `DescribeQuorum`.
     pub fn describe(&mut self, now: Now, token: Token, body: DescribeQuorumRequest, tail: Tail) {
-        self.see(now.at, tail);
-        let body = Response::DescribeQuorum(self.described(now, &body));
+        self.update_tail(now.at, tail);
+        let body = Response::DescribeQuorum(self.describe_response(now, &body));
         self.emit(Action::Reply { token, body });
         self.advance(now.at);
     }
 
-    /// How many records of the metadata log each voter lacks, as its leader knows it; empty where
-    /// another node leads. One that was never heard of lacks all.
+    /// Each voter's lag in records, as known to the leader. Empty on other nodes. A voter that has
+    /// never fetched lags by the whole log.
     #[must_use]
     pub fn voter_lags(&self) -> Vec<(BrokerId, u64)> {
         let Role::Leader(leader) = &self.role else { return Vec::new() };
@@ -45,33 +45,34 @@ impl Quorum {
         let Role::Leader(leader) = &self.role else { return None };
         let progress = self.voters().get(id).and_then(|voter| leader.progress(voter));
         Some(
-            progress
-                .is_some_and(|progress| now.since(progress.asked.at) < self.config.fetch_timeout),
+            progress.is_some_and(|progress| {
+                now.since(progress.last_fetch.at) < self.config.fetch_timeout
+            }),
         )
     }
 
-    fn described(&self, now: Now, body: &DescribeQuorumRequest) -> DescribeQuorumResponse {
-        let only = super::replies::only(
+    fn describe_response(&self, now: Now, body: &DescribeQuorumRequest) -> DescribeQuorumResponse {
+        let partition = super::responses::single_partition(
             &body.topics,
             |topic| &topic.topic_name,
             |topic| &topic.partitions,
             |it| it.partition_index,
         );
-        if only.is_none() {
-            return refused_each(body);
+        if partition.is_none() {
+            return unknown_partitions(body);
         }
         let Role::Leader(leader) = &self.role else {
             return with_partition(failed(PartitionIndex(0), ErrorCode::NOT_LEADER_OR_FOLLOWER));
         };
-        let mut response = with_partition(self.seen_by(leader, now));
+        let mut response = with_partition(self.describe_partition(leader, now));
         response.nodes = self.voters().iter().map(|voter| self.node(voter)).collect();
         response
     }
 
-    fn seen_by(&self, leader: &Leader, now: Now) -> PartitionResult {
+    fn describe_partition(&self, leader: &Leader, now: Now) -> PartitionResult {
         let state = |(replica_id, replica_directory_id): Replica, progress: Option<&Progress>| {
-            let (last_fetch_timestamp, last_caught_up_timestamp) =
-                progress.map_or((Timestamp::NONE, Timestamp::NONE), |progress| progress.wall());
+            let (last_fetch_timestamp, last_caught_up_timestamp) = progress
+                .map_or((Timestamp::NONE, Timestamp::NONE), |progress| progress.timestamps());
             let log_end_offset = progress.map_or(Offset::UNKNOWN, |progress| progress.end);
             ReplicaState {
                 replica_id,
@@ -145,8 +146,9 @@ fn with_partition(partition: PartitionResult) -> DescribeQuorumResponse {
     }
 }
 
-/// Of another topic nothing is known, partition by partition.
-fn refused_each(body: &DescribeQuorumRequest) -> DescribeQuorumResponse {
+/// The response to a request that is not for exactly the metadata partition: every partition is
+/// unknown.
+fn unknown_partitions(body: &DescribeQuorumRequest) -> DescribeQuorumResponse {
     let unknown = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
     let topics = body.topics.iter().map(|topic| TopicResult {
         topic_name: topic.topic_name.clone(),

@@ -6,36 +6,34 @@ use klamm_protocol::id::{BrokerId, LeaderEpoch, Uuid};
 use serde_json::{Map, Value};
 use std::fmt::Write as _;
 
-/// The durable state of elections.
+/// The durable election state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Election {
-    /// The newest epoch known.
+    /// The latest known epoch.
     pub epoch: LeaderEpoch,
-    /// Who leads it, if that is known. Once known, an epoch's leader is not forgotten.
+    /// The leader of `epoch`, if known. Once set, it stays set for the epoch.
     pub leader: Option<BrokerId>,
-    /// Whom this node voted for in that epoch.
+    /// The candidate that this node voted for in `epoch`.
     pub voted: Option<Replica>,
     /// The node has started with an empty log, and has not caught up with a leader since. Kafka
     /// ignores this field.
     pub is_catching_up: bool,
 }
 
-/// Bytes that are no `quorum-state`.
+/// The error for an invalid `quorum-state` file.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct BadElection {
-    /// What is wrong with them.
+    /// The reason.
     pub why: String,
 }
 
 impl Election {
-    /// The file's content, as Kafka's version 1 has it.
+    /// Encodes the file in Kafka's version 1 format.
     #[must_use]
     pub fn encode(&self) -> String {
         let id = |id: Option<BrokerId>| id.map_or(-1, |id| id.0);
-        let (voted, directory) = (
-            self.voted.map(|(id, _)| id),
-            self.voted.map_or(Uuid::ZERO, |(_, directory)| directory),
-        );
+        let voted = self.voted.map(|(id, _)| id);
+        let directory = self.voted.map_or(Uuid::ZERO, |(_, directory)| directory);
         let flag = if self.is_catching_up { "\"klammCatchingUp\":true," } else { "" };
         let mut text = String::new();
         write!(
@@ -50,7 +48,7 @@ impl Election {
         text
     }
 
-    /// Reads the file, of version 0 or 1. Unknown keys are passed over.
+    /// Decodes a file of version 0 or 1. Ignores unknown keys.
     pub fn decode(text: &str) -> Result<Self, BadElection> {
         let fields: Map<String, Value> =
             serde_json::from_str(text).map_err(|e| BadElection { why: e.to_string() })?;

@@ -1,8 +1,8 @@
 //! `BeginQuorumEpoch` and `EndQuorumEpoch`, with which a leader announces itself and resigns.
 
-use super::replies;
+use super::responses;
 use super::role::Role;
-use super::{NO_EPOCH, Quorum, Replica, Tail};
+use super::{MAX_EPOCH, Quorum, Replica, Tail};
 use crate::quorum::io::Action;
 use klamm_protocol::Response;
 use klamm_protocol::address::Address;
@@ -16,7 +16,7 @@ use klamm_protocol::wire::api::end_quorum_epoch::{EndQuorumEpochRequest, Partiti
 use std::time::Duration;
 
 impl Quorum {
-    /// A peer says that it leads.
+    /// Handles `BeginQuorumEpoch`.
     pub fn begin_epoch(
         &mut self,
         now: Instant,
@@ -24,23 +24,25 @@ impl Quorum {
         body: BeginQuorumEpochRequest,
         tail: Tail,
     ) {
-        self.see(now, tail);
-        let body = self.judge_begin(now, &body);
+        self.update_tail(now, tail);
+        let body = self.handle_begin_epoch(now, &body);
         self.emit(Action::Reply { token, body });
         self.advance(now);
     }
 
-    fn judge_begin(&mut self, now: Instant, body: &BeginQuorumEpochRequest) -> Response {
+    fn handle_begin_epoch(&mut self, now: Instant, body: &BeginQuorumEpochRequest) -> Response {
         if !self.is_my_cluster(body.cluster_id.as_deref()) {
-            return replies::begin_refused(ErrorCode::INCONSISTENT_CLUSTER_ID);
+            return responses::begin_error(ErrorCode::INCONSISTENT_CLUSTER_ID);
         }
-        let only = replies::only(
+        let partition = responses::single_partition(
             &body.topics,
             |topic| &topic.topic_name,
             |topic| &topic.partitions,
             |partition| partition.partition_index,
         );
-        let Some(ask) = only else { return replies::begin_refused(ErrorCode::INVALID_REQUEST) };
+        let Some(request) = partition else {
+            return responses::begin_error(ErrorCode::INVALID_REQUEST);
+        };
         let endpoint = body
             .leader_endpoints
             .iter()
@@ -48,15 +50,16 @@ impl Quorum {
             .or(body.leader_endpoints.first());
         let address =
             endpoint.map(|endpoint| Address { host: endpoint.host.clone(), port: endpoint.port });
-        let error = match self.leader_speaks(now, ask.leader_id, ask.leader_epoch, address) {
-            Err(error) => error,
-            Ok(()) if self.is_me(body.voter_id, ask.voter_directory_id) => ErrorCode::NONE,
-            Ok(()) => ErrorCode::INVALID_VOTER_KEY,
-        };
-        replies::begin(&self.news(), error)
+        let error =
+            match self.on_leader_epoch(now, request.leader_id, request.leader_epoch, address) {
+                Err(error) => error,
+                Ok(()) if self.is_me(body.voter_id, request.voter_directory_id) => ErrorCode::NONE,
+                Ok(()) => ErrorCode::INVALID_VOTER_KEY,
+            };
+        responses::begin(&self.leader_and_epoch(), error)
     }
 
-    /// A peer says that it leads no more.
+    /// Handles `EndQuorumEpoch`.
     pub fn end_epoch(
         &mut self,
         now: Instant,
@@ -64,23 +67,25 @@ impl Quorum {
         body: EndQuorumEpochRequest,
         tail: Tail,
     ) {
-        self.see(now, tail);
-        let body = self.judge_end(now, &body);
+        self.update_tail(now, tail);
+        let body = self.handle_end_epoch(now, &body);
         self.emit(Action::Reply { token, body });
         self.advance(now);
     }
 
-    fn judge_end(&mut self, now: Instant, body: &EndQuorumEpochRequest) -> Response {
+    fn handle_end_epoch(&mut self, now: Instant, body: &EndQuorumEpochRequest) -> Response {
         if !self.is_my_cluster(body.cluster_id.as_deref()) {
-            return replies::end_refused(ErrorCode::INCONSISTENT_CLUSTER_ID);
+            return responses::end_error(ErrorCode::INCONSISTENT_CLUSTER_ID);
         }
-        let only = replies::only(
+        let partition = responses::single_partition(
             &body.topics,
             |topic| &topic.topic_name,
             |topic| &topic.partitions,
             |partition| partition.partition_index,
         );
-        let Some(ask) = only else { return replies::end_refused(ErrorCode::INVALID_REQUEST) };
+        let Some(request) = partition else {
+            return responses::end_error(ErrorCode::INVALID_REQUEST);
+        };
         let endpoint = body
             .leader_endpoints
             .iter()
@@ -88,23 +93,25 @@ impl Quorum {
             .or(body.leader_endpoints.first());
         let address =
             endpoint.map(|endpoint| Address { host: endpoint.host.clone(), port: endpoint.port });
-        if let Err(error) = self.leader_speaks(now, ask.leader_id, ask.leader_epoch, address) {
-            return replies::end(&self.news(), error);
-        }
-        let wait = self.wait_for_successor(&successors(ask));
-        if let Role::Follower(follower) = &mut self.role
-            && follower.leader.id == ask.leader_id
+        if let Err(error) =
+            self.on_leader_epoch(now, request.leader_id, request.leader_epoch, address)
         {
-            // So the others' pre-votes are granted from now on.
-            follower.hears = false;
+            return responses::end(&self.leader_and_epoch(), error);
+        }
+        let wait = self.wait_for_successor(&successors(request));
+        if let Role::Follower(follower) = &mut self.role
+            && follower.leader.id == request.leader_id
+        {
+            // From now on, grant the other voters' pre-votes.
+            follower.has_leader_contact = false;
             self.vacant_epoch = Some(self.election.epoch);
             follower.until = follower.until.min(now.after(wait));
         }
-        replies::end(&self.news(), ErrorCode::NONE)
+        responses::end(&self.leader_and_epoch(), ErrorCode::NONE)
     }
 
-    /// The leader of an epoch says something: its epoch is taken up if it is news.
-    fn leader_speaks(
+    /// Validates the leader and epoch of a request, and moves to that epoch if it is newer.
+    fn on_leader_epoch(
         &mut self,
         now: Instant,
         leader: BrokerId,
@@ -116,28 +123,29 @@ impl Quorum {
         }
         let other = epoch == self.election.epoch
             && self.election.leader.is_some_and(|known| known != leader);
-        if leader.0 < 0 || leader == self.config.me || other || epoch == NO_EPOCH {
+        if leader.0 < 0 || leader == self.config.me || other || epoch == MAX_EPOCH {
             probe!("a second leader of an epoch spoke, or none");
-            // A voter has voted twice. This node could never follow in this epoch, and the response
-            // makes the sender give it up.
+            // Two leaders in one epoch mean that a voter has voted twice. This node could never
+            // follow the sender in this epoch, so it moves to the next, and the response makes the
+            // sender step down.
             if other
                 && leader != self.config.me
                 && self.voters().get(leader).is_some()
-                && epoch.0 < NO_EPOCH.0 - 1
+                && epoch.0 < MAX_EPOCH.0 - 1
             {
-                self.take_up(now, LeaderEpoch(epoch.0 + 1), None, None);
+                self.enter_epoch(now, LeaderEpoch(epoch.0 + 1), None, None);
             }
             return Err(ErrorCode::INVALID_REQUEST);
         }
-        self.learn(now, epoch, Some(leader), address);
+        self.observe_epoch(now, epoch, Some(leader), address);
         Ok(())
     }
 
-    /// How long to let better successors go first: none at all for the best, then ever longer
-    /// (KIP-595).
+    /// The election backoff after a leader resigns: zero for the first preferred successor, and
+    /// exponentially longer for the later ones (KIP-595).
     fn wait_for_successor(&mut self, successors: &[Replica]) -> Duration {
         if successors.is_empty() {
-            return self.soon();
+            return self.election_jitter();
         }
         let (id, directory) = self.me();
         let is_me =
@@ -149,9 +157,13 @@ impl Quorum {
     }
 }
 
-fn successors(ask: &PartitionData) -> Vec<Replica> {
-    if ask.preferred_candidates.is_empty() {
-        return ask.preferred_successors.iter().map(|id| (*id, Uuid::ZERO)).collect();
+fn successors(request: &PartitionData) -> Vec<Replica> {
+    if request.preferred_candidates.is_empty() {
+        return request.preferred_successors.iter().map(|id| (*id, Uuid::ZERO)).collect();
     }
-    ask.preferred_candidates.iter().map(|it| (it.candidate_id, it.candidate_directory_id)).collect()
+    request
+        .preferred_candidates
+        .iter()
+        .map(|it| (it.candidate_id, it.candidate_directory_id))
+        .collect()
 }

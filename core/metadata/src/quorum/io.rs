@@ -9,27 +9,28 @@ use klamm_protocol::request::Token;
 use klamm_protocol::{Request, Response};
 use std::time::Duration;
 
-/// Who this node is, and how patient. Names are those of Kafka's `controller.quorum.*`.
+/// This node's identity and timeouts, named after Kafka's `controller.quorum.*` settings.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// This node.
+    /// This node's id.
     pub me: BrokerId,
-    /// Its metadata directory.
+    /// The id of its metadata directory.
     pub directory: Uuid,
-    /// The cluster's id, as requests name it.
+    /// The cluster id, as it appears in requests.
     pub cluster: String,
-    /// This node's controller listener; of no meaning without the controller role.
+    /// This node's controller listener. Meaningless without the controller role.
     pub address: Address,
     /// The name of the controllers' listener.
     pub listener: String,
     /// Whether this node has the controller role, and so may be a voter.
     pub may_vote: bool,
-    /// `controller.quorum.bootstrap.servers`: whom to ask while no voter is known.
+    /// `controller.quorum.bootstrap.servers`: the nodes to contact while no voter is known.
     pub bootstrap: Vec<Address>,
     /// `controller.quorum.election.timeout.ms`: how long an election may take, and how long a voter
     /// waits for one to end.
     pub election_timeout: Duration,
-    /// `controller.quorum.fetch.timeout.ms`: how long a leader may be silent.
+    /// `controller.quorum.fetch.timeout.ms`: how long a follower waits for a response from its
+    /// leader.
     pub fetch_timeout: Duration,
     /// `controller.quorum.request.timeout.ms`
     pub request_timeout: Duration,
@@ -37,73 +38,75 @@ pub struct Config {
     pub backoff_max: Duration,
 }
 
-/// What the metadata log holds.
+/// The end of the metadata log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Tail {
     /// The log end offset.
     pub end: Offset,
-    /// The epoch of its last record (or of the snapshot below it); 0 while it is empty.
+    /// The epoch of the last record, or of the snapshot before the log. 0 if there is neither.
     pub epoch: LeaderEpoch,
-    /// The durable end: at most `end`.
+    /// The end offset of the flushed records. At most `end`.
     pub durable: Offset,
 }
 
-/// Something to do, in order.
+/// An action for the broker. Actions must be carried out in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Make this durable, then call `saved(number)`. A newer one replaces an older one, so they
-    /// must reach the disk in order.
+    /// Write the election state durably, then call `saved(number)`. Each save replaces the previous
+    /// one, so they must reach the disk in order.
     Save {
-        /// Comes back.
+        /// The number to pass to `saved`.
         number: u64,
-        /// What to write.
+        /// The state to write.
         election: Election,
     },
-    /// Ask a peer; the answer comes back by `on_response`. The quorum owns the time-out.
+    /// Send a request to a peer, and pass the outcome to `on_response`. The quorum handles the
+    /// timeout.
     Call {
-        /// The quorum's own number, from 1: not one of the broker's, which keeps a map.
+        /// Numbered by the quorum from 1. The broker maps it to its own call ids.
         call: CallId,
-        /// Whom.
+        /// The destination.
         to: Peer,
-        /// What.
+        /// The request.
         body: Request,
     },
-    /// Nobody waits for this call any more.
+    /// Cancel a call.
     HangUp {
-        /// Which.
+        /// The call to cancel.
         call: CallId,
     },
-    /// Answer a request.
+    /// Respond to a request.
     Reply {
-        /// Which.
+        /// Identifies the request.
         token: Token,
-        /// How.
+        /// The response.
         body: Response,
     },
-    /// This node leads. Append a `LeaderChangeMessage` as control batch of this epoch now, before
-    /// anything else of the epoch: the high watermark moves only from there on.
+    /// This node is now the leader. Append a `LeaderChangeMessage` control batch immediately, as
+    /// the first batch of the epoch. The high watermark advances only once that is replicated.
     Lead {
-        /// The epoch of this leadership.
+        /// The new leader epoch.
         epoch: LeaderEpoch,
         /// The voters that elected it.
         granting: Vec<Voter>,
     },
-    /// This node does not lead (any more): it follows another leader, or waits for one. Once for
-    /// each change of epoch or leader.
+    /// This node is not the leader: it follows another node, or waits for a leader. Emitted once
+    /// per change of epoch or leader.
     Follow {
-        /// The newest epoch.
+        /// The latest epoch.
         epoch: LeaderEpoch,
-        /// Whom it follows, if that is known.
+        /// The leader, if known.
         leader: Option<BrokerId>,
     },
-    /// Leader only: a majority of the voters has everything below it durable.
+    /// Leader only: the new high watermark. All records below it are durable on a majority of the
+    /// voters.
     High(Offset),
-    /// Leader only (KIP-853): append a `VotersRecord` as control batch of this epoch now, and tell
-    /// `voters_changed`.
+    /// Leader only (KIP-853): append a `VotersRecord` control batch in this epoch immediately, then
+    /// call `voters_changed`.
     Change {
-        /// The epoch of this leadership.
+        /// The current leader epoch.
         epoch: LeaderEpoch,
-        /// The voters from there on.
+        /// The new voter set.
         voters: Voters,
     },
 }

@@ -5,7 +5,10 @@
 //! the actions that it returns.
 //!
 //! ```text
-//! after each broker input:  pass in events and requests;  while let Some(action) = quorum.poll_action() { … };  tick at quorum.deadline()
+//! after each broker input:
+//!     pass in events and requests
+//!     while let Some(action) = quorum.poll_action() { … }
+//!     tick at quorum.deadline()
 //! ```
 //!
 //! Responses, requests and leadership changes are held back until the epoch and vote that they
@@ -25,21 +28,21 @@
 //! - After a truncation, call `appended`, then `truncated`. After an append, call `appended`, then
 //!   `voters_changed` for each voters record.
 
-mod ballot;
 mod calls;
-mod change;
 mod describe;
 mod election;
 mod epoch;
-mod facts;
 pub mod io;
-mod lead;
-mod replies;
+mod leader;
+mod notifications;
+mod responses;
 mod role;
 mod round;
 pub mod startup;
+mod transitions;
 mod trust;
-mod turn;
+mod vote;
+mod voter_change;
 mod voters;
 
 #[cfg(test)]
@@ -55,7 +58,7 @@ pub use role::State;
 pub use voters::listeners;
 pub use voters::{Replica, Voter, Voters};
 
-use calls::{Called, Pace};
+use calls::{FetchBackoff, InFlightCall};
 use klamm_protocol::address::Address;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{BrokerId, CallId, LeaderEpoch, Offset};
@@ -63,57 +66,56 @@ use klamm_protocol::mutant;
 use klamm_protocol::rng::Rng;
 use klamm_protocol::time::Instant;
 use rand::RngExt as _;
-use role::{Follower, Known, Role, Unattached};
+use role::{Follower, KnownLeader, Role, Unattached};
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-/// A node that has just started, or lost its leader to a vacancy, stands after at most this long:
-/// enough to let another be first.
-const SOON: Duration = Duration::from_millis(50);
+/// The longest random delay before an election after startup, or after the leader has resigned. It
+/// lets one voter go first.
+const ELECTION_JITTER: Duration = Duration::from_millis(50);
 
-/// No epoch follows this one, so nobody is believed to be in it.
-const NO_EPOCH: LeaderEpoch = LeaderEpoch(i32::MAX);
+/// The maximum epoch. It has no successor, so a message that claims it is not accepted.
+const MAX_EPOCH: LeaderEpoch = LeaderEpoch(i32::MAX);
 
-/// One node's part in the metadata quorum.
+/// One node's state in the metadata quorum.
 #[derive(Clone, Debug)]
 pub struct Quorum {
     config: Config,
     election: Election,
     role: Role,
-    /// The voters that were let go first since this role began.
+    /// The voters that this node has yielded to since it entered its current role.
     yielded: BTreeSet<BrokerId>,
-    /// The epoch in which this node has just lost its leader, or refused a candidate with a shorter
-    /// log.
+    /// The epoch in which this node has just lost its leader, or rejected a candidate with a
+    /// shorter log.
     vacant_epoch: Option<LeaderEpoch>,
-    /// The voters from each voters record on; those that the node started with stand before the
-    /// log.
+    /// The voter sets, by the offset of their voters record. The initial set has an offset before
+    /// the start of the log.
     voters: SortedMap<Offset, Voters>,
     tail: Tail,
     /// The last epoch and end offset that the log had before it was dropped as corrupt.
     floor: (LeaderEpoch, Offset),
     trusts: trust::Trusts,
-    /// What this node knows to be committed.
+    /// The high watermark, as far as this node knows it.
     committed: Offset,
     rng: Rng,
-    /// The node is about to stop, and stands for nothing.
+    /// The node is shutting down, and starts no election.
     stopping: bool,
-    /// What `Action::Follow` or `Action::Lead` told last.
-    told: (LeaderEpoch, Option<BrokerId>),
-    calls: SortedMap<CallId, Called>,
+    /// The epoch and leader of the last `Action::Follow` or `Action::Lead`.
+    notified_leader: (LeaderEpoch, Option<BrokerId>),
+    calls: SortedMap<CallId, InFlightCall>,
     next_call: u64,
-    /// Whom to fetch from, and when.
-    pace: Pace,
+    fetch_backoff: FetchBackoff,
     last_save: u64,
     saved: u64,
-    /// What waits for a `Save`, in order.
+    /// Actions that wait for the `Save` with the given number, in order.
     held: VecDeque<(u64, io::Action)>,
     actions: VecDeque<io::Action>,
 }
 
 impl Quorum {
-    /// A node that has just started. `voters` are those that it was formatted or configured with,
-    /// or those of its snapshot; for each voters record that the log holds, `voters_changed`
-    /// follows.
+    /// Creates the state of a node that has just started. `voters` come from formatting, the
+    /// configuration or the snapshot. The caller then calls `voters_changed` for each voters record
+    /// in the log.
     #[must_use]
     pub fn new(
         config: Config,
@@ -123,12 +125,12 @@ impl Quorum {
         now: Instant,
         mut rng: Rng,
     ) -> Self {
-        // Nobody can be waited for where there is only one voter.
-        let patience = if voters.len() == 1 { 0.0 } else { rng.random_range(0.0..1.0) };
-        let until = now.after(SOON.mul_f64(patience));
+        // A single voter has no other voter to wait for.
+        let jitter = if voters.len() == 1 { 0.0 } else { rng.random_range(0.0..1.0) };
+        let until = now.after(ELECTION_JITTER.mul_f64(jitter));
         let mut quorum = Self {
             election,
-            role: Role::Unattached(Unattached { until, lost: 0 }),
+            role: Role::Unattached(Unattached { until, lost_elections: 0 }),
             yielded: BTreeSet::new(),
             vacant_epoch: None,
             voters: SortedMap::from([(Offset::UNKNOWN, voters)]),
@@ -138,10 +140,10 @@ impl Quorum {
             committed: Offset::ZERO,
             rng,
             stopping: false,
-            told: (election.epoch, None),
+            notified_leader: (election.epoch, None),
             calls: SortedMap::new(),
             next_call: 1,
-            pace: Pace::new(now),
+            fetch_backoff: FetchBackoff::new(now),
             last_save: 0,
             saved: 0,
             held: VecDeque::new(),
@@ -154,8 +156,8 @@ impl Quorum {
 
     fn start(&mut self, now: Instant, until: Instant) {
         if self.tail.epoch > self.election.epoch {
-            // The file was lost or is older than the log: whoever wrote that epoch's records was
-            // elected in it.
+            // The state file was lost or is older than the log. The log has records of this epoch,
+            // so a leader was elected in it.
             self.save(Election {
                 epoch: self.tail.epoch,
                 leader: None,
@@ -165,27 +167,27 @@ impl Quorum {
         }
         let Some(leader) = self.election.leader else { return };
         if leader == self.config.me {
-            // KAFKA-10527: this node's log may have lost what it acknowledged as leader of this
-            // epoch. It never leads it again.
+            // KAFKA-10527: the log may have lost records that this node acknowledged as leader of
+            // this epoch, so it must not lead the epoch again.
             self.role = if mutant!(SameEpochLeader) {
-                self.led_before(now)
+                self.resume_leadership(now)
             } else {
                 self.resigned(now, Vec::new(), until)
             };
         } else if let Some(voter) = self.voters().get(leader) {
-            let known = Known { id: leader, address: voter.address.clone() };
+            let known = KnownLeader { id: leader, address: voter.address.clone() };
             self.role = Role::Follower(Follower {
                 leader: known,
                 until: now.after(self.config.fetch_timeout),
-                hears: false,
+                has_leader_contact: false,
             });
         }
-        self.tell();
+        self.notify_leader_change();
     }
 
-    /// The log once ended at `end` in `epoch`, and was dropped as corrupt. Until it is that long
-    /// again, this node does not stand for election and votes only for candidates whose logs are: a
-    /// leader may have counted those records towards a majority.
+    /// Records that the log ended at `end` in `epoch` before it was dropped as corrupt. Until it is
+    /// that long again, this node starts no election and votes only for candidates with at least
+    /// that log, because a leader may have counted those records towards a majority.
     pub fn set_floor(&mut self, epoch: LeaderEpoch, end: Offset) {
         if !mutant!(RecoveringVoterVotes) {
             self.floor = (epoch, end);
@@ -198,30 +200,30 @@ impl Quorum {
         self.timers().into_iter().flatten().min()
     }
 
-    /// What is to be done next.
+    /// Takes the next action to carry out.
     pub fn poll_action(&mut self) -> Option<io::Action> {
         self.actions.pop_front()
     }
 
-    /// Chance goes on from `rng`: for exhaustive exploration, where equal states must have equal
-    /// futures.
+    /// Replaces the random number generator. In exhaustive exploration, equal states must behave
+    /// identically.
     pub fn reseed(&mut self, rng: Rng) {
         self.rng = rng;
     }
 
-    /// What this node is.
+    /// This node's role.
     #[must_use]
     pub fn role(&self) -> State {
         self.role.state()
     }
 
-    /// The newest epoch known.
+    /// The latest known epoch.
     #[must_use]
     pub fn epoch(&self) -> LeaderEpoch {
         self.election.epoch
     }
 
-    /// The leader of that epoch, if known: its id and its controller listener.
+    /// The id and controller listener of the current leader, if known.
     #[must_use]
     pub fn leader(&self) -> Option<(BrokerId, Address)> {
         if self.is_leader() {
@@ -230,7 +232,7 @@ impl Quorum {
         self.role.leader().map(|known| (known.id, known.address.clone()))
     }
 
-    /// Leader only: what is committed; `None` until an entry of its epoch is.
+    /// Leader only: the high watermark. `None` until a record of the current epoch is committed.
     #[must_use]
     pub fn high(&self) -> Option<Offset> {
         match &self.role {
@@ -243,37 +245,38 @@ impl Quorum {
         }
     }
 
-    /// Whether this node leads, and `Action::Lead` was handed out.
+    /// Whether this node is the leader and `Action::Lead` has been released to the broker.
     #[must_use]
     pub fn is_leader(&self) -> bool {
         matches!(&self.role, Role::Leader(leader) if leader.start.is_some())
     }
 
-    /// Whether this node has a vote.
+    /// Whether this node is a voter.
     #[must_use]
     pub fn is_voter(&self) -> bool {
         self.config.may_vote && self.voters().contains(self.me())
     }
 
-    /// The voters as this node's log has them.
+    /// The latest voter set in this node's log.
     #[must_use]
     pub fn voters(&self) -> &Voters {
         self.voters.values().next_back().expect("the first voters are never cut")
     }
 
-    /// The voters by what is below `end`, where that is committed; `None` if it is no longer known.
+    /// The voter set defined by the log below the committed offset `end`. `None` if it is no longer
+    /// retained.
     #[must_use]
     pub fn voters_below(&self, end: Offset) -> Option<&Voters> {
         self.voters.range(..end).next_back().map(|(_, voters)| voters)
     }
 
-    /// Whether no call is outstanding: a node that resigned may stop now.
+    /// Whether no request is in flight or held back, so that a resigned node may stop.
     #[must_use]
     pub fn is_quiet(&self) -> bool {
         self.calls.is_empty() && self.held.is_empty()
     }
 
-    /// Panics if something that must hold does not.
+    /// Panics if an invariant is violated.
     pub fn check(&self) {
         let Election { epoch, leader, voted, .. } = self.election;
         assert!(
@@ -325,16 +328,17 @@ impl Quorum {
         (self.config.me, self.config.directory)
     }
 
-    /// Whether this node may stand for election.
-    fn may_stand(&self) -> bool {
+    /// Whether this node may start an election.
+    fn may_start_election(&self) -> bool {
         (self.is_voter() || self.may_be_needed())
             && !self.stopping
             && (self.tail.epoch, self.tail.end) >= self.floor
     }
 
     /// Whether this node was removed by a record that may not be committed. If only this node has
-    /// it, the voters left lack its vote, which it cannot give, being ahead of them; so it must be
-    /// able to lead until the record is committed (Ongaro's dissertation, 4.2.2).
+    /// the record, the remaining voters still need its vote, which it cannot grant because its log
+    /// is longer. So it must be able to lead until the record is committed (Ongaro's dissertation,
+    /// 4.2.2).
     fn may_be_needed(&self) -> bool {
         let mut newest = self.voters.iter().rev();
         let removed = newest
@@ -371,7 +375,7 @@ impl Quorum {
         self.actions.push_back(io::Action::Save { number: self.last_save, election });
     }
 
-    /// Lets something leave, once what it depends on is durable.
+    /// Queues an action, and holds it back until the latest election state is durable.
     fn emit(&mut self, action: io::Action) {
         if self.saved < self.last_save {
             self.held.push_back((self.last_save, action))

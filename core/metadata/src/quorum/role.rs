@@ -1,42 +1,42 @@
 //! The states of a quorum member, each with its data.
 //!
 //! ```text
-//!                     ┌────────── hears of a leader ──────────┐
-//!   Unattached ─► Prospective ─► Candidate ─► Leader       Follower ─► Prospective   its leader is silent
-//!        ▲             majority      majority    │ silent majority, stop
+//!                     ┌────────── learns of a leader ─────────┐
+//!   Unattached ─► Prospective ─► Candidate ─► Leader       Follower ─► Prospective   fetch timeout
+//!        ▲             majority      majority    │ majority lost, shutdown
 //!        └─ newer epoch ◄─ any      of votes     ▼
 //!                                             Resigned ─► Prospective
 //! ```
 //!
 //! A non-voter is always `Unattached` or a `Follower`, and never starts an election.
 
-use super::lead::Leader;
+use super::leader::Leader;
 use super::round::Round;
 use klamm_protocol::address::Address;
 use klamm_protocol::id::BrokerId;
 use klamm_protocol::time::Instant;
 
-/// What this node is in the quorum, for views and metrics. A node without a vote is `Unattached` or
-/// a `Follower`.
+/// This node's role in the quorum, for views and metrics. A non-voter is `Unattached` or a
+/// `Follower`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum State {
-    /// Knows no leader, and waits for one.
+    /// Has no known leader, and waits for one.
     Unattached,
-    /// Asks whether it would be elected.
+    /// Requests pre-votes.
     Prospective,
-    /// Stands for election.
+    /// Requests votes.
     Candidate,
-    /// Leads.
+    /// Leads the current epoch.
     Leader,
     /// Fetches from a leader.
     Follower,
-    /// Led, and leads no more.
+    /// Was the leader of the current epoch, and has stepped down.
     Resigned,
 }
 
-/// A leader, and where it listens.
+/// A leader and its address.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Known {
+pub(super) struct KnownLeader {
     pub(super) id: BrokerId,
     pub(super) address: Address,
 }
@@ -53,21 +53,21 @@ pub(super) enum Role {
 
 #[derive(Clone, Debug)]
 pub(super) struct Unattached {
-    /// A voter pre-votes then.
+    /// When a voter starts a pre-vote.
     pub(super) until: Instant,
-    /// Elections lost in a row.
-    pub(super) lost: u32,
+    /// The number of consecutive lost elections.
+    pub(super) lost_elections: u32,
 }
 
 #[derive(Clone, Debug)]
 pub(super) struct Prospective {
     pub(super) ballots: Round,
-    /// Answers grow stale: then all are asked anew.
+    /// When the responses expire and a new round starts.
     pub(super) until: Instant,
-    /// It goes on fetching from the leader that it doubts.
-    pub(super) leader: Option<Known>,
-    pub(super) lost: u32,
-    /// It lets a better rival go first, and does not stand before.
+    /// The suspected leader, from which this node continues to fetch.
+    pub(super) leader: Option<KnownLeader>,
+    pub(super) lost_elections: u32,
+    /// This node yields to a better rival, and does not become a candidate before this time.
     pub(super) yields_until: Option<Instant>,
 }
 
@@ -75,28 +75,28 @@ pub(super) struct Prospective {
 pub(super) struct Candidate {
     pub(super) ballots: Round,
     pub(super) until: Instant,
-    pub(super) lost: u32,
-    /// Its own vote counts once this `Save` is durable.
+    pub(super) lost_elections: u32,
+    /// This node's own vote counts once the `Save` with this number is durable.
     pub(super) own: u64,
 }
 
 #[derive(Clone, Debug)]
 pub(super) struct Follower {
-    pub(super) leader: Known,
-    /// The leader counts as silent then.
+    pub(super) leader: KnownLeader,
+    /// When the fetch timeout expires.
     pub(super) until: Instant,
-    /// Whether it has an answer of this leader, and no reason to doubt it since: then it refuses
+    /// Whether this leader has responded and has not been suspected since. If so, this node rejects
     /// pre-votes (KIP-996).
-    pub(super) hears: bool,
+    pub(super) has_leader_contact: bool,
 }
 
 #[derive(Clone, Debug)]
 pub(super) struct Resigned {
-    /// The voters that do not know yet.
-    pub(super) telling: Round,
-    /// Who should stand, the best first.
+    /// The `EndQuorumEpoch` requests to the other voters.
+    pub(super) announcements: Round,
+    /// The preferred successors, best first.
     pub(super) successors: Vec<super::voters::Replica>,
-    /// A voter pre-votes then.
+    /// When a voter starts a pre-vote.
     pub(super) until: Instant,
 }
 
@@ -112,8 +112,8 @@ impl Role {
         }
     }
 
-    /// The other node that leads, if this one knows it and would fetch from it.
-    pub(super) fn leader(&self) -> Option<&Known> {
+    /// The leader to fetch from, if it is known and is another node.
+    pub(super) fn leader(&self) -> Option<&KnownLeader> {
         match self {
             Self::Follower(follower) => Some(&follower.leader),
             Self::Prospective(prospective) => prospective.leader.as_ref(),
@@ -121,18 +121,18 @@ impl Role {
         }
     }
 
-    /// Whom this role asks for something, and has not heard from.
+    /// The requests that this role sends to the other voters.
     pub(super) fn round(&mut self) -> Option<&mut Round> {
         match self {
             Self::Prospective(prospective) => Some(&mut prospective.ballots),
             Self::Candidate(candidate) => Some(&mut candidate.ballots),
-            Self::Leader(leader) => Some(&mut leader.telling),
-            Self::Resigned(resigned) => Some(&mut resigned.telling),
+            Self::Leader(leader) => Some(&mut leader.announcements),
+            Self::Resigned(resigned) => Some(&mut resigned.announcements),
             Self::Unattached(_) | Self::Follower(_) => None,
         }
     }
 
-    /// When time alone changes this role. A leader has more to say about that.
+    /// When this role times out. A leader's deadlines are computed separately.
     pub(super) fn until(&self) -> Option<Instant> {
         match self {
             Self::Unattached(unattached) => Some(unattached.until),

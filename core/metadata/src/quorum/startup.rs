@@ -14,12 +14,12 @@ use klamm_protocol::wire::records::control::{self, QuorumOf};
 use klamm_protocol::wire::records::raft::VotersRecordVoter;
 use std::time::Duration;
 
-/// The quorum settings of a node. Its metadata log is in the directory where one was found, else it
-/// goes into `dir`.
+/// Builds a node's quorum settings. The metadata log stays in the directory where it was found. If
+/// there is none, it is created in `dir`.
 ///
 /// # Errors
-/// One line: a property makes no sense, or a snapshot of the metadata log is damaged that nothing
-/// else stands for.
+/// Returns a one-line message if a property is invalid, or if a metadata snapshot is corrupt and
+/// cannot be replaced from another source.
 pub fn configure(
     broker: &BrokerConfig,
     dir: DirId,
@@ -42,7 +42,7 @@ pub fn configure(
         let name = listeners.first().map_or("", String::as_str);
         QuorumOf {
             version: 0,
-            voters: voters.iter().map(|(id, address)| fixed_voter(*id, address, name)).collect(),
+            voters: voters.iter().map(|(id, address)| static_voter(*id, address, name)).collect(),
         }
     } else if servers.is_empty() && roles.controller {
         QuorumOf { version: 1, voters: vec![voter(broker.id, directory, &broker.controllers)] }
@@ -72,8 +72,8 @@ pub fn configure(
     })
 }
 
-/// A voter of `controller.quorum.voters`: whatever directory it has.
-fn fixed_voter(id: BrokerId, address: &Address, listener: &str) -> VotersRecordVoter {
+/// A voter of `controller.quorum.voters`, which matches any directory id.
+fn static_voter(id: BrokerId, address: &Address, listener: &str) -> VotersRecordVoter {
     let endpoint = Endpoint {
         name: listener.to_owned(),
         host: address.host.clone(),
@@ -83,14 +83,15 @@ fn fixed_voter(id: BrokerId, address: &Address, listener: &str) -> VotersRecordV
     voter(id, Uuid::ZERO, &[endpoint])
 }
 
-/// What the newest whole snapshot says of the quorum. An older one will do, for its voters are
-/// overtaken by those of the log; and so will none, where the log is there from its beginning or
-/// can be fetched from other nodes. What a format wrote down is in no log.
+/// Reads the quorum from the newest intact snapshot. An older snapshot is sufficient, because the
+/// log's voters records supersede it. No snapshot is needed if the log starts at offset 0 or can be
+/// fetched from other nodes. The exception is the snapshot written by formatting, whose content is
+/// in no log.
 fn newest_quorum(dir: &FoundDir, can_fetch: bool) -> Result<Option<QuorumOf>, String> {
-    let is_whole = dir.logs.iter().any(|log| {
+    let has_full_log = dir.logs.iter().any(|log| {
         log.name == METADATA_FOLDER && log.state.as_ref().is_ok_and(|log| log.start.0 == 0)
     });
-    let mut damage = None;
+    let mut error = None;
     for (name, id, bytes) in dir
         .saved
         .iter()
@@ -99,13 +100,13 @@ fn newest_quorum(dir: &FoundDir, can_fetch: bool) -> Result<Option<QuorumOf>, St
     {
         match control::quorum_of(bytes) {
             Ok(quorum) => return Ok(Some(quorum)),
-            Err(_) if (is_whole || can_fetch) && id.end.0 > 0 => {}
+            Err(_) if (has_full_log || can_fetch) && id.end.0 > 0 => {}
             Err(why) => {
-                damage.get_or_insert_with(|| format!("the snapshot {name} is corrupt: {why}"));
+                error.get_or_insert_with(|| format!("the snapshot {name} is corrupt: {why}"));
             }
         }
     }
-    damage.map_or(Ok(None), Err)
+    error.map_or(Ok(None), Err)
 }
 
 #[cfg(test)]
@@ -155,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn without_any_key_a_node_is_its_own_quorum() {
+    fn default_config_is_a_single_node_quorum() {
         let config = configure(&broker(&[]), DirId(0), &[]).expect("valid");
         assert_eq!(config.roles, Roles { broker: true, controller: true });
         assert_eq!(
@@ -169,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_snapshot_names_the_voters() {
+    fn voters_come_from_the_newest_snapshot() {
         let saved = [
             ("bootstrap.checkpoint", checkpoint(7)),
             ("__cluster_metadata-0/00000000000000000000-0000000000.checkpoint", checkpoint(1)),
@@ -200,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_snapshot_keeps_no_node_from_starting_whose_log_is_whole() {
+    fn corrupt_snapshot_is_ignored_if_the_log_is_complete() {
         let starts = |end: u64, start: i64| {
             let name = format!("{METADATA_FOLDER}/{end:020}-0000000000.checkpoint");
             let mut dir = found(0, &[(&name, checkpoint(2).slice(..100))]);
@@ -212,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_no_snapshot_asks_the_bootstrap_servers() {
+    fn node_without_snapshot_uses_bootstrap_servers() {
         let broker =
             broker(&[("controller.quorum.bootstrap.servers", "a:1"), ("process.roles", "broker")]);
         let config = configure(&broker, DirId(0), &[]).expect("valid");
@@ -220,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn fixed_voters_have_no_directories() {
+    fn static_voters_have_no_directory_ids() {
         let config =
             configure(&broker(&[("controller.quorum.voters", "3@a:1, 4@b:2")]), DirId(0), &[])
                 .expect("valid");

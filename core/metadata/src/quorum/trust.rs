@@ -1,8 +1,8 @@
-//! How far a voter's log counts in an election (docs/adr/0027).
+//! How far a voter's log is trusted in an election (docs/adr/0027).
 //!
-//! Raft assumes that a voter keeps all that it has acknowledged. One that starts on an empty disk
-//! or an old copy has not, and cannot know it. So a candidate asks for more than a majority of
-//! pre-votes until a voter has been in contact with a leader.
+//! Raft assumes that a voter retains everything that it has acknowledged. A voter that starts on an
+//! empty disk or an old copy violates this, and cannot detect it. So a candidate needs more than a
+//! majority of pre-votes until a voter has been in contact with a leader.
 
 use super::role::Role;
 use super::{Election, Quorum};
@@ -20,16 +20,16 @@ const GRACE_MAX: Duration = Duration::from_secs(20);
 /// What is known about a voter's log. The numbers are sent in the response to a pre-vote.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Trust {
-    /// The process has led, or has caught up with a leader. Kafka and older releases always count
-    /// as this.
+    /// The process has been the leader, or has caught up with one. Kafka and older releases always
+    /// count as current.
     #[default]
     Current = 0,
-    /// The process has only what it found on its disk.
+    /// The process has only the log that it found on disk.
     Restarted = 1,
-    /// The node started with an empty log, and has not caught up. A part of the log is no more
-    /// proof, so this outlasts a restart.
+    /// The node started with an empty log, and has not caught up. A partial log proves no more than
+    /// an empty one, so this state survives a restart.
     Empty = 2,
-    /// The node has another directory than the voter had. It has no vote, and no records that
+    /// The node's directory id differs from the voter's. It cannot vote, and its records do not
     /// count.
     Replaced = 3,
 }
@@ -82,7 +82,8 @@ impl Trusts {
 }
 
 impl Quorum {
-    /// The log comes from a disk, which may be new or an old copy. Call this after `set_floor`.
+    /// Reports that the log was loaded from a disk, which may be new or an old copy. Call this
+    /// after `set_floor`.
     pub fn distrust_log(&mut self) {
         if self.tail.end.max(self.floor.1) > Offset::ZERO && !self.election.is_catching_up {
             self.trusts.own = Trust::Restarted;
@@ -91,7 +92,7 @@ impl Quorum {
         }
     }
 
-    /// This node has all that a leader has committed.
+    /// Reports that this node has all records that a leader has committed.
     pub fn trust_log(&mut self) {
         self.trusts.own = Trust::Current;
         self.save(self.election);
@@ -122,13 +123,13 @@ impl Quorum {
             >= self.voters().majority()
     }
 
-    /// The grace period begins when a majority has first granted its pre-votes. The retries to the
-    /// other voters notice its end.
+    /// The grace period begins when a majority first grants its pre-votes. It needs no timer,
+    /// because the retries to the other voters call this again.
     pub(super) fn update_grace(&mut self, now: Instant) {
         let Role::Prospective(prospective) = &self.role else { return };
         match self.trusts.grace {
             Grace::NotBegun
-                if self.have_logs(&prospective.ballots.presumed_yes().collect::<Vec<_>>()) =>
+                if self.have_logs(&prospective.ballots.presumed_accepted().collect::<Vec<_>>()) =>
             {
                 self.trusts.grace = Grace::Until(
                     now.after(GRACE_MAX.min(self.config.fetch_timeout * GRACE_FETCH_TIMEOUTS)),

@@ -8,24 +8,23 @@ use klamm_protocol::wire::records::raft::{
     Endpoint, KRaftVersionFeature, VotersRecord, VotersRecordVoter,
 };
 
-/// A replica of the metadata log: which node, on which disk. A directory of zero is not known.
+/// A replica of the metadata log: a node id and a directory id. A zero directory id means unknown.
 pub type Replica = (BrokerId, Uuid);
 
 /// One voter of the metadata quorum.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Voter {
-    /// Its node.
+    /// Its node id.
     pub id: BrokerId,
-    /// Its metadata directory; zero where it is not known (yet), as with
-    /// `controller.quorum.voters`.
+    /// The id of its metadata directory. Zero if unknown, as with `controller.quorum.voters`.
     pub directory: Uuid,
     /// Its controller listener.
     pub address: Address,
 }
 
 impl Voter {
-    /// Whether `replica` is this voter. Where one of both does not know the directory, the id
-    /// decides.
+    /// Whether `replica` is this voter. If either directory id is unknown, only the node ids are
+    /// compared.
     #[must_use]
     pub fn is(&self, (id, directory): Replica) -> bool {
         self.id == id
@@ -34,7 +33,7 @@ impl Voter {
                 || self.directory == directory)
     }
 
-    /// The voter as replica.
+    /// The voter's node id and directory id.
     #[must_use]
     pub fn replica(&self) -> Replica {
         (self.id, self.directory)
@@ -45,8 +44,8 @@ impl Voter {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Voters {
     voters: SortedMap<BrokerId, Voter>,
-    /// The further listeners of those that have any. Other nodes may connect through them, as while
-    /// a cluster moves to TLS.
+    /// The additional listeners of the voters that have any. Other nodes may connect through them,
+    /// for example while a cluster migrates to TLS.
     other_listeners: SortedMap<BrokerId, Listeners>,
 }
 
@@ -63,12 +62,12 @@ impl FromIterator<Voter> for Voters {
 }
 
 impl Voters {
-    /// Each voter.
+    /// Iterates over the voters.
     pub fn iter(&self) -> impl Iterator<Item = &Voter> + '_ {
         self.voters.values()
     }
 
-    /// The voter of that id, on whichever disk.
+    /// The voter with this node id, whatever its directory id.
     #[must_use]
     pub fn get(&self, id: BrokerId) -> Option<&Voter> {
         self.voters.get(&id)
@@ -80,13 +79,13 @@ impl Voters {
         self.get(replica.0).is_some_and(|voter| voter.is(replica))
     }
 
-    /// How many there are.
+    /// The number of voters.
     #[must_use]
     pub fn len(&self) -> usize {
         self.voters.len()
     }
 
-    /// Whether there is none.
+    /// Whether there are no voters.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.voters.is_empty()
@@ -98,32 +97,34 @@ impl Voters {
         self.iter().any(|voter| voter.directory == Uuid::ZERO)
     }
 
-    /// How many voters are more than half.
+    /// The size of the smallest majority.
     #[must_use]
     pub fn majority(&self) -> usize {
         self.len() / 2 + 1
     }
 
-    /// These voters, and one more or one with other data.
+    /// Returns a copy with `voter` added or updated.
     #[must_use]
     pub fn with(&self, voter: Voter) -> Self {
         self.with_listeners(voter, Listeners::new())
     }
 
-    /// The same, for a voter that has `others` beside its address.
+    /// Like `with`, for a voter with the additional listeners `others`.
     pub(crate) fn with_listeners(&self, voter: Voter, others: Listeners) -> Self {
         let mut voters = self.without(voter.id);
-        voters.other_listeners.extend((!others.is_empty()).then_some((voter.id, others)));
+        if !others.is_empty() {
+            voters.other_listeners.insert(voter.id, others);
+        }
         voters.voters.insert(voter.id, voter);
         voters
     }
 
-    /// The listeners of a voter beside its address.
+    /// A voter's listeners other than its address.
     pub fn other_listeners(&self, id: BrokerId) -> impl Iterator<Item = (&String, &Address)> {
         self.other_listeners.get(&id).into_iter().flatten()
     }
 
-    /// All listeners of a voter. `listener` is the name of its address.
+    /// All listeners of a voter. `listener` is the listener name of its address.
     pub(crate) fn endpoints(&self, voter: &Voter, listener: &str) -> Vec<Endpoint> {
         let others = self.other_listeners(voter.id).map(|(name, address)| (name.as_str(), address));
         let all = [(listener, &voter.address)].into_iter().chain(others);
@@ -135,7 +136,7 @@ impl Voters {
         .collect()
     }
 
-    /// These voters without one.
+    /// Returns a copy without the given voter.
     #[must_use]
     pub fn without(&self, id: BrokerId) -> Self {
         let mut voters = self.clone();
@@ -144,8 +145,7 @@ impl Voters {
         voters
     }
 
-    /// The control record that makes these the voters; `listener` is the name of the controllers'
-    /// listener.
+    /// The control record for this voter set. `listener` is the name of the controller listener.
     #[must_use]
     pub fn to_record(&self, listener: &str) -> VotersRecord {
         let voter = |voter: &Voter| VotersRecordVoter {
@@ -160,8 +160,8 @@ impl Voters {
         VotersRecord { version: 0, voters: self.iter().map(voter).collect() }
     }
 
-    /// The voters of a control record: of each its endpoint of that name, else its first. `None` if
-    /// one has no endpoint at all.
+    /// Reads the voters of a control record. A voter's address is its endpoint named `listener`, or
+    /// else its first. Returns `None` if a voter has no endpoint.
     #[must_use]
     pub fn from_record(record: &VotersRecord, listener: &str) -> Option<Self> {
         record
@@ -171,7 +171,7 @@ impl Voters {
             .then(|| Self::from_entries(&record.voters, listener))
     }
 
-    /// The same, with an empty address for a voter without endpoints: the only voter of a
+    /// Like `from_record`, but a voter without endpoints gets an empty address: the only voter of a
     /// single-node cluster needs none.
     pub fn from_entries(entries: &[VotersRecordVoter], listener: &str) -> Self {
         entries.iter().fold(Self::default(), |voters, entry| {

@@ -1,6 +1,6 @@
 //! Tests of adding, removing and updating voters (KIP-853).
 
-use super::help::{Solo, TOKEN, election, replica, tail, voters};
+use super::helpers::{Solo, TOKEN, election, replica, tail, voters};
 use super::world::{address, ms, voter};
 use crate::quorum::io::Action;
 use crate::quorum::{State, Voter, Voters};
@@ -61,13 +61,13 @@ fn change(solo: &mut Solo) -> Option<Voters> {
 /// The broker appends them as the log's next record.
 fn append(solo: &mut Solo, voters: Voters) {
     let at = solo.tail.end;
-    solo.grows(1, at.0 + 1);
+    solo.grow_log(1, at.0 + 1);
     solo.q.voters_changed(solo.now, at, voters);
     solo.drain();
 }
 
 #[test]
-fn a_voter_that_has_caught_up_is_added_and_counts_from_the_append_on() {
+fn caught_up_voter_is_added_and_counts_once_appended() {
     let mut solo = Solo::leading(&[1, 2, 3]);
     add(&mut solo, 4);
     assert_eq!(
@@ -142,7 +142,7 @@ fn a_voter_is_removed_only_while_a_majority_of_the_others_fetches() {
 }
 
 #[test]
-fn a_change_that_takes_too_long_or_loses_its_leader_is_answered() {
+fn voter_change_fails_on_timeout_or_loss_of_leadership() {
     passes!("a leader leads no more before the voters have changed");
     let mut solo = Solo::leading(&[1, 2, 3]);
     solo.fetched(2, 1);
@@ -171,11 +171,11 @@ fn a_change_that_takes_too_long_or_loses_its_leader_is_answered() {
 }
 
 #[test]
-fn voters_that_were_cut_never_were() {
+fn truncation_reverts_a_voter_change() {
     passes!("a voters record was cut");
     let mut solo = Solo::fresh(&[1, 2, 3]);
-    solo.follows_two(1);
-    solo.grows(1, 5);
+    solo.follow_node_two(1);
+    solo.grow_log(1, 5);
     solo.q.voters_changed(solo.now, Offset(3), voters(&[2, 3]));
     assert!(!solo.q.is_voter());
     solo.q.truncated(solo.now, Offset(4));
@@ -185,18 +185,18 @@ fn voters_that_were_cut_never_were() {
 }
 
 #[test]
-fn a_removed_node_stands_only_while_its_removal_may_be_cut() {
+fn removed_node_is_a_candidate_only_until_its_removal_is_committed() {
     let mut solo = Solo::fresh(&[1, 2]);
-    solo.follows_two(1);
-    solo.grows(1, 5);
+    solo.follow_node_two(1);
+    solo.grow_log(1, 5);
     solo.q.voters_changed(solo.now, Offset(3), voters(&[2]));
     solo.wait(ms(2000));
     assert_eq!(solo.q.role(), State::Prospective);
     solo.grant_all();
     assert_eq!(solo.q.role(), State::Candidate, "elected by the voter that is left");
     let mut solo = Solo::fresh(&[1, 2]);
-    solo.follows_two(1);
-    solo.grows(1, 5);
+    solo.follow_node_two(1);
+    solo.grow_log(1, 5);
     solo.q.voters_changed(solo.now, Offset(3), voters(&[2]));
     solo.q.committed(solo.now, Offset(4));
     solo.wait(ms(2000));
@@ -204,7 +204,7 @@ fn a_removed_node_stands_only_while_its_removal_may_be_cut() {
 }
 
 #[test]
-fn a_voter_that_moved_is_updated() {
+fn update_voter_changes_the_endpoint() {
     let mut solo = Solo::leading(&[1, 2, 3]);
     solo.fetched(2, 1);
     let body = |epoch: i32, directory: Uuid, most: i16| UpdateRaftVoterRequest {

@@ -1,6 +1,6 @@
-//! Votes, pre-votes, and how a leader is found.
+//! Tests of votes, pre-votes and leader discovery.
 
-use super::help::{Solo, election, replica, tail, vote_request};
+use super::helpers::{Solo, election, replica, tail, vote_request};
 use super::world::ms;
 use crate::quorum::io::Action;
 use crate::quorum::{State, Tail};
@@ -22,13 +22,13 @@ fn pre_votes(solo: &Solo) -> Vec<(i32, i32, bool)> {
 }
 
 #[test]
-fn a_fresh_voter_soon_asks_whether_it_would_be_elected_then_stands_then_leads() {
+fn new_voter_becomes_prospective_then_candidate_then_leader() {
     let mut solo = Solo::fresh(&[1, 2, 3]);
     assert_eq!(solo.q.role(), State::Unattached);
     solo.wait(ms(50));
     assert_eq!(solo.q.role(), State::Prospective);
     assert_eq!(pre_votes(&solo), [(2, 0, true), (3, 0, true)]);
-    // Nothing durable came of it.
+    // A pre-vote writes nothing to disk.
     assert_eq!((solo.unsaved.len(), solo.q.epoch()), (0, LeaderEpoch(0)));
 
     solo.grant_all();
@@ -57,7 +57,7 @@ fn a_fresh_voter_soon_asks_whether_it_would_be_elected_then_stands_then_leads() 
 }
 
 #[test]
-fn a_single_voter_elects_itself_at_once_and_after_a_restart_in_a_new_epoch() {
+fn single_voter_elects_itself_immediately_and_in_a_new_epoch_after_restart() {
     let mut solo = Solo::fresh(&[1]);
     solo.wait(ms(0));
     solo.save();
@@ -71,94 +71,94 @@ fn a_single_voter_elects_itself_at_once_and_after_a_restart_in_a_new_epoch() {
 }
 
 #[test]
-fn a_vote_is_given_once_in_an_epoch_and_only_when_it_is_durable() {
+fn vote_is_granted_once_per_epoch_and_only_when_durable() {
     let mut solo = Solo::fresh(&[1, 2, 3]);
-    assert_eq!(solo.ask(2, 5, (0, 0), false), None, "answered before the vote is durable");
+    assert_eq!(solo.request_vote(2, 5, (0, 0), false), None, "answered before the vote is durable");
     assert_eq!(
         solo.unsaved.last().map(|(_, election)| *election),
         Some(election(5, None, Some(2)))
     );
     solo.save();
     assert_eq!(solo.vote_given(), Some(Ok(true)));
-    assert_eq!(solo.ask(3, 5, (0, 0), false), Some(Ok(false)));
-    assert_eq!(solo.ask(2, 5, (0, 0), false), Some(Ok(true)), "the same vote again");
+    assert_eq!(solo.request_vote(3, 5, (0, 0), false), Some(Ok(false)));
+    assert_eq!(solo.request_vote(2, 5, (0, 0), false), Some(Ok(true)), "the same vote again");
     let other_disk = (BrokerId(2), Uuid([9; 16]));
     assert_eq!(
-        solo.ask_with(vote_request(other_disk, 5, (0, 0), false)),
+        solo.send_vote_request(vote_request(other_disk, 5, (0, 0), false)),
         Some(Ok(false)),
         "another disk is another voter"
     );
-    assert_eq!(solo.ask(3, 4, (0, 0), false), Some(Err(ErrorCode::FENCED_LEADER_EPOCH)));
+    assert_eq!(solo.request_vote(3, 4, (0, 0), false), Some(Err(ErrorCode::FENCED_LEADER_EPOCH)));
 
     let mut again = Solo::start(1, &[1, 2, 3], election(5, None, Some(2)), tail(0, 0));
-    assert_eq!(again.ask(3, 5, (0, 0), false), Some(Ok(false)), "after a restart");
+    assert_eq!(again.request_vote(3, 5, (0, 0), false), Some(Ok(false)), "after a restart");
 }
 
 #[test]
 fn a_candidate_whose_log_is_behind_gets_no_vote() {
     let mut solo = Solo::start(1, &[1, 2, 3], election(3, None, None), tail(3, 10));
     for (last, good) in [((3, 9), false), ((2, 20), false), ((3, 10), true), ((4, 1), true)] {
-        let mut given = solo.ask(2, 5, last, true);
+        let mut given = solo.request_vote(2, 5, last, true);
         if given.is_none() {
-            // The newer epoch was taken up.
+            // The node has moved to the newer epoch.
             solo.save();
             given = solo.vote_given();
         }
         assert_eq!(given, Some(Ok(good)), "pre-vote, with {last:?}");
     }
-    assert_eq!(solo.ask(2, 6, (3, 9), false), None);
+    assert_eq!(solo.request_vote(2, 6, (3, 9), false), None);
     solo.save();
     assert_eq!(solo.vote_given(), Some(Ok(false)));
     assert_eq!(
-        solo.ask(3, 6, (3, 10), false),
+        solo.request_vote(3, 6, (3, 10), false),
         None,
         "the other may still be elected in this epoch"
     );
 }
 
 #[test]
-fn what_is_not_a_vote_request_to_this_node_is_refused() {
+fn invalid_vote_requests_are_rejected() {
     let mut solo = Solo::start(1, &[1, 2, 3], election(3, None, None), tail(3, 10));
     let good = || vote_request(replica(2), 3, (3, 10), true);
     let mut body = good();
     body.cluster_id = Some("another".into());
-    assert_eq!(solo.ask_with(body), Some(Err(ErrorCode::INCONSISTENT_CLUSTER_ID)));
+    assert_eq!(solo.send_vote_request(body), Some(Err(ErrorCode::INCONSISTENT_CLUSTER_ID)));
     let mut body = good();
     body.topics.clear();
-    assert_eq!(solo.ask_with(body), Some(Err(ErrorCode::INVALID_REQUEST)));
+    assert_eq!(solo.send_vote_request(body), Some(Err(ErrorCode::INVALID_REQUEST)));
     let mut body = good();
     body.topics[0].topic_name = "other".into();
-    assert_eq!(solo.ask_with(body), Some(Err(ErrorCode::INVALID_REQUEST)));
+    assert_eq!(solo.send_vote_request(body), Some(Err(ErrorCode::INVALID_REQUEST)));
     let mut body = good();
     body.topics[0].partitions[0].replica_id = BrokerId(-1);
-    assert_eq!(solo.ask_with(body), Some(Err(ErrorCode::INVALID_REQUEST)));
+    assert_eq!(solo.send_vote_request(body), Some(Err(ErrorCode::INVALID_REQUEST)));
     assert_eq!(
-        solo.ask(2, 3, (3, 10), false),
+        solo.request_vote(2, 3, (3, 10), false),
         Some(Err(ErrorCode::INVALID_REQUEST)),
         "stands in the epoch of its own last record"
     );
     let mut body = good();
     body.voter_id = BrokerId(2);
-    assert_eq!(solo.ask_with(body), Some(Err(ErrorCode::INVALID_VOTER_KEY)));
-    // A wiped disk has forgotten what it voted.
+    assert_eq!(solo.send_vote_request(body), Some(Err(ErrorCode::INVALID_VOTER_KEY)));
+    // A wiped disk has lost its vote.
     let mut body = good();
     (body.voter_id, body.topics[0].partitions[0].voter_directory_id) = (BrokerId(1), Uuid([9; 16]));
-    assert_eq!(solo.ask_with(body), Some(Err(ErrorCode::INVALID_VOTER_KEY)));
-    assert_eq!(solo.ask_with(good()), Some(Ok(true)));
+    assert_eq!(solo.send_vote_request(body), Some(Err(ErrorCode::INVALID_VOTER_KEY)));
+    assert_eq!(solo.send_vote_request(good()), Some(Ok(true)));
 }
 
 #[test]
-fn a_follower_that_hears_its_leader_refuses_pre_votes_until_it_doubts_it() {
+fn follower_rejects_pre_votes_until_its_fetch_timeout() {
     let mut solo = Solo::fresh(&[1, 2, 3]);
-    solo.begins(2, 4);
+    solo.begin_epoch(2, 4);
     assert_eq!(
-        solo.ask(3, 4, (0, 0), true),
+        solo.request_vote(3, 4, (0, 0), true),
         Some(Ok(true)),
         "it has heard nothing of its leader yet"
     );
-    solo.follows_two(4);
-    assert_eq!(solo.ask(3, 4, (0, 0), true), Some(Ok(false)));
-    assert_eq!(solo.ask(3, 4, (0, 0), false), Some(Ok(false)), "the epoch has its leader");
+    solo.follow_node_two(4);
+    assert_eq!(solo.request_vote(3, 4, (0, 0), true), Some(Ok(false)));
+    assert_eq!(solo.request_vote(3, 4, (0, 0), false), Some(Ok(false)), "the epoch has its leader");
     solo.wait(ms(1999));
     assert_eq!(solo.q.role(), State::Follower);
     solo.wait(ms(1));
@@ -166,23 +166,26 @@ fn a_follower_that_hears_its_leader_refuses_pre_votes_until_it_doubts_it() {
         (solo.q.role(), solo.q.leader().map(|(id, _)| id)),
         (State::Prospective, Some(BrokerId(2)))
     );
-    assert_eq!(solo.ask(3, 4, (0, 0), true), Some(Ok(true)));
+    assert_eq!(solo.request_vote(3, 4, (0, 0), true), Some(Ok(true)));
     // The leader was only slow.
     solo.q.fetch_answered(solo.now, LeaderEpoch(4));
     assert_eq!(solo.q.role(), State::Follower);
 }
 
 #[test]
-fn a_leader_is_not_silent_while_a_followers_own_disk_is_behind() {
+fn fetch_timeout_is_extended_while_the_follower_disk_is_behind() {
     passes!("a follower's own disk is why it has not heard from its leader");
     let mut solo = Solo::fresh(&[1, 2, 3]);
-    solo.follows_two(4);
+    solo.follow_node_two(4);
     let behind = Tail { end: Offset(1), epoch: LeaderEpoch(4), durable: Offset(0) };
     solo.tail = behind;
     solo.q.appended(solo.now, behind);
     solo.wait(ms(10_000));
-    assert_eq!((solo.q.role(), solo.ask(3, 4, (4, 1), true)), (State::Follower, Some(Ok(false))));
-    // It can ask now, and gives the leader as long as ever.
+    assert_eq!(
+        (solo.q.role(), solo.request_vote(3, 4, (4, 1), true)),
+        (State::Follower, Some(Ok(false)))
+    );
+    // It can fetch again, and the leader gets a full fetch timeout.
     solo.tail = Tail { durable: Offset(1), ..behind };
     solo.q.durable(solo.now, solo.tail);
     solo.wait(ms(1999));
@@ -192,9 +195,9 @@ fn a_leader_is_not_silent_while_a_followers_own_disk_is_behind() {
 }
 
 #[test]
-fn a_leader_whose_process_is_gone_is_doubted_however_slow_the_disk_is() {
+fn leader_exit_starts_a_pre_vote_even_if_the_disk_is_behind() {
     let mut solo = Solo::fresh(&[1, 2, 3]);
-    solo.follows_two(4);
+    solo.follow_node_two(4);
     solo.tail = Tail { end: Offset(1), epoch: LeaderEpoch(4), durable: Offset(0) };
     solo.q.appended(solo.now, solo.tail);
     solo.q.gone(solo.now, BrokerId(2));
@@ -202,9 +205,9 @@ fn a_leader_whose_process_is_gone_is_doubted_however_slow_the_disk_is() {
 }
 
 #[test]
-fn a_voter_whose_leader_is_gone_sounds_out_the_others_at_once_and_again_soon() {
+fn leader_exit_starts_a_pre_vote_that_is_retried_quickly() {
     let mut solo = Solo::fresh(&[1, 2, 3]);
-    solo.follows_two(4);
+    solo.follow_node_two(4);
     solo.q.gone(solo.now, BrokerId(3));
     assert_eq!(solo.q.role(), State::Follower, "another one is gone");
     solo.q.gone(solo.now, BrokerId(2));
@@ -215,7 +218,7 @@ fn a_voter_whose_leader_is_gone_sounds_out_the_others_at_once_and_again_soon() {
     );
     let calls = std::mem::take(&mut solo.calls);
     solo.answer(calls[0].0, Err(Unreachable::Refused));
-    solo.answer(calls[1].0, Ok(super::help::voted(LeaderEpoch(4), ErrorCode::NONE, false)));
+    solo.answer(calls[1].0, Ok(super::helpers::voted(LeaderEpoch(4), ErrorCode::NONE, false)));
     assert_eq!(solo.q.role(), State::Prospective, "a refused pre-vote binds nobody");
     solo.wait(ms(100));
     assert!(pre_votes(&solo).contains(&(3, 4, true)));
@@ -224,13 +227,13 @@ fn a_voter_whose_leader_is_gone_sounds_out_the_others_at_once_and_again_soon() {
 }
 
 #[test]
-fn a_lost_election_is_followed_by_a_pause_and_another_pre_vote() {
+fn lost_election_is_followed_by_a_backoff_and_a_pre_vote() {
     let mut solo = Solo::fresh(&[1, 2, 3]);
     solo.wait(ms(50));
     solo.grant_all();
     solo.save();
     for (call, _, _) in std::mem::take(&mut solo.calls) {
-        solo.answer(call, Ok(super::help::voted(LeaderEpoch(1), ErrorCode::NONE, false)));
+        solo.answer(call, Ok(super::helpers::voted(LeaderEpoch(1), ErrorCode::NONE, false)));
     }
     assert_eq!((solo.q.role(), solo.q.epoch()), (State::Unattached, LeaderEpoch(1)));
     solo.wait(ms(100));
@@ -238,7 +241,7 @@ fn a_lost_election_is_followed_by_a_pause_and_another_pre_vote() {
 }
 
 #[test]
-fn an_election_is_lost_when_the_living_have_shared_their_votes() {
+fn election_is_lost_when_the_live_voters_split_their_votes() {
     let mut solo = Solo::fresh(&[1, 2, 3]);
     solo.wait(ms(50));
     solo.grant_all();
@@ -246,7 +249,7 @@ fn an_election_is_lost_when_the_living_have_shared_their_votes() {
     let calls = std::mem::take(&mut solo.calls);
     solo.answer(calls[0].0, Err(Unreachable::Refused));
     assert_eq!(solo.q.role(), State::Candidate, "the other one may say yes");
-    solo.answer(calls[1].0, Ok(super::help::voted(LeaderEpoch(1), ErrorCode::NONE, false)));
+    solo.answer(calls[1].0, Ok(super::helpers::voted(LeaderEpoch(1), ErrorCode::NONE, false)));
     assert_eq!(
         (solo.q.role(), solo.q.epoch()),
         (State::Unattached, LeaderEpoch(1)),
@@ -257,31 +260,35 @@ fn an_election_is_lost_when_the_living_have_shared_their_votes() {
 }
 
 #[test]
-fn of_two_that_sound_out_at_once_only_the_better_one_stands() {
+fn only_the_better_of_two_prospective_voters_becomes_candidate() {
     for (rival, end, yields) in [(1, 5, true), (3, 5, false), (3, 6, true), (1, 4, false)] {
         let mut solo = Solo::start(2, &[1, 2, 3, 4], election(1, None, None), tail(1, 5));
         solo.wait(ms(50));
-        assert_eq!(solo.ask(rival, 1, (1, end), true), Some(Ok(end >= 5)));
+        assert_eq!(solo.request_vote(rival, 1, (1, end), true), Some(Ok(end >= 5)));
         solo.grant_all();
         assert_eq!(
             solo.q.role(),
             if yields { State::Prospective } else { State::Candidate },
             "beside {rival}, whose log ends at {end}"
         );
-        assert_eq!(solo.ask(rival, 2, (1, end), false), None, "the epoch is not durable yet");
+        assert_eq!(
+            solo.request_vote(rival, 2, (1, end), false),
+            None,
+            "the epoch is not durable yet"
+        );
         solo.save();
         assert_eq!(solo.vote_given(), Some(Ok(yields)));
     }
 }
 
 #[test]
-fn a_better_rival_that_does_not_stand_is_waited_for_once() {
+fn voter_yields_to_a_better_rival_only_once() {
     let mut solo = Solo::start(2, &[1, 2, 3], election(1, None, None), tail(1, 5));
     solo.wait(ms(50));
-    solo.ask(1, 1, (1, 5), true);
+    solo.request_vote(1, 1, (1, 5), true);
     solo.grant_all();
     solo.wait(ms(150));
-    solo.ask(1, 1, (1, 5), true);
+    solo.request_vote(1, 1, (1, 5), true);
     assert_eq!(
         (solo.q.role(), solo.q.deadline()),
         (State::Prospective, Some(solo.now.after(ms(50))))
@@ -291,13 +298,13 @@ fn a_better_rival_that_does_not_stand_is_waited_for_once() {
 }
 
 #[test]
-fn each_better_rival_has_its_turn_and_the_pre_votes_last_as_long() {
+fn each_better_rival_gets_a_turn_and_pre_votes_stay_valid() {
     let mut solo = Solo::start(3, &[1, 2, 3], election(1, None, None), tail(1, 5));
     solo.wait(ms(50));
     let stale = solo.q.role.until().expect("a round ends");
     solo.wait(stale.since(solo.now) - ms(1));
     for rival in [1, 2, 0] {
-        solo.ask(rival, 1, (1, 5), true);
+        solo.request_vote(rival, 1, (1, 5), true);
     }
     solo.grant_all();
     solo.wait(ms(399));
@@ -307,12 +314,12 @@ fn each_better_rival_has_its_turn_and_the_pre_votes_last_as_long() {
 }
 
 #[test]
-fn a_voter_that_was_about_to_sound_out_lets_go_first_whoever_has_begun() {
+fn unattached_voter_yields_to_a_rival_that_started_first() {
     let mut solo = Solo::fresh(&[1, 2, 3]);
-    assert_eq!(solo.ask(3, 0, (0, 0), true), Some(Ok(true)));
+    assert_eq!(solo.request_vote(3, 0, (0, 0), true), Some(Ok(true)));
     solo.wait(ms(199));
     assert_eq!(
-        (solo.ask(3, 0, (0, 0), true), solo.q.role()),
+        (solo.request_vote(3, 0, (0, 0), true), solo.q.role()),
         (Some(Ok(true)), State::Unattached),
         "it may ask as often as it likes"
     );
@@ -321,21 +328,21 @@ fn a_voter_that_was_about_to_sound_out_lets_go_first_whoever_has_begun() {
 }
 
 #[test]
-fn a_call_without_an_answer_is_hung_up_and_made_again() {
+fn timed_out_call_is_cancelled_and_retried() {
     let mut solo = Solo::fresh(&[1, 2]);
     solo.wait(ms(50));
     let first = solo.calls[0].0;
     solo.wait(ms(2000));
     assert!(solo.others.contains(&Action::HangUp { call: first }), "{:?}", solo.others);
     assert!(solo.calls.len() >= 2);
-    // Its answer comes too late to count.
-    let answer = super::help::voted(LeaderEpoch(0), ErrorCode::NONE, true);
+    // The response arrives too late to count.
+    let answer = super::helpers::voted(LeaderEpoch(0), ErrorCode::NONE, true);
     solo.answer(first, Ok(answer));
     assert_eq!(solo.q.role(), State::Prospective);
 }
 
 #[test]
-fn a_newer_epoch_ends_whatever_a_node_was() {
+fn newer_epoch_ends_the_current_role() {
     passes!("a second leader of an epoch spoke, or none");
     let mut solo = Solo::leading(&[1, 2, 3]);
     solo.q.heard(solo.now, LeaderEpoch(3), None, None);
@@ -348,9 +355,9 @@ fn a_newer_epoch_ends_whatever_a_node_was() {
     assert_eq!(solo.q.fetch_target(solo.now), None, "the epoch is not durable yet");
     solo.save();
     assert!(solo.q.fetch_target(solo.now).is_some());
-    solo.begins(3, 3);
+    solo.begin_epoch(3, 3);
     assert_eq!(solo.q.leader().map(|(id, _)| id), Some(BrokerId(3)));
-    solo.begins(2, 3);
+    solo.begin_epoch(2, 3);
     assert_eq!(
         (solo.q.epoch(), solo.q.leader()),
         (LeaderEpoch(4), None),
@@ -358,9 +365,9 @@ fn a_newer_epoch_ends_whatever_a_node_was() {
     );
 }
 
-/// It no longer has what it wrote then, and would write other records in the same epoch.
+/// It has lost the records that it wrote then, and would write different ones in the same epoch.
 #[test]
-fn a_node_does_not_lead_an_epoch_again_that_it_has_forgotten() {
+fn node_does_not_lead_an_epoch_again_after_losing_its_state() {
     passes!("a leader was told of its own forgotten epoch");
     let mut solo = Solo::fresh(&[1, 2, 3]);
     solo.q.heard(solo.now, LeaderEpoch(5), Some(BrokerId(1)), None);
@@ -385,27 +392,27 @@ fn a_node_does_not_lead_an_epoch_again_that_it_has_forgotten() {
 }
 
 #[test]
-fn a_log_that_is_ahead_of_the_saved_epoch_is_believed() {
+fn log_epoch_overrides_an_older_saved_epoch() {
     let solo = Solo::start(1, &[1, 2, 3], election(2, Some(1), Some(1)), tail(5, 10));
     assert_eq!((solo.q.epoch(), solo.q.role()), (LeaderEpoch(5), State::Unattached));
 }
 
 #[test]
-fn a_node_without_a_vote_stands_for_nothing_and_still_votes() {
+fn non_voter_starts_no_election_but_still_votes() {
     let mut solo = Solo::start(4, &[1, 2, 3], election(0, None, None), tail(0, 0));
     solo.wait(ms(10_000));
     assert_eq!((solo.q.role(), solo.q.is_voter(), solo.calls.len()), (State::Unattached, false, 0));
-    // KIP-853: the candidate may have voters of a log that this node has not seen yet.
-    assert_eq!(solo.ask(2, 1, (0, 0), false), None);
+    // KIP-853: the candidate's log may have a voter set that this node has not seen yet.
+    assert_eq!(solo.request_vote(2, 1, (0, 0), false), None);
     solo.save();
     assert_eq!(solo.vote_given(), Some(Ok(true)));
-    // The right id on another disk is no voter either.
+    // The right node id with another directory id is not a voter either.
     let mut config = Solo::fresh(&[1, 2, 3]).q.config;
     config.directory = Uuid([9; 16]);
     let q = crate::quorum::Quorum::new(
         config,
         election(0, None, None),
-        super::help::voters(&[1, 2, 3]),
+        super::helpers::voters(&[1, 2, 3]),
         tail(0, 0),
         solo.now,
         klamm_protocol::rng::stream(1, "q"),
@@ -414,10 +421,10 @@ fn a_node_without_a_vote_stands_for_nothing_and_still_votes() {
 }
 
 #[test]
-fn an_observer_whose_leader_is_silent_asks_around() {
+fn observer_restarts_discovery_after_the_fetch_timeout() {
     let mut solo = Solo::start(4, &[1, 2, 3], election(0, None, None), tail(0, 0));
     assert!(solo.q.fetch_target(solo.now).is_some());
-    solo.follows_two(1);
+    solo.follow_node_two(1);
     let target = solo.q.fetch_target(solo.now).map(|peer| peer.id);
     assert_eq!(target, Some(BrokerId(2)));
     solo.q.fetch_failed(solo.now);
@@ -428,10 +435,9 @@ fn an_observer_whose_leader_is_silent_asks_around() {
     assert!(solo.q.fetch_target(solo.now).is_some());
 }
 
-/// Seed 400830: a broker without a vote had not found the new controller a second after its
-/// election.
+/// Seed 400830: an observer had not found the new controller a second after its election.
 #[test]
-fn who_looks_for_the_leader_asks_everybody_before_it_slows_down() {
+fn discovery_tries_every_peer_before_backing_off() {
     let mut solo = Solo::start(9, &[1, 2, 3, 4, 5], election(0, None, None), tail(0, 0));
     let mut asked = Vec::new();
     for _ in 0..5 {
@@ -443,13 +449,13 @@ fn who_looks_for_the_leader_asks_everybody_before_it_slows_down() {
     assert_eq!(asked, [1, 2, 3, 4, 5]);
 }
 
-/// Seed 87694: a broker was told who leads, paused for longer than it believed that, and began
-/// anew, for ever.
+/// Seed 87694: a broker learned the leader, backed off for longer than the fetch timeout, and
+/// restarted discovery, forever.
 #[test]
-fn who_knows_the_leader_asks_it_before_doubting_it() {
+fn known_leader_is_retried_before_the_fetch_timeout() {
     let mut solo = Solo::start(4, &[1, 2, 3], election(0, None, None), tail(0, 0));
     solo.q.config.backoff_max = 10 * solo.q.config.fetch_timeout;
-    solo.follows_two(1);
+    solo.follow_node_two(1);
     (0..20).for_each(|_| solo.q.fetch_failed(solo.now));
     solo.wait(solo.q.config.fetch_timeout / 2);
     assert_eq!(solo.q.fetch_target(solo.now).map(|peer| peer.id), Some(BrokerId(2)));
@@ -467,7 +473,7 @@ fn refuse_as_unsupported(solo: &mut Solo) {
 }
 
 #[test]
-fn voters_without_pre_votes_are_asked_in_a_real_election_if_no_leader_is_found() {
+fn voters_without_pre_vote_get_a_real_election_if_no_leader_is_found() {
     let mut solo = Solo::fresh(&[1, 2, 3]);
     solo.wait(ms(50));
     refuse_as_unsupported(&mut solo);
@@ -483,7 +489,7 @@ fn voters_without_pre_votes_are_asked_in_a_real_election_if_no_leader_is_found()
 }
 
 #[test]
-fn voters_without_pre_votes_are_asked_at_once_only_if_a_leader_that_was_reached_is_gone() {
+fn voters_without_pre_vote_get_an_immediate_election_only_if_a_reached_leader_is_gone() {
     for (has_reached, has_resigned, role) in [
         (true, false, State::Candidate),
         (true, true, State::Candidate),
@@ -491,10 +497,10 @@ fn voters_without_pre_votes_are_asked_at_once_only_if_a_leader_that_was_reached_
     ] {
         let mut solo = Solo::start(1, &[1, 2, 3], election(1, Some(2), None), tail(1, 5));
         if has_reached {
-            solo.follows_two(1);
+            solo.follow_node_two(1);
         }
         if has_resigned {
-            solo.ends(2, 1, &[3, 1]);
+            solo.end_epoch(2, 1, &[3, 1]);
         }
         solo.q.gone(solo.now, BrokerId(2));
         solo.drain();
@@ -506,7 +512,7 @@ fn voters_without_pre_votes_are_asked_at_once_only_if_a_leader_that_was_reached_
 #[test]
 fn a_candidate_with_a_shorter_log_does_not_delay_the_election_among_voters_without_pre_votes() {
     let mut solo = Solo::start(1, &[1, 2, 3], election(1, None, None), tail(1, 5));
-    solo.ask(2, 2, (1, 4), false);
+    solo.request_vote(2, 2, (1, 4), false);
     solo.save();
     assert_eq!(solo.vote_given(), Some(Ok(false)));
     solo.wait(ms(50));
@@ -515,9 +521,9 @@ fn a_candidate_with_a_shorter_log_does_not_delay_the_election_among_voters_witho
 }
 
 #[test]
-fn a_voter_that_was_cut_off_looks_for_its_leader_before_it_asks_voters_without_pre_votes() {
+fn partitioned_voter_looks_for_its_leader_before_an_election_without_pre_votes() {
     let mut solo = Solo::fresh(&[1, 2, 3]);
-    solo.follows_two(1);
+    solo.follow_node_two(1);
     solo.wait(ms(10_000));
     solo.calls.clear();
     while solo.calls.is_empty() {

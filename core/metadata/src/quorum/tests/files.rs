@@ -1,12 +1,12 @@
 //! Tests of what the quorum writes to its state file and to the log.
 
-use super::help::{election, replica, voters};
+use super::helpers::{election, replica, voters};
 use super::world::address;
 use crate::quorum::{Election, Voter, Voters};
 use klamm_protocol::id::{BrokerId, Uuid};
 
 #[test]
-fn an_election_reads_back_what_it_writes() {
+fn election_state_round_trips() {
     for state in [
         election(0, None, None),
         election(7, Some(2), None),
@@ -22,7 +22,7 @@ fn an_election_reads_back_what_it_writes() {
 }
 
 #[test]
-fn kafkas_files_are_read_whatever_their_order_and_spaces() {
+fn kafka_files_are_decoded_with_any_key_order_and_whitespace() {
     let version_0 = r#" { "clusterId":"","leaderId" : 1 ,"leaderEpoch": 4,"votedId":-1,"appliedOffset":0,
         "currentVoters":[{"voterId":1},{"voterId":2}],"data_version":0 } "#;
     assert_eq!(Election::decode(version_0), Ok(election(4, Some(1), None)));
@@ -33,7 +33,7 @@ fn kafkas_files_are_read_whatever_their_order_and_spaces() {
 }
 
 #[test]
-fn what_is_no_such_file_is_refused() {
+fn invalid_state_files_are_rejected() {
     let good = election(5, None, Some(1)).encode();
     for end in 0..good.len() {
         assert!(Election::decode(&good[..end]).is_err(), "{}", &good[..end]);
@@ -53,7 +53,7 @@ fn what_is_no_such_file_is_refused() {
 }
 
 #[test]
-fn voters_become_a_record_and_back() {
+fn voters_round_trip_through_a_record() {
     let all = voters(&[3, 1, 2]);
     assert_eq!(all.iter().map(|voter| voter.id.0).collect::<Vec<_>>(), [1, 2, 3]);
     assert_eq!(Voters::from_record(&all.to_record("CONTROLLER"), "CONTROLLER"), Some(all.clone()));
@@ -64,7 +64,7 @@ fn voters_become_a_record_and_back() {
 }
 
 #[test]
-fn a_voter_is_a_node_and_a_disk() {
+fn voter_is_identified_by_node_and_directory() {
     let all = voters(&[1, 2]);
     assert!(all.contains(replica(1)) && all.contains((BrokerId(1), Uuid::ZERO)));
     assert!(!all.contains((BrokerId(1), Uuid([9; 16]))) && !all.contains(replica(3)));

@@ -1,6 +1,6 @@
 //! Tests of the commit rule and of leader resignation.
 
-use super::help::{Solo, TOKEN, replica, tail};
+use super::helpers::{Solo, TOKEN, replica, tail};
 use super::world::ms;
 use crate::quorum::io::Action;
 use crate::quorum::{State, Tail};
@@ -11,13 +11,14 @@ use klamm_protocol::wire::api::describe_quorum::{DescribeQuorumRequest, Partitio
 use klamm_protocol::{Request, Response};
 
 #[test]
-fn what_a_majority_of_the_voters_has_durable_is_committed() {
+fn records_durable_on_a_majority_are_committed() {
     let mut solo = Solo::leading(&[1, 2, 3]);
-    solo.grows(1, 10);
+    solo.grow_log(1, 10);
     solo.fetched(2, 4);
     solo.fetched(3, 7);
     assert_eq!(solo.highs(), [4, 7]);
-    // Its own disk is done up to 5 only; the others are further, and a majority.
+    // The leader's own log is durable only up to 10. The others are further ahead, and form a
+    // majority.
     solo.tail = Tail { end: Offset(12), epoch: LeaderEpoch(1), durable: Offset(10) };
     solo.q.appended(solo.now, solo.tail);
     solo.fetched(2, 12);
@@ -26,7 +27,7 @@ fn what_a_majority_of_the_voters_has_durable_is_committed() {
     solo.q.durable(solo.now, tail(1, 12));
     solo.drain();
     assert_eq!(solo.highs(), [12]);
-    // Whoever asks from further back does not take back what was committed.
+    // A fetch from a lower offset does not lower the high watermark.
     solo.fetched(2, 3);
     assert_eq!((solo.highs(), solo.q.high()), (vec![], Some(Offset(12))));
 }
@@ -34,7 +35,7 @@ fn what_a_majority_of_the_voters_has_durable_is_committed() {
 #[test]
 fn observers_and_other_disks_do_not_count() {
     let mut solo = Solo::leading(&[1, 2, 3]);
-    solo.grows(1, 5);
+    solo.grow_log(1, 5);
     solo.fetched(4, 5);
     solo.q.fetched(
         Now { at: solo.now, wall: Timestamp(5) },
@@ -48,9 +49,9 @@ fn observers_and_other_disks_do_not_count() {
 }
 
 #[test]
-fn records_of_older_epochs_are_committed_by_one_of_this_epoch_only() {
+fn older_epochs_are_committed_only_with_a_record_of_the_current_epoch() {
     // Raft's figure 8: a leader of epoch 5 inherits five records.
-    let mut solo = Solo::start(1, &[1, 2, 3], super::help::election(4, None, None), tail(3, 5));
+    let mut solo = Solo::start(1, &[1, 2, 3], super::helpers::election(4, None, None), tail(3, 5));
     solo.wait(ms(50));
     solo.grant_all();
     solo.save();
@@ -59,7 +60,7 @@ fn records_of_older_epochs_are_committed_by_one_of_this_epoch_only() {
     assert!(solo.q.is_leader());
     solo.fetched(2, 5);
     assert_eq!(solo.q.high(), None, "nothing of this epoch is there yet");
-    solo.grows(5, 6);
+    solo.grow_log(5, 6);
     solo.fetched(3, 5);
     assert_eq!(solo.q.high(), None);
     solo.fetched(2, 6);
@@ -88,7 +89,7 @@ fn a_leader_resigns_when_a_majority_no_longer_fetches() {
         "{:?}",
         solo.others
     );
-    // The others are told, the most advanced first.
+    // `EndQuorumEpoch` lists the successors by descending log end offset.
     let Some(Request::EndQuorumEpoch(body)) = solo
         .calls
         .iter()
@@ -107,7 +108,7 @@ fn a_leader_resigns_when_a_majority_no_longer_fetches() {
 }
 
 #[test]
-fn a_voter_that_does_not_fetch_is_told_again_who_leads() {
+fn begin_quorum_epoch_is_resent_to_a_voter_that_does_not_fetch() {
     let mut solo = Solo::leading(&[1, 2, 3]);
     let begins = |solo: &Solo, id| {
         solo.calls
@@ -141,7 +142,7 @@ fn a_voter_that_does_not_fetch_is_told_again_who_leads() {
 }
 
 #[test]
-fn a_node_that_stops_hands_over_and_stands_no_more() {
+fn stopping_node_resigns_and_starts_no_election() {
     let mut solo = Solo::leading(&[1, 2, 3]);
     solo.fetched(3, 1);
     solo.calls.clear();
@@ -154,16 +155,16 @@ fn a_node_that_stops_hands_over_and_stands_no_more() {
 }
 
 #[test]
-fn a_leader_that_ends_its_epoch_is_succeeded_by_the_best_at_once() {
+fn first_preferred_successor_starts_an_election_immediately() {
     let mut best = Solo::fresh(&[1, 2, 3]);
-    best.follows_two(4);
-    best.ends(2, 4, &[1, 3]);
+    best.follow_node_two(4);
+    best.end_epoch(2, 4, &[1, 3]);
     assert_eq!(best.q.role(), State::Prospective);
     let mut second = Solo::fresh(&[1, 2, 3]);
-    second.follows_two(4);
-    second.ends(2, 4, &[3, 1]);
+    second.follow_node_two(4);
+    second.end_epoch(2, 4, &[3, 1]);
     assert_eq!(second.q.role(), State::Follower);
-    assert_eq!(second.ask(3, 4, (0, 0), true), Some(Ok(true)), "it helps the best");
+    assert_eq!(second.request_vote(3, 4, (0, 0), true), Some(Ok(true)), "it helps the best");
     second.wait(ms(500));
     assert_eq!(second.q.role(), State::Prospective);
 }

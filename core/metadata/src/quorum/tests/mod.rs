@@ -3,7 +3,7 @@
 mod changes;
 mod elections;
 mod files;
-mod help;
+mod helpers;
 mod leading;
 mod schedule;
 mod snapshots;

@@ -1,14 +1,14 @@
 //! Random schedules of crashes, partitions, pauses, lost and delayed messages, and voter changes.
 //! Invariants are checked after each event.
 
-use super::world::{Seen, World};
+use super::world::{Stats, World};
 
 const DEFAULT_SEEDS: u64 = 300;
 
-fn run(seed: u64) -> Seen {
+fn run(seed: u64) -> Stats {
     let mut world = World::new(seed);
     world.run(seed);
-    world.seen
+    world.stats
 }
 
 /// `KLAMM_QUORUM_SEEDS=20000` runs more of them, `KLAMM_QUORUM_SEED=7` shows one.
@@ -18,8 +18,8 @@ fn seeds(default: u64) -> u64 {
 }
 
 #[test]
-fn nothing_that_was_committed_is_lost_on_any_schedule() {
-    let (mut total, mut failed) = (Seen::default(), Vec::new());
+fn no_schedule_loses_committed_records() {
+    let (mut total, mut failed) = (Stats::default(), Vec::new());
     let run_seeds = seeds(DEFAULT_SEEDS);
     for seed in 0..run_seeds {
         let Ok(seen) = std::panic::catch_unwind(|| run(seed)) else {
@@ -41,7 +41,7 @@ fn nothing_that_was_committed_is_lost_on_any_schedule() {
     if run_seeds < DEFAULT_SEEDS {
         return;
     }
-    // A test in which nothing goes wrong proves nothing.
+    // Check that the schedules have exercised the faults.
     assert!(total.elections > 700 && total.committed > 12_000 && total.crashes > 3000, "{total:?}");
     assert!(
         total.lost_records > 50 && total.lost_elections > 20 && total.truncations > 60,
@@ -50,11 +50,10 @@ fn nothing_that_was_committed_is_lost_on_any_schedule() {
     assert!(total.changes > 50 && total.wipes > 5, "{total:?}");
 }
 
-/// Where nobody lets another one go first, three of four of these successions take more than one
-/// election.
+/// Without yielding to better rivals, three in four of these failovers take more than one election.
 #[test]
-fn voters_that_learn_together_that_their_leader_died_seldom_split_their_votes() {
-    let epochs: Vec<i32> = (0..500).filter_map(|seed| World::new(seed).succession()).collect();
+fn simultaneous_detection_of_leader_failure_rarely_splits_the_vote() {
+    let epochs: Vec<i32> = (0..500).filter_map(|seed| World::new(seed).failover()).collect();
     let split = epochs.iter().filter(|epochs| **epochs > 1).count();
     assert!(
         epochs.len() > 250 && split * 10 < epochs.len(),
@@ -63,9 +62,9 @@ fn voters_that_learn_together_that_their_leader_died_seldom_split_their_votes() 
     );
 }
 
-/// Each guard of the quorum's, when it is taken away, is missed.
+/// Removing any of these guards makes some schedule fail.
 #[test]
-fn each_missing_guard_is_noticed() {
+fn each_mutant_is_detected() {
     use klamm_protocol::probe::{Mutation, activate};
     for mutant in [
         Mutation::VoteForgotten,
@@ -81,8 +80,7 @@ fn each_missing_guard_is_noticed() {
     }
 }
 
-/// One seed with everything that happens in it: `KLAMM_QUORUM_SEED=n cargo test -p klamm-core show
-/// -- --nocapture`.
+/// Traces one seed: `KLAMM_QUORUM_SEED=n cargo test -p klamm-metadata show -- --nocapture`.
 #[test]
 fn show() {
     let seed = std::env::var("KLAMM_QUORUM_SEED").map_or(0, |seed| seed.parse().expect("a seed"));

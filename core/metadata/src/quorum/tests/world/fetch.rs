@@ -6,8 +6,8 @@ use crate::quorum::Replica;
 use klamm_protocol::address::Address;
 use klamm_protocol::id::{BrokerId, LeaderEpoch, Offset};
 
-/// Most records in one answer.
-const MOST: usize = 8;
+/// The maximum number of records in one response.
+const RECORDS_MAX: usize = 8;
 
 #[derive(Clone, Debug)]
 pub(super) struct Fetch {
@@ -33,7 +33,7 @@ enum Outcome {
     Records { entries: Vec<Entry>, high: Option<Offset> },
 }
 
-/// A fetch that waits for its answer.
+/// A fetch in flight.
 #[derive(Clone, Debug)]
 pub(super) struct Waiting {
     number: u64,
@@ -49,8 +49,8 @@ pub(super) struct Parked {
 }
 
 impl World {
-    /// Fetches, if nothing is under way and everything is durable: the offset asked for tells what
-    /// is.
+    /// Fetches if no fetch is in flight and the whole log is durable, because the fetch offset
+    /// reports what is durable.
     pub(super) fn fetch(&mut self, i: usize) {
         let now = self.now;
         let node = &mut self.nodes[i];
@@ -66,17 +66,17 @@ impl World {
         let to = self.index_of(&target.address);
         let node = &mut self.nodes[i];
         node.waiting = Some(Waiting { number: fetch.number, to });
-        self.after(ms(150), i, Event::FetchLate(fetch.number));
-        self.tells(i, Some(epoch));
+        self.after(ms(150), i, Event::FetchTimeout(fetch.number));
+        self.record_sent_epoch(i, Some(epoch));
         self.send(i, to, Message::Fetch(fetch));
     }
 
-    pub(super) fn fetch_late(&mut self, i: usize, number: u64) {
+    pub(super) fn on_fetch_timeout(&mut self, i: usize, number: u64) {
         let Some(waiting) = self.nodes[i].waiting.take_if(|waiting| waiting.number == number)
         else {
             return;
         };
-        // A dead process refuses its connections, which a real broker learns sooner.
+        // A dead process refuses connections. A real broker would notice that sooner.
         let gone = self.nodes[waiting.to].quorum.is_none();
         let id = self.id(waiting.to);
         self.with(i, |quorum, now, _| {
@@ -108,7 +108,7 @@ impl World {
         }
         let (replica, at) = (fetch.replica, fetch.from);
         self.with(i, |quorum, now, _| quorum.fetched(now, replica, at));
-        // The high watermark may have moved, and more: look again at what is to be answered.
+        // The high watermark and other state may have changed, so read them again.
         let high = self.quorum(i).high();
         let number = fetch.number;
         self.nodes[i].parked.push(Parked { from, fetch, high });
@@ -116,23 +116,24 @@ impl World {
         self.unpark(i, None);
     }
 
-    /// Answers parked fetches that have something to hear, or whose patience is over.
+    /// Responds to the parked fetches that have new data or have timed out.
     pub(super) fn unpark(&mut self, i: usize, late: Option<u64>) {
         let Some(quorum) = &self.nodes[i].quorum else { return };
         let (leads, epoch, high) = (quorum.is_leader(), quorum.epoch(), quorum.high());
         let parked = std::mem::take(&mut self.nodes[i].parked);
-        for Parked { from, fetch, high: told } in parked {
+        for Parked { from, fetch, high: parked_high } in parked {
             let disk = &self.nodes[i].disk;
             if !leads || epoch != fetch.epoch {
                 self.answer_fetch(i, from, fetch.number, Outcome::Refused);
             } else if disk.log.len() > place(fetch.from)
-                || high != told
+                || high != parked_high
                 || late == Some(fetch.number)
             {
-                let entries = disk.log[place(fetch.from)..].iter().take(MOST).cloned().collect();
+                let entries =
+                    disk.log[place(fetch.from)..].iter().take(RECORDS_MAX).cloned().collect();
                 self.answer_fetch(i, from, fetch.number, Outcome::Records { entries, high });
             } else {
-                self.nodes[i].parked.push(Parked { from, fetch, high: told });
+                self.nodes[i].parked.push(Parked { from, fetch, high: parked_high });
             }
         }
     }
@@ -149,7 +150,8 @@ impl World {
         }
         let (id, refused) = (self.id(from), matches!(outcome, Outcome::Refused));
         let follows = self.with(i, |quorum, now, _| {
-            // Before the news: if they name a leader, it is asked at once.
+            // This comes before `heard`, because a leader named in the response is contacted
+            // immediately.
             if refused {
                 quorum.fetch_failed(now.at);
             }
@@ -173,7 +175,7 @@ impl World {
             Outcome::Diverging { epoch, end } => self.cut_to(i, epoch, end),
             Outcome::Records { entries, high } => self.take_records(i, entries, high),
         }
-        // Not before: what is asked next depends on what this answer brought.
+        // This comes last, because the next fetch depends on this response.
         self.nodes[i].waiting = None;
         self.drain(i);
     }
@@ -184,7 +186,7 @@ impl World {
         let to = mine.min(place(end));
         assert!(offset(to) >= node.high, "{i} must cut to {to}, but {} is committed", node.high);
         node.disk.cut(to);
-        self.seen.truncations += 1;
+        self.stats.truncations += 1;
         self.note(|| format!("{i} cuts to {to}"));
         self.with(i, |quorum, now, disk| {
             quorum.appended(now.at, disk.tail());

@@ -17,15 +17,15 @@ pub(super) struct Entry {
     pub(super) value: Value,
 }
 
-/// What a node has written, and how much of it would survive a loss of power.
+/// A node's written data, and how much of it would survive a power loss.
 #[derive(Debug, Default)]
 pub(super) struct Disk {
     pub(super) log: Vec<Entry>,
     pub(super) durable: usize,
-    /// Grows with each cut, so that a sync that began before it says nothing.
+    /// Incremented by each truncation, which invalidates the syncs in flight.
     pub(super) cuts: u64,
     pub(super) election: Election,
-    /// Elections on their way to the disk.
+    /// Election states that are not durable yet.
     pub(super) saving: VecDeque<(u64, Election)>,
 }
 
@@ -62,7 +62,7 @@ impl Disk {
         self.cuts += 1;
     }
 
-    /// The voters records, and where they are.
+    /// The voters records, with their offsets.
     pub(super) fn voters(&self) -> Vec<(Offset, Voters)> {
         let voters = |(at, entry): (usize, &Entry)| match &entry.value {
             Value::Voters(voters) => Some((offset(at), voters.clone())),

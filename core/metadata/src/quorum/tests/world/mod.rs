@@ -1,12 +1,14 @@
-//! Quorums with toy logs on a network and disks that fail, all in virtual time and from one seed.
+//! A deterministic simulation of a quorum with model logs, a faulty network and faulty disks, in
+//! virtual time.
 
 mod fetch;
+mod history;
 mod log;
 mod node;
-mod truth;
 
 use crate::quorum::{Config, Quorum, Replica, Voter, Voters};
 use fetch::{Fetch, Fetched};
+use history::History;
 use klamm_protocol::address::Address;
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::id::{BrokerId, Uuid};
@@ -15,7 +17,6 @@ use klamm_protocol::time::Instant;
 use node::Node;
 use rand::RngExt as _;
 use std::time::Duration;
-use truth::Truth;
 
 use klamm_protocol::address::Unreachable;
 use klamm_protocol::id::CallId;
@@ -25,11 +26,11 @@ pub(super) const fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
 }
 
-/// What goes over the network. `from` and `to` are nodes.
+/// A network message.
 #[derive(Clone, Debug)]
 enum Message {
-    Ask { call: CallId, body: Request },
-    Answer { call: CallId, outcome: Result<Response, Unreachable> },
+    Request { call: CallId, body: Request },
+    Response { call: CallId, outcome: Result<Response, Unreachable> },
     Fetch(Fetch),
     Fetched(Fetched),
 }
@@ -39,25 +40,27 @@ enum Message {
 enum Event {
     Tick,
     Saved(u64),
-    /// The log is durable up to here, unless it was cut meanwhile: the second number tells.
+    /// The log is durable up to this length, unless it has been truncated since. The second field
+    /// is the truncation count when the sync began.
     Synced(usize, u64),
     Arrive {
         from: usize,
         message: Message,
     },
-    /// The wait for a fetch's answer, or a parked fetch's patience, is over.
-    FetchLate(u64),
+    /// A fetch has timed out at its sender. `Unpark` is the timeout of a parked fetch at the
+    /// leader.
+    FetchTimeout(u64),
     Unpark(u64),
     Restart,
 }
 
-/// How unkind the world is.
+/// The fault rates of a run.
 #[derive(Clone, Debug)]
-pub(super) struct Unkind {
+pub(super) struct Faults {
     drop: f64,
     slow: f64,
     twice: f64,
-    /// Whether voters come and go.
+    /// Whether voters are added and removed.
     changes: bool,
     /// Whether a voter may lose its disk, once.
     wipe: bool,
@@ -70,19 +73,19 @@ pub(super) struct World {
     queue: SortedMap<(Instant, u64), (usize, u64, Event)>,
     pub(super) nodes: Vec<Node>,
     cut: SortedSet<(usize, usize)>,
-    unkind: Unkind,
-    calm: bool,
-    truth: Truth,
-    pub(super) seen: Seen,
+    faults: Faults,
+    is_fault_free: bool,
+    history: History,
+    pub(super) stats: Stats,
     pub(super) trace: Option<Vec<String>>,
     next_value: u64,
     next_token: u64,
     pub(super) initial: Voters,
 }
 
-/// What happened, so that a test can tell whether it tested anything.
+/// Event counts, with which a test checks its coverage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Seen {
+pub(super) struct Stats {
     pub(super) elections: u64,
     pub(super) committed: u64,
     pub(super) crashes: u64,
@@ -107,7 +110,7 @@ impl World {
         };
         let initial: Voters = (0..voters).map(|i| voter(replica(i))).collect();
         let changes = rng.random_bool(0.4);
-        let unkind = Unkind {
+        let faults = Faults {
             drop: if rng.random_bool(0.5) { rng.random_range(0.0..0.2) } else { 0.0 },
             slow: if rng.random_bool(0.5) { rng.random_range(0.0..0.2) } else { 0.01 },
             twice: if rng.random_bool(0.2) { 0.1 } else { 0.0 },
@@ -121,10 +124,10 @@ impl World {
             queue: SortedMap::new(),
             nodes,
             cut: SortedSet::new(),
-            unkind,
-            calm: false,
-            truth: Truth::default(),
-            seen: Seen::default(),
+            faults,
+            is_fault_free: false,
+            history: History::default(),
+            stats: Stats::default(),
             trace: None,
             next_value: 0,
             next_token: 0,
@@ -162,27 +165,26 @@ impl World {
     }
 
     fn after(&mut self, delay: Duration, i: usize, event: Event) {
-        let life = self.nodes[i].life;
+        let incarnation = self.nodes[i].incarnation;
         self.seq += 1;
-        self.queue.insert((self.now.after(delay), self.seq), (i, life, event));
+        self.queue.insert((self.now.after(delay), self.seq), (i, incarnation, event));
     }
 
-    /// One event.
+    /// Handles one event.
     fn step(&mut self) -> bool {
-        let Some(((at, _), (i, life, event))) = self.queue.pop_first() else { return false };
+        let Some(((at, _), (i, incarnation, event))) = self.queue.pop_first() else { return false };
         self.now = self.now.max(at);
         let node = &self.nodes[i];
         if node.paused > self.now {
             let delay = node.paused.since(self.now);
             self.seq += 1;
-            self.queue.insert((self.now.after(delay), self.seq), (i, life, event));
+            self.queue.insert((self.now.after(delay), self.seq), (i, incarnation, event));
             return true;
         }
-        // What a process asked of its disk and its clock ends with it; what is on the network does
-        // not.
-        let stale = life != node.life && !matches!(event, Event::Arrive { .. });
+        // A process's disk operations and timers end with it, but its network messages do not.
+        let stale = incarnation != node.incarnation && !matches!(event, Event::Arrive { .. });
         if !stale {
-            self.seen.events += 1;
+            self.stats.events += 1;
             self.handle(i, event);
         }
         true
@@ -195,14 +197,14 @@ impl World {
         self.now = end;
     }
 
-    /// Faults and work for a while, then peace: the cluster must come to rest, with everything that
-    /// was committed.
+    /// Injects faults under load for a while, then stops them. The cluster must converge without
+    /// losing committed records.
     pub(super) fn run(&mut self, seed: u64) {
         let end = Instant(0).after(ms(self.rng.random_range(1500..4000)));
         while self.now < end {
             let pause = ms(self.rng.random_range(1..60));
             self.run_until(self.now.after(pause));
-            self.trouble();
+            self.inject_fault();
             self.work();
         }
         self.heal(seed);
@@ -212,13 +214,13 @@ impl World {
             self.propose();
         }
         self.run_until(busy.after(rest));
-        self.at_rest();
+        self.check_converged();
     }
 
-    /// In peace the leader dies for good, and all know it at once. How many epochs it takes until
-    /// another one leads, if enough voters are left.
-    pub(super) fn succession(&mut self) -> Option<i32> {
-        self.calm = true;
+    /// Kills the leader of a fault-free cluster, and notifies all nodes at once. Returns the number
+    /// of epochs until there is a new leader, if enough voters are left.
+    pub(super) fn failover(&mut self) -> Option<i32> {
+        self.is_fault_free = true;
         self.run_until(self.now.after(ms(2000)));
         let leader = |world: &Self| {
             world.nodes.iter().position(|node| node.quorum.as_ref().is_some_and(Quorum::is_leader))
@@ -226,13 +228,13 @@ impl World {
         let dead = leader(self).filter(|_| self.initial.len() > 2)?;
         let before = self.quorum(dead).epoch();
         self.nodes[dead].quorum = None;
-        self.nodes[dead].life += 1;
+        self.nodes[dead].incarnation += 1;
         (0..self.nodes.len()).for_each(|i| self.suspect(i));
         self.run_until(self.now.after(ms(2000)));
         Some(self.quorum(leader(self).expect("a majority lives")).epoch().0 - before.0)
     }
 
-    fn trouble(&mut self) {
+    fn inject_fault(&mut self) {
         let i = self.rng.random_range(0..self.nodes.len());
         match self.rng.random_range(0..40) {
             0..4 => self.crash(i),
@@ -240,8 +242,8 @@ impl World {
             6..9 => self.nodes[i].paused = self.now.after(ms(self.rng.random_range(10..600))),
             9..13 => self.cut_some(),
             13..17 => self.cut.clear(),
-            17 if self.unkind.wipe => self.wipe(i),
-            // A refusal that is no proof: the process lives, and is merely unreachable.
+            17 if self.faults.wipe => self.wipe(i),
+            // A false report of an exit: the process is alive, and only unreachable.
             18 => self.suspect(i),
             19 => self.resign(i),
             _ => {}
@@ -250,14 +252,14 @@ impl World {
 
     fn cut_some(&mut self) {
         let n = self.nodes.len();
-        let (one_way, lonely) = (self.rng.random_bool(0.3), self.rng.random_range(0..n));
+        let (one_way, isolated) = (self.rng.random_bool(0.3), self.rng.random_range(0..n));
         for j in 0..n {
-            if j == lonely || self.rng.random_bool(0.3) {
+            if j == isolated || self.rng.random_bool(0.3) {
                 continue;
             }
-            self.cut.insert((lonely, j));
+            self.cut.insert((isolated, j));
             if !one_way {
-                self.cut.insert((j, lonely));
+                self.cut.insert((j, isolated));
             }
         }
     }
@@ -266,13 +268,13 @@ impl World {
         if self.rng.random_bool(0.6) {
             self.propose();
         }
-        if self.unkind.changes && self.rng.random_bool(0.15) {
+        if self.faults.changes && self.rng.random_bool(0.15) {
             self.change_voters();
         }
     }
 
     fn heal(&mut self, seed: u64) {
-        self.calm = true;
+        self.is_fault_free = true;
         self.cut.clear();
         self.note(|| "healed".into());
         for i in 0..self.nodes.len() {
@@ -284,25 +286,25 @@ impl World {
         }
     }
 
-    /// Sends, or loses.
+    /// Sends a message, or drops it.
     fn send(&mut self, from: usize, to: usize, message: Message) {
         let cut = self.cut.contains(&(from, to))
-            || (!self.calm && self.rng.random_bool(self.unkind.drop));
+            || (!self.is_fault_free && self.rng.random_bool(self.faults.drop));
         let down = self.nodes[to].quorum.is_none();
-        if let Message::Ask { call, .. } = &message
+        if let Message::Request { call, .. } = &message
             && (cut || down)
             && self.rng.random_bool(0.5)
         {
             let why = if down { Unreachable::Refused } else { Unreachable::Lost };
-            let answer = Message::Answer { call: *call, outcome: Err(why) };
+            let answer = Message::Response { call: *call, outcome: Err(why) };
             self.after(ms(2), from, Event::Arrive { from: to, message: answer });
         }
         if cut || down {
             return;
         }
-        let copies = 1 + u32::from(!self.calm && self.rng.random_bool(self.unkind.twice));
+        let copies = 1 + u32::from(!self.is_fault_free && self.rng.random_bool(self.faults.twice));
         for _ in 0..copies {
-            let slow = !self.calm && self.rng.random_bool(self.unkind.slow);
+            let slow = !self.is_fault_free && self.rng.random_bool(self.faults.slow);
             let delay =
                 ms(if slow { self.rng.random_range(20..600) } else { self.rng.random_range(1..8) });
             self.after(delay, to, Event::Arrive { from, message: message.clone() });

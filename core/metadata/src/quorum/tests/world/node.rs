@@ -15,28 +15,28 @@ use klamm_protocol::wire::api::remove_raft_voter::RemoveRaftVoterRequest;
 use klamm_protocol::{Request, Response};
 use rand::RngExt as _;
 
-/// A request under way: who waits, for which call, and whom a vote is asked for.
-type Asked = (usize, CallId, Option<(LeaderEpoch, Replica)>);
+/// A request in progress: its sender, its call id and, for a vote, the epoch and candidate.
+type PendingRequest = (usize, CallId, Option<(LeaderEpoch, Replica)>);
 
 pub(in crate::quorum::tests) struct Node {
     pub(in crate::quorum::tests) replica: Replica,
     pub(super) disk: Disk,
     /// `None` while the process is down.
     pub(super) quorum: Option<Quorum>,
-    /// How often it was started.
-    pub(super) life: u64,
+    /// Incremented by each start and crash.
+    pub(super) incarnation: u64,
     pub(super) paused: Instant,
     pub(super) stopping: bool,
-    /// The next tick that is on its way.
+    /// The next scheduled tick.
     tick: Option<Instant>,
-    asked: SortedMap<Token, Asked>,
+    requests: SortedMap<Token, PendingRequest>,
     pub(super) waiting: Option<Waiting>,
     pub(super) parked: Vec<Parked>,
-    /// The newest epoch that it told anybody of.
-    told: LeaderEpoch,
-    /// The newest epoch that this life knew.
+    /// The latest epoch that it has sent to another node.
+    sent_epoch: LeaderEpoch,
+    /// The latest epoch that this incarnation has known.
     epoch: LeaderEpoch,
-    /// What it has been told to be committed, or told itself.
+    /// The high watermark that it has received or computed.
     pub(super) high: Offset,
 }
 
@@ -46,14 +46,14 @@ impl Node {
             replica,
             disk: Disk::default(),
             quorum: None,
-            life: 0,
+            incarnation: 0,
             paused: Instant(0),
             stopping: false,
             tick: None,
-            asked: SortedMap::new(),
+            requests: SortedMap::new(),
             waiting: None,
             parked: Vec::new(),
-            told: LeaderEpoch(0),
+            sent_epoch: LeaderEpoch(0),
             epoch: LeaderEpoch(0),
             high: Offset::ZERO,
         }
@@ -65,7 +65,7 @@ impl World {
         self.nodes[i].quorum.as_ref().unwrap_or_else(|| panic!("{i} is up"))
     }
 
-    /// Lets the quorum of `i` do something, if it is up, and does what it then asks for.
+    /// Calls the quorum of `i`, if it is up, and carries out the resulting actions.
     pub(super) fn with<T>(
         &mut self,
         i: usize,
@@ -82,17 +82,17 @@ impl World {
         let config = self.config(i);
         let (now, initial) = (self.now, self.initial.clone());
         let node = &mut self.nodes[i];
-        node.life += 1;
-        let rng = stream(seed ^ (node.life << 8), &config.me.to_string());
+        node.incarnation += 1;
+        let rng = stream(seed ^ (node.incarnation << 8), &config.me.to_string());
         let mut quorum =
             Quorum::new(config, node.disk.election, initial, node.disk.tail(), now, rng);
         for (at, voters) in node.disk.voters() {
             quorum.voters_changed(now, at, voters);
         }
         assert!(
-            quorum.epoch() >= node.told,
+            quorum.epoch() >= node.sent_epoch,
             "{i} forgot epoch {}, and is at {}",
-            node.told,
+            node.sent_epoch,
             quorum.epoch()
         );
         (node.epoch, node.stopping, node.tick, node.high) =
@@ -103,7 +103,7 @@ impl World {
         self.drain(i);
     }
 
-    /// Loses power, and with it some of what was not yet synced.
+    /// Simulates a power loss, which drops some of the unsynced data.
     pub(super) fn crash(&mut self, i: usize) {
         let node = &mut self.nodes[i];
         if node.quorum.take().is_none() {
@@ -111,35 +111,36 @@ impl World {
         }
         let disk = &mut node.disk;
         let kept = self.rng.random_range(disk.durable..=disk.log.len());
-        self.seen.lost_records += u64::try_from(disk.log.len() - kept).expect("few");
+        self.stats.lost_records += u64::try_from(disk.log.len() - kept).expect("few");
         disk.log.truncate(kept);
         disk.durable = kept;
         let landed = self.rng.random_range(0..=disk.saving.len());
-        self.seen.lost_elections += u64::try_from(disk.saving.len() - landed).expect("few");
+        self.stats.lost_elections += u64::try_from(disk.saving.len() - landed).expect("few");
         if let Some((_, election)) = disk.saving.iter().take(landed).next_back() {
             disk.election = *election;
         }
         disk.saving.clear();
-        (node.waiting, node.asked, node.life) = (None, SortedMap::new(), node.life + 1);
+        (node.waiting, node.requests, node.incarnation) =
+            (None, SortedMap::new(), node.incarnation + 1);
         node.parked.clear();
-        self.seen.crashes += 1;
+        self.stats.crashes += 1;
         let delay = ms(self.rng.random_range(1..400));
         self.note(|| format!("{i} crashes"));
         self.after(delay, i, Event::Restart);
     }
 
-    /// The disk of a voter is replaced: the node comes back with another directory and nothing
-    /// else.
+    /// Replaces a voter's disk: the node restarts with a new, empty directory.
     pub(super) fn wipe(&mut self, i: usize) {
-        if self.seen.wipes > 0 || i >= self.initial.len() {
+        if self.stats.wipes > 0 || i >= self.initial.len() {
             return;
         }
         self.crash(i);
         let node = &mut self.nodes[i];
-        // What it had acknowledged was on a disk once, and was counted.
-        self.truth.ghost = Some((node.replica, node.disk.log.clone()));
-        (node.disk, node.told, node.replica.1) = (Disk::default(), LeaderEpoch(0), Uuid([100; 16]));
-        self.seen.wipes += 1;
+        // The records that it acknowledged were durable once, and counted towards a majority.
+        self.history.wiped_disk = Some((node.replica, node.disk.log.clone()));
+        (node.disk, node.sent_epoch, node.replica.1) =
+            (Disk::default(), LeaderEpoch(0), Uuid([100; 16]));
+        self.stats.wipes += 1;
         self.note(|| format!("{i} loses its disk"));
     }
 
@@ -170,7 +171,7 @@ impl World {
         }
     }
 
-    /// Somebody adds or removes a voter, by whoever leads.
+    /// Asks the current leader to add or remove a voter.
     pub(super) fn change_voters(&mut self) {
         let leads = |i: &usize| {
             self.nodes[*i].paused <= self.now
@@ -231,17 +232,19 @@ impl World {
                 self.arrive(i, from, message)
             }
             Event::Arrive { .. } => {}
-            Event::FetchLate(number) => self.fetch_late(i, number),
+            Event::FetchTimeout(number) => self.on_fetch_timeout(i, number),
             Event::Unpark(number) => self.unpark(i, Some(number)),
-            Event::Restart if self.nodes[i].quorum.is_none() => self.start(i, self.nodes[i].life),
+            Event::Restart if self.nodes[i].quorum.is_none() => {
+                self.start(i, self.nodes[i].incarnation)
+            }
             Event::Restart => {}
         }
     }
 
     fn arrive(&mut self, i: usize, from: usize, message: Message) {
         match message {
-            Message::Ask { call, body } => self.asked(i, from, call, body),
-            Message::Answer { call, outcome } => {
+            Message::Request { call, body } => self.handle_request(i, from, call, body),
+            Message::Response { call, outcome } => {
                 self.with(i, |quorum, now, disk| {
                     quorum.on_response(now.at, call, outcome, disk.tail())
                 });
@@ -251,7 +254,7 @@ impl World {
         }
     }
 
-    fn asked(&mut self, i: usize, from: usize, call: CallId, body: Request) {
+    fn handle_request(&mut self, i: usize, from: usize, call: CallId, body: Request) {
         let token = self.token(i);
         let candidate = match &body {
             Request::Vote(body) if !body.topics[0].partitions[0].pre_vote => {
@@ -260,7 +263,7 @@ impl World {
             }
             _ => None,
         };
-        self.nodes[i].asked.insert(token, (from, call, candidate));
+        self.nodes[i].requests.insert(token, (from, call, candidate));
         self.with(i, |quorum, now, disk| match body {
             Request::Vote(body) => quorum.vote(now.at, token, body, disk.tail()),
             Request::BeginQuorumEpoch(body) => quorum.begin_epoch(now.at, token, body, disk.tail()),
@@ -269,7 +272,7 @@ impl World {
         });
     }
 
-    /// Does what the quorum of `i` wants, until it wants nothing more.
+    /// Carries out all pending actions of the quorum of `i`.
     pub(super) fn drain(&mut self, i: usize) {
         while let Some(action) = self.nodes[i].quorum.as_mut().and_then(Quorum::poll_action) {
             self.note(|| format!("{i} {action:?}"));
@@ -280,11 +283,11 @@ impl World {
         assert!(epoch >= before, "{i} went back from epoch {before} to {epoch}");
         self.nodes[i].epoch = epoch;
         self.fetch(i);
-        self.wind(i);
+        self.schedule_tick(i);
     }
 
-    /// Sees to it that the next tick comes.
-    fn wind(&mut self, i: usize) {
+    /// Schedules the next tick.
+    fn schedule_tick(&mut self, i: usize) {
         let node = &self.nodes[i];
         let Some(at) = node.quorum.as_ref().and_then(Quorum::deadline) else { return };
         if node.tick.is_none_or(|tick| at < tick) {
@@ -297,15 +300,15 @@ impl World {
         match action {
             Action::Save { number, election } => self.save(i, number, election),
             Action::Call { call, to, body } => {
-                self.tells(i, epoch_asked(&body));
+                self.record_sent_epoch(i, request_epoch(&body));
                 let to = self.index(to.id);
-                self.send(i, to, Message::Ask { call, body });
+                self.send(i, to, Message::Request { call, body });
             }
             Action::HangUp { .. } => {}
             Action::Reply { token, body } => self.reply(i, token, body),
             Action::Lead { epoch, .. } => {
-                self.seen.elections += 1;
-                self.truth.leads(epoch, i, self.nodes[i].life, &self.nodes[i].disk);
+                self.stats.elections += 1;
+                self.history.leads(epoch, i, self.nodes[i].incarnation, &self.nodes[i].disk);
                 self.append(i, vec![Entry { epoch, value: Value::LeaderChange }]);
             }
             Action::Follow { .. } => self.unpark(i, None),
@@ -319,11 +322,11 @@ impl World {
                 );
                 self.nodes[i].high = high;
                 let epoch = self.quorum(i).epoch();
-                self.seen.committed += self.truth.commits(i, epoch, high, &self.nodes[i].disk);
+                self.stats.committed += self.history.commits(i, epoch, high, &self.nodes[i].disk);
                 self.unpark(i, None);
             }
             Action::Change { epoch, voters } => {
-                self.seen.changes += 1;
+                self.stats.changes += 1;
                 self.append(i, vec![Entry { epoch, value: Value::Voters(voters) }]);
             }
         }
@@ -336,20 +339,20 @@ impl World {
     }
 
     fn reply(&mut self, i: usize, token: Token, body: Response) {
-        let Some((to, call, candidate)) = self.nodes[i].asked.remove(&token) else { return };
+        let Some((to, call, candidate)) = self.nodes[i].requests.remove(&token) else { return };
         if let Response::Vote(vote) = &body
             && let (Some((epoch, candidate)), true) =
                 (candidate, vote.topics.iter().any(|topic| topic.partitions[0].vote_granted))
         {
-            self.truth.votes(self.nodes[i].replica, epoch, candidate);
+            self.history.votes(self.nodes[i].replica, epoch, candidate);
         }
-        self.tells(i, epoch_answered(&body));
-        self.send(i, to, Message::Answer { call, outcome: Ok(body) });
+        self.record_sent_epoch(i, response_epoch(&body));
+        self.send(i, to, Message::Response { call, outcome: Ok(body) });
     }
 
-    /// From now on others may know that `i` has been in this epoch.
-    pub(super) fn tells(&mut self, i: usize, epoch: Option<LeaderEpoch>) {
-        self.nodes[i].told = self.nodes[i].told.max(epoch.unwrap_or_default());
+    /// Records that other nodes may now know that `i` has been in this epoch.
+    pub(super) fn record_sent_epoch(&mut self, i: usize, epoch: Option<LeaderEpoch>) {
+        self.nodes[i].sent_epoch = self.nodes[i].sent_epoch.max(epoch.unwrap_or_default());
     }
 
     /// Appends, and begins a sync.
@@ -377,7 +380,7 @@ impl World {
     }
 }
 
-fn epoch_asked(body: &Request) -> Option<LeaderEpoch> {
+fn request_epoch(body: &Request) -> Option<LeaderEpoch> {
     match body {
         Request::Vote(body) => Some(body.topics[0].partitions[0].replica_epoch),
         Request::BeginQuorumEpoch(body) => Some(body.topics[0].partitions[0].leader_epoch),
@@ -386,7 +389,7 @@ fn epoch_asked(body: &Request) -> Option<LeaderEpoch> {
     }
 }
 
-fn epoch_answered(body: &Response) -> Option<LeaderEpoch> {
+fn response_epoch(body: &Response) -> Option<LeaderEpoch> {
     match body {
         Response::Vote(body) => body.topics.first().map(|topic| topic.partitions[0].leader_epoch),
         Response::BeginQuorumEpoch(body) => {

@@ -1,6 +1,6 @@
 //! Builds the quorum's responses, which always cover a single topic and partition.
 
-use super::role::Known;
+use super::role::KnownLeader;
 use super::trust::Trust;
 use klamm_protocol::Response;
 use klamm_protocol::error::ErrorCode;
@@ -10,21 +10,22 @@ use klamm_protocol::wire::api::{begin_quorum_epoch as begin, end_quorum_epoch as
 /// The metadata log's topic.
 pub(super) const TOPIC: &str = "__cluster_metadata";
 
-/// What each answer tells of the epoch.
+/// The current epoch and leader, which every response includes.
 #[derive(Clone, Debug)]
-pub(super) struct News {
+pub(super) struct LeaderAndEpoch {
     pub(super) epoch: LeaderEpoch,
-    pub(super) leader: Option<Known>,
+    pub(super) leader: Option<KnownLeader>,
 }
 
-impl News {
+impl LeaderAndEpoch {
     fn id(&self) -> BrokerId {
         self.leader.as_ref().map_or(BrokerId(-1), |leader| leader.id)
     }
 }
 
-/// The one partition of a request about the metadata log; `None` if it asks about something else.
-pub(super) fn only<'a, T, P>(
+/// The single partition of a request for the metadata log. `None` if the request names anything
+/// else.
+pub(super) fn single_partition<'a, T, P>(
     topics: &'a [T],
     name: impl Fn(&T) -> &str,
     partitions: impl Fn(&'a T) -> &'a [P],
@@ -35,16 +36,21 @@ pub(super) fn only<'a, T, P>(
     (name(topic) == TOPIC && index(partition) == PartitionIndex(0)).then_some(partition)
 }
 
-pub(super) fn vote(news: &News, error: ErrorCode, granted: bool, trust: Trust) -> Response {
+pub(super) fn vote(
+    current: &LeaderAndEpoch,
+    error: ErrorCode,
+    granted: bool,
+    trust: Trust,
+) -> Response {
     let partition = vote::PartitionResult {
         partition_index: PartitionIndex(0),
         error_code: error,
-        leader_id: news.id(),
-        leader_epoch: news.epoch,
+        leader_id: current.id(),
+        leader_epoch: current.epoch,
         vote_granted: granted,
         klamm_trust: trust as i8,
     };
-    let endpoint = |known: &Known| vote::NodeEndpoint {
+    let endpoint = |known: &KnownLeader| vote::NodeEndpoint {
         node_id: known.id,
         host: known.address.host.clone(),
         port: known.address.port,
@@ -52,22 +58,22 @@ pub(super) fn vote(news: &News, error: ErrorCode, granted: bool, trust: Trust) -
     Response::Vote(vote::VoteResponse {
         error_code: ErrorCode::NONE,
         topics: vec![vote::TopicResult { topic_name: TOPIC.into(), partitions: vec![partition] }],
-        node_endpoints: news.leader.iter().map(endpoint).collect(),
+        node_endpoints: current.leader.iter().map(endpoint).collect(),
     })
 }
 
-pub(super) fn vote_refused(error: ErrorCode) -> Response {
+pub(super) fn vote_error(error: ErrorCode) -> Response {
     Response::Vote(vote::VoteResponse { error_code: error, ..Default::default() })
 }
 
-pub(super) fn begin(news: &News, error: ErrorCode) -> Response {
+pub(super) fn begin(current: &LeaderAndEpoch, error: ErrorCode) -> Response {
     let partition = begin::PartitionResult {
         partition_index: PartitionIndex(0),
         error_code: error,
-        leader_id: news.id(),
-        leader_epoch: news.epoch,
+        leader_id: current.id(),
+        leader_epoch: current.epoch,
     };
-    let endpoint = |known: &Known| begin::NodeEndpoint {
+    let endpoint = |known: &KnownLeader| begin::NodeEndpoint {
         node_id: known.id,
         host: known.address.host.clone(),
         port: known.address.port,
@@ -75,25 +81,25 @@ pub(super) fn begin(news: &News, error: ErrorCode) -> Response {
     Response::BeginQuorumEpoch(begin::BeginQuorumEpochResponse {
         error_code: ErrorCode::NONE,
         topics: vec![begin::TopicResult { topic_name: TOPIC.into(), partitions: vec![partition] }],
-        node_endpoints: news.leader.iter().map(endpoint).collect(),
+        node_endpoints: current.leader.iter().map(endpoint).collect(),
     })
 }
 
-pub(super) fn begin_refused(error: ErrorCode) -> Response {
+pub(super) fn begin_error(error: ErrorCode) -> Response {
     Response::BeginQuorumEpoch(begin::BeginQuorumEpochResponse {
         error_code: error,
         ..Default::default()
     })
 }
 
-pub(super) fn end(news: &News, error: ErrorCode) -> Response {
+pub(super) fn end(current: &LeaderAndEpoch, error: ErrorCode) -> Response {
     let partition = end::PartitionResult {
         partition_index: PartitionIndex(0),
         error_code: error,
-        leader_id: news.id(),
-        leader_epoch: news.epoch,
+        leader_id: current.id(),
+        leader_epoch: current.epoch,
     };
-    let endpoint = |known: &Known| end::NodeEndpoint {
+    let endpoint = |known: &KnownLeader| end::NodeEndpoint {
         node_id: known.id,
         host: known.address.host.clone(),
         port: known.address.port,
@@ -101,11 +107,11 @@ pub(super) fn end(news: &News, error: ErrorCode) -> Response {
     Response::EndQuorumEpoch(end::EndQuorumEpochResponse {
         error_code: ErrorCode::NONE,
         topics: vec![end::TopicResult { topic_name: TOPIC.into(), partitions: vec![partition] }],
-        node_endpoints: news.leader.iter().map(endpoint).collect(),
+        node_endpoints: current.leader.iter().map(endpoint).collect(),
     })
 }
 
-pub(super) fn end_refused(error: ErrorCode) -> Response {
+pub(super) fn end_error(error: ErrorCode) -> Response {
     Response::EndQuorumEpoch(end::EndQuorumEpochResponse {
         error_code: error,
         ..Default::default()

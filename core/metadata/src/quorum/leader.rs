@@ -1,9 +1,9 @@
 //! The leader's state: replica progress, the high watermark, and the check that a majority is still
 //! fetching.
 
-use super::change::Change;
 use super::io::Tail;
 use super::round::Round;
+use super::voter_change::Change;
 use super::voters::{Replica, Voter, Voters};
 use klamm_protocol::collections::{SharedSort as _, SortedMap};
 use klamm_protocol::id::{BrokerId, Offset, Uuid};
@@ -11,36 +11,34 @@ use klamm_protocol::mutant;
 use klamm_protocol::time::{Instant, Now, Timestamp};
 use std::time::Duration;
 
-/// Most replicas that a leader remembers. More than this have not fetched for long, or are not
-/// real.
+/// The maximum number of replicas that a leader tracks. Any beyond this are long inactive or bogus.
 pub(super) const REPLICAS_MAX: usize = 1024;
 
-/// An observer that has not fetched for this long is forgotten, as in Kafka.
-pub(super) const OBSERVER_KEPT: Duration = Duration::from_secs(300);
+/// An observer that has not fetched for this long is no longer tracked, as in Kafka.
+pub(super) const OBSERVER_EXPIRY: Duration = Duration::from_secs(300);
 
 #[derive(Clone, Debug)]
 pub(super) struct Leader {
-    /// The first offset of this epoch; known once `Action::Lead` was handed out.
+    /// The first offset of this epoch. Set when `Action::Lead` is released to the broker.
     pub(super) start: Option<Offset>,
     pub(super) high: Option<Offset>,
     pub(super) replicas: SortedMap<Replica, Progress>,
-    /// The voters that do not know of this leadership yet.
-    pub(super) telling: Round,
+    /// The `BeginQuorumEpoch` requests to the other voters.
+    pub(super) announcements: Round,
     pub(super) change: Change,
-    /// Since when each voter could have fetched.
+    /// For each voter, the time from which a fetch is expected.
     pub(super) since: SortedMap<BrokerId, Instant>,
 }
 
-/// How far a replica is.
+/// A replica's replication progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Progress {
-    /// It has everything below durable.
+    /// All records below this offset are durable on the replica.
     pub(super) end: Offset,
-    /// When it last asked.
-    pub(super) asked: Now,
-    /// When it last had all that the leader had; `None` if it never did.
+    pub(super) last_fetch: Now,
+    /// When it was last caught up with the leader, if ever.
     pub(super) caught_up: Option<Now>,
-    /// The leader's end when it last asked.
+    /// The leader's log end offset at the time of the last fetch.
     leader_end: Offset,
 }
 
@@ -52,46 +50,47 @@ impl Leader {
             start: None,
             high: None,
             replicas: SortedMap::new(),
-            telling: Round::new(others.iter().copied(), now),
+            announcements: Round::new(others.iter().copied(), now),
             change: Change::None,
             since: others.into_iter().map(|id| (id, now)).collect(),
         }
     }
 
-    /// A replica asked for what follows `offset`.
+    /// Records a fetch from `offset`. `end` is the leader's log end offset.
     pub(super) fn fetched(&mut self, now: Now, replica: Replica, offset: Offset, end: Offset) {
-        let before = self.replicas.get(&replica);
-        let caught_up = match before {
+        let previous = self.replicas.get(&replica);
+        let caught_up = match previous {
             _ if offset >= end => Some(now),
-            // It has now what there was when it last asked: it was up to date then.
-            Some(before) if offset >= before.leader_end => Some(before.asked),
-            Some(before) => before.caught_up,
+            // It has reached the leader's log end offset as of its last fetch, so it counts as
+            // caught up at that time.
+            Some(previous) if offset >= previous.leader_end => Some(previous.last_fetch),
+            Some(previous) => previous.caught_up,
             None => None,
         };
         self.replicas
-            .insert(replica, Progress { end: offset, asked: now, caught_up, leader_end: end });
+            .insert(replica, Progress { end: offset, last_fetch: now, caught_up, leader_end: end });
         if self.replicas.len() > REPLICAS_MAX {
             let oldest = self
                 .replicas
                 .iter()
-                .min_by_key(|(_, progress)| progress.asked.at)
+                .min_by_key(|(_, progress)| progress.last_fetch.at)
                 .map(|(replica, _)| *replica);
             self.replicas.remove(&oldest.expect("there is more than one replica"));
         }
     }
 
-    /// Where the voter is. A voter whose directory nobody knows is whichever disk of that id asked
-    /// last.
+    /// A voter's progress. If its directory id is unknown, this uses the directory of that node
+    /// that fetched last.
     pub(super) fn progress(&self, voter: &Voter) -> Option<&Progress> {
         if voter.directory != Uuid::ZERO {
             return self.replicas.get(&voter.replica());
         }
         let disks = self.replicas.range((voter.id, Uuid::ZERO)..=(voter.id, Uuid([255; 16])));
-        disks.map(|(_, progress)| progress).max_by_key(|progress| progress.asked.at)
+        disks.map(|(_, progress)| progress).max_by_key(|progress| progress.last_fetch.at)
     }
 
-    /// The end that a majority of the voters has durable. Neither observers nor removed voters
-    /// count, and the leader only if it is a voter.
+    /// The highest offset that is durable on a majority of the voters. Observers and removed voters
+    /// do not count, and the leader counts only if it is a voter.
     pub(super) fn majority_end(&self, me: Replica, voters: &Voters, tail: Tail) -> Option<Offset> {
         let end = |voter: &Voter| {
             if voter.is(me) {
@@ -109,56 +108,56 @@ impl Leader {
         ends.get(voters.majority() - 1).copied()
     }
 
-    /// What is newly committed, if anything.
+    /// Advances the high watermark, and returns it if it changed.
     pub(super) fn advance(&mut self, me: Replica, voters: &Voters, tail: Tail) -> Option<Offset> {
         let start = self.start?;
         let end = self.majority_end(me, voters, tail)?;
-        // KIP-595, Raft 5.4.2: what a majority has of older epochs may still be replaced by another
-        // leader, until a record of this epoch holds it.
-        let settled = end > start || mutant!(CommitOldEpoch);
-        // A replica may ask for more than this log has only if it is not a replica of it: it is
-        // answered with an error, and not told here.
+        // KIP-595, Raft 5.4.2: another leader may still replace records of older epochs, even on a
+        // majority, until a record of this epoch is committed.
+        let is_epoch_committed = end > start || mutant!(CommitOldEpoch);
+        // Only a replica of a different log can fetch beyond the end of this one. Such a fetch gets
+        // an error, and is not reported here.
         let high = end.min(tail.end);
-        if !settled || self.high.is_some_and(|before| high <= before) {
+        if !is_epoch_committed || self.high.is_some_and(|previous| high <= previous) {
             return None;
         }
         self.high = Some(high);
         Some(high)
     }
 
-    /// When the last voter that is needed for a majority was heard of; `None` if the leader is a
-    /// majority alone.
-    pub(super) fn majority_heard(&self, me: Replica, voters: &Voters) -> Option<Instant> {
-        let heard = |voter: &Voter| {
+    /// The latest time since which a majority of the voters has been in contact. `None` if the
+    /// leader alone is a majority.
+    pub(super) fn last_majority_contact(&self, me: Replica, voters: &Voters) -> Option<Instant> {
+        let last_contact = |voter: &Voter| {
             let since = self.since.get(&voter.id).copied().unwrap_or_default();
-            self.progress(voter).map_or(since, |progress| progress.asked.at.max(since))
+            self.progress(voter).map_or(since, |progress| progress.last_fetch.at.max(since))
         };
         let mut times: Vec<Instant> =
-            voters.iter().filter(|voter| !voter.is(me)).map(heard).collect();
+            voters.iter().filter(|voter| !voter.is(me)).map(last_contact).collect();
         times.shared_sort_by(|a, b| b.cmp(a));
         let needed = voters.majority() - usize::from(voters.contains(me));
         needed.checked_sub(1).and_then(|last| times.get(last).copied())
     }
 
-    /// The voters changed while this node leads.
-    pub(super) fn keep(&mut self, me: Replica, voters: &Voters, now: Instant) {
+    /// Applies a change of the voter set.
+    pub(super) fn update_voters(&mut self, me: Replica, voters: &Voters, now: Instant) {
         let others: Vec<BrokerId> =
             voters.iter().map(|voter| voter.id).filter(|id| *id != me.0).collect();
-        self.telling.keep(others.iter().copied(), now);
+        self.announcements.update_voters(others.iter().copied(), now);
         self.since.retain(|id, _| others.contains(id));
         for id in others {
             self.since.entry(id).or_insert(now);
         }
     }
 
-    /// Forgets observers that are gone.
+    /// Removes inactive observers.
     pub(super) fn prune(&mut self, voters: &Voters, now: Instant) {
         self.replicas.retain(|replica, progress| {
-            voters.contains(*replica) || now.since(progress.asked.at) < OBSERVER_KEPT
+            voters.contains(*replica) || now.since(progress.last_fetch.at) < OBSERVER_EXPIRY
         });
     }
 
-    /// The voters but for this node, the most advanced first: who should lead next.
+    /// The preferred successors: the other voters, by descending log end offset.
     pub(super) fn successors(&self, me: Replica, voters: &Voters) -> Vec<Replica> {
         let mut others: Vec<&Voter> = voters.iter().filter(|voter| !voter.is(me)).collect();
         others.shared_sort_by_key(|voter| {
@@ -169,8 +168,8 @@ impl Leader {
 }
 
 impl Progress {
-    /// For answers to operators.
-    pub(super) fn wall(&self) -> (Timestamp, Timestamp) {
-        (self.asked.wall, self.caught_up.map_or(Timestamp::NONE, |now| now.wall))
+    /// The wall-clock times of the last fetch and of the last catch-up, for `DescribeQuorum`.
+    pub(super) fn timestamps(&self) -> (Timestamp, Timestamp) {
+        (self.last_fetch.wall, self.caught_up.map_or(Timestamp::NONE, |now| now.wall))
     }
 }

@@ -13,7 +13,7 @@ use klamm_protocol::wire::api::{begin_quorum_epoch as begin, end_quorum_epoch as
 use klamm_protocol::{Request, Response};
 use std::time::Duration;
 
-/// A quorum, and what it asked for and was not yet given.
+/// A quorum, and its actions that the test has not handled yet.
 pub(super) struct Solo {
     pub(super) q: Quorum,
     pub(super) now: Instant,
@@ -21,7 +21,7 @@ pub(super) struct Solo {
     pub(super) calls: Vec<(CallId, BrokerId, Request)>,
     pub(super) replies: Vec<Response>,
     pub(super) others: Vec<Action>,
-    /// Elections on their way to the disk.
+    /// Election states that are not durable yet.
     pub(super) unsaved: Vec<(u64, Election)>,
 }
 
@@ -95,7 +95,7 @@ impl Solo {
         }
         solo.save();
         assert!(solo.q.is_leader(), "{:?}", solo.q.role());
-        solo.grows(1, 1);
+        solo.grow_log(1, 1);
         solo.others.clear();
         solo
     }
@@ -117,7 +117,7 @@ impl Solo {
         }
     }
 
-    /// The disk is done with everything.
+    /// Completes all pending saves.
     pub(super) fn save(&mut self) {
         while let Some((number, _)) = self.unsaved.pop() {
             self.q.saved(self.now, number);
@@ -126,7 +126,7 @@ impl Solo {
         }
     }
 
-    /// Time passes, with a tick whenever one is due.
+    /// Advances the time, and ticks at each deadline.
     pub(super) fn wait(&mut self, by: Duration) {
         let end = self.now.after(by);
         while let Some(at) = self.q.deadline().filter(|at| *at <= end) {
@@ -145,7 +145,7 @@ impl Solo {
     }
 
     /// The log holds `end` records, the last of `epoch`, all of them durable.
-    pub(super) fn grows(&mut self, epoch: i32, end: i64) {
+    pub(super) fn grow_log(&mut self, epoch: i32, end: i64) {
         self.tail = tail(epoch, end);
         self.q.appended(self.now, self.tail);
         self.drain();
@@ -161,7 +161,7 @@ impl Solo {
         self.drain();
     }
 
-    /// Every peer that was asked for its vote gives it.
+    /// Grants all outstanding vote requests.
     pub(super) fn grant_all(&mut self) {
         for (call, _, body) in std::mem::take(&mut self.calls) {
             let Request::Vote(body) = body else { continue };
@@ -170,9 +170,9 @@ impl Solo {
         }
     }
 
-    /// Asks for the vote of this node, as `id`, and tells whether it was given; `None` while the
-    /// answer is held.
-    pub(super) fn ask(
+    /// Requests this node's vote for `id`, and returns whether it was granted. `None` while the
+    /// response is held back.
+    pub(super) fn request_vote(
         &mut self,
         id: i32,
         epoch: i32,
@@ -180,10 +180,13 @@ impl Solo {
         pre: bool,
     ) -> Option<Result<bool, ErrorCode>> {
         let body = vote_request(replica(id), epoch, last, pre);
-        self.ask_with(body)
+        self.send_vote_request(body)
     }
 
-    pub(super) fn ask_with(&mut self, body: vote::VoteRequest) -> Option<Result<bool, ErrorCode>> {
+    pub(super) fn send_vote_request(
+        &mut self,
+        body: vote::VoteRequest,
+    ) -> Option<Result<bool, ErrorCode>> {
         self.replies.clear();
         self.q.vote(self.now, TOKEN, body, self.tail);
         self.drain();
@@ -203,8 +206,8 @@ impl Solo {
         })
     }
 
-    /// Node `id` says that it leads `epoch`.
-    pub(super) fn begins(&mut self, id: i32, epoch: i32) -> Response {
+    /// Sends `BeginQuorumEpoch` from node `id`.
+    pub(super) fn begin_epoch(&mut self, id: i32, epoch: i32) -> Response {
         let (to, me) = (self.q.config.me, self.q.config.directory);
         let partition = begin::PartitionData {
             partition_index: PartitionIndex(0),
@@ -227,8 +230,8 @@ impl Solo {
         self.replies.pop().expect("an answer")
     }
 
-    /// Node `id` says that it leads `epoch` no more.
-    pub(super) fn ends(&mut self, id: i32, epoch: i32, successors: &[i32]) {
+    /// Sends `EndQuorumEpoch` from node `id`.
+    pub(super) fn end_epoch(&mut self, id: i32, epoch: i32, successors: &[i32]) {
         let candidate = |id: &i32| end::ReplicaInfo {
             candidate_id: replica(*id).0,
             candidate_directory_id: replica(*id).1,
@@ -253,15 +256,15 @@ impl Solo {
         self.save();
     }
 
-    /// Node 2 leads `epoch`, and answered a fetch just now.
-    pub(super) fn follows_two(&mut self, epoch: i32) {
-        self.begins(2, epoch);
+    /// Makes node 2 the leader of `epoch`, with a fetch response just received.
+    pub(super) fn follow_node_two(&mut self, epoch: i32) {
+        self.begin_epoch(2, epoch);
         self.q.fetch_answered(self.now, LeaderEpoch(epoch));
         self.drain();
         self.others.clear();
     }
 
-    /// Which highs were told.
+    /// Takes the reported high watermarks.
     pub(super) fn highs(&mut self) -> Vec<i64> {
         let high =
             |action: &Action| if let Action::High(high) = action { Some(high.0) } else { None };

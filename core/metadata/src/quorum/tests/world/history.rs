@@ -6,27 +6,27 @@ use crate::quorum::{Replica, Voters};
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{LeaderEpoch, Offset};
 
-/// What was decided for ever.
+/// The history of decisions that must never change.
 #[derive(Debug, Default)]
-pub(super) struct Truth {
-    /// Each epoch's leader, and which life of it.
+pub(super) struct History {
+    /// Each epoch's leader and its incarnation.
     leaders: SortedMap<LeaderEpoch, (usize, u64)>,
-    /// Who gave which vote.
+    /// The vote of each voter in each epoch.
     votes: SortedMap<(Replica, LeaderEpoch), Replica>,
-    /// What any leader called committed.
+    /// The records that any leader has reported as committed.
     pub(super) committed: Vec<Entry>,
-    /// How much of it the leaders up to each epoch had committed.
+    /// The number of committed records, as last reported by the leader of each epoch.
     by: SortedMap<LeaderEpoch, usize>,
-    /// A disk that is lost, and what was durable on it.
-    pub(super) ghost: Option<(Replica, Vec<Entry>)>,
+    /// A wiped disk, and the records that it had.
+    pub(super) wiped_disk: Option<(Replica, Vec<Entry>)>,
 }
 
-impl Truth {
-    pub(super) fn leads(&mut self, epoch: LeaderEpoch, i: usize, life: u64, disk: &Disk) {
-        let other = self.leaders.insert(epoch, (i, life));
+impl History {
+    pub(super) fn leads(&mut self, epoch: LeaderEpoch, i: usize, incarnation: u64, disk: &Disk) {
+        let other = self.leaders.insert(epoch, (i, incarnation));
         assert_eq!(other, None, "epoch {epoch} has a second leader, {i}");
-        // A leader of an older epoch may hear of its election last, and lacks what the newer one
-        // has committed meanwhile.
+        // A leader of an older epoch may learn of its election late, and then lacks what a newer
+        // leader has committed since.
         let before = self.by.range(..epoch).map(|(_, len)| *len).max();
         self.same_prefix(disk, before.unwrap_or(0), i);
     }
@@ -46,7 +46,7 @@ impl Truth {
         }
     }
 
-    /// A leader says that everything below `high` is committed.
+    /// Records a leader's high watermark.
     pub(super) fn commits(
         &mut self,
         i: usize,
@@ -66,18 +66,17 @@ impl Truth {
 }
 
 impl World {
-    /// Whether a majority of `voters` has everything below `high` on its disks, as the leader `i`
-    /// has it.
+    /// Checks that the records of leader `i` below `high` are durable on a majority of `voters`.
     pub(super) fn majority_has(&self, i: usize, voters: &Voters, high: Offset) {
         let log = &self.nodes[i].disk.log[..place(high)];
         let has = |replica: Replica| {
             let node = &self.nodes[self.index(replica.0)];
-            let ghost = self
-                .truth
-                .ghost
+            let wiped_disk = self
+                .history
+                .wiped_disk
                 .as_ref()
                 .is_some_and(|(other, had)| *other == replica && had.starts_with(log));
-            ghost
+            wiped_disk
                 || (node.replica == replica
                     && node.disk.durable >= log.len()
                     && node.disk.log[..log.len()] == *log)
@@ -89,8 +88,9 @@ impl World {
         );
     }
 
-    /// After peace and quiet: one leader, whom all know, and equal logs.
-    pub(super) fn at_rest(&self) {
+    /// Checks the state after the faults have stopped: one leader that all nodes know, and
+    /// identical logs.
+    pub(super) fn check_converged(&self) {
         let leaders: Vec<usize> =
             (0..self.nodes.len()).filter(|i| self.quorum(*i).is_leader()).collect();
         let &[leader] = &leaders[..] else { panic!("{} leaders: {leaders:?}", leaders.len()) };
@@ -100,7 +100,7 @@ impl World {
             Some(offset(disk.log.len())),
             "the leader {leader} did not commit everything"
         );
-        assert_eq!(self.truth.committed, disk.log);
+        assert_eq!(self.history.committed, disk.log);
         for (i, node) in self.nodes.iter().enumerate() {
             let other = self.quorum(i);
             assert_eq!(other.epoch(), quorum.epoch(), "{i} is in another epoch");

@@ -20,52 +20,54 @@ use klamm_protocol::wire::api::update_raft_voter::{
 use klamm_protocol::{mutant, probe};
 use std::time::Duration;
 
-/// A replica that had all of the log within this time may become a voter, as in Kafka.
+/// A replica may become a voter if it was caught up within this time, as in Kafka.
 const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(3600);
 
-/// The change under way, as its leader knows it.
+/// The leader's voter change in progress.
 #[derive(Clone, Debug)]
 pub(super) enum Change {
     None,
-    /// Asked of the broker by `Action::Change`.
+    /// Requested from the broker with `Action::Change`.
     Appending(Option<Waiter>),
-    /// In the log; somebody waits until it is committed.
+    /// In the log, with a request waiting for the commit.
     Appended {
         at: Offset,
         waiter: Waiter,
     },
 }
 
-/// Who is answered when the change is done.
+/// The request to respond to when the change completes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Waiter {
     token: Token,
-    asked: Asked,
+    operation: Operation,
     until: Instant,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Asked {
+enum Operation {
     Add { until_committed: bool },
     Remove,
 }
 
 impl Quorum {
-    /// An operator adds a voter.
+    /// Handles `AddRaftVoter`.
     pub fn add_voter(&mut self, now: Instant, token: Token, body: AddRaftVoterRequest, tail: Tail) {
-        self.see(now, tail);
-        let asked = Asked::Add { until_committed: body.ack_when_committed };
-        match self.judge_add(now, &body) {
+        self.update_tail(now, tail);
+        let operation = Operation::Add { until_committed: body.ack_when_committed };
+        match self.validate_add(now, &body) {
             Ok(voters) => {
-                let patience = Duration::from_millis(u64::try_from(body.timeout_ms).unwrap_or(0));
-                self.change(voters, Some(Waiter { token, asked, until: now.after(patience) }));
+                let timeout = Duration::from_millis(u64::try_from(body.timeout_ms).unwrap_or(0));
+                self.change(voters, Some(Waiter { token, operation, until: now.after(timeout) }));
             }
-            Err(error) => self.emit(Action::Reply { token, body: answer(asked, error) }),
+            Err(error) => {
+                self.emit(Action::Reply { token, body: change_response(operation, error) })
+            }
         }
         self.advance(now);
     }
 
-    fn judge_add(&self, now: Instant, body: &AddRaftVoterRequest) -> Result<Voters, ErrorCode> {
+    fn validate_add(&self, now: Instant, body: &AddRaftVoterRequest) -> Result<Voters, ErrorCode> {
         self.check_leader(body.cluster_id.as_deref(), self.election.epoch)?;
         let split =
             self.split(listeners(body.listeners.iter().map(|it| (&it.name, &it.host, it.port))));
@@ -74,11 +76,11 @@ impl Quorum {
         }
         let (address, others) = split?;
         let voter = Voter { id: body.voter_id, directory: body.voter_directory_id, address };
-        self.check_free()?;
+        self.check_no_pending_change()?;
         if self.voters().get(voter.id).is_some() {
             return Err(ErrorCode::DUPLICATE_VOTER);
         }
-        // A voter that lags would hold the high watermark back, or leave it without a spare.
+        // A lagging voter would hold back the high watermark, or leave no tolerance for a failure.
         let Role::Leader(leader) = &self.role else {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         };
@@ -90,7 +92,7 @@ impl Quorum {
         Ok(self.voters().with_listeners(voter, others))
     }
 
-    /// An operator removes a voter.
+    /// Handles `RemoveRaftVoter`.
     pub fn remove_voter(
         &mut self,
         now: Instant,
@@ -98,8 +100,8 @@ impl Quorum {
         body: RemoveRaftVoterRequest,
         tail: Tail,
     ) {
-        self.see(now, tail);
-        match self.judge_remove(&body) {
+        self.update_tail(now, tail);
+        match self.validate_remove(&body) {
             Ok(voters) if !self.is_majority_fetching(now, &voters) => {
                 probe!("a removal would leave no running majority of the voters");
                 let error_message = Some(
@@ -115,20 +117,22 @@ impl Quorum {
             }
             Ok(voters) => {
                 let until = now.after(self.config.request_timeout);
-                self.change(voters, Some(Waiter { token, asked: Asked::Remove, until }));
+                self.change(voters, Some(Waiter { token, operation: Operation::Remove, until }));
             }
-            Err(error) => self.emit(Action::Reply { token, body: answer(Asked::Remove, error) }),
+            Err(error) => {
+                self.emit(Action::Reply { token, body: change_response(Operation::Remove, error) })
+            }
         }
         self.advance(now);
     }
 
-    fn judge_remove(&self, body: &RemoveRaftVoterRequest) -> Result<Voters, ErrorCode> {
+    fn validate_remove(&self, body: &RemoveRaftVoterRequest) -> Result<Voters, ErrorCode> {
         self.check_leader(body.cluster_id.as_deref(), self.election.epoch)?;
         if body.voter_id.0 < 0 || body.voter_directory_id == Uuid::ZERO {
             return Err(ErrorCode::INVALID_REQUEST);
         }
-        self.check_free()?;
-        // Without the last voter nobody could ever commit anything, not even its removal.
+        self.check_no_pending_change()?;
+        // Without the last voter nothing could be committed, not even its removal.
         if !self.voters().contains((body.voter_id, body.voter_directory_id))
             || self.voters().len() == 1
         {
@@ -138,19 +142,20 @@ impl Quorum {
     }
 
     /// A voter set applies as soon as it is appended. If a majority of it has lost its disks, no
-    /// leader can be elected to take it back.
+    /// leader can be elected to revert the change.
     fn is_majority_fetching(&self, now: Instant, voters: &Voters) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         let has_fetched = |voter: &Voter| {
             leader
                 .progress(voter)
-                .is_some_and(|it| now.since(it.asked.at) < self.config.fetch_timeout)
+                .is_some_and(|it| now.since(it.last_fetch.at) < self.config.fetch_timeout)
         };
         voters.iter().filter(|voter| voter.id == self.config.me || has_fetched(voter)).count()
             >= voters.majority()
     }
 
-    /// A voter tells its endpoint. It is answered at once, as in Kafka.
+    /// Handles `UpdateRaftVoter`, with which a voter reports its endpoints. Responds immediately,
+    /// as Kafka does.
     pub fn update_voter(
         &mut self,
         now: Instant,
@@ -158,25 +163,25 @@ impl Quorum {
         body: UpdateRaftVoterRequest,
         tail: Tail,
     ) {
-        self.see(now, tail);
-        let error = match self.judge_update(&body) {
+        self.update_tail(now, tail);
+        let error = match self.validate_update(&body) {
             Ok(voters) => {
                 self.change(voters, None);
                 ErrorCode::NONE
             }
             Err(error) => error,
         };
-        let body = self.updated(error);
+        let body = self.update_voter_response(error);
         self.emit(Action::Reply { token, body });
         self.advance(now);
     }
 
-    fn judge_update(&self, body: &UpdateRaftVoterRequest) -> Result<Voters, ErrorCode> {
+    fn validate_update(&self, body: &UpdateRaftVoterRequest) -> Result<Voters, ErrorCode> {
         self.check_leader(body.cluster_id.as_deref(), body.current_leader_epoch)?;
         let (address, others) =
             self.split(listeners(body.listeners.iter().map(|it| (&it.name, &it.host, it.port))))?;
         let range = &body.k_raft_version_feature;
-        // The quorum is at kraft.version 1 wherever its voters can be changed.
+        // A quorum whose voters can change is always at kraft.version 1.
         if body.voter_id.0 < 0
             || body.voter_directory_id == Uuid::ZERO
             || !(0..=1).contains(&range.min_supported_version)
@@ -186,7 +191,7 @@ impl Quorum {
         if range.max_supported_version < 1 {
             return Err(ErrorCode::INVALID_REQUEST);
         }
-        self.check_free()?;
+        self.check_no_pending_change()?;
         if !self.voters().contains((body.voter_id, body.voter_directory_id)) {
             return Err(ErrorCode::VOTER_NOT_FOUND);
         }
@@ -222,9 +227,10 @@ impl Quorum {
                 .replicas
                 .iter()
                 .filter(|((id, directory), _)| *id == voter.id && *directory != Uuid::ZERO);
-            let latest = fetched.max_by_key(|(_, progress)| progress.asked.at);
-            let recent = latest
-                .filter(|(_, progress)| now.since(progress.asked.at) < self.config.fetch_timeout);
+            let latest = fetched.max_by_key(|(_, progress)| progress.last_fetch.at);
+            let recent = latest.filter(|(_, progress)| {
+                now.since(progress.last_fetch.at) < self.config.fetch_timeout
+            });
             let directory = if voter.id == self.config.me {
                 Some(self.config.directory)
             } else {
@@ -243,12 +249,12 @@ impl Quorum {
         Ok(())
     }
 
-    fn updated(&self, error_code: ErrorCode) -> Response {
-        let news = self.news();
+    fn update_voter_response(&self, error_code: ErrorCode) -> Response {
+        let current = self.leader_and_epoch();
         let current_leader =
-            news.leader.map_or_else(CurrentLeader::default, |known| CurrentLeader {
+            current.leader.map_or_else(CurrentLeader::default, |known| CurrentLeader {
                 leader_id: known.id,
-                leader_epoch: news.epoch,
+                leader_epoch: current.epoch,
                 host: known.address.host,
                 port: i32::from(known.address.port),
             });
@@ -272,22 +278,22 @@ impl Quorum {
         if self.is_leader() { Ok(()) } else { Err(ErrorCode::NOT_LEADER_OR_FOLLOWER) }
     }
 
-    /// The address that this node connects to, and the other listeners.
+    /// Splits `listeners` into the address that this node connects to and the rest.
     fn split(&self, mut listeners: Listeners) -> Result<(Address, Listeners), ErrorCode> {
         Ok((listeners.remove(&self.config.listener).ok_or(ErrorCode::INVALID_REQUEST)?, listeners))
     }
 
-    /// Whether the voters may change now.
-    fn check_free(&self) -> Result<(), ErrorCode> {
+    /// Checks that a voter change may start now.
+    fn check_no_pending_change(&self) -> Result<(), ErrorCode> {
         let Role::Leader(leader) = &self.role else {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         };
-        // Two changes at once could leave two majorities without a common voter; so could a change
-        // that an older leader left uncommitted, which is why something of this epoch must be
-        // committed first.
+        // Two concurrent changes could produce two disjoint majorities. So could a change that an
+        // earlier leader left uncommitted, which is why a record of this epoch must be committed
+        // first.
         let busy = !matches!(leader.change, Change::None);
-        let is_free = !busy && leader.high.is_some_and(|high| self.voters_at() < high);
-        if !is_free && !mutant!(TwoChangesAtOnce) {
+        let may_change = !busy && leader.high.is_some_and(|high| self.voters_at() < high);
+        if !may_change && !mutant!(TwoChangesAtOnce) {
             probe!("voters are asked to change while they do");
             return Err(ErrorCode::REQUEST_TIMED_OUT);
         }
@@ -304,23 +310,23 @@ impl Quorum {
         self.emit(Action::Change { epoch, voters });
     }
 
-    /// A voters record is in the log.
+    /// Called when a voters record has been appended.
     pub(super) fn change_appended(&mut self, now: Instant, at: Offset) {
         let Role::Leader(leader) = &mut self.role else { return };
         let Change::Appending(waiter) = leader.change else { return };
         match waiter {
-            Some(waiter) if waiter.asked == (Asked::Add { until_committed: false }) => {
+            Some(waiter) if waiter.operation == (Operation::Add { until_committed: false }) => {
                 leader.change = Change::None;
                 self.finish(waiter, ErrorCode::NONE);
             }
             Some(waiter) => leader.change = Change::Appended { at, waiter },
             None => leader.change = Change::None,
         }
-        self.turn_change(now);
+        self.poll_voter_change(now);
     }
 
-    /// Answers whoever waits for a change that is committed, or takes too long.
-    pub(super) fn turn_change(&mut self, now: Instant) {
+    /// Responds to the waiting request if its change is committed or has timed out.
+    pub(super) fn poll_voter_change(&mut self, now: Instant) {
         let Role::Leader(leader) = &mut self.role else { return };
         match leader.change {
             Change::Appended { at, waiter } if leader.high > Some(at) => {
@@ -328,7 +334,8 @@ impl Quorum {
                 self.finish(waiter, ErrorCode::NONE);
             }
             Change::Appended { waiter, .. } if waiter.until <= now => {
-                // It may be committed later, which nobody is told. No other change begins before.
+                // The change may still be committed later, without a response. No other change
+                // starts before that.
                 probe!("a change of the voters was not committed in time");
                 leader.change = Change::None;
                 self.finish(waiter, ErrorCode::REQUEST_TIMED_OUT);
@@ -337,8 +344,9 @@ impl Quorum {
         }
     }
 
-    /// This node leads no more: what becomes of the change is for others to see.
-    pub(super) fn give_up_change(&mut self) {
+    /// Fails the waiting request when this node loses the leadership. The next leader determines
+    /// the outcome of the change.
+    pub(super) fn abort_voter_change(&mut self) {
         let Role::Leader(leader) = &mut self.role else { return };
         let waiter = match std::mem::replace(&mut leader.change, Change::None) {
             Change::None => None,
@@ -360,19 +368,22 @@ impl Quorum {
     }
 
     fn finish(&mut self, waiter: Waiter, error: ErrorCode) {
-        self.emit(Action::Reply { token: waiter.token, body: answer(waiter.asked, error) });
+        self.emit(Action::Reply {
+            token: waiter.token,
+            body: change_response(waiter.operation, error),
+        });
     }
 }
 
-fn answer(asked: Asked, error_code: ErrorCode) -> Response {
+fn change_response(operation: Operation, error_code: ErrorCode) -> Response {
     let error_message = (!error_code.is_none()).then(|| error_code.message().to_string());
-    match asked {
-        Asked::Add { .. } => Response::AddRaftVoter(AddRaftVoterResponse {
+    match operation {
+        Operation::Add { .. } => Response::AddRaftVoter(AddRaftVoterResponse {
             throttle_time_ms: 0,
             error_code,
             error_message,
         }),
-        Asked::Remove => Response::RemoveRaftVoter(RemoveRaftVoterResponse {
+        Operation::Remove => Response::RemoveRaftVoter(RemoveRaftVoterResponse {
             throttle_time_ms: 0,
             error_code,
             error_message,

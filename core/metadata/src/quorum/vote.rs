@@ -1,11 +1,11 @@
 //! Handles incoming vote requests and the responses to this node's own.
 
-use super::calls::{Called, Kind};
-use super::replies::{self, News};
-use super::role::{Known, Role, Unattached};
-use super::round::Ask;
+use super::calls::{CallKind, InFlightCall};
+use super::responses::{self, LeaderAndEpoch};
+use super::role::{KnownLeader, Role, Unattached};
+use super::round::RequestState;
 use super::trust::Trust;
-use super::{Election, NO_EPOCH, Quorum, Replica, Tail};
+use super::{Election, MAX_EPOCH, Quorum, Replica, Tail};
 use crate::quorum::io::Action;
 use klamm_protocol::Response;
 use klamm_protocol::address::Address;
@@ -18,12 +18,12 @@ use klamm_protocol::wire::api::vote::{PartitionData, VoteRequest};
 use klamm_protocol::{mutant, probe};
 use std::cmp::Reverse;
 
-/// So many rivals have their turn within an election time-out. One takes a round trip, a sync, and
-/// perhaps a retry, until it asks for votes in earnest.
-const TURNS: u32 = 5;
+/// The number of candidates that get a turn within one election timeout. Each needs a round trip, a
+/// flush and perhaps a retry before it requests real votes.
+const TURNS_PER_TIMEOUT: u32 = 5;
 
-/// What an answer tells, whichever it is.
-struct Told {
+/// The fields common to `Vote`, `BeginQuorumEpoch` and `EndQuorumEpoch` responses.
+struct PeerResponse {
     error: ErrorCode,
     epoch: LeaderEpoch,
     leader: Option<BrokerId>,
@@ -32,10 +32,10 @@ struct Told {
 }
 
 impl Quorum {
-    /// A peer asks for a vote, or whether it would get one.
+    /// Handles a vote or pre-vote request.
     pub fn vote(&mut self, now: Instant, token: Token, body: VoteRequest, tail: Tail) {
-        self.see(now, tail);
-        let (body, granted) = self.judge_vote(now, &body);
+        self.update_tail(now, tail);
+        let (body, granted) = self.handle_vote(now, &body);
         let reply = Action::Reply { token, body };
         if granted && mutant!(VoteForgotten) {
             self.actions.push_back(reply)
@@ -45,81 +45,83 @@ impl Quorum {
         self.advance(now);
     }
 
-    fn judge_vote(&mut self, now: Instant, body: &VoteRequest) -> (Response, bool) {
+    fn handle_vote(&mut self, now: Instant, body: &VoteRequest) -> (Response, bool) {
         if !self.is_my_cluster(body.cluster_id.as_deref()) {
-            return (replies::vote_refused(ErrorCode::INCONSISTENT_CLUSTER_ID), false);
+            return (responses::vote_error(ErrorCode::INCONSISTENT_CLUSTER_ID), false);
         }
-        let only = replies::only(
+        let partition = responses::single_partition(
             &body.topics,
             |topic| &topic.topic_name,
             |topic| &topic.partitions,
             |partition| partition.partition_index,
         );
-        let Some(ask) = only else {
-            return (replies::vote_refused(ErrorCode::INVALID_REQUEST), false);
+        let Some(request) = partition else {
+            return (responses::vote_error(ErrorCode::INVALID_REQUEST), false);
         };
-        let verdict = self.judge_candidate(now, body.voter_id, ask);
-        let news = self.news();
+        let verdict = self.check_candidate(now, body.voter_id, request);
+        let current = self.leader_and_epoch();
         match verdict {
             Ok(granted) => {
-                (replies::vote(&news, ErrorCode::NONE, granted, self.trusts.own()), granted)
+                (responses::vote(&current, ErrorCode::NONE, granted, self.trusts.own()), granted)
             }
-            Err(error) => (replies::vote(&news, error, false, self.trusts.own()), false),
+            Err(error) => (responses::vote(&current, error, false, self.trusts.own()), false),
         }
     }
 
-    fn judge_candidate(
+    fn check_candidate(
         &mut self,
         now: Instant,
         voter: BrokerId,
-        ask: &PartitionData,
+        request: &PartitionData,
     ) -> Result<bool, ErrorCode> {
-        // Who stands does so in a newer epoch than any record's; who only sounds out does so in an
-        // epoch that may have records.
-        let newest = LeaderEpoch(ask.replica_epoch.0.saturating_sub(i32::from(!ask.pre_vote)));
-        if ask.replica_epoch == NO_EPOCH
-            || ask.last_offset.0 < 0
-            || ask.last_offset_epoch.0 < 0
-            || ask.last_offset_epoch > newest
-            || ask.replica_id.0 < 0
+        // A candidate's epoch is newer than that of any record. A pre-vote is sent in the current
+        // epoch, which may have records.
+        let newest =
+            LeaderEpoch(request.replica_epoch.0.saturating_sub(i32::from(!request.pre_vote)));
+        if request.replica_epoch == MAX_EPOCH
+            || request.last_offset.0 < 0
+            || request.last_offset_epoch.0 < 0
+            || request.last_offset_epoch > newest
+            || request.replica_id.0 < 0
         {
             return Err(ErrorCode::INVALID_REQUEST);
         }
-        if ask.replica_epoch < self.election.epoch {
+        if request.replica_epoch < self.election.epoch {
             return Err(ErrorCode::FENCED_LEADER_EPOCH);
         }
-        if ask.replica_epoch > self.election.epoch {
-            // Even for a pre-vote: its epoch has begun, and whoever is in it can fetch from no
-            // leader of an older one.
-            self.take_up(now, ask.replica_epoch, None, None);
+        if request.replica_epoch > self.election.epoch {
+            // This also applies to a pre-vote: its epoch has begun, and a node in that epoch cannot
+            // fetch from the leader of an older one.
+            self.enter_epoch(now, request.replica_epoch, None, None);
         }
-        if !self.is_me(voter, ask.voter_directory_id) {
+        if !self.is_me(voter, request.voter_directory_id) {
             probe!("a vote was asked of another voter than this one");
             return Err(ErrorCode::INVALID_VOTER_KEY);
         }
-        let up_to_date = (ask.last_offset_epoch, ask.last_offset)
+        let up_to_date = (request.last_offset_epoch, request.last_offset)
             >= (self.tail.epoch, self.tail.end).max(self.floor);
-        if ask.pre_vote {
-            let granted = up_to_date && !self.hears_a_leader();
+        if request.pre_vote {
+            let granted = up_to_date && !self.has_leader_contact();
             if granted {
-                self.yield_to(now, ask);
+                self.yield_to(now, request);
             }
             return Ok(granted);
         }
-        Ok(self.give_vote(now, (ask.replica_id, ask.replica_directory_id), up_to_date))
+        Ok(self.grant_vote(now, (request.replica_id, request.replica_directory_id), up_to_date))
     }
 
-    /// Lets a rival that was granted a pre-vote go first. A leader's death is known to all voters
-    /// at once, and Kafka's way, to leave it to chance who stands, then splits their votes again
-    /// and again. Of those that sound out, the one with the longest log goes on, or else the one
-    /// with the lowest id; each other one waits a turn for each better one, so that they do not all
-    /// stand together if that one dies. Nobody is waited for twice: a rival that cannot win must
-    /// not keep others from it.
+    /// Lets a rival that was granted a pre-vote go first.
+    ///
+    /// All voters detect a leader's failure at the same time. Kafka leaves it to chance which
+    /// becomes a candidate, which then causes repeated split votes. Here the prospective voter with
+    /// the longest log proceeds, with ties going to the lowest id. Each other voter waits one turn
+    /// per better rival, so they do not all become candidates together if the best one fails. A
+    /// node yields to each rival only once, so a rival that cannot win does not block the others.
     fn yield_to(&mut self, now: Instant, rival: &PartitionData) {
         if self.voters().get(rival.replica_id).is_none() {
             return;
         }
-        let turn = self.config.election_timeout / TURNS;
+        let turn = self.config.election_timeout / TURNS_PER_TIMEOUT;
         let rank = (rival.last_offset_epoch, rival.last_offset, Reverse(rival.replica_id));
         let is_better = rank > (self.tail.epoch, self.tail.end, Reverse(self.config.me));
         match &mut self.role {
@@ -140,18 +142,18 @@ impl Quorum {
         }
     }
 
-    /// KIP-996: who hears its leader helps nobody to disturb it.
-    fn hears_a_leader(&self) -> bool {
+    /// KIP-996: a node that is in contact with a leader rejects pre-votes.
+    fn has_leader_contact(&self) -> bool {
         match &self.role {
             Role::Leader(_) => true,
-            Role::Follower(follower) => follower.hears,
+            Role::Follower(follower) => follower.has_leader_contact,
             Role::Unattached(_) | Role::Prospective(_) | Role::Candidate(_) | Role::Resigned(_) => {
                 false
             }
         }
     }
 
-    fn give_vote(&mut self, now: Instant, candidate: Replica, up_to_date: bool) -> bool {
+    fn grant_vote(&mut self, now: Instant, candidate: Replica, up_to_date: bool) -> bool {
         if !up_to_date && self.election.leader.is_none() {
             self.vacant_epoch = Some(self.election.epoch);
         }
@@ -166,14 +168,14 @@ impl Quorum {
                     voted: Some(candidate),
                     ..self.election
                 });
-                // It may take as long as an election takes until the winner tells.
+                // The winner may need a full election timeout to announce itself.
                 let until = now.after(self.election_timeout());
-                self.turn_into(Role::Unattached(Unattached { until, lost: 0 }))
+                self.transition_to(Role::Unattached(Unattached { until, lost_elections: 0 }))
             }
         }
     }
 
-    /// A call came back, or did not. Calls that nobody waits for any more are passed over.
+    /// Handles the response to a call, or its failure. Ignores calls that have expired.
     pub fn on_response(
         &mut self,
         now: Instant,
@@ -181,19 +183,19 @@ impl Quorum {
         outcome: Result<Response, Unreachable>,
         tail: Tail,
     ) {
-        self.see(now, tail);
-        if let Some(called) = self.calls.remove(&call) {
-            let lacks_pre_vote = called.kind == Kind::Vote { pre: true }
+        self.update_tail(now, tail);
+        if let Some(in_flight) = self.calls.remove(&call) {
+            let lacks_pre_vote = in_flight.kind == CallKind::Vote { pre: true }
                 && matches!(&outcome, Ok(Response::Vote(body)) if body.error_code == ErrorCode::UNSUPPORTED_VERSION);
             if let Some(trust) = outcome.as_ref().ok().and_then(trust_of) {
-                self.trusts.set_peer(called.to, trust);
+                self.trusts.set_peer(in_flight.to, trust);
             }
-            match outcome.ok().as_ref().and_then(told) {
-                Some(told) => self.take_answer(now, call, called, told),
+            match outcome.ok().as_ref().and_then(parse_response) {
+                Some(response) => self.handle_response(now, call, in_flight, response),
                 None if lacks_pre_vote && !mutant!(OldVoterRefuses) => {
-                    self.on_pre_vote_unsupported(now, call, called.to)
+                    self.on_pre_vote_unsupported(now, call, in_flight.to)
                 }
-                None => self.ask_again(now, call, called.to),
+                None => self.schedule_retry(now, call, in_flight.to),
             }
         }
         self.advance(now);
@@ -203,48 +205,56 @@ impl Quorum {
         if let Role::Prospective(it) = &mut self.role
             && it.ballots.tries(voter, call).is_some()
         {
-            it.ballots.set(voter, Ask::LacksPreVote);
-            // The network may have recovered just now, and the leader needs as long to be found.
+            it.ballots.set(voter, RequestState::LacksPreVote);
+            // The network may have only just recovered, so allow a full timeout to find the leader.
             it.until = it.until.max(now.after(self.config.election_timeout));
         }
     }
 
-    fn take_answer(&mut self, now: Instant, call: CallId, called: Called, told: Told) {
-        self.learn(now, told.epoch, told.leader, told.address);
-        // The role may be another by now, even another round of the same.
-        let asked = self.role.round().is_some_and(|round| round.tries(called.to, call).is_some());
-        if !asked || called.epoch != self.election.epoch {
+    fn handle_response(
+        &mut self,
+        now: Instant,
+        call: CallId,
+        in_flight: InFlightCall,
+        response: PeerResponse,
+    ) {
+        self.observe_epoch(now, response.epoch, response.leader, response.address);
+        // The role may have changed by now, or begun a new round of requests.
+        let is_current =
+            self.role.round().is_some_and(|round| round.tries(in_flight.to, call).is_some());
+        if !is_current || in_flight.epoch != self.election.epoch {
             return;
         }
-        let fits = told.epoch == called.epoch;
-        match (called.kind, told.error) {
-            (kind, ErrorCode::NONE) if fits => {
-                let yes = told.granted || matches!(kind, Kind::Begin | Kind::End);
-                self.noted(now, called.to, kind, yes);
+        let is_same_epoch = response.epoch == in_flight.epoch;
+        match (in_flight.kind, response.error) {
+            (kind, ErrorCode::NONE) if is_same_epoch => {
+                let accepted = response.granted || matches!(kind, CallKind::Begin | CallKind::End);
+                self.record_response(now, in_flight.to, kind, accepted);
             }
-            // Whoever is in a newer epoch needs no farewell.
-            (Kind::End, ErrorCode::FENCED_LEADER_EPOCH) => {
-                self.noted(now, called.to, Kind::End, true)
+            // A voter in a newer epoch needs no `EndQuorumEpoch`.
+            (CallKind::End, ErrorCode::FENCED_LEADER_EPOCH) => {
+                self.record_response(now, in_flight.to, CallKind::End, true)
             }
-            _ => self.ask_again(now, call, called.to),
+            _ => self.schedule_retry(now, call, in_flight.to),
         }
     }
 
-    pub(super) fn news(&self) -> News {
-        let me = || Known { id: self.config.me, address: self.config.address.clone() };
+    pub(super) fn leader_and_epoch(&self) -> LeaderAndEpoch {
+        let me = || KnownLeader { id: self.config.me, address: self.config.address.clone() };
         let leader = if matches!(self.role, Role::Leader(_)) {
             Some(me())
         } else {
             self.role.leader().cloned()
         };
-        News { epoch: self.election.epoch, leader }
+        LeaderAndEpoch { epoch: self.election.epoch, leader }
     }
 
     pub(super) fn is_my_cluster(&self, id: Option<&str>) -> bool {
         id.is_none_or(|id| id == self.config.cluster)
     }
 
-    /// Whether a request's voter is this node on this disk (KIP-853); older versions name neither.
+    /// Whether a request is addressed to this node id and directory id (KIP-853). Older request
+    /// versions have neither.
     pub(super) fn is_me(&self, voter: BrokerId, directory: klamm_protocol::id::Uuid) -> bool {
         let wildcard = directory == klamm_protocol::id::Uuid::ZERO || mutant!(WipedVotesTwice);
         voter.0 < 0 || (voter == self.config.me && (wildcard || directory == self.config.directory))
@@ -261,10 +271,10 @@ fn trust_of(response: &Response) -> Option<Trust> {
     })
 }
 
-/// What an answer tells; `None` for a refusal as a whole.
-fn told(response: &Response) -> Option<Told> {
+/// Returns `None` for a response with a top-level error.
+fn parse_response(response: &Response) -> Option<PeerResponse> {
     let id = |id: BrokerId| (id.0 >= 0).then_some(id);
-    macro_rules! told {
+    macro_rules! parse {
         ($body:ident, $granted:expr) => {{
             let partition = $body.topics.first()?.partitions.first()?;
             let leader = id(partition.leader_id);
@@ -273,7 +283,7 @@ fn told(response: &Response) -> Option<Told> {
             let address = endpoint
                 .map(|endpoint| Address { host: endpoint.host.clone(), port: endpoint.port });
             let granted: fn(&_) -> bool = $granted;
-            Some(Told {
+            Some(PeerResponse {
                 error: partition.error_code,
                 epoch: partition.leader_epoch,
                 leader,
@@ -288,11 +298,11 @@ fn told(response: &Response) -> Option<Told> {
     )]
     match response {
         Response::Vote(body) if body.error_code.is_none() => {
-            told!(body, |partition: &klamm_protocol::wire::api::vote::PartitionResult| partition
+            parse!(body, |partition: &klamm_protocol::wire::api::vote::PartitionResult| partition
                 .vote_granted)
         }
-        Response::BeginQuorumEpoch(body) if body.error_code.is_none() => told!(body, |_| false),
-        Response::EndQuorumEpoch(body) if body.error_code.is_none() => told!(body, |_| false),
+        Response::BeginQuorumEpoch(body) if body.error_code.is_none() => parse!(body, |_| false),
+        Response::EndQuorumEpoch(body) if body.error_code.is_none() => parse!(body, |_| false),
         _ => None,
     }
 }
