@@ -1,5 +1,5 @@
-//! What a node applies of the settings that delete or admit: the most protective value among its
-//! file and all registered nodes (docs/adr/0029).
+//! The effective values of the settings that control data deletion and access. A node applies the
+//! most protective value among its config file and all registered nodes (docs/adr/0029).
 
 use super::features::MIN_ISR;
 use super::image::{Image, Resource};
@@ -12,10 +12,10 @@ use klamm_protocol::id::{BrokerId, Uuid};
 use klamm_protocol::mutant;
 use std::collections::BTreeMap;
 
-/// The nodes that a message lists for one value.
+/// The maximum number of nodes that a message lists for one value.
 const NODES_SHOWN: usize = 10;
 
-/// A registered node whose settings count.
+/// A registered node whose settings are taken into account.
 #[derive(Clone, Copy, Debug)]
 pub struct Member<'a> {
     pub id: BrokerId,
@@ -25,8 +25,8 @@ pub struct Member<'a> {
 }
 
 impl Image {
-    /// A broker counts until it is unregistered, also while it is down. A controller cannot be
-    /// unregistered, so it counts while it is a voter.
+    /// A broker is a member until it is unregistered, even while it is down. A controller cannot be
+    /// unregistered, so it is a member while it is a voter.
     pub fn members<'a>(&'a self, voters: Option<&'a Voters>) -> impl Iterator<Item = Member<'a>> {
         let member = |id: &BrokerId, incarnation, is_broker, features| Member {
             id: *id,
@@ -69,7 +69,7 @@ pub struct Agreement<'a> {
 }
 
 impl<'a> Agreement<'a> {
-    /// As it would be once a node with `config` has registered.
+    /// The agreement that would result once a node with `config` has registered.
     #[must_use]
     pub fn before_start(image: &'a Image, config: &'a BrokerConfig, is_broker: bool) -> Self {
         let mut names = NodeSettings::of_file(&config.fixed).features();
@@ -138,8 +138,8 @@ impl<'a> Agreement<'a> {
         (overrides != *dynamic && !mutant!(OwnRetentionApplies)).then_some(overrides)
     }
 
-    /// The largest `min.insync.replicas` in the nodes' files. A broker that does not set it stands
-    /// for `unset`.
+    /// The largest `min.insync.replicas` in the nodes' files. A broker that does not set it counts
+    /// as `unset`.
     pub(super) fn min_isr_of_files(&self, unset: usize) -> usize {
         let set = |group: &Group<'_>| group.settings.values.get(MIN_ISR)?.parse().ok();
         self.groups
@@ -161,7 +161,8 @@ impl<'a> Agreement<'a> {
         Authorizer::in_cluster(Policy::new(&self.config.fixed), &registered, self.image.has_acls())
     }
 
-    /// One sentence for each setting that differs between nodes, or that a node's file has lost.
+    /// One message for each setting that differs between nodes, or that was removed from a node's
+    /// file.
     #[must_use]
     pub fn differences(&self) -> Vec<String> {
         let mut found = Vec::new();
@@ -171,7 +172,8 @@ impl<'a> Agreement<'a> {
                 self.difference(setting.name, &outcome, |group| self.value(setting, group)),
             );
         }
-        // With ELR there is always a dynamic default. The files still decide for new topics.
+        // With ELR there is always a dynamic default, but the files still determine the value for
+        // new topics.
         if self.image.properties(&Resource::all_brokers()).contains_key(MIN_ISR) {
             let in_file = |group: &Group<'_>| {
                 group
@@ -237,7 +239,8 @@ impl<'a> Agreement<'a> {
         values.reduce(|one, other| setting.most_protective(one, other))
     }
 
-    /// What these nodes would apply on their own. `None` if they have no opinion.
+    /// The value that these nodes would apply on their own. `None` if they have neither a value nor
+    /// a default.
     fn value(&self, setting: &Setting, group: &Group<'_>) -> Option<String> {
         let has_default = group.is_broker || setting.has_default_on_controller();
         let own = setting
@@ -267,10 +270,8 @@ fn registered_groups<'a>(
 ) -> Vec<Group<'a>> {
     let mut alike: BTreeMap<(bool, Vec<&str>, &Properties), Vec<BrokerId>> = BTreeMap::new();
     for member in members {
-        let (names, dynamic) = (
-            setting_features(member.features).collect(),
-            image.properties(&Resource::broker(member.id)),
-        );
+        let names = setting_features(member.features).collect();
+        let dynamic = image.properties(&Resource::broker(member.id));
         alike.entry((member.is_broker, names, dynamic)).or_default().push(member.id);
     }
     let mut groups = Vec::new();

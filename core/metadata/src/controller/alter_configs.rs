@@ -24,7 +24,7 @@ use klamm_protocol::wire::api::{alter_configs as whole, incremental_alter_config
 use klamm_protocol::wire::primitive::STRING_MAX;
 use klamm_protocol::wire::records::metadata::{ClearElrRecord, ConfigRecord};
 
-/// What is done to one setting.
+/// An operation on one config.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Op {
     Set(String),
@@ -35,13 +35,13 @@ enum Op {
 
 type Ops = SortedMap<String, Op>;
 
-/// The newest `metadata.version` of that release.
+/// The latest `metadata.version` of Kafka 3.9.
 const KAFKA_3_9: i16 = 21;
-/// How long brokers keep records for which no topic says otherwise.
+/// The retention of topics that do not set their own.
 const RETENTION: &str = "log.retention.ms";
 
 impl Planner<'_> {
-    /// Plans changes of single settings.
+    /// Plans `IncrementalAlterConfigs`, which changes individual configs.
     pub fn incremental_alter_configs(
         &mut self,
         request: &incremental::IncrementalAlterConfigsRequest,
@@ -50,18 +50,19 @@ impl Planner<'_> {
             request.resources.iter().map(|r| (r.resource_type, r.resource_name.as_str())).collect();
         let mut records = Vec::new();
         let mut responses = Vec::new();
-        for (asked, is_twice) in request.resources.iter().zip(repeated(&named)) {
+        for (requested, is_duplicate) in request.resources.iter().zip(repeated(&named)) {
             let planned = self
-                .judge_resource(asked.resource_type, &asked.resource_name, is_twice)
+                .check_resource(requested.resource_type, &requested.resource_name, is_duplicate)
                 .and_then(|resource| {
-                    self.settle(
+                    self.config_change_records(
                         &resource,
-                        &altered(&resource, self.image.properties(&resource), &asked.configs)?,
+                        &altered(&resource, self.image.properties(&resource), &requested.configs)?,
                         &records,
                     )
                 });
-            let (error_code, error_message) = keep(planned, &mut records);
-            let (resource_type, resource_name) = (asked.resource_type, asked.resource_name.clone());
+            let (error_code, error_message) = collect_result(planned, &mut records);
+            let resource_type = requested.resource_type;
+            let resource_name = requested.resource_name.clone();
             responses.push(incremental::AlterConfigsResourceResponse {
                 error_code,
                 error_message,
@@ -82,7 +83,7 @@ impl Planner<'_> {
         }
     }
 
-    /// Plans the replacement of all settings of resources.
+    /// Plans `AlterConfigs`, which replaces all configs of each resource.
     pub fn alter_configs(
         &mut self,
         request: &whole::AlterConfigsRequest,
@@ -91,16 +92,17 @@ impl Planner<'_> {
             request.resources.iter().map(|r| (r.resource_type, r.resource_name.as_str())).collect();
         let mut records = Vec::new();
         let mut responses = Vec::new();
-        for (asked, is_twice) in request.resources.iter().zip(repeated(&named)) {
+        for (requested, is_duplicate) in request.resources.iter().zip(repeated(&named)) {
             let planned = self
-                .judge_resource(asked.resource_type, &asked.resource_name, is_twice)
+                .check_resource(requested.resource_type, &requested.resource_name, is_duplicate)
                 .and_then(|resource| {
-                    let mut after = replaced(&asked.configs)?;
+                    let mut after = replaced(&requested.configs)?;
                     self.restore_default_min_isr(&resource, &mut after);
-                    self.settle(&resource, &after, &records)
+                    self.config_change_records(&resource, &after, &records)
                 });
-            let (error_code, error_message) = keep(planned, &mut records);
-            let (resource_type, resource_name) = (asked.resource_type, asked.resource_name.clone());
+            let (error_code, error_message) = collect_result(planned, &mut records);
+            let resource_type = requested.resource_type;
+            let resource_name = requested.resource_name.clone();
             responses.push(whole::AlterConfigsResourceResponse {
                 error_code,
                 error_message,
@@ -115,8 +117,13 @@ impl Planner<'_> {
         Plan { records, response: whole::AlterConfigsResponse { responses, ..Default::default() } }
     }
 
-    fn judge_resource(&self, kind: i8, name: &str, is_twice: bool) -> Result<Resource, Refusal> {
-        if is_twice {
+    fn check_resource(
+        &self,
+        kind: i8,
+        name: &str,
+        is_duplicate: bool,
+    ) -> Result<Resource, Refusal> {
+        if is_duplicate {
             return Err(invalid("Each resource must appear at most once."));
         }
         let Some(kind) = ResourceKind::of(kind) else {
@@ -125,7 +132,7 @@ impl Planner<'_> {
         match kind {
             ResourceKind::Topic => {}
             ResourceKind::Broker if name.is_empty() => {}
-            ResourceKind::Broker => self.judge_broker(name)?,
+            ResourceKind::Broker => self.check_broker_id(name)?,
             ResourceKind::BrokerLogger => {
                 return Err(invalid(
                     "A log level must be set with IncrementalAlterConfigs, in a request without \
@@ -154,11 +161,11 @@ impl Planner<'_> {
         Ok(Resource { kind, name: name.to_owned() })
     }
 
-    fn judge_broker(&self, name: &str) -> Result<(), Refusal> {
+    fn check_broker_id(&self, name: &str) -> Result<(), Refusal> {
         match name.parse::<i32>() {
             Err(_) => Err(invalid(format!("Node id must be an integer, but it is: {name}"))),
-            // In a cluster each broker judges its own before it forwards them; here anyone's come
-            // in that is known.
+            // In a cluster, each broker validates its own configs before forwarding them. So any
+            // registered broker's id is accepted here.
             Ok(id)
                 if id != self.config.id.0 && !self.image.brokers().contains_key(&BrokerId(id)) =>
             {
@@ -171,9 +178,9 @@ impl Planner<'_> {
         }
     }
 
-    /// The records that make `after` the settings of `resource`. `earlier` are those of the
-    /// request's other resources.
-    fn settle(
+    /// Validates `after` as the new configs of `resource`, and returns the records that apply them.
+    /// `earlier` are the records of the request's previous resources.
+    fn config_change_records(
         &mut self,
         resource: &Resource,
         after: &Properties,
@@ -194,21 +201,22 @@ impl Planner<'_> {
                 format!("Only the controller sets {name}."),
             ));
         }
-        let (before, after) = (&without_hidden(current), &without_hidden(after));
+        let before = &without_hidden(current);
+        let after = &without_hidden(after);
         if after.values().any(|value| value.len() > STRING_MAX) {
-            let words = format!(
+            let message = format!(
                 "The configuration value cannot be added because it exceeds the maximum value \
                  size of {STRING_MAX} bytes."
             );
-            return Err(Refusal::new(ErrorCode::INVALID_CONFIG, words));
+            return Err(Refusal::new(ErrorCode::INVALID_CONFIG, message));
         }
-        self.judge_min_isr(resource, before, after)?;
-        self.judge_settings_of(resource, before, after)?;
+        self.check_min_isr(resource, before, after)?;
+        self.validate_configs(resource, before, after)?;
         if resource.kind == ResourceKind::ClientMetrics && before.is_empty() && !after.is_empty() {
             self.check_subscription_count(earlier)?;
         }
         let mut records = difference(resource, before, after);
-        records.extend(self.void_elr(resource, after));
+        records.extend(self.clear_elr_record(resource, after));
         if resource.kind == ResourceKind::Topic {
             records.extend(self.tiering_records(
                 &resource.name,
@@ -240,8 +248,8 @@ impl Planner<'_> {
         Err(Refusal::new(ErrorCode::POLICY_VIOLATION, why))
     }
 
-    /// Under ELR all brokers go by one minimum: see `features.rs`.
-    fn judge_min_isr(
+    /// With ELR, all brokers must use the same minimum. See `features.rs`.
+    fn check_min_isr(
         &self,
         resource: &Resource,
         before: &Properties,
@@ -253,21 +261,21 @@ impl Planner<'_> {
         {
             return Ok(());
         }
-        let words = if !resource.name.is_empty() {
+        let message = if !resource.name.is_empty() {
             "Broker-level min.insync.replicas cannot be altered while ELR is enabled."
         } else if !after.contains_key(MIN_ISR) {
             "Cluster-level min.insync.replicas cannot be removed while ELR is enabled."
         } else {
             return Ok(());
         };
-        Err(Refusal::new(ErrorCode::INVALID_CONFIG, words))
+        Err(Refusal::new(ErrorCode::INVALID_CONFIG, message))
     }
 
-    /// KIP-966: with a lower minimum the high watermark moves again, without those that are
-    /// eligible. They are no longer from here on. A higher one changes nothing for them, and leaves
-    /// the partitions that nobody leads their way back. Which of the two it is shows when it is
-    /// replayed: another part of the same request may change the minimum, too.
-    fn void_elr(&self, resource: &Resource, after: &Properties) -> Option<Record> {
+    /// KIP-966: with a lower minimum, the high watermark advances again without the ELR members, so
+    /// they stop being eligible. A higher minimum does not affect them, and leaderless partitions
+    /// still need them to elect a leader. Which case applies is decided at replay, because another
+    /// part of the same request may also change the minimum.
+    fn clear_elr_record(&self, resource: &Resource, after: &Properties) -> Option<Record> {
         if mutant!(ElrOutlivesMinimum)
             || !self.image.has_elr()
             || self.image.properties(resource).get(MIN_ISR) == after.get(MIN_ISR)
@@ -285,16 +293,16 @@ impl Planner<'_> {
         Some(Record::ClearElr(ClearElrRecord { topic_name }))
     }
 
-    /// A stored config never blocks a change that does not concern it.
-    fn judge_settings_of(
+    /// An invalid stored config never blocks an unrelated change.
+    fn validate_configs(
         &self,
         resource: &Resource,
         before: &Properties,
         after: &Properties,
     ) -> Result<(), Refusal> {
         match resource.kind {
-            ResourceKind::Topic => self.judge_topic_settings(&resource.name, before, after),
-            ResourceKind::Broker => self.judge_broker_settings(resource, after),
+            ResourceKind::Topic => self.validate_topic_configs(&resource.name, before, after),
+            ResourceKind::Broker => self.validate_broker_configs(resource, after),
             ResourceKind::Group => {
                 let affected = group::affected(before, after);
                 group::validate(&affected, &self.config.consumer_groups)
@@ -316,7 +324,7 @@ impl Planner<'_> {
         }
     }
 
-    fn judge_topic_settings(
+    fn validate_topic_configs(
         &self,
         topic: &str,
         before: &Properties,
@@ -327,28 +335,29 @@ impl Planner<'_> {
         }
         name::validate(topic)
             .map_err(|why| Refusal::new(ErrorCode::INVALID_TOPIC_EXCEPTION, why))?;
-        let (layers, invalid_config) =
-            (self.image.layers(self.config), |why| Refusal::new(ErrorCode::INVALID_CONFIG, why));
+        let layers = self.image.layers(self.config);
+        let invalid_config = |why| Refusal::new(ErrorCode::INVALID_CONFIG, why);
         topic::validate_keys(&changed(before, after)).map_err(invalid_config)?;
         if topic::lags(before, layers) != topic::lags(after, layers) {
             topic::validate_lags(after, layers).map_err(invalid_config)?;
         }
         self.check_tiering(topic, self.image.remote_id(topic).map(|_| before), after)?;
-        self.judge_flushes(before, after).map_err(invalid_config)?;
+        self.check_flush_interval(before, after).map_err(invalid_config)?;
         if self.image.topic(topic).is_none() {
-            let words = format!("The topic '{topic}' does not exist.");
-            return Err(Refusal::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, words));
+            let message = format!("The topic '{topic}' does not exist.");
+            return Err(Refusal::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, message));
         }
         self.check_internal_configs(topic, after)
     }
 
-    /// A topic cannot be synced more often than its brokers sync anything.
-    pub(super) fn judge_flushes(
+    /// Rejects a flush interval that the brokers would ignore because they never sync.
+    pub(super) fn check_flush_interval(
         &self,
         before: &Properties,
         after: &Properties,
     ) -> Result<(), String> {
-        // A time is no promise to whoever is acknowledged, and tools set it.
+        // A time-based interval is allowed: it promises nothing about acknowledged records, and
+        // tools set it.
         const FLUSHES: [&str; 2] = ["flush.messages", "log.flush.interval.messages"];
         let asks = |name: &&str| {
             after.get(*name).is_some_and(|value| {
@@ -364,7 +373,7 @@ impl Planner<'_> {
         }
     }
 
-    fn judge_broker_settings(
+    fn validate_broker_configs(
         &self,
         resource: &Resource,
         after: &Properties,
@@ -377,11 +386,11 @@ impl Planner<'_> {
         {
             self.check_security_support()?;
         }
-        self.judge_flushes(before, after).map_err(invalid)?;
+        self.check_flush_interval(before, after).map_err(invalid)?;
         if before.get(RETENTION) != after.get(RETENTION) {
             topic::judge_retention(after.get(RETENTION).map(String::as_str)).map_err(invalid)?;
         }
-        // The broker-wide defaults must go together too.
+        // The broker-wide defaults must also be consistent with each other.
         let current = self.image.layers(self.config);
         let with = |configs| {
             if resource.name.is_empty() {
@@ -436,10 +445,10 @@ pub fn altered(
             Op::Set(value) => Some(value),
             Op::Delete => None,
             Op::Append(items) => {
-                Some(append(&list_now(resource, &name, before, "APPEND")?, &items))
+                Some(append(&current_list(resource, &name, before, "APPEND")?, &items))
             }
             Op::Subtract(items) => {
-                Some(subtract(&list_now(resource, &name, before, "SUBTRACT")?, &items))
+                Some(subtract(&current_list(resource, &name, before, "SUBTRACT")?, &items))
             }
         };
         match value {
@@ -452,8 +461,8 @@ pub fn altered(
 
 /// The configs of a resource after an `AlterConfigs` request.
 pub fn replaced(configs: &[whole::AlterableConfig]) -> Result<Properties, Refusal> {
-    judge_names(configs.iter().map(|c| c.name.as_str()))?;
-    judge_values(configs.iter().filter(|c| c.value.is_none()).map(|c| c.name.as_str()))?;
+    check_unique_names(configs.iter().map(|c| c.name.as_str()))?;
+    check_no_null_values(configs.iter().filter(|c| c.value.is_none()).map(|c| c.name.as_str()))?;
     Ok(configs.iter().filter_map(|c| Some((c.name.clone(), c.value.clone()?))).collect())
 }
 
@@ -465,11 +474,11 @@ fn without_hidden(configs: &Properties) -> Properties {
         .collect()
 }
 
-fn invalid(words: impl Into<String>) -> Refusal {
-    Refusal::new(ErrorCode::INVALID_REQUEST, words)
+fn invalid(message: impl Into<String>) -> Refusal {
+    Refusal::new(ErrorCode::INVALID_REQUEST, message)
 }
 
-fn keep(
+fn collect_result(
     planned: Result<Vec<Record>, Refusal>,
     records: &mut Vec<Record>,
 ) -> (ErrorCode, Option<String>) {
@@ -482,7 +491,7 @@ fn keep(
     }
 }
 
-/// For each one whether it occurs more than once.
+/// For each resource, whether it occurs more than once.
 fn repeated(named: &[(i8, &str)]) -> Vec<bool> {
     let mut counts: SortedMap<(i8, &str), usize> = SortedMap::new();
     named.iter().for_each(|one| *counts.entry(*one).or_default() += 1);
@@ -490,8 +499,8 @@ fn repeated(named: &[(i8, &str)]) -> Vec<bool> {
 }
 
 fn read_ops(configs: &[incremental::AlterableConfig]) -> Result<Ops, Refusal> {
-    judge_names(configs.iter().map(|c| c.name.as_str()))?;
-    judge_values(
+    check_unique_names(configs.iter().map(|c| c.name.as_str()))?;
+    check_no_null_values(
         configs
             .iter()
             .filter(|c| c.config_operation != 1 && c.value.is_none())
@@ -512,7 +521,7 @@ fn read_ops(configs: &[incremental::AlterableConfig]) -> Result<Ops, Refusal> {
     Ok(ops)
 }
 
-fn judge_names<'a>(names: impl Iterator<Item = &'a str>) -> Result<(), Refusal> {
+fn check_unique_names<'a>(names: impl Iterator<Item = &'a str>) -> Result<(), Refusal> {
     let mut seen = SortedSet::new();
     for name in names {
         if !seen.insert(name) {
@@ -522,7 +531,7 @@ fn judge_names<'a>(names: impl Iterator<Item = &'a str>) -> Result<(), Refusal> 
     Ok(())
 }
 
-fn judge_values<'a>(null: impl Iterator<Item = &'a str>) -> Result<(), Refusal> {
+fn check_no_null_values<'a>(null: impl Iterator<Item = &'a str>) -> Result<(), Refusal> {
     let null: Vec<&str> = null.collect();
     if null.is_empty() {
         Ok(())
@@ -531,25 +540,25 @@ fn judge_values<'a>(null: impl Iterator<Item = &'a str>) -> Result<(), Refusal> 
     }
 }
 
-/// The items of a list setting before it is changed: what was set, else its default.
-fn list_now(
+/// The current items of a list config: its value if set, or else its default.
+fn current_list(
     resource: &Resource,
     name: &str,
     before: &Properties,
     op: &str,
 ) -> Result<Vec<String>, Refusal> {
-    let (key, words): (Option<&Key>, String) = match resource.kind {
+    let (key, message): (Option<&Key>, String) = match resource.kind {
         ResourceKind::Broker => {
             let known = broker::key(name)
                 .or((name == dynamic::METRIC_REPORTERS.name).then_some(&dynamic::METRIC_REPORTERS));
-            let words = match known {
+            let message = match known {
                 Some(_) => format!(
                     "Config value {} is not allowed for config key: {name}",
                     op.to_lowercase()
                 ),
                 None => format!("Unknown config name: {name}"),
             };
-            (known, words)
+            (known, message)
         }
         ResourceKind::Topic
         | ResourceKind::BrokerLogger
@@ -560,7 +569,7 @@ fn list_now(
         ),
     };
     let Some(key) = key.filter(|key| key.kind == Kind::List) else {
-        return Err(Refusal::new(ErrorCode::INVALID_CONFIG, words));
+        return Err(Refusal::new(ErrorCode::INVALID_CONFIG, message));
     };
     let text = before.get(name).map_or(key.default.unwrap_or_default(), String::as_str);
     Ok(text.split(',').filter(|item| !item.is_empty()).map(str::to_owned).collect())

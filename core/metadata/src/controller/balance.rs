@@ -10,20 +10,20 @@ use super::plan::{Plan, Planner};
 use klamm_protocol::id::BrokerId;
 use klamm_protocol::id::PartitionId;
 
-/// Elections in one plan (Kafka's `MAX_ELECTIONS_PER_IMBALANCE`): the others wait for the next, so
-/// that a batch stays small.
+/// The maximum number of elections in one plan (Kafka's `MAX_ELECTIONS_PER_IMBALANCE`). The rest
+/// wait for the next plan, which keeps batches small.
 const ELECTIONS_MAX: usize = 1000;
 
 impl Planner<'_> {
-    /// Elects preferred replicas that are eligible and do not lead, a bounded number. Answers
-    /// whether there may be more (`auto.leader.rebalance.enable`; every
-    /// `leader.imbalance.check.interval.seconds`).
+    /// Elects eligible preferred replicas that are not the leader, up to a limit. Returns whether
+    /// more may remain. Runs every `leader.imbalance.check.interval.seconds` if
+    /// `auto.leader.rebalance.enable` is set.
     pub fn balance_leaders(&mut self) -> Plan<bool> {
         self.balance_leaders_with(&Demotions::default())
     }
 
-    /// The same, without the replicas whose log directories are not healthy, or whose brokers are
-    /// unreachable.
+    /// Like `balance_leaders`, but skips replicas in unhealthy log directories or on unreachable
+    /// brokers.
     pub fn balance_leaders_with(&mut self, demotions: &Demotions) -> Plan<bool> {
         let mut draft = Draft::new(self);
         for id in self.image.imbalanced() {
@@ -31,15 +31,13 @@ impl Planner<'_> {
                 break;
             }
             let Some(partition) = self.image.partition(*id) else { continue };
-            let is_fit = |id: &BrokerId| {
+            let is_suitable = |id: &BrokerId| {
                 demotions.is_healthy(&draft, partition, *id)
                     && !demotions.is_unreachable(&draft, *id)
             };
-            if partition
-                .replicas
-                .first()
-                .is_some_and(|preferred| partition.isr.contains(preferred) && is_fit(preferred))
-            {
+            if partition.replicas.first().is_some_and(|preferred| {
+                partition.isr.contains(preferred) && is_suitable(preferred)
+            }) {
                 draft
                     .change(*id, Target { election: Election::Preferred, ..Target::of(partition) });
             }
@@ -47,8 +45,8 @@ impl Planner<'_> {
         Plan { response: draft.len() >= ELECTIONS_MAX, records: draft.finish() }
     }
 
-    /// Elects any live replica where nobody leads and the topic allows it, a bounded number.
-    /// Answers whether there may be more (every `unclean.leader.election.interval.ms`).
+    /// Elects any live replica of leaderless partitions whose topic allows it, up to a limit.
+    /// Returns whether more may remain. Runs every `unclean.leader.election.interval.ms`.
     pub fn elect_unclean_leaders(&mut self) -> Plan<bool> {
         let mut draft = Draft::new(self);
         let waiting: Vec<PartitionId> = self.image.leaderless().iter().copied().collect();
@@ -57,7 +55,7 @@ impl Planner<'_> {
                 break;
             }
             if draft.election(id.topic) == Election::Unclean {
-                draft.aim(vec![id], |_, target| target);
+                draft.update_partitions(vec![id], |_, target| target);
             }
         }
         Plan { response: draft.len() >= ELECTIONS_MAX, records: draft.finish() }

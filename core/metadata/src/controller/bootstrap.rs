@@ -14,17 +14,17 @@ use klamm_protocol::wire::records::metadata::{
 };
 use rand::RngExt as _;
 
-/// The metadata level that klamm's records have: Kafka's 4.3-IV0.
+/// The `metadata.version` of the records that klamm writes: Kafka's 4.3-IV0.
 pub const METADATA_VERSION: i16 = 30;
-/// The lowest metadata level that klamm reads: 3.3-IV3, as Kafka 4.
+/// The lowest `metadata.version` that klamm reads: 3.3-IV3, as in Kafka 4.
 pub(crate) const METADATA_VERSION_MIN: i16 = 7;
 /// Producer ids in a block (Kafka's `ProducerIdsBlock.PRODUCER_ID_BLOCK_SIZE`).
 pub(crate) const PRODUCER_ID_BLOCK: i64 = 1000;
 
 impl Planner<'_> {
-    /// What a controller writes before anything else: the features, if nobody has, and its own
-    /// broker's registration. `at` is where the records will stand: a registration's epoch is its
-    /// offset.
+    /// A controller's first records: the feature levels, if there are none yet, and the
+    /// registration of its own broker. `at` is the offset of the first record, because a
+    /// registration's epoch is its offset.
     pub fn start(&mut self, at: Offset) -> Vec<Record> {
         let mut records = Vec::new();
         if self.image.features().is_empty() {
@@ -43,8 +43,8 @@ impl Planner<'_> {
         records
     }
 
-    /// Answers AllocateProducerIds (KIP-730): the next block, for the broker that asks under its
-    /// last registration.
+    /// Plans AllocateProducerIds (KIP-730): allocates the next block if the broker epoch is
+    /// current.
     pub fn allocate_producer_ids(
         &mut self,
         request: &AllocateProducerIdsRequest,
@@ -67,8 +67,8 @@ impl Planner<'_> {
         }
     }
 
-    /// The next block of producer ids, for `broker`: given out only when the record is committed,
-    /// so never twice.
+    /// Allocates the next block of producer ids to `broker`. The block is handed out only once the
+    /// record is committed, so it is never allocated twice.
     pub fn producer_ids(&mut self, broker: BrokerId) -> Plan<(ProducerId, ProducerId)> {
         let first = self.image.next_producer_id();
         let next = ProducerId(
@@ -102,7 +102,7 @@ fn registration(config: &BrokerConfig, incarnation: Uuid, epoch: i64) -> Registe
         end_points: config.advertised().map(endpoint).collect(),
         features: SUPPORTED.iter().map(supported).collect(),
         rack: config.rack.clone(),
-        // One node is its own controller: nobody has to hear from it first.
+        // A single node is its own controller, so it needs no heartbeat to be unfenced.
         fenced: false,
         log_dirs: config.dirs.iter().map(|dir| dir.id).filter(|id| *id != Uuid::ZERO).collect(),
         ..Default::default()

@@ -19,24 +19,24 @@ use klamm_protocol::id::{BrokerId, Uuid};
 use klamm_protocol::wire::records::metadata::PartitionChangeRecord;
 use klamm_protocol::{mutant, probe};
 
-/// How far an election may go.
+/// The kind of leader election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Election {
-    /// The preferred replica takes over if it is eligible.
+    /// Elects the preferred replica if it is eligible.
     Preferred,
-    /// The leader stays if it is eligible, else another one is elected.
+    /// Keeps the leader if it is eligible, and otherwise elects another replica.
     Online,
-    /// Another one takes over if one is eligible, else the leader stays.
+    /// Elects another replica if one is eligible, and otherwise keeps the leader.
     Another,
-    /// As online; where nobody is eligible, any live replica leads, and records may be lost.
+    /// Like `Online`, but if no replica is eligible, elects any live one. Records may be lost.
     Unclean,
 }
 
-/// What a change has to obey.
+/// The constraints on a change.
 pub struct Rules<'a> {
-    /// Who is alive and has the replica's directory.
+    /// Whether a broker is active and the replica's directory is online.
     pub may_lead: &'a dyn Fn(BrokerId) -> bool,
-    /// Where a new replica lies.
+    /// The directory of a new replica on a broker.
     pub directory: &'a dyn Fn(BrokerId) -> Uuid,
     /// `min.insync.replicas` as configured; see [`Partition::min_isr`].
     pub min_isr: usize,
@@ -44,37 +44,37 @@ pub struct Rules<'a> {
     pub has_elr: bool,
 }
 
-/// What is wanted of a partition.
+/// The requested state of a partition.
 #[derive(Clone, Debug)]
 pub struct Target {
     /// The in-sync replicas.
     pub isr: Vec<BrokerId>,
     /// The assigned replicas.
     pub replicas: Vec<BrokerId>,
-    /// Those on their way out.
+    /// The replicas that a reassignment is removing.
     pub removing: Vec<BrokerId>,
-    /// Those on their way in.
+    /// The replicas that a reassignment is adding.
     pub adding: Vec<BrokerId>,
     /// Whether the leader has not recovered from an unclean election yet.
     pub is_recovering: bool,
-    /// A replica that may have lost what it once held.
+    /// A replica that may have lost records.
     pub lost: Option<BrokerId>,
     /// A replica that has started without a clean shutdown.
     pub crashed: Option<BrokerId>,
     /// The candidate was chosen by comparing the replicas' logs.
     pub is_compared: bool,
-    /// It begins with a new log, since it has no longer the disk of the old one.
+    /// A replica that starts with a new log, because the disk of its old one is gone.
     pub emptied: Option<BrokerId>,
-    /// A replica that lies in another directory now.
+    /// A replica that is now in another directory.
     pub moved: Option<(BrokerId, Uuid)>,
-    /// How far an election may go.
+    /// The kind of election allowed.
     pub election: Election,
-    /// The partition's epoch moves, whatever else does.
+    /// Bumps the partition epoch even if nothing else changes.
     pub is_touched: bool,
 }
 
 impl Target {
-    /// That nothing changes but what must.
+    /// The partition's current state, which causes only the changes that the rules require.
     #[must_use]
     pub fn of(partition: &Partition) -> Self {
         Self {
@@ -93,7 +93,7 @@ impl Target {
         }
     }
 
-    /// That `broker` is not in sync.
+    /// Removes `broker` from the ISR.
     #[must_use]
     pub fn without(mut self, broker: BrokerId) -> Self {
         self.isr.retain(|member| *member != broker);
@@ -101,7 +101,7 @@ impl Target {
     }
 }
 
-/// The record that brings `partition` as near to its target as the rules allow; `None` if nothing
+/// The record that brings `partition` as close to its target as the rules allow. `None` if nothing
 /// changes.
 #[must_use]
 pub fn change(
@@ -113,8 +113,8 @@ pub fn change(
     change_with(id, partition, target, rules, false)
 }
 
-/// With `compares_logs`, the last known ELR has all replicas that were eligible, and not only the
-/// last leader (`log_ends.rs`).
+/// With `compares_logs`, the last known ELR holds all formerly eligible replicas, not only the last
+/// leader (`log_ends.rs`).
 pub(super) fn change_with(
     id: PartitionId,
     partition: &Partition,
@@ -122,12 +122,15 @@ pub(super) fn change_with(
     rules: &Rules<'_>,
     compares_logs: bool,
 ) -> Option<PartitionChangeRecord> {
-    let (lost, emptied, compares_logs) =
-        (target.lost, target.emptied, compares_logs && rules.has_elr);
+    let lost = target.lost;
+    let emptied = target.emptied;
+    let compares_logs = compares_logs && rules.has_elr;
     let target = complete(target);
     let keeps_last = !rules.has_elr || mutant!(LastReplicaStanding);
-    let (election, is_touched) = (target.election, target.is_touched);
-    let (crashed, is_compared) = (target.crashed, target.is_compared);
+    let election = target.election;
+    let is_touched = target.is_touched;
+    let crashed = target.crashed;
+    let is_compared = target.is_compared;
     let mut next = Partition {
         directories: directories(partition, &target, rules),
         is_recovering: target.is_recovering,
@@ -153,13 +156,13 @@ pub(super) fn change_with(
         is_unclean || next.leader.is_some_and(|leader| uncompared.contains(&leader));
     let is_forced = may_lose_records && election == Election::Unclean && !is_compared;
     if next.isr.is_empty() && keeps_last {
-        // Before KIP-966 the last member stays, whatever became of it: somebody must know who was
-        // in sync.
+        // Without KIP-966 the last ISR member stays in the ISR even if it is down, since nothing
+        // else records which replica was in sync.
         next.isr = partition.isr.iter().copied().filter(|id| next.replicas.contains(id)).collect();
         next.elr.clear();
     }
-    // Nothing is committed under the longest log until others have joined it. If its disk is lost
-    // before that, they are compared again.
+    // The replica with the longest log commits nothing until others have joined its ISR. If it
+    // loses its disk before that, the logs are compared again.
     let is_outsider =
         is_unclean && next.leader.is_some_and(|leader| !partition.last_known_elr.contains(&leader));
     next.last_known_elr = if compares_logs && !is_outsider {
@@ -168,27 +171,32 @@ pub(super) fn change_with(
         last_known(partition, &next, rules)
     };
     next.last_known_elr.retain(|id| Some(*id) != emptied);
-    // KIP-455: who is no replica any more must learn that it is not, even if the leader stays. And
-    // whoever gives up its log may have asked for more before: what it asked under the older epoch
-    // tells of records that it has no more, and is refused. So it is when it is taken back. A
-    // broker empties a damaged log as soon as it reads that it is given up, which may be true no
-    // more: nothing that it fetched in such an epoch may bring it into the ISR.
-    let turns = |replica: &BrokerId| {
+    // The leader epoch is bumped in three cases even if the leader stays:
+    //
+    // - A replica is removed, and must learn of it (KIP-455).
+    // - A replica gives up its log. Its fetches in the older epoch report records that it no longer
+    //   has, so they must be rejected.
+    // - A log that was given up is reinstated. A broker empties a corrupt log as soon as it reads
+    //   that the log is given up, which may be out of date by then. Nothing that it fetched in such
+    //   an epoch may bring it into the ISR.
+    let toggles_lost = |replica: &BrokerId| {
         (next.directory(*replica) == Some(LOST)) != (partition.directory(*replica) == Some(LOST))
     };
-    let turns = |replica: &BrokerId| {
-        turns(replica) && !(mutant!(GivenUpFollows) && partition.directory(*replica) == Some(LOST))
+    let toggles_lost = |replica: &BrokerId| {
+        toggles_lost(replica)
+            && !(mutant!(GivenUpFollows) && partition.directory(*replica) == Some(LOST))
     };
     let leaves = |replica: &BrokerId| !next.replicas.contains(replica);
-    let is_bumped = partition.replicas.iter().any(|replica| leaves(replica) || turns(replica));
+    let bumps_leader_epoch =
+        partition.replicas.iter().any(|replica| leaves(replica) || toggles_lost(replica));
     let touch = PartitionChangeRecord {
         partition_id: id.index,
         topic_id: id.topic,
         isr: Some(next.isr.clone()),
         ..Default::default()
     };
-    let record =
-        difference(id, partition, &next, is_bumped || is_forced).or(is_touched.then_some(touch))?;
+    let record = difference(id, partition, &next, bumps_leader_epoch || is_forced)
+        .or(is_touched.then_some(touch))?;
     Some(PartitionChangeRecord { klamm_is_forced: is_forced, ..record })
 }
 
@@ -200,9 +208,9 @@ fn unverified(next: &Partition, crashed: Option<BrokerId>) -> Vec<BrokerId> {
     next.elr.iter().copied().filter(is_unverified).collect()
 }
 
-/// A move is complete when every replica that comes is in sync, and, where fewer come than go,
-/// every one that stays: else the partition could be left with fewer in sync than it has. (Kafka's
-/// `PartitionReassignmentReplicas`.)
+/// A reassignment is complete when all adding replicas are in sync. If it lowers the replication
+/// factor, all remaining replicas must be in sync, because the ISR could otherwise shrink (Kafka's
+/// `PartitionReassignmentReplicas`).
 fn complete(mut target: Target) -> Target {
     if target.removing.is_empty() && target.adding.is_empty() {
         return target;
@@ -210,7 +218,8 @@ fn complete(mut target: Target) -> Target {
     let stays = |all: &[BrokerId]| -> Vec<BrokerId> {
         all.iter().copied().filter(|id| !target.removing.contains(id)).collect()
     };
-    let (isr, replicas) = (stays(&target.isr), stays(&target.replicas));
+    let isr = stays(&target.isr);
+    let replicas = stays(&target.replicas);
     let isr = if mutant!(PreferredNotInIsr) { replicas.clone() } else { isr };
     let is_less = target.adding.len() < target.removing.len();
     let is_in_sync = target.adding.iter().all(|id| isr.contains(id))
@@ -225,8 +234,8 @@ fn complete(mut target: Target) -> Target {
     target
 }
 
-/// Who left an ISR that is below its minimum, yet holds all below the high watermark: that does not
-/// move then.
+/// The ELR: the replicas that left an ISR that is below its minimum. The high watermark cannot
+/// advance then, so they have all records below it.
 fn eligible(
     partition: &Partition,
     next: &Partition,
@@ -243,8 +252,8 @@ fn eligible(
     elr
 }
 
-/// Sets the leader, and what follows from an election for ISR and ELR. Returns whether the election
-/// was unclean. `excluded` are members of the ELR.
+/// Sets the leader, and updates the ISR and ELR accordingly. Returns whether the election was
+/// unclean. `excluded` are the ELR members that must not be elected.
 fn elect(
     partition: &Partition,
     next: &mut Partition,
@@ -282,8 +291,8 @@ fn elect(
             next.isr = vec![leader];
             next.elr.retain(|id| *id != leader);
             if next.min_isr(rules.min_isr) <= 1 {
-                // The minimum was lowered while nobody led: what is committed from here on the
-                // others do not have.
+                // The minimum was lowered while there was no leader, so the other replicas will
+                // lack the records committed from now on.
                 next.elr.clear();
             }
         }
@@ -297,7 +306,7 @@ fn elect(
         probe!("an unclean leader is elected");
         next.isr = vec![leader];
         next.elr.clear();
-        // KIP-704: nobody may join it before it has found out what its log holds.
+        // KIP-704: no replica may join the ISR until the leader has recovered its log.
         next.is_recovering = true;
     }
     unclean.is_some()
@@ -314,9 +323,9 @@ fn last_leader(next: &Partition, rules: &Rules<'_>) -> Option<BrokerId> {
     }
 }
 
-/// The replicas that have left the ISR and the ELR since the ISR was last sufficient, so that
-/// nothing was committed without them. While there is no leader, the last one comes first even if
-/// it is in the ELR, as in Kafka.
+/// The replicas that have left the ISR and the ELR since the ISR last met its minimum, so nothing
+/// was committed without them. While there is no leader, the last leader comes first even if it is
+/// in the ELR, as in Kafka.
 fn formerly_eligible(partition: &Partition, next: &Partition, rules: &Rules<'_>) -> Vec<BrokerId> {
     if next.isr.len() >= next.min_isr(rules.min_isr) {
         return Vec::new();
@@ -337,12 +346,12 @@ fn formerly_eligible(partition: &Partition, next: &Partition, rules: &Rules<'_>)
     members
 }
 
-/// Any live replica, whatever it lost.
+/// Any live replica, even if it has lost records.
 fn any_alive(next: &Partition, rules: &Rules<'_>) -> Option<BrokerId> {
     next.replicas.iter().copied().find(|id| (rules.may_lead)(*id))
 }
 
-/// The last leader, while nobody leads and nobody is in sync.
+/// The last leader, while there is no leader and the ISR is empty.
 fn last_known(partition: &Partition, next: &Partition, rules: &Rules<'_>) -> Vec<BrokerId> {
     match (next.leader, partition.leader) {
         _ if !rules.has_elr => Vec::new(),
@@ -357,22 +366,23 @@ fn last_known(partition: &Partition, next: &Partition, rules: &Rules<'_>) -> Vec
     }
 }
 
-/// Where the replicas of `target` lie: as before, else where their broker puts new ones.
+/// The directories of the replicas of `target`. An existing replica keeps its directory unless it
+/// has moved, and a new one gets its broker's default.
 fn directories(partition: &Partition, target: &Target, rules: &Rules<'_>) -> Vec<Uuid> {
-    let lies = |id: &BrokerId| match target.moved {
+    let directory_of = |id: &BrokerId| match target.moved {
         Some((moved, to)) if moved == *id => to,
         Some(_) | None => partition.directory(*id).unwrap_or_else(|| (rules.directory)(*id)),
     };
-    target.replicas.iter().map(lies).collect()
+    target.replicas.iter().map(directory_of).collect()
 }
 
-/// The record that makes `next` of `before`; none if they are the same and the leader epoch does
-/// not have to grow.
+/// The record that turns `before` into `next`. `None` if they are equal and the leader epoch needs
+/// no bump.
 fn difference(
     id: PartitionId,
     before: &Partition,
     next: &Partition,
-    is_bumped: bool,
+    bumps_leader_epoch: bool,
 ) -> Option<PartitionChangeRecord> {
     let list = |was: &[BrokerId], is: &[BrokerId]| (was != is).then(|| is.to_vec());
     let nothing =
@@ -393,7 +403,7 @@ fn difference(
             .then(|| next.unverified.clone()),
         ..nothing.clone()
     };
-    if before.leader != next.leader || is_bumped {
+    if before.leader != next.leader || bumps_leader_epoch {
         record.leader = next.leader.unwrap_or(BrokerId(-1));
     }
     if before.is_recovering != next.is_recovering {

@@ -13,13 +13,14 @@ use klamm_protocol::id::PartitionId;
 use klamm_protocol::wire::records::metadata::PartitionChangeRecord;
 
 impl Image {
-    /// The partitions with an ELR or a last known ELR, each with whether klamm spares it. An empty
-    /// name means every topic.
+    /// The partitions that have an ELR or a last known ELR, each with whether klamm exempts it from
+    /// clearing. An empty name means all topics.
     pub(super) fn with_eligible(&self, topic: &str) -> Vec<(PartitionId, bool)> {
-        let (of_all, mut found) =
-            (self.properties(&Resource::all_brokers()).get(MIN_ISR), Vec::new());
+        let cluster_default = self.properties(&Resource::all_brokers()).get(MIN_ISR);
+        let mut found = Vec::new();
         for topic in self.topics().filter(|it| topic.is_empty() || &*it.name == topic) {
-            let configured = self.properties(&Resource::topic(&topic.name)).get(MIN_ISR).or(of_all);
+            let configured =
+                self.properties(&Resource::topic(&topic.name)).get(MIN_ISR).or(cluster_default);
             let min = configured
                 .and_then(|text| text.trim().parse().ok())
                 .filter(|_| self.has_elr())
@@ -29,8 +30,8 @@ impl Image {
                 .iter()
                 .filter(|(_, it)| !it.elr.is_empty() || !it.last_known_elr.is_empty())
             {
-                let is_spared = min.is_some_and(|min| partition.isr.len() < partition.min_isr(min));
-                found.push((PartitionId { topic: topic.id, index: *index }, is_spared));
+                let is_exempt = min.is_some_and(|min| partition.isr.len() < partition.min_isr(min));
+                found.push((PartitionId { topic: topic.id, index: *index }, is_exempt));
             }
         }
         found
@@ -42,7 +43,8 @@ pub(super) fn unambiguous(image: &Image, records: Vec<Record>) -> Vec<Record> {
     if !records.iter().any(|record| matches!(record, Record::ClearElr(_))) {
         return records;
     }
-    let (mut image, mut written) = (image.clone(), Vec::new());
+    let mut image = image.clone();
+    let mut written = Vec::new();
     for record in records {
         let partitions = if let Record::ClearElr(clear) = &record {
             image.with_eligible(&clear.topic_name)
@@ -50,19 +52,19 @@ pub(super) fn unambiguous(image: &Image, records: Vec<Record>) -> Vec<Record> {
             Vec::new()
         };
         let first = written.len();
-        if partitions.iter().any(|(_, is_spared)| *is_spared) {
+        if partitions.iter().any(|(_, is_exempt)| *is_exempt) {
             written.extend(
                 partitions
                     .into_iter()
-                    .filter(|(_, is_spared)| !is_spared)
+                    .filter(|(_, is_exempt)| !is_exempt)
                     .map(|(id, _)| cleared(id)),
             );
         } else {
             written.push(record);
         }
-        written[first..].iter().for_each(|record| {
-            drop(image.replay(record).expect("a planned record fits its image"))
-        });
+        for record in &written[first..] {
+            image.replay(record).expect("a planned record fits its image");
+        }
     }
     written
 }

@@ -22,7 +22,7 @@ impl Image {
             .is_some_and(|value| is_cordon(KEY, value))
     }
 
-    /// A new broker may get the id of one that is unregistered.
+    /// Removes the cordon of an unregistered broker, because a new broker may reuse its id.
     pub(super) fn uncordon(&self, broker: BrokerId) -> Option<Record> {
         let Resource { kind, name } = Resource::broker(broker);
         let record = ConfigRecord {

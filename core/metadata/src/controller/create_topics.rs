@@ -25,16 +25,16 @@ use klamm_protocol::wire::records::metadata::{ConfigRecord, PartitionRecord, Top
 use rand::RngExt as _;
 use std::collections::BTreeMap;
 
-/// New partitions that one request may ask for (Kafka's `MAX_PARTITIONS_PER_BATCH`).
+/// The maximum number of new partitions per request (Kafka's `MAX_PARTITIONS_PER_BATCH`).
 pub const PARTITIONS_MAX: i64 = 10_000;
 
 /// How many more partitions the cluster may have (KIP-578).
-pub(super) struct PartitionRoom {
+pub(super) struct PartitionBudget {
     left: usize,
     limit: usize,
 }
 
-impl PartitionRoom {
+impl PartitionBudget {
     pub(super) fn of(planner: &Planner<'_>) -> Self {
         let limit = Limits::new(planner.image.layers(planner.config)).get(Limit::Partitions);
         Self {
@@ -57,18 +57,20 @@ impl PartitionRoom {
     }
 
     pub(super) fn take(&mut self, partitions: usize) -> Result<(), Refusal> {
-        self.check(partitions).map(|()| self.left -= partitions)
+        self.check(partitions)?;
+        self.left -= partitions;
+        Ok(())
     }
 }
 
 impl Planner<'_> {
-    /// Plans the topics that are sound; the others are refused one by one.
+    /// Plans the valid topics, and rejects the others individually.
     pub fn create_topics(&mut self, request: &CreateTopicsRequest) -> Plan<CreateTopicsResponse> {
         self.create_topics_with(request, self.image.brokers().len())
     }
 
-    /// The same, with the defaults for a cluster of so many brokers, which need not all have
-    /// registered yet.
+    /// Like `create_topics`, with the defaults for a cluster of `brokers` brokers, which need not
+    /// all have registered yet.
     pub fn create_topics_with(
         &mut self,
         request: &CreateTopicsRequest,
@@ -77,21 +79,21 @@ impl Planner<'_> {
         let mut records = Vec::new();
         let mut topics = Vec::new();
         let too_many = wanted_partitions(request, self.config.num_partitions) > PARTITIONS_MAX;
-        let (unique, twice) = split_duplicates(request);
+        let (unique, duplicates) = split_duplicates(request);
         let mut taken = collisions(self.image);
-        let mut room = PartitionRoom::of(self);
-        for asked in unique {
+        let mut budget = PartitionBudget::of(self);
+        for requested in unique {
             let result = if too_many {
                 Err(Refusal::new(
                     ErrorCode::POLICY_VIOLATION,
                     "Excessively large number of partitions per request.",
                 ))
             } else {
-                self.create_topic(asked, brokers, &mut taken, &mut room, &mut records)
+                self.create_topic(requested, brokers, &mut taken, &mut budget, &mut records)
             };
-            topics.push(result.unwrap_or_else(|refusal| refused(&asked.name, refusal)));
+            topics.push(result.unwrap_or_else(|refusal| refused(&requested.name, refusal)));
         }
-        for name in twice {
+        for name in duplicates {
             topics.push(refused(
                 name,
                 Refusal::new(ErrorCode::INVALID_REQUEST, "Duplicate topic name."),
@@ -105,31 +107,31 @@ impl Planner<'_> {
 
     fn create_topic(
         &mut self,
-        asked: &CreatableTopic,
+        requested: &CreatableTopic,
         brokers: usize,
         taken: &mut BTreeMap<String, String>,
-        room: &mut PartitionRoom,
+        budget: &mut PartitionBudget,
         records: &mut Vec<Record>,
     ) -> Result<CreatableTopicResult, Refusal> {
-        self.judge_name(&asked.name, taken)?;
-        let (mut own, origin) = self.judge_settings(asked)?;
-        let replicas = if asked.assignments.is_empty() {
-            self.place_new(asked, brokers)?
+        self.validate_name(&requested.name, taken)?;
+        let (mut own, origin) = self.validate_new_configs(requested)?;
+        let replicas = if requested.assignments.is_empty() {
+            self.place_new(requested, brokers)?
         } else {
-            self.judge_assignments(asked)?
+            self.validate_assignments(requested)?
         };
         self.add_default_min_isr(&mut own, replicas[0].len());
         // Groups and transactions must work in a cluster that is at its limit.
-        if !name::is_internal(&asked.name) {
-            room.take(replicas.len())?;
+        if !name::is_internal(&requested.name) {
+            budget.take(replicas.len())?;
         }
         let id = fresh_id(self.image, self.rng);
-        taken.insert(name::unified(&asked.name), asked.name.clone());
-        records.push(Record::Topic(TopicRecord { name: asked.name.clone(), topic_id: id }));
-        // A snapshot of Kafka can hold the configs of a deleted topic.
-        records.extend(self.unset_configs(&asked.name));
-        records.extend(own.iter().map(|(key, value)| config_record(&asked.name, key, value)));
-        let tiering = self.tiering_records(&asked.name, &own, origin, records);
+        taken.insert(name::unified(&requested.name), requested.name.clone());
+        records.push(Record::Topic(TopicRecord { name: requested.name.clone(), topic_id: id }));
+        // A snapshot written by Kafka can hold the configs of a deleted topic.
+        records.extend(self.unset_configs(&requested.name));
+        records.extend(own.iter().map(|(key, value)| config_record(&requested.name, key, value)));
+        let tiering = self.tiering_records(&requested.name, &own, origin, records);
         records.extend(tiering);
         for (index, assigned) in replicas.iter().enumerate() {
             let mut record = partition_record(self.image, id, index, assigned);
@@ -137,7 +139,7 @@ impl Planner<'_> {
             records.push(record);
         }
         Ok(CreatableTopicResult {
-            name: asked.name.clone(),
+            name: requested.name.clone(),
             topic_id: id,
             error_code: ErrorCode::NONE,
             error_message: None,
@@ -148,10 +150,10 @@ impl Planner<'_> {
         })
     }
 
-    fn judge_name(&self, name: &str, taken: &BTreeMap<String, String>) -> Result<(), Refusal> {
+    fn validate_name(&self, name: &str, taken: &BTreeMap<String, String>) -> Result<(), Refusal> {
         if name == name::CLUSTER_METADATA {
-            let words = format!("Creation of internal topic {name} is prohibited.");
-            return Err(Refusal::new(ErrorCode::INVALID_REQUEST, words));
+            let message = format!("Creation of internal topic {name} is prohibited.");
+            return Err(Refusal::new(ErrorCode::INVALID_REQUEST, message));
         }
         name::validate(name)
             .map_err(|why| Refusal::new(ErrorCode::INVALID_TOPIC_EXCEPTION, why))?;
@@ -163,119 +165,133 @@ impl Planner<'_> {
         }
         match taken.get(&name::unified(name)) {
             Some(other) if name.contains(['.', '_']) => {
-                let words = format!("Topic '{name}' collides with existing topic: {other}");
-                Err(Refusal::new(ErrorCode::INVALID_TOPIC_EXCEPTION, words))
+                let message = format!("Topic '{name}' collides with existing topic: {other}");
+                Err(Refusal::new(ErrorCode::INVALID_TOPIC_EXCEPTION, message))
             }
             Some(_) | None => Ok(()),
         }
     }
 
-    fn judge_settings(&self, asked: &CreatableTopic) -> Result<(Properties, Origin), Refusal> {
-        let null: Vec<&str> =
-            asked.configs.iter().filter(|c| c.value.is_none()).map(|c| c.name.as_str()).collect();
+    fn validate_new_configs(
+        &self,
+        requested: &CreatableTopic,
+    ) -> Result<(Properties, Origin), Refusal> {
+        let null: Vec<&str> = requested
+            .configs
+            .iter()
+            .filter(|c| c.value.is_none())
+            .map(|c| c.name.as_str())
+            .collect();
         if !null.is_empty() {
-            let words = format!("Null value not supported for topic configs: {}", null.join(","));
-            return Err(Refusal::new(ErrorCode::INVALID_CONFIG, words));
+            let message = format!("Null value not supported for topic configs: {}", null.join(","));
+            return Err(Refusal::new(ErrorCode::INVALID_CONFIG, message));
         }
-        let mut own: Properties =
-            asked.configs.iter().filter_map(|c| Some((c.name.clone(), c.value.clone()?))).collect();
-        // The lost cluster ran with the configs of a restored topic, even if they do not fit each
-        // other or the defaults.
+        let mut own: Properties = requested
+            .configs
+            .iter()
+            .filter_map(|c| Some((c.name.clone(), c.value.clone()?)))
+            .collect();
+        // A restored topic's configs were in use in the lost cluster, so they are accepted even if
+        // they conflict with each other or with the defaults.
         let is_restored = own.contains_key(klamm_config::remote::ORIGIN);
         let origin = tiering::take_origin(&mut own)?;
-        for (key, value) in internal_topics::required_configs(&asked.name) {
+        for (key, value) in internal_topics::required_configs(&requested.name) {
             own.entry((*key).to_owned()).or_insert((*value).to_owned());
         }
         let invalid = |why| Refusal::new(ErrorCode::INVALID_CONFIG, why);
         topic::validate_keys(&own).map_err(invalid)?;
         if !is_restored {
             topic::validate_lags(&own, self.image.layers(self.config)).map_err(invalid)?;
-            self.judge_flushes(&Properties::new(), &own).map_err(invalid)?;
+            self.check_flush_interval(&Properties::new(), &own).map_err(invalid)?;
         }
-        self.check_tiering(&asked.name, is_restored.then_some(&own), &own)?;
-        self.check_internal_configs(&asked.name, &own)?;
+        self.check_tiering(&requested.name, is_restored.then_some(&own), &own)?;
+        self.check_internal_configs(&requested.name, &own)?;
         Ok((own, origin))
     }
 
     fn place_new(
         &mut self,
-        asked: &CreatableTopic,
+        requested: &CreatableTopic,
         brokers: usize,
     ) -> Result<Vec<Vec<BrokerId>>, Refusal> {
-        if asked.replication_factor < -1 || asked.replication_factor == 0 {
-            let words = "Replication factor must be larger than 0, or -1 to use the default value.";
-            return Err(Refusal::new(ErrorCode::INVALID_REPLICATION_FACTOR, words));
+        if requested.replication_factor < -1 || requested.replication_factor == 0 {
+            let message =
+                "Replication factor must be larger than 0, or -1 to use the default value.";
+            return Err(Refusal::new(ErrorCode::INVALID_REPLICATION_FACTOR, message));
         }
-        if asked.num_partitions < -1 || asked.num_partitions == 0 {
+        if requested.num_partitions < -1 || requested.num_partitions == 0 {
             return Err(Refusal::new(
                 ErrorCode::INVALID_PARTITIONS,
                 "Number of partitions was set to an invalid non-positive value.",
             ));
         }
-        let partitions = if asked.num_partitions == -1 {
+        let partitions = if requested.num_partitions == -1 {
             self.config.num_partitions
         } else {
-            asked.num_partitions
+            requested.num_partitions
         };
-        let factor = if asked.replication_factor == -1 {
+        let factor = if requested.replication_factor == -1 {
             self.default_replication_factor(brokers)
         } else {
-            asked.replication_factor
+            requested.replication_factor
         };
         let partitions = usize::try_from(partitions).expect("positive");
         place::place(self.image, partitions, factor, self.rng).map_err(|why| {
-            let mut words = format!("Unable to replicate the partition {factor} time(s): {why}");
-            if asked.replication_factor == -1 && factor > 1 {
-                words.push_str(
+            let mut message = format!("Unable to replicate the partition {factor} time(s): {why}");
+            if requested.replication_factor == -1 && factor > 1 {
+                message.push_str(
                     " Start the other brokers, or set a lower default.replication.factor on the \
                      controllers.",
                 );
             }
-            Refusal::new(ErrorCode::INVALID_REPLICATION_FACTOR, words)
+            Refusal::new(ErrorCode::INVALID_REPLICATION_FACTOR, message)
         })
     }
 
-    fn judge_assignments(&self, asked: &CreatableTopic) -> Result<Vec<Vec<BrokerId>>, Refusal> {
+    fn validate_assignments(
+        &self,
+        requested: &CreatableTopic,
+    ) -> Result<Vec<Vec<BrokerId>>, Refusal> {
         let no = |what: &str| {
-            let words = format!(
+            let message = format!(
                 "A manual partition assignment was specified, but {what} was not set to -1."
             );
-            Err(Refusal::new(ErrorCode::INVALID_REQUEST, words))
+            Err(Refusal::new(ErrorCode::INVALID_REQUEST, message))
         };
-        if asked.replication_factor != -1 {
+        if requested.replication_factor != -1 {
             return no("replication factor");
         }
-        if asked.num_partitions != -1 {
+        if requested.num_partitions != -1 {
             return no("numPartitions");
         }
         let mut assigned: SortedMap<PartitionIndex, Vec<BrokerId>> = SortedMap::new();
         let mut factor = None;
-        for assignment in &asked.assignments {
+        for assignment in &requested.assignments {
             let index = assignment.partition_index;
             if assigned.contains_key(&index) {
-                let words =
+                let message =
                     format!("Found multiple manual partition assignments for partition {index}");
-                return Err(Refusal::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, words));
+                return Err(Refusal::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message));
             }
             place::judge(self.image, &assignment.broker_ids, factor)?;
-            judge_active(self.image, index, &assignment.broker_ids)?;
+            check_any_active(self.image, index, &assignment.broker_ids)?;
             factor = Some(assignment.broker_ids.len());
             assigned.insert(index, assignment.broker_ids.clone());
         }
         if assigned.keys().enumerate().any(|(at, index)| i32::try_from(at) != Ok(index.0)) {
-            let words = "partitions should be a consecutive 0-based integer sequence";
-            return Err(Refusal::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, words));
+            let message = "partitions should be a consecutive 0-based integer sequence";
+            return Err(Refusal::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message));
         }
         Ok(assigned.into_values().collect())
     }
 
-    /// What will hold for a topic with the settings `own`, as CreateTopics answers it.
+    /// The effective configs of a topic whose overrides are `own`, for the CreateTopics response.
     fn effective_settings(&self, own: &Properties) -> Vec<CreatableTopicConfigs> {
         let layers = self.image.layers(self.config);
         let entry = |topic_key: &TopicKey| {
             let (value, source) = topic_key.effective(own, layers);
             let shown = match source {
-                // Kafka answers what was asked for as it was written.
+                // Kafka returns a requested value verbatim.
                 Source::Topic => own.get(topic_key.key.name).cloned(),
                 Source::Group
                 | Source::Broker
@@ -295,8 +311,8 @@ impl Planner<'_> {
     }
 }
 
-/// Refuses replicas of which nobody could lead.
-pub(super) fn judge_active(
+/// Rejects an assignment without an active broker, since it could have no leader.
+pub(super) fn check_any_active(
     image: &Image,
     index: PartitionIndex,
     replicas: &[BrokerId],
@@ -304,14 +320,15 @@ pub(super) fn judge_active(
     if replicas.iter().any(|id| image.is_active(*id)) {
         return Ok(());
     }
-    let words = format!(
+    let message = format!(
         "All brokers specified in the manual partition assignment for partition {index} are \
          fenced or in controlled shutdown."
     );
-    Err(Refusal::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, words))
+    Err(Refusal::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message))
 }
 
-/// A new partition: led by its first active replica, with all active ones in sync.
+/// The record of a new partition. Its ISR is the active replicas, and the first of them is the
+/// leader.
 pub(super) fn partition_record(
     image: &Image,
     topic: Uuid,
@@ -353,13 +370,13 @@ fn refused(name: &str, refusal: Refusal) -> CreatableTopicResult {
     }
 }
 
-/// The topics that are asked for once, and the names of the others.
+/// The topics that the request names once, and the names that it repeats.
 fn split_duplicates(request: &CreateTopicsRequest) -> (Vec<&CreatableTopic>, SortedSet<&str>) {
     let mut seen = SortedSet::new();
-    let twice: SortedSet<&str> =
+    let duplicates: SortedSet<&str> =
         request.topics.iter().map(|t| t.name.as_str()).filter(|name| !seen.insert(*name)).collect();
-    let unique = request.topics.iter().filter(|t| !twice.contains(t.name.as_str())).collect();
-    (unique, twice)
+    let unique = request.topics.iter().filter(|t| !duplicates.contains(t.name.as_str())).collect();
+    (unique, duplicates)
 }
 
 fn wanted_partitions(request: &CreateTopicsRequest, default: i32) -> i64 {
@@ -371,7 +388,7 @@ fn wanted_partitions(request: &CreateTopicsRequest, default: i32) -> i64 {
     request.topics.iter().map(wanted).fold(0, i64::saturating_add)
 }
 
-/// The names in use, by what metrics make of them.
+/// The existing names that could collide, keyed by their form in metric names.
 fn collisions(image: &Image) -> BTreeMap<String, String> {
     image
         .topics()
@@ -380,7 +397,8 @@ fn collisions(image: &Image) -> BTreeMap<String, String> {
         .collect()
 }
 
-/// An id that nobody has. Kafka keeps the first hundred and never prints one with a leading dash.
+/// An unused topic id. Kafka reserves the first hundred ids, and avoids those whose text starts
+/// with a dash.
 fn fresh_id(image: &Image, rng: &mut klamm_protocol::rng::Rng) -> Uuid {
     loop {
         let id = Uuid(rng.random());

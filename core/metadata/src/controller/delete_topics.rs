@@ -18,7 +18,7 @@ const UNSET_MAX: usize = 10_000;
 
 /// A topic as the request names it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Asked {
+enum TopicRef {
     Name(String),
     Id(Uuid),
     Neither,
@@ -26,46 +26,48 @@ enum Asked {
 }
 
 impl Planner<'_> {
-    /// Plans the topics that exist; the others are refused one by one. `version` decides what a
-    /// broker that may not delete says.
+    /// Plans the deletion of the topics that exist, and rejects the others individually. `version`
+    /// selects the error code when deletion is disabled.
     pub fn delete_topics(
         &mut self,
         version: i16,
         request: &DeleteTopicsRequest,
     ) -> Plan<DeleteTopicsResponse> {
-        let (asked, malformed): (Vec<_>, Vec<_>) = all_asked(request)
+        let (requested, malformed): (Vec<_>, Vec<_>) = requested_topics(request)
             .into_iter()
-            .partition(|one| matches!(one, Asked::Name(_) | Asked::Id(_)));
+            .partition(|one| matches!(one, TopicRef::Name(_) | TopicRef::Id(_)));
         let mut seen = SortedSet::new();
-        let twice: SortedSet<&Asked> = asked.iter().filter(|one| !seen.insert(*one)).collect();
+        let duplicates: SortedSet<&TopicRef> =
+            requested.iter().filter(|one| !seen.insert(*one)).collect();
         let found: Vec<_> = seen
             .iter()
             .copied()
             .chain(&malformed)
-            .map(|one| (one, self.find_deletable(version, one, twice.contains(&one))))
+            .map(|one| (one, self.find_deletable(version, one, duplicates.contains(&one))))
             .collect();
         let by_id: SortedSet<Uuid> = found
             .iter()
-            .filter(|(one, _)| matches!(one, Asked::Id(_)))
+            .filter(|(one, _)| matches!(one, TopicRef::Id(_)))
             .filter_map(|(_, f)| Some(f.as_ref().ok()?.1))
             .collect();
         let by_name: SortedSet<Uuid> = found
             .iter()
-            .filter(|(one, _)| matches!(one, Asked::Name(_)))
+            .filter(|(one, _)| matches!(one, TopicRef::Name(_)))
             .filter_map(|(_, f)| Some(f.as_ref().ok()?.1))
             .collect();
         let mut records = Vec::new();
-        let (mut responses, mut unset) = (Vec::new(), Vec::new());
+        let mut responses = Vec::new();
+        let mut unset = Vec::new();
         for (one, found) in found {
             let id = found.as_ref().map_or(Uuid::ZERO, |(_, id)| *id);
             let is_both = by_id.contains(&id) && by_name.contains(&id);
             match one {
-                // A topic that is asked for both ways stays, and is answered once.
-                Asked::Id(_) if is_both => {}
-                Asked::Name(name) if is_both || twice.contains(&&Asked::Id(id)) => {
+                // A topic that is named both by name and by id is not deleted, and gets one result.
+                TopicRef::Id(_) if is_both => {}
+                TopicRef::Name(name) if is_both || duplicates.contains(&&TopicRef::Id(id)) => {
                     responses.push(named_twice(name, id))
                 }
-                Asked::Name(_) | Asked::Id(_) | Asked::Neither | Asked::Both(..) => {
+                TopicRef::Name(_) | TopicRef::Id(_) | TopicRef::Neither | TopicRef::Both(..) => {
                     records.extend(
                         found.as_ref().ok().map(|(_, id)| {
                             Record::RemoveTopic(RemoveTopicRecord { topic_id: *id })
@@ -107,8 +109,8 @@ impl Planner<'_> {
     fn find_deletable(
         &self,
         version: i16,
-        asked: &Asked,
-        is_twice: bool,
+        requested: &TopicRef,
+        is_duplicate: bool,
     ) -> Result<(String, Uuid), Refusal> {
         let key =
             klamm_config::broker::key("delete.topic.enable").expect("the key is in the table");
@@ -120,14 +122,14 @@ impl Planner<'_> {
                 }
             });
         }
-        let no = |words: &str| Err(Refusal::new(ErrorCode::INVALID_REQUEST, words));
-        let (topic, unknown) = match asked {
-            Asked::Neither => return no("Neither topic name nor id were specified."),
-            Asked::Both(..) => return no("You may not specify both topic name and topic id."),
-            Asked::Name(_) if is_twice => return no("Duplicate topic name."),
-            Asked::Id(_) if is_twice => return no("Duplicate topic id."),
-            Asked::Name(name) => (self.image.topic(name), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
-            Asked::Id(id) => (self.image.topic_by_id(*id), ErrorCode::UNKNOWN_TOPIC_ID),
+        let no = |message: &str| Err(Refusal::new(ErrorCode::INVALID_REQUEST, message));
+        let (topic, unknown) = match requested {
+            TopicRef::Neither => return no("Neither topic name nor id were specified."),
+            TopicRef::Both(..) => return no("You may not specify both topic name and topic id."),
+            TopicRef::Name(_) if is_duplicate => return no("Duplicate topic name."),
+            TopicRef::Id(_) if is_duplicate => return no("Duplicate topic id."),
+            TopicRef::Name(name) => (self.image.topic(name), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
+            TopicRef::Id(id) => (self.image.topic_by_id(*id), ErrorCode::UNKNOWN_TOPIC_ID),
         };
         match topic {
             Some(topic) => {
@@ -145,29 +147,30 @@ impl Planner<'_> {
     }
 }
 
-fn all_asked(request: &DeleteTopicsRequest) -> Vec<Asked> {
-    let by_name = request.topic_names.iter().cloned().map(Asked::Name);
+fn requested_topics(request: &DeleteTopicsRequest) -> Vec<TopicRef> {
+    let by_name = request.topic_names.iter().cloned().map(TopicRef::Name);
     let by_either = request.topics.iter().map(|topic| match (&topic.name, topic.topic_id) {
-        (Some(name), Uuid::ZERO) => Asked::Name(name.clone()),
-        (Some(name), id) => Asked::Both(name.clone(), id),
-        (None, Uuid::ZERO) => Asked::Neither,
-        (None, id) => Asked::Id(id),
+        (Some(name), Uuid::ZERO) => TopicRef::Name(name.clone()),
+        (Some(name), id) => TopicRef::Both(name.clone(), id),
+        (None, Uuid::ZERO) => TopicRef::Neither,
+        (None, id) => TopicRef::Id(id),
     });
     by_name.chain(by_either).collect()
 }
 
 fn named_twice(name: &str, topic_id: Uuid) -> DeletableTopicResult {
-    let words = "The provided topic name maps to an ID that was already supplied.";
-    let (error_code, error_message) = (ErrorCode::INVALID_REQUEST, Some(words.to_owned()));
+    let message = "The provided topic name maps to an ID that was already supplied.";
+    let error_code = ErrorCode::INVALID_REQUEST;
+    let error_message = Some(message.to_owned());
     DeletableTopicResult { name: Some(name.to_owned()), topic_id, error_code, error_message }
 }
 
-fn result(asked: &Asked, found: Result<(String, Uuid), Refusal>) -> DeletableTopicResult {
-    let (name, topic_id) = match asked {
-        Asked::Name(name) => (Some(name.clone()), Uuid::ZERO),
-        Asked::Id(id) => (None, *id),
-        Asked::Neither => (None, Uuid::ZERO),
-        Asked::Both(name, id) => (Some(name.clone()), *id),
+fn result(requested: &TopicRef, found: Result<(String, Uuid), Refusal>) -> DeletableTopicResult {
+    let (name, topic_id) = match requested {
+        TopicRef::Name(name) => (Some(name.clone()), Uuid::ZERO),
+        TopicRef::Id(id) => (None, *id),
+        TopicRef::Neither => (None, Uuid::ZERO),
+        TopicRef::Both(name, id) => (Some(name.clone()), *id),
     };
     match found {
         Ok((name, id)) => DeletableTopicResult {

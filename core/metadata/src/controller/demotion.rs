@@ -21,13 +21,13 @@ use std::time::Duration;
 pub const SLOWER_BY: u32 = 4;
 /// Brokers repeat their reports several times a second.
 const REPORT_LIFETIME: Duration = Duration::from_secs(5);
-/// A new controller demotes nobody until all brokers have had time to report to it.
+/// A new controller demotes no replica until all brokers have had time to report to it.
 const WARM_UP: Duration = Duration::from_millis(500);
 
 /// The health of a log directory that is online, from best to worst.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DirCondition {
-    /// None of the others.
+    /// None of the conditions below applies.
     #[default]
     Healthy,
     /// It has recovered, and its replicas rejoin only the ISRs that need them
@@ -35,7 +35,7 @@ pub enum DirCondition {
     Probation,
     /// Its free space is below the reserve.
     Full,
-    /// Its writes often wait for long (`log.dir.slow.threshold.ms`).
+    /// Its writes are often slow (`log.dir.slow.threshold.ms`).
     Slow,
     /// Its writes or syncs make no progress (`log.dir.stall.timeout.ms`).
     Stalled,
@@ -130,8 +130,9 @@ impl Demotions {
         planner: &Planner<'_>,
         report: HealthReport,
     ) -> Plan<Demoted> {
-        let (broker, mut draft, mut demoted) =
-            (report.broker, Draft::new(planner), Demoted::default());
+        let broker = report.broker;
+        let mut draft = Draft::new(planner);
+        let mut demoted = Demoted::default();
         if draft
             .broker(broker)
             .is_none_or(|registration| registration.incarnation != report.incarnation)
@@ -172,7 +173,7 @@ impl Demotions {
 
     /// Whether `member` must stay out of the ISR that a leader proposes, because that has enough
     /// healthier members.
-    pub(super) fn keeps_out(
+    pub(super) fn excludes_from_isr(
         &self,
         draft: &Draft<'_>,
         partition: &Partition,
@@ -180,7 +181,7 @@ impl Demotions {
         proposed: &[BrokerId],
         member: BrokerId,
     ) -> bool {
-        // A mere suspicion does not leave a partition with one copy.
+        // Probation alone must not leave a partition with a single in-sync replica.
         let min_isr = if self.dir_of(draft, partition, member).condition == DirCondition::Probation
         {
             min_isr.max(2)

@@ -16,8 +16,8 @@ use klamm_protocol::wire::api::assign_replicas_to_dirs::{
 use klamm_protocol::{mutant, probe};
 use std::collections::BTreeSet;
 
-/// Who tells of its replicas.
-struct Teller {
+/// The broker that reports its replicas' directories.
+struct Reporter {
     broker: BrokerId,
     /// The replicas that still have their logs, although they are written off or their former
     /// directory is gone.
@@ -25,8 +25,8 @@ struct Teller {
 }
 
 impl Planner<'_> {
-    /// Plans where the broker's replicas lie. One that lies in a directory that failed leaves its
-    /// ISR.
+    /// Plans the directory assignments of a broker's replicas. A replica in a failed directory
+    /// leaves its ISR.
     pub fn assign_replicas_to_dirs(
         &mut self,
         request: &AssignReplicasToDirsRequest,
@@ -49,12 +49,12 @@ impl Planner<'_> {
                 .iter()
                 .map(|p| PartitionId { topic: topic.topic_id, index: p.partition_index })
         });
-        let teller = Teller { broker, kept: kept.collect() };
+        let reporter = Reporter { broker, kept: kept.collect() };
         let mut draft = Draft::new(self);
         let directories = request
             .directories
             .iter()
-            .map(|dir| assign_directory(&mut draft, &teller, dir))
+            .map(|dir| assign_directory(&mut draft, &reporter, dir))
             .collect();
         Plan {
             records: draft.finish(),
@@ -65,30 +65,30 @@ impl Planner<'_> {
 
 fn assign_directory(
     draft: &mut Draft<'_>,
-    teller: &Teller,
+    reporter: &Reporter,
     dir: &DirectoryData,
 ) -> DirectoryResult {
     let topics =
-        dir.topics.iter().map(|topic| assign_topic(draft, teller, dir.id, topic)).collect();
+        dir.topics.iter().map(|topic| assign_topic(draft, reporter, dir.id, topic)).collect();
     DirectoryResult { id: dir.id, topics }
 }
 
 fn assign_topic(
     draft: &mut Draft<'_>,
-    teller: &Teller,
+    reporter: &Reporter,
     dir: Uuid,
     topic: &TopicData,
 ) -> TopicResult {
     let is_known = draft.image().topic_by_id(topic.topic_id).is_some();
-    let result = |asked: &PartitionData| {
-        let id = PartitionId { topic: topic.topic_id, index: asked.partition_index };
+    let result = |requested: &PartitionData| {
+        let id = PartitionId { topic: topic.topic_id, index: requested.partition_index };
         let assigned = if is_known {
-            assign(draft, teller, dir, id)
+            assign(draft, reporter, dir, id)
         } else {
             Err(ErrorCode::UNKNOWN_TOPIC_ID)
         };
         PartitionResult {
-            partition_index: asked.partition_index,
+            partition_index: requested.partition_index,
             error_code: assigned.err().unwrap_or(ErrorCode::NONE),
         }
     };
@@ -100,12 +100,13 @@ fn assign_topic(
 
 fn assign(
     draft: &mut Draft<'_>,
-    teller: &Teller,
+    reporter: &Reporter,
     dir: Uuid,
     id: PartitionId,
 ) -> Result<(), ErrorCode> {
-    let broker = teller.broker;
-    let (election, min) = (draft.election(id.topic), draft.min_isr(id.topic));
+    let broker = reporter.broker;
+    let election = draft.election(id.topic);
+    let min = draft.min_isr(id.topic);
     let partition = draft.partition(id).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
     if !partition.replicas.contains(&broker) {
         return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
@@ -115,33 +116,35 @@ fn assign(
     }
     let is_online = draft.broker(broker).is_some_and(|b| b.has_directory(dir));
     if dir == directory::LOST || dir == directory::UNOPENED {
-        // The broker gives up what it holds there: whoever holds everything too must be left, and
+        // The broker gives up this log, so another replica must have all committed records and be
         // able to lead.
         let may_lead = |other: &BrokerId| {
             *other != broker
                 && draft.broker(*other).is_some_and(|b| b.may_lead(partition.directory(*other)))
         };
-        let leads_nothing = dir == directory::UNOPENED && partition.leader == Some(broker);
-        let any_will_do = election == Election::Unclean
-            && leads_nothing
+        let is_unopened_leader = dir == directory::UNOPENED && partition.leader == Some(broker);
+        let allows_unclean = election == Election::Unclean
+            && is_unopened_leader
             && partition.replicas.iter().any(may_lead);
-        // A replica without a log must not keep the election by log length from beginning.
+        // A replica without a log must not block the election by log length.
         let yields_to_former =
-            !teller.kept.contains(&id) && partition.has_only_former_members(broker);
+            !reporter.kept.contains(&id) && partition.has_only_former_members(broker);
         if !partition.can_spare(broker, draft.image().brokers())
-            && !any_will_do
+            && !allows_unclean
             && !yields_to_former
         {
             return Err(ErrorCode::ELIGIBLE_LEADERS_NOT_AVAILABLE);
         }
-        // As a follower it goes on counting for the minimum, and what is bad in it is read from
-        // another one. It decides so itself: a log that cannot even be opened is given up.
+        // As a follower it still counts towards the minimum, and its corrupt records are read from
+        // another replica. The broker makes this choice itself: it gives up a log that it cannot
+        // even open.
         let is_needed = partition.leader == Some(broker)
             && partition.needs(broker, min)
             && !mutant!(GivenUpInNeed);
-        let led_by_another = Target { election: Election::Another, ..Target::of(partition) };
+        let with_other_leader = Target { election: Election::Another, ..Target::of(partition) };
         // Until it reports a new log, the old one may turn out to be the longest.
-        let emptied = (!teller.kept.contains(&id) || mutant!(WrittenOffForGood)).then_some(broker);
+        let emptied =
+            (!reporter.kept.contains(&id) || mutant!(WrittenOffForGood)).then_some(broker);
         let given_up = Target {
             moved: Some((broker, directory::LOST)),
             lost: Some(broker),
@@ -150,19 +153,18 @@ fn assign(
             ..Target::of(partition)
         };
         let given_up = given_up.without(broker);
-        if is_needed && draft.change(id, led_by_another) {
+        if is_needed && draft.change(id, with_other_leader) {
             probe!("a damaged log that the minimum needs is led by another replica");
             return Err(ErrorCode::NOT_ENOUGH_REPLICAS);
         }
         draft.change(id, given_up);
         return Ok(());
     }
-    // Its log lies on another disk because the broker has no longer the one where it was: so it is
-    // a new log. A disk that is found again later may hold the old one, which then counts for
-    // nothing.
+    // If the log is on another disk because the former disk is gone, it is a new log. The former
+    // disk may reappear with the old log, which is then ignored.
     let is_new = |former| {
         former != dir
-            && !teller.kept.contains(&id)
+            && !reporter.kept.contains(&id)
             && !draft.broker(broker).is_some_and(|b| b.has_directory(former))
     };
     let emptied = partition

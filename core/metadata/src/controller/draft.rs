@@ -14,19 +14,19 @@ use klamm_protocol::mutant;
 use klamm_protocol::wire::records::metadata::PartitionChangeRecord;
 use std::collections::BTreeMap;
 
-/// Directories that mean something else than a directory (Kafka's `DirectoryId`).
+/// Reserved directory ids with special meanings (Kafka's `DirectoryId`).
 pub mod directory {
     use klamm_protocol::id::Uuid;
 
-    /// The replica lies in a directory that nobody has told.
+    /// The replica's directory was never reported.
     pub(crate) const MIGRATING: Uuid = Uuid::ZERO;
-    /// The replica's broker has not told yet which one it chose. Until then nothing is committed on
-    /// it.
+    /// The broker has not yet reported which directory it chose. Until it does, nothing is
+    /// committed on the replica.
     pub const UNASSIGNED: Uuid = Uuid([0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1]);
-    /// The replica lies in a directory that failed.
+    /// The replica's directory has failed.
     pub const LOST: Uuid = Uuid([0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 2]);
-    /// As [`LOST`], and nothing of the log can be read: an unclean election loses nothing by it.
-    /// klamm's own, and only in requests.
+    /// Like [`LOST`], and the log is entirely unreadable, so an unclean election loses nothing
+    /// more. Only klamm uses this, and only in requests.
     pub const UNOPENED: Uuid = Uuid([0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 99]);
 
     /// The replica still has its log, although it is written off or its former directory is gone.
@@ -34,21 +34,21 @@ pub mod directory {
     /// requests.
     pub const KEPT: Uuid = Uuid([0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 98]);
 
-    /// Whether no directory may have this identity.
+    /// Whether `id` is reserved, so that no real directory may have it.
     #[must_use]
     pub fn is_reserved(id: Uuid) -> bool {
         id.0[..15] == [0; 15] && id.0[15] < 100
     }
 }
 
-/// What holds for the partitions of one topic.
+/// The effective configs of one topic.
 #[derive(Clone, Copy, Debug)]
 struct TopicRules {
     min_isr: usize,
     is_unclean: bool,
 }
 
-/// Records, and what they make of the image.
+/// The planned records, and their effect on the image.
 pub(super) struct Draft<'a> {
     image: &'a Image,
     config: &'a BrokerConfig,
@@ -60,14 +60,13 @@ pub(super) struct Draft<'a> {
 
 impl<'a> Draft<'a> {
     pub(super) fn new(planner: &Planner<'a>) -> Self {
-        let (partitions, brokers, rules) = Default::default();
         Self {
             image: planner.image,
             config: planner.config,
             records: Vec::new(),
-            partitions,
-            brokers,
-            rules,
+            partitions: SortedMap::new(),
+            brokers: BTreeMap::new(),
+            rules: SortedMap::new(),
         }
     }
 
@@ -75,19 +74,19 @@ impl<'a> Draft<'a> {
         self.image
     }
 
-    /// A partition as the plan leaves it.
+    /// A partition's state after the records planned so far.
     pub(super) fn partition(&self, id: PartitionId) -> Option<&Partition> {
         self.partitions.get(&id).or_else(|| self.image.partition(id))
     }
 
-    /// A broker as the plan leaves it.
+    /// A broker's registration after the records planned so far.
     pub(super) fn broker(&self, id: BrokerId) -> Option<&Registration> {
         self.brokers.get(&id).or_else(|| self.image.brokers().get(&id))
     }
 
-    /// From here on `broker` counts as `registration`. Its own record is pushed by the caller,
-    /// where the log needs it.
-    pub(super) fn count_as(&mut self, broker: BrokerId, registration: Registration) {
+    /// Uses `registration` for `broker` in the rest of the plan. The caller pushes the broker's
+    /// record at the right position in the log.
+    pub(super) fn set_broker(&mut self, broker: BrokerId, registration: Registration) {
         self.brokers.insert(broker, registration);
     }
 
@@ -104,12 +103,12 @@ impl<'a> Draft<'a> {
         self.records
     }
 
-    /// How far an election may go that nobody asked for.
+    /// The kind of automatic election that the topic allows.
     pub(super) fn election(&mut self, topic: Uuid) -> Election {
         if self.rules_of(topic).is_unclean { Election::Unclean } else { Election::Online }
     }
 
-    /// Brings a partition nearer to its target. Answers whether anything changed.
+    /// Moves a partition towards its target. Returns whether anything changed.
     ///
     /// The replicas that stay in the ISR may be down as well, and may come back corrupt. So those
     /// that leave it stay eligible, whatever `min.insync.replicas` is, until a leader confirms the
@@ -143,8 +142,8 @@ impl<'a> Draft<'a> {
         self.push_change(id, record);
     }
 
-    /// Makes `leader` the leader of a partition that has none, whatever its log holds. Unless it
-    /// `is_compared` with all logs that could be more complete, the other replicas give up the
+    /// Makes `leader` the leader of a leaderless partition, whatever its log holds. Unless it
+    /// `is_compared` with all logs that could be more complete, the other replicas truncate the
     /// committed records that it lacks.
     pub(super) fn elect_uncleanly(
         &mut self,
@@ -174,7 +173,7 @@ impl<'a> Draft<'a> {
         self.push_change(id, record);
     }
 
-    /// Begins a leader epoch in which the followers give up the committed records that `leader`
+    /// Starts a leader epoch in which the followers truncate the committed records that `leader`
     /// lacks.
     pub(super) fn force_leader(&mut self, id: PartitionId, leader: BrokerId) {
         let record = PartitionChangeRecord {
@@ -209,9 +208,11 @@ impl<'a> Draft<'a> {
         target: Target,
         only_candidate: Option<BrokerId>,
     ) -> bool {
-        self.record_of(id, least_min_isr, target, only_candidate)
-            .map(|record| self.push_change(id, record))
-            .is_some()
+        let Some(record) = self.record_of(id, least_min_isr, target, only_candidate) else {
+            return false;
+        };
+        self.push_change(id, record);
+        true
     }
 
     fn record_of(
@@ -248,19 +249,18 @@ impl<'a> Draft<'a> {
         self.records.push(Record::PartitionChange(record));
     }
 
-    /// Whether `broker` is alive, not on its way down, and has the directory where its replica
-    /// lies.
+    /// Whether `broker` is unfenced, is not shutting down, and has the replica's directory online.
     fn may_lead(&self, partition: &Partition, target: &Target, broker: BrokerId) -> bool {
         let Some(registration) = self.broker(broker) else { return false };
-        let lies = match target.moved {
+        let directory = match target.moved {
             Some((moved, to)) if moved == broker => Some(to),
             Some(_) | None => partition.directory(broker),
         };
-        registration.may_lead(lies)
+        registration.may_lead(directory)
     }
 
-    /// Where a new replica lies: a broker with one directory has no choice, one with several says
-    /// later what it chose.
+    /// The directory of a new replica. A broker with one directory has no choice, and one with
+    /// several reports its choice later.
     pub(super) fn directory(&self, broker: BrokerId) -> Uuid {
         new_directory(self.broker(broker))
     }
@@ -280,7 +280,7 @@ impl<'a> Draft<'a> {
     }
 }
 
-/// Where a new replica on the broker lies.
+/// The directory of a new replica on the broker.
 pub(super) fn new_directory(broker: Option<&Registration>) -> Uuid {
     match broker.map(|b| b.directories.as_slice()) {
         Some([only]) => *only,

@@ -13,13 +13,13 @@ use klamm_protocol::wire::api::elect_leaders::{
 };
 
 impl Planner<'_> {
-    /// Plans the elections that can be held; in a request for all partitions those that need none
-    /// are not mentioned.
+    /// Plans the elections that are possible. The response to a request for all partitions omits
+    /// those that need no election.
     pub fn elect_leaders(&mut self, request: &ElectLeadersRequest) -> Plan<ElectLeadersResponse> {
         self.elect_leaders_with(request, &LogEnds::default())
     }
 
-    /// The same, where an unclean election chooses the longest of the reported logs.
+    /// Like `elect_leaders`, but an unclean election chooses the longest of the reported logs.
     pub fn elect_leaders_with(
         &mut self,
         request: &ElectLeadersRequest,
@@ -35,8 +35,8 @@ impl Planner<'_> {
         let mut draft = Draft::new(self);
         let mut results = Vec::new();
         match &request.topic_partitions {
-            Some(asked) => {
-                for topic in asked {
+            Some(requested) => {
+                for topic in requested {
                     let outcomes = topic.partitions.iter().map(|index| {
                         (*index, elect(&mut draft, ends, &topic.topic, *index, election))
                     });
@@ -48,8 +48,8 @@ impl Planner<'_> {
                     let outcomes = topic.partitions.keys().map(|index| {
                         (*index, elect(&mut draft, ends, &topic.name, *index, election))
                     });
-                    let told = outcomes.filter(|(_, o)| !matches!(o, Err(no) if no.code == ErrorCode::ELECTION_NOT_NEEDED)).collect();
-                    results.push(result(&topic.name, told));
+                    let reported = outcomes.filter(|(_, o)| !matches!(o, Err(no) if no.code == ErrorCode::ELECTION_NOT_NEEDED)).collect();
+                    results.push(result(&topic.name, reported));
                 }
             }
         }
@@ -66,7 +66,8 @@ fn elect(
     index: PartitionIndex,
     election: Election,
 ) -> Result<(), Refusal> {
-    let unknown = |words: String| Err(Refusal::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, words));
+    let unknown =
+        |message: String| Err(Refusal::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, message));
     let Some(found) = draft.image().topic(topic) else {
         return unknown(format!("No such topic as {topic}"));
     };
@@ -74,7 +75,8 @@ fn elect(
     let Some(partition) = draft.partition(id) else {
         return unknown(format!("No such partition as {topic}-{index}"));
     };
-    let (preferred, leader) = (partition.replicas.first().copied(), partition.leader);
+    let preferred = partition.replicas.first().copied();
+    let leader = partition.leader;
     let (is_needed, refusal) = match election {
         Election::Preferred => {
             (leader != preferred, Refusal::plain(ErrorCode::PREFERRED_LEADER_NOT_AVAILABLE))

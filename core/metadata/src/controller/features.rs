@@ -15,17 +15,18 @@ use klamm_protocol::wire::api::update_features::{
 use klamm_protocol::wire::records::metadata::{ClearElrRecord, ConfigRecord, FeatureLevelRecord};
 use std::ops::RangeInclusive;
 
-/// The feature that decides how the metadata log's records are written.
+/// The feature that determines the format of the metadata records.
 pub const METADATA_FEATURE: &str = "metadata.version";
 /// At level 1, the voters of the metadata quorum can be changed (KIP-853). It is recorded in
 /// control records, not in the image.
 pub const KRAFT_FEATURE: &str = "kraft.version";
-/// Below it records cannot say who is eligible: `eligible.leader.replicas.version` 1 needs 4.0-IV1.
+/// `eligible.leader.replicas.version` 1 needs 4.0-IV1. Earlier records have no ELR fields.
 const METADATA_VERSION_OF_ELR: i16 = 23;
-/// In-sync replicas that an acknowledgement needs.
+/// The number of in-sync replicas that an acknowledgement needs.
 pub(super) const MIN_ISR: &str = "min.insync.replicas";
 
-/// What this build can work with, by name: each node says so when it registers.
+/// The features that this build supports, with their level ranges. Each node announces them when it
+/// registers.
 pub const SUPPORTED: &[(&str, i16, i16)] = &[
     (ELR_FEATURE, 0, 1),
     (GROUP_FEATURE, 0, 1),
@@ -89,7 +90,7 @@ pub const SHARE_GROUPS: (&str, i16, i16) = ("klamm.share.groups", 0, 1);
 /// Like `SHARE_GROUPS`, for `streams.version`.
 pub const STREAMS_GROUPS: (&str, i16, i16) = ("klamm.streams.groups", 0, 1);
 
-/// What is done to a feature (Kafka's `FeatureUpdate.UpgradeType`).
+/// The kind of a feature update (Kafka's `FeatureUpdate.UpgradeType`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Direction {
     Upgrade,
@@ -112,8 +113,8 @@ impl Direction {
 }
 
 impl Planner<'_> {
-    /// What a controller writes first when it has become the active one: the features of a cluster
-    /// that has none.
+    /// The first records of a newly active controller: the initial feature levels, if the cluster
+    /// has none.
     pub fn activate(&mut self) -> Vec<Record> {
         if !self.image.features().is_empty() {
             return Vec::new();
@@ -126,16 +127,17 @@ impl Planner<'_> {
             level(STREAMS_FEATURE, 1),
             level(TRANSACTION_FEATURE, 2),
         ];
-        records.extend(self.one_min_isr());
+        records.extend(self.unify_min_isr());
         records
     }
 
-    /// Under ELR every broker must go by the same `min.insync.replicas`: a leader that goes by a
-    /// lower one than the controller would acknowledge what an eligible replica has not got. So the
-    /// controller's is set for all, and no broker keeps its own.
-    fn one_min_isr(&self) -> Vec<Record> {
+    /// With ELR, every broker must use the same `min.insync.replicas`. A leader with a lower value
+    /// than the controller's would acknowledge records that an ELR member lacks. So this makes the
+    /// controller's value the cluster default, and removes the per-broker values.
+    fn unify_min_isr(&self) -> Vec<Record> {
         let record = |resource: Resource, value: Option<String>| {
-            let (resource_type, resource_name) = (resource.kind.wire(), resource.name);
+            let resource_type = resource.kind.wire();
+            let resource_name = resource.name;
             Record::Config(ConfigRecord {
                 resource_type,
                 resource_name,
@@ -160,7 +162,7 @@ impl Planner<'_> {
         records
     }
 
-    /// Plans new feature levels, all or none.
+    /// Plans the feature updates atomically.
     pub fn update_features(
         &mut self,
         version: i16,
@@ -185,7 +187,8 @@ impl Planner<'_> {
         update: &FeatureUpdateKey,
         all: &[FeatureUpdateKey],
     ) -> Result<Vec<Record>, Refusal> {
-        let (name, wanted) = (update.feature.as_str(), update.max_version_level);
+        let name = update.feature.as_str();
+        let wanted = update.max_version_level;
         let no = |why: String| {
             Err(Refusal::new(
                 ErrorCode::INVALID_UPDATE_VERSION,
@@ -215,7 +218,7 @@ impl Planner<'_> {
         }
         if name == METADATA_FEATURE {
             return self
-                .judge_metadata_version(now, wanted, direction)
+                .check_metadata_version(now, wanted, direction)
                 .map(|()| vec![level(name, wanted)]);
         }
         let metadata =
@@ -229,7 +232,7 @@ impl Planner<'_> {
             ));
         }
         if let Some(partition) =
-            self.waits_for_eligible().filter(|_| name == ELR_FEATURE && wanted == 0)
+            self.partition_awaiting_elr().filter(|_| name == ELR_FEATURE && wanted == 0)
         {
             return no(format!(
                 "{partition} has no leader, and this change would discard its eligible leader \
@@ -239,8 +242,8 @@ impl Planner<'_> {
         Ok(self.switch(name, now, wanted))
     }
 
-    /// A partition of which only the ELR, or its last leader, says who may lead it.
-    fn waits_for_eligible(&self) -> Option<String> {
+    /// A partition whose leader can only be elected from its ELR or last known ELR.
+    fn partition_awaiting_elr(&self) -> Option<String> {
         self.image.topics().find_map(|topic| {
             let (index, _) = topic.partitions.iter().find(|(_, p)| {
                 p.isr.is_empty() && !(p.elr.is_empty() && p.last_known_elr.is_empty())
@@ -249,7 +252,7 @@ impl Planner<'_> {
         })
     }
 
-    /// Why somebody could not work with the level.
+    /// The reason why some node does not support the level, if any.
     fn reason_not_supported(&self, name: &str, level: i16) -> Option<String> {
         let ours = SUPPORTED
             .iter()
@@ -269,8 +272,9 @@ impl Planner<'_> {
             .find_map(|(who, range)| lacks(&who, range, level))
     }
 
-    /// Going back is possible where no record is written otherwise; klamm writes one level only.
-    fn judge_metadata_version(
+    /// A downgrade is safe only between versions with the same record formats. klamm writes only
+    /// one version, so it rejects all downgrades.
+    fn check_metadata_version(
         &self,
         now: i16,
         wanted: i16,
@@ -297,8 +301,9 @@ impl Planner<'_> {
     fn switch(&self, name: &str, now: i16, wanted: i16) -> Vec<Record> {
         let mut records = vec![level(name, wanted)];
         match (name == ELR_FEATURE, now, wanted) {
-            (true, 0, 1..) => records.extend(self.one_min_isr()),
-            // Nobody keeps it from here on: what is left of it would be believed later.
+            (true, 0, 1..) => records.extend(self.unify_min_isr()),
+            // The ELR is no longer maintained, and a stale one would be trusted if the feature is
+            // enabled again.
             (true, 1.., 0) => records.push(Record::ClearElr(ClearElrRecord::default())),
             _ => {}
         }
@@ -343,7 +348,7 @@ pub fn plan_beside_kraft(
     (Plan { response: accepted(version, request), ..plan }, true)
 }
 
-/// The quorum cannot upgrade `kraft.version`, so no feature changes.
+/// The plan for when the quorum cannot upgrade `kraft.version`: no feature changes.
 pub fn kraft_refusal(why: String) -> Plan<UpdateFeaturesResponse> {
     Plan {
         records: Vec::new(),
@@ -366,8 +371,8 @@ fn accepted(version: i16, request: &UpdateFeaturesRequest) -> UpdateFeaturesResp
 }
 
 fn refused(refusal: Refusal) -> UpdateFeaturesResponse {
-    let (error_code, words) = outcome(Err(refusal));
-    let words = words.unwrap_or_default();
+    let (error_code, message) = outcome(Err(refusal));
+    let words = message.unwrap_or_default();
     let error_message = Some(format!(
         "The update failed for all features since the following feature had an error: {words}"
     ));

@@ -13,7 +13,7 @@ use klamm_protocol::id::{BrokerId, Uuid};
 use klamm_protocol::wire::records::metadata::BrokerRegistrationChangeRecord;
 
 impl Planner<'_> {
-    /// The brokers leave every ISR together, lead nothing, and are fenced.
+    /// Fences the brokers, and removes them together from all ISRs and leaderships.
     pub(crate) fn fence_brokers(&mut self, brokers: &[BrokerId]) -> Vec<Record> {
         let mut draft = Draft::new(self);
         draft.fence(brokers);
@@ -22,7 +22,8 @@ impl Planner<'_> {
 }
 
 impl Draft<'_> {
-    /// Fences those of the brokers that are not: first nobody counts on them, then they are told.
+    /// Fences those of `brokers` that are unfenced. The partition changes come before the records
+    /// that fence them.
     pub(super) fn fence(&mut self, brokers: &[BrokerId]) {
         let mut changes = Vec::new();
         for broker in brokers.iter().copied() {
@@ -30,30 +31,32 @@ impl Draft<'_> {
                 continue;
             };
             changes.push(BrokerRegistrationChangeRecord { fenced: 1, ..of(broker, &registration) });
-            self.count_as(broker, Registration { is_fenced: true, ..registration });
+            self.set_broker(broker, Registration { is_fenced: true, ..registration });
         }
         for broker in changes.iter().map(|change| change.broker_id) {
             let in_sync = self.assigned(broker, |partition| partition.isr.contains(&broker));
-            self.aim(in_sync, |_, target| {
+            self.update_partitions(in_sync, |_, target| {
                 changes.iter().fold(target, |target, change| target.without(change.broker_id))
             });
         }
-        changes.into_iter().for_each(|change| self.push(Record::BrokerRegistrationChange(change)));
+        for change in changes {
+            self.push(Record::BrokerRegistrationChange(change));
+        }
     }
 
-    /// Unfences a broker that is fenced, and holds the elections that waited for one more.
+    /// Unfences a fenced broker, and retries the elections of the leaderless partitions.
     pub(super) fn unfence(&mut self, broker: BrokerId) {
         let Some(registration) = self.broker(broker).filter(|b| b.is_fenced).cloned() else {
             return;
         };
         let change = BrokerRegistrationChangeRecord { fenced: -1, ..of(broker, &registration) };
-        self.count_as(broker, Registration { is_fenced: false, ..registration });
+        self.set_broker(broker, Registration { is_fenced: false, ..registration });
         self.push(Record::BrokerRegistrationChange(change));
         let waiting: Vec<PartitionId> = self.image().leaderless().iter().copied().collect();
-        self.aim(waiting, |_, target| target);
+        self.update_partitions(waiting, |_, target| target);
     }
 
-    /// Begins a broker's controlled shutdown: others lead from here on.
+    /// Starts a broker's controlled shutdown, and moves its leaderships to other replicas.
     pub(super) fn stop(&mut self, broker: BrokerId) {
         let Some(registration) = self.broker(broker).filter(|b| !b.is_stopping).cloned() else {
             return;
@@ -62,50 +65,56 @@ impl Draft<'_> {
             in_controlled_shutdown: 1,
             ..of(broker, &registration)
         };
-        self.count_as(broker, Registration { is_stopping: true, ..registration });
+        self.set_broker(broker, Registration { is_stopping: true, ..registration });
         self.push(Record::BrokerRegistrationChange(change));
-        self.leave(broker);
+        self.leave_isrs(broker);
     }
 
-    /// A broker that does not count any more leaves every ISR. Where that makes it too small it
-    /// stays eligible.
-    pub(super) fn leave(&mut self, broker: BrokerId) {
+    /// Removes an inactive broker from every ISR. Where the ISR falls below its minimum, the broker
+    /// joins the ELR.
+    pub(super) fn leave_isrs(&mut self, broker: BrokerId) {
         let in_sync = self.assigned(broker, |partition| partition.isr.contains(&broker));
-        self.aim(in_sync, |_, target| target.without(broker));
+        self.update_partitions(in_sync, |_, target| target.without(broker));
     }
 
-    /// Like [`Self::leave`], for a broker that has started without a clean shutdown. A copy of a
-    /// running broker's disk looks the same.
-    pub(super) fn leave_after_crash(&mut self, broker: BrokerId) {
+    /// Like [`Self::leave_isrs`], for a broker that has started without a clean shutdown. A copy of
+    /// a running broker's disk looks the same.
+    pub(super) fn leave_isrs_after_crash(&mut self, broker: BrokerId) {
         let eligible = self.assigned(broker, |partition| {
             partition.isr.contains(&broker) || partition.elr.contains(&broker)
         });
-        self.aim(eligible, |_, target| Target { crashed: Some(broker), ..target.without(broker) });
+        self.update_partitions(eligible, |_, target| Target {
+            crashed: Some(broker),
+            ..target.without(broker)
+        });
     }
 
-    /// A broker that may have lost records leaves every ISR and ELR.
-    pub(super) fn lose(&mut self, broker: BrokerId) {
-        self.lose_what(broker, |_| true);
+    /// Removes a broker that may have lost records from every ISR and ELR.
+    pub(super) fn remove_from_isr_and_elr(&mut self, broker: BrokerId) {
+        self.remove_lost_replicas(broker, |_| true);
     }
 
-    /// A broker comes with other directories than before: a replica that lies nobody knows where
-    /// may have been in one that is gone.
-    pub(super) fn lose_untold(&mut self, broker: BrokerId) {
-        self.lose_what(broker, |partition| {
+    /// For a broker whose directories have changed: a replica whose directory is unknown may have
+    /// been in one that is gone.
+    pub(super) fn remove_unplaced_replicas(&mut self, broker: BrokerId) {
+        self.remove_lost_replicas(broker, |partition| {
             partition.directory(broker).is_some_and(directory::is_reserved)
         });
     }
 
-    fn lose_what(&mut self, broker: BrokerId, is_lost: impl Fn(&Partition) -> bool) {
+    fn remove_lost_replicas(&mut self, broker: BrokerId, is_lost: impl Fn(&Partition) -> bool) {
         let is_trusted = |partition: &Partition| {
             partition.isr.contains(&broker) || partition.elr.contains(&broker)
         };
         let trusted =
             self.assigned(broker, |partition| is_trusted(partition) && is_lost(partition));
-        self.aim(trusted, |_, target| Target { lost: Some(broker), ..target.without(broker) });
+        self.update_partitions(trusted, |_, target| Target {
+            lost: Some(broker),
+            ..target.without(broker)
+        });
     }
 
-    /// Log directories failed: the replicas there leave their ISRs.
+    /// Removes the replicas in failed log directories from their ISRs.
     pub(super) fn fail_directories(&mut self, broker: BrokerId, offline: &[Uuid]) {
         let Some(registration) = self.broker(broker).cloned() else { return };
         let (failed, online): (Vec<Uuid>, Vec<Uuid>) =
@@ -117,29 +126,29 @@ impl Draft<'_> {
             log_dirs: online.clone(),
             ..of(broker, &registration)
         };
-        self.count_as(broker, Registration { directories: online, ..registration });
-        let lay_there = self.assigned(broker, |partition| {
+        self.set_broker(broker, Registration { directories: online, ..registration });
+        let affected = self.assigned(broker, |partition| {
             partition.directory(broker).is_some_and(|dir| failed.contains(&dir))
         });
-        self.aim(lay_there, |_, target| target.without(broker));
+        self.update_partitions(affected, |_, target| target.without(broker));
         self.push(Record::BrokerRegistrationChange(change));
     }
 
-    /// The partitions on `broker` for which `is_meant` holds as the plan leaves them.
+    /// The partitions on `broker` whose planned state satisfies `predicate`.
     fn assigned(
         &self,
         broker: BrokerId,
-        is_meant: impl Fn(&Partition) -> bool,
+        predicate: impl Fn(&Partition) -> bool,
     ) -> Vec<PartitionId> {
         self.image()
             .assigned(broker)
-            .filter(|id| self.partition(*id).is_some_and(&is_meant))
+            .filter(|id| self.partition(*id).is_some_and(&predicate))
             .collect()
     }
 
-    /// Changes each partition to what `towards` makes of it as it is, with the elections that its
-    /// topic allows.
-    pub(super) fn aim(
+    /// Changes each partition to the target that `towards` derives from its current state, with the
+    /// kind of election that its topic allows.
+    pub(super) fn update_partitions(
         &mut self,
         ids: Vec<PartitionId>,
         towards: impl Fn(&Partition, Target) -> Target,

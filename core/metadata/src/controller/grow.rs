@@ -1,7 +1,7 @@
 //! Plans CreatePartitions: topics only grow. Source: Kafka's
 //! `ReplicationControlManager.createPartitions`; messages confirmed on 4.3.1.
 
-use super::create_topics::{PARTITIONS_MAX, PartitionRoom, judge_active, partition_record};
+use super::create_topics::{PARTITIONS_MAX, PartitionBudget, check_any_active, partition_record};
 use super::image::Topic;
 use super::place;
 use super::plan::{Plan, Planner, Refusal, outcome};
@@ -16,13 +16,13 @@ use klamm_protocol::wire::api::create_partitions::{
 };
 
 impl Planner<'_> {
-    /// Plans the topics that can grow as asked; the others are refused one by one.
+    /// Plans the valid increases, and rejects the others individually.
     pub fn create_partitions(
         &mut self,
         request: &CreatePartitionsRequest,
     ) -> Plan<CreatePartitionsResponse> {
         let mut seen = SortedSet::new();
-        let twice: SortedSet<&str> = request
+        let duplicates: SortedSet<&str> = request
             .topics
             .iter()
             .map(|t| t.name.as_str())
@@ -30,12 +30,12 @@ impl Planner<'_> {
             .collect();
         let mut records = Vec::new();
         let mut results = Vec::new();
-        let mut room = PartitionRoom::of(self);
-        for asked in request.topics.iter().filter(|t| !twice.contains(t.name.as_str())) {
-            let grown = self.grow(asked, &mut room, &mut records);
-            results.push(result(&asked.name, grown));
+        let mut budget = PartitionBudget::of(self);
+        for requested in request.topics.iter().filter(|t| !duplicates.contains(t.name.as_str())) {
+            let grown = self.grow(requested, &mut budget, &mut records);
+            results.push(result(&requested.name, grown));
         }
-        for name in twice {
+        for name in duplicates {
             results.push(result(
                 name,
                 Err(Refusal::new(ErrorCode::INVALID_REQUEST, "Duplicate topic name.")),
@@ -49,33 +49,33 @@ impl Planner<'_> {
 
     fn grow(
         &mut self,
-        asked: &CreatePartitionsTopic,
-        room: &mut PartitionRoom,
+        requested: &CreatePartitionsTopic,
+        budget: &mut PartitionBudget,
         records: &mut Vec<Record>,
     ) -> Result<(), Refusal> {
-        let Some(topic) = self.image.topic(&asked.name) else {
+        let Some(topic) = self.image.topic(&requested.name) else {
             return Err(Refusal::plain(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION));
         };
-        let more = judge_count(topic, asked.count)?;
+        let more = partitions_to_add(topic, requested.count)?;
         self.protect_internal_topic(
             &topic.name,
             "With more partitions, its coordinators would no longer find the state that it holds",
         )?;
         let planned = i64::try_from(records.len()).expect("bounded by the request");
         if planned + i64::try_from(more).expect("from an i32") > PARTITIONS_MAX {
-            let words = "Excessively large number of partitions per request.";
-            return Err(Refusal::new(ErrorCode::POLICY_VIOLATION, words));
+            let message = "Excessively large number of partitions per request.";
+            return Err(Refusal::new(ErrorCode::POLICY_VIOLATION, message));
         }
-        room.check(more)?;
-        let replicas = match &asked.assignments {
+        budget.check(more)?;
+        let replicas = match &requested.assignments {
             Some(assignments) => {
                 let assigned: Vec<&[BrokerId]> =
                     assignments.iter().map(|a| a.broker_ids.as_slice()).collect();
-                self.judge_more(topic, more, &assigned)?
+                self.validate_new_assignments(topic, more, &assigned)?
             }
             None => self.place_more(topic, more)?,
         };
-        room.take(more)?;
+        budget.take(more)?;
         for (at, assigned) in replicas.iter().enumerate() {
             records.push(partition_record(
                 self.image,
@@ -87,24 +87,24 @@ impl Planner<'_> {
         Ok(())
     }
 
-    fn judge_more(
+    fn validate_new_assignments(
         &self,
         topic: &Topic,
         more: usize,
         assigned: &[&[BrokerId]],
     ) -> Result<Vec<Vec<BrokerId>>, Refusal> {
         if assigned.len() != more {
-            let words = format!(
+            let message = format!(
                 "Attempted to add {more} additional partition(s), but only {} assignment(s) were \
                  specified.",
                 assigned.len()
             );
-            return Err(Refusal::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, words));
+            return Err(Refusal::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message));
         }
         for (at, replicas) in assigned.iter().enumerate() {
             place::judge(self.image, replicas, Some(factor(topic)))?;
             let index = i32::try_from(topic.partitions.len() + at).expect("bounded by the request");
-            judge_active(self.image, PartitionIndex(index), replicas)?;
+            check_any_active(self.image, PartitionIndex(index), replicas)?;
         }
         Ok(assigned.iter().map(|replicas| replicas.to_vec()).collect())
     }
@@ -112,16 +112,16 @@ impl Planner<'_> {
     fn place_more(&mut self, topic: &Topic, more: usize) -> Result<Vec<Vec<BrokerId>>, Refusal> {
         let factor = i16::try_from(factor(topic)).expect("bounded at its creation");
         place::place(self.image, more, factor, self.rng).map_err(|why| {
-            let words = format!("Unable to replicate the partition {factor} time(s): {why}");
-            Refusal::new(ErrorCode::INVALID_REPLICATION_FACTOR, words)
+            let message = format!("Unable to replicate the partition {factor} time(s): {why}");
+            Refusal::new(ErrorCode::INVALID_REPLICATION_FACTOR, message)
         })
     }
 }
 
-/// How many partitions are missing to `count`.
-fn judge_count(topic: &Topic, count: i32) -> Result<usize, Refusal> {
+/// The number of partitions to add to reach `count`.
+fn partitions_to_add(topic: &Topic, count: i32) -> Result<usize, Refusal> {
     let now = topic.partitions.len();
-    let words = match usize::try_from(count) {
+    let message = match usize::try_from(count) {
         Ok(count) if count > now => return Ok(count - now),
         Ok(count) if count == now => format!("Topic already has {now} partition(s)."),
         Ok(_) | Err(_) => format!(
@@ -129,7 +129,7 @@ fn judge_count(topic: &Topic, count: i32) -> Result<usize, Refusal> {
             topic.name
         ),
     };
-    Err(Refusal::new(ErrorCode::INVALID_PARTITIONS, words))
+    Err(Refusal::new(ErrorCode::INVALID_PARTITIONS, message))
 }
 
 fn factor(topic: &Topic) -> usize {

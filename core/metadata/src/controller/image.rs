@@ -28,11 +28,9 @@ pub use super::resource::{Resource, ResourceKind};
 /// One topic.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Topic {
-    /// Its identity.
     pub id: Uuid,
-    /// Its name.
     pub name: Arc<str>,
-    /// Its partitions; numbered from 0 without a gap.
+    /// Its partitions, numbered consecutively from 0.
     pub partitions: BTreeMap<PartitionIndex, Partition>,
 }
 
@@ -42,10 +40,10 @@ impl Topic {
     }
 }
 
-/// The feature that says whether a cluster keeps eligible leader replicas.
+/// At level 1, the cluster keeps eligible leader replicas (KIP-966).
 pub(crate) const ELR_FEATURE: &str = "eligible.leader.replicas.version";
 
-/// The feature that says whether a cluster has consumer groups (KIP-848).
+/// At level 1, the cluster has consumer groups (KIP-848).
 pub(crate) const GROUP_FEATURE: &str = "group.version";
 /// At level 1, the cluster has share groups (KIP-932).
 pub(crate) const SHARE_FEATURE: &str = "share.version";
@@ -68,43 +66,43 @@ pub struct Image {
     index: Index,
 }
 
-/// What a record changed, for who acts on it.
+/// The effect of a record, for the components that react to metadata changes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Change {
-    /// A topic is there; its partitions follow.
+    /// A topic was created. Its partitions follow.
     TopicCreated {
-        /// Which.
+        /// The topic id.
         topic: Uuid,
     },
-    /// A topic is gone, with its partitions and configuration.
+    /// A topic was deleted, with its partitions and configs.
     TopicDeleted {
-        /// Which.
+        /// The topic id.
         topic: Uuid,
-        /// What it was called.
+        /// The topic name.
         name: Arc<str>,
     },
-    /// A partition is there.
+    /// A partition was created.
     PartitionCreated {
-        /// Of which topic.
+        /// The topic id.
         topic: Uuid,
-        /// Which.
+        /// The partition index.
         index: PartitionIndex,
     },
     /// A partition's leader, ISR or replicas changed.
     PartitionChanged {
-        /// Of which topic.
+        /// The topic id.
         topic: Uuid,
-        /// Which.
+        /// The partition index.
         index: PartitionIndex,
     },
-    /// Nobody is eligible any more beside the ISRs of these partitions, whose epochs have moved.
+    /// The ELRs of these partitions were cleared, and their partition epochs bumped.
     ElrCleared {
-        /// Which, by the ids of their topics.
+        /// The topic id and index of each partition.
         partitions: Vec<(Uuid, PartitionIndex)>,
     },
-    /// A setting changed.
+    /// A config changed.
     Configured {
-        /// Of what.
+        /// The resource whose config changed.
         resource: Resource,
     },
     /// The controller is about to replace these leaders, and waits for their handovers.
@@ -112,11 +110,11 @@ pub enum Change {
         /// Each partition and its leader epoch.
         leaderships: Vec<KlammHandover>,
     },
-    /// Something else: brokers, features, producer ids.
+    /// Any other change: brokers, features, producer ids.
     Other,
 }
 
-/// A record that does not fit what came before it: the log is not one that a controller wrote.
+/// A record that is inconsistent with the preceding ones. A controller never writes such a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Contradiction(pub String);
 
@@ -172,21 +170,21 @@ impl Image {
         }
     }
 
-    /// How many topics, configured resources and brokers there are, and the next producer id: a
-    /// quick look whether two images may be the same.
+    /// The numbers of topics, configured resources and brokers, and the next producer id. A cheap
+    /// test of whether two images may be equal.
     #[must_use]
     pub fn counts(&self) -> (usize, usize, usize, i64) {
         (self.topics.len(), self.configs.len(), self.brokers.len(), self.next_producer_id)
     }
 
-    /// What was set for `resource`.
+    /// The configs set for `resource`.
     #[must_use]
     pub fn properties(&self, resource: &Resource) -> &Properties {
         static NONE: Properties = Properties::new();
         self.configs.get(resource).unwrap_or(&NONE)
     }
 
-    /// Everything that has settings.
+    /// All resources that have configs.
     pub fn configured(&self) -> impl Iterator<Item = &Resource> {
         self.configs.keys()
     }
@@ -201,7 +199,7 @@ impl Image {
         configs.map(|(resource, configs)| (&resource.name, configs))
     }
 
-    /// Every broker that ever registered and did not unregister.
+    /// All registered brokers.
     #[must_use]
     pub fn brokers(&self) -> &BTreeMap<BrokerId, Registration> {
         &self.brokers
@@ -230,19 +228,19 @@ impl Image {
         self.index.assigned(broker)
     }
 
-    /// Whether `broker` leads anything.
+    /// Whether `broker` leads any partition.
     #[must_use]
     pub fn leads(&self, broker: BrokerId) -> bool {
         self.index.leads(broker)
     }
 
-    /// Every partition that nobody leads.
+    /// The partitions without a leader.
     #[must_use]
     pub fn leaderless(&self) -> &BTreeSet<PartitionId> {
         self.index.leaderless()
     }
 
-    /// Every partition whose preferred replica does not lead.
+    /// The partitions whose preferred replica is not the leader.
     #[must_use]
     pub fn imbalanced(&self) -> &BTreeSet<PartitionId> {
         self.index.imbalanced()
@@ -260,7 +258,7 @@ impl Image {
         self.features.get(GROUP_FEATURE).is_some_and(|level| *level >= 1)
     }
 
-    /// What must hold of all metadata: for tests, since it reads everything.
+    /// Checks the invariants of the whole image. Only for tests, since it reads everything.
     #[cfg(test)]
     pub(crate) fn check_all(&self) {
         assert!(self.index == Index::recount(self.topics()), "the index and the partitions differ");
@@ -290,13 +288,13 @@ impl Image {
         &self.preserved
     }
 
-    /// The first producer id that was never given out.
+    /// The first producer id that has not been allocated.
     #[must_use]
     pub fn next_producer_id(&self) -> ProducerId {
         ProducerId(self.next_producer_id)
     }
 
-    /// The layers beneath a topic on the broker that `config` describes.
+    /// The config layers that a topic inherits from on the broker that `config` describes.
     #[must_use]
     pub fn layers<'a>(&'a self, config: &'a BrokerConfig) -> Layers<'a> {
         Layers {
@@ -309,7 +307,7 @@ impl Image {
         }
     }
 
-    /// What holds for the topic called `name` on the broker that `config` describes.
+    /// The effective config of the topic `name` on the broker that `config` describes.
     #[must_use]
     pub fn topic_config(&self, name: &str, config: &BrokerConfig) -> TopicConfig {
         TopicConfig::new(self.properties(&Resource::topic(name)), self.layers(config))
@@ -318,7 +316,7 @@ impl Image {
     /// Like [`replay`](Self::replay), for a record of any kind.
     ///
     /// # Errors
-    /// It contradicts the image, which is then unchanged.
+    /// The record contradicts the image, which is left unchanged.
     pub fn apply(&mut self, entry: &Entry) -> Result<Change, Contradiction> {
         match entry {
             Entry::Cluster(record) => self.replay(record),
@@ -332,10 +330,10 @@ impl Image {
         }
     }
 
-    /// Takes in one record.
+    /// Applies one record.
     ///
     /// # Errors
-    /// It does not fit; the image is as before.
+    /// The record contradicts the image, which is left unchanged.
     pub fn replay(&mut self, record: &Record) -> Result<Change, Contradiction> {
         match record {
             Record::RegisterBroker(record) => Ok(self.register(record)),
@@ -346,7 +344,7 @@ impl Image {
             Record::Partition(record) => self.create_partition(record),
             Record::PartitionChange(record) => self.change_partition(record),
             Record::Config(record) => self.configure(record),
-            Record::ProducerIds(record) => self.give_producer_ids(record.next_producer_id),
+            Record::ProducerIds(record) => self.advance_producer_ids(record.next_producer_id),
             Record::FeatureLevel(record) => {
                 match record.feature_level {
                     0 => drop(self.features.remove(&record.name)),
@@ -469,9 +467,12 @@ impl Image {
     /// A record that klamm and Kafka would replay differently comes from Kafka or from an earlier
     /// release (`clear_elr.rs`).
     fn clear_elr(&mut self, name: &str) -> Change {
-        let (mut partitions, is_kafkas) = (Vec::new(), self.has_kafka_controller());
-        for (id, _) in
-            self.with_eligible(name).into_iter().filter(|(_, is_spared)| is_kafkas || !is_spared)
+        let mut partitions = Vec::new();
+        let has_kafka_controller = self.has_kafka_controller();
+        for (id, _) in self
+            .with_eligible(name)
+            .into_iter()
+            .filter(|(_, is_exempt)| has_kafka_controller || !is_exempt)
         {
             let partition = self
                 .topics
@@ -480,7 +481,8 @@ impl Image {
             let partition = partition.expect("it was just listed");
             partition.elr.clear();
             partition.last_known_elr.clear();
-            // As if each had its own record: a leader that asks from before is out of date.
+            // As if each partition had its own change record, so that a leader's earlier request is
+            // stale.
             partition.partition_epoch += 1;
             partitions.push((id.topic, id.index));
         }
@@ -520,7 +522,8 @@ impl Image {
     }
 
     fn create_partition(&mut self, record: &PartitionRecord) -> Result<Change, Contradiction> {
-        let (id, index) = (record.topic_id, record.partition_id);
+        let id = record.topic_id;
+        let index = record.partition_id;
         let Some(topic) = self.topics.get_mut(&id).map(Arc::make_mut) else {
             return refuse(format!("cannot add partition {index}: topic {id} does not exist"));
         };
@@ -539,7 +542,8 @@ impl Image {
         &mut self,
         record: &PartitionChangeRecord,
     ) -> Result<Change, Contradiction> {
-        let (id, index) = (record.topic_id, record.partition_id);
+        let id = record.topic_id;
+        let index = record.partition_id;
         let known =
             self.topics.get_mut(&id).map(Arc::make_mut).and_then(|topic| {
                 topic.partitions.get_mut(&index).map(|p| (topic.name.clone(), p))
@@ -572,14 +576,14 @@ impl Image {
         if properties.is_empty() {
             self.configs.remove(&resource);
         }
-        // The counters of tiered storage are no defaults of topics, which would all have to be
-        // configured again.
+        // The counters of tiered storage are not topic defaults, so they need not reconfigure every
+        // topic.
         let is_counter =
             kind == ResourceKind::Broker && before.is_some() && remote::is_hidden(&record.name);
         Ok(if is_counter { Change::Other } else { Change::Configured { resource } })
     }
 
-    fn give_producer_ids(&mut self, next: ProducerId) -> Result<Change, Contradiction> {
+    fn advance_producer_ids(&mut self, next: ProducerId) -> Result<Change, Contradiction> {
         if next.0 < self.next_producer_id {
             return refuse(format!(
                 "the next producer id {next} is below the current one, {}",

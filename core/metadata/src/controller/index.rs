@@ -9,7 +9,7 @@ use klamm_protocol::id::BrokerId;
 use klamm_protocol::id::PartitionId;
 use std::collections::BTreeSet;
 
-/// Partitions by what a controller asks for.
+/// The sets of partitions that the controller looks up.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Default)]
 pub(super) struct Index {
     assigned: SortedMap<BrokerId, BTreeSet<PartitionId>>,
@@ -24,22 +24,22 @@ impl Index {
         self.assigned.get(&broker).into_iter().flatten().copied()
     }
 
-    /// Whether `broker` leads anything.
+    /// Whether `broker` leads any partition.
     pub(super) fn leads(&self, broker: BrokerId) -> bool {
         self.led.contains_key(&broker)
     }
 
-    /// Every partition that nobody leads.
+    /// The partitions without a leader.
     pub(super) fn leaderless(&self) -> &BTreeSet<PartitionId> {
         &self.leaderless
     }
 
-    /// Every partition whose preferred replica does not lead.
+    /// The partitions whose preferred replica is not the leader.
     pub(super) fn imbalanced(&self) -> &BTreeSet<PartitionId> {
         &self.imbalanced
     }
 
-    /// A partition was `before` and is `after`.
+    /// Updates the index for a partition that changed from `before` to `after`.
     pub(super) fn update(
         &mut self,
         id: PartitionId,
@@ -68,7 +68,7 @@ impl Index {
         }
     }
 
-    /// The same, counted anew.
+    /// Rebuilds the index from the topics.
     #[cfg(test)]
     pub(super) fn recount<'a>(topics: impl Iterator<Item = &'a super::image::Topic>) -> Self {
         let mut index = Self::default();

@@ -17,8 +17,8 @@ use klamm_protocol::wire::api::alter_partition::{
 use klamm_protocol::{mutant, probe};
 
 impl Planner<'_> {
-    /// Plans what leaders may have; the others are refused one by one. The answer shows each
-    /// partition as it will be.
+    /// Plans the valid ISR changes, and rejects the others individually. The response has each
+    /// partition's resulting state.
     pub fn alter_partition(
         &mut self,
         request: &AlterPartitionRequest,
@@ -26,7 +26,7 @@ impl Planner<'_> {
         self.alter_partition_with(request, &Demotions::default())
     }
 
-    /// The same, without adding the replicas that are demoted.
+    /// Like `alter_partition`, but does not add demoted replicas.
     pub fn alter_partition_with(
         &mut self,
         request: &AlterPartitionRequest,
@@ -52,7 +52,7 @@ impl Planner<'_> {
         }
     }
 
-    /// Refuses whoever asks under another registration than its last one.
+    /// Rejects a broker epoch other than that of the broker's latest registration.
     pub(super) fn check_broker_epoch(&self, broker: BrokerId, epoch: i64) -> Result<(), ErrorCode> {
         match self.image.brokers().get(&broker) {
             Some(registration) if registration.epoch == epoch => Ok(()),
@@ -68,20 +68,20 @@ fn alter_topic(
     topic: &TopicData,
 ) -> TopicResult {
     let is_known = draft.image().topic_by_id(topic.topic_id).is_some();
-    let result = |asked: &PartitionData| {
+    let result = |requested: &PartitionData| {
         let altered = if is_known {
             alter(
                 draft,
                 demotions,
                 leader,
-                PartitionId { topic: topic.topic_id, index: asked.partition_index },
-                asked,
+                PartitionId { topic: topic.topic_id, index: requested.partition_index },
+                requested,
             )
         } else {
             Err(ErrorCode::UNKNOWN_TOPIC_ID)
         };
         altered.unwrap_or_else(|error_code| PartitionResult {
-            partition_index: asked.partition_index,
+            partition_index: requested.partition_index,
             error_code,
             ..Default::default()
         })
@@ -97,13 +97,14 @@ fn alter(
     demotions: &Demotions,
     leader: BrokerId,
     id: PartitionId,
-    asked: &PartitionData,
+    requested: &PartitionData,
 ) -> Result<PartitionResult, ErrorCode> {
-    let (election, min_isr) = (draft.election(id.topic), draft.min_isr(id.topic));
+    let election = draft.election(id.topic);
+    let min_isr = draft.min_isr(id.topic);
     let partition = draft.partition(id).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
-    let wanted = wanted(asked);
-    judge_version(partition, leader, asked)?;
-    judge_isr(partition, leader, &wanted, asked.leader_recovery_state)?;
+    let wanted = wanted(requested);
+    check_epochs(partition, leader, requested)?;
+    validate_isr(partition, leader, &wanted, requested.leader_recovery_state)?;
     if !wanted.iter().all(|member| is_eligible(draft, partition, member)) {
         return Err(ErrorCode::INELIGIBLE_REPLICA);
     }
@@ -111,7 +112,7 @@ fn alter(
     let isr: Vec<BrokerId> = wanted
         .iter()
         .copied()
-        .filter(|id| !demotions.keeps_out(draft, partition, min_isr, &wanted, *id))
+        .filter(|id| !demotions.excludes_from_isr(draft, partition, min_isr, &wanted, *id))
         .collect();
     // A proposal of the current ISR withdraws the earlier ones: no copy of them may be accepted any
     // more.
@@ -123,14 +124,15 @@ fn alter(
     let target = Target {
         is_touched,
         isr,
-        is_recovering: asked.leader_recovery_state == 1,
+        is_recovering: requested.leader_recovery_state == 1,
         election,
         ..Target::of(partition)
     };
     draft.change_for_leader(id, target);
     let after = draft.partition(id).expect("looked at above");
     if after.leader != Some(leader) {
-        // The end of a move took the lead from who asked: it finds the new leader in the metadata.
+        // The change completed a reassignment that replaced the requesting leader. It learns the
+        // new leader from the metadata.
         return Err(ErrorCode::NEW_LEADER_ELECTED);
     }
     Ok(PartitionResult {
@@ -144,58 +146,63 @@ fn alter(
     })
 }
 
-/// The ISR that is asked for; before version 3 without broker epochs.
-fn wanted(asked: &PartitionData) -> Vec<BrokerState> {
-    if asked.new_isr_with_epochs.is_empty() {
-        asked.new_isr.iter().map(|id| BrokerState { broker_id: *id, broker_epoch: -1 }).collect()
+/// The proposed ISR. Requests before version 3 have no broker epochs.
+fn wanted(requested: &PartitionData) -> Vec<BrokerState> {
+    if requested.new_isr_with_epochs.is_empty() {
+        requested
+            .new_isr
+            .iter()
+            .map(|id| BrokerState { broker_id: *id, broker_epoch: -1 })
+            .collect()
     } else {
-        asked.new_isr_with_epochs.clone()
+        requested.new_isr_with_epochs.clone()
     }
 }
 
-/// Whether the leader speaks of the partition as it is.
-fn judge_version(
+/// Checks that the request comes from the current leader, with the current epochs.
+fn check_epochs(
     partition: &Partition,
     leader: BrokerId,
-    asked: &PartitionData,
+    requested: &PartitionData,
 ) -> Result<(), ErrorCode> {
     let compares_epochs = !mutant!(AlterpartNoEpoch);
-    // Who knows of a later change than this controller has found another one: this one is deposed,
-    // and does not know it yet.
-    if asked.leader_epoch > partition.leader_epoch
-        || (compares_epochs && asked.partition_epoch > partition.partition_epoch)
+    // A leader with a newer epoch has it from another controller, so this one has been replaced and
+    // has not noticed yet.
+    if requested.leader_epoch > partition.leader_epoch
+        || (compares_epochs && requested.partition_epoch > partition.partition_epoch)
     {
         return Err(ErrorCode::NOT_CONTROLLER);
     }
-    if asked.leader_epoch < partition.leader_epoch {
+    if requested.leader_epoch < partition.leader_epoch {
         return Err(ErrorCode::FENCED_LEADER_EPOCH);
     }
     if partition.leader != Some(leader) {
         return Err(ErrorCode::INVALID_REQUEST);
     }
-    if compares_epochs && asked.partition_epoch < partition.partition_epoch {
+    if compares_epochs && requested.partition_epoch < partition.partition_epoch {
         return Err(ErrorCode::INVALID_UPDATE_VERSION);
     }
     Ok(())
 }
 
-/// Whether the ISR is one that a leader may ask for.
-fn judge_isr(
+/// Checks that the proposed ISR is valid.
+fn validate_isr(
     partition: &Partition,
     leader: BrokerId,
     wanted: &[BrokerState],
     recovery: i8,
 ) -> Result<(), ErrorCode> {
     let is_replica = |member: &BrokerState| partition.replicas.contains(&member.broker_id);
-    let is_twice = |(at, member): (usize, &BrokerState)| {
+    let is_duplicate = |(at, member): (usize, &BrokerState)| {
         wanted[..at].iter().any(|one| one.broker_id == member.broker_id)
     };
     let has_leader = wanted.iter().any(|member| member.broker_id == leader);
-    if !wanted.iter().all(is_replica) || wanted.iter().enumerate().any(is_twice) || !has_leader {
+    if !wanted.iter().all(is_replica) || wanted.iter().enumerate().any(is_duplicate) || !has_leader
+    {
         return Err(ErrorCode::INVALID_REQUEST);
     }
-    // KIP-704: a leader that came by an unclean election is alone until it has recovered, and never
-    // goes back.
+    // KIP-704: an uncleanly elected leader is the only ISR member until it has recovered, and never
+    // returns to the recovering state.
     match recovery {
         0 => Ok(()),
         1 if partition.is_recovering && wanted.len() == 1 => Ok(()),
@@ -203,14 +210,15 @@ fn judge_isr(
     }
 }
 
-/// Whether a broker may be in an ISR: it is here, stays, has the disk where its replica lies, and
-/// is the one that the leader saw catch up.
+/// Whether a broker may be in an ISR: it is active, the replica's directory is online, and it is
+/// the incarnation that the leader saw catch up.
 fn is_eligible(draft: &Draft<'_>, partition: &Partition, member: &BrokerState) -> bool {
     let Some(broker) = draft.broker(member.broker_id) else { return false };
-    // KIP-841: whoever is fenced or stops would be removed at once, and leads nothing.
+    // KIP-841: a broker that is fenced or shutting down would be removed again immediately, and
+    // cannot lead.
     let counts = broker.is_active() || mutant!(FencedInIsr);
-    // KIP-903: a broker that restarted with an empty disk must not join by what its former life had
-    // fetched.
+    // KIP-903: a broker that restarted with an empty disk must not join because of what its
+    // previous incarnation fetched.
     let is_same =
         member.broker_epoch == -1 || member.broker_epoch == broker.epoch || mutant!(IsrStaleBroker);
     let has_replica =

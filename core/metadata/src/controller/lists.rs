@@ -12,13 +12,13 @@ use klamm_protocol::wire::api::list_partition_reassignments::{
     OngoingPartitionReassignment, OngoingTopicReassignment,
 };
 
-/// Moves under way (KIP-455).
+/// Lists the reassignments in progress (KIP-455).
 #[must_use]
 pub fn reassignments(
     image: &Image,
     request: &ListPartitionReassignmentsRequest,
 ) -> ListPartitionReassignmentsResponse {
-    let under_way = |name: &str, wanted: Option<&[PartitionIndex]>| {
+    let in_progress = |name: &str, wanted: Option<&[PartitionIndex]>| {
         let topic = image.topic(name)?;
         let indexes: SortedSet<&PartitionIndex> = wanted
             .map_or_else(|| topic.partitions.keys().collect(), |wanted| wanted.iter().collect());
@@ -29,10 +29,11 @@ pub fn reassignments(
             .then(|| OngoingTopicReassignment { name: name.to_owned(), partitions })
     };
     let topics = match &request.topics {
-        Some(asked) => {
-            asked.iter().filter_map(|t| under_way(&t.name, Some(&t.partition_indexes))).collect()
-        }
-        None => image.topics().filter_map(|t| under_way(&t.name, None)).collect(),
+        Some(requested) => requested
+            .iter()
+            .filter_map(|t| in_progress(&t.name, Some(&t.partition_indexes)))
+            .collect(),
+        None => image.topics().filter_map(|t| in_progress(&t.name, None)).collect(),
     };
     ListPartitionReassignmentsResponse { error_message: None, topics, ..Default::default() }
 }
@@ -46,8 +47,8 @@ fn ongoing(index: PartitionIndex, partition: &Partition) -> OngoingPartitionReas
     }
 }
 
-/// What can be configured (KIP-1142): every topic and broker, and whatever else has settings.
-/// Version 0 knows client metrics only.
+/// Lists the config resources (KIP-1142): every topic and broker, and any other resource that has
+/// configs. Version 0 supports only client metrics.
 #[must_use]
 pub fn config_resources(
     image: &Image,

@@ -4,9 +4,9 @@
 //! a full session timeout. Whether a broker is fenced or shutting down is recorded in the image.
 //!
 //! ```text
-//!            caught up                    wants to stop, and leads
+//!            caught up                    shutdown requested, leads
 //!   fenced ────────────► unfenced ───────────────────────────────► stopping
-//!     ▲                     │ silent, refused, wants to be fenced      │ leads nothing, and the others know
+//!     ▲                     │ expired, refused, fencing requested      │ handover replayed by all
 //!     └─────────────────────┴──────────────────────────────────────────┘
 //! ```
 //!
@@ -28,15 +28,16 @@ use klamm_protocol::wire::api::broker_registration::{
 use klamm_protocol::{mutant, probe};
 use std::time::Duration;
 
-/// How long a broker that was suspected twice stays fenced; doubled each further time.
+/// How long a broker stays fenced when it is suspected a second time. It doubles with each further
+/// suspicion.
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
-/// How long it stays fenced at most.
+/// The upper bound of that backoff.
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
-/// After how long without suspicion the earlier ones are forgotten.
-const FORGET: Duration = Duration::from_secs(120);
+/// The suspicion count is reset after this long without a suspicion.
+const SUSPICION_EXPIRY: Duration = Duration::from_secs(120);
 
 const _: () = assert!(
-    BACKOFF_MAX.as_secs() < FORGET.as_secs(),
+    BACKOFF_MAX.as_secs() < SUSPICION_EXPIRY.as_secs(),
     "a broker must be able to prove itself before it is trusted again"
 );
 
@@ -45,26 +46,26 @@ const _: () = assert!(
 pub struct Liveness {
     /// `broker.session.timeout.ms`
     session: Duration,
-    /// Since when this controller is the active one: before, it heard nothing.
+    /// When this controller became active. It has no heartbeats from before then.
     since: Instant,
-    heard: SortedMap<BrokerId, Heard>,
+    heartbeats: SortedMap<BrokerId, LastHeartbeat>,
     suspicions: SortedMap<BrokerId, Suspicion>,
-    /// The brokers that may not know of this controller yet, and until when their silence means
-    /// nothing.
-    searching: SortedMap<BrokerId, Instant>,
+    /// The brokers that may not have discovered this controller yet, each with the time until which
+    /// its session is extended.
+    discovery_deadlines: SortedMap<BrokerId, Instant>,
 }
 
-/// What a broker said last.
+/// A broker's last heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct Heard {
+struct LastHeartbeat {
     at: Instant,
     /// How far it has replayed the metadata.
     metadata: Offset,
-    /// What the others must have replayed before it may go.
+    /// The offset that the other brokers must replay before this one may shut down.
     handed_over: Option<Offset>,
 }
 
-/// How often a broker was suspected of late.
+/// How often a broker was suspected recently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Suspicion {
     times: u32,
@@ -73,9 +74,9 @@ struct Suspicion {
     until: Instant,
 }
 
-/// Where a broker stands.
+/// A broker's lifecycle state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Standing {
+enum BrokerState {
     Fenced,
     Unfenced,
     Stopping,
@@ -83,7 +84,7 @@ enum Standing {
     Released,
 }
 
-impl Standing {
+impl BrokerState {
     fn of(broker: &Registration) -> Self {
         match (broker.is_fenced, broker.is_stopping) {
             (true, _) => Self::Fenced,
@@ -94,31 +95,31 @@ impl Standing {
 }
 
 impl Liveness {
-    /// This controller has become the active one.
+    /// Creates the state of a controller that has just become active.
     #[must_use]
     pub fn new(now: Instant, session: Duration) -> Self {
         Self {
             session,
             since: now,
-            heard: SortedMap::new(),
+            heartbeats: SortedMap::new(),
             suspicions: SortedMap::new(),
-            searching: SortedMap::new(),
+            discovery_deadlines: SortedMap::new(),
         }
     }
 
     /// Extends the first session of a broker that has to find this controller by itself.
     pub fn await_discovery(&mut self, broker: BrokerId, until: Instant) {
-        self.searching.insert(broker, until);
+        self.discovery_deadlines.insert(broker, until);
     }
 
-    /// Whether `broker` is unfenced and was heard of within its session.
+    /// Whether `broker` is unfenced and its session has not expired.
     #[must_use]
     pub fn has_session(&self, now: Instant, image: &Image, broker: BrokerId) -> bool {
         image.brokers().get(&broker).is_some_and(|b| !b.is_fenced)
-            && now.since(self.last_heard(broker)) < self.session
+            && now.since(self.last_heartbeat(broker)) < self.session
     }
 
-    /// Plans a registration, and begins to watch the broker.
+    /// Plans a registration, and starts the broker's session.
     pub fn register(
         &mut self,
         now: Instant,
@@ -126,34 +127,34 @@ impl Liveness {
         request: &BrokerRegistrationRequest,
         at: Offset,
     ) -> Plan<BrokerRegistrationResponse> {
-        // Whoever presents the registration's epoch, or one of its directories, or runs beside this
-        // controller, has the directories of the broker that held the id: since one process alone
-        // can have them, the other one is gone.
+        // A broker that presents the registration's epoch or one of its directories, or that runs
+        // on this controller's node, has the directories of the previous holder of the id. Only one
+        // process can hold them, so the previous one has exited.
         let broker = request.broker_id;
         let has_directories =
             |b: &Registration| b.directories.iter().any(|dir| request.log_dirs.contains(dir));
         let known = planner.image.brokers().get(&broker);
-        let succeeds =
+        let is_successor =
             known.is_some_and(|b| b.epoch == request.previous_broker_epoch || has_directories(b));
-        let is_live = !succeeds
+        let is_live = !is_successor
             && broker != planner.config.id
             && self.has_session(now, planner.image, broker);
         let is_new = known.is_none_or(|b| b.incarnation != request.incarnation_id);
         let plan = planner.register_broker(request, at, is_live);
         if plan.response.error_code.is_none() {
-            // The process before it is gone, so that was no false alarm: one that is started after
-            // each crash is not kept out for longer and longer.
+            // The previous process has exited, so the suspicion was correct. A broker that is
+            // restarted after each crash must not get a growing backoff.
             self.suspicions.retain(|suspect, _| *suspect != broker || !is_new);
-            self.heard.insert(
+            self.heartbeats.insert(
                 request.broker_id,
-                Heard { at: now, metadata: Offset::UNKNOWN, handed_over: None },
+                LastHeartbeat { at: now, metadata: Offset::UNKNOWN, handed_over: None },
             );
         }
         plan
     }
 
-    /// Plans what a heartbeat brings about: the broker is unfenced, fenced, begins to stop, or may
-    /// go. `at` is where the plan's first record will stand.
+    /// Plans the effect of a heartbeat: the broker is unfenced, is fenced, starts its controlled
+    /// shutdown, or may shut down. `at` is the offset of the plan's first record.
     pub fn heartbeat(
         &mut self,
         now: Instant,
@@ -174,98 +175,104 @@ impl Liveness {
                 response: BrokerHeartbeatResponse { error_code, ..Default::default() },
             };
         };
-        let next = self.judge(now, planner.image, broker, request);
+        let next = self.next_state(now, planner.image, broker, request);
         let mut draft = Draft::new(planner);
-        // First, so that nobody is elected for what lies there.
+        // This comes first, so that no replica in a failed directory is elected.
         draft.fail_directories(id, &request.offline_log_dirs);
         match next {
-            Standing::Fenced | Standing::Released => draft.fence(&[id]),
-            Standing::Unfenced => draft.unfence(id),
-            Standing::Stopping => draft.stop(id),
+            BrokerState::Fenced | BrokerState::Released => draft.fence(&[id]),
+            BrokerState::Unfenced => draft.unfence(id),
+            BrokerState::Stopping => draft.stop(id),
         }
         let records = draft.finish();
         let end = at.plus(i64::try_from(records.len()).expect("bounded by the partitions"));
-        let before = self.heard.get(&id).and_then(|h| h.handed_over);
-        let handed_over = (next == Standing::Stopping).then(|| before.unwrap_or(end.plus(-1)));
-        self.heard
-            .insert(id, Heard { at: now, metadata: request.current_metadata_offset, handed_over });
+        let before = self.heartbeats.get(&id).and_then(|h| h.handed_over);
+        let handed_over = (next == BrokerState::Stopping).then(|| before.unwrap_or(end.plus(-1)));
+        self.heartbeats.insert(
+            id,
+            LastHeartbeat { at: now, metadata: request.current_metadata_offset, handed_over },
+        );
         let response = BrokerHeartbeatResponse {
             is_caught_up: is_caught_up(broker, request),
-            is_fenced: matches!(next, Standing::Fenced | Standing::Released),
-            should_shut_down: next == Standing::Released,
+            is_fenced: matches!(next, BrokerState::Fenced | BrokerState::Released),
+            should_shut_down: next == BrokerState::Released,
             ..Default::default()
         };
         Plan { records, response }
     }
 
-    fn judge(
+    fn next_state(
         &self,
         now: Instant,
         image: &Image,
         broker: &Registration,
         request: &BrokerHeartbeatRequest,
-    ) -> Standing {
+    ) -> BrokerState {
         let id = request.broker_id;
-        match Standing::of(broker) {
-            Standing::Fenced | Standing::Released if request.want_shut_down => Standing::Released,
-            Standing::Fenced | Standing::Released
+        match BrokerState::of(broker) {
+            BrokerState::Fenced | BrokerState::Released if request.want_shut_down => {
+                BrokerState::Released
+            }
+            BrokerState::Fenced | BrokerState::Released
                 if request.want_fence || !is_caught_up(broker, request) =>
             {
-                Standing::Fenced
+                BrokerState::Fenced
             }
-            Standing::Fenced | Standing::Released
+            BrokerState::Fenced | BrokerState::Released
                 if self.suspicions.get(&id).is_some_and(|s| now < s.until) =>
             {
                 probe!("a flapping broker has to wait before it is unfenced");
-                Standing::Fenced
+                BrokerState::Fenced
             }
-            Standing::Fenced | Standing::Released => Standing::Unfenced,
-            Standing::Unfenced if request.want_fence && request.want_shut_down => {
-                Standing::Released
+            BrokerState::Fenced | BrokerState::Released => BrokerState::Unfenced,
+            BrokerState::Unfenced if request.want_fence && request.want_shut_down => {
+                BrokerState::Released
             }
-            Standing::Unfenced if request.want_fence => Standing::Fenced,
-            Standing::Unfenced if request.want_shut_down && image.leads(id) => Standing::Stopping,
-            Standing::Unfenced if request.want_shut_down => Standing::Released,
-            Standing::Unfenced => Standing::Unfenced,
-            Standing::Stopping if image.leads(id) || !self.is_handed_over(image, id) => {
-                Standing::Stopping
+            BrokerState::Unfenced if request.want_fence => BrokerState::Fenced,
+            BrokerState::Unfenced if request.want_shut_down && image.leads(id) => {
+                BrokerState::Stopping
             }
-            Standing::Stopping => Standing::Released,
+            BrokerState::Unfenced if request.want_shut_down => BrokerState::Released,
+            BrokerState::Unfenced => BrokerState::Unfenced,
+            BrokerState::Stopping if image.leads(id) || !self.is_handed_over(image, id) => {
+                BrokerState::Stopping
+            }
+            BrokerState::Stopping => BrokerState::Released,
         }
     }
 
-    /// Whether every active broker knows that a stopping one leads nothing any more: their clients
-    /// would else find nobody. A new controller does not know when that was: it takes the next
-    /// heartbeat's time for it.
+    /// Whether every active broker has replayed the records that moved a stopping broker's
+    /// leaderships. Otherwise their clients would be sent to a leader that is gone. A new
+    /// controller does not know that offset, and uses the log end at the next heartbeat instead.
     fn is_handed_over(&self, image: &Image, broker: BrokerId) -> bool {
-        let Some(handed_over) = self.heard.get(&broker).and_then(|h| h.handed_over) else {
+        let Some(handed_over) = self.heartbeats.get(&broker).and_then(|h| h.handed_over) else {
             return false;
         };
         let active = image.brokers().iter().filter(|(_, b)| b.is_active());
         let mut metadata =
-            active.map(|(id, _)| self.heard.get(id).map_or(Offset::UNKNOWN, |h| h.metadata));
+            active.map(|(id, _)| self.heartbeats.get(id).map_or(Offset::UNKNOWN, |h| h.metadata));
         metadata.all(|replayed| replayed >= handed_over)
     }
 
-    /// Fences brokers whose sessions are over, and answers which. Called again until it answers
-    /// none, each time when the last plan is proposed.
+    /// Fences the brokers whose sessions have expired, and returns them. Propose each plan, and
+    /// call this again until it returns none.
     ///
-    /// Kafka fences one after the other, which leaves only the last of an ISR eligible: after a
-    /// change of controllers that may be the dead one, beside one that is merely slow to find its
-    /// successor. Here they go together, unless the cluster keeps no ELR: then one must stay in the
-    /// ISR.
+    /// Kafka fences brokers one at a time, which leaves only the last ISR member eligible. After a
+    /// controller failover that may be the dead broker, rather than one that is merely slow to find
+    /// the new controller. Here they are fenced together, unless the cluster has no ELR, in which
+    /// case one must stay in the ISR.
     pub fn expire(&mut self, now: Instant, planner: &mut Planner<'_>) -> Plan<Vec<BrokerId>> {
-        let mut silent: Vec<_> =
-            self.watched(planner.image).filter(|(expiry, _)| *expiry <= now).collect();
-        silent.shared_sort();
-        let most = if planner.image.has_elr() { silent.len() } else { 1 };
-        let silent: Vec<BrokerId> = silent.into_iter().map(|(_, id)| id).take(most).collect();
-        Plan { records: planner.fence_brokers(&silent), response: silent }
+        let mut expired: Vec<_> =
+            self.session_expiries(planner.image).filter(|(expiry, _)| *expiry <= now).collect();
+        expired.shared_sort();
+        let limit = if planner.image.has_elr() { expired.len() } else { 1 };
+        let expired: Vec<BrokerId> = expired.into_iter().map(|(_, id)| id).take(limit).collect();
+        Plan { records: planner.fence_brokers(&expired), response: expired }
     }
 
-    /// Fences a broker at once whose listener refuses connections, and answers whether it was not
-    /// fenced already. Its next heartbeat unfences it, unless it was suspected often of late: then
-    /// it has to wait, longer each time.
+    /// Immediately fences a broker whose listener refuses connections, and returns whether it was
+    /// unfenced before. Its next heartbeat unfences it, unless it was also suspected recently: then
+    /// it waits for a growing backoff.
     pub fn suspect(
         &mut self,
         now: Instant,
@@ -279,7 +286,7 @@ impl Liveness {
         let earlier = self
             .suspicions
             .get(&broker)
-            .filter(|s| now.since(s.last) < FORGET)
+            .filter(|s| now.since(s.last) < SUSPICION_EXPIRY)
             .map_or(0, |s| s.times);
         let wait = match earlier {
             0 => Duration::ZERO,
@@ -293,35 +300,41 @@ impl Liveness {
     /// Gives every broker a full session, because the controller itself has been unable to respond.
     pub fn renew_all(&mut self, now: Instant) {
         self.since = now;
-        self.heard.values_mut().for_each(|heard| heard.at = now);
+        self.heartbeats.values_mut().for_each(|heartbeat| heartbeat.at = now);
     }
 
     /// When [`Self::expire`] has to be called next.
     #[must_use]
     pub fn deadline(&self, image: &Image) -> Option<Instant> {
-        self.watched(image).map(|(expiry, _)| expiry).min()
+        self.session_expiries(image).map(|(expiry, _)| expiry).min()
     }
 
     /// The unfenced brokers, each with the end of its session.
-    fn watched<'a>(&'a self, image: &'a Image) -> impl Iterator<Item = (Instant, BrokerId)> + 'a {
+    fn session_expiries<'a>(
+        &'a self,
+        image: &'a Image,
+    ) -> impl Iterator<Item = (Instant, BrokerId)> + 'a {
         image.brokers().iter().filter(|(_, b)| !b.is_fenced).map(|(id, _)| (self.expiry(*id), *id))
     }
 
     fn expiry(&self, broker: BrokerId) -> Instant {
-        let searching = self.searching.get(&broker).filter(|_| !self.heard.contains_key(&broker));
-        searching
+        let discovery_deadlines = self
+            .discovery_deadlines
+            .get(&broker)
+            .filter(|_| !self.heartbeats.contains_key(&broker));
+        discovery_deadlines
             .into_iter()
             .copied()
-            .fold(self.last_heard(broker).after(self.session), Instant::max)
+            .fold(self.last_heartbeat(broker).after(self.session), Instant::max)
     }
 
-    fn last_heard(&self, broker: BrokerId) -> Instant {
-        self.heard.get(&broker).map_or(self.since, |h| h.at)
+    fn last_heartbeat(&self, broker: BrokerId) -> Instant {
+        self.heartbeats.get(&broker).map_or(self.since, |h| h.at)
     }
 }
 
-/// Whether the broker has replayed its own registration: before that it does not know what it is
-/// asked to do.
+/// Whether the broker has replayed its own registration. Before that, it does not know its
+/// assignments.
 fn is_caught_up(broker: &Registration, request: &BrokerHeartbeatRequest) -> bool {
     request.current_metadata_offset.0 >= broker.epoch
 }

@@ -3,15 +3,15 @@
 //!
 //! A replica that restarts uncleanly moves from the ISR or ELR to the last known ELR. If one of its
 //! members has lost nothing, the longest log has every committed record. So the election waits
-//! until all of them have reported where their logs end. It can do without one whose log is
-//! unreadable, if `min.insync.replicas` others have reported. A repaired log yields to one that may
-//! be complete.
+//! until all of them have reported their log ends. It does not wait for a member whose log is
+//! unreadable, if `min.insync.replicas` others have reported. A log that may be complete is
+//! preferred to a repaired one.
 //!
 //! A member of the ELR that has crashed may be running on an old copy of its disk. It is elected
 //! once a second member has reported, and only if its log is the longer one. If no other member has
-//! a readable log, one of the last known ELR takes that part.
+//! a readable log, it is compared with a member of the last known ELR.
 //!
-//! A follower that has committed records which its leader lacks reports that too (docs/adr/0027).
+//! A follower also reports when it has committed records that its leader lacks (docs/adr/0027).
 
 use super::draft::Draft;
 use super::features::LOG_END_REPORTS;
@@ -27,7 +27,7 @@ use klamm_protocol::id::{BrokerId, LeaderEpoch, Offset, Uuid};
 pub struct LogEnd {
     pub partition: PartitionId,
     pub broker: BrokerId,
-    /// The process that reported it. The next one may have less.
+    /// The process that reported it. A later incarnation may have a shorter log.
     pub incarnation: Uuid,
     /// The partition's leader epoch.
     pub leader_epoch: LeaderEpoch,
@@ -88,8 +88,8 @@ impl LogEnd {
 pub struct LogEnds(SortedMap<(PartitionId, BrokerId), LogEnd>);
 
 impl LogEnds {
-    /// Takes in reports, and plans the elections that waited for them. Returns the logs of the new
-    /// leaders.
+    /// Records the reports, and plans the elections that were waiting for them. Returns the log
+    /// ends of the new leaders.
     pub fn report(&mut self, planner: &Planner<'_>, reports: &[LogEnd]) -> Plan<Vec<LogEnd>> {
         let image = planner.image;
         self.0.retain(|_, end| end.is_current(image));
@@ -99,9 +99,11 @@ impl LogEnds {
                 .filter(|end| end.is_current(image))
                 .map(|end| ((end.partition, end.broker), *end)),
         );
-        let (mut draft, mut elected) = (Draft::new(planner), Vec::new());
+        let mut draft = Draft::new(planner);
+        let mut elected = Vec::new();
         for report in reports.iter().filter(|end| end.is_current(image)) {
-            let (id, min_isr) = (report.partition, draft.min_isr(report.partition.topic));
+            let id = report.partition;
+            let min_isr = draft.min_isr(report.partition.topic);
             // An earlier report may have led to an election.
             let Some(state) =
                 draft.partition(id).filter(|state| state.leader_epoch == report.leader_epoch)
@@ -185,7 +187,7 @@ impl LogEnds {
         let (reported, missing): (Vec<BrokerId>, Vec<BrokerId>) =
             state.last_known_elr.iter().copied().partition(has_reported);
         let can_be_spared = |member: &BrokerId| {
-            // An operator has given up a broker that is not registered.
+            // A broker that is not registered was removed by an operator.
             let Some(broker) = image.brokers().get(member) else { return true };
             self.is_offline(image, id, *member)
                 && broker.is_active()
@@ -231,8 +233,8 @@ impl LogEnds {
         among: &[BrokerId],
         is_compared: bool,
     ) -> Option<LogEnd> {
-        let (image, state) =
-            (draft.image(), draft.partition(id).filter(|state| state.leader.is_none())?);
+        let image = draft.image();
+        let state = draft.partition(id).filter(|state| state.leader.is_none())?;
         // A log without an epoch is empty, and everything below its end was committed and deleted.
         let deleted = self
             .candidates(image, id)
@@ -240,8 +242,8 @@ impl LogEnds {
             .map(|end| end.offset)
             .max();
         let rank = |end: &LogEnd| {
-            let (yields, is_member) =
-                (self.yields(image, end, state), state.last_known_elr.contains(&end.broker));
+            let yields = self.yields(image, end, state);
+            let is_member = state.last_known_elr.contains(&end.broker);
             (
                 Some(end.offset) >= deleted,
                 !yields,

@@ -6,7 +6,7 @@
 //!
 //! ```text
 //!   liveness (soft state, clock) ─┐
-//!   requests ─────────────────────┼─► Planner ─► draft ─► change (one partition) ─► records ─► image + index
+//!   requests ─────────────────────┼─► Planner ─► draft ─► change ─► records ─► image + index
 //! ```
 //!
 //! `change.rs` computes every partition change; `fence.rs` applies a broker's state change to its
@@ -32,6 +32,7 @@ pub mod image;
 mod index;
 mod internal_topics;
 pub mod isr;
+mod kafka_nodes;
 pub mod lists;
 pub mod liveness;
 mod log_ends;
@@ -41,7 +42,6 @@ mod pending;
 pub mod place;
 pub mod plan;
 pub mod preserved;
-mod program;
 pub mod reassign;
 pub mod record;
 pub mod register;
@@ -60,12 +60,12 @@ pub use demotion::DirCondition;
 pub use demotion::{Demoted, Demotions, DirReport, HealthReport, SLOWER_BY};
 pub use draft::directory;
 pub use image::{Change, Contradiction, Image};
+pub use kafka_nodes::is_kafka;
 pub use liveness::Liveness;
 pub use log_ends::{Conflict, LogDefect, LogEnd, LogEnds};
 pub use node_settings::NodeSettings;
 pub use pending::{CommitId, Committed, Controller};
 pub use plan::{Plan, Planner, Refusal};
-pub use program::is_kafka;
 pub use record::{Entry, Record};
 pub use replication_defaults::DEFAULT_REPLICAS;
 pub use tiering::bucket_feature;

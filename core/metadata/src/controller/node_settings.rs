@@ -1,7 +1,7 @@
-//! The settings that delete or admit, as one node registers them (docs/adr/0029).
+//! The settings that control data deletion and access, as one node registers them (docs/adr/0029).
 //!
-//! They are the names of features that are never finalized, because Kafka's controller keeps those
-//! and drops unknown tagged fields.
+//! They are encoded in the names of features that are never finalized, because Kafka's controller
+//! preserves those but drops unknown tagged fields.
 
 use super::image::{Image, Resource};
 use crate::security::{ALLOW_EVERYONE, AUTHORIZER, SUPER_USERS};
@@ -14,9 +14,10 @@ use std::collections::BTreeMap;
 const MARKER: &str = "klamm.settings";
 /// Followed by `KEY=VALUE` for a setting of the node's file.
 const SET: &str = "klamm.settings.set.";
-/// The same for a setting that has disappeared from the file. The active controller adds it.
+/// Like `SET`, for a setting that was removed from the file. The active controller adds it.
 const KEPT: &str = "klamm.settings.kept.";
-/// The principals in one feature. Both the length of a name and the number of features are limited.
+/// The number of principals per feature name. Both the length of a name and the number of features
+/// are limited.
 const PRINCIPALS_PER_FEATURE: usize = 16;
 
 const ACCESS_KEYS: [&str; 3] = [AUTHORIZER, SUPER_USERS, ALLOW_EVERYONE];
@@ -50,7 +51,8 @@ impl NodeSettings {
 
     /// `None` for Kafka and older releases, which register no settings.
     pub(super) fn decode<'a>(names: impl IntoIterator<Item = &'a str>) -> Option<Self> {
-        let (mut settings, mut has_marker) = (Self::default(), false);
+        let mut settings = Self::default();
+        let mut has_marker = false;
         for name in names {
             has_marker |= name == MARKER;
             let kept = name.strip_prefix(KEPT);
@@ -70,7 +72,8 @@ impl NodeSettings {
         has_marker.then_some(settings)
     }
 
-    /// The keys of `self` that `next` lacks, and whose defaults would delete or admit more.
+    /// The keys of `self` that `next` lacks, and whose defaults would delete more data or grant
+    /// more access.
     fn lost_in(&self, next: &Self, is_broker: bool) -> Vec<&'static str> {
         let mut lost = Vec::new();
         for setting in SETTINGS.iter().filter(|setting| is_broker || setting.is_used_by_controller)
@@ -112,8 +115,8 @@ pub(super) fn setting_features(features: &Features) -> impl Iterator<Item = &str
 
 impl Image {
     /// The features to add to a new registration of the only broker, or of the only dedicated
-    /// controller. No other node would object if its file lost a line, so its previous value stays
-    /// until the file sets the key again.
+    /// controller. No other node's value would protect against a line missing from its file, so its
+    /// previous value stays until the file sets the key again.
     pub(super) fn kept_settings<'a>(
         &self,
         id: BrokerId,
@@ -141,10 +144,11 @@ impl Image {
         lost.into_iter().flat_map(|key| encode(KEPT, key, &previous.values[key])).collect()
     }
 
-    /// The keys that only this broker sets, and whose defaults would delete or admit more on the
-    /// other brokers.
+    /// The keys that only this broker sets, and whose defaults would delete more data or grant more
+    /// access on the other brokers.
     pub(super) fn settings_only_of(&self, id: BrokerId) -> Vec<&'static str> {
-        let (mut own, mut others) = (NodeSettings::default(), None);
+        let mut own = NodeSettings::default();
+        let mut others = None;
         for (broker, registration) in self.brokers() {
             let Some(file) = NodeSettings::decode(setting_features(&registration.features)) else {
                 continue;

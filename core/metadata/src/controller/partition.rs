@@ -7,30 +7,30 @@ use klamm_protocol::wire::api::broker_heartbeat::KlammTieredStart;
 use klamm_protocol::wire::records::metadata::{PartitionChangeRecord, PartitionRecord};
 use std::collections::BTreeMap;
 
-/// One partition, as the controller decided it.
+/// The metadata of one partition.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Partition {
     /// Assigned replicas; the first one is the preferred leader.
     pub replicas: Vec<BrokerId>,
     /// The in-sync replicas.
     pub isr: Vec<BrokerId>,
-    /// Replicas that are on their way out.
+    /// The replicas that a reassignment is removing.
     pub removing: Vec<BrokerId>,
-    /// Replicas that are on their way in.
+    /// The replicas that a reassignment is adding.
     pub adding: Vec<BrokerId>,
-    /// Who leads.
+    /// The leader, if there is one.
     pub leader: Option<BrokerId>,
-    /// Whether the leader came by an unclean election and has not recovered yet.
+    /// Whether the leader was elected uncleanly and has not recovered yet.
     pub is_recovering: bool,
-    /// Grows with each election.
+    /// Incremented by each election.
     pub leader_epoch: LeaderEpoch,
-    /// Grows with each change.
+    /// Incremented by each change.
     pub partition_epoch: i32,
-    /// Where each replica lies, in the order of `replicas`.
+    /// Each replica's log directory, in the order of `replicas`.
     pub directories: Vec<Uuid>,
     /// Eligible leader replicas.
     pub elr: Vec<BrokerId>,
-    /// The last leader, when nobody is eligible any more.
+    /// The last leader or the formerly eligible replicas, for when no replica is eligible.
     pub last_known_elr: Vec<BrokerId>,
     /// The members of the ELR that have started without a clean shutdown since they left the ISR.
     /// Their disks could be old copies.
@@ -74,20 +74,20 @@ impl Partition {
         configured.min(self.replicas.len())
     }
 
-    /// Where the replica on `broker` lies; `None` if there is none.
+    /// The directory of the replica on `broker`. `None` if the broker has no replica.
     #[must_use]
     pub fn directory(&self, broker: BrokerId) -> Option<Uuid> {
         let at = self.replicas.iter().position(|id| *id == broker)?;
         Some(self.directories.get(at).copied().unwrap_or(directory::MIGRATING))
     }
 
-    /// Whether another replica than the one on `broker` holds all that is committed.
+    /// Whether a replica other than the one on `broker` has all committed records.
     #[must_use]
     pub fn is_held_by_others(&self, broker: BrokerId) -> bool {
         self.isr.iter().chain(&self.elr).any(|member| *member != broker)
     }
 
-    /// Whether no other replica than the one on `broker` is eligible, but one was until it started
+    /// Whether no replica other than the one on `broker` is eligible, but one was until it started
     /// uncleanly.
     #[must_use]
     pub fn has_only_former_members(&self, broker: BrokerId) -> bool {
@@ -95,9 +95,10 @@ impl Partition {
             && self.last_known_elr.iter().any(|member| *member != broker)
     }
 
-    /// Whether the replica on `broker` can be given up: another one that holds all that is
-    /// committed can lead at once. Whoever is away may have lost something, and says so only when
-    /// it comes back. One whose log needs a comparison can lead only if a second one is there.
+    /// Whether the replica on `broker` can be given up, because another replica has all committed
+    /// records and can lead immediately. An offline replica does not count: it may have lost
+    /// records, and reports that only when it returns. A replica whose log needs a comparison can
+    /// lead only if a second one is available.
     #[must_use]
     pub fn can_spare(&self, broker: BrokerId, brokers: &BTreeMap<BrokerId, Registration>) -> bool {
         let others = || {
@@ -112,7 +113,7 @@ impl Partition {
         !others().all(awaits_peer) || others().count() >= 2
     }
 
-    /// Whether the replica on `broker` holds all that is committed, and can lead at once.
+    /// Whether the replica on `broker` has all committed records, and can lead immediately.
     #[must_use]
     pub fn can_lead(&self, broker: BrokerId, brokers: &BTreeMap<BrokerId, Registration>) -> bool {
         let holds = self.isr.contains(&broker) || self.elr.contains(&broker);
@@ -131,8 +132,8 @@ impl Partition {
         self.elr.iter().chain(&self.last_known_elr).copied().filter(move |member| *member != broker)
     }
 
-    /// Whether records could not be acknowledged without the replica on `broker`, while another one
-    /// is on its way back already. `min`: what is configured, as in [`Self::min_isr`].
+    /// Whether the ISR would fall below its minimum without the replica on `broker`, while another
+    /// replica is already out of sync. `min` is the configured value, as in [`Self::min_isr`].
     #[must_use]
     pub fn needs(&self, broker: BrokerId, min: usize) -> bool {
         self.isr.contains(&broker)
@@ -140,7 +141,7 @@ impl Partition {
             && self.isr.len() < self.replicas.len()
     }
 
-    /// Whether replicas are on their way in or out.
+    /// Whether a reassignment is in progress.
     #[must_use]
     pub fn is_moving(&self) -> bool {
         !self.adding.is_empty() || !self.removing.is_empty()

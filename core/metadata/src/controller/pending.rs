@@ -16,22 +16,22 @@ use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::batch::{Batch, BatchHeader};
 use std::collections::VecDeque;
 
-/// One thing that waits to be committed; in order, and never used twice.
+/// Identifies a proposal that waits to be committed. Ids increase and are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CommitId(pub u64);
 
 /// A batch that is in the log and not committed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Uncommitted {
-    /// Where it begins.
+    /// Its base offset.
     base: Offset,
-    /// Committed when the log is committed up to here.
+    /// The batch is committed when the high watermark reaches this offset.
     end: Offset,
     size: Size,
     records: Vec<Entry>,
 }
 
-/// A batch's bytes in the log, and its time.
+/// A batch's size in the log, and its timestamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Size {
     bytes: u32,
@@ -44,7 +44,7 @@ impl Size {
     }
 }
 
-/// What only the active controller has.
+/// The state that only the active controller has.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Active {
     planned: Image,
@@ -56,68 +56,69 @@ pub struct Controller {
     committed: Image,
     /// The log is committed and replayed up to here.
     applied: Offset,
-    /// The time of the last batch that was.
+    /// The timestamp of the last replayed batch.
     applied_time: Timestamp,
     /// Whether that was a control batch.
     applied_control: bool,
-    /// What a snapshot changed, of which nobody was told yet.
-    untold: Vec<Change>,
-    /// Where the log ends.
+    /// The changes from a restored snapshot, to be reported by the next `commit`.
+    unreported_changes: Vec<Change>,
+    /// The log end offset.
     end: Offset,
     uncommitted: VecDeque<Uncommitted>,
     /// The committed records of a transaction that has not ended (KIP-868), with their offsets.
     /// Only Kafka begins one.
     transaction: Option<Vec<(i64, Entry)>>,
     active: Option<Active>,
-    /// Who waits for the log to be committed up to where; what waited when this node ceased to lead
-    /// goes on to wait.
+    /// The pending proposals, each with the offset that must be committed. They stay pending when
+    /// this node loses the leadership.
     waiting: VecDeque<(CommitId, Offset)>,
     next: u64,
 }
 
-/// What a move of the high watermark brought.
+/// The result of advancing the high watermark.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Committed {
     /// What the records changed, in order.
     pub changes: Vec<Change>,
-    /// Proposals that are committed by it.
+    /// The proposals that are now committed.
     pub done: Vec<CommitId>,
-    /// How many bytes of the log that was.
+    /// The size of the committed batches.
     pub bytes: u64,
 }
 
 impl Controller {
-    /// The metadata that counts.
+    /// The committed image.
     #[must_use]
     pub fn image(&self) -> &Image {
         &self.committed
     }
 
-    /// The metadata with what is planned: plans are made from it, so that two of them never clash.
+    /// The image including the uncommitted proposals. Plans are made from it, so that they never
+    /// conflict.
     #[must_use]
     pub fn planned(&self) -> &Image {
         self.active.as_ref().map_or(&self.committed, |active| &active.planned)
     }
 
-    /// Where the next record will stand.
+    /// The offset of the next record.
     #[must_use]
     pub fn end(&self) -> Offset {
         self.end
     }
 
-    /// Up to where the image holds the log.
+    /// The offset up to which the log has been replayed into the image.
     #[must_use]
     pub fn applied(&self) -> Offset {
         self.applied
     }
 
-    /// The time of the last batch below.
+    /// The timestamp of the last replayed batch.
     #[must_use]
     pub fn applied_time(&self) -> Timestamp {
         self.applied_time
     }
 
-    /// What a snapshot holds, and the end of the log below.
+    /// The image for a snapshot, and the snapshot's end offset.
     #[must_use]
     pub fn snapshot(&self) -> (&Image, Offset) {
         match &self.active {
@@ -132,18 +133,19 @@ impl Controller {
         self.transaction.is_some()
     }
 
-    /// Whether plans may be made here.
+    /// Whether this is the active controller, which may make plans.
     #[must_use]
     pub fn is_active(&self) -> bool {
         self.active.is_some()
     }
 
-    /// Takes in a batch that was appended to the log by a leader.
+    /// Adds a batch that a leader appended to the log.
     ///
     /// # Errors
-    /// What is wrong with it, for the operator: nothing can be decided with such a log.
+    /// The batch cannot be decoded, which makes the log unusable. The message is for the operator.
     pub fn take_in(&mut self, batch: &Batch) -> Result<(), String> {
-        let (base, end) = (batch.header().base_offset, batch.header().next_offset());
+        let base = batch.header().base_offset;
+        let end = batch.header().next_offset();
         assert!(base >= self.end, "a batch at {base} of a metadata log that ends at {}", self.end);
         let records = record::read_entries(batch)?.into_iter().map(|(_, record)| record).collect();
         self.uncommitted.push_back(Uncommitted {
@@ -156,9 +158,10 @@ impl Controller {
         Ok(())
     }
 
-    /// A control batch is in the log: it holds nothing for the image.
+    /// Adds a control batch, which does not affect the image.
     pub fn pass(&mut self, header: &BatchHeader) {
-        let (base, end) = (header.base_offset, header.next_offset());
+        let base = header.base_offset;
+        let end = header.next_offset();
         assert!(
             base >= self.end,
             "a control batch at {base} of a metadata log that ends at {}",
@@ -173,8 +176,8 @@ impl Controller {
         self.end = end;
     }
 
-    /// The log was cut: nothing from `to` on counts. Returns the proposals that are lost for good:
-    /// whoever leads does not have them.
+    /// Reports that the log was truncated to `to`. Returns the proposals that are permanently lost,
+    /// because the new leader does not have them.
     pub fn cut(&mut self, to: Offset) -> Vec<CommitId> {
         assert!(to >= self.applied, "committed metadata is cut at {to}, below {}", self.applied);
         assert!(!self.is_active(), "only the log of a follower is cut");
@@ -186,9 +189,10 @@ impl Controller {
         self.waiting.split_off(lost).into_iter().map(|(id, _)| id).collect()
     }
 
-    /// A snapshot stands for the log below `end`, whose last batch has that time: the log begins
-    /// there, without a record. What it changes is told with the next commit. Returns the proposals
-    /// whose fate is unknown: a snapshot does not tell what it was made from.
+    /// Replaces the log below `end` with a snapshot, whose last batch has the timestamp `time`. The
+    /// log is then empty, and starts at `end`. The next `commit` reports the changes. Returns the
+    /// pending proposals, whose outcome is unknown: a snapshot does not show which records it
+    /// includes.
     pub fn restore(&mut self, image: Image, end: Offset, time: Timestamp) -> Vec<CommitId> {
         assert!(
             end >= self.applied,
@@ -196,7 +200,7 @@ impl Controller {
             self.applied
         );
         assert!(!self.is_active(), "an active controller has all that is committed");
-        self.untold.extend(self.committed.changes_to(&image));
+        self.unreported_changes.extend(self.committed.changes_to(&image));
         self.uncommitted.clear();
         self.transaction = None;
         (self.committed, self.applied, self.end) = (image, end, end);
@@ -204,15 +208,15 @@ impl Controller {
         std::mem::take(&mut self.waiting).into_iter().map(|(id, _)| id).collect()
     }
 
-    /// This node leads the quorum, and everything that was in the log when it began is committed:
-    /// plans may be made.
+    /// Allows plans to be made. Call this once this node leads the quorum, and all records from
+    /// before its leadership are committed.
     pub fn activate(&mut self) {
         assert!(self.uncommitted.is_empty(), "the log is committed up to {} only", self.applied);
         self.active = Some(Active { planned: self.committed.clone() });
     }
 
-    /// This node does not lead any more. The next leader has what was proposed, or cuts it: then
-    /// its fate is told.
+    /// Reports that this node is no longer the leader. The pending proposals are resolved when the
+    /// next leader commits or truncates them.
     pub fn deactivate(&mut self) {
         let Some(active) = self.active.take() else { return };
         if mutant!(RenounceNoSnapshot) && self.applied_control {
@@ -220,15 +224,15 @@ impl Controller {
         }
     }
 
-    /// Takes a plan's records into the planned image. Returns what to wait for, and the batch to
+    /// Applies a plan's records to the planned image. Returns the id to wait for, and the batch to
     /// append at `end`.
     ///
-    /// Without records there is nothing to append, but the answer still waits for what it was made
-    /// from.
+    /// A plan without records appends nothing, but its response still waits until the image that it
+    /// was made from is committed.
     ///
     /// # Panics
-    /// If the records contradict the planned image: a plan is made from it, so that is our own bug.
-    /// If this is not the active controller.
+    /// If this is not the active controller, or if the records contradict the planned image. That
+    /// is a bug, since plans are made from that image.
     pub fn propose(&mut self, records: Vec<Record>, at: Timestamp) -> (CommitId, Option<Batch>) {
         self.propose_entries(records.into_iter().map(Entry::from).collect(), at)
     }
@@ -262,13 +266,15 @@ impl Controller {
         (id, batch)
     }
 
-    /// The log is committed up to `high`: replays what that covers.
+    /// Replays the records below the high watermark `high`.
     ///
     /// # Errors
-    /// A record that does not fit what came before it: the log is not one that a controller wrote.
+    /// A record is inconsistent with the preceding ones. A controller never writes such a log.
     pub fn commit(&mut self, high: Offset) -> Result<Committed, String> {
-        let mut committed =
-            Committed { changes: std::mem::take(&mut self.untold), ..Committed::default() };
+        let mut committed = Committed {
+            changes: std::mem::take(&mut self.unreported_changes),
+            ..Committed::default()
+        };
         while self.uncommitted.front().is_some_and(|first| first.end <= high) {
             let first = self.uncommitted.pop_front().expect("looked at above");
             let is_control = first.records.is_empty();
@@ -311,7 +317,7 @@ impl Controller {
         Ok(())
     }
 
-    /// What must hold after every step.
+    /// Checks the invariants that hold after every step.
     pub fn check(&self) {
         let ends = self.uncommitted.iter().map(|batch| batch.end);
         assert!(
@@ -341,7 +347,8 @@ impl Controller {
         }
     }
 
-    /// The same of every topic, partition and setting: for tests, since it reads all metadata.
+    /// Like `check`, but compares every topic, partition and config. Only for tests, since it reads
+    /// all metadata.
     #[cfg(test)]
     pub(crate) fn check_all(&self) {
         self.check();
@@ -380,9 +387,9 @@ mod tests {
     }
 
     #[test]
-    fn the_records_of_a_transaction_take_effect_only_when_it_ends() {
-        let (begin, topic) =
-            (Record::BeginTransaction(Default::default()), Record::Topic(TopicRecord::default()));
+    fn transaction_takes_effect_only_when_it_ends() {
+        let begin = Record::BeginTransaction(Default::default());
+        let topic = Record::Topic(TopicRecord::default());
         for (last, topics) in [
             (Record::EndTransaction(Default::default()), 1),
             (Record::AbortTransaction(Default::default()), 0),
@@ -409,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_applied_proposed_and_planned_fits_the_log() {
+    fn check_detects_inconsistent_state() {
         let mut committed = proposing();
         committed.check();
         committed.commit(Offset(2)).unwrap();

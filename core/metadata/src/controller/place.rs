@@ -3,7 +3,8 @@
 //!
 //! ```text
 //!   racks a: 1 4   b: 2 5   c: 3      in turn 1 2 3 4 5
-//!   partition 0: 1 2 3    1: 2 3 4    2: 3 4 5 …        each leads once, no two replicas in one rack
+//!   partition 0: 1 2 3    1: 2 3 4    2: 3 4 5 …
+//!   each broker leads once, and no two replicas share a rack
 //! ```
 //!
 //! Existing replicas are never moved. Source: KIP-36 for the order; Kafka's `StripedReplicaPlacer`
@@ -21,22 +22,23 @@ use rand::RngExt as _;
 /// A broker that may be given a replica, and its rack.
 type Candidate<'a> = (BrokerId, Option<&'a str>);
 
-/// The replicas of `partitions` new partitions with `factor` replicas each. The first of each is an
-/// active broker.
+/// Places `partitions` new partitions with `factor` replicas each. The first replica of each is on
+/// an active broker.
 ///
 /// # Errors
-/// Why so many replicas cannot be had, in Kafka's words.
+/// There are too few usable brokers. The message is Kafka's.
 pub fn place(
     image: &Image,
     partitions: usize,
     factor: i16,
     rng: &mut Rng,
 ) -> Result<Vec<Vec<BrokerId>>, String> {
-    let active = in_turn(image, |b| b.is_active());
+    let active = alternate_racks(image, |b| b.is_active());
     // A broker that is fenced or shutting down is expected back. Its replicas start outside the
     // ISR.
-    let fenced =
-        in_turn(image, |b| !(b.is_active() || (b.is_stopping && mutant!(StoppedBrokerUnusable))));
+    let fenced = alternate_racks(image, |b| {
+        !(b.is_active() || (b.is_stopping && mutant!(StoppedBrokerUnusable)))
+    });
     if active.is_empty() {
         return Err("All brokers are currently fenced or have all their log directories cordoned."
             .to_owned());
@@ -55,14 +57,14 @@ pub fn place(
         .collect())
 }
 
-/// The brokers for which `is_meant` holds, one of each rack in turn.
-fn in_turn(
+/// The brokers that satisfy `predicate`, alternating between racks.
+fn alternate_racks(
     image: &Image,
-    is_meant: impl Fn(&super::image::Registration) -> bool,
+    predicate: impl Fn(&super::image::Registration) -> bool,
 ) -> Vec<Candidate<'_>> {
     let mut racks: SortedMap<Option<&str>, Vec<BrokerId>> = SortedMap::new();
     for (id, broker) in
-        image.brokers().iter().filter(|(id, b)| is_meant(b) && !image.is_cordoned(**id))
+        image.brokers().iter().filter(|(id, b)| predicate(b) && !image.is_cordoned(**id))
     {
         racks.entry(broker.rack.as_deref()).or_default().push(*id);
     }
@@ -72,8 +74,8 @@ fn in_turn(
     (0..longest).flat_map(round).collect()
 }
 
-/// The replicas of a partition: its leader in turn from `start` on, then the next ones of other
-/// racks, then of any.
+/// The replicas of a partition. Leaders are assigned round-robin from `start`. The followers are
+/// the next brokers in other racks, and then in any rack.
 fn spread(
     active: &[Candidate<'_>],
     fenced: &[Candidate<'_>],
@@ -82,8 +84,9 @@ fn spread(
     factor: usize,
 ) -> Vec<BrokerId> {
     let turn = start + partition;
-    let (count, leader) = (active.len(), turn % active.len());
-    // Each time round the followers begin one further on: else one broker's partitions would all
+    let count = active.len();
+    let leader = turn % active.len();
+    // Each round shifts the followers by one. Otherwise all partitions that a broker leads would
     // have the same followers.
     let shift = partition / count;
     let follower = |step: usize| active[(leader + 1 + (shift + step) % (count - 1).max(1)) % count];
@@ -104,8 +107,8 @@ fn spread(
     chosen
 }
 
-/// Judges replicas that a client chose itself; `factor` is how many the other partitions of the
-/// topic have.
+/// Validates a manual assignment. `factor` is the replication factor of the topic's other
+/// partitions.
 ///
 /// # Errors
 /// INVALID_REPLICA_ASSIGNMENT.
@@ -144,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whole_rounds_of_partitions_give_each_broker_as_many_replicas_from_any_start() {
+    fn full_rounds_balance_replicas_from_any_start() {
         let racks = [Some("a"), Some("b"), Some("a"), Some("b")];
         for racks in [&[None; 3][..], &[None; 5], &racks] {
             let active: Vec<Candidate<'_>> =

@@ -9,50 +9,49 @@ use klamm_config::BrokerConfig;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::rng::Rng;
 
-/// Records to append in one batch, and the answer that they allow.
+/// Records to append in one batch, and the response to the request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan<R> {
-    /// All or nothing; empty where nothing has to change.
+    /// Applied atomically. Empty if nothing changes.
     pub records: Vec<Record>,
     /// To be sent when the records are committed.
     pub response: R,
 }
 
-/// What plans are made from.
+/// The inputs of a plan.
 #[derive(Debug)]
 pub struct Planner<'a> {
-    /// The metadata, with what is planned but not committed yet.
+    /// The metadata, including the uncommitted proposals.
     pub image: &'a Image,
-    /// The controller's own configuration: its defaults are those of new topics.
+    /// The controller's own configuration, which provides the defaults of new topics.
     pub config: &'a BrokerConfig,
-    /// For identities and placement.
+    /// For ids and replica placement.
     pub rng: &'a mut Rng,
 }
 
-/// An ordinary "no" of an admin request: an error code, and the words that go with it.
+/// An expected error of an admin request: an error code and its message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
-    /// What it is.
     pub code: ErrorCode,
-    /// In Kafka's words; `None` where Kafka sends null.
+    /// Kafka's message. `None` where Kafka sends null.
     pub message: Option<String>,
 }
 
 impl Refusal {
-    /// With words.
+    /// An error with a message.
     #[must_use]
     pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
         Self { code, message: Some(message.into()) }
     }
 
-    /// With the words that Kafka sends when it has nothing more to say.
+    /// An error with a null message.
     #[must_use]
     pub fn plain(code: ErrorCode) -> Self {
         Self { code, message: None }
     }
 }
 
-/// The error code and words of an outcome.
+/// The error code and message of a result.
 #[must_use]
 pub fn outcome(result: Result<(), Refusal>) -> (ErrorCode, Option<String>) {
     match result {

@@ -25,7 +25,7 @@ use klamm_protocol::wire::api::alter_partition_reassignments::{
 };
 
 impl Planner<'_> {
-    /// Plans the moves that can be made, and the end of those that are to be given up.
+    /// Plans the valid reassignments and cancellations.
     pub fn alter_partition_reassignments(
         &mut self,
         request: &AlterPartitionReassignmentsRequest,
@@ -52,11 +52,11 @@ fn reassign_topic(
     topic: &ReassignableTopic,
     keeps_factor: bool,
 ) -> ReassignableTopicResponse {
-    let result = |asked: &ReassignablePartition| {
+    let result = |requested: &ReassignablePartition| {
         let (error_code, error_message) =
-            outcome(reassign(draft, &topic.name, asked, keeps_factor));
+            outcome(reassign(draft, &topic.name, requested, keeps_factor));
         ReassignablePartitionResponse {
-            partition_index: asked.partition_index,
+            partition_index: requested.partition_index,
             error_code,
             error_message,
         }
@@ -70,23 +70,23 @@ fn reassign_topic(
 fn reassign(
     draft: &mut Draft<'_>,
     name: &str,
-    asked: &ReassignablePartition,
+    requested: &ReassignablePartition,
     keeps_factor: bool,
 ) -> Result<(), Refusal> {
-    let unknown = |words: String| Refusal::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, words);
+    let unknown = |message: String| Refusal::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, message);
     let topic = draft
         .image()
         .topic(name)
         .ok_or_else(|| unknown(format!("Unable to find a topic named {name}.")))?;
-    let id = PartitionId { topic: topic.id, index: asked.partition_index };
+    let id = PartitionId { topic: topic.id, index: requested.partition_index };
     let partition = draft.partition(id).ok_or_else(|| {
-        unknown(format!("Unable to find partition {name}:{}.", asked.partition_index))
+        unknown(format!("Unable to find partition {name}:{}.", requested.partition_index))
     })?;
-    let target = match &asked.replicas {
+    let target = match &requested.replicas {
         Some(replicas) => {
             place::judge(draft.image(), replicas, None)?;
             if keeps_factor {
-                judge_factor(partition, replicas.len())?;
+                check_factor_unchanged(partition, replicas.len())?;
             }
             towards(partition, replicas)
         }
@@ -96,30 +96,31 @@ fn reassign(
             let may_lead = |id: &BrokerId| {
                 draft.broker(*id).is_some_and(|broker| broker.may_lead(partition.directory(*id)))
             };
-            give_up(&partition, name, id, election, may_lead)?
+            cancel(&partition, name, id, election, may_lead)?
         }
     };
     draft.change(id, target);
     Ok(())
 }
 
-/// How many replicas there are when the move under way is done, and when none is.
-fn judge_factor(partition: &Partition, wanted: usize) -> Result<(), Refusal> {
+/// Checks that the replication factor stays the same. During a reassignment, the current factor is
+/// that of its target.
+fn check_factor_unchanged(partition: &Partition, wanted: usize) -> Result<(), Refusal> {
     let now = partition.replicas.len() - partition.removing.len();
     if now == wanted {
         return Ok(());
     }
-    let words = format!("The replication factor is changed from {now} to {wanted}");
-    Err(Refusal::new(ErrorCode::INVALID_REPLICATION_FACTOR, words))
+    let message = format!("The replication factor is changed from {now} to {wanted}");
+    Err(Refusal::new(ErrorCode::INVALID_REPLICATION_FACTOR, message))
 }
 
-/// All that come and all that go are replicas until the move is complete; those that go are last,
-/// so that they are elected last.
+/// The adding and the removing replicas are all assigned until the reassignment completes. The
+/// removing ones come last, so that they are elected last.
 fn towards(partition: &Partition, wanted: &[BrokerId]) -> Target {
     let original = original(partition);
-    // An adding replica that is no longer wanted goes at once, unless it is electable. As a
-    // removing one it would pass for an original replica, for which the others have kept tombstones
-    // and transaction markers (docs/adr/0007).
+    // An adding replica that is no longer wanted is dropped immediately, unless it is electable. As
+    // a removing replica it would be mistaken for an original one, for which the others have kept
+    // tombstones and transaction markers (docs/adr/0007).
     let counts = |id: &BrokerId| {
         [&original, &partition.isr, &partition.elr, &partition.last_known_elr]
             .iter()
@@ -132,7 +133,7 @@ fn towards(partition: &Partition, wanted: &[BrokerId]) -> Target {
         .filter(|id| !wanted.contains(id) && counts(id))
         .collect();
     removing.shared_sort();
-    // A replica that comes by the move under way still has to come.
+    // A replica that the current reassignment is adding remains an adding replica.
     let mut adding: Vec<BrokerId> =
         wanted.iter().copied().filter(|id| !original.contains(id)).collect();
     adding.shared_sort();
@@ -140,14 +141,14 @@ fn towards(partition: &Partition, wanted: &[BrokerId]) -> Target {
     Target { replicas, removing, adding, ..Target::of(partition) }
 }
 
-/// The replicas before the move began.
+/// The replicas from before the reassignment.
 fn original(partition: &Partition) -> Vec<BrokerId> {
     partition.replicas.iter().copied().filter(|id| !partition.adding.contains(id)).collect()
 }
 
-/// Back to the replicas before the move. If only new ones are in sync, records may be lost: unless
-/// one of the old is still eligible, and there.
-fn give_up(
+/// Reverts to the replicas from before the reassignment. If only new replicas are in sync, records
+/// may be lost, unless an original one is still eligible and available.
+fn cancel(
     partition: &Partition,
     name: &str,
     id: PartitionId,
@@ -165,12 +166,12 @@ fn give_up(
         partition.isr.iter().copied().filter(|id| replicas.contains(id)).collect();
     let is_eligible = partition.elr.iter().any(|id| replicas.contains(id) && may_lead(id));
     if isr.is_empty() && !is_eligible && election != Election::Unclean {
-        let words = format!(
+        let message = format!(
             "Unable to revert partition assignment for {name}:{} because it would require an \
              unclean leader election.",
             id.index
         );
-        return Err(Refusal::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, words));
+        return Err(Refusal::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message));
     }
     if isr.is_empty() {
         probe!("a move is given up and only new replicas are in sync");

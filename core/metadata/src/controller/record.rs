@@ -11,7 +11,7 @@ use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload, Records};
 pub use klamm_protocol::wire::records::metadata::MetadataRecord as Record;
 use klamm_protocol::wire::records::metadata::{PreservedRecord, SecurityRecord};
 
-/// The most that the records of one batch of the metadata log may take unpacked.
+/// The maximum uncompressed size of the records in one batch of the metadata log.
 const BATCH_BYTES_MAX: usize = 64 << 20;
 
 /// A record of any kind. [`Record`] is exhaustive and has only the kinds of the first release.
@@ -38,10 +38,10 @@ impl From<SecurityRecord> for Entry {
 }
 
 impl Entry {
-    /// Reads a record's value.
+    /// Decodes a record's value.
     ///
     /// # Errors
-    /// It is malformed, or of an unknown kind.
+    /// The value is malformed, or of an unknown type.
     pub fn decode(value: &Bytes) -> Result<Self, Malformed> {
         Record::decode(value.clone())
             .map(Self::Cluster)
@@ -58,7 +58,8 @@ impl Entry {
     }
 }
 
-/// The version in which metadata level 4.3-IV0 writes a record: the lowest that says all it holds.
+/// The record version to write at `metadata.version` 4.3-IV0: the lowest that has all of the
+/// record's fields.
 fn version(record: &Record) -> i16 {
     match record {
         Record::RegisterBroker(_) => 3,
@@ -86,15 +87,15 @@ fn version(record: &Record) -> i16 {
     }
 }
 
-/// Version 2 is for partitions with an ELR (KIP-966); version 1 says the same of the others.
+/// Version 2 is for partitions with an ELR (KIP-966). Version 1 is equivalent for the others.
 fn elr_version(has_elr: bool) -> i16 {
     if has_elr { 2 } else { 1 }
 }
 
-/// One batch of `records`: they count together or not at all.
+/// Encodes `records` as one batch, so that they take effect atomically.
 ///
 /// # Panics
-/// If there are none.
+/// If `records` is empty.
 #[must_use]
 pub fn batch(records: &[Record], at: Timestamp) -> Batch {
     batch_of(records.iter().map(|record| record.encode(version(record))), at)
@@ -114,11 +115,10 @@ fn batch_of(values: impl ExactSizeIterator<Item = Bytes>, at: Timestamp) -> Batc
     builder.finish(Identity::NONE)
 }
 
-/// The records of a batch of the metadata log and where they stand. A control batch holds none for
-/// us.
+/// The records of a metadata batch, with their offsets. Empty for a control batch.
 ///
 /// # Errors
-/// What is wrong with it, for the operator.
+/// The batch cannot be decoded. The message is for the operator.
 pub fn read(batch: &Batch) -> Result<Vec<(Offset, Record)>, String> {
     read_with(batch, Record::decode)
 }
@@ -126,7 +126,7 @@ pub fn read(batch: &Batch) -> Result<Vec<(Offset, Record)>, String> {
 /// Like [`read`], for records of any kind.
 ///
 /// # Errors
-/// What is wrong with it, for the operator.
+/// The batch cannot be decoded. The message is for the operator.
 pub fn read_entries(batch: &Batch) -> Result<Vec<(Offset, Entry)>, String> {
     read_with(batch, |value| Entry::decode(&value))
 }

@@ -24,20 +24,20 @@ use klamm_protocol::wire::records::metadata::{
 use klamm_protocol::{mutant, probe};
 
 impl Planner<'_> {
-    /// Plans a registration. `at` is where the first record will stand: a new registration's epoch
-    /// is its record's offset. `is_live` says whether the broker that holds the id has a session
-    /// ([`super::Liveness::has_session`]).
+    /// Plans a registration. `at` is the offset of the first record, because a new registration's
+    /// epoch is its record's offset. `is_live` says whether the broker that holds the id has a
+    /// session ([`super::Liveness::has_session`]).
     ///
-    /// A new process is fenced until its heartbeats say that it has caught up. What its former life
-    /// held counts on only if it presents that registration's epoch, or the last one's that was
-    /// unfenced, else its records may be lost (KIP-966).
+    /// A new process is fenced until its heartbeats show that it has caught up. The logs of its
+    /// previous incarnation are trusted only if it presents the epoch of that registration, or of
+    /// the last unfenced one. Otherwise it may have lost records (KIP-966).
     pub(crate) fn register_broker(
         &mut self,
         request: &BrokerRegistrationRequest,
         at: Offset,
         is_live: bool,
     ) -> Plan<BrokerRegistrationResponse> {
-        if let Err(error_code) = self.judge_registration(request, is_live) {
+        if let Err(error_code) = self.validate_registration(request, is_live) {
             return Plan {
                 records: Vec::new(),
                 response: BrokerRegistrationResponse { error_code, ..Default::default() },
@@ -54,7 +54,7 @@ impl Planner<'_> {
                 ..registration(request)
             },
             None => {
-                draft.succeed(request, existing);
+                draft.replace_incarnation(request, existing);
                 let epoch =
                     at.plus(i64::try_from(draft.len()).expect("bounded by the partitions")).0;
                 RegisterBrokerRecord { broker_epoch: epoch, fenced: true, ..registration(request) }
@@ -78,7 +78,7 @@ impl Planner<'_> {
         }
     }
 
-    fn judge_registration(
+    fn validate_registration(
         &self,
         request: &BrokerRegistrationRequest,
         is_live: bool,
@@ -98,16 +98,16 @@ impl Planner<'_> {
         if request.is_migrating_zk_broker {
             return Err(ErrorCode::BROKER_ID_NOT_REGISTERED);
         }
-        self.judge_directories(id, &request.log_dirs)?;
+        self.validate_directories(id, &request.log_dirs)?;
         if !self.image.admits_bucket(id, request.features.iter().map(|feature| &feature.name)) {
             return Err(ErrorCode::INVALID_CONFIG);
         }
-        self.judge_features(&request.features)
+        self.validate_features(&request.features)
     }
 
-    fn judge_directories(&self, id: BrokerId, dirs: &[Uuid]) -> Result<(), ErrorCode> {
-        let is_twice = |(at, dir): (usize, &Uuid)| dirs[..at].contains(dir);
-        let is_anothers = |dir: &Uuid| {
+    fn validate_directories(&self, id: BrokerId, dirs: &[Uuid]) -> Result<(), ErrorCode> {
+        let is_duplicate = |(at, dir): (usize, &Uuid)| dirs[..at].contains(dir);
+        let is_used_by_other = |dir: &Uuid| {
             self.image
                 .brokers()
                 .iter()
@@ -115,14 +115,14 @@ impl Planner<'_> {
         };
         let is_wrong = dirs.is_empty()
             || dirs.iter().any(|dir| directory::is_reserved(*dir))
-            || dirs.iter().enumerate().any(is_twice)
-            || dirs.iter().any(is_anothers);
+            || dirs.iter().enumerate().any(is_duplicate)
+            || dirs.iter().any(is_used_by_other);
         if is_wrong { Err(ErrorCode::INVALID_REGISTRATION) } else { Ok(()) }
     }
 
-    /// Whoever registers must work with every level that the cluster has decided on. What it does
-    /// not name it has at level 0.
-    fn judge_features(&self, features: &[api::Feature]) -> Result<(), ErrorCode> {
+    /// A registering broker must support every finalized feature level. For a feature that it does
+    /// not list, it supports only level 0.
+    fn validate_features(&self, features: &[api::Feature]) -> Result<(), ErrorCode> {
         for (name, level) in self.image.features() {
             let supported = features
                 .iter()
@@ -135,8 +135,8 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// Plans that a broker is forgotten: it leaves every ISR and ELR, for it will not come back as
-    /// the same.
+    /// Plans a broker's unregistration. It leaves every ISR and ELR, because it will not return
+    /// with the same data.
     pub fn unregister_broker(
         &mut self,
         request: &UnregisterBrokerRequest,
@@ -166,17 +166,19 @@ impl Planner<'_> {
             return refuse(ErrorCode::POLICY_VIOLATION, message);
         }
         let mut draft = Draft::new(self);
-        draft.count_as(id, Registration { is_fenced: true, ..registration.clone() });
-        draft.lose(id);
+        draft.set_broker(id, Registration { is_fenced: true, ..registration.clone() });
+        draft.remove_from_isr_and_elr(id);
         draft.push(Record::UnregisterBroker(UnregisterBrokerRecord {
             broker_id: id,
             broker_epoch: registration.epoch,
         }));
-        self.image.uncordon(id).into_iter().for_each(|record| draft.push(record));
+        if let Some(record) = self.image.uncordon(id) {
+            draft.push(record);
+        }
         Plan { records: draft.finish(), response: UnregisterBrokerResponse::default() }
     }
 
-    /// Plans a controller's registration: what it can work with, and where it is found.
+    /// Plans a controller's registration, with its supported features and endpoints.
     pub fn register_controller(
         &mut self,
         request: &ControllerRegistrationRequest,
@@ -200,30 +202,34 @@ impl Planner<'_> {
 }
 
 impl Draft<'_> {
-    /// A new process takes a broker's place: the former one counts for nothing more.
-    fn succeed(&mut self, request: &BrokerRegistrationRequest, former: Option<&Registration>) {
+    /// Removes a broker's previous incarnation from its partitions when a new process registers.
+    fn replace_incarnation(
+        &mut self,
+        request: &BrokerRegistrationRequest,
+        former: Option<&Registration>,
+    ) {
         let id = request.broker_id;
         if let Some(former) = former {
-            self.count_as(id, Registration { is_fenced: true, ..former.clone() });
+            self.set_broker(id, Registration { is_fenced: true, ..former.clone() });
         }
         let is_clean = former
-            .is_some_and(|former| former.is_kept_by(request.previous_broker_epoch))
+            .is_some_and(|former| former.is_continued_by(request.previous_broker_epoch))
             || mutant!(UncleanKeepsIsr);
         if is_clean {
             let sorted = |dirs: &[Uuid]| dirs.iter().copied().collect::<SortedSet<Uuid>>();
             if former.is_some_and(|former| sorted(&former.directories) != sorted(&request.log_dirs))
             {
                 probe!("a broker registers with other directories than before");
-                self.lose_untold(id);
+                self.remove_unplaced_replicas(id);
             }
             if request.klamm_has_crashed && !mutant!(OldCopyElected) {
-                self.leave_after_crash(id);
+                self.leave_isrs_after_crash(id);
             } else {
-                self.leave(id);
+                self.leave_isrs(id);
             }
         } else {
             probe!("a broker registers that may have lost records");
-            self.lose(id);
+            self.remove_from_isr_and_elr(id);
         }
     }
 }

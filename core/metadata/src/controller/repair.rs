@@ -45,7 +45,8 @@ impl Image {
     /// Whether a topic is tiered cannot change, because the folder in the bucket is issued by other
     /// records.
     fn can_salvage(&self, config: &ConfigRecord) -> bool {
-        let (name, topic) = (config.name.as_str(), &config.resource_name);
+        let name = config.name.as_str();
+        let topic = &config.resource_name;
         let is_topic = ResourceKind::of(config.resource_type) == Some(ResourceKind::Topic);
         let conflicts = if is_topic {
             self.remote_id(topic).is_some()
@@ -74,10 +75,8 @@ impl Image {
             i32::try_from(i64::from(epoch) + count)
                 .or_else(|_| refuse("too many records are lost".to_owned()))
         };
-        let (cluster, next_producer_id) = (
-            Resource::all_brokers(),
-            ProducerId(self.next_producer_id().0 + count * PRODUCER_ID_BLOCK),
-        );
+        let cluster = Resource::all_brokers();
+        let next_producer_id = ProducerId(self.next_producer_id().0 + count * PRODUCER_ID_BLOCK);
         let skipped: Vec<_> = self
             .skipped_offsets()
             .chain([offsets.clone()])

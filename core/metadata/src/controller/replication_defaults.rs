@@ -22,8 +22,9 @@ impl Planner<'_> {
         i16::try_from(brokers.clamp(1, DEFAULT_REPLICAS)).expect("at most three")
     }
 
-    /// Makes a new topic need a majority of its replicas, or what the nodes' files ask for. As a
-    /// config of the topic, that affects no existing topic, and Kafka and older releases obey it.
+    /// Sets a new topic's `min.insync.replicas` to a majority of its replicas, or to the value in
+    /// the nodes' files. As a topic config it affects no existing topic, and Kafka and older
+    /// releases obey it.
     pub(super) fn add_default_min_isr(&self, own: &mut Properties, replicas: usize) {
         if replicas == 1
             || own.contains_key(MIN_ISR)

@@ -2,23 +2,23 @@
 
 use klamm_protocol::id::BrokerId;
 
-/// What can be configured.
+/// The type of a config resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ResourceKind {
     /// A topic, by its name.
     Topic,
-    /// A broker, by its number; with an empty name all brokers.
+    /// A broker, by its id. An empty name means all brokers.
     Broker,
     /// The log levels of a broker.
     BrokerLogger,
-    /// A subscription to clients' metrics.
+    /// A client metrics subscription.
     ClientMetrics,
     /// A group, by its id.
     Group,
 }
 
 impl ResourceKind {
-    /// The kind that the wire numbers `number` (Kafka's `ConfigResource.Type`).
+    /// The type with this wire code (Kafka's `ConfigResource.Type`).
     #[must_use]
     pub fn of(number: i8) -> Option<Self> {
         Some(match number {
@@ -31,7 +31,7 @@ impl ResourceKind {
         })
     }
 
-    /// Its number on the wire.
+    /// Its wire code.
     #[must_use]
     pub fn wire(self) -> i8 {
         match self {
@@ -44,12 +44,11 @@ impl ResourceKind {
     }
 }
 
-/// Something that can be configured.
+/// A config resource.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Resource {
-    /// Of which kind.
     pub kind: ResourceKind,
-    /// Which; empty for the default of all brokers.
+    /// Empty for the default of all brokers.
     pub name: String,
 }
 
@@ -66,7 +65,7 @@ impl Resource {
         Self { kind: ResourceKind::Broker, name: id.to_string() }
     }
 
-    /// What holds for all brokers.
+    /// The default of all brokers.
     #[must_use]
     pub fn all_brokers() -> Self {
         Self { kind: ResourceKind::Broker, name: String::new() }

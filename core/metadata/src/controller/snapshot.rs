@@ -19,21 +19,21 @@ use klamm_protocol::wire::records::metadata::{
     RegisterControllerRecord, TopicRecord,
 };
 
-/// So many records go into one batch.
+/// The number of records per batch.
 const BATCH_RECORDS: usize = 500;
 
-/// What a snapshot holds.
+/// The contents of a snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Contents {
-    /// The time of the last record that it stands for.
+    /// The timestamp of the last record that it includes.
     pub time: Timestamp,
-    /// What it says of the quorum.
+    /// The quorum's version and voters.
     pub quorum: QuorumOf,
-    /// What it says of the cluster.
+    /// The cluster metadata.
     pub image: Image,
 }
 
-/// A snapshot's bytes; `epoch` is that of the last record that it stands for.
+/// Encodes a snapshot. `epoch` is that of the last record that it includes.
 #[must_use]
 pub fn encode(image: &Image, quorum: &QuorumOf, epoch: LeaderEpoch, time: Timestamp) -> Bytes {
     let mut records = image.records();
@@ -54,10 +54,10 @@ pub fn encode(image: &Image, quorum: &QuorumOf, epoch: LeaderEpoch, time: Timest
     )
 }
 
-/// Reads a snapshot.
+/// Decodes a snapshot.
 ///
 /// # Errors
-/// It is damaged or cut short, or its records contradict each other.
+/// It is corrupt or truncated, or its records contradict each other.
 pub fn decode(snapshot: &Bytes) -> Result<Contents, String> {
     let quorum = control::quorum_of(snapshot).map_err(|why| why.to_string())?;
     let mut contents = Contents { quorum, ..Contents::default() };
@@ -117,7 +117,7 @@ impl Image {
         })
     }
 
-    /// What changes for who acts on this image, when `next` takes its place.
+    /// The changes to report when `next` replaces this image.
     #[must_use]
     pub(crate) fn changes_to(&self, next: &Self) -> Vec<Change> {
         let mut changes = Vec::new();
@@ -145,14 +145,14 @@ impl Image {
         changes.extend(
             unlike.into_iter().map(|resource| Change::Configured { resource: resource.clone() }),
         );
-        // Something else may differ, for which it is enough to know that.
+        // Other metadata may differ too, and its consumers need no details.
         changes.push(Change::Other);
         changes
     }
 }
 
-/// A fenced broker may have served under an earlier registration, which must not be forgotten: it
-/// is told first.
+/// A fenced broker may have been unfenced under an earlier registration. That registration is
+/// written first, so that replay restores `last_served`.
 fn broker_records(
     id: BrokerId,
     broker: &Registration,

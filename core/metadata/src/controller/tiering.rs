@@ -115,8 +115,8 @@ impl Image {
         features.any(|it| !it.contains_key(TIERED_START.0))
     }
 
-    /// The record of a log start offset that `broker` asks for, unless the request is outdated.
-    /// Only a later leader may lower it (docs/adr/0035).
+    /// The record for a log start offset that `broker` requests, unless the request is stale. Only
+    /// a later leader may lower the offset (docs/adr/0035).
     pub fn record_tiered_start(
         &self,
         broker: BrokerId,
@@ -124,10 +124,8 @@ impl Image {
     ) -> Option<Record> {
         let KlammStartRequest { topic_id, partition_index, mut start } = request.clone();
         let state = self.partition(PartitionId { topic: topic_id, index: partition_index })?;
-        let (folder, before) = (
-            self.remote_id(&self.topic_by_id(topic_id)?.name)?.number.cast_signed(),
-            &state.tiered_start,
-        );
+        let folder = self.remote_id(&self.topic_by_id(topic_id)?.name)?.number.cast_signed();
+        let before = &state.tiered_start;
         let is_current = (Some(broker), start.leader_epoch, start.folder)
             == (state.leader, state.leader_epoch, folder);
         // The leader may not have read its previous request yet.
@@ -178,8 +176,8 @@ impl Image {
         if self.has_kafka_node() {
             return Err("A topic cannot be tiered while a node runs Apache Kafka.".to_owned());
         }
-        // It would drop a topic's folder with `AlterConfigs`, and the brokers would then delete the
-        // objects.
+        // An older controller would drop a topic's folder on `AlterConfigs`, and the brokers would
+        // then delete the objects.
         if let Some((id, _)) = self
             .controllers()
             .iter()
@@ -210,8 +208,8 @@ impl Planner<'_> {
         stored: Option<&Properties>,
         after: &Properties,
     ) -> Result<(), Refusal> {
-        let (layers, was_tiered) =
-            (self.image.layers(self.config), self.image.remote_id(topic).is_some());
+        let layers = self.image.layers(self.config);
+        let was_tiered = self.image.remote_id(topic).is_some();
         let enabling = match remote::is_enabled(after, layers) && !was_tiered {
             true if name::is_internal(topic) => {
                 Err("An internal topic cannot be tiered.".to_owned())
@@ -275,8 +273,8 @@ impl Planner<'_> {
     }
 
     /// Bumps the leader epochs of an existing topic that becomes tiered. A follower that had not
-    /// read this metadata yet would take its leader's local start for the log start offset, and
-    /// tell consumers that the uploaded records are deleted.
+    /// read this metadata yet would mistake its leader's local start for the log start offset, and
+    /// report the uploaded records to consumers as deleted.
     pub(super) fn fence_followers(&self, name: &str, after: &Properties) -> Vec<Record> {
         let is_enabled_now = self.image.remote_id(name).is_none()
             && remote::is_enabled(after, self.image.layers(self.config));

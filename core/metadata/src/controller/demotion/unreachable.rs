@@ -1,7 +1,7 @@
 //! Moves work away from a broker that reaches the controller, but that other brokers cannot reach.
 //!
-//! One failed link does not show which end is at fault. A broker gives way only if at least two
-//! others report it, and only to one that fewer report.
+//! One failed link does not show which end is at fault. A broker is demoted only if at least two
+//! others report it, and only in favor of a broker with fewer reports.
 
 use super::{Demoted, Demotions, is_enough};
 use crate::controller::draft::Draft;
@@ -11,9 +11,10 @@ use klamm_protocol::id::BrokerId;
 use klamm_protocol::mutant;
 
 impl Demotions {
-    /// Takes from `broker` the partitions in which it cannot replicate.
+    /// Demotes `broker` in the partitions that it cannot replicate.
     pub fn demote_unreachable(&self, planner: &Planner<'_>, broker: BrokerId) -> Plan<Demoted> {
-        let (mut draft, mut demoted) = (Draft::new(planner), Demoted::default());
+        let mut draft = Draft::new(planner);
+        let mut demoted = Demoted::default();
         let reporters = self.reporters(&draft, broker);
         for id in self
             .is_unreachable(&draft, broker)

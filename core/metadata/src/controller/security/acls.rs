@@ -23,9 +23,9 @@ use klamm_protocol::wire::records::metadata::SecurityRecord;
 use klamm_protocol::wire::records::security::RemoveAccessControlEntryRecord;
 use rand::RngExt as _;
 
-/// ACLs that the filters of one request are compared with, together.
+/// The maximum number of ACLs that all filters of one request are compared with.
 const COMPARISONS_MAX: usize = 5_000_000;
-/// Bytes of text in the ACLs that one `DeleteAcls` response lists.
+/// The maximum bytes of text in the ACLs that one `DeleteAcls` response lists.
 const MATCHED_BYTES_MAX: usize = 64 << 20;
 
 /// The filter in a `DescribeAclsRequest` or a `DeleteAclsFilter`.
@@ -46,8 +46,9 @@ macro_rules! filter_of {
 impl Planner<'_> {
     /// An ACL that exists already succeeds without a record.
     pub fn create_acls(&mut self, request: &CreateAclsRequest) -> Planned {
-        let (existing, mut created, mut records) =
-            (self.image.security().acls(), SortedSet::new(), Vec::new());
+        let existing = self.image.security().acls();
+        let mut created = SortedSet::new();
+        let mut records = Vec::new();
         let mut result = |creation| match validate(creation) {
             Ok(acl) => {
                 if !existing.contains(&acl) && created.insert(acl.clone()) {
@@ -68,11 +69,15 @@ impl Planner<'_> {
 
     /// Every filter sees the ACLs as they were before the request.
     pub fn delete_acls(&self, request: &DeleteAclsRequest) -> Planned {
-        let (mut removed, mut filter_results) = (SortedSet::new(), Vec::new());
-        let (mut comparisons, mut matches, mut bytes) = (0, 0, 0);
+        let mut removed = SortedSet::new();
+        let mut filter_results = Vec::new();
+        let mut comparisons = 0;
+        let mut matches = 0;
+        let mut bytes = 0;
         for filter in &request.filters {
             let (error_code, error_message) = outcome(check_filter(filter));
-            let (filter, mut matching_acls) = (filter_of!(filter), Vec::new());
+            let filter = filter_of!(filter);
+            let mut matching_acls = Vec::new();
             let candidates = if error_code.is_none() {
                 self.image.security().acls().candidates(&filter)
             } else {

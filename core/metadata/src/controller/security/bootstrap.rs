@@ -1,4 +1,4 @@
-//! The records that a format leaves for the first active controller, in Kafka's
+//! The records that formatting leaves for the first active controller, in Kafka's
 //! `bootstrap.checkpoint` (KIP-778, KIP-900).
 
 use crate::controller::bootstrap::METADATA_VERSION;
@@ -37,7 +37,8 @@ pub fn bootstrap_checkpoint(records: Vec<SecurityRecord>, time: Timestamp) -> By
 /// The file is corrupt.
 pub fn bootstrap_records(file: &Bytes) -> Result<Vec<SecurityRecord>, String> {
     control::quorum_of(file).map_err(|why| why.to_string())?;
-    let (mut records, mut replayed) = (Vec::new(), crate::security::Security::default());
+    let mut records = Vec::new();
+    let mut replayed = crate::security::Security::default();
     for batch in Batch::all(file).map_err(|why| why.to_string())? {
         for (_, entry) in record::read_entries(&batch)? {
             if let Entry::Security(record @ SecurityRecord::UserScramCredential(_)) = entry {

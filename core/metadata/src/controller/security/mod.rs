@@ -17,11 +17,11 @@ use klamm_protocol::error::ErrorCode;
 use klamm_protocol::wire::records::metadata::SecurityRecord;
 use std::collections::BTreeMap;
 
-/// The estimated memory of all ACLs, credentials and quotas.
+/// The limit on the estimated memory of all ACLs, credentials and quotas.
 const TOTAL_BYTES_MAX: usize = 64 << 20;
-/// The same of those that one request adds.
+/// The limit on the estimated memory that one request adds.
 const REQUEST_BYTES_MAX: usize = 8 << 20;
-/// Records of one request (Kafka's `MAX_RECORDS_PER_USER_OP`).
+/// The maximum number of records per request (Kafka's `MAX_RECORDS_PER_USER_OP`).
 const RECORDS_MAX: usize = 10_000;
 
 /// The records of a request and its response, or why all of it fails.
@@ -33,7 +33,7 @@ pub fn check_support(image: &Image) -> Result<(), Refusal> {
     let mut nodes = brokers
         .chain(image.controllers().iter().map(|(id, controller)| (id, &controller.features)));
     // Kafka announces `kraft.version`, and klamm 0.1.0 does not. The registrations of Kafka's
-    // former controllers stay for good.
+    // former controllers are never removed.
     let can_read = |features: &BTreeMap<String, _>| {
         [SECURITY_RECORDS.0, KRAFT_FEATURE].iter().any(|name| features.contains_key(*name))
     };

@@ -33,9 +33,11 @@ const KEYS: [&str; 5] = [
 impl Planner<'_> {
     /// The changes to one entity are made together or not at all.
     pub fn alter_quotas(&self, request: &AlterClientQuotasRequest) -> Planned {
-        let (mut records, mut results) = (Vec::new(), SortedMap::new());
+        let mut records = Vec::new();
+        let mut results = SortedMap::new();
         for entry in &request.entries {
-            let (entity, mut keys) = (Entity::of(&entry.entity), SortedSet::new());
+            let entity = Entity::of(&entry.entity);
+            let mut keys = SortedSet::new();
             let result = if results.contains_key(&entity)
                 || !entry.ops.iter().all(|op| keys.insert(&op.key))
             {

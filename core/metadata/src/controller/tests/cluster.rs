@@ -56,7 +56,7 @@ impl Cluster {
         cluster
     }
 
-    /// Nobody has registered.
+    /// A cluster without registered brokers.
     pub(super) fn empty() -> Self {
         Self::with_first(|planner| planner.activate())
     }
@@ -88,7 +88,7 @@ impl Cluster {
         self.now = self.now.after(time);
     }
 
-    /// Plans with the soft state, appends and commits. Answers the records too.
+    /// Makes a plan with the soft state, appends it and commits it. Returns the whole plan.
     pub(super) fn carry_out<R>(
         &mut self,
         plan: impl FnOnce(
@@ -108,7 +108,11 @@ impl Cluster {
         plan
     }
 
-    pub(super) fn registration(id: i32, life: u8, previous: i64) -> BrokerRegistrationRequest {
+    pub(super) fn registration(
+        id: i32,
+        incarnation_number: u8,
+        previous: i64,
+    ) -> BrokerRegistrationRequest {
         let feature = |(name, min, max): &(&str, i16, i16)| Feature {
             name: (*name).to_owned(),
             min_supported_version: *min,
@@ -118,7 +122,7 @@ impl Cluster {
             broker_id: BrokerId(id),
             cluster_id: "cluster".to_owned(),
             incarnation_id: Uuid([
-                life,
+                incarnation_number,
                 0,
                 0,
                 0,
@@ -150,8 +154,13 @@ impl Cluster {
     }
 
     /// A process starts and registers; `previous` is the epoch that it stored.
-    pub(super) fn start(&mut self, id: i32, life: u8, previous: i64) -> BrokerRegistrationResponse {
-        self.register(&Self::registration(id, life, previous))
+    pub(super) fn start(
+        &mut self,
+        id: i32,
+        incarnation_number: u8,
+        previous: i64,
+    ) -> BrokerRegistrationResponse {
+        self.register(&Self::registration(id, incarnation_number, previous))
     }
 
     pub(super) fn register(
@@ -162,8 +171,8 @@ impl Cluster {
             .response
     }
 
-    /// What broker `id` says when all is well.
-    pub(super) fn well(&self, id: i32) -> BrokerHeartbeatRequest {
+    /// The heartbeat of a healthy broker `id`.
+    pub(super) fn healthy_heartbeat(&self, id: i32) -> BrokerHeartbeatRequest {
         BrokerHeartbeatRequest {
             broker_id: BrokerId(id),
             broker_epoch: self.broker(id).epoch,
@@ -173,7 +182,7 @@ impl Cluster {
     }
 
     pub(super) fn beat(&mut self, id: i32) -> BrokerHeartbeatResponse {
-        let request = self.well(id);
+        let request = self.healthy_heartbeat(id);
         self.heartbeat(&request)
     }
 
@@ -185,9 +194,9 @@ impl Cluster {
             .response
     }
 
-    /// The broker wants to be fenced.
+    /// Sends a heartbeat that requests fencing.
     pub(super) fn fence(&mut self, id: i32) {
-        let request = BrokerHeartbeatRequest { want_fence: true, ..self.well(id) };
+        let request = BrokerHeartbeatRequest { want_fence: true, ..self.healthy_heartbeat(id) };
         assert!(self.heartbeat(&request).is_fenced);
     }
 
@@ -243,8 +252,8 @@ impl Cluster {
         (partition.leader.map(|id| id.0), numbers(&partition.isr), numbers(&partition.elr))
     }
 
-    /// What the leader sends that wants the ISR `isr`.
-    pub(super) fn wish(&self, id: PartitionId, isr: &[i32]) -> AlterPartitionRequest {
+    /// The leader's request for the ISR `isr`.
+    pub(super) fn isr_request(&self, id: PartitionId, isr: &[i32]) -> AlterPartitionRequest {
         let partition = self.partition(id);
         let leader = partition.leader.expect("somebody leads");
         let member = |id: &i32| BrokerState {
@@ -270,15 +279,15 @@ impl Cluster {
         self.bench.run(|p| p.alter_partition(request))
     }
 
-    /// The leader gets the ISR `isr`, or an error.
+    /// Requests the ISR `isr` as the leader, and returns the error code.
     pub(super) fn isr(&mut self, id: PartitionId, isr: &[i32]) -> ErrorCode {
-        let request = self.wish(id, isr);
+        let request = self.isr_request(id, isr);
         let response = self.alter(&request);
         assert_eq!(response.error_code, ErrorCode::NONE);
         response.topics[0].partitions[0].error_code
     }
 
-    /// Moves topic `name`'s first partition; `None` gives the move up.
+    /// Reassigns the first partition of topic `name`. `None` cancels the reassignment.
     pub(super) fn reassign(
         &mut self,
         name: &str,

@@ -67,7 +67,7 @@ fn effective(bench: &Bench, name: &str) -> String {
 }
 
 #[test]
-fn topic_settings_are_refused_in_kafkas_words() {
+fn invalid_topic_configs_get_kafka_error_messages() {
     let mut bench = bench();
     let no = |bench: &mut Bench, topic: &str, name: &str, value: &str| {
         set(bench, TOPIC, topic, name, value)
@@ -108,7 +108,7 @@ fn topic_settings_are_refused_in_kafkas_words() {
 }
 
 #[test]
-fn lists_are_appended_to_and_subtracted_from() {
+fn list_configs_support_append_and_subtract() {
     let mut bench = bench();
     assert_eq!(
         alter(&mut bench, TOPIC, "a", 2, "cleanup.policy", Some("compact,delete")).0,
@@ -137,7 +137,7 @@ fn lists_are_appended_to_and_subtracted_from() {
     );
     assert_eq!(alter(&mut bench, TOPIC, "a", 1, "cleanup.policy", None).0, E::NONE);
     assert_eq!(effective(&bench, "cleanup.policy"), "delete");
-    // A record holds no more than 32,767 bytes of it.
+    // A record's value holds at most 32,767 bytes.
     let of = |broker: i32| {
         (0..3_500).map(|partition| format!("{partition}:{broker}")).collect::<Vec<_>>().join(",")
     };
@@ -148,7 +148,7 @@ fn lists_are_appended_to_and_subtracted_from() {
 }
 
 #[test]
-fn one_bad_setting_keeps_its_resource_as_it_was() {
+fn one_invalid_config_leaves_the_resource_unchanged() {
     let mut bench = bench();
     assert_eq!(
         alter_all(
@@ -164,7 +164,7 @@ fn one_bad_setting_keeps_its_resource_as_it_was() {
 }
 
 #[test]
-fn broker_settings_reach_topics_that_set_nothing() {
+fn topics_inherit_broker_configs() {
     let mut bench = bench();
     assert_eq!(set(&mut bench, BROKER, "", "log.retention.ms", "7").0, E::NONE);
     assert_eq!(effective(&bench, "retention.ms"), "7");
@@ -175,7 +175,7 @@ fn broker_settings_reach_topics_that_set_nothing() {
 }
 
 #[test]
-fn broker_settings_are_refused_in_kafkas_words() {
+fn invalid_broker_configs_get_kafka_error_messages() {
     let mut bench = bench();
     assert_eq!(
         set(&mut bench, BROKER, "1", "num.partitions", "3"),
@@ -205,7 +205,7 @@ fn broker_settings_are_refused_in_kafkas_words() {
 }
 
 #[test]
-fn the_older_api_replaces_all_settings() {
+fn alter_configs_replaces_all_configs() {
     let mut bench = bench();
     assert_eq!(set(&mut bench, TOPIC, "a", "segment.ms", "5").0, E::NONE);
     let mut replace = |settings: &[(&str, Option<&str>)], validate_only| {
@@ -235,7 +235,7 @@ fn the_older_api_replaces_all_settings() {
 }
 
 #[test]
-fn a_group_has_settings_of_its_own() {
+fn groups_have_their_own_configs() {
     let mut bench = bench();
     const GROUP: i8 = 32;
     assert_eq!(set(&mut bench, GROUP, "g", "consumer.session.timeout.ms", "50000").0, E::NONE);

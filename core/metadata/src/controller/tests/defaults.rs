@@ -81,7 +81,7 @@ fn a_missing_broker_does_not_lower_the_defaults() {
 }
 
 #[test]
-fn the_keys_override_the_defaults() {
+fn configured_values_override_the_defaults() {
     let mut c = Cluster::of(3);
     c.bench.config.fixed.extend(
         [(MIN_ISR, "1"), ("default.replication.factor", "1")]

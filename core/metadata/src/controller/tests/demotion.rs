@@ -70,7 +70,7 @@ impl Test {
     }
 
     fn propose(&mut self, isr: &[i32]) -> (ErrorCode, Vec<i32>) {
-        let request = self.c.wish(self.t, isr);
+        let request = self.c.isr_request(self.t, isr);
         self.demotions.expire(self.c.now);
         let response =
             self.c.bench.run(|planner| planner.alter_partition_with(&request, &self.demotions));
@@ -79,7 +79,7 @@ impl Test {
 }
 
 #[test]
-fn an_impaired_directory_gives_up_its_leadership_and_leaves_the_isr() {
+fn replica_in_impaired_directory_loses_leadership_and_leaves_the_isr() {
     for condition in [Stalled, Slow, Full] {
         assert_eq!(Test::new("2").report(1, condition, 2_000), (2, vec![2, 3]));
         assert_eq!(Test::new("2").report(3, condition, 2_000), (1, vec![1, 2]));
@@ -124,7 +124,7 @@ fn the_isr_never_falls_below_its_minimum_and_the_leadership_moves_once() {
 }
 
 #[test]
-fn nothing_moves_unless_the_others_are_much_faster() {
+fn no_demotion_unless_other_replicas_are_much_faster() {
     let mut t = Test::new("1");
     t.report(2, Healthy, 501);
     t.report(3, Healthy, 501);
@@ -134,7 +134,7 @@ fn nothing_moves_unless_the_others_are_much_faster() {
 }
 
 #[test]
-fn a_new_controller_first_waits_for_the_reports_of_the_others() {
+fn new_controller_waits_for_other_reports_before_demoting() {
     let mut t = Test::new("2");
     t.demotions = Demotions::new(t.c.now);
     assert_eq!(t.report(1, Slow, 500), (1, vec![1, 2, 3]));
@@ -198,7 +198,7 @@ fn an_unreachable_follower_leaves_the_isr_only_if_it_cannot_fetch() {
 }
 
 #[test]
-fn nothing_moves_to_a_broker_that_is_unreachable_or_impaired_too() {
+fn no_leadership_moves_to_an_unreachable_or_impaired_broker() {
     let mut t = Test::new("1");
     t.cannot_reach(1, &[2, 3]);
     t.cannot_reach(2, &[1, 3]);

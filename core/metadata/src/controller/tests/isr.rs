@@ -7,16 +7,16 @@ use klamm_protocol::wire::api::assign_replicas_to_dirs as assign;
 use klamm_protocol::wire::api::broker_registration::BrokerRegistrationRequest;
 
 #[test]
-fn a_leader_gets_the_isr_that_it_asks_for_and_sees_it() {
+fn alter_partition_applies_and_returns_the_proposed_isr() {
     let mut c = Cluster::of(3);
     let t = c.topic("t", &[1, 2, 3], &[("min.insync.replicas", "2")]);
-    let request = c.wish(t, &[1, 3]);
+    let request = c.isr_request(t, &[1, 3]);
     let answer = c.alter(&request).topics.remove(0).partitions.remove(0);
     assert_eq!(
         (answer.error_code, answer.leader_id, answer.isr),
         (E::NONE, BrokerId(1), ids(&[1, 3]))
     );
-    // Only the partition epoch grows: no follower has to begin anew.
+    // Only the partition epoch is bumped, so no follower has to restart its fetching.
     assert_eq!((answer.leader_epoch, answer.partition_epoch), (LeaderEpoch(0), 1));
     assert_eq!(c.state(t), (Some(1), vec![1, 3], vec![]));
     assert_eq!(c.isr(t, &[1]), E::NONE);
@@ -26,12 +26,12 @@ fn a_leader_gets_the_isr_that_it_asks_for_and_sees_it() {
 }
 
 #[test]
-fn requests_are_judged_in_kafkas_order() {
+fn requests_are_validated_in_kafka_order() {
     let mut c = Cluster::of(3);
     let t = c.topic("t", &[1, 2], &[]);
     c.isr(t, &[1]);
     let mut no = |change: &dyn Fn(&mut PartitionData)| {
-        let mut request = c.wish(t, &[1, 2]);
+        let mut request = c.isr_request(t, &[1, 2]);
         change(&mut request.topics[0].partitions[0]);
         c.alter(&request).topics[0].partitions[0].error_code
     };
@@ -46,13 +46,13 @@ fn requests_are_judged_in_kafkas_order() {
     assert_eq!(no(&|p| p.leader_recovery_state = 1), E::INVALID_REQUEST);
     assert_eq!(no(&|p| p.new_isr_with_epochs[1].broker_epoch += 1), E::INELIGIBLE_REPLICA);
     assert_eq!(no(&|p| p.new_isr_with_epochs[1].broker_epoch = -1), E::NONE);
-    let mut request = c.wish(t, &[1]);
+    let mut request = c.isr_request(t, &[1]);
     request.broker_epoch -= 1;
     assert_eq!(c.alter(&request).error_code, E::STALE_BROKER_EPOCH);
-    let mut request = c.wish(t, &[1]);
+    let mut request = c.isr_request(t, &[1]);
     request.topics[0].topic_id = Uuid([9; 16]);
     assert_eq!(c.alter(&request).topics[0].partitions[0].error_code, E::UNKNOWN_TOPIC_ID);
-    let mut request = c.wish(t, &[1]);
+    let mut request = c.isr_request(t, &[1]);
     (request.broker_id, request.broker_epoch) = (BrokerId(2), c.broker(2).epoch);
     assert_eq!(c.alter(&request).topics[0].partitions[0].error_code, E::INVALID_REQUEST);
 }
@@ -68,18 +68,18 @@ fn fenced_and_stopping_brokers_do_not_join() {
     c.topic("led-by-2", &[2, 3], &[]);
     c.heartbeat(&klamm_protocol::wire::api::broker_heartbeat::BrokerHeartbeatRequest {
         want_shut_down: true,
-        ..c.well(2)
+        ..c.healthy_heartbeat(2)
     });
     assert!(c.broker(2).is_stopping);
     assert_eq!(c.isr(t, &[1, 2]), E::INELIGIBLE_REPLICA);
 }
 
 #[test]
-fn a_broker_does_not_join_by_what_its_former_life_had() {
+fn stale_broker_epoch_cannot_join_the_isr() {
     let mut c = Cluster::of(2);
     let t = c.topic("t", &[1, 2], &[]);
     c.isr(t, &[1]);
-    let late = c.wish(t, &[1, 2]);
+    let late = c.isr_request(t, &[1, 2]);
     c.pass(SESSION);
     c.beat(1);
     c.start(2, 2, -1);
@@ -89,7 +89,7 @@ fn a_broker_does_not_join_by_what_its_former_life_had() {
 }
 
 #[test]
-fn an_unclean_leader_is_alone_until_it_has_recovered() {
+fn unclean_leader_is_the_only_isr_member_until_it_recovers() {
     let mut c = Cluster::of(2);
     let t = c.topic("t", &[1, 2], &[("unclean.leader.election.enable", "true")]);
     c.isr(t, &[1]);
@@ -97,7 +97,7 @@ fn an_unclean_leader_is_alone_until_it_has_recovered() {
     assert_eq!(c.state(t), (Some(2), vec![2], vec![]));
     assert!(c.partition(t).is_recovering);
     c.beat(1);
-    let mut request = c.wish(t, &[2, 1]);
+    let mut request = c.isr_request(t, &[2, 1]);
     request.topics[0].partitions[0].leader_recovery_state = 1;
     assert_eq!(c.alter(&request).topics[0].partitions[0].error_code, E::INVALID_REQUEST);
     assert_eq!(c.isr(t, &[2]), E::NONE);
@@ -106,7 +106,7 @@ fn an_unclean_leader_is_alone_until_it_has_recovered() {
 }
 
 #[test]
-fn only_leave_makes_an_unclean_leader() {
+fn unclean_election_needs_explicit_permission() {
     let mut c = Cluster::of(2);
     let t = c.topic("t", &[1, 2], &[]);
     c.isr(t, &[1]);
@@ -119,7 +119,7 @@ fn only_leave_makes_an_unclean_leader() {
     assert!(c.partition(t).is_recovering);
 }
 
-/// The last known leader comes back with an empty disk: whoever follows it would be cut to nothing.
+/// The last known leader returns with an empty disk. Its followers would truncate their whole logs.
 fn with_a_replaced_disk() -> (Cluster, PartitionId) {
     let mut c = Cluster::of(2);
     let t = c.topic("t", &[1, 2], &[]);
@@ -134,11 +134,11 @@ fn with_a_replaced_disk() -> (Cluster, PartitionId) {
 }
 
 #[test]
-fn a_replaced_disk_does_not_lead_by_itself() {
+fn replica_on_replaced_disk_is_not_elected_automatically() {
     let (mut c, t) = with_a_replaced_disk();
     assert_eq!(c.state(t), (None, vec![], vec![]));
     assert_eq!(c.partition(t).last_known_elr, ids(&[1]));
-    // With the disk that it led with it does, since of all replicas it lost the least (KIP-966).
+    // With its original disk it is elected, since it has lost the least of all replicas (KIP-966).
     c.pass(SESSION);
     c.beat(2);
     c.start(1, 3, -1);
@@ -148,11 +148,11 @@ fn a_replaced_disk_does_not_lead_by_itself() {
 }
 
 #[test]
-fn a_new_log_on_a_replaced_disk_is_nobodys_last_leader() {
+fn new_log_on_replaced_disk_leaves_the_last_known_elr() {
     let (mut c, t) = with_a_replaced_disk();
     assert_eq!(c.partition(t).last_known_elr, ids(&[1]));
-    // It has made a new log there, and tells so: the other one, which nobody elects by itself,
-    // holds more.
+    // It reports a new log on that disk. The other replica has more records, but is not elected
+    // automatically.
     let partitions = vec![assign::PartitionData { partition_index: t.index }];
     let directories = vec![assign::DirectoryData {
         id: dir(9),
@@ -175,7 +175,7 @@ fn a_new_log_on_a_replaced_disk_is_nobodys_last_leader() {
 }
 
 #[test]
-fn without_elr_the_last_member_stays() {
+fn without_elr_the_last_isr_member_stays() {
     let mut c = Cluster::without_elr(2);
     let t = c.topic("t", &[1, 2], &[("min.insync.replicas", "2")]);
     c.fence(2);
@@ -210,9 +210,10 @@ fn set(c: &mut Cluster, kind: i8, name: &str, value: Option<&str>) -> (E, String
     (result.error_code, result.error_message.unwrap_or_default())
 }
 
-/// Seeds 5, 11 and 15 of `--nodes 3`: both had everything, and neither was ever elected again.
+/// Seeds 5, 11 and 15 of `--nodes 3`: both replicas had all records, and neither was ever elected
+/// again.
 #[test]
-fn a_lower_minimum_leaves_those_eligible_whom_nobody_leads() {
+fn lowering_min_isr_keeps_the_elr_of_leaderless_partitions() {
     let mut c = Cluster::of(3);
     let t = c.topic("t", &[1, 2], &[("min.insync.replicas", "2")]);
     c.fence(1);
@@ -229,7 +230,7 @@ fn a_lower_minimum_leaves_those_eligible_whom_nobody_leads() {
 }
 
 #[test]
-fn a_minimum_with_blanks_around_it_is_the_same_minimum() {
+fn min_isr_ignores_surrounding_whitespace() {
     let mut c = Cluster::of(3);
     let t = c.topic("t", &[1, 2, 3], &[("min.insync.replicas", "2")]);
     c.isr(t, &[1]);
@@ -237,9 +238,9 @@ fn a_minimum_with_blanks_around_it_is_the_same_minimum() {
     assert_eq!(c.state(t), (Some(1), vec![1], vec![2, 3]));
 }
 
-/// Seed 67 of `--nodes 3`: the last one in sync had just lost its disk.
+/// Seed 67 of `--nodes 3`: the last in-sync replica had just lost its disk.
 #[test]
-fn a_lower_minimum_that_too_few_reach_leaves_the_others_eligible() {
+fn lowering_min_isr_keeps_the_elr_while_the_isr_is_below_it() {
     let mut c = Cluster::of(3);
     let t = c.topic("t", &[1, 2, 3], &[("min.insync.replicas", "3")]);
     c.isr(t, &[1]);
@@ -250,7 +251,7 @@ fn a_lower_minimum_that_too_few_reach_leaves_the_others_eligible() {
 }
 
 #[test]
-fn beside_kafka_its_record_clears_every_elr_and_klamm_still_spares_those_below_the_minimum() {
+fn with_a_kafka_controller_clear_elr_clears_all_but_plans_exempt_partitions_below_min_isr() {
     use klamm_protocol::wire::api::controller_registration::{
         ControllerRegistrationRequest, Feature,
     };
@@ -278,7 +279,7 @@ fn beside_kafka_its_record_clears_every_elr_and_klamm_still_spares_those_below_t
 }
 
 #[test]
-fn a_lower_minimum_voids_the_elr_and_a_higher_one_does_not() {
+fn lowering_min_isr_clears_the_elr_and_raising_it_does_not() {
     let mut c = Cluster::of(3);
     let t = c.topic("t", &[1, 2, 3], &[("min.insync.replicas", "2")]);
     c.isr(t, &[1]);

@@ -13,12 +13,12 @@ use klamm_protocol::wire::api::unregister_broker::UnregisterBrokerRequest;
 use std::time::Duration;
 
 #[test]
-fn a_brokers_epoch_is_its_records_offset() {
+fn broker_epoch_is_the_offset_of_its_registration_record() {
     let mut c = Cluster::empty();
     let at = c.bench.controller.end();
     assert_eq!(c.start(1, 1, -1).broker_epoch, at.0);
     assert!(c.broker(1).is_fenced);
-    // With the ISR changes of its former life before it, the record stands further on.
+    // The ISR changes for its previous incarnation come first, so the record has a later offset.
     c.beat(1);
     let mut c = Cluster::of(2);
     c.topic("t", &[2, 1], &[]);
@@ -28,7 +28,7 @@ fn a_brokers_epoch_is_its_records_offset() {
 }
 
 #[test]
-fn registrations_are_judged() {
+fn registrations_are_validated() {
     let mut c = Cluster::of(2);
     let mut no = |change: &dyn Fn(&mut BrokerRegistrationRequest)| {
         let mut request = Cluster::registration(3, 1, -1);
@@ -47,34 +47,37 @@ fn registrations_are_judged() {
 }
 
 #[test]
-fn a_live_broker_is_not_replaced_and_a_silent_one_is() {
+fn live_broker_is_replaced_only_by_a_process_with_its_directories() {
     let mut c = Cluster::of(2);
     let epoch = c.broker(2).epoch;
     let stranger =
         BrokerRegistrationRequest { log_dirs: vec![dir(9)], ..Cluster::registration(2, 2, -1) };
     assert_eq!(c.register(&stranger).error_code, E::DUPLICATE_BROKER_REGISTRATION);
-    // The same process may say it again: it keeps its epoch, and is not fenced.
+    // The same process may register again. It keeps its epoch, and is not fenced.
     let again = c.start(2, 1, epoch);
     assert_eq!(
         (again.error_code, again.broker_epoch, c.broker(2).is_fenced),
         (E::NONE, epoch, false)
     );
-    // Who presents its epoch has its directories: the one before is gone.
+    // A process that presents the epoch has the broker's directories, so the previous one has
+    // exited.
     let next = c.start(2, 2, epoch);
     assert!(next.error_code.is_none() && next.broker_epoch > epoch);
     assert!(c.broker(2).is_fenced);
     assert_eq!(
-        c.heartbeat(&BrokerHeartbeatRequest { broker_epoch: epoch, ..c.well(2) }).error_code,
+        c.heartbeat(&BrokerHeartbeatRequest { broker_epoch: epoch, ..c.healthy_heartbeat(2) })
+            .error_code,
         E::STALE_BROKER_EPOCH
     );
-    // So has who presents one of them, though it died before the last epoch was on its disk.
+    // The same holds for a process that presents one of the directories, even if the last epoch
+    // never reached its disk.
     c.beat(2);
     assert!(!c.broker(2).is_fenced);
     assert_eq!((c.start(2, 3, epoch).error_code, c.broker(2).is_fenced), (E::NONE, true));
 }
 
 #[test]
-fn who_presents_its_epoch_stays_eligible_and_who_does_not_loses_it() {
+fn restarted_broker_stays_eligible_only_with_its_previous_epoch() {
     for (is_clean, elr) in [(true, vec![2]), (false, vec![])] {
         let mut c = Cluster::of(2);
         let t = c.topic("t", &[2, 1], &[("min.insync.replicas", "2")]);
@@ -86,10 +89,10 @@ fn who_presents_its_epoch_stays_eligible_and_who_does_not_loses_it() {
     }
 }
 
-/// Seed 76 of three nodes: such a broker counted as one that had lost its records, and the other
-/// one that could lead had a new disk.
+/// Seed 76 of three nodes: such a broker was treated as having lost its records, and the only other
+/// candidate had a new disk.
 #[test]
-fn who_dies_before_it_was_let_in_presents_the_epoch_before_and_stays_eligible() {
+fn broker_that_crashes_before_unfencing_stays_eligible_with_the_earlier_epoch() {
     let mut c = Cluster::of(2);
     let t = c.topic("t", &[2, 1], &[("min.insync.replicas", "2")]);
     let served = c.broker(2).epoch;
@@ -99,7 +102,7 @@ fn who_dies_before_it_was_let_in_presents_the_epoch_before_and_stays_eligible() 
     assert!(c.broker(2).is_fenced);
     c.start(2, 3, served);
     assert_eq!(c.state(t), (Some(1), vec![1], vec![2]));
-    // Once let in, it may have been given what the one before has not.
+    // Once unfenced, it may have received records that the earlier incarnation lacks.
     c.beat(2);
     assert!(!c.broker(2).is_fenced);
     c.pass(SESSION);
@@ -112,10 +115,13 @@ fn who_dies_before_it_was_let_in_presents_the_epoch_before_and_stays_eligible() 
 fn a_broker_is_unfenced_when_it_has_replayed_its_registration() {
     let mut c = Cluster::empty();
     let epoch = c.start(1, 1, -1).broker_epoch;
-    let behind = BrokerHeartbeatRequest { current_metadata_offset: Offset(epoch - 1), ..c.well(1) };
+    let behind = BrokerHeartbeatRequest {
+        current_metadata_offset: Offset(epoch - 1),
+        ..c.healthy_heartbeat(1)
+    };
     let answer = c.heartbeat(&behind);
     assert_eq!((answer.is_caught_up, answer.is_fenced), (false, true));
-    let wants = BrokerHeartbeatRequest { want_fence: true, ..c.well(1) };
+    let wants = BrokerHeartbeatRequest { want_fence: true, ..c.healthy_heartbeat(1) };
     let answer = c.heartbeat(&wants);
     assert_eq!((answer.is_caught_up, answer.is_fenced), (true, true));
     let answer = c.beat(1);
@@ -123,12 +129,12 @@ fn a_broker_is_unfenced_when_it_has_replayed_its_registration() {
         (answer.is_caught_up, answer.is_fenced, answer.should_shut_down),
         (true, false, false)
     );
-    let unknown = BrokerHeartbeatRequest { broker_id: BrokerId(7), ..c.well(1) };
+    let unknown = BrokerHeartbeatRequest { broker_id: BrokerId(7), ..c.healthy_heartbeat(1) };
     assert_eq!(c.heartbeat(&unknown).error_code, E::STALE_BROKER_EPOCH);
 }
 
 #[test]
-fn silent_brokers_are_fenced_when_their_sessions_are_over() {
+fn brokers_are_fenced_when_their_sessions_expire() {
     let mut c = Cluster::of(3);
     let t = c.topic("t", &[1, 2, 3], &[("min.insync.replicas", "2")]);
     assert_eq!(c.liveness.deadline(c.bench.controller.planned()), Some(Instant(0).after(SESSION)));
@@ -142,16 +148,16 @@ fn silent_brokers_are_fenced_when_their_sessions_are_over() {
         c.liveness.deadline(c.bench.controller.planned()),
         Some(Instant(0).after(Duration::from_secs(14)))
     );
-    // A new controller has heard nobody, and grants each a whole session.
+    // A new controller has no heartbeats yet, and grants each broker a full session.
     c.pass(SESSION);
     c.liveness = Liveness::new(c.now, SESSION);
     assert_eq!(c.expire(), []);
 }
 
-/// Seed 93476: the one that was fenced last was dead, and the other one was not eligible when it
-/// had found the new controller.
+/// Seed 93476: the broker that was fenced last was dead, and the other was no longer eligible when
+/// it found the new controller.
 #[test]
-fn of_those_who_are_fenced_together_whoever_comes_back_leads() {
+fn first_of_jointly_fenced_brokers_to_return_is_elected() {
     for back in [1, 2] {
         let mut c = Cluster::of(2);
         let t = c.topic("t", &[1, 2], &[("min.insync.replicas", "1")]);
@@ -163,7 +169,7 @@ fn of_those_who_are_fenced_together_whoever_comes_back_leads() {
 }
 
 #[test]
-fn a_suspected_broker_is_back_with_its_next_heartbeat_unless_it_flaps() {
+fn suspected_broker_is_unfenced_by_its_next_heartbeat_unless_it_flaps() {
     passes!("a flapping broker has to wait before it is unfenced");
     let mut c = Cluster::of(2);
     assert!(c.suspect(2) && c.broker(2).is_fenced);
@@ -187,7 +193,7 @@ fn a_suspected_broker_is_back_with_its_next_heartbeat_unless_it_flaps() {
 
 /// Seed 304262.
 #[test]
-fn a_broker_that_really_died_is_back_at_once_however_often() {
+fn restarted_broker_has_no_suspicion_backoff() {
     let mut c = Cluster::of(2);
     for life in 10..16 {
         assert!(c.suspect(2));
@@ -197,11 +203,11 @@ fn a_broker_that_really_died_is_back_at_once_however_often() {
 }
 
 #[test]
-fn a_controlled_shutdown_hands_over_first() {
+fn controlled_shutdown_moves_leadership_first() {
     let mut c = Cluster::of(3);
     let t = c.topic("t", &[2, 1, 3], &[("min.insync.replicas", "2")]);
     let stop = |c: &mut Cluster| {
-        c.heartbeat(&BrokerHeartbeatRequest { want_shut_down: true, ..c.well(2) })
+        c.heartbeat(&BrokerHeartbeatRequest { want_shut_down: true, ..c.healthy_heartbeat(2) })
     };
     let first = stop(&mut c);
     assert_eq!((first.is_fenced, first.should_shut_down), (false, false));
@@ -212,7 +218,7 @@ fn a_controlled_shutdown_hands_over_first() {
     assert!(!stop(&mut c).should_shut_down, "broker 3 does not know yet");
     c.heartbeat(&BrokerHeartbeatRequest {
         current_metadata_offset: handed_over.plus(-1),
-        ..c.well(3)
+        ..c.healthy_heartbeat(3)
     });
     let last = stop(&mut c);
     assert_eq!((last.is_fenced, last.should_shut_down), (true, true));
@@ -220,11 +226,12 @@ fn a_controlled_shutdown_hands_over_first() {
 }
 
 #[test]
-fn a_new_controller_does_not_know_when_a_stopping_broker_handed_over() {
+fn new_controller_waits_for_heartbeats_before_allowing_shutdown() {
     let mut c = Cluster::of(2);
     c.topic("t", &[2, 1], &[]);
     let stop = |c: &mut Cluster| {
-        c.heartbeat(&BrokerHeartbeatRequest { want_shut_down: true, ..c.well(2) }).should_shut_down
+        c.heartbeat(&BrokerHeartbeatRequest { want_shut_down: true, ..c.healthy_heartbeat(2) })
+            .should_shut_down
     };
     assert!(!stop(&mut c));
     c.liveness = Liveness::new(c.now, SESSION);
@@ -234,16 +241,17 @@ fn a_new_controller_does_not_know_when_a_stopping_broker_handed_over() {
 }
 
 #[test]
-fn who_leads_nothing_may_go_at_once() {
+fn broker_without_leaderships_may_shut_down_immediately() {
     let mut c = Cluster::of(2);
     let t = c.topic("t", &[1, 2], &[]);
-    let answer = c.heartbeat(&BrokerHeartbeatRequest { want_shut_down: true, ..c.well(2) });
+    let answer =
+        c.heartbeat(&BrokerHeartbeatRequest { want_shut_down: true, ..c.healthy_heartbeat(2) });
     assert_eq!((answer.is_fenced, answer.should_shut_down), (true, true));
     assert_eq!(c.state(t), (Some(1), vec![1], vec![]));
 }
 
 #[test]
-fn nobody_leads_until_somebody_eligible_is_back() {
+fn partition_is_leaderless_until_an_eligible_replica_returns() {
     let mut c = Cluster::of(3);
     let t = c.topic("t", &[1, 2, 3], &[("min.insync.replicas", "2")]);
     c.fence(3);
@@ -260,7 +268,7 @@ fn nobody_leads_until_somebody_eligible_is_back() {
 }
 
 #[test]
-fn a_failed_directory_takes_its_replicas_out() {
+fn replicas_in_a_failed_directory_leave_the_isr() {
     let mut c = Cluster::of(2);
     let mut request = Cluster::registration(3, 1, -1);
     request.log_dirs = vec![dir(3), dir(33), dir(34)];
@@ -289,9 +297,15 @@ fn a_failed_directory_takes_its_replicas_out() {
         E::NONE
     );
     assert_eq!(c.partition(t).directories, [dir(33), dir(1), dir(2)]);
-    c.heartbeat(&BrokerHeartbeatRequest { offline_log_dirs: vec![dir(3)], ..c.well(3) });
+    c.heartbeat(&BrokerHeartbeatRequest {
+        offline_log_dirs: vec![dir(3)],
+        ..c.healthy_heartbeat(3)
+    });
     assert_eq!(c.state(t), (Some(3), vec![3, 1, 2], vec![]));
-    c.heartbeat(&BrokerHeartbeatRequest { offline_log_dirs: vec![dir(33)], ..c.well(3) });
+    c.heartbeat(&BrokerHeartbeatRequest {
+        offline_log_dirs: vec![dir(33)],
+        ..c.healthy_heartbeat(3)
+    });
     assert_eq!(c.state(t), (Some(1), vec![1, 2], vec![]));
     assert_eq!(
         c.isr(t, &[1, 2, 3]),
@@ -301,7 +315,7 @@ fn a_failed_directory_takes_its_replicas_out() {
 }
 
 #[test]
-fn a_broker_that_is_forgotten_is_nobodys_hope() {
+fn unregistered_broker_leaves_the_elr() {
     let mut c = Cluster::of(2);
     let t = c.topic("t", &[1, 2], &[("min.insync.replicas", "2")]);
     c.fence(2);
@@ -315,7 +329,7 @@ fn a_broker_that_is_forgotten_is_nobodys_hope() {
 }
 
 #[test]
-fn fencing_is_quick_among_many_partitions() {
+fn fencing_scales_to_many_partitions() {
     let mut c = Cluster::of(3);
     for topic in 0..10 {
         let topic = klamm_protocol::wire::api::create_topics::CreatableTopic {
@@ -341,8 +355,8 @@ fn fencing_is_quick_among_many_partitions() {
     assert!(c.bench.planner().fence_brokers(&[BrokerId(1)]).is_empty());
 }
 
-/// A broker tells in which directory its replica lies.
-fn told(c: &mut Cluster, broker: i32, t: PartitionId, dir: Uuid) -> E {
+/// Reports the directory of a broker's replica.
+fn assign_directory(c: &mut Cluster, broker: i32, t: PartitionId, dir: Uuid) -> E {
     let partitions = vec![assign::PartitionData { partition_index: t.index }];
     let topics = vec![assign::TopicData { topic_id: t.topic, partitions }];
     let request = assign::AssignReplicasToDirsRequest {
@@ -355,15 +369,15 @@ fn told(c: &mut Cluster, broker: i32, t: PartitionId, dir: Uuid) -> E {
     answer.directories[0].topics[0].partitions[0].error_code
 }
 
-/// Seed 94 of three nodes: what such a follower had asked for arrived late, its leader took it for
-/// in sync, and it held nothing.
+/// Seed 94 of three nodes: such a follower's fetch arrived late, so its leader considered it in
+/// sync although its log was empty.
 #[test]
-fn whoever_gives_up_its_log_is_asked_anew_under_another_leader_epoch() {
+fn giving_up_a_log_bumps_the_leader_epoch() {
     let mut c = Cluster::of(3);
     let t = c.topic("t", &[1, 2, 3], &[]);
     c.isr(t, &[1, 2]);
     let before = c.partition(t).clone();
-    assert_eq!(told(&mut c, 3, t, directory::LOST), E::NONE);
+    assert_eq!(assign_directory(&mut c, 3, t, directory::LOST), E::NONE);
     let after = c.partition(t).clone();
     assert_eq!(
         (after.leader, after.leader_epoch),
@@ -371,28 +385,28 @@ fn whoever_gives_up_its_log_is_asked_anew_under_another_leader_epoch() {
     );
 }
 
-/// Seed 308 of three nodes: two brokers found damage one after the other, and nothing was
-/// acknowledged until one of them was filled.
+/// Seed 308 of three nodes: two brokers found corruption one after the other, and nothing was
+/// acknowledged until one of them had re-replicated.
 #[test]
-fn a_log_that_the_minimum_needs_is_led_by_another_one_and_not_given_up() {
+fn leader_needed_for_min_isr_hands_over_instead_of_giving_up_its_log() {
     let mut c = Cluster::of(3);
     let t = c.topic("t", &[1, 2, 3], &[("min.insync.replicas", "2")]);
-    // All are in sync: one may go.
-    assert_eq!(told(&mut c, 3, t, directory::LOST), E::NONE);
+    // All replicas are in sync, so one may be given up.
+    assert_eq!(assign_directory(&mut c, 3, t, directory::LOST), E::NONE);
     assert_eq!(c.state(t), (Some(1), vec![1, 2], vec![]));
     let before = c.partition(t).leader_epoch;
-    assert_eq!(told(&mut c, 1, t, directory::LOST), E::NOT_ENOUGH_REPLICAS);
+    assert_eq!(assign_directory(&mut c, 1, t, directory::LOST), E::NOT_ENOUGH_REPLICAS);
     assert_eq!(c.state(t), (Some(2), vec![1, 2], vec![]));
     assert_eq!(c.partition(t).leader_epoch, LeaderEpoch(before.0 + 1));
-    // A follower says so only where its log cannot be opened: it does not count then, whatever the
-    // ISR says.
-    assert_eq!(told(&mut c, 1, t, directory::LOST), E::NONE);
+    // A follower reports this only if its log cannot be opened. It is useless then, even if it is
+    // in the ISR.
+    assert_eq!(assign_directory(&mut c, 1, t, directory::LOST), E::NONE);
     assert_eq!(c.state(t), (Some(2), vec![2], vec![]));
 }
 
-/// A new log would take the place of what lay on the disk that is gone, and would lead.
+/// Otherwise a new log would replace the one on the missing disk, and become the leader.
 #[test]
-fn what_nobody_has_told_the_place_of_may_have_lain_in_a_directory_that_is_gone() {
+fn unassigned_replica_loses_eligibility_when_the_directories_change() {
     let with = |life, previous, dirs: &[i32]| BrokerRegistrationRequest {
         log_dirs: dirs.iter().copied().map(dir).collect(),
         ..Cluster::registration(1, life, previous)
@@ -407,34 +421,37 @@ fn what_nobody_has_told_the_place_of_may_have_lain_in_a_directory_that_is_gone()
         assert_eq!(c.partition(t).directories[0], directory::UNASSIGNED);
         c.register(&with(3, first, dirs));
         assert_eq!(c.state(t), (Some(2), vec![2], elr), "{dirs:?}");
-        // What is known to lie elsewhere counts on.
+        // A replica that is known to be in another directory stays eligible.
         let second = c.broker(1).epoch;
         c.beat(1);
-        assert_eq!((told(&mut c, 1, t, dir(11)), c.isr(t, &[1, 2])), (E::NONE, E::NONE));
+        assert_eq!(
+            (assign_directory(&mut c, 1, t, dir(11)), c.isr(t, &[1, 2])),
+            (E::NONE, E::NONE)
+        );
         c.register(&with(4, second, &[11, 14]));
         assert_eq!(c.state(t), (Some(2), vec![2], vec![1]), "{dirs:?}");
     }
 }
 
-/// Seed 803 of three nodes: the other one had been killed without its records synced, and came back
-/// as one that may have lost them.
+/// Seed 803 of three nodes: the other broker had been killed before syncing its records, and
+/// returned with an unclean shutdown.
 #[test]
-fn a_log_is_given_up_only_where_another_one_can_lead() {
+fn log_is_given_up_only_if_another_replica_can_lead() {
     let mut c = Cluster::of(2);
     let t = c.topic("t", &[1, 2], &[("min.insync.replicas", "2")]);
     c.fence(2);
     assert_eq!(c.state(t), (Some(1), vec![1], vec![2]));
-    assert_eq!(told(&mut c, 1, t, directory::LOST), E::ELIGIBLE_LEADERS_NOT_AVAILABLE);
+    assert_eq!(assign_directory(&mut c, 1, t, directory::LOST), E::ELIGIBLE_LEADERS_NOT_AVAILABLE);
     assert_eq!(c.state(t), (Some(1), vec![1], vec![2]));
     c.beat(2);
-    assert_eq!(told(&mut c, 1, t, directory::LOST), E::NONE);
+    assert_eq!(assign_directory(&mut c, 1, t, directory::LOST), E::NONE);
     assert_eq!(c.state(t), (Some(2), vec![2], vec![]));
 }
 
-/// The leader found one bad batch while another one was in sync, who is gone when the controller
-/// hears of it.
+/// The leader found one corrupt batch while another replica was in sync. That replica is gone when
+/// the report reaches the controller.
 #[test]
-fn an_unclean_election_replaces_only_a_last_copy_that_does_not_open() {
+fn unclean_election_replaces_the_last_copy_only_if_it_cannot_be_opened() {
     let mut c = Cluster::of(2);
     let t = c.topic(
         "t",
@@ -443,23 +460,23 @@ fn an_unclean_election_replaces_only_a_last_copy_that_does_not_open() {
     );
     c.fence(2);
     c.beat(2);
-    assert_eq!(told(&mut c, 1, t, directory::LOST), E::ELIGIBLE_LEADERS_NOT_AVAILABLE);
+    assert_eq!(assign_directory(&mut c, 1, t, directory::LOST), E::ELIGIBLE_LEADERS_NOT_AVAILABLE);
     assert_eq!(c.state(t), (Some(1), vec![1], vec![]));
-    assert_eq!(told(&mut c, 1, t, directory::UNOPENED), E::NONE);
+    assert_eq!(assign_directory(&mut c, 1, t, directory::UNOPENED), E::NONE);
     assert_eq!(c.state(t), (Some(2), vec![2], vec![]));
 }
 
-/// Seed 400837: a broker died before it had emptied what it gave up. Its next life fetched with
-/// that log, told where it lies, found the damage anew, and emptied it by metadata in which it was
-/// still given up.
+/// Seed 400837: a broker crashed before it had emptied a log that it gave up. Its next incarnation
+/// fetched with that log, reported its directory, found the corruption again, and emptied it based
+/// on metadata in which it was still given up.
 #[test]
-fn what_a_replica_fetched_while_it_was_given_up_counts_for_nothing() {
+fn fetches_of_a_given_up_replica_do_not_count() {
     let mut c = Cluster::of(2);
     let t = c.topic("t", &[1, 2], &[]);
-    assert_eq!(told(&mut c, 2, t, directory::LOST), E::NONE);
+    assert_eq!(assign_directory(&mut c, 2, t, directory::LOST), E::NONE);
     let given_up = c.partition(t).leader_epoch;
     assert_eq!(c.isr(t, &[1, 2]), E::INELIGIBLE_REPLICA);
-    assert_eq!(told(&mut c, 2, t, dir(2)), E::NONE);
+    assert_eq!(assign_directory(&mut c, 2, t, dir(2)), E::NONE);
     assert!(c.partition(t).leader_epoch > given_up, "its leader forgets how far it was");
 }
 

@@ -14,8 +14,8 @@ use klamm_protocol::wire::api::elect_leaders::ElectLeadersRequest;
 use klamm_protocol::wire::api::unregister_broker::UnregisterBrokerRequest;
 use std::collections::BTreeMap;
 
-fn registration(id: i32, life: u8, previous: i64) -> BrokerRegistrationRequest {
-    let mut request = Cluster::registration(id, life, previous);
+fn registration(id: i32, incarnation_number: u8, previous: i64) -> BrokerRegistrationRequest {
+    let mut request = Cluster::registration(id, incarnation_number, previous);
     for (name, min_supported_version, max_supported_version) in [ISR_CONFIRMATION, LOG_END_REPORTS]
     {
         request.features.push(Feature {
@@ -27,8 +27,8 @@ fn registration(id: i32, life: u8, previous: i64) -> BrokerRegistrationRequest {
     request
 }
 
-fn start_uncleanly(c: &mut Cluster, id: i32, life: u8) {
-    c.register(&registration(id, life, -1));
+fn start_uncleanly(c: &mut Cluster, id: i32, incarnation_number: u8) {
+    c.register(&registration(id, incarnation_number, -1));
     c.beat(id);
 }
 

@@ -4,13 +4,13 @@ mod cluster;
 mod configs;
 mod defaults;
 mod demotion;
+mod failover;
 mod internal_topics;
 mod isr;
 mod liveness;
-mod lives;
 mod log_ends;
-mod moves;
 mod properties;
+mod reassignments;
 mod safety;
 mod settings;
 mod tiering;
@@ -26,8 +26,8 @@ use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::batch::Batch;
 use klamm_protocol::wire::records::control::QuorumOf;
 
-/// A snapshot of an image holds all of it.
-pub(super) fn comes_back(image: &Image) {
+/// Checks that an image survives a round trip through a snapshot.
+pub(super) fn check_snapshot_round_trip(image: &Image) {
     let quorum = QuorumOf { version: 1, voters: Vec::new() };
     let bytes = encode(image, &quorum, LeaderEpoch(7), Timestamp(9));
     let contents = decode(&bytes).expect("our own snapshot");
@@ -39,7 +39,7 @@ pub(super) fn comes_back(image: &Image) {
     contents.image.check_all();
 }
 
-/// A controller over a log that never fails, and is committed when the test says so.
+/// A controller whose log never fails, and is committed on demand.
 pub(super) struct Bench {
     pub(super) controller: Controller,
     pub(super) config: BrokerConfig,
@@ -65,7 +65,7 @@ impl Bench {
         bench
     }
 
-    /// Nothing is in the log.
+    /// A controller with an empty log.
     pub(super) fn bare(fixed: Properties) -> Self {
         let endpoint = Endpoint {
             name: "PLAINTEXT".to_owned(),

@@ -23,7 +23,7 @@ enum Step {
     Commit { lag: u8 },
 }
 
-/// Names that exist, collide, or are wrong.
+/// Names that are valid, collide, or are invalid.
 fn name(of: u8) -> String {
     ["a", "b.c", "b_c", "d", "__consumer_offsets", "not valid", ""][usize::from(of) % 7].to_owned()
 }
@@ -143,17 +143,17 @@ fn take(bench: &mut Bench, step: Step) {
             return;
         }
     };
-    // Panics if the fold rejects what was planned.
+    // Panics if the replay rejects the planned records.
     bench.propose(records);
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
-    /// Whatever is asked in whichever order: plans never contradict the image, and a replay of the
-    /// log gives the same image.
+    /// For any sequence of requests, plans never contradict the image, and a replay of the log
+    /// gives the same image.
     #[test]
-    fn a_replay_of_the_log_is_the_image(steps in prop::collection::vec(step(), 1..40)) {
+    fn replaying_the_log_reproduces_the_image(steps in prop::collection::vec(step(), 1..40)) {
         let mut bench = Bench::new();
         for step in steps {
             take(&mut bench, step);
@@ -167,10 +167,10 @@ proptest! {
         again.commit(again.end()).expect("a log that a controller wrote");
         prop_assert_eq!(again.image(), bench.controller.image());
         prop_assert_eq!(again.end(), bench.controller.end());
-        super::comes_back(again.image());
+        super::check_snapshot_round_trip(again.image());
         for topic in again.image().topics() {
             prop_assert!(topic.partitions.keys().enumerate().all(|(at, index)| i32::try_from(at) == Ok(index.0)), "partitions have a gap");
-            // What was judged good once still means something: no setting is passed over.
+            // Every config that passed validation can still be parsed, so none is ignored.
             let own = again.image().properties(&crate::controller::image::Resource::topic(&topic.name));
             prop_assert!(own.iter().all(|(name, text)| klamm_config::topic::key(name).is_some_and(|k| k.key.parse(text).is_ok())));
         }

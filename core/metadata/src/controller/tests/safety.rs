@@ -25,7 +25,7 @@ use std::time::Duration;
 const BROKERS: i32 = 4;
 const TOPICS: [&str; 3] = ["plain", "single", "loose"];
 
-/// One thing that happens; the numbers are taken modulo what there is.
+/// One event. The numbers are taken modulo the number of choices.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Step {
     what: u8,
@@ -42,20 +42,20 @@ impl Step {
 }
 
 /// A broker's process and what it stored.
-struct Life {
+struct Process {
     is_up: bool,
-    /// Counts its processes.
+    /// The incarnation number.
     number: u8,
     /// The epoch of its registration.
     epoch: i64,
-    /// The epoch that its next process will present: of its last registration that it stored, which
-    /// it does before its first heartbeat.
+    /// The epoch that its next process will present. A broker stores the epoch of its registration
+    /// before its first heartbeat.
     stored: i64,
-    /// How much of each log is left when it comes back, in 256ths.
+    /// How much of each log survives the crash, in 256ths.
     left: Option<u8>,
 }
 
-/// What a leader knows of a follower by its last fetch.
+/// A follower's last fetch, as seen by the leader.
 #[derive(Clone, Copy)]
 struct Fetched {
     leader_epoch: LeaderEpoch,
@@ -69,13 +69,13 @@ struct Logs {
     held: SortedMap<BrokerId, Vec<u32>>,
     acknowledged: Vec<u32>,
     fetched: SortedMap<BrokerId, Fetched>,
-    /// Who joins when the leader's request is confirmed, under which leader epoch.
+    /// The leader epoch of the pending request, and the replicas that it adds to the ISR.
     joining: Option<(LeaderEpoch, BTreeSet<BrokerId>)>,
     next: u32,
 }
 
-/// A request on its way; whether it is the first copy.
-struct Late {
+/// A request in flight, and whether it is the first copy.
+struct InFlight {
     id: PartitionId,
     request: AlterPartitionRequest,
     is_first: bool,
@@ -83,11 +83,11 @@ struct Late {
 
 struct Model {
     c: Cluster,
-    lives: SortedMap<BrokerId, Life>,
+    processes: SortedMap<BrokerId, Process>,
     logs: SortedMap<PartitionId, Logs>,
     names: SortedMap<PartitionId, &'static str>,
-    late: Vec<Late>,
-    /// What every record so far makes of nothing.
+    in_flight: Vec<InFlight>,
+    /// The result of replaying all records so far.
     image: Image,
     read: usize,
 }
@@ -102,14 +102,21 @@ impl Model {
         names.insert(c.topic(TOPICS[1], &[2, 3, 4], &[("min.insync.replicas", "1")]), TOPICS[1]);
         let loose = [("min.insync.replicas", "2"), ("unclean.leader.election.enable", "true")];
         names.insert(c.topic(TOPICS[2], &[3, 4, 1], &loose), TOPICS[2]);
-        let life = |id: i32| {
+        let process = |id: i32| {
             let epoch = c.broker(id).epoch;
-            (BrokerId(id), Life { is_up: true, number: 1, epoch, stored: epoch, left: None })
+            (BrokerId(id), Process { is_up: true, number: 1, epoch, stored: epoch, left: None })
         };
-        let lives = (1..=BROKERS).map(life).collect();
+        let processes = (1..=BROKERS).map(process).collect();
         let logs = names.keys().map(|id| (*id, Logs::default())).collect();
-        let mut model =
-            Self { lives, logs, names, late: Vec::new(), image: Image::default(), read: 0, c };
+        let mut model = Self {
+            processes,
+            logs,
+            names,
+            in_flight: Vec::new(),
+            image: Image::default(),
+            read: 0,
+            c,
+        };
         model.follow().expect("the beginning is sound");
         model
     }
@@ -149,12 +156,12 @@ impl Model {
 
     /// The leader, if its process is the one that registered.
     fn leader(&self, id: PartitionId) -> Option<BrokerId> {
-        self.partition(id).leader.filter(|leader| self.is_here(*leader))
+        self.partition(id).leader.filter(|leader| self.is_registered_and_up(*leader))
     }
 
-    fn is_here(&self, broker: BrokerId) -> bool {
+    fn is_registered_and_up(&self, broker: BrokerId) -> bool {
         let registered = self.c.bench.controller.image().brokers().get(&broker).map(|b| b.epoch);
-        self.lives[&broker].is_up && registered == Some(self.lives[&broker].epoch)
+        self.processes[&broker].is_up && registered == Some(self.processes[&broker].epoch)
     }
 
     fn produce(&mut self, id: PartitionId) {
@@ -167,20 +174,20 @@ impl Model {
     fn fetch(&mut self, id: PartitionId, broker: BrokerId) {
         let Some(leader) = self.leader(id) else { return };
         if broker == leader
-            || !self.is_here(broker)
+            || !self.is_registered_and_up(broker)
             || !self.partition(id).replicas.contains(&broker)
         {
             return;
         }
         let leader_epoch = self.partition(id).leader_epoch;
-        let broker_epoch = self.lives[&broker].epoch;
+        let broker_epoch = self.processes[&broker].epoch;
         let logs = self.logs.get_mut(&id).expect("known");
         let copy = logs.held.get(&leader).cloned().unwrap_or_default();
         logs.fetched.insert(broker, Fetched { leader_epoch, broker_epoch, end: copy.len() });
         logs.held.insert(broker, copy);
     }
 
-    /// The leader asks for an ISR with or without `broker`; one request at a time.
+    /// The leader proposes to add or remove `broker`. Only one request is in flight at a time.
     fn want_isr(&mut self, id: PartitionId, broker: BrokerId, joins: bool) {
         let Some(leader) = self.leader(id) else { return };
         let partition = self.partition(id).clone();
@@ -208,7 +215,7 @@ impl Model {
             .filter(|id| **id != broker && image.brokers().contains_key(id))
             .map(|id| id.0)
             .collect();
-        let mut request = self.c.wish(id, &known);
+        let mut request = self.c.isr_request(id, &known);
         if let Some(fetched) = caught_up.filter(|_| joins) {
             let state = klamm_protocol::wire::api::alter_partition::BrokerState {
                 broker_id: broker,
@@ -218,16 +225,16 @@ impl Model {
         }
         let joining = if joins { BTreeSet::from([broker]) } else { BTreeSet::new() };
         self.logs.get_mut(&id).expect("known").joining = Some((partition.leader_epoch, joining));
-        self.late.push(Late { id, request, is_first: true });
+        self.in_flight.push(InFlight { id, request, is_first: true });
     }
 
-    /// A request reaches the controller; another copy of it may follow, if it was granted.
+    /// Delivers a request to the controller. If it succeeds, a duplicate may follow.
     fn deliver(&mut self, detail: u8) {
-        if self.late.is_empty() {
+        if self.in_flight.is_empty() {
             return;
         }
-        let Late { id, request, is_first } =
-            self.late.remove(usize::from(detail) % self.late.len());
+        let InFlight { id, request, is_first } =
+            self.in_flight.remove(usize::from(detail) % self.in_flight.len());
         let answer = self.c.alter(&request);
         let granted = answer.error_code.is_none()
             && answer.topics[0].partitions[0].error_code == ErrorCode::NONE;
@@ -237,23 +244,23 @@ impl Model {
             *joining = None;
         }
         if granted && is_first {
-            self.late.push(Late { id, request, is_first: false });
+            self.in_flight.push(InFlight { id, request, is_first: false });
         }
     }
 
     fn die(&mut self, broker: BrokerId, left: Option<u8>) {
-        let life = self.lives.get_mut(&broker).expect("known");
-        if life.is_up {
-            (life.is_up, life.left) = (false, left);
+        let process = self.processes.get_mut(&broker).expect("known");
+        if process.is_up {
+            (process.is_up, process.left) = (false, left);
         }
     }
 
     fn start(&mut self, broker: BrokerId) {
-        let life = &self.lives[&broker];
-        if life.is_up {
+        let process = &self.processes[&broker];
+        if process.is_up {
             return;
         }
-        let (number, left, stored) = (life.number + 1, life.left, life.stored);
+        let (number, left, stored) = (process.number + 1, process.left, process.stored);
         let previous = if left.is_some() { -1 } else { stored };
         let answer = self.c.start(broker.0, number, previous);
         if !answer.error_code.is_none() {
@@ -264,22 +271,22 @@ impl Model {
                 log.truncate(left.map_or(log.len(), |left| log.len() * usize::from(left) / 256));
             }
         }
-        self.lives.insert(
+        self.processes.insert(
             broker,
-            Life { is_up: true, number, epoch: answer.broker_epoch, stored, left: None },
+            Process { is_up: true, number, epoch: answer.broker_epoch, stored, left: None },
         );
     }
 
     fn heartbeat(&mut self, broker: BrokerId, detail: u8) {
-        if !self.is_here(broker) {
+        if !self.is_registered_and_up(broker) {
             return;
         }
-        let life = self.lives.get_mut(&broker).expect("known");
-        life.stored = life.epoch;
+        let process = self.processes.get_mut(&broker).expect("known");
+        process.stored = process.epoch;
         let request = BrokerHeartbeatRequest {
             want_fence: detail.is_multiple_of(32),
             want_shut_down: detail % 32 == 1,
-            ..self.c.well(broker.0)
+            ..self.c.healthy_heartbeat(broker.0)
         };
         if self.c.heartbeat(&request).should_shut_down {
             self.die(broker, None);
@@ -308,8 +315,8 @@ impl Model {
         match detail % 8 {
             0..=4 => self.set_min_isr(id, detail % 3 + 1),
             5 => drop(self.c.elect(self.names[&id], 1)),
-            6 if !self.lives[&broker].is_up => {
-                // Only an operator says that a broker will not come back.
+            6 if !self.processes[&broker].is_up => {
+                // Only an operator can declare that a broker will not return.
                 let request = UnregisterBrokerRequest { broker_id: broker };
                 self.c.bench.run(|p| p.unregister_broker(&request));
             }
@@ -342,7 +349,7 @@ impl Model {
             .min_isr(usize::try_from(configured).expect("small"))
     }
 
-    /// The high watermark of each partition moves as far as its leader lets it.
+    /// Advances each partition's high watermark as far as its leader can.
     fn acknowledge(&mut self) {
         for id in self.names.keys().copied().collect::<Vec<_>>() {
             let Some(leader) = self.leader(id) else { continue };
@@ -372,7 +379,7 @@ impl Model {
         }
     }
 
-    /// Replays what is new in the log, and checks each record.
+    /// Replays the new records of the log, and checks each.
     fn follow(&mut self) -> Outcome {
         while self.read < self.c.bench.log.len() {
             let records = crate::controller::record::read(&self.c.bench.log[self.read])?;
@@ -414,7 +421,7 @@ impl Model {
             .leader
             .filter(|l| is.leader != was.leader && !was.isr.contains(l) && !was.elr.contains(l));
         let is_unclean = is_new.is_some() && is.is_recovering;
-        // The end of a move may elect one that joins by the same request.
+        // Completing a reassignment may elect a replica that the same request adds to the ISR.
         let is_clean = is_new.is_none() || change.replicas.is_some();
         ensure(is_clean || is_unclean, || {
             format!("{was:?} to {is:?}: neither clean nor recovering")
@@ -428,13 +435,13 @@ impl Model {
         });
         ensure(forgotten.is_none(), || format!("{was:?} to {is:?}: {forgotten:?} is forgotten"))?;
         if is_unclean || change.leader_recovery_state == 1 {
-            self.lose_by_leave(id);
+            self.accept_unclean_loss(id);
         }
         Ok(())
     }
 
-    /// An unclean leader's log is what counts from here on.
-    fn lose_by_leave(&mut self, id: PartitionId) {
+    /// After an unclean election, only the records in the new leader's log count as acknowledged.
+    fn accept_unclean_loss(&mut self, id: PartitionId) {
         let leader = self.image.partition(id).and_then(|p| p.leader).expect("an unclean leader");
         let logs = self.logs.get_mut(&id).expect("known");
         let own = logs.held.get(&leader).cloned().unwrap_or_default();
@@ -462,12 +469,12 @@ impl Model {
         Ok(())
     }
 
-    /// Whoever may lead without leave holds all that was acknowledged.
+    /// Checks that every replica that can be elected cleanly has all acknowledged records.
     fn check_candidates(&self, id: PartitionId, partition: &Partition) -> Outcome {
         let logs = &self.logs[&id];
         for candidate in partition.isr.iter().chain(&partition.elr) {
-            // What a process lost that is not back shows when it registers.
-            if self.lives[candidate].left.is_some() {
+            // The loss of a crashed broker becomes visible only when it registers again.
+            if self.processes[candidate].left.is_some() {
                 continue;
             }
             let held = logs.held.get(candidate).map_or(&[][..], Vec::as_slice);
@@ -484,8 +491,8 @@ impl Model {
     }
 }
 
-/// Who counts for nothing from the record's batch on: a new process of it registers, or none ever
-/// will.
+/// The broker that the record's batch may remove from the ISR and ELR, because it registers a new
+/// process or is unregistered.
 fn lost(record: &Record) -> Option<BrokerId> {
     if let Record::RegisterBroker(register) = record {
         return Some(register.broker_id);
@@ -516,7 +523,7 @@ fn ensure(holds: bool, words: impl FnOnce() -> String) -> Outcome {
     if holds { Ok(()) } else { Err(words()) }
 }
 
-/// Everything that happens, and what was wrong first.
+/// Runs the steps, and returns the first violation.
 pub(super) fn run(words: &[u32]) -> Outcome {
     let mut model = Model::new();
     for (at, word) in words.iter().enumerate() {
@@ -529,7 +536,7 @@ pub(super) fn run(words: &[u32]) -> Outcome {
         again.take_in(batch)?;
     }
     again.commit(again.end())?;
-    super::comes_back(again.image());
+    super::check_snapshot_round_trip(again.image());
     ensure(again.image() == model.c.bench.controller.image(), || {
         "a replay of the log gives another image".to_owned()
     })
@@ -537,7 +544,7 @@ pub(super) fn run(words: &[u32]) -> Outcome {
 
 proptest! {
     #[test]
-    fn nothing_acknowledged_is_lost_without_leave(words in prop::collection::vec(any::<u32>(), 1..300)) {
+    fn acknowledged_records_are_lost_only_by_unclean_elections(words in prop::collection::vec(any::<u32>(), 1..300)) {
         if let Err(why) = run(&words) {
             prop_assert!(false, "{}", why);
         }
@@ -552,7 +559,8 @@ mod mutants {
 
     const SEEDS: u64 = 3000;
 
-    /// In how many seeds the mutant shows; a panic counts, for the fold trusts nothing.
+    /// The first seed that detects the mutant. A panic counts, because the replay validates every
+    /// record.
     fn found(mutant: Mutation, first: u64) -> Option<u64> {
         let hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(|_| {}));
@@ -569,8 +577,8 @@ mod mutants {
     }
 
     #[test]
-    fn each_mutant_is_found() {
-        // Each with the seed that found it last time, which is tried first.
+    fn each_mutant_is_detected() {
+        // Each mutant with the seed that detected it last time, which is tried first.
         let all = [
             (Mutation::AlterpartNoEpoch, 668),
             (Mutation::IsrStaleBroker, 163),

@@ -1,4 +1,4 @@
-//! Whose settings count, and stored configs that are no longer valid.
+//! Tests of which nodes' settings apply, and of stored configs that are no longer valid.
 
 use super::Bench;
 use crate::controller::image::{Resource, ResourceKind};
@@ -38,7 +38,7 @@ fn overrides(bench: &Bench, voters: Option<&Voters>) -> Properties {
 }
 
 #[test]
-fn a_dedicated_controller_counts_for_what_it_sets_or_uses_while_it_is_a_voter() {
+fn dedicated_controller_settings_apply_while_it_is_a_voter() {
     let mut bench =
         Bench::with(&[("log.retention.hours", "1"), ("unclean.leader.election.enable", "true")]);
     register_controller(&mut bench, 8, None);
@@ -68,12 +68,12 @@ fn endpoint() -> klamm_config::Endpoint {
 }
 
 #[test]
-fn the_only_controller_keeps_a_lost_line_until_it_sets_the_key_again() {
+fn only_controller_keeps_a_removed_setting_until_it_is_set_again() {
     let (mut bench, forbidden) = (Bench::new(), [("delete.topic.enable", "false")]);
     for fixed in [&forbidden[..], &[], &[]] {
         register_controller(&mut bench, 9, Some(fixed));
         assert_eq!(overrides(&bench, None), properties(&forbidden));
-        super::comes_back(bench.controller.image());
+        super::check_snapshot_round_trip(bench.controller.image());
     }
     register_controller(&mut bench, 9, Some(&[("delete.topic.enable", "true")]));
     assert_eq!(overrides(&bench, None), Properties::new());

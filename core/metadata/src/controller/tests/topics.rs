@@ -50,7 +50,7 @@ fn refusal(bench: &mut Bench, asked: CreatableTopic) -> (E, String) {
 }
 
 #[test]
-fn a_topic_is_created_with_its_partitions_and_told_its_settings() {
+fn create_topics_creates_partitions_and_returns_configs() {
     let mut bench = Bench::with(&[("log.retention.hours", "2"), ("num.partitions", "3")]);
     let result = create(
         &mut bench,
@@ -66,15 +66,15 @@ fn a_topic_is_created_with_its_partitions_and_told_its_settings() {
     );
     let settings = result.configs.expect("always told");
     assert_eq!(settings.len(), 33);
-    let told = |name: &str| {
+    let returned = |name: &str| {
         settings
             .iter()
             .find(|c| c.name == name)
             .map(|c| (c.value.clone().unwrap_or_default(), c.config_source))
     };
-    assert_eq!(told("segment.bytes"), Some((" 2000000 ".to_owned(), 1)));
-    assert_eq!(told("retention.ms"), Some(("7200000".to_owned(), 4)));
-    assert_eq!(told("cleanup.policy"), Some(("delete".to_owned(), 5)));
+    assert_eq!(returned("segment.bytes"), Some((" 2000000 ".to_owned(), 1)));
+    assert_eq!(returned("retention.ms"), Some(("7200000".to_owned(), 4)));
+    assert_eq!(returned("cleanup.policy"), Some(("delete".to_owned(), 5)));
     let created = bench.controller.image().topic("t").expect("it is there");
     assert_eq!(created.id, result.topic_id);
     assert_eq!(created.partitions.len(), 3);
@@ -88,10 +88,11 @@ fn a_topic_is_created_with_its_partitions_and_told_its_settings() {
 }
 
 #[test]
-fn counts_are_judged_as_kafka_does() {
+fn counts_are_validated_as_in_kafka() {
     let mut bench = Bench::new();
     let mut no = |partitions, factor| refusal(&mut bench, topic("v", partitions, factor));
-    let factor_words = "Replication factor must be larger than 0, or -1 to use the default value.";
+    let factor_message =
+        "Replication factor must be larger than 0, or -1 to use the default value.";
     assert_eq!(
         no(0, 1),
         (
@@ -100,7 +101,7 @@ fn counts_are_judged_as_kafka_does() {
         )
     );
     assert_eq!(no(-2, 1).0, E::INVALID_PARTITIONS);
-    assert_eq!(no(1, 0), (E::INVALID_REPLICATION_FACTOR, factor_words.to_owned()));
+    assert_eq!(no(1, 0), (E::INVALID_REPLICATION_FACTOR, factor_message.to_owned()));
     assert_eq!(no(1, -2).0, E::INVALID_REPLICATION_FACTOR);
     assert_eq!(
         no(1, 2),
@@ -119,7 +120,7 @@ fn counts_are_judged_as_kafka_does() {
 }
 
 #[test]
-fn names_are_judged_before_anything_else() {
+fn names_are_validated_first() {
     let mut bench = Bench::new();
     assert_eq!(create(&mut bench, vec![topic("c.d", 1, 1)])[0].error_code, E::NONE);
     let mut no = |name: &str| refusal(&mut bench, topic(name, 0, 0));
@@ -140,15 +141,15 @@ fn names_are_judged_before_anything_else() {
         )
     );
     let twice = create(&mut bench, vec![topic("x", 1, 1), topic("y", 1, 1), topic("x", 1, 1)]);
-    let told: Vec<_> = twice.iter().map(|r| (r.name.as_str(), r.error_code)).collect();
-    assert_eq!(told, [("y", E::NONE), ("x", E::INVALID_REQUEST)]);
+    let returned: Vec<_> = twice.iter().map(|r| (r.name.as_str(), r.error_code)).collect();
+    assert_eq!(returned, [("y", E::NONE), ("x", E::INVALID_REQUEST)]);
 }
 
 #[test]
-fn assignments_are_judged_as_kafka_does() {
+fn assignments_are_validated_as_in_kafka() {
     let mut bench = Bench::new();
     let mut no = |asked| refusal(&mut bench, asked);
-    let bad = |words: &str| (E::INVALID_REPLICA_ASSIGNMENT, words.to_owned());
+    let bad = |message: &str| (E::INVALID_REPLICA_ASSIGNMENT, message.to_owned());
     assert_eq!(
         no(assigned("v", &[(0, &[1, 1])])),
         bad("The manual partition assignment includes the broker 1 more than once.")
@@ -180,7 +181,7 @@ fn assignments_are_judged_as_kafka_does() {
 }
 
 #[test]
-fn bad_settings_keep_a_topic_from_being_created() {
+fn invalid_configs_prevent_topic_creation() {
     let mut bench = Bench::new();
     let mut no = |configs| refusal(&mut bench, configured("v", configs));
     assert_eq!(
@@ -196,7 +197,7 @@ fn bad_settings_keep_a_topic_from_being_created() {
 }
 
 #[test]
-fn validation_alone_changes_nothing() {
+fn validate_only_changes_nothing() {
     let mut bench = Bench::new();
     let request = CreateTopicsRequest {
         topics: vec![topic("v", 2, 1)],
@@ -209,7 +210,7 @@ fn validation_alone_changes_nothing() {
 }
 
 #[test]
-fn plans_see_what_is_planned_and_brokers_only_what_is_committed() {
+fn uncommitted_records_are_visible_only_to_plans() {
     let mut bench = Bench::new();
     let request = CreateTopicsRequest {
         topics: vec![topic("t", 1, 1)],
@@ -277,15 +278,15 @@ fn topics_are_deleted_by_name_or_by_id() {
         DeleteTopicState { name: Some("a".to_owned()), topic_id: unknown },
     ];
     let request = DeleteTopicsRequest { topics, ..Default::default() };
-    let mut told: Vec<_> = bench
+    let mut returned: Vec<_> = bench
         .run(|p| p.delete_topics(6, &request))
         .responses
         .into_iter()
         .map(|r| (r.name, r.error_code))
         .collect();
-    told.sort();
+    returned.sort();
     assert_eq!(
-        told,
+        returned,
         [
             (None, E::INVALID_REQUEST),
             (None, E::UNKNOWN_TOPIC_ID),
@@ -307,7 +308,7 @@ fn topics_are_deleted_by_name_or_by_id() {
         E::UNKNOWN_TOPIC_OR_PARTITION
     );
     assert_eq!(bench.controller.image().topics().count(), 0);
-    // A topic of that name that comes later starts from the defaults.
+    // A later topic with the same name starts from the defaults.
     assert_eq!(
         bench.controller.image().topic_config("a", &bench.config).retention_ms,
         Some(604_800_000)
@@ -315,7 +316,7 @@ fn topics_are_deleted_by_name_or_by_id() {
 }
 
 #[test]
-fn a_topic_that_is_asked_for_both_ways_stays() {
+fn topic_named_by_both_name_and_id_is_not_deleted() {
     let mut bench = Bench::new();
     let id = create(&mut bench, vec![topic("a", 1, 1)])[0].topic_id;
     let by_name = DeleteTopicState { name: Some("a".to_owned()), topic_id: Uuid::ZERO };
@@ -331,7 +332,7 @@ fn a_topic_that_is_asked_for_both_ways_stays() {
 }
 
 #[test]
-fn a_broker_that_may_not_delete_says_so() {
+fn disabled_deletion_returns_an_error() {
     let mut bench = Bench::with(&[("delete.topic.enable", "false")]);
     let request = DeleteTopicsRequest { topic_names: vec!["a".to_owned()], ..Default::default() };
     assert_eq!(
@@ -345,7 +346,7 @@ fn a_broker_that_may_not_delete_says_so() {
 }
 
 #[test]
-fn topics_grow_and_never_shrink() {
+fn partition_count_can_only_increase() {
     let mut bench = Bench::new();
     create(&mut bench, vec![topic("a", 2, 1)]);
     let mut grow = |name: &str, count, assignments: Option<&[&[i32]]>| {
@@ -358,7 +359,7 @@ fn topics_grow_and_never_shrink() {
         let result = bench.run(|p| p.create_partitions(&request)).results.remove(0);
         (result.error_code, result.error_message.unwrap_or_default())
     };
-    let no = |words: &str| (E::INVALID_PARTITIONS, words.to_owned());
+    let no = |message: &str| (E::INVALID_PARTITIONS, message.to_owned());
     assert_eq!(grow("a", 2, None), no("Topic already has 2 partition(s)."));
     assert_eq!(
         grow("a", 1, None),
@@ -385,7 +386,7 @@ fn topics_grow_and_never_shrink() {
 }
 
 #[test]
-fn a_leader_that_is_preferred_needs_no_election() {
+fn preferred_leader_needs_no_election() {
     let mut bench = Bench::new();
     create(&mut bench, vec![topic("a", 1, 1)]);
     let asked = |topic: &str| TopicPartitions {
@@ -412,7 +413,7 @@ fn a_leader_that_is_preferred_needs_no_election() {
 }
 
 #[test]
-fn producer_ids_come_in_blocks_that_never_repeat() {
+fn producer_id_blocks_never_overlap() {
     let mut bench = Bench::new();
     assert_eq!(bench.run(|p| p.producer_ids(BrokerId(1))), (ProducerId(0), ProducerId(1000)));
     assert_eq!(bench.run(|p| p.producer_ids(BrokerId(1))), (ProducerId(1000), ProducerId(2000)));

@@ -14,7 +14,7 @@ use klamm_protocol::wire::api::update_features::{FeatureUpdateKey, UpdateFeature
 use proptest::prelude::*;
 
 #[test]
-fn a_move_completes_when_all_that_stay_are_in_sync() {
+fn reassignment_completes_when_the_target_replicas_are_in_sync() {
     let mut c = Cluster::of(5);
     let t = c.topic("t", &[1, 2, 3], &[]);
     assert_eq!(c.reassign("t", Some(&[4, 5, 3])), (E::NONE, None));
@@ -32,7 +32,7 @@ fn a_move_completes_when_all_that_stay_are_in_sync() {
     assert_eq!(listed.topics[0].partitions[0].adding_replicas, ids(&[4, 5]));
     assert_eq!(c.isr(t, &[1, 2, 3, 4]), E::NONE);
     assert!(c.partition(t).is_moving());
-    // The leader is one of those that go.
+    // The leader is one of the removing replicas.
     assert_eq!(c.isr(t, &[1, 2, 3, 4, 5]), E::NEW_LEADER_ELECTED);
     let p = c.partition(t);
     assert_eq!(
@@ -44,7 +44,7 @@ fn a_move_completes_when_all_that_stay_are_in_sync() {
 }
 
 #[test]
-fn a_move_can_be_given_up_or_turned() {
+fn reassignment_can_be_cancelled_or_retargeted() {
     let mut c = Cluster::of(5);
     let t = c.topic("t", &[1, 2], &[]);
     assert_eq!(c.reassign("t", None).0, E::NO_REASSIGNMENT_IN_PROGRESS);
@@ -60,7 +60,7 @@ fn a_move_can_be_given_up_or_turned() {
     let p = c.partition(t);
     assert_eq!((&p.replicas, &p.isr, p.is_moving()), (&ids(&[1, 2]), &ids(&[1, 2]), false));
     assert_eq!(c.epoch(t).0.0, 1, "3 must learn that it is no replica");
-    // Another order needs no move.
+    // Reordering the replicas completes immediately.
     assert_eq!(c.reassign("t", Some(&[2, 1])).0, E::NONE);
     assert_eq!(
         (c.partition(t).replicas.clone(), c.partition(t).is_moving()),
@@ -84,7 +84,7 @@ fn a_new_target_drops_the_adding_replicas_that_have_not_caught_up() {
 }
 
 #[test]
-fn a_move_is_not_given_up_when_only_new_replicas_have_the_records() {
+fn cancellation_is_rejected_when_only_new_replicas_have_the_records() {
     let mut c = Cluster::of(3);
     let t = c.topic("t", &[1], &[]);
     c.reassign("t", Some(&[2, 3]));
@@ -105,7 +105,7 @@ fn a_move_is_not_given_up_when_only_new_replicas_have_the_records() {
 }
 
 #[test]
-fn a_move_is_given_up_with_what_only_new_replicas_have_where_unclean_elections_are_allowed() {
+fn cancellation_may_lose_records_if_unclean_elections_are_allowed() {
     passes!("a move is given up and only new replicas are in sync");
     let mut c = Cluster::of(3);
     let t = c.topic("t", &[1], &[("unclean.leader.election.enable", "true")]);
@@ -121,7 +121,7 @@ fn a_move_is_given_up_with_what_only_new_replicas_have_where_unclean_elections_a
 }
 
 #[test]
-fn moves_are_judged() {
+fn reassignments_are_validated() {
     let mut c = Cluster::of(2);
     c.topic("t", &[1, 2], &[]);
     assert_eq!(
@@ -155,7 +155,7 @@ fn moves_are_judged() {
 }
 
 #[test]
-fn leaders_move_back_only_to_replicas_in_sync() {
+fn preferred_election_needs_an_in_sync_replica() {
     let mut c = Cluster::of(3);
     let t = c.topic("t", &[1, 2, 3], &[]);
     c.fence(1);
@@ -186,7 +186,7 @@ fn new_partitions_have_no_fenced_broker_in_the_isr() {
 }
 
 #[test]
-fn producer_ids_go_to_registered_brokers() {
+fn producer_ids_need_the_current_broker_epoch() {
     let mut c = Cluster::of(2);
     let epoch = c.broker(2).epoch;
     let ask = |epoch| AllocateProducerIdsRequest { broker_id: BrokerId(2), broker_epoch: epoch };
@@ -203,7 +203,7 @@ fn producer_ids_go_to_registered_brokers() {
 }
 
 #[test]
-fn features_are_changed_with_leave_of_all() {
+fn feature_updates_need_the_support_of_all_nodes() {
     let mut c = Cluster::of(2);
     let update = |c: &mut Cluster, feature: &str, level, upgrade_type| {
         let update = FeatureUpdateKey {
@@ -239,10 +239,10 @@ fn features_are_changed_with_leave_of_all() {
 }
 
 proptest! {
-    /// Each active broker leads as often as another, give or take one; no rack is used twice before
-    /// each is used once.
+    /// The active brokers' leader counts differ by at most one. No rack is used twice before each
+    /// is used once.
     #[test]
-    fn replicas_are_spread(racks in prop::collection::vec(prop::option::of(0..3_u8), 1..8), partitions in 1..40_usize, factor in 1..5_i16, seed: u64, fenced in 0..8_i32) {
+    fn replicas_are_spread_over_brokers_and_racks(racks in prop::collection::vec(prop::option::of(0..3_u8), 1..8), partitions in 1..40_usize, factor in 1..5_i16, seed: u64, fenced in 0..8_i32) {
         let mut c = Cluster::empty();
         for (at, rack) in racks.iter().enumerate() {
             let id = i32::try_from(at).expect("few") + 1;

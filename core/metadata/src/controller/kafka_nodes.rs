@@ -1,4 +1,5 @@
-//! Tells Apache Kafka's nodes from klamm's, by the features in their registrations (docs/adr/0021).
+//! Distinguishes Apache Kafka's nodes from klamm's, by the features in their registrations
+//! (docs/adr/0021).
 
 use super::features::{KRAFT_FEATURE, SECURITY_RECORDS, SHARE_GROUPS, STREAMS_GROUPS};
 use super::image::{Image, SHARE_FEATURE, STREAMS_FEATURE};
@@ -20,7 +21,8 @@ impl Image {
         self.is_served(STREAMS_FEATURE, STREAMS_GROUPS.0)
     }
 
-    /// Whether a feature is enabled, and every broker serves it: those of klamm announce `marker`.
+    /// Whether a feature is enabled, and every broker serves it. klamm's brokers show that by
+    /// announcing `marker`.
     fn is_served(&self, feature: &str, marker: &str) -> bool {
         self.features().get(feature).is_some_and(|level| *level >= 1)
             && self

@@ -14,18 +14,18 @@ use klamm_protocol::wire::records::metadata::{ConfigRecord, ProducerIdsRecord};
 use klamm_protocol::wire::records::raft::LeaderChangeMessage;
 use rand::RngExt as _;
 
-/// The log as it is on this node, and what of it is committed.
-struct Life {
+/// This node's log, and how much of it is committed.
+struct Node {
     controller: Controller,
     log: Vec<Batch>,
     committed: usize,
     epoch: i32,
-    /// What was proposed and of which nothing was told, and the batch that it waits for.
+    /// The unresolved proposals, each with its batch.
     waiting: SortedMap<CommitId, Batch>,
     rng: Rng,
 }
 
-impl Life {
+impl Node {
     fn new(seed: u64) -> Self {
         Self {
             controller: Controller::default(),
@@ -51,7 +51,7 @@ impl Life {
         image
     }
 
-    /// Something that can follow upon `image`, and not twice.
+    /// Records that are valid after `image`, but cannot be applied twice.
     fn records(&mut self, image: &Image) -> Vec<Record> {
         let next_producer_id = ProducerId(image.next_producer_id().0 + self.rng.random_range(1..5));
         let setting = ConfigRecord {
@@ -84,29 +84,34 @@ impl Life {
     fn commit(&mut self, upto: usize) {
         self.committed = self.committed.max(upto);
         let done = self.controller.commit(self.end(self.committed)).expect("a log that fits").done;
-        self.told(&done, |life, batch| life.log[..life.committed].contains(batch));
+        self.check_resolved(&done, |node, batch| node.log[..node.committed].contains(batch));
     }
 
-    /// Of these proposals the fate is told now, and of no other that `is_told`.
-    fn told(&mut self, proposals: &[CommitId], is_told: impl Fn(&Self, &Batch) -> bool) {
+    /// Checks that `proposals` are exactly the pending ones that satisfy `is_resolved`, and removes
+    /// them.
+    fn check_resolved(
+        &mut self,
+        proposals: &[CommitId],
+        is_resolved: impl Fn(&Self, &Batch) -> bool,
+    ) {
         let expected: Vec<CommitId> = self
             .waiting
             .iter()
-            .filter(|(_, batch)| is_told(self, batch))
+            .filter(|(_, batch)| is_resolved(self, batch))
             .map(|(id, _)| *id)
             .collect();
         assert_eq!(proposals, expected);
         self.waiting.retain(|id, _| !expected.contains(id));
     }
 
-    /// Another leader has cut what it does not have, and goes on.
+    /// Another leader truncates the records that it lacks, and appends its own.
     fn follow(&mut self) {
         self.controller.deactivate();
         self.epoch += 1;
         let kept = self.rng.random_range(self.committed..=self.log.len());
         self.log.truncate(kept);
         let lost = self.controller.cut(self.end(kept));
-        self.told(&lost, |life, batch| !life.log.contains(batch));
+        self.check_resolved(&lost, |node, batch| !node.log.contains(batch));
         self.push_control();
         for _ in 0..self.rng.random_range(0..3) {
             let image = self.fold(self.log.len());
@@ -116,7 +121,7 @@ impl Life {
         }
     }
 
-    /// This node missed what other leaders did, and is given a snapshot.
+    /// This node has missed the records of other leaders, and receives a snapshot.
     fn restore(&mut self) {
         self.controller.deactivate();
         self.epoch += 1;
@@ -130,10 +135,10 @@ impl Life {
         let quorum = QuorumOf { version: 1, voters: Vec::new() };
         let bytes =
             encode(&self.fold(self.committed), &quorum, LeaderEpoch(self.epoch), Timestamp(3));
-        let Contents { time, quorum: told, image } = decode(&bytes).expect("our own snapshot");
-        assert_eq!((time, told), (Timestamp(3), quorum));
+        let Contents { time, quorum: decoded, image } = decode(&bytes).expect("our own snapshot");
+        assert_eq!((time, decoded), (Timestamp(3), quorum));
         let unknown = self.controller.restore(image, self.end(self.committed), time);
-        self.told(&unknown, |_, _| true);
+        self.check_resolved(&unknown, |_, _| true);
     }
 
     fn lead(&mut self) {
@@ -179,17 +184,17 @@ impl Life {
 }
 
 fn run(seed: u64) {
-    let mut life = Life::new(seed);
-    (0..80).for_each(|_| life.step());
+    let mut node = Node::new(seed);
+    (0..80).for_each(|_| node.step());
 }
 
 #[test]
-fn the_image_is_what_is_committed_through_all_leaderships() {
+fn image_matches_the_committed_log_across_leader_changes() {
     (0..200).for_each(run);
 }
 
 #[test]
-fn a_plan_that_outlives_its_leadership_is_noticed() {
+fn keeping_the_planned_image_after_resigning_is_detected() {
     use klamm_protocol::probe::{Mutation, activate};
     activate(Some(Mutation::RenounceNoSnapshot));
     let caught = (0..50).find(|seed| std::panic::catch_unwind(|| run(*seed)).is_err());
