@@ -11,11 +11,11 @@ use klamm_protocol::id::{BrokerId, Offset};
 use std::collections::BTreeSet;
 use std::fmt::{Debug, Display};
 
-/// What a rule says of what it was shown.
+/// The result of checking an invariant.
 pub type Verdict = Result<(), String>;
 
-fn ensure(holds: bool, words: impl FnOnce() -> String) -> Verdict {
-    if holds { Ok(()) } else { Err(words()) }
+fn ensure(holds: bool, message: impl FnOnce() -> String) -> Verdict {
+    if holds { Ok(()) } else { Err(message()) }
 }
 
 /// Formats items as `[1, 2, 3]`.
@@ -53,8 +53,8 @@ fn describe(p: &Partition) -> String {
     )
 }
 
-/// To whom each thing was given: leaders by epoch, votes by voter and epoch, producer ids. What was
-/// given once is never given to another.
+/// Tracks assignments that must never change: leaders by epoch, votes by voter and epoch, producer
+/// ids.
 #[derive(Clone, Debug, Hash)]
 pub struct Given<K, V> {
     what: &'static str,
@@ -62,16 +62,16 @@ pub struct Given<K, V> {
 }
 
 impl<K: Ord + Debug, V: PartialEq + Debug> Given<K, V> {
-    /// Nothing is given yet; `what` is for the report.
+    /// Creates an empty tracker. `what` names the values in error messages.
     #[must_use]
     pub fn new(what: &'static str) -> Self {
         Self { what, all: SortedMap::new() }
     }
 
-    /// `key` is given to `to`.
+    /// Records that `key` is assigned to `to`.
     ///
     /// # Errors
-    /// It was given to another one before.
+    /// It was assigned to a different value before.
     pub fn give(&mut self, key: K, to: V) -> Verdict {
         match self.all.get(&key) {
             Some(before) if *before != to => {
@@ -85,21 +85,21 @@ impl<K: Ord + Debug, V: PartialEq + Debug> Given<K, V> {
         }
     }
 
-    /// To whom `key` was given.
+    /// The value assigned to `key`.
     #[must_use]
     pub fn get(&self, key: &K) -> Option<&V> {
         self.all.get(key)
     }
 
-    /// What was given, in order.
+    /// The assigned keys, in order.
     pub fn keys(&self) -> impl DoubleEndedIterator<Item = &K> {
         self.all.keys()
     }
 
-    /// `key` is given, for the first time.
+    /// Records the first assignment of `key`.
     ///
     /// # Errors
-    /// It was given before, to whomever.
+    /// It was assigned before, even to the same value.
     pub fn give_once(&mut self, key: K, to: V) -> Verdict {
         match self.all.get(&key) {
             Some(before) => Err(format!(
@@ -111,7 +111,8 @@ impl<K: Ord + Debug, V: PartialEq + Debug> Given<K, V> {
     }
 }
 
-/// What grows, and by what it is told apart: epochs by voter, the high watermark by leadership.
+/// Tracks values that must never decrease, by key: epochs by voter, the high watermark by
+/// leadership.
 #[derive(Clone, Debug)]
 pub struct Rising<K, V> {
     what: &'static str,
@@ -119,7 +120,7 @@ pub struct Rising<K, V> {
 }
 
 impl<K: Ord + Debug, V: PartialOrd + Debug> Rising<K, V> {
-    /// Nothing is known yet; `what` is for the report.
+    /// Creates an empty tracker. `what` names the values in error messages.
     #[must_use]
     pub fn new(what: &'static str) -> Self {
         Self { what, all: SortedMap::new() }
@@ -130,15 +131,15 @@ impl<K: Ord + Debug, V: PartialOrd + Debug> Rising<K, V> {
         self.all.get(key)
     }
 
-    /// `key` may begin again at any value.
+    /// Allows `key` to restart at any value.
     pub fn forget(&mut self, key: &K) {
         self.all.remove(key);
     }
 
-    /// It is at `value` now.
+    /// Records the current value of `key`.
     ///
     /// # Errors
-    /// It went back.
+    /// The value has decreased.
     pub fn reach(&mut self, key: K, value: V) -> Verdict {
         if let Some(before) = self.all.get(&key).filter(|before| **before > value) {
             return Err(format!("{} of {key:?} decreased from {before:?} to {value:?}", self.what));
@@ -148,12 +149,12 @@ impl<K: Ord + Debug, V: PartialOrd + Debug> Rising<K, V> {
     }
 }
 
-/// One partition of committed metadata by itself. `min` is its topic's `min.insync.replicas`,
-/// `None` where that does not bind the ELR; `may_lead` says who is neither fenced nor on its way
-/// down.
+/// Checks one partition of the committed metadata. `min` is its topic's `min.insync.replicas`, or
+/// `None` if that does not constrain the ELR. `may_lead` says whether a broker is neither fenced
+/// nor shutting down.
 ///
 /// # Errors
-/// What is wrong with it.
+/// The partition's state is inconsistent.
 pub fn partition(
     p: &Partition,
     min: Option<usize>,
@@ -191,50 +192,51 @@ pub fn partition(
     })
 }
 
-/// A member of ISR or ELR of a partition in which everything below `high` is committed.
+/// Checks an ISR or ELR member of a partition whose high watermark is `high`.
 ///
 /// # Errors
-/// It is counted on for records, and the controller could not tell if they were lost with a disk.
+/// It holds committed records but has no assigned directory, so the controller could not tell if
+/// they were lost with a disk.
 pub fn placed(p: &Partition, member: BrokerId, high: Offset) -> Verdict {
-    let is_told = p.directory(member) != Some(directory::UNASSIGNED);
-    ensure(is_told || high == Offset::ZERO, || {
+    let is_assigned = p.directory(member) != Some(directory::UNASSIGNED);
+    ensure(is_assigned || high == Offset::ZERO, || {
         format!("the replica has no assigned log directory, but the high watermark is {high}")
     })
 }
 
-/// One partition of committed metadata, and what a later one says of it.
+/// Checks the transition between two committed states of a partition.
 ///
 /// # Errors
-/// An epoch went back, or did not move with what it counts.
+/// An epoch decreased, or was not bumped by a change that requires it.
 pub fn succession(before: &Partition, after: &Partition) -> Verdict {
-    let words =
+    let message =
         |what: &str| format!("{what}: from ({}) to ({})", describe(before), describe(after));
     ensure(before.partition_epoch <= after.partition_epoch, || {
-        words("the partition epoch decreased")
+        message("the partition epoch decreased")
     })?;
-    ensure(before.leader_epoch <= after.leader_epoch, || words("the leader epoch decreased"))?;
+    ensure(before.leader_epoch <= after.leader_epoch, || message("the leader epoch decreased"))?;
     ensure(before == after || before.partition_epoch < after.partition_epoch, || {
-        words("the partition changed without a partition epoch bump")
+        message("the partition changed without a partition epoch bump")
     })?;
     ensure(before.leader == after.leader || before.leader_epoch < after.leader_epoch, || {
-        words("the leader changed without a leader epoch bump")
+        message("the leader changed without a leader epoch bump")
     })?;
-    // KIP-455: whoever is a replica for good is in sync, or was one before. Several changes in one
-    // step are not told apart.
-    let was_one = |id: &BrokerId| before.replicas.contains(id) && !before.adding.contains(id);
+    // KIP-455: a replica that is neither adding nor removing is in sync, or was an original
+    // replica. This is not checked if the step spans several changes.
+    let was_original = |id: &BrokerId| before.replicas.contains(id) && !before.adding.contains(id);
     let moves = |id: &BrokerId| after.adding.contains(id) || after.removing.contains(id);
-    let is_half = |id: &BrokerId| !after.isr.contains(id) && !moves(id) && !was_one(id);
+    let is_premature = |id: &BrokerId| !after.isr.contains(id) && !moves(id) && !was_original(id);
     let is_next = after.partition_epoch == before.partition_epoch + 1;
-    ensure(!is_next || !after.replicas.iter().any(is_half), || {
-        words("a reassignment completed before all adding replicas were in sync")
+    ensure(!is_next || !after.replicas.iter().any(is_premature), || {
+        message("a reassignment completed before all adding replicas were in sync")
     })
 }
 
-/// A leader counts everything below `high` as committed: so all who count have it durable. `ends`
-/// are their durable ends.
+/// Checks that the leader's high watermark `high` is durable on all in-sync replicas. `ends` are
+/// their durable end offsets.
 ///
 /// # Errors
-/// One of them has not.
+/// One of them lacks committed records.
 pub fn committed_by_all(
     high: Offset,
     ends: impl IntoIterator<Item = (BrokerId, Offset)>,
@@ -250,11 +252,11 @@ pub fn committed_by_all(
     Ok(())
 }
 
-/// Whoever the controller has in the ISR of a partition counts for its leader too, who proposed it;
-/// the controller alone only takes members out (KIP-497).
+/// Checks that the leader waits for every member of the controller's ISR. Only the leader proposes
+/// additions, and the controller on its own only removes members (KIP-497).
 ///
 /// # Errors
-/// Somebody is in sync whom the leader does not wait for.
+/// The leader does not wait for some ISR member.
 pub fn counts_for_leader(isr: &[BrokerId], counts: &BTreeSet<BrokerId>) -> Verdict {
     let unknown = isr.iter().find(|member| !counts.contains(member));
     ensure(unknown.is_none(), || {
@@ -266,12 +268,12 @@ pub fn counts_for_leader(isr: &[BrokerId], counts: &BTreeSet<BrokerId>) -> Verdi
     })
 }
 
-/// A leader of the metadata quorum whose epoch begins at `start` has come to count everything below
-/// `high` as committed: with it a record of its own epoch, since what a majority has of older ones
-/// may still be replaced (KIP-595; Raft 5.4.2).
+/// Checks that a quorum leader whose epoch starts at `start` has committed a record of its own
+/// epoch when it advances the high watermark to `high`. Until then, records of older epochs may be
+/// replaced even on a majority (KIP-595; Raft 5.4.2).
 ///
 /// # Errors
-/// It is of older epochs only.
+/// All records below `high` are from older epochs.
 pub fn committed_in_own_epoch(high: Offset, start: Offset) -> Verdict {
     ensure(high > start, || {
         format!(
@@ -281,11 +283,10 @@ pub fn committed_in_own_epoch(high: Offset, start: Offset) -> Verdict {
     })
 }
 
-/// Everything below `high` counts as committed in the metadata quorum: so a majority of `voters`
-/// has it durable.
+/// Checks that the metadata high watermark `high` is durable on a majority of `voters`.
 ///
 /// # Errors
-/// None has.
+/// It is not durable on a majority.
 pub fn committed_by_majority(
     high: Offset,
     voters: usize,
@@ -300,12 +301,12 @@ pub fn committed_by_majority(
     })
 }
 
-/// One set of voters, and the next one in the same log: at most one voter comes or goes, so that
-/// any two majorities of both have a voter in common (Ongaro's dissertation, 4.1). A node on
-/// another disk is another voter.
+/// Checks that consecutive voter sets of a log differ by at most one voter, so that their
+/// majorities always overlap (Ongaro's dissertation, 4.1). The same node with another directory is
+/// a different voter.
 ///
 /// # Errors
-/// Several do, or none are left.
+/// Several voters changed, or none are left.
 pub fn voter_change(before: &BTreeSet<Replica>, after: &BTreeSet<Replica>) -> Verdict {
     ensure(!after.is_empty(), || {
         format!("the voter set became empty; it was {}", voter_list(before))
@@ -320,11 +321,11 @@ pub fn voter_change(before: &BTreeSet<Replica>, after: &BTreeSet<Replica>) -> Ve
     })
 }
 
-/// Who leads the quorum was elected: a majority of the voters gave it their votes. `votes` says for
-/// whom each of them voted in that epoch, as far as its disk has it.
+/// Checks that a majority of the voters voted for the quorum's leader. `votes` returns each voter's
+/// durable vote in that epoch.
 ///
 /// # Errors
-/// No majority did.
+/// The leader has no majority.
 pub fn elected(
     leader: Replica,
     voters: &BTreeSet<Replica>,
@@ -369,14 +370,14 @@ mod tests {
         }
     }
 
-    fn judged(change: impl FnOnce(&mut Partition)) -> Verdict {
+    fn check_with(change: impl FnOnce(&mut Partition)) -> Verdict {
         let mut bad = good();
         change(&mut bad);
         partition(&bad, Some(2), |id| id != BrokerId(3))
     }
 
     #[test]
-    fn who_is_counted_on_for_records_is_known_to_lie_somewhere() {
+    fn replica_with_committed_records_needs_a_directory() {
         let p = Partition {
             directories: vec![Uuid([7; 16]), directory::UNASSIGNED, directory::UNASSIGNED],
             ..good()
@@ -387,30 +388,30 @@ mod tests {
     }
 
     #[test]
-    fn whoever_is_in_sync_counts_for_the_leader() {
+    fn leader_waits_for_every_isr_member() {
         let counts = [1, 2].map(BrokerId).into();
         counts_for_leader(&ids(&[2]), &counts).unwrap();
         counts_for_leader(&ids(&[2, 3]), &counts).unwrap_err();
     }
 
     #[test]
-    fn a_partition_by_itself() {
-        judged(|_| {}).unwrap();
-        judged(|p| (p.isr, p.elr) = (ids(&[1]), ids(&[2]))).unwrap();
-        judged(|p| p.isr.push(BrokerId(9))).unwrap_err();
-        judged(|p| p.elr.push(BrokerId(9))).unwrap_err();
-        judged(|p| p.last_known_elr.push(BrokerId(9))).unwrap_err();
-        judged(|p| p.adding.push(BrokerId(9))).unwrap_err();
-        judged(|p| (p.isr, p.elr) = (ids(&[1]), ids(&[1]))).unwrap_err();
-        judged(|p| p.leader = Some(BrokerId(3))).unwrap_err();
-        judged(|p| p.leader = None).unwrap_err();
-        judged(|p| p.isr.push(BrokerId(3))).unwrap_err();
-        judged(|p| p.elr.push(BrokerId(3))).unwrap_err();
+    fn partition_state_must_be_consistent() {
+        check_with(|_| {}).unwrap();
+        check_with(|p| (p.isr, p.elr) = (ids(&[1]), ids(&[2]))).unwrap();
+        check_with(|p| p.isr.push(BrokerId(9))).unwrap_err();
+        check_with(|p| p.elr.push(BrokerId(9))).unwrap_err();
+        check_with(|p| p.last_known_elr.push(BrokerId(9))).unwrap_err();
+        check_with(|p| p.adding.push(BrokerId(9))).unwrap_err();
+        check_with(|p| (p.isr, p.elr) = (ids(&[1]), ids(&[1]))).unwrap_err();
+        check_with(|p| p.leader = Some(BrokerId(3))).unwrap_err();
+        check_with(|p| p.leader = None).unwrap_err();
+        check_with(|p| p.isr.push(BrokerId(3))).unwrap_err();
+        check_with(|p| p.elr.push(BrokerId(3))).unwrap_err();
         partition(&Partition { elr: ids(&[3]), ..good() }, None, |_| true).unwrap();
     }
 
     #[test]
-    fn a_partition_and_what_follows() {
+    fn partition_changes_must_bump_epochs() {
         let next = Partition { partition_epoch: 8, isr: ids(&[1]), ..good() };
         succession(&good(), &good()).unwrap();
         succession(&good(), &next).unwrap();
@@ -427,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_given_is_given_to_nobody_else() {
+    fn assignments_never_change() {
         let mut leaders = Given::new("leadership");
         leaders.give(1, "a").unwrap();
         leaders.give(1, "a").unwrap();
@@ -438,7 +439,7 @@ mod tests {
     }
 
     #[test]
-    fn what_rises_never_goes_back() {
+    fn rising_values_never_decrease() {
         let mut high = Rising::new("high watermark");
         high.reach("p", 3).unwrap();
         high.reach("p", 3).unwrap();
@@ -447,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn one_voter_comes_or_goes_at_a_time() {
+    fn voters_change_one_at_a_time() {
         let set = |all: &[(i32, u8)]| {
             all.iter()
                 .map(|(id, disk)| (BrokerId(*id), Uuid([*disk; 16])))
@@ -463,7 +464,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_was_elected_by_voters_on_their_disks() {
+    fn leader_needs_a_majority_of_durable_votes() {
         let voter = |id: i32, disk: u8| (BrokerId(id), Uuid([disk; 16]));
         let voters = [voter(1, 1), voter(2, 2), voter(3, 3)].into();
         let by = |granting: Vec<Replica>| {
@@ -478,7 +479,7 @@ mod tests {
     }
 
     #[test]
-    fn what_counts_as_committed_is_where_it_must_be() {
+    fn committed_records_must_be_durable() {
         let end = |id: i32, end: i64| (BrokerId(id), Offset(end));
         committed_by_all(Offset(5), [end(1, 5), end(2, 9)]).unwrap();
         committed_by_all(Offset(6), [end(1, 5), end(2, 9)]).unwrap_err();
@@ -490,7 +491,7 @@ mod tests {
     }
 
     #[test]
-    fn a_move_ends_only_when_all_that_come_are_in_sync() {
+    fn reassignment_completes_only_with_adding_replicas_in_sync() {
         let moving = Partition { adding: ids(&[3]), ..good() };
         let ended = Partition { partition_epoch: 8, ..good() };
         succession(&moving, &Partition { isr: ids(&[1, 2, 3]), ..ended.clone() }).unwrap();

@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 /// The name of the only cluster resource.
 pub const CLUSTER_NAME: &str = "kafka-cluster";
-/// As a literal resource name or a host, it matches every one.
+/// As a literal resource name or a host, it matches any value.
 pub const WILDCARD: &str = "*";
-/// The principal that matches every one.
+/// The principal that matches every user.
 pub const EVERYONE: &str = "User:*";
 
 macro_rules! codes {
@@ -57,7 +57,7 @@ codes! {
     ResourceType { 2 TOPIC "Topic", 3 GROUP "Group", 4 CLUSTER "Cluster", 5 TRANSACTIONAL_ID "TransactionalId", 6 DELEGATION_TOKEN "DelegationToken", 7 USER "User" }
     /// How an ACL's resource name is compared.
     PatternType { 3 LITERAL "Literal", 4 PREFIXED "Prefixed" }
-    /// What is done to a resource.
+    /// An operation on a resource.
     Operation {
         2 ALL "All", 3 READ "Read", 4 WRITE "Write", 5 CREATE "Create", 6 DELETE "Delete", 7 ALTER "Alter", 8 DESCRIBE "Describe",
         9 CLUSTER_ACTION "ClusterAction", 10 DESCRIBE_CONFIGS "DescribeConfigs", 11 ALTER_CONFIGS "AlterConfigs",
@@ -200,7 +200,8 @@ impl Acls {
     pub(super) fn remove(&mut self, id: Uuid) -> Option<Arc<Acl>> {
         let entry = (self.by_id.remove(&id)?, id);
         self.toggle_fingerprint(id);
-        let (kind, name) = ((entry.0.resource, entry.0.pattern), entry.0.name.as_bytes());
+        let kind = (entry.0.resource, entry.0.pattern);
+        let name = entry.0.name.as_bytes();
         let names = self.by_pattern.get_mut(&kind).expect("every ACL is indexed");
         let entries = names.get_mut(name).expect("every ACL is indexed");
         entries.remove(entries.binary_search(&entry).expect("every ACL is indexed"));

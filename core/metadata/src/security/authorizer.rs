@@ -29,9 +29,9 @@ pub const MISSING_AUTHORIZER: &str = "the cluster has ACLs, but this node has no
 /// The static part of authorization. The ACLs are in the metadata.
 #[derive(Clone, Debug, Default)]
 pub struct Authorizer {
-    /// Of this node's file.
+    /// The policy of this node's own config file.
     own: Policy,
-    /// For everything else than the next.
+    /// The policy for all operations except those of `seconded`.
     agreed: Policy,
     /// For `ClusterAction`, and for describing the cluster, which shows the operator where nodes
     /// disagree.
@@ -128,7 +128,8 @@ impl Authorizer {
         if !policy.restricts(identity) {
             return true;
         }
-        let (mut has_acls, mut is_allowed) = (false, false);
+        let mut has_acls = false;
+        let mut is_allowed = false;
         for entries in acls.applying_to(resource, name) {
             has_acls = true;
             for acl in of_identity(entries, identity).filter(|acl| covers(acl, operation)) {
@@ -221,8 +222,8 @@ mod tests {
         let one_of = |values: &'static [&'static str]| {
             proptest::sample::select(values).prop_map(str::to_owned)
         };
-        let (principals, hosts) =
-            (one_of(&["User:a", "User:b", "User:*"]), one_of(&["*", "*", "10.0.0.1", "10.0.0.2"]));
+        let principals = one_of(&["User:a", "User:b", "User:*"]);
+        let hosts = one_of(&["*", "*", "10.0.0.1", "10.0.0.2"]);
         let names = one_of(&["*", "a", "aa", "ab", "aba", "abb", "b", "ba", "é"]);
         (3..5_i8, names, principals, hosts, 2..9_i8, 2..4_i8).prop_map(
             |(pattern, name, principal, host, operation, permission)| Acl {

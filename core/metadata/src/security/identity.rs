@@ -1,4 +1,4 @@
-//! Who sent a request, and how that travels in an `Envelope` (KIP-590).
+//! The sender of a request, and its encoding in an `Envelope` (KIP-590).
 
 use bytes::Bytes;
 use klamm_protocol::wire::api::envelope::EnvelopeRequest;

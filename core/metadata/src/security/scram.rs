@@ -21,7 +21,7 @@ pub enum Scram {
 }
 
 impl Scram {
-    /// Both.
+    /// All mechanisms.
     pub const ALL: [Self; 2] = [Self::Sha256, Self::Sha512];
 
     /// The mechanism with this number in requests and records.
@@ -98,10 +98,8 @@ impl Credential {
     /// The credential for the result of [`Scram::salt_password`].
     #[must_use]
     pub fn new(scram: Scram, salted_password: &Secret, salt: &[u8], iterations: i32) -> Self {
-        let (stored_key, server_key) = (
-            scram.hash(&scram.hmac(salted_password, "Client Key")),
-            scram.hmac(salted_password, "Server Key"),
-        );
+        let stored_key = scram.hash(&scram.hmac(salted_password, "Client Key"));
+        let server_key = scram.hmac(salted_password, "Server Key");
         Self { scram, salt: Bytes::copy_from_slice(salt), iterations, stored_key, server_key }
     }
 

@@ -53,7 +53,7 @@ impl Listener {
     }
 }
 
-/// What a valid OAuth token says.
+/// The claims of a valid OAuth token.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Verified {
     /// The principal's name.
@@ -209,7 +209,8 @@ fn plain(text: &str, listener: &Listener) -> Step {
             "malformed message",
         );
     };
-    let (known, given) = (listener.plain_users.get(user), Secret::new(password).digest());
+    let known = listener.plain_users.get(user);
+    let given = Secret::new(password).digest();
     let (message, reason) = if user.is_empty() {
         ("Authentication failed: username not specified", "no user name")
     } else if password.is_empty() {
@@ -269,8 +270,8 @@ fn scram_first(
 ) -> Option<Step> {
     let (header, authorization_id, bare) = gs2(text)?;
     let mut parts = bare.split(',');
-    let (user, client_nonce) =
-        (unescape(attribute(&mut parts, "n")?)?, attribute(&mut parts, "r")?);
+    let user = unescape(attribute(&mut parts, "n")?)?;
+    let client_nonce = attribute(&mut parts, "r")?;
     if parts.any(|extension| extension.eq_ignore_ascii_case("tokenauth=true")) {
         return Some(invalid(
             Mechanism::Scram(scram),

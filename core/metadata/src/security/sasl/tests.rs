@@ -118,7 +118,7 @@ fn a_client_rejects_a_server_that_does_not_know_its_credential() {
 
 proptest! {
     #[test]
-    fn arbitrary_messages_authenticate_nobody(parts in proptest::collection::vec(
+    fn arbitrary_messages_never_authenticate(parts in proptest::collection::vec(
         proptest::sample::select(&["n,", ",", "a=", "n=", "r=", "=2C", "=", "é", "\0", "\x01", "auth=Bearer ", "p=", "c=biws"][..]), 0..12,
     )) {
         for mechanism in Mechanism::ALL {
