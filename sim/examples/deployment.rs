@@ -1,7 +1,6 @@
-//! What a deployment costs those who wait for records: each member of a group is stopped in order
-//! and started anew a second later, one after the other, while records come all the time. Measured
-//! in simulated time, by the ways in which a group can come to terms. `docs/OPERATIONS.md` has the
-//! table.
+//! Measures how long a rolling deployment pauses consumption, in simulated time, for each rebalance
+//! protocol. Under continuous traffic, each member of a group in turn is closed cleanly and
+//! restarted a second later. The results are in `docs/OPERATIONS.md`.
 
 use klamm_core::client::assign::Assignor;
 use klamm_core::client::consumer::{Command, Event, GroupConfig, Protocol};
@@ -14,40 +13,40 @@ use std::time::Duration;
 
 const PARTITIONS: usize = 6;
 const MEMBERS: u32 = 3;
-/// Each of them hits some partition, and together they hit all.
+/// Enough keys to cover all partitions.
 const KEYS: u32 = 24;
-/// Between two records of a key.
-const PAUSE: Duration = Duration::from_millis(150);
-/// When the first member is stopped, and how far apart they are.
-const FIRST: Duration = Duration::from_secs(12);
-const APART: Duration = Duration::from_secs(12);
-const DOWN: Duration = Duration::from_secs(1);
-/// Records of a partition come more often than that.
-const A_REST: Duration = Duration::from_millis(500);
+/// The interval between two records with the same key.
+const SEND_INTERVAL: Duration = Duration::from_millis(150);
+/// When the first member is stopped, and the interval between members.
+const FIRST_RESTART: Duration = Duration::from_secs(12);
+const RESTART_INTERVAL: Duration = Duration::from_secs(12);
+const DOWNTIME: Duration = Duration::from_secs(1);
+/// A longer gap between two records of a partition counts as a pause.
+const MIN_PAUSE: Duration = Duration::from_millis(500);
 
-/// When each record reached the group, as often as it did.
+/// The times of all deliveries of each record.
 type Seen = Rc<RefCell<BTreeMap<(PartitionIndex, Offset), Vec<Duration>>>>;
 
-/// How the members of a group are set up.
+/// The configuration of a group's members.
 #[derive(Clone, Copy)]
-struct How {
+struct Setup {
     name: &'static str,
     assignor: Option<Assignor>,
     is_static: bool,
 }
 
-/// What it came to.
+/// The result of one deployment.
 #[derive(Debug, PartialEq, Eq)]
 struct Cost {
-    /// The longest that a partition rested.
+    /// The longest pause of any partition.
     longest: Duration,
-    /// How long all partitions together rested, of what was longer than `A_REST`.
-    in_all: Duration,
-    /// How many records came again.
+    /// The sum of the pauses of all partitions.
+    total: Duration,
+    /// The number of redelivered records.
     again: usize,
 }
 
-impl How {
+impl Setup {
     fn group(self, member: u32) -> GroupConfig {
         let instance = self.is_static.then(|| format!("member-{member}"));
         let protocol = if self.assignor.is_some() {
@@ -64,8 +63,8 @@ impl How {
     }
 }
 
-async fn write(it: Process) {
-    let producer = it.producer();
+async fn write(process: Process) {
+    let producer = process.producer();
     loop {
         for key in 0..KEYS {
             producer
@@ -73,48 +72,48 @@ async fn write(it: Process) {
                 .await
                 .expect("nothing goes wrong here");
         }
-        it.sleep(PAUSE).await;
+        process.sleep(SEND_INTERVAL).await;
     }
 }
 
-async fn read(it: &Process, consumer: &mut Consumer, seen: &Seen) {
+async fn read(process: &Process, consumer: &mut Consumer, seen: &Seen) {
     for record in consumer.poll().await.expect("all can be read") {
         seen.borrow_mut()
             .entry((record.part.partition, record.record.offset))
             .or_default()
-            .push(it.elapsed());
+            .push(process.elapsed());
     }
 }
 
-async fn member(it: Process, number: u32, how: How, seen: Seen) {
+async fn member(process: Process, number: u32, setup: Setup, seen: Seen) {
     let start = || {
-        let mut consumer = it.consumer_with(|config| config.group = Some(how.group(number)));
+        let mut consumer = process.consumer_with(|config| config.group = Some(setup.group(number)));
         consumer.subscribe(&["topic"]);
         consumer
     };
     let mut consumer = start();
-    while it.elapsed() < FIRST + APART * number {
-        read(&it, &mut consumer, &seen).await;
+    while process.elapsed() < FIRST_RESTART + RESTART_INTERVAL * number {
+        read(&process, &mut consumer, &seen).await;
     }
     consumer.tell(Command::Close);
     while consumer.event().await != Event::Closed {}
     drop(consumer);
-    it.sleep(DOWN).await;
+    process.sleep(DOWNTIME).await;
     let mut consumer = start();
     loop {
-        read(&it, &mut consumer, &seen).await;
+        read(&process, &mut consumer, &seen).await;
     }
 }
 
-fn deploy(how: How) -> Cost {
+fn deploy(setup: Setup) -> Cost {
     let seen = Seen::default();
-    let end = FIRST + APART * MEMBERS;
+    let end = FIRST_RESTART + RESTART_INTERVAL * MEMBERS;
     let mut world =
         World::new(1).without_faults().topic("topic", PARTITIONS as u32).process("writer", write);
     for number in 0..MEMBERS {
         let seen = seen.clone();
         world = world
-            .process(&format!("member {number}"), move |it| member(it, number, how, seen.clone()));
+            .process(&format!("member {number}"), move |process| member(process, number, setup, seen.clone()));
     }
     world
         .run_until(|| seen.borrow().values().last().is_some_and(|at| at[0] > end))
@@ -123,7 +122,7 @@ fn deploy(how: How) -> Cost {
 }
 
 fn cost(seen: &BTreeMap<(PartitionIndex, Offset), Vec<Duration>>) -> Cost {
-    let mut rests: Vec<Duration> = Vec::new();
+    let mut pauses: Vec<Duration> = Vec::new();
     let mut parts = BTreeSet::new();
     let records: Vec<_> = seen.iter().collect();
     for pair in records.windows(2) {
@@ -135,35 +134,35 @@ fn cost(seen: &BTreeMap<(PartitionIndex, Offset), Vec<Duration>>) -> Cost {
         }
         assert_eq!(next.0, offset.0 + 1, "the group skipped a record");
         parts.insert(*part);
-        // Before the first deployment the group gathers.
-        rests.extend(
-            after[0].checked_sub(before[0]).filter(|rest| after[0] > FIRST && *rest > A_REST),
+        // Ignore the time before the first restart, while the group is forming.
+        pauses.extend(
+            after[0].checked_sub(before[0]).filter(|pause| after[0] > FIRST_RESTART && *pause > MIN_PAUSE),
         );
     }
     assert_eq!(parts.len(), PARTITIONS);
     Cost {
-        longest: rests.iter().copied().max().unwrap_or_default(),
-        in_all: rests.iter().sum(),
+        longest: pauses.iter().copied().max().unwrap_or_default(),
+        total: pauses.iter().sum(),
         again: seen.values().map(|times| times.len() - 1).sum(),
     }
 }
 
 fn main() {
-    let how = |name, assignor, is_static| How { name, assignor, is_static };
-    let ways = [
-        how("classic, range", Some(Assignor::Range), false),
-        how("classic, cooperative-sticky", Some(Assignor::CooperativeSticky), false),
-        how("classic, range, static members", Some(Assignor::Range), true),
-        how("consumer (KIP-848)", None, false),
-        how("consumer (KIP-848), static members", None, true),
+    let setup = |name, assignor, is_static| Setup { name, assignor, is_static };
+    let setups = [
+        setup("classic, range", Some(Assignor::Range), false),
+        setup("classic, cooperative-sticky", Some(Assignor::CooperativeSticky), false),
+        setup("classic, range, static members", Some(Assignor::Range), true),
+        setup("consumer (KIP-848)", None, false),
+        setup("consumer (KIP-848), static members", None, true),
     ];
-    for way in ways {
-        let Cost { longest, in_all, again } = deploy(way);
+    for setup in setups {
+        let Cost { longest, total, again } = deploy(setup);
         println!(
             "{:36} longest pause {:5} ms, total {:6} ms, {again} redelivered",
-            way.name,
+            setup.name,
             longest.as_millis(),
-            in_all.as_millis()
+            total.as_millis()
         );
     }
 }

@@ -1,41 +1,43 @@
-//! Your own application on a simulated cluster, from an ordinary `#[test]`.
+//! Test your own application against a simulated cluster, from an ordinary `#[test]`.
 //!
-//! A [`World`] is a cluster whose nodes crash, lose power, are cut off and run on bad disks, as its
-//! seed decides, and the processes of an application that speaks to it. Those crash, too, and start
-//! anew with nothing but what was kept for them outside. Time is virtual, and everything runs on
-//! the thread of the test: the same seed gives the same run. Nothing that a cluster acknowledged is
-//! lost; what an application makes of that is its own affair, and what is tested.
+//! A [`World`] consists of a cluster and the processes of your application. A seed determines when
+//! nodes crash, lose power, are partitioned from the network or have disk errors. Your processes
+//! crash too, and restart with only the state that is stored outside them.
+//!
+//! Time is simulated and everything runs on the test's thread, so the same seed always gives the
+//! same run. The cluster never loses an acknowledged write. The test checks whether your
+//! application stays correct given that guarantee.
 //!
 //! ```
 //! use crate::app::{Process, World, seeds};
 //! use std::cell::RefCell;
 //! use std::rc::Rc;
 //!
-//! async fn greet(it: Process) {
-//!     let producer = it.producer();
+//! async fn greet(process: Process) {
+//!     let producer = process.producer();
 //!     while producer.send("greetings", None, "hello").await.is_err() {}
 //! }
 //!
-//! async fn listen(it: Process, heard: Rc<RefCell<Vec<String>>>) {
-//!     let mut consumer = it.consumer("listeners");
+//! async fn listen(process: Process, received: Rc<RefCell<Vec<String>>>) {
+//!     let mut consumer = process.consumer("listeners");
 //!     consumer.subscribe(&["greetings"]);
 //!     loop {
 //!         for record in consumer.poll().await.expect("nothing is deleted here") {
-//!             heard.borrow_mut().push(record.text());
+//!             received.borrow_mut().push(record.text());
 //!         }
-//!         // A commit that fails is made up for by the next one, or by reading again.
+//!         // After a failed commit, the next one succeeds or the records are read again.
 //!         consumer.commit().await.ok();
 //!     }
 //! }
 //!
 //! for seed in seeds(0..2) {
-//!     let heard = Rc::new(RefCell::new(Vec::new()));
-//!     let kept = heard.clone();
+//!     let received = Rc::new(RefCell::new(Vec::new()));
+//!     let shared = received.clone();
 //!     World::new(seed)
 //!         .topic("greetings", 1)
 //!         .process("greeter", greet)
-//!         .process("listener", move |it| listen(it, kept.clone()))
-//!         .run_until(|| !heard.borrow().is_empty())
+//!         .process("listener", move |process| listen(process, shared.clone()))
+//!         .run_until(|| !received.borrow().is_empty())
 //!         .unwrap();
 //! }
 //! ```
@@ -64,26 +66,26 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Names the one seed that [`seeds`] gives.
+/// The environment variable that restricts [`seeds`] to one seed.
 const SEED_VARIABLE: &str = "KLAMM_SEED";
-/// The applications' numbers among the clients of a run.
-const FIRST: u32 = 10;
+/// The client id of the application's first process.
+const FIRST_CLIENT_ID: u32 = 10;
 
-/// A cluster, and the application that is to be tried on it.
+/// A simulated cluster and the application to test on it.
 pub struct World {
     seed: u64,
     brokers: u32,
     has_faults: bool,
-    /// The test's own, with their times in ns.
+    /// Faults added with `inject`, with their times in ns.
     faults: Vec<(u64, Fault)>,
     topics: Vec<(String, u32)>,
-    /// Each with its group and its value.
+    /// Group, key and value.
     group_configs: Vec<[String; 3]>,
     processes: Vec<(String, Main)>,
 }
 
 impl World {
-    /// Three brokers, for which `seed` decides everything.
+    /// Creates a cluster of three nodes. `seed` determines its configuration, faults and timing.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self {
@@ -97,28 +99,31 @@ impl World {
         }
     }
 
-    /// So many nodes.
+    /// Sets the number of nodes.
     ///
     /// # Panics
-    /// If there are none.
+    /// If `count` is 0.
     #[must_use]
     pub fn nodes(self, count: u32) -> Self {
         assert!(count > 0, "a cluster needs at least one node");
         Self { brokers: count, ..self }
     }
 
-    /// Nothing goes wrong by chance, and no process crashes.
+    /// Disables random faults and process crashes. Faults added with [`inject`](Self::inject) still
+    /// occur.
     #[must_use]
     pub fn without_faults(self) -> Self {
         Self { has_faults: false, ..self }
     }
 
-    /// This fault strikes at that time since the world began, beside those of the seed, or after
-    /// `without_faults` alone; the seed says which node. Nobody keeps it from being more than a
-    /// cluster can bear, as a disk that is lost with the last copy.
+    /// Injects `fault` at time `at` after the start of the run, in addition to any random faults.
+    /// The seed chooses the node.
+    ///
+    /// There is no check that the cluster can tolerate the fault: it may, for example, destroy the
+    /// disk that holds the last replica.
     ///
     /// # Panics
-    /// If that is not within the first 32 seconds: after those the cluster is healed.
+    /// If `at` is not within the first 32 seconds, after which the cluster is healed.
     #[must_use]
     pub fn inject(mut self, at: Duration, fault: Fault) -> Self {
         assert!(
@@ -131,39 +136,39 @@ impl World {
         self
     }
 
-    /// A topic of so many partitions, on up to three brokers. It is there before any process
-    /// starts.
+    /// Adds a topic with a replication factor of up to 3. It is created before any process starts.
     #[must_use]
     pub fn topic(mut self, name: &str, partitions: u32) -> Self {
         self.topics.push((name.to_owned(), partitions));
         self
     }
 
-    /// A config of a group, such as `share.auto.offset.reset`. Every broker has it before any
-    /// process starts.
+    /// Sets a group config, such as `share.auto.offset.reset`. Every broker has applied it before
+    /// any process starts.
     #[must_use]
     pub fn group_config(mut self, group: &str, key: &str, value: &str) -> Self {
         self.group_configs.push([group, key, value].map(str::to_owned));
         self
     }
 
-    /// A process of the application: `main` is called at each of its starts. It starts anew after a
-    /// crash, and not any more once `main` has returned.
+    /// Adds a process to the application. `main` is called each time the process starts. The
+    /// process is restarted after a crash, but not after `main` has returned.
     #[must_use]
     pub fn process<F>(mut self, name: &str, main: impl Fn(Process) -> F + 'static) -> Self
     where
         F: Future<Output = ()> + 'static,
     {
-        self.processes.push((name.to_owned(), Box::new(move |it| Box::pin(main(it)))));
+        self.processes.push((name.to_owned(), Box::new(move |process| Box::pin(main(process)))));
         self
     }
 
-    /// Lets faults strike for about half a minute of the world's time, heals the cluster, and goes
-    /// on until `is_done`; then for ten seconds more, so that what comes late has come.
+    /// Runs the simulation. Injects faults for about 30 seconds of simulated time, heals the
+    /// cluster, and continues until `is_done` returns true. Then runs for ten more seconds, so that
+    /// late effects are visible too.
     ///
     /// # Errors
-    /// In words: within five minutes after everything was healed it was not done, or the cluster
-    /// broke a rule of its own.
+    /// Returns a description of the failure if `is_done` is still false five minutes after the
+    /// cluster was healed, or if the cluster violated one of its invariants.
     pub fn run_until(self, is_done: impl Fn() -> bool) -> Result<Ended, String> {
         let plan = self.plan();
         let at: Vec<_> = plan.brokers().map(Mesh::address).collect();
@@ -179,17 +184,17 @@ impl World {
             self.topics.iter().map(topic).collect(),
             book.clone(),
         ));
-        let mut clients = vec![(ClientId(FIRST - 1), admin)];
+        let mut clients = vec![(ClientId(FIRST_CLIENT_ID - 1), admin)];
         let is_configured = Rc::new(Cell::new(self.group_configs.is_empty()));
         if !is_configured.get() {
             let (brokers, done) = (plan.brokers().collect(), is_configured.clone());
             let script = ScriptActor::new(&book, Duration::from_secs(3), |script| {
                 configure_groups(script, brokers, self.group_configs, done)
             });
-            clients.push((ClientId(FIRST - 2), Box::new(script)));
+            clients.push((ClientId(FIRST_CLIENT_ID - 2), Box::new(script)));
         }
         let crashes_until = if self.has_faults { plan.load } else { 0 };
-        for (id, (name, main)) in (FIRST..).zip(self.processes) {
+        for (id, (name, main)) in (FIRST_CLIENT_ID..).zip(self.processes) {
             let (has_topics, is_configured) = (topics_made(&book), is_configured.clone());
             let may_start = Box::new(move || has_topics() && is_configured.get());
             clients.push((
@@ -211,8 +216,8 @@ impl World {
         })
     }
 
-    /// The general plan, without those who change topics and voters, and without groups: they are
-    /// the simulator's own, and check what they do.
+    /// The general plan without the clients that change topics and voters, and without consumer
+    /// groups. Those belong to the simulator's own workload and check their own results.
     fn plan(&self) -> Plan {
         let mut plan = Plan::general(self.seed).on(self.brokers);
         (plan.trim, plan.operator, plan.reassign, plan.minimum, plan.move_dirs, plan.quorum) =
@@ -225,7 +230,7 @@ impl World {
             (plan.relay, plan.metadata, plan.compaction, plan.patience, plan.fetchers) =
                 (0, None, None, None, None);
         }
-        // Where it takes an operator to say who leads, records may be lost.
+        // Records may be lost if a partition needs an operator to elect its leader.
         if plan.may_strand() {
             plan.faults.retain(|(_, fault)| !fault.takes_a_disk());
         }
@@ -251,8 +256,11 @@ async fn configure_groups(
     done.set(true);
 }
 
-/// The seeds to try, one after the other. A test that fails is told which it was, and how to run it
-/// alone: `KLAMM_SEED=7 cargo test`.
+/// Iterates over the seeds in `range`, or only over the seed in `KLAMM_SEED` if that is set. If the
+/// test panics, prints the current seed and how to rerun it: `KLAMM_SEED=7 cargo test`.
+///
+/// # Panics
+/// If `KLAMM_SEED` is not a number.
 #[must_use]
 pub fn seeds(range: Range<u64>) -> Seeds {
     let only = std::env::var(SEED_VARIABLE).ok().map(|seed| {
@@ -261,7 +269,7 @@ pub fn seeds(range: Range<u64>) -> Seeds {
     Seeds { range: only.map_or(range, |only| only..only + 1), last: None }
 }
 
-/// Those seeds.
+/// The iterator returned by [`seeds`].
 #[derive(Debug)]
 pub struct Seeds {
     range: Range<u64>,

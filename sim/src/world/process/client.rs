@@ -1,6 +1,6 @@
-//! Producers and consumers of an application: the core's machines, to be awaited.
+//! Async wrappers around the producer and consumer state machines, for applications.
 
-use super::shell::{Hold, Shell};
+use super::shell::{Handle, Shell};
 use klamm_client::GroupOffsets;
 use klamm_client::consumer::{self, Command, Event};
 use klamm_client::producer::{self, Failure, NewRecord, Token};
@@ -14,27 +14,30 @@ use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::Poll;
 
-/// Records given to the application at once, at most (`max.poll.records`).
+/// The maximum number of records that one poll returns (`max.poll.records`).
 const RECORDS_MAX: usize = 500;
 
-/// Writes records.
+/// A producer. Create one with [`Process::producer`](super::Process::producer).
 pub struct Producer {
-    hold: Hold<producer::Producer>,
+    handle: Handle<producer::Producer>,
     next: Cell<u64>,
     settled: RefCell<SortedMap<Token, Result<Option<Offset>, Failure>>>,
 }
 
 impl Producer {
     pub(super) fn new(shell: &Rc<RefCell<Shell>>, machine: producer::Producer) -> Self {
-        Self { hold: Hold::new(shell, machine), next: Cell::new(0), settled: RefCell::default() }
+        Self { handle: Handle::new(shell, machine), next: Cell::new(0), settled: RefCell::default() }
     }
 
-    /// Writes a record, and says where it stands: `None` where its broker does not remember, or was
-    /// not asked to say. Several may be under way at once; those of one partition are written in
-    /// the order in which they were first awaited.
+    /// Sends a record and returns its offset. The offset is `None` if the broker no longer
+    /// remembers it, or if no acknowledgement was requested.
+    ///
+    /// Several sends may be in flight at once. Those to one partition are written in the order in
+    /// which they were first polled.
     ///
     /// # Errors
-    /// It was given up; it may have been written all the same, if the failure says so.
+    /// The producer gave up on the record. [`Failure::maybe_written`] says whether it may have been
+    /// written anyway.
     pub async fn send(
         &self,
         topic: &str,
@@ -42,13 +45,13 @@ impl Producer {
         value: &str,
     ) -> Result<Option<Offset>, Failure> {
         let token = Token(self.next.replace(self.next.get() + 1));
-        self.hold.tell(producer::Command::Send(record(token, topic, key, value)));
+        self.handle.tell(producer::Command::Send(record(token, topic, key, value)));
         poll_fn(|cx| {
             self.take_events();
             match self.settled.borrow_mut().remove(&token) {
                 Some(outcome) => Poll::Ready(outcome),
                 None => {
-                    self.hold.wait(cx.waker());
+                    self.handle.wait(cx.waker());
                     Poll::Pending
                 }
             }
@@ -58,7 +61,7 @@ impl Producer {
 
     fn take_events(&self) {
         let mut settled = self.settled.borrow_mut();
-        while let Some(event) = self.hold.take_event() {
+        while let Some(event) = self.handle.take_event() {
             match event {
                 producer::Event::Settled { records, outcome, .. } => {
                     let at =
@@ -82,20 +85,20 @@ pub(super) fn record(token: Token, topic: &str, key: Option<&str>, value: &str) 
     NewRecord { token, topic: topic.into(), partition: None, timestamp: None, payload }
 }
 
-/// A record, and where it stands.
+/// A consumed record and its partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Received {
-    /// Its partition.
+    /// The partition that the record was read from.
     pub part: TopicPartition,
-    /// Its offset, time, key, value and headers.
+    /// The offset, timestamp, key, value and headers.
     pub record: Record,
 }
 
 impl Received {
-    /// Its value as text.
+    /// Returns the value as a string.
     ///
     /// # Panics
-    /// If it has none, or it is no text.
+    /// If the value is null or is not valid UTF-8.
     #[must_use]
     pub fn text(&self) -> String {
         let value = self.record.payload.value.as_ref().expect("the record has a value");
@@ -103,32 +106,32 @@ impl Received {
     }
 }
 
-/// Reads records.
+/// A consumer. Create one with [`Process::consumer`](super::Process::consumer).
 pub struct Consumer {
-    hold: Hold<consumer::Consumer>,
+    handle: Handle<consumer::Consumer>,
     next: u64,
 }
 
 impl Consumer {
     pub(super) fn new(shell: &Rc<RefCell<Shell>>, machine: consumer::Consumer) -> Self {
-        Self { hold: Hold::new(shell, machine), next: 0 }
+        Self { handle: Handle::new(shell, machine), next: 0 }
     }
 
-    /// Reads what its group gives it of these topics.
+    /// Subscribes to `topics`. The group assigns the partitions.
     pub fn subscribe(&mut self, topics: &[&str]) {
-        self.hold.tell(Command::Subscribe {
+        self.handle.tell(Command::Subscribe {
             topics: topics.iter().map(|topic| Topic::from(*topic)).collect(),
         });
     }
 
-    /// The next records, at least one. Those of the last call are taken to be done with: a commit
-    /// from now on says so.
+    /// Waits for at least one record. The records returned by the previous call count as processed,
+    /// so any later commit includes them.
     ///
     /// # Errors
-    /// What keeps it from reading: there is no position, a batch is damaged, or the group refuses
-    /// this member.
+    /// Returns the event that prevents reading: a partition has no position, a batch is corrupt,
+    /// the group rejected this member, or the consumer is closed.
     pub async fn poll(&mut self) -> Result<Vec<Received>, Event> {
-        self.hold.tell(Command::Poll { max_records: RECORDS_MAX });
+        self.handle.tell(Command::Poll { max_records: RECORDS_MAX });
         loop {
             match self.event().await {
                 Event::Records { records } => {
@@ -146,15 +149,15 @@ impl Consumer {
         }
     }
 
-    /// Has the group go on behind everything that was polled.
+    /// Commits the offsets after all records polled so far.
     ///
     /// # Errors
-    /// The coordinator refused that, as where others read these partitions by now, or was not
-    /// reached in time.
+    /// The coordinator rejected the commit, for example because the partitions were reassigned, or
+    /// was not reached in time.
     pub async fn commit(&mut self) -> Result<(), ErrorCode> {
         self.next += 1;
         let own = Token(self.next);
-        self.hold.tell(Command::Commit { token: own, offsets: None });
+        self.handle.tell(Command::Commit { token: own, offsets: None });
         loop {
             if let Event::Committed { token, outcome } = self.event().await
                 && token == own
@@ -169,23 +172,24 @@ impl Consumer {
     /// after `poll`. `None` if the member has lost its partitions.
     #[must_use]
     pub fn offsets(&self) -> Option<GroupOffsets> {
-        self.hold.look(consumer::Consumer::group_offsets)
+        self.handle.inspect(consumer::Consumer::group_offsets)
     }
 
-    /// Leaves the group, so that the other members need not wait for its session to end.
+    /// Leaves the group, so that the other members need not wait for the session to time out.
     pub async fn close(mut self) {
-        self.hold.tell(Command::Close);
+        self.handle.tell(Command::Close);
         while self.event().await != Event::Closed {}
     }
 
-    /// Asks the machine for anything that it can do; what comes of it [`event`](Self::event) tells.
+    /// Sends any command to the underlying state machine. Read the results with
+    /// [`event`](Self::event).
     pub fn tell(&mut self, command: Command) {
-        self.hold.tell(command);
+        self.handle.tell(command);
     }
 
-    /// The next thing that the machine tells.
+    /// Waits for the next event of the underlying state machine.
     pub async fn event(&mut self) -> Event {
-        self.hold.event().await
+        self.handle.event().await
     }
 }
 

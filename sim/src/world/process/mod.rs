@@ -1,4 +1,4 @@
-//! A process of the application: starts, crashes as its seed decides, and starts anew.
+//! An application process, which crashes at times chosen by the seed and is then restarted.
 
 mod client;
 mod share;
@@ -29,18 +29,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
-/// What a process does, from its start on.
-pub(crate) type Main = Box<dyn Fn(Process) -> Life>;
+/// The entry point of a process.
+pub(crate) type Main = Box<dyn Fn(Process) -> MainFuture>;
 /// Whether processes may start.
 pub(crate) type Gate = Box<dyn Fn() -> bool>;
-type Life = Pin<Box<dyn Future<Output = ()>>>;
+type MainFuture = Pin<Box<dyn Future<Output = ()>>>;
 
-/// A process crashes so often at most.
+/// The maximum number of crashes per process.
 const CRASHES_MAX: usize = 4;
-/// It is looked so often whether the topics are there.
-const LOOK: Duration = Duration::from_millis(50);
+/// How often a process that is waiting to start checks whether the topics exist.
+const START_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// What a process has of the world: time, and clients of the cluster. Cheap to clone.
+/// A process's handle to the simulation: provides clocks and creates clients. Cheap to clone.
 #[derive(Clone)]
 pub struct Process {
     shell: Rc<RefCell<Shell>>,
@@ -50,27 +50,27 @@ pub struct Process {
 }
 
 impl Process {
-    /// How often it has started, this time included.
+    /// The number of times that the process has started: 1 before its first crash.
     #[must_use]
     pub fn life(&self) -> u32 {
         self.life
     }
 
-    /// The wall clock.
+    /// The simulated wall-clock time.
     #[must_use]
     pub fn time(&self) -> Timestamp {
         self.shell.borrow().now().wall
     }
 
-    /// How long the world has been there.
+    /// The simulated time since the start of the run.
     #[must_use]
     pub fn elapsed(&self) -> Duration {
         Duration::from_nanos(self.shell.borrow().now().at.0)
     }
 
-    /// Goes on later.
-    pub async fn sleep(&self, lasts: Duration) {
-        let until = self.shell.borrow().now().at.after(lasts);
+    /// Sleeps for the given amount of simulated time.
+    pub async fn sleep(&self, duration: Duration) {
+        let until = self.shell.borrow().now().at.after(duration);
         poll_fn(|cx| {
             let mut shell = self.shell.borrow_mut();
             if shell.now().at >= until {
@@ -82,28 +82,28 @@ impl Process {
         .await;
     }
 
-    /// A producer with Kafka's defaults: idempotent, acks=all.
+    /// Creates a producer with Kafka's defaults: idempotent, with `acks=all`.
     #[must_use]
     pub fn producer(&self) -> Producer {
         self.producer_with(|_| {})
     }
 
-    /// A producer for which `set` has changed what it wants.
+    /// Creates a producer whose default configuration is modified by `set`.
     #[must_use]
     pub fn producer_with(&self, set: impl FnOnce(&mut producer::Config)) -> Producer {
         let mut config = producer::Config::new(self.common());
         set(&mut config);
-        Producer::new(&self.shell, producer::Producer::new(config, self.another_seed()))
+        Producer::new(&self.shell, producer::Producer::new(config, self.next_seed()))
     }
 
-    /// A transactional producer with Kafka's defaults. It fences all earlier producers with this
-    /// id.
+    /// Creates a transactional producer with Kafka's defaults. It fences all earlier producers with
+    /// the same transactional id.
     #[must_use]
     pub fn transactional_producer(&self, transactional_id: &str) -> TransactionalProducer {
         self.transactional_producer_with(transactional_id, |_| {})
     }
 
-    /// The same, after `set` has changed what it wants.
+    /// Creates a transactional producer whose default configuration is modified by `set`.
     #[must_use]
     pub fn transactional_producer_with(
         &self,
@@ -117,12 +117,12 @@ impl Process {
         set(&mut config);
         TransactionalProducer::new(
             &self.shell,
-            producer::transactional::TransactionalProducer::new(config, self.another_seed()),
+            producer::transactional::TransactionalProducer::new(config, self.next_seed()),
         )
     }
 
-    /// A member of a group that reads committed records only, and leaves committing its offsets to
-    /// a transaction. Otherwise as [`consumer`](Self::consumer).
+    /// Like [`consumer`](Self::consumer), but with `isolation.level=read_committed`. Commit its
+    /// offsets in a transaction, with [`TransactionalProducer::commit`].
     #[must_use]
     pub fn transactional_consumer(&self, group: &str) -> Consumer {
         self.consumer_with(|config| {
@@ -130,32 +130,31 @@ impl Process {
         })
     }
 
-    /// A member of a group. Where nothing is committed it begins with the oldest record, it commits
-    /// only when it is told to, and is given up after ten seconds of silence; all else is Kafka's
-    /// default.
+    /// Creates a consumer in `group`. It has Kafka's defaults, except for
+    /// `auto.offset.reset=earliest`, `enable.auto.commit=false` and `session.timeout.ms=10000`.
     #[must_use]
     pub fn consumer(&self, group: &str) -> Consumer {
         self.consumer_with(|config| config.group = Some(group_config(group)))
     }
 
-    /// A consumer for which `set` has changed what it wants: without a group as it comes, it is to
-    /// be told what to read.
+    /// Creates a consumer whose default configuration is modified by `set`. Unless `set` gives it a
+    /// group, assign its partitions with [`Consumer::tell`].
     #[must_use]
     pub fn consumer_with(&self, set: impl FnOnce(&mut consumer::Config)) -> Consumer {
         let mut config =
             consumer::Config { reset: Reset::Earliest, ..consumer::Config::new(self.common()) };
         set(&mut config);
-        Consumer::new(&self.shell, consumer::Consumer::new(config, self.another_seed()))
+        Consumer::new(&self.shell, consumer::Consumer::new(config, self.next_seed()))
     }
 
-    /// A member of a share group that subscribes to `topics`. Set the group's configs with
+    /// Creates a member of a share group that subscribes to `topics`. Set the group's configs with
     /// [`World::group_config`](crate::app::World::group_config).
     #[must_use]
     pub fn share_consumer(&self, group: &str, topics: &[&str]) -> ShareConsumer {
         let config = klamm_client::share::Config::new(self.common(), group, topics.iter().copied());
         ShareConsumer::new(
             &self.shell,
-            klamm_client::share::ShareConsumer::new(config, self.another_seed()),
+            klamm_client::share::ShareConsumer::new(config, self.next_seed()),
         )
     }
 
@@ -163,7 +162,7 @@ impl Process {
         Common { auto_create_topics: false, ..Common::new(self.at.clone()) }
     }
 
-    fn another_seed(&self) -> u64 {
+    fn next_seed(&self) -> u64 {
         self.seed.wrapping_add(self.shell.borrow().next())
     }
 }
@@ -176,23 +175,22 @@ fn group_config(group: &str) -> GroupConfig {
     }
 }
 
-/// Wakes a process, by a flag.
+/// A waker that sets a flag.
 #[derive(Debug)]
-struct Bell(AtomicBool);
+struct WakeFlag(AtomicBool);
 
-impl Wake for Bell {
+impl Wake for WakeFlag {
     fn wake(self: Arc<Self>) {
         self.0.store(true, Ordering::Relaxed);
     }
 }
 
-/// Where a process stands.
 enum State {
-    /// It starts then, if the topics are there.
+    /// Starts at this time, or later if the topics do not exist yet.
     Down(Instant),
-    Up(Life),
+    Up(MainFuture),
     /// Its `main` has returned.
-    Over,
+    Finished,
 }
 
 /// Runs one process.
@@ -201,14 +199,14 @@ pub(crate) struct Supervisor {
     may_start: Gate,
     process: Process,
     state: State,
-    /// When it crashes, and for how long it is down then; the next one last.
+    /// The time and downtime of each remaining crash, with the next one last.
     crashes: Vec<(Instant, Duration)>,
-    bell: Arc<Bell>,
+    wake_flag: Arc<WakeFlag>,
     out: VecDeque<FromClient>,
 }
 
 impl Supervisor {
-    /// One that crashes now and then before `until`, as `seed` has it.
+    /// Creates a supervisor whose process crashes at random times before `until`.
     pub(crate) fn new(
         name: &str,
         main: Main,
@@ -224,14 +222,14 @@ impl Supervisor {
         let mut crashes: Vec<(Instant, Duration)> = (0..count).map(crash).collect();
         crashes.shared_sort_by(|one, other| other.cmp(one));
         let process = Process { shell: Rc::default(), seed: rng.random(), at, life: 0 };
-        let bell = Arc::new(Bell(AtomicBool::new(false)));
+        let wake_flag = Arc::new(WakeFlag(AtomicBool::new(false)));
         Self {
             main,
             may_start,
             process,
             state: State::Down(Instant::default()),
             crashes,
-            bell,
+            wake_flag,
             out: VecDeque::new(),
         }
     }
@@ -244,25 +242,25 @@ impl Supervisor {
             ..self.process.clone()
         };
         self.state = State::Up((self.main)(self.process.clone()));
-        self.bell.0.store(true, Ordering::Relaxed);
+        self.wake_flag.0.store(true, Ordering::Relaxed);
     }
 
-    /// Ends the life, as `state` has it from now on.
+    /// Terminates the current incarnation and enters `state`.
     fn end(&mut self, state: State) {
         let shell = self.process.shell.clone();
-        self.out.append(&mut shell.borrow_mut().die());
+        self.out.append(&mut shell.borrow_mut().terminate());
         self.state = state;
-        // What it still says as it is dropped nobody hears.
-        shell.borrow_mut().die();
+        // Discard any output that its destructors produced.
+        shell.borrow_mut().terminate();
     }
 
-    /// Lets it go on until it waits for something to happen.
-    fn go_on(&mut self) {
-        let waker = Waker::from(self.bell.clone());
-        while self.bell.0.swap(false, Ordering::Relaxed) {
+    /// Polls the process until it blocks.
+    fn run_until_blocked(&mut self) {
+        let waker = Waker::from(self.wake_flag.clone());
+        while self.wake_flag.0.swap(false, Ordering::Relaxed) {
             let State::Up(life) = &mut self.state else { return };
             if life.as_mut().poll(&mut Context::from_waker(&waker)).is_ready() {
-                return self.end(State::Over);
+                return self.end(State::Finished);
             }
         }
     }
@@ -277,11 +275,11 @@ impl Actor for Supervisor {
         }
         match self.state {
             State::Down(at) if at <= now.at && (self.may_start)() => self.start(now),
-            State::Down(at) => self.state = State::Down(at.max(now.at.after(LOOK))),
-            State::Up(_) => self.process.shell.borrow_mut().hear(now, input),
-            State::Over => {}
+            State::Down(at) => self.state = State::Down(at.max(now.at.after(START_CHECK_INTERVAL))),
+            State::Up(_) => self.process.shell.borrow_mut().handle_input(now, input),
+            State::Finished => {}
         }
-        self.go_on();
+        self.run_until_blocked();
     }
 
     fn poll(&mut self) -> Option<FromClient> {
@@ -299,7 +297,7 @@ impl Actor for Supervisor {
                 .into_iter()
                 .chain(self.crashes.last().map(|(at, _)| *at))
                 .min(),
-            State::Over => None,
+            State::Finished => None,
         }
     }
 }

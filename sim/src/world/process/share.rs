@@ -1,32 +1,33 @@
 //! An application's share consumer.
 
-use super::shell::{Hold, Shell};
+use super::shell::{Handle, Shell};
 use klamm_client::producer::Token;
 use klamm_client::share::{self, Acknowledgement, Command, Delivery, Event};
 use klamm_protocol::error::ErrorCode;
 use std::cell::RefCell;
 use std::rc::Rc;
 
-/// A member of a share group.
+/// A member of a share group. Create one with
+/// [`Process::share_consumer`](super::Process::share_consumer).
 pub struct ShareConsumer {
-    hold: Hold<share::ShareConsumer>,
+    handle: Handle<share::ShareConsumer>,
     last_token: u64,
 }
 
 impl ShareConsumer {
     pub(super) fn new(shell: &Rc<RefCell<Shell>>, machine: share::ShareConsumer) -> Self {
-        Self { hold: Hold::new(shell, machine), last_token: 0 }
+        Self { handle: Handle::new(shell, machine), last_token: 0 }
     }
 
-    /// Waits for up to `max_records`. Those that are not acknowledged before their locks expire are
-    /// delivered again.
+    /// Waits for records and returns up to `max_records`. Records that are not acknowledged before
+    /// their locks expire are delivered again.
     ///
     /// # Errors
     /// The group or a topic cannot be used, or records are corrupt.
     pub async fn poll(&mut self, max_records: usize) -> Result<Vec<Delivery>, Event> {
-        self.hold.tell(Command::Poll { max_records });
+        self.handle.tell(Command::Poll { max_records });
         loop {
-            match self.hold.event().await {
+            match self.handle.event().await {
                 Event::Records(deliveries) => return Ok(deliveries),
                 Event::Acknowledged { .. } => {}
                 other @ (Event::Corrupt { .. } | Event::Failed(_) | Event::Closed) => {
@@ -36,7 +37,7 @@ impl ShareConsumer {
         }
     }
 
-    /// Returns when the broker has stored the acknowledgements.
+    /// Acknowledges `deliveries` and waits until the broker has stored the acknowledgements.
     ///
     /// # Errors
     /// Some of them were not confirmed, so their records may be delivered again.
@@ -47,9 +48,9 @@ impl ShareConsumer {
     ) -> Result<(), ErrorCode> {
         self.last_token += 1;
         let acknowledgements = deliveries.iter().map(|delivery| (delivery.receipt, kind)).collect();
-        self.hold.tell(Command::Acknowledge { token: Token(self.last_token), acknowledgements });
+        self.handle.tell(Command::Acknowledge { token: Token(self.last_token), acknowledgements });
         loop {
-            if let Event::Acknowledged { token, failed } = self.hold.event().await
+            if let Event::Acknowledged { token, failed } = self.handle.event().await
                 && token.0 == self.last_token
             {
                 return failed.first().map_or(Ok(()), |(_, error)| Err(*error));
@@ -57,9 +58,9 @@ impl ShareConsumer {
         }
     }
 
-    /// Releases its records, and leaves the group.
+    /// Releases the acquired records and leaves the group.
     pub async fn close(self) {
-        self.hold.tell(Command::Close);
-        while self.hold.event().await != Event::Closed {}
+        self.handle.tell(Command::Close);
+        while self.handle.event().await != Event::Closed {}
     }
 }

@@ -1,8 +1,8 @@
-//! What a process holds while it lives: client machines of the core with their connections, alarms,
-//! and the one who waits for them.
+//! The runtime of one incarnation of a process: its client state machines, their connections,
+//! timers and wakers.
 //!
-//! Machines name connections and calls by numbers of their own. Outside each has the number of its
-//! machine in front.
+//! Each machine numbers its own connections and calls. Outside the process, these ids carry the
+//! machine's number in their high bits.
 
 use crate::world::actor::{FromClient, ToClient};
 use klamm_client::{Effect, Input};
@@ -16,26 +16,26 @@ use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
 
-/// A machine has so many bits for its numbers.
+/// The number of low bits that hold a machine's own connection or call id.
 const BITS: u32 = 32;
 
-/// A client machine, and what it has told.
+/// A client state machine and its pending events.
 pub(super) struct Slot<M: Machine> {
     machine: M,
-    /// Of the last input.
+    /// The time of the last input.
     now: Now,
     events: VecDeque<M::Event>,
 }
 
-/// A machine, whatever it is.
-trait Runs {
-    fn hear(&mut self, now: Now, input: ToClient);
+/// A type-erased client state machine.
+trait AnyMachine {
+    fn handle_input(&mut self, now: Now, input: ToClient);
     fn poll(&mut self) -> Option<FromClient>;
     fn deadline(&self) -> Option<Instant>;
 }
 
-impl<M: Machine> Runs for Slot<M> {
-    fn hear(&mut self, now: Now, input: ToClient) {
+impl<M: Machine> AnyMachine for Slot<M> {
+    fn handle_input(&mut self, now: Now, input: ToClient) {
         let input = match input {
             ToClient::Tick => Input::Tick,
             ToClient::Connected { conn } => Input::Connected { conn },
@@ -70,20 +70,20 @@ impl<M: Machine> Runs for Slot<M> {
     }
 }
 
-/// All that a process holds.
+/// All resources of a running process.
 #[derive(Default)]
 pub(super) struct Shell {
     now: Now,
     next: u64,
-    machines: SortedMap<u64, Rc<RefCell<dyn Runs>>>,
+    machines: SortedMap<u64, Rc<RefCell<dyn AnyMachine>>>,
     conns: SortedSet<ConnId>,
-    alarms: SortedSet<Instant>,
+    timers: SortedSet<Instant>,
     waiting: Vec<Waker>,
     out: VecDeque<FromClient>,
 }
 
 impl Shell {
-    /// One whose machines are numbered from `next` on: numbers are not used again in another life.
+    /// Numbers its machines after `next`, so that no number is reused across incarnations.
     pub(super) fn new(now: Now, next: u64) -> Self {
         Self { now, next, ..Self::default() }
     }
@@ -92,13 +92,13 @@ impl Shell {
         self.now
     }
 
-    /// The number of the next machine.
+    /// The counter from which machines are numbered.
     pub(super) fn next(&self) -> u64 {
         self.next
     }
 
-    /// Something happened to the process.
-    pub(super) fn hear(&mut self, now: Now, input: ToClient) {
+    /// Routes an input to the machine that it belongs to.
+    pub(super) fn handle_input(&mut self, now: Now, input: ToClient) {
         self.now = now;
         let number = match &input {
             ToClient::Tick => return self.tick(),
@@ -110,7 +110,7 @@ impl Shell {
             ToClient::Answer { call, .. } => call.0 >> BITS,
         };
         let own = |id: u64| id & ((1 << BITS) - 1);
-        self.turn(
+        self.dispatch(
             number,
             match input {
                 ToClient::Tick => ToClient::Tick,
@@ -125,8 +125,8 @@ impl Shell {
 
     fn tick(&mut self) {
         let now = self.now.at;
-        self.alarms.retain(|at| *at > now);
-        let is_due = |machine: &Rc<RefCell<dyn Runs>>| {
+        self.timers.retain(|at| *at > now);
+        let is_due = |machine: &Rc<RefCell<dyn AnyMachine>>| {
             machine.borrow().deadline().is_some_and(|at| at <= now)
         };
         let due: Vec<u64> = self
@@ -135,14 +135,14 @@ impl Shell {
             .filter(|(_, machine)| is_due(machine))
             .map(|(number, _)| *number)
             .collect();
-        due.into_iter().for_each(|number| self.turn(number, ToClient::Tick));
+        due.into_iter().for_each(|number| self.dispatch(number, ToClient::Tick));
         self.wake();
     }
 
-    /// Tells one machine, and does what it wants.
-    fn turn(&mut self, number: u64, input: ToClient) {
+    /// Passes an input to one machine and collects its effects.
+    fn dispatch(&mut self, number: u64, input: ToClient) {
         if let Some(machine) = self.machines.get(&number).cloned() {
-            machine.borrow_mut().hear(self.now, input);
+            machine.borrow_mut().handle_input(self.now, input);
             self.drain(number);
         }
     }
@@ -180,41 +180,42 @@ impl Shell {
         self.waiting.drain(..).for_each(Waker::wake);
     }
 
-    /// The next thing that the process does.
+    /// Takes the next output of the process.
     pub(super) fn poll(&mut self) -> Option<FromClient> {
         self.out.pop_front()
     }
 
-    /// When to tick it.
+    /// When the next tick is due.
     pub(super) fn deadline(&self) -> Option<Instant> {
         let machines = self.machines.values().filter_map(|machine| machine.borrow().deadline());
-        machines.chain(self.alarms.first().copied()).min()
+        machines.chain(self.timers.first().copied()).min()
     }
 
-    /// The process is gone: the operating system closes its connections behind what was sent.
-    pub(super) fn die(&mut self) -> VecDeque<FromClient> {
+    /// Terminates the process and returns its remaining output. As in an operating system, its
+    /// connections are closed after the data already sent.
+    pub(super) fn terminate(&mut self) -> VecDeque<FromClient> {
         self.machines.clear();
         let conns = std::mem::take(&mut self.conns);
         self.out.extend(conns.into_iter().map(|conn| FromClient::Close { conn }));
         std::mem::take(&mut self.out)
     }
 
-    /// Wakes whoever waits at that time, or when anything happens.
+    /// Registers `waker` to be woken on the next input, and at `until` at the latest.
     pub(super) fn wait(&mut self, waker: &Waker, until: Option<Instant>) {
         self.waiting.push(waker.clone());
-        self.alarms.extend(until);
+        self.timers.extend(until);
     }
 }
 
-/// An application's hold on one of its machines. Dropped, the machine is gone and its connections
-/// end.
-pub(super) struct Hold<M: Machine> {
+/// An application's handle to one of its machines. Dropping it removes the machine and closes its
+/// connections.
+pub(super) struct Handle<M: Machine> {
     shell: Rc<RefCell<Shell>>,
     number: u64,
     slot: Rc<RefCell<Slot<M>>>,
 }
 
-impl<M: Machine + 'static> Hold<M> {
+impl<M: Machine + 'static> Handle<M> {
     pub(super) fn new(shell: &Rc<RefCell<Shell>>, machine: M) -> Self {
         let slot = Rc::new(RefCell::new(Slot {
             machine,
@@ -228,24 +229,24 @@ impl<M: Machine + 'static> Hold<M> {
             shell.machines.insert(number, slot.clone());
             number
         };
-        let held = Self { shell: shell.clone(), number, slot };
-        held.shell.borrow_mut().turn(number, ToClient::Tick);
-        held
+        let handle = Self { shell: shell.clone(), number, slot };
+        handle.shell.borrow_mut().dispatch(number, ToClient::Tick);
+        handle
     }
 
-    /// Asks the machine for something.
+    /// Sends a command to the machine.
     pub(super) fn tell(&self, command: M::Command) {
         let mut shell = self.shell.borrow_mut();
         self.slot.borrow_mut().machine.handle(shell.now, Input::App(command));
         shell.drain(self.number);
     }
 
-    /// What the machine has told and nobody has taken yet.
+    /// Takes the next pending event, if any.
     pub(super) fn take_event(&self) -> Option<M::Event> {
         self.slot.borrow_mut().events.pop_front()
     }
 
-    /// The next thing that the machine tells.
+    /// Waits for the next event.
     pub(super) async fn event(&self) -> M::Event {
         poll_fn(|cx| {
             let event = self.take_event();
@@ -257,20 +258,19 @@ impl<M: Machine + 'static> Hold<M> {
         .await
     }
 
-    /// Looks at the machine.
-    pub(super) fn look<T>(&self, look: impl FnOnce(&M) -> T) -> T {
-        look(&self.slot.borrow().machine)
+    pub(super) fn inspect<T>(&self, inspect: impl FnOnce(&M) -> T) -> T {
+        inspect(&self.slot.borrow().machine)
     }
 
-    /// Wakes `waker` when anything has happened.
+    /// Registers `waker` to be woken on the next input.
     pub(super) fn wait(&self, waker: &Waker) {
         self.shell.borrow_mut().wait(waker, None);
     }
 }
 
-impl<M: Machine> Drop for Hold<M> {
+impl<M: Machine> Drop for Handle<M> {
     fn drop(&mut self) {
-        // A process that dies lets go of everything at once, and its shell sees to that.
+        // The shell is borrowed while the process terminates, and then releases everything itself.
         let Ok(mut shell) = self.shell.try_borrow_mut() else { return };
         shell.machines.remove(&self.number);
         let (ends, number) = (self.number << BITS, self.number);

@@ -1,7 +1,7 @@
-//! The transactional producer of an application: the core's machine, to be awaited.
+//! An async wrapper around the transactional producer state machine, for applications.
 
 use super::client::record;
-use super::shell::{Hold, Shell};
+use super::shell::{Handle, Shell};
 use klamm_client::GroupOffsets;
 use klamm_client::producer::Token;
 use klamm_client::producer::transactional::{self, Command, Event, TransactionError};
@@ -10,8 +10,9 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 /// Writes records and commits offsets in transactions. A transaction begins with its first record.
+/// Create one with [`Process::transactional_producer`](super::Process::transactional_producer).
 pub struct TransactionalProducer {
-    hold: Hold<transactional::TransactionalProducer>,
+    handle: Handle<transactional::TransactionalProducer>,
 }
 
 impl TransactionalProducer {
@@ -19,17 +20,17 @@ impl TransactionalProducer {
         shell: &Rc<RefCell<Shell>>,
         machine: transactional::TransactionalProducer,
     ) -> Self {
-        Self { hold: Hold::new(shell, machine) }
+        Self { handle: Handle::new(shell, machine) }
     }
 
-    /// Waits until the earlier producers with this id are fenced, and their transactions have
-    /// ended. Call it once, before anything else, or not at all.
+    /// Waits until earlier producers with this id are fenced and their transactions have ended.
+    /// Calling it is optional, but it must be the first call and must not be repeated.
     ///
     /// # Errors
-    /// The coordinator has rejected this producer, or was not reached in time.
+    /// The coordinator rejected this producer, or was not reached in time.
     pub async fn ready(&mut self) -> Result<(), ErrorCode> {
         loop {
-            let event = self.hold.event().await;
+            let event = self.handle.event().await;
             if let Event::Failed(code) = event {
                 return Err(code);
             } else if event == Event::Ready {
@@ -41,21 +42,21 @@ impl TransactionalProducer {
     /// Adds a record to the transaction. If it cannot be written, the commit fails.
     ///
     /// # Panics
-    /// If the records that are not acknowledged yet fill `buffer.memory`.
+    /// If unacknowledged records fill `buffer.memory`.
     pub fn send(&mut self, topic: &str, key: Option<&str>, value: &str) {
-        let room = self.hold.look(transactional::TransactionalProducer::room);
+        let room = self.handle.inspect(transactional::TransactionalProducer::room);
         assert!(
             room > 2 * (key.map_or(0, str::len) + value.len()) + 200,
             "the producer's buffer is full: commit more often"
         );
-        self.hold.tell(Command::Send(record(Token(0), topic, key, value)));
+        self.handle.tell(Command::Send(record(Token(0), topic, key, value)));
     }
 
     /// Commits the transaction, together with a consumer's [`offsets`](super::Consumer::offsets).
     ///
     /// # Errors
-    /// It was aborted instead, or the producer has stopped working. Either way the consumer must
-    /// start again from its group's offsets.
+    /// The transaction was aborted instead, or the producer had a fatal error. In both cases the
+    /// consumer must resume from its group's committed offsets.
     pub async fn commit(&mut self, offsets: Option<GroupOffsets>) -> Result<(), TransactionError> {
         self.end(Command::Commit(offsets)).await
     }
@@ -63,15 +64,15 @@ impl TransactionalProducer {
     /// Aborts the transaction.
     ///
     /// # Errors
-    /// The producer has stopped working.
+    /// The producer had a fatal error.
     pub async fn abort(&mut self) -> Result<(), TransactionError> {
         self.end(Command::Abort).await
     }
 
     async fn end(&mut self, command: Command) -> Result<(), TransactionError> {
-        self.hold.tell(command);
+        self.handle.tell(command);
         loop {
-            if let Event::Ended(outcome) = self.hold.event().await {
+            if let Event::Ended(outcome) = self.handle.event().await {
                 return outcome;
             }
         }
