@@ -5,7 +5,7 @@ use std::time::Duration;
 
 /// Two slow syncs of a healthy disk.
 const SYNCS: Duration = Duration::from_millis(60);
-/// Two packets that a healthy network has to send again.
+/// Two retransmissions on a healthy network.
 const RETRANSMISSIONS: Duration = Duration::from_millis(450);
 /// After this, a node or a canary gives up on an unanswered request.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);

@@ -40,8 +40,8 @@ impl Plan {
         self.faults.iter().any(|(_, fault)| matches!(fault, Fault::WrongClock { .. }))
     }
 
-    /// How far the clocks that the cluster has to believe may be wrong: by steps within its
-    /// tolerance, and by larger ones if they can hit a majority.
+    /// The maximum error of the clocks that the cluster must trust: the sum of the steps within its
+    /// tolerance, and of larger ones if they can affect a majority.
     pub(crate) fn believed_clock_error_ms(&self) -> i64 {
         let wrong_nodes = self.clock_steps().filter(|by| *by > CLOCK_TOLERANCE_MS).count()
             + usize::from(self.has_wrong_clock());
@@ -49,8 +49,8 @@ impl Plan {
         self.clock_steps().filter(|by| *by <= CLOCK_TOLERANCE_MS || may_be_majority).sum()
     }
 
-    /// By how much more a stamp may be early: a node that restarts with a wrong clock does not know
-    /// for how long it was down.
+    /// How much earlier than that a timestamp may be: a node that restarts with a wrong clock does
+    /// not know how long it was down.
     pub(crate) fn stamp_lag_ms(&self) -> i64 {
         if self.has_wrong_clock() || self.clock_steps().any(|by| by > CLOCK_TOLERANCE_MS) {
             CLOCK_TOLERANCE_MS
@@ -59,14 +59,14 @@ impl Plan {
         }
     }
 
-    /// By how much more a record may expire before its timestamp says: a lone node with a wrong
-    /// clock counts from its append.
+    /// How much earlier than its timestamp implies a record may expire: a single node with a wrong
+    /// clock counts from the append.
     pub(crate) fn dated_ahead_ms(&self) -> i64 {
         let spread = self.producers.iter().map(|knobs| knobs.time_spread_ms).max().unwrap_or(0);
         if self.stamp_lag_ms() > 0 { spread } else { 0 }
     }
 
-    /// How fast or slow a node's clocks may run, in millionths.
+    /// The maximum drift of a node's clocks, in parts per million.
     pub(crate) fn drift_ppm(&self) -> i64 {
         if self.faults.iter().any(|(_, fault)| matches!(fault, Fault::Drift(_))) {
             DRIFT_MAX

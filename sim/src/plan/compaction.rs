@@ -1,19 +1,20 @@
-//! The compacted topic of a run, and how eagerly logs are cleaned: those of groups' offsets too.
+//! The compacted topic of a run and the log cleaner's settings, which also apply to the offsets
+//! topic.
 
 use super::pick;
 use crate::random::Random as _;
 use klamm_protocol::rng::Rng;
 use serde::{Deserialize, Serialize};
 
-/// What the cleaner has to do.
+/// The compacted workload and the log cleaner's settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CompactionKnobs {
-    /// How many keys a partition has.
+    /// The number of keys per partition.
     pub keys: u32,
-    /// `retention.ms` of the topic, where its policy is `compact,delete`.
+    /// `retention.ms` of the topic, if its policy is `compact,delete`.
     pub retention_ms: Option<i64>,
-    /// Bytes of a segment.
+    /// The segment size.
     pub segment_bytes: u32,
     /// `log.cleaner.min.cleanable.ratio`, in hundredths
     pub dirty_percent: u32,
@@ -27,9 +28,9 @@ pub struct CompactionKnobs {
     pub backoff_ms: u64,
     /// `log.cleaner.dedupe.buffer.size`
     pub key_bytes: u64,
-    /// A producer pauses up to so many ms between two batches.
+    /// A producer's longest pause between two batches.
     pub think_ms: u64,
-    /// Nodes die as a cleaned segment takes the place of others.
+    /// Whether nodes crash while a cleaned segment is swapped in.
     #[serde(default)]
     pub deadly: bool,
 }
@@ -37,7 +38,7 @@ pub struct CompactionKnobs {
 /// A third of the clusters remove tombstones and markers after this time, so that replicas catch up
 /// with logs that have lost some.
 const SHORT_RETENTION_MS: i64 = 500;
-/// In the others they outlive the run unless a clock jumps, so that a consumer must see them
+/// In the other clusters they outlive the run unless a clock jumps, so a consumer must see them
 /// whichever replicas it reads from.
 const LONG_RETENTION_MS: i64 = 600_000;
 
@@ -53,7 +54,7 @@ impl CompactionKnobs {
     }
 }
 
-/// In two of five runs.
+/// Two in five runs have a compacted topic.
 pub(super) fn compaction(rng: &mut Rng) -> Option<CompactionKnobs> {
     let min_lag_ms = *pick(rng, &[0, 0, 500]);
     let knobs = CompactionKnobs {
@@ -69,6 +70,6 @@ pub(super) fn compaction(rng: &mut Rng) -> Option<CompactionKnobs> {
         think_ms: *pick(rng, &[20, 100, 300]),
         deadly: false,
     };
-    let is_there = rng.random_ratio(2, 5);
-    is_there.then_some(CompactionKnobs { deadly: rng.random_bool(0.5), ..knobs })
+    let is_enabled = rng.random_ratio(2, 5);
+    is_enabled.then_some(CompactionKnobs { deadly: rng.random_bool(0.5), ..knobs })
 }

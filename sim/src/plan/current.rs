@@ -1,4 +1,4 @@
-//! The plan: all that a seed decides about a run.
+//! The plan: the configuration, workload and faults of a run.
 
 pub use super::fault::{Fault, FileKind, Spoilt};
 pub use super::mistakes::Mistake;
@@ -22,120 +22,122 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Everything a seed decides.
+/// The configuration, workload and faults that a seed generates.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Plan {
     /// The seed.
     pub seed: u64,
-    /// How many nodes there are.
+    /// The number of nodes.
     pub nodes: u32,
-    /// The first so many are controllers only, and the others brokers only; 0: each is both.
+    /// The number of dedicated controllers. They are the first nodes, and the rest are brokers
+    /// only. If 0, every node has both roles.
     pub controllers: u32,
-    /// Replicas of a partition for which nothing else is said.
+    /// The default replication factor.
     pub replication: i16,
-    /// `min.insync.replicas`, the same.
+    /// The default `min.insync.replicas`.
     pub min_isr: u32,
-    /// The topics under test, and behind them the one of producers that are not idempotent.
+    /// The topics under test, followed by the topic for non-idempotent producers.
     pub topics: Vec<TopicKnobs>,
-    /// Voters of the metadata quorum come and go, if they do.
+    /// Set if the voters of the metadata quorum change during the run.
     pub quorum: Option<QuorumKnobs>,
-    /// The time-outs of that quorum, if they are not the usual ones.
+    /// The quorum's timeouts, if they are not the defaults.
     #[serde(default)]
     pub patience: Option<PatienceKnobs>,
-    /// About so often somebody moves replicas between nodes, in ns.
+    /// The approximate interval between partition reassignments, in ns.
     pub reassign: Option<u64>,
-    /// About so often somebody changes `min.insync.replicas` of a topic, in ns.
+    /// The approximate interval between changes of a topic's `min.insync.replicas`, in ns.
     pub minimum: Option<u64>,
-    /// Brokers stand in so many racks, and some clients read from the replica in theirs (KIP-392);
-    /// 0: nobody says where it stands.
+    /// The number of racks. Some clients fetch from the replica in their rack (KIP-392). If 0, no
+    /// racks are configured.
     pub racks: u32,
-    /// Log directories of a broker, each on a disk of its own.
+    /// The number of log directories per broker, each on its own disk.
     pub disks: u32,
-    /// About so often somebody moves replicas between those of a broker, in ns.
+    /// The approximate interval between replica moves across log directories, in ns.
     pub move_dirs: Option<u64>,
-    /// To so many bytes a second somebody throttles those moves, and replicas that catch up.
+    /// The throttle for those moves and for replicas that catch up, in bytes per second.
     pub throttle: Option<u64>,
     /// `broker.session.timeout.ms`
     pub session_ms: u64,
     /// `replica.lag.time.max.ms`
     pub lag_ms: u64,
-    /// How followers fetch, if not as usual.
+    /// The replica fetchers' settings, if they are not the defaults.
     #[serde(default)]
     pub fetchers: Option<FetcherKnobs>,
     /// `leader.imbalance.check.interval.seconds`
     pub imbalance_s: u64,
-    /// In so many of a hundred cases, another node dies soon after one came back.
+    /// The percentage of restarts that are soon followed by the crash of another node.
     pub relay: u32,
-    /// In so many of a hundred cases, a node is told to stop soon after it came back, perhaps
-    /// before it has read what it had.
+    /// The percentage of restarts after which the node is soon shut down again, possibly before it
+    /// has loaded its logs.
     #[serde(default)]
     pub recall: u32,
-    /// How many keys there are; two share a topic.
+    /// The number of keys. Two keys share a topic.
     pub keys: u32,
-    /// When an append counts as done.
+    /// `log.durability`
     #[serde(with = "words::durability")]
     pub durability: Durability,
     /// `internal.segment.bytes` of the topics.
     pub segment_bytes: u32,
-    /// Bytes the broker holds of the newest batches.
+    /// The size of the broker's cache of recent batches.
     pub tail_bytes: u64,
     /// Bytes between index entries.
     pub index_interval: u64,
-    /// Index entries are written in runs of so many.
+    /// The number of index entries written at once.
     pub index_run: usize,
-    /// Files kept open.
+    /// The maximum number of open files.
     pub open_files: usize,
-    /// Requests and answers pass through the codec.
+    /// Whether requests and responses are encoded and decoded.
     pub codec: bool,
-    /// Network delay between these, in ns.
+    /// The minimum and maximum network delay, in ns.
     pub delay: (u64, u64),
-    /// Producers.
+    /// The producers' settings.
     pub producers: Vec<ProducerKnobs>,
-    /// Clients send in bursts, and rest between them ([`Traffic`]).
+    /// Whether clients send in bursts with pauses in between ([`Traffic`]).
     #[serde(default)]
     pub is_light: bool,
-    /// How many readers read along.
+    /// The number of readers.
     pub readers: u32,
-    /// What deletes records of the topics under test, if anything.
+    /// How records of the topics under test are deleted, if at all.
     pub trim: Option<Trim>,
-    /// About so often an operator changes something, in ns.
+    /// The approximate interval between an operator's changes, in ns.
     pub operator: Option<u64>,
-    /// How small the metadata log is kept, if it is.
+    /// Snapshot and retention settings that keep the metadata log short, if any.
     pub metadata: Option<MetadataKnobs>,
     /// Consumer groups.
     pub groups: Vec<GroupKnobs>,
-    /// Offsets expire after a minute, and in the end groups are left alone for longer than that:
-    /// they live, and so must keep theirs.
+    /// Whether offsets expire after a minute, and groups idle for longer than that at the end of
+    /// the run. The groups still have members, so they must keep their offsets.
     pub idles: bool,
-    /// For how many fetch sessions a broker has room, if not for all.
+    /// The number of fetch session slots per broker, if limited.
     pub fetch_sessions: Option<u32>,
-    /// The compacted topic, if there is one, and how eagerly logs are cleaned.
+    /// The compacted topic and the log cleaner's settings, if any.
     #[serde(default)]
     pub compaction: Option<CompactionKnobs>,
-    /// Clients also use the partitions of other workloads, so that their features meet.
+    /// Whether clients also use the partitions of other workloads, so that features interact.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub shares_topics: bool,
     /// Tiered storage, if the run has it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tiering: Option<TieringKnobs>,
-    /// When it is noted where all nodes stand.
+    /// When to record the state of all nodes.
     pub look_at: Option<u64>,
-    /// How long clients are at work before the run heals and drains, in ns.
+    /// How long clients run before the cluster is healed and drained, in ns.
     pub load: u64,
-    /// Clients, by their numbers, that are not there.
+    /// The ids of the clients that are left out.
     pub absent: BTreeSet<u32>,
-    /// When which fault strikes, in order.
+    /// The faults and their times in ns, sorted by time.
     pub faults: Vec<(u64, Fault)>,
 }
 
 impl Plan {
-    /// What `seed` decides, in general: a swarm of knobs and a random subset of the faults.
+    /// Generates the general plan for `seed`: random settings and a random subset of the faults
+    /// (swarm testing).
     #[must_use]
     pub fn general(seed: u64) -> Self {
-        let plan = Self::drawn(seed);
+        let plan = Self::generate(seed);
         let idles = rng::stream(seed, "idle").random_ratio(1, 4) && !plan.groups.is_empty();
-        let faults = fault::with_spoilt_files(plan.faults, &mut rng::stream(seed, "spoilt files"));
+        let faults = fault::with_corrupt_files(plan.faults, &mut rng::stream(seed, "spoilt files"));
         let mut faults = fault::with_missing_space(
             faults,
             plan.durability,
@@ -147,7 +149,7 @@ impl Plan {
         if rng::stream(seed, "disks").random_ratio(1, 4) { plan.with_two_disks() } else { plan }
     }
 
-    /// Brokers have two log directories, each on a disk of its own.
+    /// Gives brokers two log directories, each on its own disk.
     fn with_two_disks(self) -> Self {
         let mut rng = rng::stream(self.seed, "two disks");
         let move_dirs = *pick(&mut rng, &[None, Some(SECOND), Some(3 * SECOND)]);
@@ -158,7 +160,7 @@ impl Plan {
     }
 
     #[cold]
-    fn drawn(seed: u64) -> Self {
+    fn generate(seed: u64) -> Self {
         let mut rng = rng::stream(seed, "plan");
         let rng = &mut rng;
         let durability =
@@ -230,7 +232,7 @@ impl Plan {
             absent: BTreeSet::new(),
             faults: {
                 let faults = fault::faults(durability, &mut rng::stream(seed, "faults"));
-                let faults = fault::with_used_up_inodes(faults, &mut rng::stream(seed, "inodes"));
+                let faults = fault::with_exhausted_inodes(faults, &mut rng::stream(seed, "inodes"));
                 triggered_crash::with(faults, durability, &mut rng::stream(seed, "ambush"))
             },
         }
@@ -244,7 +246,7 @@ impl Plan {
         self.faults.iter().any(|(_, fault)| matches!(fault, Fault::Rot { .. }))
     }
 
-    /// Whether some nodes of the mesh pass for Apache Kafka.
+    /// Whether some nodes of the mesh imitate Apache Kafka.
     pub(crate) fn has_kafka_dialect(&self) -> bool {
         self.seed % 4 == 1
     }
@@ -260,7 +262,7 @@ impl Plan {
             && !self.faults.iter().any(|(_, fault)| loses_data(fault))
     }
 
-    /// Whether copies may be gone, or bad, that are then filled anew.
+    /// Whether replicas may be lost or corrupted, and then re-replicated.
     #[must_use]
     pub(crate) fn fills_anew(&self) -> bool {
         let takes = |fault: &Fault| {
@@ -270,7 +272,7 @@ impl Plan {
         self.nodes > 1 && self.faults.iter().any(|(_, fault)| takes(fault))
     }
 
-    /// Whether a node may lose what it has acknowledged, so that another one must have it.
+    /// Whether a node may lose acknowledged data, so that another node must have it.
     #[must_use]
     pub(crate) fn loses_a_copy(&self) -> bool {
         let is_cached = self.durability == Durability::PageCache;
@@ -287,12 +289,12 @@ impl Plan {
             && faults().any(|fault| matches!(fault, Fault::BreakDisk { .. }))
     }
 
-    /// What whole nodes on madsim carry of it.
+    /// Restricts the plan to the faults that the madsim tier supports.
     #[must_use]
     pub fn of_whole_nodes(mut self) -> Self {
         self.faults.retain(|(_, fault)| !matches!(fault, Fault::Garble { .. } | Fault::Relocate));
         for (_, fault) in &mut self.faults {
-            // Nobody sees there what a leader asks.
+            // That tier cannot observe a leader's ISR proposals.
             if let Fault::RebootInProposal { down, .. } = *fault {
                 *fault = Fault::PowerLoss { after: 0, down };
             }
@@ -300,7 +302,8 @@ impl Plan {
         self
     }
 
-    /// `group.consumer.session.timeout.ms`: the longest that a group of that protocol wants.
+    /// `group.consumer.session.timeout.ms`: the longest session timeout of any group that uses the
+    /// consumer protocol.
     #[must_use]
     pub fn consumer_session(&self) -> Option<Duration> {
         self.groups.iter().filter(|group| group.consumer.is_some()).map(|group| group.session).max()
@@ -311,18 +314,18 @@ impl Plan {
         self.consumer_session().unwrap_or(Duration::from_secs(6))
     }
 
-    /// The rack of whoever has this number: the racks take turns.
+    /// The rack of the node or client with this number. Racks are assigned round-robin.
     #[must_use]
     pub(crate) fn rack_of(&self, number: u32) -> Option<String> {
         Some(format!("r{}", number.checked_rem(self.racks)?))
     }
 
-    /// The numbers of the nodes.
+    /// The ids of all nodes.
     pub fn nodes(&self) -> impl Iterator<Item = u32> + use<> {
         1..=self.nodes
     }
 
-    /// Those of them that hold topics and serve clients.
+    /// The ids of the nodes with the broker role.
     pub fn brokers(&self) -> impl Iterator<Item = u32> + use<> {
         self.controllers + 1..=self.nodes
     }
@@ -338,12 +341,12 @@ impl Plan {
         has_three && has_defaults && rng::stream(self.seed, "replication keys").random_bool(0.5)
     }
 
-    /// Those of them that vote in the metadata quorum, or may.
+    /// The ids of the nodes that are or may become voters of the metadata quorum.
     pub fn voters(&self) -> impl Iterator<Item = u32> + use<> {
         1..=if self.controllers == 0 { self.nodes } else { self.controllers }
     }
 
-    /// Those of them that vote at first.
+    /// The ids of the initial voters.
     #[must_use]
     pub(crate) fn first_voters(&self) -> Vec<u32> {
         let count = self.quorum.map_or(u32::MAX, |knobs| knobs.first);
@@ -355,7 +358,7 @@ impl Plan {
         self
     }
 
-    /// The same on so many nodes; on 0, the seed says on how many.
+    /// Extends the plan to a cluster of `nodes` nodes. If 0, the seed chooses the number.
     #[must_use]
     #[cold]
     pub fn on(self, nodes: u32) -> Self {
@@ -372,7 +375,7 @@ impl Plan {
             topics::topics(self.topics.len(), brokers, &mut rng::stream(self.seed, "topics"));
         let candidates: Vec<u32> = (controllers + 1..=nodes).collect();
         let mut faults = self.faults.clone();
-        faults.extend(fault::of_clusters(
+        faults.extend(fault::cluster_faults(
             self.durability,
             &mut rng::stream(self.seed, "cluster faults"),
         ));
@@ -380,7 +383,7 @@ impl Plan {
             faults = fault::with_wipes(faults, &mut roles);
             topics.iter_mut().for_each(TopicKnobs::survive_a_wipe);
         } else {
-            // The bad copy must not be the last one.
+            // Only without wipes: the corrupt replica must not be the last one.
             faults = fault::with_rot(
                 faults,
                 self.durability,
@@ -397,7 +400,7 @@ impl Plan {
             quorum.wipes_until = voter_wipes.iter().map(|(at, _)| *at).max().unwrap_or(0);
         }
         if controllers == 0 && !voter_wipes.is_empty() {
-            fault::beside_wipes(&mut faults);
+            fault::remove_bit_flips(&mut faults);
             topics.iter_mut().for_each(TopicKnobs::survive_a_wipe);
         }
         faults.extend(voter_wipes);
@@ -409,8 +412,8 @@ impl Plan {
             );
             topics.iter_mut().for_each(TopicKnobs::survive_a_wipe);
         }
-        // One machine loses what page-cache durability does not keep: whatever it had acknowledged
-        // is on another one.
+        // One machine loses its unflushed data, so everything that it acknowledged must also be on
+        // another one.
         let loses_one = self.durability == Durability::PageCache
             && rng::stream(self.seed, "loss").random_bool(0.5);
         if loses_one {
@@ -445,7 +448,7 @@ impl Plan {
             &mut rng::stream(self.seed, "configuration mistake"),
         ));
         faults.shared_sort();
-        let is_emptied = self.durability == Durability::Fsync
+        let loses_disks = self.durability == Durability::Fsync
             && faults.iter().any(|(_, fault)| fault.takes_a_disk());
         let moves = *pick(
             &mut rng::stream(self.seed, "reassign"),
@@ -464,8 +467,8 @@ impl Plan {
             imbalance_s: *pick(&mut rng, &[300, 300, 1, 4]),
             quorum,
             patience: quorum::patience(self.delay.1, &mut rng::stream(self.seed, "patience")),
-            // Where disks are lost it may well be that for a moment only an empty one is there.
-            relay: *pick(&mut rng, if is_emptied { &[0, 60, 60] } else { &[0, 0, 60] }),
+            // In runs that lose disks, this can briefly leave only an empty replica online.
+            relay: *pick(&mut rng, if loses_disks { &[0, 60, 60] } else { &[0, 0, 60] }),
             reassign: moves,
             minimum: *pick(
                 &mut rng::stream(self.seed, "minimum"),

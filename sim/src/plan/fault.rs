@@ -1,4 +1,4 @@
-//! What goes wrong in a run, and when.
+//! The faults of a run and their schedule.
 
 use super::{LOAD, MS, SECOND, pick};
 use crate::random::Random as _;
@@ -9,191 +9,191 @@ use rand::seq::SliceRandom as _;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
-/// A clock is off by so many millionths at most.
+/// The maximum clock drift, in parts per million.
 pub(crate) const DRIFT_MAX: i64 = 50_000;
 
-/// A fault.
+/// A fault that the simulator can inject. Durations are in nanoseconds unless stated otherwise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Fault {
-    /// The process dies after so many more effects; it starts again after `down`.
+    /// The node's process crashes and is restarted.
     Kill {
-        /// Effects carried out before.
+        /// The number of effects that the node executes before the crash.
         after: u64,
-        /// How long it stays down, in ns.
+        /// The downtime, in ns.
         down: u64,
     },
-    /// The machine loses power after so many more effects.
+    /// The node's machine loses power and is restarted.
     PowerLoss {
-        /// Effects carried out before.
+        /// The number of effects that the node executes before the power loss.
         after: u64,
-        /// How long it stays down, in ns.
+        /// The downtime, in ns.
         down: u64,
     },
-    /// A clean stop, and a start after `down`.
+    /// The node shuts down cleanly and is restarted.
     Restart {
-        /// How long it stays down, in ns.
+        /// The downtime, in ns.
         down: u64,
     },
-    /// Nothing reaches the node for so long, in ns.
+    /// The node receives no input for this many ns.
     Pause(u64),
-    /// Nothing reaches one client for so long, in ns.
+    /// One client receives no input for this many ns.
     PauseClient(u64),
-    /// One client is cut from the node for so long, in ns.
+    /// One client is partitioned from the node for this many ns.
     Cut(u64),
-    /// So many connections are reset.
+    /// This many connections are reset.
     Reset(u32),
-    /// The disk is so many times as slow for so long, in ns.
+    /// The disk is slow.
     SlowDisk {
-        /// How many times.
+        /// The factor by which its latency grows.
         factor: u32,
-        /// For how long, in ns.
+        /// The duration, in ns.
         lasts: u64,
     },
-    /// The next sync fails; the machine is then started anew, since what the operating system holds
-    /// can no longer be trusted.
+    /// The next fsync fails. The machine is then rebooted, because its page cache can no longer be
+    /// trusted.
     FailSync,
     /// The next write fails.
     FailWrite,
-    /// The next reads fail.
+    /// This many of the next reads fail.
     FailReads(u32),
-    /// The disk has only so many bytes left, for so long, in ns.
+    /// The disk is full or nearly full.
     FillDisk {
-        /// Bytes left.
+        /// The free space, in bytes.
         left: u64,
-        /// For how long, in ns.
+        /// The duration, in ns.
         lasts: u64,
-        /// There are bytes enough, but no new file can be made: the inodes are used up.
+        /// The disk runs out of inodes instead: it has space, but no file can be created.
         #[serde(default)]
         files: bool,
     },
-    /// The second disk takes nothing more for so long, in ns, whatever is deleted there. The node
-    /// goes on, since its metadata lies on the first.
+    /// The second disk is full, even if files are deleted. The node keeps running, because its
+    /// metadata log is on the first disk.
     FillSecondDisk {
-        /// For how long, in ns.
+        /// The duration, in ns.
         lasts: u64,
     },
-    /// Nothing can be done with the second disk for so long: what lies there is offline until the
-    /// next start behind that.
+    /// All I/O on the second disk fails. Its replicas are offline until the first restart after the
+    /// fault has ended.
     BreakDisk {
-        /// For how long, in ns.
+        /// The duration, in ns.
         lasts: u64,
     },
-    /// The node's wall clock jumps by so many ms.
+    /// The node's wall clock jumps by this many ms.
     ClockJump(i64),
-    /// A bit of a synced batch flips on that node: `pick` says which.
+    /// A bit flips in a flushed batch.
     Rot {
-        /// Always the same in a run: everything has a good copy on the other nodes.
+        /// The node. A run corrupts few enough nodes that an intact copy remains on another one.
         node: u32,
-        /// Chance.
+        /// A random number that selects the bit.
         pick: u64,
-        /// The segment stays as it is, and so many reads of it get the bytes of another sector.
+        /// If not 0, the segment stays intact, and this many reads of it return another sector.
         #[serde(default)]
         misreads: u32,
     },
-    /// When the node next passes one of some rare branches of the code, or acknowledges records, it
-    /// dies, or another node does, after so many more effects.
+    /// The node or another one crashes soon after the node takes one of a set of rare code paths,
+    /// or acknowledges records.
     Ambush {
-        /// Chooses the branches; without it, the acknowledgement is waited for.
+        /// Selects the code paths. If `None`, the trigger is an acknowledgement.
         salt: Option<u64>,
-        /// Effects carried out before.
+        /// The number of effects executed between the trigger and the crash.
         after: u64,
-        /// How long it stays down, in ns.
+        /// The downtime, in ns.
         down: u64,
-        /// It is the machine that loses power.
+        /// Whether the machine loses power.
         power: bool,
     },
-    /// What one node sends to another is held for so long, in ns; not what comes back.
+    /// Traffic from one node to another is held back for this many ns, in one direction only.
     OneWay(u64),
-    /// Each node reaches only its neighbours in a ring for so long, in ns.
+    /// Each node reaches only its neighbours in a ring for this many ns.
     Ring(u64),
-    /// What two nodes send each other takes up to so much longer, in ns.
+    /// Messages between two nodes are delayed.
     SlowLink {
-        /// Up to so much longer.
+        /// The maximum additional delay, in ns.
         by: u64,
-        /// For how long.
+        /// The duration, in ns.
         lasts: u64,
     },
-    /// One connection, between two nodes or of a client, stalls for so long, in ns: nothing is lost
-    /// on it, and others pass it by.
+    /// One connection of a node or a client stalls for this many ns. It loses no data, and other
+    /// connections are unaffected.
     Stall(u64),
-    /// What a node fetches of the metadata log comes to it only after so long, in ns; whatever else
-    /// it is sent comes as ever.
+    /// The node's metadata fetch responses are held back for this many ns. Other traffic is
+    /// unaffected.
     LateMetadata(u64),
-    /// The followers of a node get no records from it, and are well otherwise: they leave its ISRs
-    /// by lagging, and come back one after the other.
+    /// The node's followers receive no records from it, but are otherwise healthy. They fall out of
+    /// its ISRs and rejoin one by one.
     Laggards {
-        /// For how long, in ns.
+        /// The duration, in ns.
         lasts: u64,
-        /// For the last so many ns of that the node goes on by old metadata; within those they come
-        /// back.
+        /// For this many ns at the end, the node has stale metadata. The followers rejoin during
+        /// that time.
         late: u64,
     },
-    /// The node lives, and whoever wants to connect to it is refused for so long, in ns.
+    /// The node keeps running but refuses connections for this many ns.
     Refuse(u64),
-    /// The node's clocks run faster, or slower, by so many millionths.
+    /// The node's clocks run fast or slow by this many parts per million.
     Drift(i64),
-    /// Several nodes die at once.
+    /// Several nodes crash at once.
     KillMany {
-        /// All of them.
+        /// Whether all nodes crash.
         all: bool,
-        /// With their machines.
+        /// Whether their machines lose power.
         power: bool,
-        /// How long they stay down, in ns: each for another part of it.
+        /// The longest downtime, in ns. Each node is down for a different fraction of it.
         down: u64,
     },
-    /// A broker loses its disk, and starts on another one that is formatted anew: it is no voter,
-    /// so that no vote is forgotten with it.
+    /// A broker loses its disk and restarts on a newly formatted one. It is not a voter, so no vote
+    /// is lost.
     Wipe {
-        /// How long it stays down, in ns.
+        /// The downtime, in ns.
         down: u64,
     },
-    /// A voter of the metadata quorum loses its disk, and starts on another one that is formatted
-    /// anew: as an observer, since it has forgotten its votes.
+    /// A voter of the metadata quorum loses its disk and restarts on a newly formatted one. It
+    /// becomes an observer, because it has lost its votes.
     WipeVoter {
-        /// How long it stays down, in ns.
+        /// The downtime, in ns.
         down: u64,
     },
-    /// A broker loses its second disk for good, in the moment when a replica has moved there and
-    /// the controller does not know yet.
+    /// A broker permanently loses its second disk after a replica has moved there, but before the
+    /// controller has learned of the move.
     LoseSecondDisk {
-        /// How long such a moment is waited for, in ns.
+        /// How long to wait for such a move, in ns.
         within: u64,
-        /// How long it stays down, in ns.
+        /// The downtime, in ns.
         down: u64,
     },
-    /// A clean stop and a start of one node after the other.
+    /// A rolling restart: each node in turn shuts down cleanly and is restarted.
     Rolling {
-        /// How long each stays down, in ns.
+        /// The downtime of each node, in ns.
         down: u64,
     },
-    /// A broker stops and starts, and in the moment when a leader asks the controller to take it in
-    /// again its machine loses power. The controller hears of the question only when the broker is
-    /// there in its next life, and until then that one gets nothing back of what it has lost.
+    /// A broker restarts, and loses power just as a leader proposes to add it back to the ISR. The
+    /// controller receives the proposal only after the broker's next incarnation is up. Until then,
+    /// that incarnation cannot fetch the records that it lost.
     RebootInProposal {
-        /// How long the broker that stops stays down, in ns.
+        /// The downtime of the first restart, in ns.
         away: u64,
-        /// How long the machine stays down, in ns.
+        /// The downtime after the power loss, in ns.
         down: u64,
-        /// What was asked is lost, and asked again when the next life has fetched. Else it comes
-        /// late.
+        /// Whether the proposal is lost, and retried after the next incarnation has fetched.
+        /// Otherwise it is delayed.
         is_lost: bool,
     },
-    /// The next node that starts finds files beside its logs spoilt, or gone.
+    /// The next node to start finds auxiliary files of its logs corrupt or missing.
     Spoil {
-        /// Of which kind.
+        /// The kind of file.
         what: Spoilt,
-        /// Chance.
+        /// A random number that selects the damage.
         pick: u64,
     },
-    /// A bit flips in each of so many answers that a node fetches.
+    /// A bit flips in fetch responses that a node receives.
     Garble {
-        /// How many.
+        /// The number of responses.
         answers: u32,
-        /// Only pieces of snapshots are struck.
+        /// Whether only FetchSnapshot responses are corrupted.
         of_snapshots: bool,
     },
-    /// The next node that starts has another address, and nobody listens at its former one.
+    /// The next node to start gets a new address. Nothing listens on the old one.
     Relocate,
     /// The next message of one kind is delayed, and with it those behind it on its connection. All
     /// other traffic continues.
@@ -204,7 +204,7 @@ pub enum Fault {
         is_response: bool,
         /// Whether a node or a client makes the request.
         between_nodes: bool,
-        /// By how long, in ns.
+        /// The delay, in ns.
         by: u64,
     },
     /// A node's disks have no space whenever it creates one kind of file. A full disk rarely fails
@@ -212,14 +212,14 @@ pub enum Fault {
     NoSpaceFor {
         /// The kind.
         files: FileKind,
-        /// For how long, in ns.
+        /// The duration, in ns.
         lasts: u64,
         /// How often the node is restarted meanwhile.
         restarts: u8,
     },
     /// One disk of a node stops responding, and then continues.
     StallDisk {
-        /// For how long, in ns.
+        /// The duration, in ns.
         lasts: u64,
         /// Writes and reads still work.
         only_syncs: bool,
@@ -228,7 +228,7 @@ pub enum Fault {
     },
     /// The disks of a running node are copied. Later it is killed, and starts on the copy.
     OldCopy {
-        /// How much later at least, in ns.
+        /// The minimum age of the copy, in ns.
         age: u64,
         /// The longest that a node stays down, in ns.
         down: u64,
@@ -245,9 +245,9 @@ pub enum Fault {
     /// The wall clock of one node, the same throughout a run, is set days or years ahead or back.
     /// The next such fault may correct it.
     WrongClock {
-        /// Which node, modulo their number.
+        /// The node, modulo the number of nodes.
         node: u32,
-        /// By how many ms.
+        /// The step, in ms.
         by: i64,
         /// The node also restarts, and so starts with the new time.
         restarts: bool,
@@ -256,7 +256,7 @@ pub enum Fault {
     Misconfigure {
         /// What is wrong.
         mistake: super::mistakes::Mistake,
-        /// For how long, in ns.
+        /// The duration, in ns.
         lasts: u64,
     },
 }
@@ -287,21 +287,21 @@ impl FileKind {
     }
 }
 
-/// Files that a node must be able to do without.
+/// Files whose loss or corruption a node must tolerate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Spoilt {
-    /// The indexes of segments.
+    /// Segment indexes.
     Index,
-    /// The snapshots of a log's producers.
+    /// Producer snapshots.
     Producers,
-    /// The leader epochs of a log.
+    /// Leader epoch checkpoints.
     Epochs,
-    /// The recovery points of a directory.
+    /// Recovery point checkpoints.
     Points,
-    /// Its high watermarks.
+    /// High watermark checkpoints.
     Highs,
-    /// The snapshots of the metadata, but for that with which its log begins.
+    /// Metadata snapshots, except the one at the log start offset.
     Metadata,
 }
 
@@ -312,7 +312,7 @@ impl Fault {
         pick >> 48 & 3 == 0
     }
 
-    /// Its name in tables.
+    /// The fault's name in reports.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -363,8 +363,8 @@ impl Fault {
 }
 
 impl Fault {
-    /// How long it lasts by itself, in ns; `None` where it is a moment, however long what follows
-    /// from it lasts.
+    /// The fault's duration in ns, or `None` if it is instantaneous, however long its consequences
+    /// last.
     #[must_use]
     pub fn lasts(self) -> Option<u64> {
         match self {
@@ -412,7 +412,7 @@ impl Fault {
         }
     }
 
-    /// The node that it strikes in a cluster of `nodes`, unless that is left to chance.
+    /// The affected node in a cluster of `nodes`, or `None` if it is chosen at random.
     pub(crate) fn target(self, nodes: u32) -> Option<u32> {
         if let Self::WrongClock { node, .. } = self {
             return Some(node % nodes + 1);
@@ -420,7 +420,7 @@ impl Fault {
         if let Self::Rot { node, .. } = self { Some(node) } else { None }
     }
 
-    /// When its node goes on by old metadata, in ns after it has struck.
+    /// When the node has stale metadata, in ns after the injection.
     pub(crate) fn old_metadata(self) -> Option<Range<u64>> {
         if let Self::Laggards { lasts, late } = self {
             return Some(lasts.saturating_sub(late)..lasts);
@@ -428,7 +428,7 @@ impl Fault {
         if let Self::LateMetadata(lasts) = self { Some(0..lasts) } else { None }
     }
 
-    /// Whether copies go with it for good.
+    /// Whether the fault permanently destroys replicas.
     pub(crate) fn takes_a_disk(self) -> bool {
         matches!(
             self,
@@ -458,8 +458,8 @@ pub(super) fn faults(durability: Durability, rng: &mut Rng) -> Vec<(u64, Fault)>
     all
 }
 
-/// In two of three runs with a second disk that one breaks. What was acknowledged must be durable
-/// then.
+/// The second disk fails in two thirds of the runs that have one. This requires that acknowledged
+/// data is flushed.
 pub(super) fn with_broken_disks(
     mut faults: Vec<(u64, Fault)>,
     durability: Durability,
@@ -478,8 +478,8 @@ pub(super) fn with_broken_disks(
     faults
 }
 
-/// Of three disks that fill up one has room for bytes, and none for files.
-pub(super) fn with_used_up_inodes(
+/// A third of the full disks run out of inodes instead of bytes.
+pub(super) fn with_exhausted_inodes(
     mut faults: Vec<(u64, Fault)>,
     rng: &mut Rng,
 ) -> Vec<(u64, Fault)> {
@@ -516,14 +516,14 @@ pub(super) fn with_missing_space(
     faults
 }
 
-/// In half of the runs with a second disk that one fills up.
+/// The second disk fills up in half of the runs that have one.
 pub(super) fn with_full_second_disks(
     mut faults: Vec<(u64, Fault)>,
     rng: &mut Rng,
 ) -> Vec<(u64, Fault)> {
     if rng.random_bool(0.5) {
         for _ in 0..rng.random_range(1..=4) {
-            // Long enough for topics to be made meanwhile.
+            // Long enough for topics to be created meanwhile.
             let lasts = rng.random_range(SECOND..10 * SECOND);
             faults.push((
                 rng.random_range(2 * SECOND..LOAD - 2 * SECOND),
@@ -535,8 +535,8 @@ pub(super) fn with_full_second_disks(
     faults
 }
 
-/// In half of the clusters the disk of one of `nodes` rots, and in half of those a second one in
-/// the same logs. Not in page-cache mode, where a power loss could take the intact copy.
+/// In half of the clusters, bits flip on one of `nodes`, and in half of those also in the same logs
+/// on a second node. Not in page-cache mode, where a power loss could destroy the intact copy.
 pub(super) fn with_rot(
     mut faults: Vec<(u64, Fault)>,
     durability: Durability,
@@ -582,9 +582,9 @@ pub(super) fn with_rot(
     faults
 }
 
-/// What strikes only where there are several nodes. With page-cache durability the machines keep
-/// their power: see the fault bounds.
-pub(super) fn of_clusters(durability: Durability, rng: &mut Rng) -> Vec<(u64, Fault)> {
+/// The faults that need several nodes. With page-cache durability, the fault bounds exclude power
+/// loss.
+pub(super) fn cluster_faults(durability: Durability, rng: &mut Rng) -> Vec<(u64, Fault)> {
     let mut kinds: Vec<u32> = (0..7).collect();
     kinds.shuffle(rng);
     kinds.truncate(rng.random_range(1..=3));
@@ -593,15 +593,15 @@ pub(super) fn of_clusters(durability: Durability, rng: &mut Rng) -> Vec<(u64, Fa
         for _ in 0..rng.random_range(1..=3) {
             all.push((
                 rng.random_range(2 * SECOND..LOAD - 2 * SECOND),
-                of_cluster(kind, durability, rng),
+                cluster_fault(kind, durability, rng),
             ));
         }
     }
     all
 }
 
-/// In half of the clusters some connections stall, for longer than anybody waits for an answer. All
-/// have moved on when everything is healed.
+/// In half of the clusters, some connections stall for longer than any request timeout. All stalls
+/// have ended once the cluster is healed.
 pub(super) fn with_stalls(mut faults: Vec<(u64, Fault)>, rng: &mut Rng) -> Vec<(u64, Fault)> {
     if rng.random_bool(0.5) {
         return faults;
@@ -640,10 +640,10 @@ pub(super) fn with_stalled_disks(
     faults
 }
 
-/// A stall ends so long after the load at the latest, in ns.
+/// The latest that a stall ends after the load, in ns.
 pub(crate) const STALL_BEYOND_LOAD: u64 = 2 * SECOND;
 
-/// In half of the clusters nodes go on for a while by metadata that is no longer true.
+/// In half of the clusters, nodes have stale metadata for a while.
 pub(super) fn with_late_metadata(
     mut faults: Vec<(u64, Fault)>,
     rng: &mut Rng,
@@ -661,7 +661,7 @@ pub(super) fn with_late_metadata(
     faults
 }
 
-/// In half of the clusters in which a second is enough for that, followers lag.
+/// Followers lag in half of the clusters whose `replica.lag.time.max.ms` is at most a second.
 pub(super) fn with_laggards(
     mut faults: Vec<(u64, Fault)>,
     lag_ms: u64,
@@ -683,8 +683,8 @@ pub(super) fn with_laggards(
     faults
 }
 
-/// So many nodes find something as they start. Half of them have stopped for it; the others are
-/// whoever comes back next, of whatever end.
+/// Adds up to `most` faults that take effect when a node starts. Half of them come with a restart.
+/// The others affect the next node that starts for any reason.
 fn at_starts(
     faults: &mut Vec<(u64, Fault)>,
     most: u32,
@@ -702,7 +702,7 @@ fn at_starts(
 }
 
 /// In a quarter of the runs, files beside the logs are corrupted or removed.
-pub(super) fn with_spoilt_files(mut faults: Vec<(u64, Fault)>, rng: &mut Rng) -> Vec<(u64, Fault)> {
+pub(super) fn with_corrupt_files(mut faults: Vec<(u64, Fault)>, rng: &mut Rng) -> Vec<(u64, Fault)> {
     use Spoilt as S;
     let kinds = [S::Producers, S::Index, S::Epochs, S::Points, S::Highs, S::Metadata];
     if rng.random_ratio(1, 4) {
@@ -714,7 +714,7 @@ pub(super) fn with_spoilt_files(mut faults: Vec<(u64, Fault)>, rng: &mut Rng) ->
     faults
 }
 
-/// In a sixth of the clusters nodes come back at other addresses.
+/// In a sixth of the clusters, nodes restart with new addresses.
 pub(super) fn with_relocations(mut faults: Vec<(u64, Fault)>, rng: &mut Rng) -> Vec<(u64, Fault)> {
     if rng.random_ratio(1, 6) {
         at_starts(&mut faults, 4, rng, |_| Fault::Relocate);
@@ -722,7 +722,7 @@ pub(super) fn with_relocations(mut faults: Vec<(u64, Fault)>, rng: &mut Rng) -> 
     faults
 }
 
-/// In a sixth of the clusters bits flip in what nodes fetch.
+/// In a sixth of the clusters, bits flip in the fetch responses that nodes receive.
 pub(super) fn with_garbles(mut faults: Vec<(u64, Fault)>, rng: &mut Rng) -> Vec<(u64, Fault)> {
     if rng.random_ratio(1, 6) {
         for _ in 0..rng.random_range(1..=6) {
@@ -738,7 +738,7 @@ pub(super) fn with_garbles(mut faults: Vec<(u64, Fault)>, rng: &mut Rng) -> Vec<
 
 /// One or two disks are lost.
 pub(super) fn with_wipes(mut faults: Vec<(u64, Fault)>, rng: &mut Rng) -> Vec<(u64, Fault)> {
-    beside_wipes(&mut faults);
+    remove_bit_flips(&mut faults);
     for _ in 0..rng.random_range(1..=2) {
         faults.push((
             rng.random_range(4 * SECOND..LOAD - 4 * SECOND),
@@ -748,12 +748,12 @@ pub(super) fn with_wipes(mut faults: Vec<(u64, Fault)>, rng: &mut Rng) -> Vec<(u
     faults
 }
 
-/// Second disks are lost, each with what has just moved there.
+/// Second disks are lost, each just after a replica has moved there.
 pub(super) fn with_lost_second_disks(
     mut faults: Vec<(u64, Fault)>,
     rng: &mut Rng,
 ) -> Vec<(u64, Fault)> {
-    beside_wipes(&mut faults);
+    remove_bit_flips(&mut faults);
     for _ in 0..rng.random_range(1..=3) {
         let (within, down) =
             (rng.random_range(2 * SECOND..10 * SECOND), rng.random_range(10 * MS..3 * SECOND));
@@ -766,12 +766,12 @@ pub(super) fn with_lost_second_disks(
 }
 
 /// The lost disk may have had the only intact copy of a corrupt batch.
-pub(super) fn beside_wipes(faults: &mut Vec<(u64, Fault)>) {
+pub(super) fn remove_bit_flips(faults: &mut Vec<(u64, Fault)>) {
     faults.retain(|(_, fault)| !matches!(fault, Fault::Rot { .. }));
 }
 
 /// In half of the runs in which a copy is lost, reads fail shortly before or after each loss, often
-/// enough for replicas to be written off.
+/// enough for replicas to be treated as unreadable.
 pub(super) fn with_read_errors_at_losses(
     mut faults: Vec<(u64, Fault)>,
     durability: Durability,
@@ -793,7 +793,7 @@ pub(super) fn with_read_errors_at_losses(
     faults
 }
 
-fn of_cluster(kind: u32, durability: Durability, rng: &mut Rng) -> Fault {
+fn cluster_fault(kind: u32, durability: Durability, rng: &mut Rng) -> Fault {
     let lasts = rng.random_range(50 * MS..4 * SECOND);
     let down = rng.random_range(10 * MS..3 * SECOND);
     match kind {

@@ -5,7 +5,7 @@ use crate::random::Random as _;
 use klamm_protocol::rng::Rng;
 use serde::{Deserialize, Serialize};
 
-/// How much a follower asks for, and how long it waits for that.
+/// The size limits and wait time of a follower's fetches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct FetcherKnobs {
@@ -26,10 +26,10 @@ impl FetcherKnobs {
     }
 }
 
-/// In a quarter of the clusters followers take small steps, or few. One way through the network
-/// takes `delay` ns at most.
+/// In a quarter of the clusters, followers use small or infrequent fetches. `delay` is the maximum
+/// one-way network delay, in ns.
 pub(super) fn fetchers(delay: u64, rng: &mut Rng) -> Option<FetcherKnobs> {
-    // With one batch in a round trip, only a follower that is near keeps up with the producers.
+    // With one batch per round trip, a follower keeps up only if the latency is low.
     let is_near = delay < MS;
     let (min_bytes, wait_ms) = *pick(rng, &[(1, 500), (1, 100), (4_096, 50)]);
     let partition_bytes = *pick(rng, if is_near { &[0, 500, 16_384] } else { &[16_384, 1 << 20] });

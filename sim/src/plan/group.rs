@@ -1,4 +1,4 @@
-//! The groups of a run, and how their members live.
+//! The consumer groups of a run and the behavior of their members.
 
 use super::{pick, words};
 use crate::random::Random as _;
@@ -11,13 +11,14 @@ use std::time::Duration;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct GroupKnobs {
-    /// How many members it has, at most.
+    /// The maximum number of members.
     pub members: u32,
-    /// The first so many are static.
+    /// The number of static members. They are the first ones.
     pub statics: u32,
-    /// One more has the instance of the first: they fence each other.
+    /// Whether an extra member shares the first one's `group.instance.id`, so that they fence each
+    /// other.
     pub rival: bool,
-    /// Its members speak the consumer protocol (KIP-848), if they do.
+    /// Set if the members use the consumer protocol (KIP-848).
     #[serde(default)]
     pub consumer: Option<ConsumerKnobs>,
     /// `partition.assignment.strategy`
@@ -34,30 +35,30 @@ pub struct GroupKnobs {
     pub auto_commit: Option<Duration>,
     /// `max.poll.records`
     pub max_records: usize,
-    /// An application works up to so long on what it was given.
+    /// The longest time that the application takes to process the records of one poll.
     #[serde(with = "words::ns")]
     pub think: Duration,
-    /// About so often a member does something odd.
+    /// The approximate interval between a member's unusual actions.
     #[serde(with = "words::ns")]
     pub mood: Duration,
-    /// Who is thrown out claims what it had when it comes back, as old clients do.
+    /// Whether an evicted member claims its previous partitions when it rejoins, as old clients do.
     #[serde(default)]
     pub claims_old: bool,
 }
 
-/// What is special about a group of the consumer protocol.
+/// The settings of a group that uses the consumer protocol.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ConsumerKnobs {
     /// `group.remote.assignor`
     pub assignor: Option<String>,
-    /// Each life of a member speaks one of the two protocols: the group goes from one to the other
-    /// while it lives.
+    /// Whether each incarnation of a member picks either protocol, so that the group migrates
+    /// online.
     #[serde(default)]
     pub is_mixed: bool,
 }
 
-/// A third of the groups speaks the consumer protocol.
+/// A third of the groups use the consumer protocol.
 pub(super) fn with_protocols(mut groups: Vec<GroupKnobs>, rng: &mut Rng) -> Vec<GroupKnobs> {
     for group in &mut groups {
         let assignor = pick(rng, &[None, Some("uniform"), Some("range")]).map(str::to_owned);

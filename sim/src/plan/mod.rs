@@ -1,5 +1,5 @@
-//! What a seed decides: the shape of a run, its knobs, and which faults strike when. Every concern
-//! draws from a stream of its own, so that a new one does not shift the others.
+//! Generates a run's cluster, settings and fault schedule from a seed. Each concern draws from its
+//! own random stream, so that adding one does not change the others.
 
 pub(crate) mod bounds;
 mod clocks;
@@ -49,10 +49,10 @@ pub(crate) const MS: u64 = 1_000_000;
 /// In nanoseconds.
 pub(crate) const SECOND: u64 = 1_000 * MS;
 
-/// How long clients are at work in general before the run heals and drains.
+/// How long clients run by default before the cluster is healed and drained.
 pub(crate) const LOAD: u64 = 32 * SECOND;
 
-/// Partitions of each topic, as Jepsen's kafka workload has it.
+/// The number of partitions per topic, as in Jepsen's kafka workload.
 pub const PARTITIONS: u32 = 2;
 
 /// The number of the only node of a single-node plan.
@@ -64,7 +64,7 @@ pub const NODES_MAX: u32 = 1_000;
 /// `group.max.bytes`
 pub(crate) const GROUP_BYTES_MAX: usize = 50_000;
 
-/// What the topics' retention allows.
+/// A retention limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Retention {
@@ -80,10 +80,10 @@ pub enum Retention {
 pub struct ProducerKnobs {
     /// 0, 1 or −1.
     pub acks: i16,
-    /// Whether it is idempotent: always with acks −1. The others retry too, so their duplicates are
-    /// no anomaly: they keep to keys of their own.
+    /// Whether it is idempotent, which is the case with acks −1. Other producers also retry, so
+    /// their duplicates are expected, and they use separate keys.
     pub idempotent: bool,
-    /// Processes that share it.
+    /// The number of processes that share the producer.
     pub processes: usize,
     /// `linger.ms`
     #[serde(with = "words::ns")]
@@ -99,32 +99,32 @@ pub struct ProducerKnobs {
     /// `delivery.timeout.ms`
     #[serde(with = "words::ns")]
     pub delivery_timeout: Duration,
-    /// Pause between sends, at most.
+    /// The longest pause between sends.
     #[serde(with = "words::ns")]
     pub think: Duration,
-    /// Records are padded up to this.
+    /// Records are padded to this size.
     pub record_bytes: usize,
-    /// Records are dated up to so many ms before or after now.
+    /// Record timestamps differ from the current time by up to this many ms.
     pub time_spread_ms: i64,
     /// `buffer.memory`
     pub buffer_memory: usize,
-    /// In so many of a hundred cases what was written is answered as Apache Kafka may, and klamm
-    /// never does: that too few had it then.
+    /// The percentage of successful writes that are answered with NOT_ENOUGH_REPLICAS_AFTER_APPEND.
+    /// Apache Kafka may do that, but klamm never does.
     #[serde(default)]
     pub doubts: u32,
-    /// It sends no more than so many.
+    /// The maximum number of records to send.
     #[serde(default)]
     pub records: Option<u64>,
 }
 
-/// Mostly few: a bug seldom needs more, and shows sooner among them. One run in sixteen has up to
-/// nine brokers and five controllers.
+/// Picks a cluster size, usually a small one: few bugs need many nodes, and small clusters expose
+/// them sooner. One run in sixteen has up to nine brokers and five controllers.
 fn some_nodes(rng: &mut Rng) -> u32 {
     let few = *pick(rng, &[1, 2, 3, 3, 3, 4, 5]);
     if rng.random_ratio(1, 16) { rng.random_range(6..=14) } else { few }
 }
 
-/// How many of `nodes` are controllers only; 0: each is a broker too.
+/// Picks the number of dedicated controllers. If 0, every node has both roles.
 fn controllers_of(nodes: u32, rng: &mut Rng) -> u32 {
     match nodes {
         3 | 4 if rng.random_ratio(1, 3) => 1,
@@ -134,7 +134,7 @@ fn controllers_of(nodes: u32, rng: &mut Rng) -> u32 {
     }
 }
 
-/// When the metadata log gets snapshots, and what is kept of it.
+/// The snapshot and retention settings of the metadata log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct MetadataKnobs {
@@ -148,13 +148,13 @@ pub struct MetadataKnobs {
     pub segment_bytes: u64,
     /// `controller.quorum.fetch.snapshot.max.bytes`
     pub piece_bytes: u64,
-    /// The node that has none of this: its log stays whole.
+    /// A node to which these settings do not apply, so that it keeps its whole log.
     pub spared: Option<u32>,
-    /// Nodes die while a snapshot is written, or takes a log's place.
+    /// Whether nodes crash while a snapshot is written or replaces a log.
     pub deadly: bool,
 }
 
-/// In half of the runs snapshots are many and logs short.
+/// Half of the runs have frequent snapshots and short metadata logs.
 fn metadata(rng: &mut Rng) -> Option<MetadataKnobs> {
     let knobs = MetadataKnobs {
         snapshot_bytes: *pick(rng, &[1, 200, 1_000, 1 << 20]),
@@ -168,17 +168,17 @@ fn metadata(rng: &mut Rng) -> Option<MetadataKnobs> {
     rng.random_bool(0.5).then_some(knobs)
 }
 
-/// What deletes records.
+/// How records are deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Trim {
     /// The topics' retention.
     pub retention: Option<Retention>,
-    /// An operator deletes records about so often, in ns.
+    /// The approximate interval between DeleteRecords requests, in ns.
     pub every: Option<u64>,
 }
 
-/// In a third of the runs something deletes records.
+/// A third of the runs delete records.
 fn trim(rng: &mut Rng) -> Option<Trim> {
     let retention = *pick(
         rng,
@@ -236,11 +236,12 @@ fn producer(first: bool, rng: &mut Rng) -> ProducerKnobs {
     }
 }
 
-/// What was not thought of at first: of a stream of its own, so that a seed keeps its producers.
+/// Draws further settings from a separate stream, so that they do not change the producers that a
+/// seed generates.
 fn refine(mut knobs: ProducerKnobs, rng: &mut Rng) -> ProducerKnobs {
     knobs.time_spread_ms = *pick(rng, &[0, 0, 2, 1_000]);
     knobs.buffer_memory = *pick(rng, &[32 << 20, 32 << 20, 32 << 20, 20_000]);
-    // Codecs cost more than everything else, and faults do not care what a batch holds.
+    // Compression would dominate the run time, and faults do not depend on a batch's contents.
     if rng.random_ratio(2, 3) {
         knobs.compression = Compression::None;
     }

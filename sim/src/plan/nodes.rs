@@ -14,7 +14,7 @@ use klamm_protocol::wire::records::control::first_checkpoint as first_checkpoint
 use klamm_store::{Identity, MetaProperties, Options as StoreOptions};
 use std::collections::BTreeSet;
 
-/// Below so many free bytes a simulated broker takes no more records.
+/// A simulated broker rejects records when it has fewer free bytes than this.
 pub(crate) const RESERVE_BYTES: u64 = 8_000;
 
 /// Kafka's selector that sends clients to replicas in their rack.
@@ -58,15 +58,15 @@ pub(crate) fn properties(plan: &Plan, node: u32) -> Vec<(&'static str, String)> 
         ),
         ("group.consumer.max.session.timeout.ms", "3600000".to_owned()),
         ("group.max.bytes", GROUP_BYTES_MAX.to_string()),
-        // A broker that starts in an outage is to see its end.
+        // A broker that starts during an outage must outlast it.
         ("initial.broker.registration.timeout.ms", i32::MAX.to_string()),
-        // In a quarter of the runs some members are one too many.
+        // In a quarter of the runs, some groups exceed the maximum size.
         (
             "group.max.size",
             if plan.seed % 4 == 1 && !plan.groups.is_empty() { "3" } else { "1000" }.to_owned(),
         ),
     ];
-    // A node alone is never spared: there it would be all of them.
+    // A single node is never exempt, or the settings would apply to no node.
     if let Some(metadata) =
         plan.metadata.filter(|metadata| plan.nodes == 1 || metadata.spared != Some(node))
     {
@@ -157,8 +157,8 @@ pub(crate) fn properties(plan: &Plan, node: u32) -> Vec<(&'static str, String)> 
             all.push(("min.insync.replicas", plan.min_isr.to_string()));
             all.push(("default.replication.factor", plan.replication.to_string()));
         }
-        // Where it is not set, it is bounded by the brokers that there are when all voters have
-        // registered. That may be one, which must not be the one that loses what it has.
+        // If unset, it is limited by the number of brokers at the time when all voters have
+        // registered. That may be 1, and the only replica must not be on the node that loses data.
         if plan.controllers > 0 || plan.loses_a_copy() {
             all.push(("offsets.topic.replication.factor", plan.replication.to_string()));
         }
@@ -188,15 +188,15 @@ fn numbered_directory(node: u32, more: u32) -> Uuid {
     Uuid(id)
 }
 
-/// The ids of a node's log directories: so often all of them were formatted, and so often the
-/// second one alone.
+/// The ids of a node's log directories, after all of them were reformatted `formats` times and the
+/// second one alone `seconds` times.
 pub(crate) fn directories(plan: &Plan, node: u32, formats: u32, seconds: u32) -> Vec<Uuid> {
     (0..plan.disks)
         .map(|disk| numbered_directory(node, 100 * formats + disk * (20 + 1000 * seconds)))
         .collect()
 }
 
-/// The directory of a node's metadata log, on the disk that was formatted this often.
+/// The id of a node's metadata log directory after it was reformatted `formats` times.
 pub(crate) fn metadata_directory(node: u32, formats: u32) -> Uuid {
     numbered_directory(node, 100 * formats)
 }
@@ -206,12 +206,11 @@ pub(crate) fn first_voters(plan: &Plan) -> BTreeSet<Voter> {
     plan.first_voters().into_iter().map(|node| (BrokerId(node as i32), directory(node))).collect()
 }
 
-/// What feeds a node's own chance.
+/// The seed of a node's random number generator.
 pub(crate) fn seed_of(plan: &Plan, node: u32) -> u64 {
     plan.seed ^ (u64::from(node - NODE) << 32)
 }
 
-/// How the node's store works.
 pub(crate) fn store_options(plan: &Plan) -> StoreOptions {
     StoreOptions {
         index_interval_bytes: plan.index_interval,
@@ -221,18 +220,18 @@ pub(crate) fn store_options(plan: &Plan) -> StoreOptions {
     }
 }
 
-/// Whose disk it is.
+/// The cluster id and node id that a node's disks are formatted with.
 pub(crate) fn owner(node: u32) -> Identity {
     Identity { cluster: CLUSTER.to_owned(), node: BrokerId(node as i32) }
 }
 
-/// What a format of the disk writes down.
+/// The `meta.properties` that formatting writes.
 pub(crate) fn meta(node: u32) -> MetaProperties {
     MetaProperties { owner: owner(node), directory: directory(node) }
 }
 
-/// What the first format of a controller writes down of the quorum, where voters can change: those
-/// that it lists. The others join later.
+/// The bootstrap checkpoint of an initial voter of a dynamic quorum. It lists the initial voters,
+/// and the other controllers join later.
 pub(crate) fn first_checkpoint(plan: &Plan, node: u32) -> Option<Bytes> {
     let first = plan.first_voters();
     if plan.quorum.is_none() || !first.contains(&node) {
@@ -248,9 +247,9 @@ pub(crate) fn first_checkpoint(plan: &Plan, node: u32) -> Option<Bytes> {
 mod tests {
     use super::*;
 
-    /// On three nodes, of which one votes at first.
+    /// The plan has three nodes and one initial voter.
     #[test]
-    fn where_a_node_may_lose_its_copy_the_offsets_of_groups_are_on_others() {
+    fn offsets_topic_is_replicated_if_a_node_may_lose_data() {
         let plan = Plan::general(350).on(3);
         assert!(plan.loses_a_copy() && plan.first_voters() == [1]);
         assert!(

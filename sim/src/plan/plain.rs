@@ -1,5 +1,5 @@
-//! Plans with as little in them as can be: what a failing run is shrunk towards, and what speed is
-//! measured and the tiers are compared by.
+//! Minimal plans. Failing runs are shrunk towards them, and they are used to measure speed and to
+//! compare the tiers.
 
 use super::current::Plan;
 use super::{ProducerKnobs, TopicKnobs};
@@ -7,7 +7,7 @@ use klamm_config::Durability;
 use klamm_protocol::wire::batch::Compression;
 use std::time::Duration;
 
-/// Each sets a knob to what needs least explanation.
+/// Each function resets a setting to its simplest value.
 pub(crate) const SIMPLER: &[fn(&mut Plan)] = &[
     |plan| plan.is_light = true,
     |plan| plan.groups.clear(),
@@ -41,8 +41,8 @@ pub(crate) const SIMPLER: &[fn(&mut Plan)] = &[
 ];
 
 impl Plan {
-    /// Nodes that are all alike and never fail, six partitions on up to three of them, one busy
-    /// producer with acks=all, and the clients that every run has.
+    /// A plan with identical nodes and no faults: six partitions with up to three replicas, one
+    /// busy producer with acks=all, and the clients that every run has.
     #[must_use]
     pub fn plain(seed: u64, nodes: u32) -> Self {
         let mut plan = Self::general(seed).on(nodes);

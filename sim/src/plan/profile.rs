@@ -1,20 +1,20 @@
-//! What a search is about: which seeds are worth a run where one matter is looked into.
+//! Profiles focus a search on one area by selecting seeds.
 //!
-//! A profile changes nothing of a run. Of so many seeds in a row it takes the one whose general
-//! plan has most of the matter. So whatever it finds is replayed by that seed alone, and no plan
-//! comes about that the fault bounds exclude.
+//! A profile does not change a run. From each block of consecutive seeds, it selects the one whose
+//! general plan exercises the area most. So the seed alone replays any failure, and every plan
+//! stays within the fault bounds.
 
 use super::current::{Fault, FileKind, Plan};
 use super::{MS, Retention, SECOND, triggered_crash};
 use clap::ValueEnum;
 use klamm_config::Durability;
 
-/// Of so many seeds one is taken.
-const OF: u64 = 32;
+/// The number of seeds per block.
+const BLOCK: u64 = 32;
 /// The same for a profile that needs several independent features in one plan.
-const OF_COMBINED: u64 = 2_048;
+const COMBINED_BLOCK: u64 = 2_048;
 
-/// A matter to look into.
+/// The area that a search focuses on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Profile {
     /// Every seed, in order.
@@ -75,7 +75,7 @@ pub(crate) enum Profile {
 }
 
 impl Profile {
-    /// The seed that it runs as its `number`th, from 0, of clusters of `nodes` nodes.
+    /// The seed of the profile's run `number`, counted from 0, on clusters of `nodes` nodes.
     #[must_use]
     pub(crate) fn seed(self, number: u64, nodes: u32) -> u64 {
         if self == Self::General {
@@ -85,22 +85,22 @@ impl Profile {
             self,
             Self::Copies | Self::CatchUps | Self::Deletions | Self::Outages | Self::TieredRetention
         ) {
-            OF_COMBINED
+            COMBINED_BLOCK
         } else {
-            OF
+            BLOCK
         };
         let first = number.saturating_mul(block);
-        let of_all = (first..first.saturating_add(block)).rev();
-        of_all
+        let seeds = (first..first.saturating_add(block)).rev();
+        seeds
             .max_by_key(|seed| self.weight(&Plan::general(*seed).on(nodes)))
             .expect("there are some")
     }
 
-    /// How much of it there is in a plan.
+    /// Scores how much a plan exercises the profile's area.
     fn weight(self, plan: &Plan) -> usize {
         let faults = plan.faults.iter().filter(|(_, fault)| self.has(*fault)).count();
         let others = match self {
-            // Restarts alone tell nothing of groups.
+            // Restarts alone do not test groups.
             Self::Groups if plan.groups.is_empty() => return 0,
             Self::Groups => plan.groups.iter().map(|group| group.members as usize).sum(),
             Self::Consumers => plan
@@ -152,9 +152,9 @@ impl Profile {
                     0
                 }
             }
-            // Without these there is nothing of it.
+            // These profiles have prerequisites.
             Self::Metadata if plan.minimum.is_none() => return 0,
-            Self::Unclean if !may_lead_with_less(plan) => return 0,
+            Self::Unclean if !may_elect_replica_behind_log_start(plan) => return 0,
             Self::Returns if plan.reassign.is_none() || plan.relay > 0 => return 0,
             Self::Rot if plan.segment_bytes > 4_000 => return 0,
             Self::PageCache if plan.durability != Durability::PageCache || plan.recall == 0 => {
@@ -185,7 +185,7 @@ impl Profile {
                 ];
                 faults * beside.into_iter().filter(|is_there| *is_there).count()
             }
-            // What two replicas cannot show: one is missing, and two are left.
+            // These need three replicas, so that two remain when one is missing.
             Self::Metadata | Self::Rot => {
                 faults * plan.topics.iter().filter(|topic| topic.replication > 2).count()
             }
@@ -272,8 +272,8 @@ impl Profile {
     }
 }
 
-/// Whether a replica may be elected that lacks what others have deleted.
-fn may_lead_with_less(plan: &Plan) -> bool {
+/// Whether a replica may be elected that lacks records that others have already deleted.
+fn may_elect_replica_behind_log_start(plan: &Plan) -> bool {
     let deletes = plan.trim.is_some_and(|trim| trim.every.is_some());
     let is_written = plan.producers.iter().any(|knobs| !knobs.idempotent);
     plan.relay > 0
@@ -368,7 +368,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_profile_takes_seeds_that_have_more_of_its_matter_and_none_twice() {
+    fn a_profile_selects_distinct_seeds_with_a_higher_weight() {
         for profile in
             Profile::value_variants().iter().filter(|profile| **profile != Profile::General)
         {

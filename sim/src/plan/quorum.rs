@@ -1,5 +1,4 @@
-//! The metadata quorum of a cluster's run: who votes at first, what operators make of it, and how
-//! patient its nodes are.
+//! The metadata quorum of a run: its initial voters, voter changes and timeouts.
 
 use super::current::Fault;
 use super::{LOAD, MS, SECOND, pick};
@@ -7,27 +6,27 @@ use crate::random::Random as _;
 use klamm_protocol::rng::Rng;
 use serde::{Deserialize, Serialize};
 
-/// A quorum whose voters are named with their directories, and so can change (KIP-853). Without it
-/// they are those of `controller.quorum.voters`.
+/// A dynamic quorum (KIP-853), whose voters are identified by directory id and can change.
+/// Otherwise the voters are those in `controller.quorum.voters`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct QuorumKnobs {
-    /// So many of the controllers vote at first; the others may be added.
+    /// The number of initial voters. The other controllers may be added.
     pub first: u32,
-    /// An operator leaves so many, as far as it knows.
+    /// The minimum number of voters that an operator leaves, according to its own view.
     pub least: usize,
-    /// About so often an operator does something, in ns.
+    /// The approximate interval between an operator's changes, in ns.
     pub every: u64,
-    /// There is another operator, and they do not speak to each other.
+    /// Whether a second operator makes uncoordinated changes.
     pub rival: bool,
-    /// Until then voters lose their disks, and operators remove no other ones: of three voters two
-    /// would be gone.
+    /// Voters lose their disks until this time. Meanwhile operators remove no other voters, or two
+    /// of three could be gone.
     pub wipes_until: u64,
-    /// In the end all controllers are to vote.
+    /// Whether all controllers are made voters at the end.
     pub restores: bool,
 }
 
-/// In half of the clusters voters come and go.
+/// The voters change in half of the clusters.
 pub(super) fn quorum(controllers: u32, rng: &mut Rng) -> Option<QuorumKnobs> {
     let knobs = QuorumKnobs {
         first: if rng.random_bool(0.5) { controllers } else { rng.random_range(1..=controllers) },
@@ -40,7 +39,7 @@ pub(super) fn quorum(controllers: u32, rng: &mut Rng) -> Option<QuorumKnobs> {
     rng.random_bool(0.5).then_some(knobs)
 }
 
-/// How long nodes of the quorum wait for each other, and how much they fetch at once.
+/// The quorum's timeouts and fetch size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PatienceKnobs {
@@ -56,19 +55,19 @@ pub struct PatienceKnobs {
     pub fetch_bytes: u64,
 }
 
-/// In a quarter of the clusters time-outs are short, so that small faults bring elections. Each
-/// outlasts a round trip of a network whose one way takes `delay` ns at most: the bounds of
-/// liveness are the same for all.
+/// A quarter of the clusters have short timeouts, so that small faults cause elections. Each
+/// timeout exceeds a round trip at the maximum one-way `delay` in ns, so the same liveness bounds
+/// hold for all plans.
 pub(super) fn patience(delay: u64, rng: &mut Rng) -> Option<PatienceKnobs> {
     let is_far = delay > 5 * MS;
     let knobs = PatienceKnobs {
         election_ms: *pick(rng, if is_far { &[200, 1_000] } else { &[50, 200, 1_000] }),
         backoff_ms: *pick(rng, &[100, 1_000]),
-        // A healed network still sends a packet again now and then, after 200 ms: that must not
-        // depose a leader.
+        // A healed network still retransmits an occasional packet after 200 ms. That must not cause
+        // a leader change.
         fetch_ms: *pick(rng, if is_far { &[400, 2_000] } else { &[300, 400, 2_000] }),
         request_ms: *pick(rng, &[300, 2_000]),
-        // One batch at a time, a new disk would take minutes to be filled from afar.
+        // With one batch per fetch and a high latency, filling a new disk would take minutes.
         fetch_bytes: *pick(rng, if is_far { &[1 << 20] } else { &[0, 500, 1 << 20] }),
     };
     rng.random_ratio(1, 4).then_some(knobs)

@@ -1,4 +1,4 @@
-//! The runs that have an authorizer, SASL and quotas, and who is who in them.
+//! The runs that have an authorizer, SASL and quotas, and their principals.
 
 use super::current::Plan;
 use crate::random::Random as _;
@@ -6,7 +6,7 @@ use klamm_metadata::security::{ALLOW_EVERYONE, AUTHORIZER, STANDARD_AUTHORIZER, 
 use klamm_protocol::rng;
 use std::time::Duration;
 
-/// The listener of brokers that needs a login.
+/// The broker listener that requires authentication.
 pub(crate) const SASL_LISTENER: &str = "SASL_PLAINTEXT";
 pub(crate) const SASL_PORT: u16 = 9094;
 /// The lifetime of a SCRAM session.

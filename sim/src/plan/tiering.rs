@@ -1,4 +1,4 @@
-//! Tiered storage in a run: the brokers' and topics' settings, and how badly the bucket behaves.
+//! Tiered storage in a run: the brokers' and topics' settings, and the bucket's faults.
 
 use super::current::Plan;
 use super::{LOAD, MS, Retention, SECOND, Trim, pick};
@@ -28,11 +28,11 @@ pub struct TieringKnobs {
     pub latency: u64,
     /// The percentage of requests that are throttled, slow, corrupt, or time out.
     pub faults: u32,
-    /// From when until when all requests fail, in ns.
+    /// The start and end of a period in which all requests fail, in ns.
     pub outage: Option<(u64, u64)>,
     /// On the madsim tier, a new cluster is restored from the bucket as it was at this time, in ns.
     pub lost_at: Option<u64>,
-    /// From when until when the brokers reach another bucket, in ns.
+    /// The start and end of a period in which the brokers reach another bucket, in ns.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub swap: Option<(u64, u64, WrongBucket)>,
     /// An object is lost or corrupted after this time, in ns. See [`Self::damages_segment`].
@@ -58,7 +58,7 @@ pub enum WrongBucket {
     Taken,
 }
 
-/// A quarter of the seeds, except those in which some nodes pass for Kafka.
+/// A quarter of the seeds, except those in which some nodes imitate Kafka.
 pub(super) fn tiering(seed: u64) -> Option<TieringKnobs> {
     let rng = &mut rng::stream(seed, "tiering");
     let (is_tiered, outage) = (rng.random_ratio(1, 4) && seed % 4 != 1, rng.random_range(0..LOAD));

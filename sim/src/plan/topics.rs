@@ -1,4 +1,4 @@
-//! The topics of a cluster's run: how many replicas each has, and how many of them must be in sync.
+//! The replication factor and minimum ISR size of each topic in a run.
 
 use super::pick;
 use crate::random::Random as _;
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TopicKnobs {
-    /// Replicas of each partition.
+    /// The replication factor.
     pub replication: i16,
     /// `min.insync.replicas`
     pub min_isr: i16,
@@ -24,8 +24,8 @@ impl Default for TopicKnobs {
 }
 
 impl TopicKnobs {
-    /// A node may lose its disk: whatever it acknowledged is on another one, and stays eligible
-    /// there. Of a topic that allows unclean elections nothing is promised.
+    /// Ensures that acknowledged records are on a second eligible replica, so that a node may lose
+    /// its disk. A topic that allows unclean elections has no such guarantee.
     pub(super) fn survive_a_wipe(&mut self) {
         self.replication = self.replication.max(2);
         if !self.unclean {
@@ -34,8 +34,8 @@ impl TopicKnobs {
     }
 }
 
-/// `count` topics on `nodes` nodes. The last one is that of producers of which nothing is promised:
-/// an unclean election may take from it.
+/// Generates `count` topics for `nodes` nodes. The last one is for producers without delivery
+/// guarantees, and may lose records in an unclean election.
 pub(super) fn topics(count: usize, nodes: u32, rng: &mut Rng) -> Vec<TopicKnobs> {
     let most = i16::try_from(nodes.min(5)).expect("few nodes");
     let mut all: Vec<TopicKnobs> = (0..count).map(|_| topic(most, rng)).collect();

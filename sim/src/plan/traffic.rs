@@ -1,15 +1,13 @@
-//! How much clients send. Faults are the same whatever it is, and a run's time goes into its
-//! records: light traffic tries several times as many faults in a second, and has what heavy
-//! traffic lacks, logs that rest and epochs without a record. Heavy traffic has long queues, and
-//! thousands of segments.
+//! How much clients send. The faults do not depend on it, and records dominate the run time. Light
+//! traffic therefore tests several times as many faults per second, and also covers idle logs and
+//! epochs without records. Heavy traffic covers long queues and thousands of segments.
 
 use super::current::Plan;
 use crate::random::Random as _;
 use clap::ValueEnum;
 use klamm_protocol::rng;
 
-/// Of so many seeds one has heavy traffic: a sweep spends about as long on it as on the others
-/// together.
+/// One in this many seeds has heavy traffic. A sweep spends about half of its time on those.
 const HEAVY_ONE_IN: u32 = 8;
 
 /// How much clients send.
@@ -25,7 +23,7 @@ pub enum Traffic {
 }
 
 impl Plan {
-    /// The same with that much traffic.
+    /// Returns the plan with the given traffic.
     #[must_use]
     pub fn under(self, traffic: Traffic) -> Self {
         let is_light = match traffic {

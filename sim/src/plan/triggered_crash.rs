@@ -1,4 +1,4 @@
-//! Faults that wait for their moment.
+//! Crashes that are triggered by an event instead of a time.
 
 use super::current::Fault;
 use super::{LOAD, MS, SECOND, TopicKnobs};
@@ -7,7 +7,7 @@ use klamm_config::Durability;
 use klamm_protocol::collections::SharedSort as _;
 use klamm_protocol::rng::Rng;
 
-/// In half of the runs one to four triggered crashes more.
+/// Adds one to four triggered crashes to half of the runs.
 pub(super) fn with(
     mut faults: Vec<(u64, Fault)>,
     durability: Durability,
@@ -18,7 +18,7 @@ pub(super) fn with(
     }
     for _ in 0..rng.random_range(1..=4) {
         let salt: Option<u64> = rng.random_bool(0.5).then(|| rng.random());
-        // What was acknowledged a moment ago is what only its leader has.
+        // Crash soon after an acknowledgement, while only the leader has the records.
         let within: u32 = rng.random_range(0..if salt.is_some() { 10 } else { 4 });
         let crash = Fault::Ambush {
             salt,
@@ -32,9 +32,9 @@ pub(super) fn with(
     faults
 }
 
-/// In page-cache mode one machine loses its power, and nothing else destroys a copy (KIP-966: fewer
-/// than `min.insync.replicas` lose data). In half of these runs all processes are killed just
-/// before.
+/// In page-cache mode, one machine loses power and no other fault destroys a replica (KIP-966:
+/// fewer than `min.insync.replicas` replicas lose data). In half of these runs all processes are
+/// killed just before.
 pub(super) fn losing_one(mut faults: Vec<(u64, Fault)>, rng: &mut Rng) -> Vec<(u64, Fault)> {
     faults.retain(|(_, fault)| !fault.takes_a_disk());
     let (at, after, down) = (
@@ -55,9 +55,10 @@ pub(super) fn loses_power_after_kills(faults: &[(u64, Fault)]) -> bool {
     faults.windows(2).any(|pair| pair[1].1.takes_power() && pair[0].0 + 1 == pair[1].0)
 }
 
-/// In three of four of the other runs in which enough are in sync without it, the machine loses its
-/// power as its broker is about to be in sync again. Else the broker would be eligible, and leave
-/// the ELR by its next registration: then the question is void whatever it names.
+/// In three quarters of the remaining runs, moves the power loss to just before the broker rejoins
+/// an ISR. This needs a topic whose ISR is large enough without the broker. Otherwise the broker
+/// would be in the ELR and leave it at its next registration, which invalidates the proposal
+/// whatever broker epoch it contains.
 pub(super) fn as_it_joins(faults: &mut [(u64, Fault)], topics: &[TopicKnobs], rng: &mut Rng) {
     let is_spared = |topic: &TopicKnobs| i32::from(topic.replication) > i32::from(topic.min_isr);
     if loses_power_after_kills(faults) || !topics.iter().any(is_spared) || rng.random_ratio(1, 4) {
@@ -73,7 +74,7 @@ pub(super) fn as_it_joins(faults: &mut [(u64, Fault)], topics: &[TopicKnobs], rn
 }
 
 impl Fault {
-    /// Whether it takes the power of one machine.
+    /// Whether one machine loses power.
     pub(crate) fn takes_power(self) -> bool {
         matches!(self, Self::PowerLoss { .. } | Self::RebootInProposal { .. })
     }

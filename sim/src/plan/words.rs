@@ -1,7 +1,7 @@
-//! How the parts of a plan that are not the simulator's own are written on a tape: by the names
-//! that Kafka gives them, and times in nanoseconds.
+//! Serializes the types in a plan that other crates define: enums by their Kafka names, and
+//! durations in nanoseconds.
 
-/// Writes the values of a type by their names.
+/// Serializes the variants of an enum by name.
 macro_rules! by_name {
     ($module:ident: $type:ty { $($value:path = $name:literal),* $(,)? }) => {
         pub(crate) mod $module {
@@ -42,7 +42,7 @@ by_name! { compression: klamm_protocol::wire::batch::Compression {
     klamm_protocol::wire::batch::Compression::Zstd = "zstd",
 } }
 
-/// Assignors, in the order of a member's wishes.
+/// Assignors, in order of preference.
 pub(crate) mod assignors {
     use klamm_protocol::assign::Assignor;
     use serde::de::Error as _;
@@ -78,7 +78,7 @@ pub(crate) mod ns {
     }
 }
 
-/// A duration in ns, if there is one.
+/// An optional duration in ns.
 pub(crate) mod maybe_ns {
     use serde::{Deserialize as _, Deserializer, Serialize as _, Serializer};
     use std::time::Duration;
