@@ -1,4 +1,4 @@
-//! Makes the run's topics, and asks again until they are there.
+//! Creates the run's topics, and retries until they exist.
 
 use super::Book;
 use crate::world::actor::{Actor, FromClient, ToClient};
@@ -16,33 +16,33 @@ use std::time::Duration;
 const RETRY: Duration = Duration::from_millis(300);
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A topic to be made.
+/// A topic to create.
 #[derive(Clone, Debug)]
 pub struct NewTopic {
-    /// What it is called.
+    /// The topic name.
     pub name: String,
-    /// How many partitions it has.
+    /// The number of partitions.
     pub partitions: u32,
-    /// Replicas of each partition.
+    /// The replication factor.
     pub replication: i16,
-    /// Its settings.
+    /// The topic configs.
     pub configs: Vec<(&'static str, String)>,
 }
 
-/// Creates topics, then has nothing more to do.
+/// A client that creates topics and then stops.
 pub struct AdminActor {
     at: Vec<Address>,
     topics: Vec<NewTopic>,
     book: Book,
     conn: ConnId,
     calls: u64,
-    /// When to begin anew.
+    /// When to retry on a new connection.
     again: Option<Instant>,
     out: VecDeque<FromClient>,
 }
 
 impl AdminActor {
-    /// Makes these topics.
+    /// Creates a client that will create `topics`.
     #[must_use]
     pub fn new(at: Vec<Address>, topics: Vec<NewTopic>, book: Book) -> Self {
         Self {
@@ -94,7 +94,7 @@ impl AdminActor {
                 ErrorCode::REQUEST_TIMED_OUT
                 | ErrorCode::NOT_CONTROLLER
                 | ErrorCode::KAFKA_STORAGE_ERROR => {}
-                // The other brokers are not there yet.
+                // The other brokers have not registered yet.
                 ErrorCode::INVALID_REPLICATION_FACTOR if self.at.len() > 1 => {}
                 // No broker has registered its bucket yet.
                 ErrorCode::INVALID_CONFIG

@@ -46,8 +46,8 @@ const KINDS: [Kind; 7] = [
 ];
 
 impl Plan {
-    /// Canaries run during the load of the plans with an operator, and go when a plan is shrunk to
-    /// none.
+    /// Canaries run during the load of the plans with an operator. Shrinking removes them together
+    /// with the operator.
     pub(crate) fn has_canaries(&self) -> bool {
         self.operator.is_some()
     }

@@ -43,23 +43,23 @@ use klamm_protocol::time::Instant;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// The number of the client that makes the topics.
+/// The id of the client that creates the topics.
 pub(crate) const ADMIN: u32 = 100;
-/// And of the first producer.
+/// The id of the first producer.
 pub(crate) const FIRST_PRODUCER: u32 = 200;
 /// Stands for the idle phases in a plan's absent clients.
 pub(crate) const IDLE_PHASES: u32 = 899;
 /// The first client id of the scenarios.
 pub(crate) const SCENARIOS: u32 = 840;
-/// Members of groups that stand in a rack ask their leaders so often who is near.
+/// How often group members with a rack ask the leader again for a preferred read replica.
 const NEAR_FOR: Duration = Duration::from_secs(5);
 /// At most this many brokers get clients of their own.
 const BROKERS_WITH_CLIENTS: u32 = 20;
-/// Under light traffic a producer sends about so often.
+/// A producer's average interval between records under light traffic.
 const LIGHT_RECORD_EVERY: Duration = Duration::from_millis(40);
 
-/// The clients of a run, who find the nodes `at` those addresses. What producers do that are not
-/// idempotent is written into `side`.
+/// Creates the clients of a run, which bootstrap from the addresses `at`. Non-idempotent producers
+/// record their history in `side`.
 pub(crate) fn initial(
     plan: &Plan,
     at: &[Address],
@@ -188,8 +188,7 @@ pub(crate) fn ids(plan: &Plan) -> BTreeSet<u32> {
         .collect()
 }
 
-/// Who reads every key from the nearest replica, with these pauses and waits, where somebody stands
-/// in a rack.
+/// Creates a reader for each key that fetches from the nearest replica, if the plan has racks.
 pub(super) fn near_readers(
     plan: &Plan,
     at: &[Address],
@@ -298,7 +297,8 @@ fn compacted_topic(plan: &Plan, knobs: &TopicKnobs, compaction: &CompactionKnobs
         &Plan { trim: None, segment_bytes: compaction.segment_bytes, ..plan.clone() },
         knobs,
     );
-    // However far the node's clock falls behind: its writer knows only one way on.
+    // The writer can only retry, so its records must be accepted however far the node's clock falls
+    // behind.
     configs.push(("message.timestamp.after.max.ms", i64::MAX.to_string()));
     configs.push(match compaction.retention_ms {
         None => ("cleanup.policy", "compact".to_owned()),
@@ -334,14 +334,15 @@ fn topic_configs(plan: &Plan, knobs: &TopicKnobs) -> Vec<(&'static str, String)>
     configs
 }
 
-/// Most clocks may fall so far behind that the cluster refuses records as dated too far ahead.
+/// Whether a majority of clocks may fall so far behind that the cluster rejects timestamps as too
+/// far in the future.
 fn is_misdating(plan: &Plan) -> bool {
     const AHEAD_MAX_MS: i64 = 3_600_000;
     let spread = plan.producers.iter().map(|knobs| knobs.time_spread_ms).max().unwrap_or(0);
     spread + plan.believed_clock_error_ms() >= AHEAD_MAX_MS
 }
 
-/// By how many ms a clock is wrong in the end that ran too fast or too slow all the time.
+/// The error in ms of a clock that has had the maximum drift throughout the load.
 fn drifted(plan: &Plan) -> i64 {
     (plan.load / 1_000_000) as i64 * DRIFT_MAX / 1_000_000
 }
@@ -353,14 +354,14 @@ fn gone(plan: &Plan) -> Gone {
     Gone::new(plan.trim.and_then(|trim| trim.retention), skew_ms)
 }
 
-/// For how long records of the compacted topic are kept. One node may say from when on a tombstone
-/// may go, and another one when that is.
+/// The guaranteed retention of the compacted topic. One node may set a tombstone's delete horizon
+/// and another one apply it, so the drift counts twice.
 pub(super) fn kept(plan: &Plan, knobs: &CompactionKnobs) -> compacted::Kept {
     let drifts = plan.faults.iter().any(|(_, fault)| matches!(fault, Fault::Drift(_)));
     let drifted = if drifts { 2 * drifted(plan) } else { 0 };
     let kept =
         compacted::Kept::new(knobs, plan.believed_clock_error_ms() + plan.stamp_lag_ms() + drifted);
-    // Kafka does not tell how far it has compacted, so a consumer can read a value from it after
+    // Kafka does not report how far it has compacted, so a consumer can read a value from it after
     // another replica has removed the tombstone.
     let has_kafka = plan.brokers().count() > 1 && plan.has_kafka_without_extensions();
     if has_kafka && knobs.has_short_retention() {
@@ -370,7 +371,7 @@ pub(super) fn kept(plan: &Plan, knobs: &CompactionKnobs) -> compacted::Kept {
     }
 }
 
-/// Who writes to the compacted topic, and who reads it all the time.
+/// The writers and continuous readers of the compacted topic.
 fn of_compacted(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, BoxedActor)> {
     let Some(knobs) = plan.compaction else { return Vec::new() };
     let (knobs, slower) = if plan.is_light {
@@ -393,7 +394,7 @@ fn of_compacted(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, Boxe
     (0..PARTITIONS).flat_map(clients).collect()
 }
 
-/// Clients that ask each node of a cluster the same.
+/// One client per broker that checks its end offsets.
 fn questioners(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, BoxedActor)> {
     let mut all: Vec<(ClientId, BoxedActor)> = Vec::new();
     for (node, at) in (0..BROKERS_WITH_CLIENTS).zip(at) {
@@ -425,7 +426,7 @@ fn dir_movers(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, BoxedA
     (0..BROKERS_WITH_CLIENTS).zip(at).map(mover).collect()
 }
 
-/// Clients that ask one thing after the other.
+/// The clients that send one request at a time.
 fn task_clients(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, BoxedActor)> {
     fn client(at: &[Address], task: impl Task + 'static) -> BoxedActor {
         Box::new(TaskClient::new(at.to_vec(), task))
@@ -497,8 +498,8 @@ fn task_clients(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, Boxe
     all
 }
 
-/// Whether a client puts things in order, where others produce, read, and compare what they are
-/// told.
+/// Whether a client administers the cluster, as opposed to producing, consuming or checking
+/// responses.
 pub(crate) fn is_operator(client: ClientId) -> bool {
     matches!(client.0, 602..=603 | 605..=608 | 720..canary::DURING_LOAD)
 }
@@ -528,15 +529,15 @@ fn member_options(
         protocol,
         instance: instance.map(|instance| format!("i{instance}")),
         session_timeout: knobs.session,
-        // Who hears of a rebalance only when it is over is thrown out, and begins the next one: two
-        // such members take turns for ever, in Kafka too.
+        // A member that learns of a rebalance only after it has ended is evicted and starts the
+        // next one. Two such members alternate forever, also in Kafka.
         heartbeat_interval: (knobs.session / 4).min(knobs.max_poll_interval),
         max_poll_interval: knobs.max_poll_interval,
         assignors: knobs.assignors.clone(),
         auto_commit: knobs.auto_commit,
         ..GroupConfig::new(group_name(group))
     };
-    // Every other member stands in a rack.
+    // Every second member has a rack.
     let rack = plan.rack_of(group as u32 + member / 2).filter(|_| member.is_multiple_of(2));
     let common = Common {
         request_timeout: Duration::from_secs(3),
@@ -606,7 +607,7 @@ pub(super) fn keys(plan: &Plan) -> Vec<Key> {
     (0..plan.keys).map(Key).collect()
 }
 
-/// Keys of producers that are not idempotent.
+/// The keys of non-idempotent producers.
 fn side_keys(plan: &Plan) -> Vec<Key> {
     let first = plan.keys.next_multiple_of(PARTITIONS);
     (first..first + PARTITIONS).map(Key).collect()
@@ -626,25 +627,25 @@ pub(super) fn groups_with_members(plan: &Plan) -> Vec<usize> {
         .collect()
 }
 
-/// Which keys one reader reads: it speaks to one node at a time, and so in a cluster to the leader
-/// of one key.
+/// Divides `keys` among readers. A reader connects to one node at a time, so in a cluster it reads
+/// a single key from that key's leader.
 pub(super) fn reading(plan: &Plan, keys: Vec<Key>) -> Vec<Vec<Key>> {
     if plan.nodes == 1 { vec![keys] } else { keys.into_iter().map(|key| vec![key]).collect() }
 }
 
-/// Whether an unclean election may take what producers write that are not idempotent.
+/// Whether an unclean election may lose the records of non-idempotent producers.
 fn may_lose_side(plan: &Plan) -> bool {
     plan.topics.last().is_some_and(|knobs| knobs.unclean)
 }
 
-/// The same, of what producers write that are not idempotent.
+/// Divides the keys of non-idempotent producers among readers.
 pub(super) fn side_reading(plan: &Plan) -> Vec<Vec<Key>> {
-    // What an unclean election takes was readable before.
+    // An unclean election may remove records that were already read, so such keys get no readers.
     let is_written = plan.producers.iter().any(|knobs| !knobs.idempotent);
     if is_written && !may_lose_side(plan) { reading(plan, side_keys(plan)) } else { Vec::new() }
 }
 
-/// A producer, reader or member, by chance.
+/// Picks a random producer, reader or group member.
 pub(crate) fn some_client(plan: &Plan, rng: &mut Rng) -> ClientId {
     let producers = (0..plan.producers.len() as u32).map(|at| FIRST_PRODUCER + at);
     let readers = (0..plan.readers).map(|at| 300 + at);

@@ -1,5 +1,5 @@
-//! A connection on which an actor asks one thing after the other, by itself: connects, gives up
-//! what takes too long, and connects again, to another node if there are several.
+//! A connection with one request in flight at a time. It connects, times out requests and
+//! reconnects by itself, to the next node if there are several.
 
 use crate::world::actor::{FromClient, ToClient};
 use klamm_protocol::address::Address;
@@ -22,7 +22,8 @@ enum State {
     Closed,
 }
 
-/// Whether an error says that another node may know better, or the same one in a while.
+/// Whether a request that failed with `error` may succeed on another node, or later on the same
+/// one.
 #[must_use]
 pub(crate) fn is_elsewhere(error: ErrorCode) -> bool {
     [
@@ -39,24 +40,24 @@ pub(crate) fn is_elsewhere(error: ErrorCode) -> bool {
     .contains(&error)
 }
 
-/// What has come of it.
+/// The result of handling an input.
 #[derive(Debug)]
 pub(crate) enum Heard {
     /// Nothing to act on.
     Nothing,
-    /// It may be asked.
+    /// The connection is ready for a request.
     Ready,
-    /// The answer; it may be asked again.
+    /// A response. The connection is ready for the next request.
     Answer(Box<Response>),
-    /// The question that was open will have no answer.
+    /// The request in flight will get no response.
     Broken,
 }
 
-/// The connection.
+/// A connection to one of several nodes.
 #[derive(Debug)]
 pub(crate) struct Line {
     nodes: Vec<Address>,
-    /// Which of them it speaks to.
+    /// The index of the current node.
     at: usize,
     state: State,
     conn: ConnId,
@@ -65,7 +66,7 @@ pub(crate) struct Line {
 }
 
 impl Line {
-    /// A connection to the first of `nodes`, made when it is first ticked.
+    /// Connects to the first of `nodes` on the first tick.
     #[must_use]
     pub(crate) fn new(nodes: Vec<Address>) -> Self {
         Self {
@@ -78,13 +79,13 @@ impl Line {
         }
     }
 
-    /// Whether it may be asked.
+    /// Whether a request may be sent.
     #[must_use]
     pub(crate) fn is_ready(&self) -> bool {
         self.state == State::Ready
     }
 
-    /// Asks, which it must be ready for.
+    /// Sends a request. The connection must be ready.
     pub(crate) fn ask(&mut self, now: Now, version: i16, request: Request) {
         assert!(self.is_ready(), "one question at a time");
         self.calls += 1;
@@ -99,8 +100,8 @@ impl Line {
         });
     }
 
-    /// This node does not lead what was asked for, or not any more: goes on at the next one. Where
-    /// there is one node only, it goes on there.
+    /// Reconnects to the next node, because this one is not the leader or coordinator. Does nothing
+    /// if there is only one node.
     pub(crate) fn elsewhere(&mut self, now: Now) {
         if self.nodes.len() > 1 && self.is_ready() {
             self.out.push_back(FromClient::Close { conn: self.conn });
@@ -108,19 +109,18 @@ impl Line {
         }
     }
 
-    /// How many nodes there are to ask.
+    /// The number of nodes that it can connect to.
     #[must_use]
     pub(crate) fn nodes(&self) -> usize {
         self.nodes.len()
     }
 
-    /// Nothing more is asked.
+    /// Closes the connection permanently.
     pub(crate) fn close(&mut self) {
         self.out.push_back(FromClient::Close { conn: self.conn });
         self.state = State::Closed;
     }
 
-    /// Takes in what happened.
     pub(crate) fn handle(&mut self, now: Now, input: ToClient) -> Heard {
         match (self.state, input) {
             (State::Idle { until }, ToClient::Tick) if until <= now.at => {
@@ -170,12 +170,12 @@ impl Line {
         if was_asked { Heard::Broken } else { Heard::Nothing }
     }
 
-    /// The next thing to do.
+    /// Takes the next output.
     pub(crate) fn poll(&mut self) -> Option<FromClient> {
         self.out.pop_front()
     }
 
-    /// When to tick it.
+    /// When the next tick is due.
     #[must_use]
     pub(crate) fn deadline(&self) -> Option<Instant> {
         match self.state {

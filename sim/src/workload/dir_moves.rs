@@ -1,5 +1,5 @@
-//! An operator who moves replicas between the log directories of one broker (KIP-113), and looks
-//! where they lie.
+//! An operator that moves replicas between the log directories of one broker (KIP-113) and checks
+//! their placement.
 
 use super::sequence;
 use super::{Book, PARTITIONS, compacted};
@@ -31,8 +31,8 @@ pub struct DirMoves {
     /// each other one.
     companions: Vec<&'static str>,
     companion_rng: Rng,
-    /// The moves that are left of a burst, in which those topics go back and forth. A single move
-    /// is too short to meet a compaction.
+    /// The remaining moves of a burst, in which those topics move back and forth. A single move is
+    /// too short to overlap with a compaction.
     burst: usize,
     every: Duration,
     book: Book,
@@ -41,7 +41,7 @@ pub struct DirMoves {
 }
 
 impl DirMoves {
-    /// Does something about that often, on the broker of that number.
+    /// Sends a request to broker `node` at intervals of about `every`.
     #[must_use]
     pub(crate) fn of_plan(plan: &Plan, node: u32, every: Duration, book: Book) -> Self {
         let mut topics: Vec<String> = (0..plan.topics.len()).map(|at| format!("t{at}")).collect();
@@ -87,7 +87,7 @@ impl DirMoves {
         self.book.borrow_mut().violations.push(what);
     }
 
-    /// A replica lies in one directory; it may have a copy in another one.
+    /// Checks that each replica is in one directory, with at most one future replica.
     fn look(&self, response: &DescribeLogDirsResponse) {
         let mut seen = SortedSet::new();
         for topic in response.results.iter().flat_map(|dir| &dir.topics) {

@@ -1,5 +1,5 @@
-//! An operator who says that somebody shall lead partitions of which nobody is known to hold
-//! everything (KIP-460).
+//! An operator that requests unclean elections (KIP-460) for partitions in which no replica is
+//! known to be complete.
 
 use crate::workload::connection::Line;
 use crate::workload::task::Task;
@@ -12,7 +12,7 @@ use klamm_protocol::wire::api::elect_leaders::{
 use klamm_protocol::{Request, Response};
 use std::time::Duration;
 
-/// Between two attempts.
+/// The pause between attempts.
 const PAUSE: Duration = Duration::from_millis(300);
 const UNCLEAN: i8 = 1;
 
@@ -23,7 +23,7 @@ pub struct Elect {
 }
 
 impl Elect {
-    /// Asks until each of these partitions has a leader.
+    /// Retries until each of these partitions has a leader.
     #[must_use]
     pub fn new(partitions: Vec<(String, PartitionIndex)>) -> Self {
         Self { partitions, next: Some(Instant::default()) }

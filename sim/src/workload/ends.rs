@@ -1,6 +1,6 @@
-//! Asks every node where logs end, and names the leader epoch that it was told of (KIP-320). What
-//! may be answered follows from what was told before, whoever leads by now: an end that was told
-//! never goes back in a later epoch (KIP-207), and nobody answers for an epoch that is not its own.
+//! Requests end offsets from every node, with a current leader epoch (KIP-320), and checks them
+//! against earlier responses. An end offset never decreases in a later epoch (KIP-207), and a node
+//! responds only in its own epoch.
 
 use super::partition_name;
 use super::{Book, key_of, place};
@@ -27,35 +27,35 @@ use klamm_protocol::{Request, Response};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The end, as `ListOffsets` names it.
+/// The ListOffsets timestamp for the end offset.
 const LATEST: i64 = -1;
 
-/// A question, and what was known when it was sent.
+/// A request in flight, and what was known when it was sent.
 #[derive(Clone, Debug)]
 struct Asked {
     key: Key,
-    /// The epoch it names; −1: none.
+    /// The current leader epoch in the request, or −1.
     named: LeaderEpoch,
-    /// An older one, of which it asks where it ended.
+    /// The older epoch whose end offset is requested, if any.
     past: Option<LeaderEpoch>,
-    /// The ends that had been told, by the epoch of who told them.
+    /// The end offsets reported so far, by leader epoch.
     told: BTreeMap<LeaderEpoch, i64>,
 }
 
-/// Asks where logs end.
+/// Requests and checks end offsets.
 pub struct Ends {
     keys: Vec<Key>,
     think: Duration,
     book: Book,
     rng: Rng,
     next: Instant,
-    /// The epochs that this node named in its metadata.
+    /// The leader epochs in this node's metadata.
     epochs: SortedMap<Key, LeaderEpoch>,
     asked: Option<Asked>,
 }
 
 impl Ends {
-    /// Asks a node about `keys`, and pauses up to `think` between.
+    /// Queries one node about `keys`, with pauses of up to `think`.
     #[must_use]
     pub fn new(keys: Vec<Key>, think: Duration, book: Book, rng: Rng) -> Self {
         Self {
@@ -69,7 +69,7 @@ impl Ends {
         }
     }
 
-    /// None, the newest one heard of from any node, or this node's.
+    /// Picks no epoch, the newest one that any node has reported, or this node's.
     fn some_epoch(&mut self, key: Key) -> LeaderEpoch {
         let newest =
             self.book.borrow().ends.get(&key).and_then(|told| told.keys().next_back().copied());
@@ -143,7 +143,7 @@ impl Task for Ends {
         }
         let named = self.some_epoch(key);
         let told = self.book.borrow().ends.get(&key).cloned().unwrap_or_default();
-        // Whoever answers in the newest epoch answers for an older one from its log.
+        // The leader of the newest epoch looks up the end of an older one in its log.
         let newest = told.keys().next_back().copied();
         let past =
             newest.and_then(|newest| told.range(..newest).next_back().map(|(epoch, _)| *epoch));

@@ -44,7 +44,7 @@ pub(crate) fn whole(plan: &Plan, at: &[Address], book: &Book) -> Option<(ClientI
     Some((ClientId(460), Box::new(TaskClient::new(at.to_vec(), task))))
 }
 
-/// Who reads everything when all is healed.
+/// The clients that read all records after the cluster is healed.
 pub(crate) fn last_readers(
     plan: &Plan,
     at: &[Address],
@@ -86,7 +86,7 @@ pub(crate) fn last_readers(
     last
 }
 
-/// What readers have not reached, when the cluster shows nothing more.
+/// Describes where the readers are stuck.
 pub(crate) fn unshown(book: &Book, side: &Book) -> String {
     if let Some(missing) = &book.borrow().transactions.missing {
         return format!("liveness: a minute after all faults ended, {missing}");
@@ -102,13 +102,13 @@ pub(crate) fn unshown(book: &Book, side: &Book) -> String {
     )
 }
 
-/// How many records the last readers were shown.
+/// The number of records that the final readers have received.
 pub(crate) fn shown(book: &Book, side: &Book) -> usize {
     let records = |book: &Book| book.borrow().in_the_end.values().map(Vec::len).sum::<usize>();
     records(book) + records(side) + book.borrow().transactions.read
 }
 
-/// What is wrong with the groups in the end: they did not settle, or passed records over.
+/// Reports the groups that did not stabilize or that skipped records.
 pub(crate) fn unsettled(book: &Book) -> Vec<String> {
     let book = book.borrow();
     if !book.groups_settled {

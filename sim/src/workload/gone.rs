@@ -1,5 +1,5 @@
-//! Which records may be gone by right: those that an operator deleted, and those that retention may
-//! have deleted. All others must be there.
+//! Tracks which records may legitimately be missing: those that an operator deleted, and those that
+//! retention may have deleted. All others must be readable.
 
 use klamm_checker::history::Key;
 use klamm_protocol::collections::SortedMap;
@@ -8,60 +8,60 @@ use klamm_protocol::time::Timestamp;
 
 pub use crate::plan::Retention;
 
-/// What is known of deletions.
+/// The deletions that were requested or that retention allows.
 #[derive(Clone, Debug, Default)]
 pub struct Gone {
     retention: Option<Retention>,
     skew_ms: i64,
     wall: Timestamp,
-    /// Below these somebody asked for deletion.
+    /// The highest offset in a DeleteRecords request, by key.
     asked: SortedMap<Key, i64>,
-    /// Bytes that were sent, counted generously.
+    /// An upper bound on the bytes sent, by key.
     sent: SortedMap<Key, u64>,
-    /// Where each log began, as the last reader saw it.
+    /// The log start offsets that the final reader saw.
     starts: SortedMap<Key, i64>,
 }
 
-/// More than a record takes beside its value, as a batch of its own.
+/// An upper bound on the size of a single-record batch, without the value.
 const OVERHEAD: u64 = 150;
 
 impl Gone {
-    /// With that retention, on a node whose wall clock may be so far ahead of the clients'.
+    /// `skew_ms` is how far a node's wall clock may be ahead of the clients'.
     #[must_use]
     pub fn new(retention: Option<Retention>, skew_ms: i64) -> Self {
         Self { retention, skew_ms, ..Self::default() }
     }
 
-    /// Whether anything may be gone at all.
+    /// Whether any record may have been deleted.
     #[must_use]
     pub fn may_delete(&self) -> bool {
         self.retention.is_some() || !self.asked.is_empty()
     }
 
-    /// The clients' wall clock.
+    /// Advances the clients' wall clock.
     pub fn at(&mut self, wall: Timestamp) {
         self.wall = self.wall.max(wall);
     }
 
-    /// Somebody asks for the deletion of all records below `offset`.
+    /// Records a request to delete all records below `offset`.
     pub fn ask(&mut self, key: Key, offset: i64) {
         let asked = self.asked.entry(key).or_default();
         *asked = offset.max(*asked);
     }
 
-    /// A record of so many bytes is sent.
+    /// Records that a record of this size was sent.
     pub fn sent(&mut self, key: Key, bytes: usize) {
         *self.sent.entry(key).or_default() += bytes as u64 + OVERHEAD;
     }
 
-    /// Whether the record at `offset`, of this time as far as anybody knows, may be gone.
+    /// Whether the record at `offset` may have been deleted. `time` is its timestamp, if known.
     #[must_use]
     pub fn may(&self, key: Key, offset: i64, time: Option<i64>) -> bool {
         let by_retention = match self.retention {
             None => false,
             Some(Retention::Ms(keep)) => {
-                // A stamp of a clock that was ahead does not tell the record's age. The oracle
-                // knows when it was appended.
+                // A timestamp from a clock that was ahead does not give the record's age. The
+                // oracle checks those records by their append time.
                 time.is_none_or(|time| {
                     self.wall.0 + self.skew_ms - time >= keep
                         || time > self.wall.0 + CLOCK_TOLERANCE_MS
@@ -72,13 +72,13 @@ impl Gone {
         by_retention || self.asked.get(&key).is_some_and(|asked| offset < *asked)
     }
 
-    /// The last reader saw the log begin there.
+    /// Records the log start offset that the final reader saw.
     pub fn begins(&mut self, key: Key, start: i64) {
         let begins = self.starts.entry(key).or_default();
         *begins = start.max(*begins);
     }
 
-    /// Where the log begins in the end.
+    /// The final log start offset.
     #[must_use]
     pub fn start(&self, key: Key) -> i64 {
         self.starts.get(&key).copied().unwrap_or(0)

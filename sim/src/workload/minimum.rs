@@ -1,7 +1,8 @@
-//! An operator who changes how many replicas of a topic must be in sync, while clients produce: up,
-//! so that fewer acknowledgements are given, and down, so that what waited is let go and nobody is
-//! eligible any more beside the ISR (KIP-966). While a node goes on by old metadata, all minimums
-//! rise; where followers begin to lag, they leave room for that.
+//! An operator that changes `min.insync.replicas` while clients produce. Raising it withholds
+//! acknowledgements. Lowering it releases waiting requests and clears the ELR (KIP-966).
+//!
+//! All minimums are raised while a node has stale metadata. They are lowered when followers begin
+//! to lag, to leave room for that.
 
 use super::Book;
 use crate::plan::TopicKnobs;
@@ -21,27 +22,27 @@ use klamm_protocol::{Request, Response};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-/// A topic, as the requests about settings number it.
+/// The resource type of a topic in config requests.
 const TOPIC: i8 = 2;
 
 /// Changes `min.insync.replicas`.
 pub struct Minimum {
-    /// The topics, and how many may be asked for of each.
+    /// The topics, each with its range of allowed values.
     topics: Vec<(String, RangeInclusive<i16>)>,
     every: Duration,
     book: Book,
     rng: Rng,
     next: Instant,
-    /// When all of them are set at once, and to how many less than all replicas; the last time
-    /// first.
+    /// When to set all topics at once, and how far below the replication factor. The next change is
+    /// last.
     tides: Vec<(Instant, i16)>,
 }
 
 impl Minimum {
-    /// Changes one about that often.
+    /// Changes one topic at intervals of about `every`.
     #[must_use]
     pub(crate) fn of_plan(plan: &Plan, every: Duration, book: Book) -> Self {
-        // Where a node may lose what it had acknowledged, that is to be on another one.
+        // If a node may lose acknowledged records, they must also be on another one.
         let least = |knobs: &TopicKnobs| {
             if plan.loses_a_copy() && !(knobs.unclean && plan.durability == Durability::Fsync) {
                 2
@@ -56,7 +57,7 @@ impl Minimum {
         let mut rng = rng::stream(plan.seed, "minimum in sync");
         let mut rise = |(at, fault): &(u64, Fault)| {
             let late = fault.old_metadata().filter(|late| !late.is_empty())?;
-            // Before the first follower that lagged is back.
+            // Before the first lagging follower rejoins.
             let after = if matches!(fault, Fault::Laggards { .. }) {
                 late.start
             } else {

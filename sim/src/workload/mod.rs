@@ -1,4 +1,4 @@
-//! What simulated clients do, and the history they write down.
+//! The simulated clients and the history that they record.
 
 pub mod admin;
 pub(crate) mod canary;
@@ -55,7 +55,7 @@ use std::time::Duration;
 
 pub use crate::plan::PARTITIONS;
 
-/// What all clients of a run share: the history, and the values given out.
+/// The state that all clients of a run share: the history, and the values allocated so far.
 #[derive(Debug, Default)]
 pub struct Shared {
     /// The history so far.
@@ -66,35 +66,35 @@ pub struct Shared {
     pub acknowledged: u64,
     /// The highest offset acknowledged under acks=all, by key.
     pub reached: BTreeMap<Key, Offset>,
-    /// What clients saw that no client may see.
+    /// The invariant violations that clients have observed.
     pub violations: Vec<String>,
-    /// The topics are there.
+    /// Whether the topics have been created.
     pub topics_made: bool,
-    /// Sends that have begun and not ended.
+    /// The number of sends in flight.
     pub open: u32,
     /// Batches of the compacted topic that are not acknowledged. Their writers never give up.
     pub writing: u32,
-    /// No more sends are begun.
+    /// Whether clients have stopped starting new sends.
     pub draining: bool,
-    /// What the last reader saw last, by key: for the report of a reader that is stuck.
+    /// The final reader's last response for each key, reported if the reader is stuck.
     pub last_seen: BTreeMap<Key, String>,
-    /// Readers that have reached the end of everything.
+    /// The number of readers that have reached the end of all their logs.
     pub finished: u32,
     /// Which records may have been deleted.
     pub gone: Gone,
-    /// The times of the records that readers saw, by key and offset.
+    /// The timestamps of the records that readers saw, by key and offset.
     pub times: BTreeMap<Key, BTreeMap<i64, i64>>,
-    /// Where nodes said that logs end, by key, and by the epoch in which they led.
+    /// The end offsets that nodes have reported, by key and leader epoch.
     pub ends: BTreeMap<Key, BTreeMap<LeaderEpoch, i64>>,
-    /// Sends that begin from then on must end well: all is healed.
+    /// Sends that begin at or after this time must succeed, because the cluster is healed.
     pub calm_from: Option<u64>,
-    /// How much longer producers rest between two sends.
+    /// An additional pause between a producer's sends.
     pub rest: Duration,
-    /// The node's clock may be so wrong that it refuses records by right.
+    /// Whether a node's clock may be so wrong that it correctly rejects timestamps.
     pub misdates: bool,
-    /// The offsets that the last reader saw, by key.
+    /// The offsets that the final reader saw, by key.
     pub in_the_end: BTreeMap<Key, Vec<i64>>,
-    /// What is known of each partition of the compacted topic.
+    /// The known contents of each partition of the compacted topic.
     pub compacted: BTreeMap<i32, compacted::Ledger>,
     pub(crate) transactions: transactions::Ledger,
     pub(crate) share: share::Ledger,
@@ -107,32 +107,30 @@ pub struct Shared {
     pub(crate) awaits_restart: bool,
     /// How far a scenario wants all wall clocks to be ahead.
     pub(crate) wall_offset_ms: i64,
-    /// What is known of each consumer group.
+    /// The observed history of each consumer group.
     pub groups: BTreeMap<String, Ledger>,
     pub(crate) group_deletions: group_deletions::GroupDeletions,
     /// Processes that read as members of a group.
     pub group_processes: BTreeSet<Process>,
     /// Every group is stable and has committed everything.
     pub groups_settled: bool,
-    /// The id of the directory that each node has its metadata log in, as whoever formatted it last
-    /// was told.
+    /// The id of each node's metadata log directory, as of its last format.
     pub disks: BTreeMap<BrokerId, Uuid>,
     /// The nodes that have lost a disk.
     pub replaced: BTreeSet<BrokerId>,
-    /// Who votes in the end, by what the operator of the quorum achieved; `None` while it is at
-    /// work.
+    /// The final voters, according to the quorum's operator. `None` until it has finished.
     pub voters: Option<BTreeSet<Voter>>,
-    /// What the cluster lacks, as a node told last.
+    /// What the cluster is missing, according to the last response.
     pub missing: Vec<String>,
-    /// What was last heard of each group: for the report of one that does not settle.
+    /// The last status of each group, reported if it does not settle.
     pub last_of_groups: BTreeMap<String, String>,
 }
 
-/// Shared by the clients of one run, which all live on one thread.
+/// Shared by the clients of one run, which all run on one thread.
 pub type Book = Rc<RefCell<Shared>>;
 
 impl Shared {
-    /// A process number that was never used.
+    /// Allocates a new process number.
     pub fn process(&mut self) -> Process {
         let process = Process::Client(self.next_process);
         self.next_process += 1;
@@ -146,7 +144,7 @@ impl Shared {
         Value(*next)
     }
 
-    /// Lets `act` write into the ledger of a group; what it finds is a violation.
+    /// Applies `act` to a group's ledger, and records its error as a violation.
     pub(crate) fn with_group(
         &mut self,
         group: &str,
@@ -159,27 +157,27 @@ impl Shared {
         }
     }
 
-    /// Whether the record may have been deleted by now: somebody asked for that, or retention may.
+    /// Whether DeleteRecords or retention may have deleted the record by now.
     #[must_use]
     pub(crate) fn may_be_gone(&self, key: Key, offset: i64) -> bool {
         let time = self.times.get(&key).and_then(|times| times.get(&offset)).copied();
         self.gone.may(key, offset, time)
     }
 
-    /// Whether all is healed by then, and was for a while.
+    /// Whether the cluster has been healed for a while at time `at`.
     #[must_use]
     pub(crate) fn is_calm(&self, at: Instant) -> bool {
         self.calm_from.is_some_and(|from| at.0 >= from)
     }
 
-    /// Whether who answers on this line may have been deposed, and not have heard of it. It knows
-    /// too little then to refuse a batch by right; nothing that it takes is acknowledged.
+    /// Whether the node on this connection may be a deposed leader that does not know it yet. Such
+    /// a leader may wrongly reject a batch, but cannot acknowledge one.
     #[must_use]
     pub(crate) fn may_be_stale_leader(&self, line: &connection::Line, now: Instant) -> bool {
         line.nodes() > 1 && !self.is_calm(now)
     }
 
-    /// Keys that values were given out for.
+    /// The keys for which values have been allocated.
     #[must_use]
     pub fn keys(&self) -> Vec<Key> {
         self.next_value.keys().copied().collect()
@@ -205,7 +203,7 @@ pub(crate) fn partition_name(key: Key) -> String {
     format!("{topic}-{partition}")
 }
 
-/// The key of a partition, if it is one that the history knows.
+/// The key of a partition, if the history covers that partition.
 #[must_use]
 pub fn key_of(part: &TopicPartition) -> Option<Key> {
     let topic: u32 = part.topic.strip_prefix('t')?.parse().ok()?;
@@ -214,7 +212,7 @@ pub fn key_of(part: &TopicPartition) -> Option<Key> {
     Some(Key(topic * PARTITIONS + partition))
 }
 
-/// The keys of whole topics.
+/// The keys of all partitions of these topics.
 #[must_use]
 pub fn keys_of(topics: &BTreeSet<Topic>) -> Vec<Key> {
     let parts = topics.iter().flat_map(|topic| {
@@ -223,7 +221,7 @@ pub fn keys_of(topics: &BTreeSet<Topic>) -> Vec<Key> {
     parts.filter_map(|part| key_of(&part)).collect()
 }
 
-/// The value that a record carries, padded to `size`.
+/// Encodes a record value, padded to `size`.
 #[must_use]
 pub fn encode(value: Value, size: usize) -> bytes::Bytes {
     let mut text = value.0.to_string().into_bytes();
@@ -232,7 +230,7 @@ pub fn encode(value: Value, size: usize) -> bytes::Bytes {
     text.into()
 }
 
-/// Reads it back.
+/// The inverse of [`encode`].
 #[must_use]
 pub fn decode(bytes: &[u8]) -> Option<Value> {
     let text = std::str::from_utf8(bytes).ok()?;

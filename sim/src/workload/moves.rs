@@ -1,5 +1,5 @@
-//! An operator who moves replicas between nodes (KIP-455), gives moves up, has preferred leaders
-//! elected, and looks at what is under way.
+//! An operator that starts, cancels and lists partition reassignments (KIP-455), and requests
+//! preferred leader elections.
 
 use super::{Book, PARTITIONS, compacted, sequence};
 use crate::plan::current::Plan;
@@ -24,10 +24,10 @@ use std::time::Duration;
 
 /// Moves replicas.
 pub struct Moves {
-    /// The topics, with how many replicas each was made.
+    /// The topics and their original replication factors.
     topics: Vec<(String, usize)>,
     nodes: Vec<BrokerId>,
-    /// A partition is left with so many replicas at least.
+    /// The minimum number of replicas in a reassignment.
     least: usize,
     every: Duration,
     book: Book,
@@ -38,7 +38,7 @@ pub struct Moves {
 }
 
 impl Moves {
-    /// Does something about that often.
+    /// Sends a request at intervals of about `every`.
     #[must_use]
     pub(crate) fn of_plan(plan: &Plan, every: Duration, book: Book) -> Self {
         let sized = |at: &dyn std::fmt::Display, replication: i16| {
@@ -55,7 +55,7 @@ impl Moves {
         topics.extend(plan.compaction.map(|_| sized(&compacted::TOPIC, plan.replication)));
         topics.extend(plan.transaction_topics().map(|topic| sized(&topic, plan.replication)));
         let nodes: Vec<BrokerId> = plan.brokers().map(|node| BrokerId(node as i32)).collect();
-        // Where the only copy may be the one that is gone, or rots.
+        // A single replica could be the one that is lost or corrupted.
         let least =
             if plan.loses_a_copy() || plan.corrupts_segments() { nodes.len().min(2) } else { 1 };
         Self {
@@ -70,7 +70,7 @@ impl Moves {
         }
     }
 
-    /// The new replicas of a topic that was made with so many: sometimes one more or less.
+    /// Picks new replicas: usually as many as the topic was created with, sometimes more or fewer.
     fn replicas(&mut self, made: usize) -> Vec<BrokerId> {
         let count = if self.rng.random_ratio(1, 5) {
             self.rng.random_range(self.least..=self.nodes.len())
@@ -87,7 +87,7 @@ impl Moves {
         self.book.borrow_mut().violations.push(what);
     }
 
-    /// A move that is under way is told as it is.
+    /// Checks that a listed reassignment is consistent.
     fn look(&self, topic: &str, moving: &OngoingPartitionReassignment) {
         let holds = |all: &[BrokerId]| all.iter().all(|id| moving.replicas.contains(id));
         let is_moving = !moving.adding_replicas.is_empty() || !moving.removing_replicas.is_empty();
@@ -108,7 +108,7 @@ impl Moves {
     }
 }
 
-/// What no such request may be answered.
+/// Whether these requests must never fail with `error`.
 fn is_wrong(error: ErrorCode) -> bool {
     [ErrorCode::UNKNOWN_SERVER_ERROR, ErrorCode::INVALID_REQUEST, ErrorCode::UNSUPPORTED_VERSION]
         .contains(&error)
@@ -121,7 +121,7 @@ impl Task for Moves {
 
     fn ask(&mut self, now: Now, line: &mut Line) {
         self.next = now.at.after(self.every.mul_f64(self.rng.random_range(0.2..1.8)));
-        // When all is healed, what is under way is to come to its end.
+        // Once the cluster is healed, let the ongoing reassignments finish.
         let is_late = self.book.borrow().calm_from.is_some();
         if !self.book.borrow().topics_made || is_late {
             return;
@@ -174,7 +174,7 @@ impl Task for Moves {
             });
             let moving: Vec<_> = moving.collect();
             moving.iter().for_each(|(topic, partition)| self.look(topic, partition));
-            // Those that last are the ones that a fault holds up.
+            // Reassignments that last long enough to be listed are those that a fault delays.
             self.ongoing = moving
                 .choose(&mut self.rng)
                 .map(|(topic, partition)| ((*topic).clone(), partition.partition_index));

@@ -1,9 +1,9 @@
-//! Where a reader reads that stands in a rack (KIP-392), as Kafka's consumer does it: it asks who
-//! leads, fetches there, goes to the replica that the leader names, and back to the leader when
-//! that one fails it, or after a while.
+//! Replica selection for a reader with a rack (KIP-392), as in Kafka's consumer. The reader looks
+//! up the leader, fetches from it and moves to the preferred read replica. It returns to the leader
+//! after a failure or a timeout.
 //!
-//! It names the newest leader epoch that it has heard of in each fetch (KIP-320), and so never
-//! takes the word of whoever was deposed and does not know.
+//! Each fetch carries the newest known leader epoch (KIP-320), so the reader never trusts a deposed
+//! leader.
 
 use super::place;
 use klamm_checker::history::Key;
@@ -16,52 +16,51 @@ use klamm_protocol::wire::api::metadata::{
 };
 use std::time::Duration;
 
-/// Then it asks the leader again who is near: Kafka's `metadata.max.age.ms`, in a run that is
-/// short.
+/// How long a preferred read replica is used: Kafka's `metadata.max.age.ms`, scaled to a short run.
 const LEASE: Duration = Duration::from_secs(4);
 
-/// A rack, and who stands where.
+/// The racks of a reader and of the brokers.
 #[derive(Clone, Debug)]
 pub struct Racks {
-    /// The reader's own, its `client.rack`.
+    /// The reader's `client.rack`.
     pub own: String,
-    /// Who listens at each of the reader's addresses, and in which rack.
+    /// The id and rack of the broker at each of the reader's addresses.
     pub brokers: Vec<(BrokerId, String)>,
 }
 
-/// Whom a reader in a rack reads from.
+/// The replica that a reader with a rack fetches from.
 #[derive(Debug)]
 pub struct Nearby {
     racks: Racks,
     key: Key,
-    /// Who leads; `None` until it is asked, or asked anew.
+    /// `None` if the leader must be looked up.
     leader: Option<BrokerId>,
-    /// The newest epoch that it has heard of.
+    /// The newest known leader epoch.
     epoch: LeaderEpoch,
-    /// The replica that the leader named, and until when it is read from.
+    /// The preferred read replica and its expiry time.
     replica: Option<(BrokerId, Instant)>,
 }
 
 impl Nearby {
-    /// A reader of `key` that knows nobody yet.
+    /// Creates the state for a reader of `key`, with no known leader.
     #[must_use]
     pub fn new(racks: Racks, key: Key) -> Self {
         Self { racks, key, leader: None, epoch: LeaderEpoch(-1), replica: None }
     }
 
-    /// What it says of itself.
+    /// The reader's `client.rack`.
     #[must_use]
     pub fn rack(&self) -> &str {
         &self.racks.own
     }
 
-    /// The epoch to name in a fetch.
+    /// The leader epoch to send in a fetch.
     #[must_use]
     pub fn epoch(&self) -> LeaderEpoch {
         self.epoch
     }
 
-    /// Whether it must be asked first who leads.
+    /// Whether the leader must be looked up first.
     #[must_use]
     pub fn is_lost(&self) -> bool {
         self.leader.is_none()
@@ -73,7 +72,7 @@ impl Nearby {
         self.replica.is_some()
     }
 
-    /// A node tells who leads; what is older than what is known does not count.
+    /// Updates the leader from a metadata response, unless that is stale.
     pub fn told(&mut self, response: &MetadataResponse) {
         let Some((leader, epoch)) = leader_in(response, self.key) else { return };
         if epoch >= self.epoch && self.address_of(leader).is_some() {
@@ -81,10 +80,10 @@ impl Nearby {
         }
     }
 
-    /// The leader names a nearer replica.
+    /// Switches to a preferred read replica.
     ///
     /// # Errors
-    /// It may not name that one.
+    /// The replica is invalid, or a follower returned it.
     pub(crate) fn sent_to(&mut self, now: Instant, replica: BrokerId) -> Result<(), String> {
         if let Some((at, _)) = self.replica {
             return Err(format!("follower {at} returned a preferred read replica ({replica})"));
@@ -103,19 +102,19 @@ impl Nearby {
         Ok(())
     }
 
-    /// The replica has been read from for long enough. Says whether it was just left.
+    /// Drops the preferred read replica if it has expired, and returns whether it did.
     pub(crate) fn ends_lease(&mut self, now: Instant) -> bool {
         self.replica.take_if(|(_, until)| *until <= now).is_some()
     }
 
-    /// Who was asked did not serve it: a replica is left for its leader; who leads is asked anew.
+    /// Handles a failed fetch: falls back from a follower to the leader, or forgets the leader.
     pub fn failed(&mut self) {
         if self.replica.take().is_none() {
             self.leader = None;
         }
     }
 
-    /// At which address it reads; `None` while it knows nobody.
+    /// The index of the address to fetch from, or `None` if the leader is unknown.
     #[must_use]
     pub fn address(&self) -> Option<usize> {
         self.address_of(self.replica.map(|(replica, _)| replica).or(self.leader)?)
@@ -126,7 +125,7 @@ impl Nearby {
     }
 }
 
-/// The question who leads a key.
+/// A metadata request for the topic of `key`.
 pub(super) fn who_leads(key: Key) -> MetadataRequest {
     let topic = MetadataRequestTopic { name: Some(place(key).0), ..Default::default() };
     MetadataRequest {
@@ -136,7 +135,7 @@ pub(super) fn who_leads(key: Key) -> MetadataRequest {
     }
 }
 
-/// Who does by the answer, and in which epoch.
+/// The leader and leader epoch of `key` in a metadata response.
 pub(super) fn leader_in(response: &MetadataResponse, key: Key) -> Option<(BrokerId, LeaderEpoch)> {
     let (name, index) = place(key);
     let topic = response.topics.iter().find(|topic| topic.name.as_ref() == Some(&name))?;

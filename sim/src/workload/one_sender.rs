@@ -7,8 +7,8 @@ use crate::plan::SECOND;
 use crate::plan::current::Plan;
 
 impl Plan {
-    /// The same with one client, which sends so many records one after the other: what the logs
-    /// hold then does not depend on any timing.
+    /// Reduces the plan to one client that sends `records` records sequentially, so that the logs'
+    /// contents do not depend on timing.
     #[must_use]
     pub(crate) fn with_one_sender(mut self, records: u64) -> Self {
         self.producers = vec![ProducerKnobs {
@@ -24,7 +24,7 @@ impl Plan {
         self
     }
 
-    /// The same for half an hour in which nothing is sent but a few records at first.
+    /// Changes the plan to last half an hour, with only a few records at the start.
     #[must_use]
     pub fn quiet(self) -> Self {
         Self { load: 1_800 * SECOND, ..self.with_one_sender(10) }

@@ -1,5 +1,5 @@
-//! An operator at work while clients are: changes the settings of topics and looks whether they
-//! took, and gives a topic more partitions.
+//! An operator that changes topic configs, verifies the changes and adds partitions while clients
+//! are running.
 
 use super::{Book, PARTITIONS};
 use crate::random::Random as _;
@@ -21,12 +21,12 @@ use klamm_protocol::wire::api::incremental_alter_configs::{
 use klamm_protocol::{Request, Response};
 use std::time::Duration;
 
-/// A topic, as the requests about settings number it.
+/// The resource type of a topic in config requests.
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
 /// A cluster default that no client notices.
 const DEFAULT: &str = "log.index.interval.bytes";
-/// A topic grows up to so many partitions.
+/// The maximum partition count.
 const PARTITIONS_MAX: i32 = PARTITIONS as i32 + 3;
 /// Settings that may change at any time, with some of their values.
 const SETTINGS: &[(&str, &[&str])] = &[
@@ -42,7 +42,7 @@ enum Asked {
     Grow { count: i32 },
 }
 
-/// The operator.
+/// Changes configs and adds partitions.
 pub struct Operator {
     topics: Vec<String>,
     every: Duration,
@@ -50,12 +50,12 @@ pub struct Operator {
     rng: Rng,
     next: Instant,
     asked: Option<Asked>,
-    /// How many partitions the first topic has for certain.
+    /// A lower bound on the first topic's partition count.
     count: i32,
 }
 
 impl Operator {
-    /// Changes something of `topics` about that often.
+    /// Makes a change at intervals of about `every`.
     #[must_use]
     pub fn new(topics: Vec<String>, every: Duration, book: Book, seed: u64) -> Self {
         let rng = rng::stream(seed, "operator actor");
@@ -79,14 +79,14 @@ impl Operator {
         );
     }
 
-    /// Sets or removes a cluster default, which every replica must take up. It is often the only
-    /// one.
+    /// Sets or removes a cluster default, which every replica must apply. It is often the only one.
     fn change_default(&mut self, now: Now, line: &mut Line, value: Option<&str>) {
         self.asked = None;
         line.ask(now, 1, alter((BROKER, ""), DEFAULT, value));
     }
 
-    /// What was said to be set must be shown, at once; in a cluster, another node may be behind.
+    /// Reads back a config that was just set. Only a single node must show it immediately, because
+    /// in a cluster the broker may lag.
     fn look(
         &mut self,
         now: Now,
@@ -195,7 +195,7 @@ impl Task for Operator {
             (Some(Asked::Grow { count }), Response::CreatePartitions(response)) => {
                 let code =
                     response.results.first().map_or(ErrorCode::NONE, |answer| answer.error_code);
-                // A request whose answer was lost may have made them.
+                // A request whose response was lost may have created them.
                 if matches!(code, ErrorCode::NONE | ErrorCode::INVALID_PARTITIONS) {
                     self.count = count;
                 }

@@ -1,5 +1,5 @@
-//! Producers: one machine shared by several processes, each with at most one send under way, so
-//! that several batches are in flight.
+//! A producer state machine shared by several processes. Each has at most one send in flight, and
+//! together they keep several batches in flight.
 
 use super::partition_name;
 use super::{Book, encode, place};
@@ -31,18 +31,19 @@ pub struct Options {
     pub processes: usize,
     /// The keys it sends to.
     pub keys: Vec<Key>,
-    /// A process pauses up to so long between sends.
+    /// A process's longest pause between sends.
     pub think: Duration,
-    /// That pause begins with the next beat, if there are any: so all processes send at about the
-    /// same time, and then none does.
+    /// If set, pauses start at the next multiple of this interval, so that the processes send in
+    /// bursts.
     pub beat: Option<Duration>,
     /// Records are padded up to this size.
     pub record_bytes: usize,
-    /// Records are dated up to so many ms before or after now; 0: the machine dates them.
+    /// Timestamps differ from the current time by up to this many ms. If 0, the producer sets them.
     pub time_spread_ms: i64,
-    /// In so many of a hundred cases it is told of what was written that too few had it.
+    /// The percentage of successful responses that are replaced with
+    /// NOT_ENOUGH_REPLICAS_AFTER_APPEND.
     pub doubts: u32,
-    /// It sends no more than so many.
+    /// The maximum number of records to send.
     pub records: Option<u64>,
 }
 
@@ -68,7 +69,7 @@ pub struct ProducerActor {
 }
 
 impl ProducerActor {
-    /// A client that has done nothing yet.
+    /// Creates a producer client.
     #[must_use]
     pub fn new(options: Options, book: Book, seed: u64) -> Self {
         let idle = (0..options.processes)
@@ -113,8 +114,8 @@ impl ProducerActor {
             let size = self.rng.random_range(0..=self.options.record_bytes);
             let value = encode(value, size);
             let (topic, partition) = place(key);
-            // Of two partitions Kafka takes the first one for one of these keys, and the second one
-            // for the other. The first topic may grow.
+            // With two partitions, Kafka's partitioner maps these keys to partitions 0 and 1. The
+            // first topic may gain partitions, so it cannot use them.
             let by_key = if topic == "t0" { None } else { ["21", "abc"].get(partition as usize) };
             self.book.borrow_mut().gone.sent(key, value.len() + by_key.map_or(0, |key| key.len()));
             let record = NewRecord {
@@ -133,7 +134,7 @@ impl ProducerActor {
         }
     }
 
-    /// Applications may date their records as they like; most do not.
+    /// An explicit timestamp, which applications may set to any value. Most set none.
     fn time(&mut self, now: Now) -> Option<Timestamp> {
         let spread = self.options.time_spread_ms;
         (spread > 0).then(|| Timestamp(now.wall.0 + self.rng.random_range(-spread..=spread)))
@@ -165,8 +166,8 @@ impl ProducerActor {
         }
     }
 
-    /// Apache Kafka may have written what it then answers to have had too few replicas; a broker of
-    /// klamm waits until there are enough.
+    /// Injects NOT_ENOUGH_REPLICAS_AFTER_APPEND. Apache Kafka may return it for a batch that it has
+    /// written, whereas klamm waits for enough replicas.
     fn doubt(&mut self, response: &mut Response) {
         let Response::Produce(response) = response else { return };
         if self.options.doubts == 0 || self.book.borrow().calm_from.is_some() {
@@ -216,8 +217,7 @@ impl ProducerActor {
         }
     }
 
-    /// What was begun when all was healed must be acknowledged, if the producer sees to its sends
-    /// at all.
+    /// Reports a violation if a send with acks=all began after the cluster was healed.
     fn must_not_fail(&self, sending: Sending, failure: &Failure) {
         let mut book = self.book.borrow_mut();
         if book.misdates && failure.why == Why::Refused(ErrorCode::INVALID_TIMESTAMP) {
@@ -244,7 +244,7 @@ impl ProducerActor {
             |at| Action::sent(sending.key, at, sending.value),
         );
         if self.options.config.acks != Acks::All {
-            // Nothing was promised: the record may be lost with the leader.
+            // There is no guarantee: the record may be lost with the leader.
             return Completion::info("acknowledged without acks=all").seeing(seen);
         }
         let mut book = self.book.borrow_mut();
@@ -261,7 +261,7 @@ impl ProducerActor {
         let mut book = self.book.borrow_mut();
         book.open -= 1;
         book.recorder.complete(now.at.0, sending.process, completion);
-        // After an unknown outcome that process number never returns.
+        // A process number is not reused after an unknown outcome.
         let process = if book.recorder.is_retired(sending.process) {
             book.process()
         } else {

@@ -1,6 +1,5 @@
-//! Readers that speak the wire by themselves, so that no verdict depends on the client machines:
-//! each polls its keys from the beginning, in order, and checks what a client can check of every
-//! answer.
+//! Readers that use the wire protocol directly, so that the checks do not depend on the client
+//! state machines. Each reads its keys in order from the beginning, and validates every response.
 
 use super::nearby::{Nearby, Racks, leader_in, who_leads};
 use super::partition_name;
@@ -28,7 +27,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 const VERSION: i16 = 12;
-/// In this one nobody but the leader answers (KIP-392 came with 11).
+/// A Fetch version that only the leader serves. KIP-392 came with version 11.
 const OF_LEADERS: i16 = 10;
 const TIMEOUT: Duration = Duration::from_secs(10);
 const BACKOFF: Duration = Duration::from_millis(200);
@@ -36,22 +35,22 @@ const BACKOFF: Duration = Duration::from_millis(200);
 /// How a reader behaves.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Where it reads: from the first of these that leads all its keys.
+    /// The candidate nodes. It reads from the first one that leads all its keys.
     pub from: Vec<Address>,
-    /// What it reads: in a cluster, one key.
+    /// The keys to read. In a cluster there is only one.
     pub keys: Vec<Key>,
-    /// It waits so long between polls.
+    /// The pause between polls.
     pub think: Duration,
     /// `max.wait.ms` of its fetches.
     pub max_wait: Duration,
-    /// It stops when it has reached the end of every key; before that, it goes on for ever.
+    /// Whether it stops at the end of every key's log. Otherwise it runs forever.
     pub until_end: bool,
-    /// Records may be deleted under it.
+    /// Whether records may be deleted while it reads.
     pub retention: bool,
-    /// Followers may answer, too (KIP-392). One that has been filled anew may have less than the
-    /// reader has seen.
+    /// Whether followers may serve it too (KIP-392). A re-replicated follower may have fewer
+    /// records than the reader has seen.
     pub from_followers: bool,
-    /// It stands in a rack, reads one key, and goes where the leader sends it.
+    /// If set, it has a rack, reads one key and uses the preferred read replica.
     pub racks: Option<Racks>,
 }
 
@@ -69,7 +68,7 @@ struct Position {
     next: i64,
     high: i64,
     start: i64,
-    /// The end was seen since the run is draining.
+    /// Whether it has reached the end since the run began to drain.
     ended: bool,
 }
 
@@ -81,25 +80,25 @@ pub struct ReaderActor {
     state: State,
     conn: ConnId,
     calls: u64,
-    /// Which address it speaks to.
+    /// The index of the current address.
     at: usize,
-    /// Whom it reads from, if it stands in a rack.
+    /// The replica selection, if it has a rack.
     nearby: Option<Nearby>,
     positions: SortedMap<Key, Position>,
-    /// Keys whose position is no longer in the log: where it begins must be asked.
+    /// Keys whose position is out of range, so that their log start offset must be requested.
     lost: SortedSet<Key>,
-    /// The newest leader epoch of its key that it was told, if it [names one](Self::names_epoch).
+    /// The newest known leader epoch of its key, if it [sends one](Self::names_epoch).
     newest: Option<LeaderEpoch>,
-    /// The node that it speaks to has yet to be asked for that.
+    /// Whether the epoch has yet to be requested from the current node.
     is_new_here: bool,
     started: bool,
-    /// What it asked for last are records.
+    /// Whether the last request was a fetch.
     is_polling: bool,
     out: VecDeque<FromClient>,
 }
 
 impl ReaderActor {
-    /// A reader that has read nothing yet.
+    /// Creates a reader at offset 0.
     #[must_use]
     pub fn new(options: Options, book: Book) -> Self {
         let positions = options.keys.iter().map(|key| (*key, Position::default())).collect();
@@ -138,12 +137,12 @@ impl ReaderActor {
     fn connect(&mut self, now: Now) {
         self.conn = ConnId(self.conn.0 + 1);
         if self.options.from.len() > 1 {
-            // Another leader, or the same in a new life, may not know yet how much is committed; it
-            // never knows less than what it showed.
+            // A new or restarted leader may have a lower high watermark. Only on one connection
+            // must it never decrease.
             self.positions.values_mut().for_each(|position| position.high = 0);
         } else {
-            // After a crash a log may begin earlier again: whoever is out of range now is told so
-            // anew.
+            // The log start offset may decrease after a crash. A position that is still out of
+            // range is reported again.
             self.lost.clear();
         }
         self.is_new_here = self.names_epoch();
@@ -186,7 +185,7 @@ impl ReaderActor {
             });
         }
         self.book.borrow_mut().recorder.invoke(now.at.0, self.process, Action::poll());
-        // KIP-74: one batch comes, however little is asked for.
+        // One batch is returned however small the limit is (KIP-74).
         let is_frugal =
             self.options.keys.len() == 1 && !self.options.until_end && self.calls.is_multiple_of(4);
         let mut topics: Vec<FetchTopic> = Vec::new();
@@ -245,7 +244,7 @@ impl ReaderActor {
         self.state = State::Idle { until: now.at.after(BACKOFF) };
     }
 
-    /// Goes on at whom it reads from in its rack, on another connection if that is another node.
+    /// Continues at the selected replica, and reconnects if that is another node.
     fn go_where_it_reads(&mut self, now: Now) {
         match self.nearby.as_ref().and_then(Nearby::address) {
             Some(at) if at == self.at => self.state = State::Ready { from: now.at },
@@ -258,7 +257,7 @@ impl ReaderActor {
         }
     }
 
-    /// A node told who leads.
+    /// Handles a metadata response.
     fn found_leader(&mut self, now: Now, response: &MetadataResponse) {
         self.state = State::Ready { from: now.at };
         if let Some(nearby) = &mut self.nearby {
@@ -270,16 +269,16 @@ impl ReaderActor {
         if self.newest.is_some() { self.ask(now) } else { self.give_up(now, "no leader") }
     }
 
-    /// Whether it goes from node to node, and holds each leader to all that it has read of its key.
-    /// One that was deposed and does not know may lack some of that, even of an epoch before its
-    /// own, which a later leader has committed. So the reader names the newest epoch that it was
-    /// told (KIP-320), and that one refuses.
+    /// Whether the reader sends the newest known leader epoch in its fetches (KIP-320). This
+    /// applies if it moves between nodes and expects each leader to have all that it has read. A
+    /// deposed leader may lack some of those records, even from an epoch before its own, if a later
+    /// leader committed them. The epoch makes such a leader reject the fetch.
     fn names_epoch(&self) -> bool {
         let Options { from, retention, from_followers, racks, .. } = &self.options;
         from.len() > 1 && !retention && !from_followers && racks.is_none()
     }
 
-    /// The leader epoch that it names in a fetch.
+    /// The leader epoch to send in a fetch.
     fn epoch(&self) -> LeaderEpoch {
         self.nearby.as_ref().map(Nearby::epoch).or(self.newest).unwrap_or(LeaderEpoch(-1))
     }
@@ -288,7 +287,7 @@ impl ReaderActor {
         self.nearby.as_ref().is_some_and(Nearby::is_at_replica)
     }
 
-    /// The leader says that a replica is nearer.
+    /// Handles a preferred read replica.
     fn sent_to(&mut self, now: Now, replica: BrokerId) {
         let sent = self.nearby.as_mut().map_or(
             Err("a client without a rack received a preferred read replica".to_owned()),
@@ -314,7 +313,7 @@ impl ReaderActor {
                 elsewhere |= partition.error_code != ErrorCode::NONE && self.options.from.len() > 1;
                 nearer = nearer
                     .or(Some(partition.preferred_read_replica).filter(|replica| replica.0 >= 0));
-                // Of the only broker a client knows that it leads in the newest epoch.
+                // A single broker is certain to be the current leader.
                 if self.options.from.len() == 1 && partition.error_code == ErrorCode::NONE {
                     ends.insert(key, history::Offset(partition.high_watermark.0));
                 }
@@ -346,8 +345,8 @@ impl ReaderActor {
         };
     }
 
-    /// Goes on where the logs begin now. In the history it lets go of those keys, and takes them
-    /// again.
+    /// Resets positions to the log start offsets. The history records this as unassigning and
+    /// reassigning those keys.
     fn found_starts(&mut self, now: Now, response: &ListOffsetsResponse) {
         let mut found = SortedSet::new();
         for topic in &response.topics {
@@ -357,8 +356,8 @@ impl ReaderActor {
                 let Some(key) = self.key_of(&topic.name, answer.partition_index) else { continue };
                 let position = self.positions.get_mut(&key).expect("one of its keys");
                 if self.options.from.len() > 1 && answer.offset.0 <= position.next {
-                    // A deletion is not replicated at once: where another node leads now, the log
-                    // begins earlier again.
+                    // Deletions are not replicated immediately, so a new leader may have a lower
+                    // log start offset.
                     self.lost.remove(&key);
                     continue;
                 }
@@ -398,12 +397,12 @@ impl ReaderActor {
         self.options.keys.iter().copied().find(|key| place(*key) == (topic.to_owned(), partition.0))
     }
 
-    /// Takes in one partition's answer, and checks it.
+    /// Processes and checks the response for one partition.
     fn read(&mut self, key: Key, answer: &PartitionData) -> Vec<Record> {
         let mut position = self.positions[&key];
         let records = match answer.error_code {
             ErrorCode::NONE => self.decoded(key, &mut position, answer),
-            // A follower lags, or fills its log anew: its leader is asked.
+            // The follower lags or is re-replicating. The reader falls back to the leader.
             ErrorCode::OFFSET_OUT_OF_RANGE if self.is_at_replica() => Vec::new(),
             ErrorCode::OFFSET_OUT_OF_RANGE if self.options.retention => {
                 self.lost.insert(key);
@@ -440,16 +439,16 @@ impl ReaderActor {
             // Only a leader that has loaded its manifest knows where a tiered log starts.
             let is_unknown = self.book.borrow().uploaded.has_bucket()
                 && answer.log_start_offset == Offset::UNKNOWN;
-            // Until then, it cannot tell records that were deleted before the topic was tiered from
-            // uploaded ones.
+            // Until then, it cannot distinguish records that were deleted before the topic was
+            // tiered from uploaded ones.
             let may_be_deleted = is_unknown && uploaded == 0 && self.options.retention;
             let (high, start) = (
                 answer.high_watermark.0,
                 if is_unknown { position.start } else { answer.log_start_offset.0 },
             );
-            // Retention takes effect before it is durable, and a new leader may not have seen a
-            // deletion: a log may begin earlier again. A follower may have given up its copy, and
-            // fill it anew.
+            // The log start offset may decrease: retention takes effect before it is durable, and a
+            // new leader may have missed a deletion. A follower may have discarded its replica and
+            // be re-replicating it.
             let is_behind =
                 self.is_at_replica() || self.options.from_followers && self.options.from.len() > 1;
             let is_sent_on = answer.preferred_read_replica.0 >= 0;
@@ -464,7 +463,7 @@ impl ReaderActor {
                     position.high
                 ));
             }
-            // Nothing is compacted and no transaction leaves markers: offsets have no holes.
+            // There is no compaction and there are no transaction markers, so offsets have no gaps.
             if let Some((_, hole)) = (position.next..)
                 .zip(records.iter().map(offset_of))
                 .find(|(next, offset)| next != offset)
@@ -513,7 +512,7 @@ impl ReaderActor {
                     partition_name(key)
                 ));
             }
-            // Who reads from a follower may see less of what was deleted.
+            // A follower's log start offset may lag behind the leader's.
             if self.options.until_end && self.nearby.is_none() {
                 self.book.borrow_mut().gone.begins(key, start);
             }
@@ -541,7 +540,7 @@ impl ReaderActor {
                 return Vec::new();
             }
         };
-        // Who named an epoch is answered in that one, and nothing newer is in a log then.
+        // A fetch with an epoch is served in that epoch, so the log has no newer batches.
         let newer = batches
             .iter()
             .find(|batch| self.epoch().0 >= 0 && batch.header().leader_epoch > self.epoch());
@@ -681,7 +680,7 @@ mod tests {
         ReaderActor::new(options, book.clone())
     }
 
-    /// It comes to the next node, so many seconds into the run.
+    /// Connects the reader to the next node at the given second.
     fn arrive(reader: &mut ReaderActor, second: u64) -> Now {
         let now =
             Now { at: Instant::default().after(Duration::from_secs(second)), ..Now::default() };
@@ -721,7 +720,7 @@ mod tests {
         Response::Fetch(FetchResponse { responses, ..Default::default() })
     }
 
-    /// The epochs that its fetches have named since this was last asked.
+    /// The leader epochs in the fetches since the last call.
     fn named(reader: &mut ReaderActor) -> Vec<i32> {
         let epoch = |sent| {
             let FromClient::Send { request, .. } = sent else { return None };

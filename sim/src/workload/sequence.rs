@@ -1,6 +1,6 @@
-//! An idempotent producer by hand: one batch at a time, sent again although it was acknowledged,
-//! under an old epoch, or with a gap before it. Each answer is known beforehand, whatever the node
-//! has been through.
+//! An idempotent producer that sends raw batches one at a time, including duplicates of
+//! acknowledged batches, batches with an old epoch and batches after a sequence gap. Every response
+//! is predictable, whatever faults the node has had.
 
 use super::Book;
 use crate::random::Random as _;
@@ -21,12 +21,12 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::time::Duration;
 
-/// The topic that is its own.
+/// The topic that only this producer writes to.
 pub const TOPIC: &str = "sequences";
-/// So many batches of a producer are remembered (KAFKA-5494).
+/// The number of batches per producer that a broker retains for deduplication (KAFKA-5494).
 const REMEMBERED: usize = 5;
 
-/// A batch: where it stands in its producer's sequence.
+/// A batch's position in its producer's sequence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Sent {
     epoch: i16,
@@ -40,21 +40,21 @@ impl fmt::Display for Sent {
     }
 }
 
-/// What is asked, and so what must be answered.
+/// The request in flight, which determines the expected response.
 #[derive(Clone, Copy, Debug)]
 enum Asked {
     Id,
-    /// A new batch, or one of unknown outcome again.
+    /// A new batch, or a retry of one with an unknown outcome.
     Next(Sent),
-    /// One that was acknowledged at this offset.
+    /// A duplicate of a batch that was acknowledged at this offset.
     Again(Sent, i64),
-    /// One of an epoch before.
+    /// A batch with the previous epoch.
     Zombie(Sent),
-    /// One behind a gap.
+    /// A batch after a sequence gap.
     Gap(Sent),
 }
 
-/// The producer.
+/// Tests the broker's sequence and epoch checks.
 pub struct Sequences {
     think: Duration,
     book: Book,
@@ -63,7 +63,7 @@ pub struct Sequences {
     id: Option<ProducerId>,
     epoch: i16,
     sequence: i32,
-    /// Not known to be written yet: it is sent until it is.
+    /// The unacknowledged batch, which is retried until it is written.
     open: Option<Sent>,
     /// The newest batches of this epoch, with their offsets.
     acknowledged: VecDeque<(Sent, i64)>,
@@ -97,7 +97,7 @@ impl Sequences {
             sequence: self.sequence,
             records: self.rng.random_range(1..4),
         };
-        // What is to be refused must follow something that the node knows this epoch by.
+        // An invalid batch can be rejected only after the broker has seen a batch of this epoch.
         let Some((newest, _)) = self.acknowledged.back().copied() else { return self.begin(fresh) };
         match self.rng.random_range(0..20) {
             0..6 => {
@@ -121,7 +121,7 @@ impl Sequences {
         Asked::Next(sent)
     }
 
-    /// What is wrong with an answer. Errors that say nothing of sequences are no business of ours.
+    /// Describes what is wrong with a response. Errors unrelated to sequences are ignored.
     fn judge(&mut self, asked: Asked, answer: &PartitionProduceResponse) -> Option<String> {
         let (code, base) = (answer.error_code, answer.base_offset.0);
         let speaks = [

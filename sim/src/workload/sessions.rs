@@ -21,7 +21,7 @@ const LIMITS: [i32; 4] = [1, 300, 1_500, 8_000];
 const THINK_MAX: Duration = Duration::from_millis(400);
 
 struct Position {
-    /// Only one of the two is set, as the version demands.
+    /// Only one of the two is set, depending on the version.
     topic: (String, Uuid),
     index: PartitionIndex,
     offset: Offset,
@@ -125,7 +125,7 @@ impl Session {
     }
 }
 
-/// Reads the topics of all other clients, from one broker after the other.
+/// Reads the topics of all other clients, from each broker in turn.
 pub(crate) struct SessionReader {
     book: Book,
     rng: Rng,

@@ -1,5 +1,5 @@
-//! Clients that ask one thing after the other: the connection is a `Line`, what is asked and what
-//! is made of the answers is a `Task`.
+//! Clients that send one request at a time. A [`Task`] chooses the requests and handles the
+//! responses, and a [`Line`] manages the connection.
 
 use crate::workload::connection::{Heard, Line};
 use crate::world::actor::{Actor, FromClient, ToClient};
@@ -7,27 +7,28 @@ use klamm_protocol::Response;
 use klamm_protocol::address::Address;
 use klamm_protocol::time::{Instant, Now};
 
-/// What a client does by a line of its own.
+/// The logic of a client with its own connection.
 pub(crate) trait Task {
-    /// When it wants to ask something; `None`: not any more.
+    /// When the next request is due, or `None` if the task has finished.
     fn next(&self) -> Option<Instant>;
-    /// The line is ready, and it is time: asks something, or moves `next`.
+    /// Called when the connection is ready and a request is due. Must send a request or postpone
+    /// `next`.
     fn ask(&mut self, now: Now, line: &mut Line);
-    /// The answer; the line is ready again.
+    /// Handles a response. The connection is ready again.
     fn hear(&mut self, now: Now, line: &mut Line, response: &Response);
-    /// What was asked will have no answer.
+    /// Called if the request in flight will get no response.
     fn lost(&mut self) {}
 }
 
-/// A task with its line.
+/// A task and its connection.
 pub(crate) struct TaskClient<T> {
     line: Line,
     task: T,
 }
 
 impl<T: Task> TaskClient<T> {
-    /// Does `task` at one of these addresses after the other: where it is sent away, it goes on at
-    /// the next.
+    /// Runs `task` against one of the addresses `at`, and moves to the next one after a failure or
+    /// a redirect.
     #[must_use]
     pub(crate) fn new(at: Vec<Address>, task: T) -> Self {
         Self { line: Line::new(at), task }

@@ -1,5 +1,5 @@
-//! An operator who throttles replicas that catch up (KIP-73) and moves between disks, on and off,
-//! and lifts that before all is healed.
+//! An operator that switches the throttles for replication (KIP-73) and log directory moves on and
+//! off, and removes them before the cluster is healed.
 
 use super::Book;
 use crate::plan::current::Plan;
@@ -15,7 +15,7 @@ use klamm_protocol::wire::api::incremental_alter_configs::{
 use klamm_protocol::{Request, Response};
 use std::time::Duration;
 
-/// A broker, as the requests about settings number it; without a name, all of them.
+/// The resource type of a broker in config requests. An empty name means all brokers.
 const BROKER: i8 = 4;
 const RATES: [&str; 3] = [
     "leader.replication.throttled.rate",
@@ -23,10 +23,11 @@ const RATES: [&str; 3] = [
     "replica.alter.log.dirs.io.max.bytes.per.second",
 ];
 
-/// Sets the rates. Which replicas they hold for is said when topics are made.
+/// Sets the throttle rates. The throttled replicas are configured when topics are created.
 pub struct Throttle {
     rate: u64,
-    /// From then on they are lifted, over and over: an older request may come late.
+    /// From this time on, the throttles are removed repeatedly, because an older request may arrive
+    /// late.
     until: Instant,
     book: Book,
     rng: Rng,
@@ -34,7 +35,7 @@ pub struct Throttle {
 }
 
 impl Throttle {
-    /// Allows so many bytes a second, most of the time.
+    /// Throttles to `rate` bytes per second most of the time.
     #[must_use]
     pub(crate) fn of_plan(plan: &Plan, rate: u64, book: Book) -> Self {
         Self {

@@ -1,5 +1,5 @@
-//! The clients of a run with tiered topics: an operator who enables tiering, and a reader of old
-//! records. The reference model checks its responses.
+//! The clients of a run with tiered topics: an operator that enables tiering, and a reader of old
+//! records. The reference model checks the responses.
 
 use super::Book;
 use super::connection::Line;

@@ -16,9 +16,9 @@ use klamm_protocol::wire::api::list_offsets::{
 use klamm_protocol::{Request, Response};
 use std::time::Duration;
 
-/// Of the largest time, as `ListOffsets` names it.
+/// The ListOffsets timestamp for the record with the largest timestamp.
 const YOUNGEST: i64 = -3;
-/// The end, as `ListOffsets` names it.
+/// The ListOffsets timestamp for the end offset.
 const LATEST: i64 = -1;
 
 /// The lookup in progress.
@@ -26,11 +26,11 @@ const LATEST: i64 = -1;
 struct Asked {
     key: Key,
     time: i64,
-    /// The leader epoch in which the end was told; `None` while that is asked for.
+    /// The leader epoch in the end offset response, or `None` until that arrives.
     epoch: Option<LeaderEpoch>,
 }
 
-/// Asks for offsets by time.
+/// Looks up offsets by timestamp.
 pub struct Times {
     keys: Vec<Key>,
     think: Duration,
@@ -41,7 +41,7 @@ pub struct Times {
 }
 
 impl Times {
-    /// Asks about `keys`, and pauses up to `think` between.
+    /// Queries `keys`, with pauses of up to `think`.
     #[must_use]
     pub fn new(keys: Vec<Key>, think: Duration, book: Book, seed: u64) -> Self {
         Self {
@@ -54,7 +54,8 @@ impl Times {
         }
     }
 
-    /// A time near that of some record; newer ones are likelier, since what a crash cuts is new.
+    /// Picks a timestamp near that of a record. Recent records are more likely, because those are
+    /// what a crash truncates.
     fn choose(&mut self, key: Key) -> Option<i64> {
         let book = self.book.borrow();
         let times = book.times.get(&key)?;
@@ -71,7 +72,7 @@ impl Times {
         Some((time + self.rng.random_range(-1..=1)).max(0))
     }
 
-    /// Asks for the end, or, where it is known, for the time.
+    /// Requests the end offset or, once the epoch is known, the timestamp.
     fn look_up(&mut self, now: Now, line: &mut Line, asked: Asked) {
         self.asked = Some(asked);
         let (name, partition) = place(asked.key);

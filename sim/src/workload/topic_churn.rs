@@ -1,5 +1,5 @@
-//! A topic that is made, filled, read and deleted over and over under one name: nothing of one
-//! incarnation may be seen in the next.
+//! Repeatedly creates, fills, reads and deletes a topic with the same name. No record of one
+//! incarnation may appear in the next.
 
 use super::Book;
 use crate::random::Random as _;
@@ -27,11 +27,11 @@ use std::time::Duration;
 const NAME: &str = "fleeting";
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// What is done next.
+/// The next step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Act {
     Create,
-    /// By its name its id is asked for.
+    /// Looks up the topic id.
     Name,
     Produce {
         left: u32,
@@ -42,10 +42,10 @@ enum Act {
     Delete,
 }
 
-/// Makes and deletes a topic.
+/// Creates and deletes a topic.
 pub struct TopicChurn {
     every: Duration,
-    /// How many replicas each incarnation has.
+    /// The range of replication factors.
     replicas: RangeInclusive<i16>,
     book: Book,
     rng: Rng,
@@ -53,19 +53,19 @@ pub struct TopicChurn {
     act: Act,
     incarnation: u64,
     id: Uuid,
-    /// Those of the incarnations before: a node that is behind may show one of them.
+    /// The ids of earlier incarnations, which a lagging node may still return.
     former: SortedSet<Uuid>,
     values: u64,
-    /// What was acknowledged in this incarnation, by offset.
+    /// The values acknowledged in this incarnation, by offset.
     acknowledged: SortedMap<i64, String>,
-    /// What was read of it, by offset.
+    /// The values read in this incarnation, by offset.
     seen: SortedMap<i64, String>,
-    /// Of the incarnations that are not compacted.
+    /// The configs of the incarnations that are not compacted.
     configs: Vec<CreatableTopicConfig>,
 }
 
 impl TopicChurn {
-    /// Goes once around in about that time.
+    /// One cycle takes about `every`.
     #[must_use]
     pub fn new(every: Duration, replicas: RangeInclusive<i16>, book: Book, seed: u64) -> Self {
         Self {
@@ -100,7 +100,7 @@ impl TopicChurn {
     fn batch(&mut self, now: Now) -> ProduceRequest {
         self.values += 1;
         let mut builder = BatchBuilder::new(Compression::None, None);
-        // Every value is its own key, so that compaction leaves them all.
+        // Every value is its own key, so that compaction keeps them all.
         let value = self.value();
         builder.push(
             now.wall,
@@ -119,7 +119,7 @@ impl TopicChurn {
 
     fn fetch(&mut self, from: i64) -> FetchRequest {
         if self.rng.random_ratio(1, 8) {
-            // Of a session that nobody opened.
+            // A fetch in a session that does not exist.
             return FetchRequest {
                 replica_id: BrokerId(-1),
                 session_id: 77,
@@ -147,8 +147,8 @@ impl TopicChurn {
         }
     }
 
-    /// Everything that was acknowledged, and nothing of an incarnation before. Returns where to
-    /// read on, if that was not all.
+    /// Checks that all acknowledged records are present, and none from an earlier incarnation.
+    /// Returns the next offset to fetch, if there is more.
     fn read(&mut self, from: i64, response: &FetchResponse) -> Option<i64> {
         let answer = response.responses.first().and_then(|topic| topic.partitions.first())?;
         if answer.error_code != ErrorCode::NONE || answer.high_watermark == Offset::UNKNOWN {
@@ -172,7 +172,7 @@ impl TopicChurn {
         self.seen.extend(records.map(|record| {
             (record.offset.0, text(record.payload.value.as_deref().unwrap_or_default()))
         }));
-        // Whoever was deposed and has not heard of it shows what it knows to be committed.
+        // A deposed leader may report a stale high watermark.
         let high = answer.high_watermark.0;
         if let Some(next) =
             batches.last().map(|last| last.header().next_offset().0).filter(|next| *next < high)
@@ -211,7 +211,8 @@ impl TopicChurn {
     }
 }
 
-/// Whether an answer says that another node leads, or that this one has not heard of the topic yet.
+/// Whether a response says that another node is the leader, or that this one does not know the
+/// topic yet.
 fn is_sent_away(response: &Response) -> bool {
     if let Response::Produce(response) = response {
         return response
@@ -278,12 +279,12 @@ impl Task for TopicChurn {
                 };
                 (12, Request::Metadata(request))
             }
-            // By its id as well: whoever has not heard that the topic is gone takes nothing for the
-            // next one.
+            // By topic id, so that a node that has missed the deletion accepts no records of the
+            // next incarnation.
             Act::Produce { .. } => (13, Request::Produce(self.batch(now))),
             Act::Read { from } => (13, Request::Fetch(self.fetch(from))),
             Act::Delete => {
-                // By its id, so that a request that comes late does not hit the next incarnation.
+                // By topic id, so that a delayed request does not delete the next incarnation.
                 let topic = DeleteTopicState { name: None, topic_id: self.id };
                 (
                     6,
@@ -338,7 +339,7 @@ impl Task for TopicChurn {
             },
             (Act::Delete, Response::DeleteTopics(response)) => {
                 match response.responses.first().map(|topic| topic.error_code) {
-                    // An answer that was lost may have said that it is gone.
+                    // A request whose response was lost may have deleted it.
                     Some(ErrorCode::NONE | ErrorCode::UNKNOWN_TOPIC_ID) => {
                         self.former.insert(self.id);
                         self.incarnation += 1;

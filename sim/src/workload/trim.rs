@@ -1,5 +1,6 @@
-//! An operator who deletes the oldest records (KIP-107), and says so first, so that nobody takes
-//! them for lost. Where an unclean election may take records anyhow, all that are committed go.
+//! An operator that deletes the oldest records (KIP-107). It records each request first, so that
+//! the checks do not report the records as lost. In partitions where an unclean election may lose
+//! records anyway, it deletes all committed ones.
 
 use super::partition_name;
 use super::{Book, place};
@@ -17,13 +18,13 @@ use klamm_protocol::wire::api::delete_records::{
 use klamm_protocol::{Request, Response};
 use std::time::Duration;
 
-/// In place of an offset: all that is committed.
+/// The offset that stands for the high watermark.
 const ALL: i64 = -1;
 
 /// Deletes records.
 pub struct Trim {
     keys: Vec<Key>,
-    /// Nobody misses anything of them.
+    /// Keys whose records are allowed to be lost.
     unclean: Vec<Key>,
     every: Duration,
     book: Book,
@@ -33,7 +34,7 @@ pub struct Trim {
 }
 
 impl Trim {
-    /// Deletes records of `keys`, and all of those of `unclean`, about that often.
+    /// Deletes some records of `keys`, or all of one of `unclean`, at intervals of about `every`.
     #[must_use]
     pub fn new(keys: Vec<Key>, unclean: Vec<Key>, every: Duration, book: Book, seed: u64) -> Self {
         Self {
@@ -98,8 +99,8 @@ impl Task for Trim {
                         partition_name(key)
                     )
                 }
-                // All of them were acknowledged; a leader that has just been elected may not know
-                // it yet (KIP-207).
+                // All these records were acknowledged, but a newly elected leader may not know that
+                // yet (KIP-207).
                 ErrorCode::OFFSET_OUT_OF_RANGE if line.nodes() == 1 => {
                     format!(
                         "{}: deleting acknowledged records below offset {offset} failed with \

@@ -197,7 +197,7 @@ fn indexes() -> impl Iterator<Item = PartitionIndex> {
     (0..PARTITIONS.cast_signed()).map(PartitionIndex)
 }
 
-/// A topic's name or its id, as the version demands.
+/// A topic's name or its id, depending on the version.
 fn named(version: i16, name: &str, id: Uuid) -> (String, Uuid) {
     if version >= WITH_TOPIC_IDS { (String::new(), id) } else { (name.to_owned(), Uuid::ZERO) }
 }

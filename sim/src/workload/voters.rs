@@ -1,10 +1,10 @@
-//! Operators of the metadata quorum (KIP-853): they look who votes, remove voters, the leader too,
-//! and add observers; also what makes no sense, or what another one does just then. A voter that
-//! has lost its disk they replace by its node on the new one.
+//! Operators of the metadata quorum (KIP-853). They describe the quorum, remove voters including
+//! the leader, and add observers as voters. They also send invalid and concurrent requests. A voter
+//! that has lost its disk is replaced by the same node with its new directory id.
 //!
-//! While faults strike, a request may be carried out long after it was given up, so only its own
-//! answer is judged: whether it is one that Kafka could give. When all is healed, one operator
-//! alone goes on, and then the voters are to the last one what it was told.
+//! During the faults, a request may take effect long after it timed out, so the only check is that
+//! Kafka could give the same response. Once the cluster is healed, a single operator continues, and
+//! the voters must match its responses exactly.
 
 use super::Book;
 use crate::plan::current::Plan;
@@ -29,36 +29,36 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
-/// So long after the end of the faults nothing of what was asked before is carried out any more: it
-/// was given up after ten seconds, and what a cut had held has arrived.
+/// This long after the faults end, no earlier request can take effect: requests time out after ten
+/// seconds, and messages held by a partition have arrived.
 const QUIET: Duration = Duration::from_secs(14);
-/// Between two steps then.
+/// The pause between steps after that.
 const STEP: Duration = Duration::from_millis(300);
 
-/// An operator.
+/// An operator that changes the voters.
 pub struct Voters {
     knobs: QuorumKnobs,
-    /// It is the one that goes on when all is healed.
+    /// Whether it is the one that continues after the cluster is healed.
     is_first: bool,
     controllers: Vec<u32>,
     book: Book,
     rng: Rng,
     next: Instant,
-    /// Who voted when it last looked, and who led.
+    /// The voters and the leader in the last DescribeQuorum response.
     seen: Option<(BTreeSet<Voter>, BrokerId)>,
-    /// What it saw before it asked for the last change.
+    /// The value of `seen` before the last change request.
     before: Option<(BTreeSet<Voter>, BrokerId)>,
     asked: Option<Asked>,
-    /// The same is to be asked again at once.
+    /// A request to repeat immediately.
     again: Option<Asked>,
-    /// From then on nobody else changes anything.
+    /// From this time on, no other operator makes changes.
     alone_from: Option<Instant>,
-    /// Then: whoever votes is one of these.
+    /// The possible voter sets after that time.
     possible: Option<SortedSet<BTreeSet<Voter>>>,
     is_done: bool,
 }
 
-/// What was asked.
+/// A request to the quorum.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Asked {
     Describe,
@@ -84,25 +84,25 @@ impl fmt::Display for Asked {
     }
 }
 
-/// What is wrong with a request.
+/// A deliberate defect in a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Twist {
-    /// Nothing.
+    /// The request is valid.
     None,
-    /// A directory that never was.
+    /// An unknown directory id.
     Directory,
-    /// No directory at all.
+    /// No directory id.
     NoDirectory,
-    /// No listener of that name.
+    /// An unknown listener name.
     NoListener,
-    /// Another cluster.
+    /// A wrong cluster id.
     Cluster,
 }
 
 const NO_DISK: Uuid = Uuid([0xee; 16]);
 
 impl Voters {
-    /// Number 0 goes on when all is healed.
+    /// Operator 0 continues after the cluster is healed.
     #[must_use]
     pub(crate) fn of_plan(plan: &Plan, knobs: QuorumKnobs, number: u32, book: Book) -> Self {
         Self {
@@ -126,15 +126,14 @@ impl Voters {
         self.book.borrow_mut().violations.push(what);
     }
 
-    /// The node on the disk that it has now.
+    /// The node with its current directory id.
     fn on_its_disk(&self, id: BrokerId) -> Voter {
         (id, self.book.borrow().disks.get(&id).copied().unwrap_or_default())
     }
 
-    // --- what to ask
-    // ----------------------------------------------------------------------------------------------------------------------
+    // Requests.
 
-    /// What is to be done while faults strike.
+    /// Chooses the next request during the faults.
     fn choose(&mut self, now: Now) -> Asked {
         self.before = self.seen.take();
         let Some((voters, leader)) = self.before.clone() else { return Asked::Describe };
@@ -182,7 +181,7 @@ impl Voters {
             1 => Asked::Add((id, Uuid::ZERO), Twist::NoDirectory),
             2 => Asked::Add(self.on_its_disk(id), Twist::NoListener),
             3 => Asked::Add(self.on_its_disk(id), Twist::Cluster),
-            // Perhaps it votes already.
+            // It may be a voter already.
             4 => Asked::Add(self.on_its_disk(id), Twist::None),
             5 => Asked::Remove((id, NO_DISK), Twist::Directory),
             6 => Asked::Remove((id, Uuid::ZERO), Twist::NoDirectory),
@@ -190,19 +189,19 @@ impl Voters {
         }
     }
 
-    /// A voter whose disk is gone.
+    /// A voter that has lost its disk.
     fn without_disk(&self, voters: &BTreeSet<Voter>) -> Option<Voter> {
         voters.iter().find(|voter| self.on_its_disk(voter.0) != **voter).copied()
     }
 
-    /// Whether every node that has lost a disk votes on the new one: so the removal of the old one
-    /// is committed, and no voter lacks its disk. What is asked now may be done much later, when it
-    /// would be one voter too many that is gone.
+    /// Whether every node that lost a disk is a voter with its new one. Then the removal of the old
+    /// one is committed, and no voter lacks its disk. A removal requested before that could take
+    /// effect much later, and leave too few voters.
     fn all_replaced(&self, voters: &BTreeSet<Voter>) -> bool {
         self.book.borrow().replaced.iter().all(|id| voters.contains(&self.on_its_disk(*id)))
     }
 
-    /// The controllers that have no vote.
+    /// The controllers that are not voters.
     fn outside(&self, voters: &BTreeSet<Voter>) -> Vec<Voter> {
         let ids = self.controllers.iter().map(|node| BrokerId(*node as i32));
         ids.filter(|id| voters.iter().all(|voter| voter.0 != *id))
@@ -210,7 +209,7 @@ impl Voters {
             .collect()
     }
 
-    /// What is to be done when all is healed; `None`: nothing any more.
+    /// Chooses the next request after the cluster is healed, or `None` when finished.
     fn choose_alone(&mut self) -> Option<Asked> {
         let Some((voters, _)) = self.seen.take() else { return Some(Asked::Describe) };
         let lost = self.without_disk(&voters);
@@ -265,8 +264,7 @@ impl Voters {
         self.asked = Some(asked);
     }
 
-    // --- what is answered
-    // -----------------------------------------------------------------------------------------------------------------
+    // Responses.
 
     fn described(&mut self, response: &DescribeQuorumResponse) {
         let partition = response.topics.first().and_then(|topic| topic.partitions.first());
@@ -328,9 +326,9 @@ impl Voters {
         self.alone_from.is_some()
     }
 
-    /// Whether Kafka could answer this, whatever state the quorum is in.
+    /// Checks that Kafka could return `code` in some state of the quorum.
     fn judge(&self, asked: &Asked, code: ErrorCode) {
-        // Another change is under way, or was not yet looked at; another leader.
+        // Another change is in progress or still unchecked, or the leader has changed.
         let passing = [ErrorCode::REQUEST_TIMED_OUT, ErrorCode::NOT_LEADER_OR_FOLLOWER];
         let others: &[ErrorCode] = match asked {
             Asked::Describe => return,
@@ -351,14 +349,14 @@ impl Voters {
         }
     }
 
-    /// What has become of the voters, now that nobody else changes them.
+    /// Updates the possible voter sets, once no other operator changes them.
     fn became(&mut self, asked: &Asked, code: Option<ErrorCode>) {
         let Some(possible) = &mut self.possible else { return };
         let after: SortedSet<BTreeSet<Voter>> =
             possible.iter().map(|voters| applied(voters, asked)).collect();
         match code {
             Some(ErrorCode::NONE) => *possible = after,
-            // It may still be carried out, or was by an attempt whose answer was lost.
+            // It may still take effect, or did in an attempt whose response was lost.
             _ => possible.extend(after),
         }
     }
@@ -384,7 +382,7 @@ impl Task for Voters {
     fn ask(&mut self, now: Now, line: &mut Line) {
         if self.book.borrow().calm_from.is_some() {
             let alone_from = *self.alone_from.get_or_insert_with(|| {
-                // What it saw before somebody else may have changed.
+                // Another operator may have changed the voters since they were described.
                 (self.seen, self.again) = (None, None);
                 now.at.after(QUIET)
             });
@@ -419,8 +417,8 @@ impl Task for Voters {
         if self.is_alone() {
             return;
         }
-        // The next change at once: the last one may not be committed yet, if the operator did not
-        // wait for that.
+        // Request the next change immediately. The last one may not be committed yet, if the
+        // operator did not wait for that.
         if let Some((voters, leader)) =
             self.before.take().filter(|_| code.is_none() && self.rng.random_ratio(2, 3))
         {

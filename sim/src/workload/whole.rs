@@ -1,5 +1,5 @@
-//! Asks, when all is healed, what a node tells of the cluster, until it is whole: every broker is
-//! in it and unfenced, every partition has a leader, and all its replicas are in sync.
+//! After the faults end, polls a node's metadata until the cluster has recovered: every broker is
+//! registered and unfenced, every partition has a leader, and all replicas are in sync.
 
 use super::Book;
 use crate::workload::connection::Line;
@@ -12,10 +12,10 @@ use klamm_protocol::wire::api::metadata::{MetadataRequest, MetadataResponse};
 use klamm_protocol::{Request, Response};
 use std::time::Duration;
 
-/// Between two questions.
+/// The pause between requests.
 const PAUSE: Duration = Duration::from_millis(300);
 
-/// Waits for the cluster to be whole.
+/// Waits for the cluster to recover.
 pub struct Whole {
     brokers: usize,
     book: Book,
@@ -23,7 +23,7 @@ pub struct Whole {
 }
 
 impl Whole {
-    /// Waits for so many brokers.
+    /// `brokers` is the expected number of brokers.
     #[must_use]
     pub fn new(brokers: usize, book: Book) -> Self {
         Self { brokers, book, next: Some(Instant::default()) }
@@ -50,7 +50,7 @@ impl Task for Whole {
     }
 }
 
-/// What the cluster lacks.
+/// Describes what has not recovered yet.
 fn missing(brokers: usize, response: &MetadataResponse) -> Vec<String> {
     let mut missing = Vec::new();
     if response.brokers.len() != brokers {

@@ -1,8 +1,8 @@
-//! A compacted topic: who writes keys and tombstones to it, who reads it from the beginning again
-//! and again, and what compaction promises of what they see.
+//! The compacted topic's workload: writers of keys and tombstones, readers that repeatedly read
+//! from the beginning, and a check of compaction's guarantees.
 //!
-//! Each partition has one writer, which sends a batch until it is acknowledged. So all that was
-//! written is known, and where.
+//! Each partition has one writer, which retries a batch until it is acknowledged. So every record
+//! and its offset are known.
 
 pub mod reader;
 pub mod writer;
@@ -13,19 +13,19 @@ use klamm_protocol::collections::SortedMap;
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// The topic.
+/// The topic name.
 pub const TOPIC: &str = "compacted";
 
-/// A record, as its writer knows it.
+/// A record that a writer has sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Written {
-    /// No other one of the partition has it.
+    /// Identifies the record within its partition.
     pub number: i64,
-    /// Its key.
+    /// The record key.
     pub key: u32,
-    /// It deletes its key.
+    /// Whether the value is null.
     pub is_tombstone: bool,
-    /// When it was sent first, in ms of the clients' clock.
+    /// When it was first sent, in ms on the clients' clock.
     pub at: i64,
 }
 
@@ -36,43 +36,44 @@ impl fmt::Display for Written {
     }
 }
 
-/// What is known of one partition.
+/// The known contents of one partition.
 #[derive(Clone, Debug, Default)]
 pub struct Ledger {
-    /// By offset, everything that was acknowledged or seen.
+    /// All acknowledged or consumed records, by offset.
     records: SortedMap<i64, Written>,
-    /// What is sent and not acknowledged, and where it was seen.
+    /// The unacknowledged batch, and the offset at which a reader saw it.
     open: Vec<Written>,
     open_at: Option<i64>,
 }
 
-/// What somebody has read of a partition from its beginning on.
+/// The result of one pass over a partition from its beginning.
 #[derive(Clone, Debug, Default)]
 pub struct Round {
-    /// When it began, in ms of the clients' clock.
+    /// When the pass began, in ms on the clients' clock.
     pub began: i64,
     /// The last record of each key, with its offset.
     pub state: BTreeMap<u32, (i64, Written)>,
-    /// Where the log began last.
+    /// The latest log start offset.
     pub start: i64,
 }
 
-/// For how long records are kept, for sure.
+/// How long records are guaranteed to be retained.
 #[derive(Clone, Copy, Debug)]
 pub struct Kept {
-    /// A tombstone, once it is written.
+    /// The retention of a tombstone, from when it is written.
     pub tombstones_ms: i64,
-    /// Any record, if it is deleted at all.
+    /// The retention of any record, if limited.
     pub records_ms: Option<i64>,
 }
 
-/// A tombstone's time begins with the cleaning that first finds it, and who begins to read until
-/// that one ends may still see what it deletes (in Kafka too). So long a cleaning takes here at
-/// most. To the millisecond, `check::compacted` knows when a tombstone may go.
+/// The longest that a cleaning takes here. A tombstone's retention starts with the first cleaning
+/// that finds it, and a reader that starts before that cleaning ends may still see the deleted
+/// value, also in Kafka. `check::compacted` checks the exact time at which a tombstone may be
+/// removed.
 const CLEANING_MS: i64 = 250;
 
 impl Kept {
-    /// By nodes whose clocks may be wrong by so much.
+    /// The guarantees of nodes whose clocks may be wrong by `skew_ms`.
     #[must_use]
     pub fn new(knobs: &CompactionKnobs, skew_ms: i64) -> Self {
         Self {
@@ -83,23 +84,23 @@ impl Kept {
 }
 
 impl Ledger {
-    /// These are sent, and again until they are acknowledged.
+    /// Records a batch that is sent until it is acknowledged.
     pub fn begin(&mut self, batch: Vec<Written>) {
         (self.open, self.open_at) = (batch, None);
     }
 
-    /// They were acknowledged at `base`, by a log that begins at `start`.
+    /// Records that the batch was acknowledged at offset `base`, with log start offset `start`.
     ///
     /// # Errors
-    /// They stand elsewhere, or before what was acknowledged before.
+    /// The batch was seen at another offset, or precedes an earlier write.
     pub fn acknowledged(&mut self, base: i64, start: i64) -> Result<(), String> {
         self.place(base, start)?;
         self.open.clear();
         Ok(())
     }
 
-    /// What is sent stands at `base`. Of a producer whose batches were deleted nobody knows any
-    /// more, and takes them anew.
+    /// Records that the pending batch is at offset `base`. A duplicate is valid if the first copy
+    /// was deleted, because the broker then no longer knows the producer.
     fn place(&mut self, base: i64, start: i64) -> Result<(), String> {
         match self.open_at {
             Some(before) if before == base => return Ok(()),
@@ -119,16 +120,16 @@ impl Ledger {
         Ok(())
     }
 
-    /// Behind the last record that is known to be committed.
+    /// The offset after the last record that is known to be committed.
     #[must_use]
     pub fn end(&self) -> i64 {
         self.records.last_key_value().map_or(0, |(last, _)| last + 1)
     }
 
-    /// Somebody has read that record there.
+    /// Records that a reader saw record `number` at `offset`.
     ///
     /// # Errors
-    /// Another one was written there, or none.
+    /// Another record, or none, was written there.
     pub fn saw(&mut self, offset: i64, number: i64, start: i64) -> Result<Written, String> {
         let open = self
             .open
@@ -148,11 +149,11 @@ impl Ledger {
         })
     }
 
-    /// Somebody has read everything below `end`: what is there of each key is the last that was
-    /// written, or nothing where that was a tombstone, and long ago.
+    /// Checks a pass that has read everything below `end`. It must have seen the latest record of
+    /// each key, unless that is a tombstone that may have expired.
     ///
     /// # Errors
-    /// It is something else.
+    /// It missed the latest record of a key.
     pub fn judge(&self, round: &Round, end: i64, now: i64, kept: Kept) -> Result<(), String> {
         let last: BTreeMap<u32, (i64, Written)> = self
             .records
@@ -164,7 +165,8 @@ impl Ledger {
             let is_deleted = *offset < round.start
                 && kept.records_ms.is_some_and(|keep| now - written.at >= keep);
             let has_expired = written.is_tombstone && now - written.at >= kept.tombstones_ms;
-            // Who has read what it deletes sees it, unless that was longer ago.
+            // A reader that saw the deleted value must see the tombstone, unless its pass outlasted
+            // the tombstone retention.
             let is_excused =
                 has_expired && (seen.is_none() || now - round.began >= kept.tombstones_ms);
             if seen.is_none_or(|(at, _)| at != offset) && !is_deleted && !is_excused {
@@ -191,7 +193,7 @@ mod tests {
         Written { number, key, is_tombstone, at: 1_000 }
     }
 
-    /// Key 1 at 0 and 2, where it is deleted; key 2 at 1.
+    /// Key 1 has a value at offset 0 and a tombstone at 2. Key 2 has a value at 1.
     fn ledger() -> Ledger {
         let mut ledger = Ledger::default();
         ledger.begin(vec![written(1, 1, false), written(2, 2, false), written(3, 1, true)]);

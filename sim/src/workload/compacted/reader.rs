@@ -1,5 +1,5 @@
-//! Reads one partition of the compacted topic from its beginning to its end, again and again, and
-//! has the ledger judge what it came to know.
+//! Repeatedly reads one partition of the compacted topic from start to end, and checks each pass
+//! against the ledger.
 
 use super::{Kept, Ledger, Round, TOPIC};
 use crate::workload::Book;
@@ -17,34 +17,34 @@ use klamm_protocol::wire::record::{Record, Records};
 use klamm_protocol::{Request, Response};
 use std::time::Duration;
 
-/// In this version nobody but the leader answers.
+/// A Fetch version that only the leader serves.
 const VERSION: i16 = 10;
 const BACKOFF: Duration = Duration::from_millis(100);
-/// Asks for where the log begins.
+/// The ListOffsets timestamp for the log start offset.
 const EARLIEST: Timestamp = Timestamp(-2);
 
-/// The reader.
+/// Reads one partition of the compacted topic.
 pub struct Reader {
     partition: i32,
-    /// Pauses between two fetches, so that rounds take their time.
+    /// The pause between fetches, which makes passes last longer.
     think: Duration,
     kept: Kept,
-    /// It is done when it has read everything to the end, once nothing more is written.
+    /// Whether it stops at the end of the log. Used after the writers have stopped.
     until_end: bool,
     book: Book,
     next: Instant,
-    /// The next offset, while a round is under way.
+    /// The next offset to fetch, during a pass.
     position: Option<i64>,
     round: Round,
-    /// The most that was known to be committed when it asked, or was told to be in this round. A
-    /// leader that has just started may know of less, and have cleaned its log up to there: what
-    /// newer records replace is not there, and neither are they (seed 799 of three nodes).
+    /// The highest offset known to be committed, from the ledger or from this pass's responses. A
+    /// new leader may report a lower high watermark although it has cleaned its log beyond that.
+    /// Then neither a replaced record nor its replacement is visible (seed 799 on three nodes).
     high: i64,
     is_done: bool,
 }
 
 impl Reader {
-    /// Of that partition, of which records are kept so long.
+    /// Creates a reader for `partition`.
     #[must_use]
     pub fn new(partition: i32, think: Duration, kept: Kept, until_end: bool, book: Book) -> Self {
         let round = Round::default();
@@ -72,7 +72,7 @@ impl Reader {
         self.book.borrow_mut().violations.push(format!("{TOPIC}-{}: {what}", self.partition));
     }
 
-    /// Takes in what follows. Answers whether this was the end of everything.
+    /// Processes the next records. Returns whether the end of the log was reached.
     fn read(&mut self, position: i64, answer: &PartitionData) -> Result<bool, String> {
         let (high, start) = (answer.high_watermark.0, answer.log_start_offset.0);
         self.high = self.high.max(high);
@@ -105,7 +105,7 @@ impl Reader {
             self.round.state.insert(written.key, (offset, written));
             next = offset + 1;
         }
-        // Behind the last record there may be batches of which nothing is left.
+        // Batches that compaction has emptied may follow the last record.
         let bytes = answer.records.as_ref().and_then(|records| records.bytes()).unwrap_or_default();
         let batches = Batch::all(&bytes).unwrap_or_default();
         next = batches.last().map_or(next, |last| next.max(last.header().next_offset().0));
@@ -142,7 +142,7 @@ impl Reader {
     }
 }
 
-/// What its writer has numbered a record with.
+/// The number that the writer gave a record.
 fn number_of(record: &Record) -> Option<i64> {
     std::str::from_utf8(record.payload.headers.first()?.value.as_ref()?).ok()?.parse().ok()
 }
@@ -215,7 +215,7 @@ impl Task for Reader {
         };
         match answer.error_code {
             ErrorCode::NONE => {}
-            // Records were deleted under it, or it came to one who knows less: it begins anew.
+            // Records were deleted at the position, or this node is behind. Start a new pass.
             ErrorCode::OFFSET_OUT_OF_RANGE => {
                 self.position = None;
                 return line.elsewhere(now);

@@ -1,5 +1,5 @@
-//! Writes keys and tombstones to one partition of the compacted topic: an idempotent producer that
-//! sends each batch until it is acknowledged.
+//! Writes keys and tombstones to one partition of the compacted topic. It is an idempotent producer
+//! that retries each batch until it is acknowledged.
 
 use super::{TOPIC, Written};
 use crate::plan::CompactionKnobs;
@@ -21,10 +21,10 @@ use klamm_protocol::wire::record::{BatchBuilder, Header, Identity, Payload};
 use klamm_protocol::{Request, Response};
 use std::time::Duration;
 
-/// What is not acknowledged is sent again after this.
+/// The backoff before a batch is retried.
 const AGAIN: Duration = Duration::from_millis(50);
 
-/// The writer.
+/// Writes to one partition of the compacted topic.
 pub struct Writer {
     partition: i32,
     knobs: CompactionKnobs,
@@ -34,12 +34,12 @@ pub struct Writer {
     id: Option<ProducerId>,
     sequence: i32,
     number: i64,
-    /// Not acknowledged yet, and as it is sent.
+    /// The unacknowledged batch and its encoding.
     open: Option<(Vec<Written>, Bytes)>,
 }
 
 impl Writer {
-    /// Of that partition.
+    /// Creates a writer for `partition`.
     #[must_use]
     pub fn new(partition: i32, knobs: CompactionKnobs, book: Book, seed: u64) -> Self {
         let rng = rng::stream(seed, &format!("writer of keys {partition}"));

@@ -1,70 +1,69 @@
-//! What the members of a group of the consumer protocol (KIP-848) were told to read, and what they
-//! have given up; and what nobody may see: two that hold one partition at a time, or are given it
-//! in one epoch, and a member epoch that goes back.
+//! Tracks which partitions the members of a consumer protocol group (KIP-848) were assigned and
+//! have revoked. Checks that no partition has two owners at a time or in one epoch, and that no
+//! member epoch decreases.
 //!
-//! A member that its coordinator does not hear of, or that does not give up in time what it must,
-//! may read on while another one has its partitions: no protocol prevents that, but its commits
-//! must be refused.
+//! A member whose session expires, or that does not revoke a partition in time, may keep reading
+//! after the partition is reassigned. No protocol prevents that, but its commits must be rejected.
 
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{PartitionIndex, Uuid};
 use std::collections::BTreeSet;
 
-/// A partition, by the id of its topic.
+/// A topic id and a partition index.
 pub type Part = (Uuid, PartitionIndex);
 
-/// A heartbeat, as it is sent.
+/// A heartbeat request.
 #[derive(Clone, Debug, Default)]
 pub struct Beat {
     /// The process that sends it.
     pub process: u64,
-    /// Who it is for its group: its instance id, or else its member id.
+    /// The member's identity: its instance id, or else its member id.
     pub owner: String,
-    /// Its epoch as it knows it; 0 to join, less to leave.
+    /// The member epoch: 0 to join, negative to leave.
     pub epoch: i32,
-    /// What it has, if it says so.
+    /// The owned partitions, if included.
     pub owned: Option<BTreeSet<Part>>,
-    /// How long it may take to give something up, in ns, if it says so.
+    /// The rebalance timeout in ns, if included.
     pub rebalance: Option<u64>,
-    /// It speaks the classic protocol, in a group that may go from one to the other: its generation
-    /// is its epoch.
+    /// Whether the member uses the classic protocol, in a group that may migrate. Its generation
+    /// then counts as its epoch.
     pub is_classic: bool,
-    /// Where its coordinator is.
+    /// The coordinator that it is sent to.
     pub node: String,
-    /// When.
+    /// When it was sent.
     pub sent: u64,
 }
 
-/// What a process holds, as far as it was told.
+/// The partitions that a process owns, according to the responses that it received.
 #[derive(Clone, Debug, Default)]
 struct Holder {
     owner: String,
     is_classic: bool,
-    /// By partition, the epoch in which it was told of it.
+    /// The epoch in which each partition was assigned.
     holds: SortedMap<Part, i32>,
-    /// The node that answered last, and until when that one will not take it for dead.
+    /// The node that responded last, and the earliest time that the session can expire there.
     lives: (String, u64),
     rebalance: u64,
-    /// The first heartbeat since then that was not answered: its coordinator may have told it by
-    /// then to give something up.
+    /// The first heartbeat since then without a response. The coordinator may have requested a
+    /// revocation in that response.
     unanswered: Option<u64>,
-    /// Since when it may have to give something up.
+    /// The earliest time at which a pending revocation may have been requested.
     revokes: Option<u64>,
-    /// When it left last: what it asked before gives it nothing.
+    /// When it last left. Responses to earlier requests assign it nothing.
     left: u64,
-    /// When a join of its came for a second time. It hears of no answer, and may have its place
-    /// back.
+    /// When a join was last duplicated. The member ignores the response, but may have regained its
+    /// membership.
     again: Option<u64>,
-    /// When a classic member of its instance asked to join: that one takes its place as soon as it
-    /// is heard (KIP-345). Or an operator, to let it out.
+    /// When a classic member with the same instance id asked to join, which replaces this member
+    /// immediately (KIP-345), or when an operator asked to remove it.
     rival: Option<u64>,
 }
 
-/// So long after it was sent what comes a second time has arrived.
+/// A duplicated request arrives within this many ns.
 const ARRIVES: u64 = 10_000_000_000;
 
 impl Holder {
-    /// Whether its coordinator, at `node`, cannot have taken it out by `now`.
+    /// Whether the coordinator at `node` cannot have removed the member by `now`.
     fn must_be_in(&self, node: &str, now: u64) -> bool {
         let in_time = |from: Option<u64>| from.is_none_or(|from| now < from + self.rebalance);
         self.lives.0 == node
@@ -74,51 +73,51 @@ impl Holder {
     }
 }
 
-/// Who was given a partition.
+/// The assignment of a partition in one epoch.
 #[derive(Clone, Debug, Default)]
 struct Gift {
     owner: String,
-    /// Which processes that may be.
+    /// The processes that may be the owner.
     holders: Vec<u64>,
-    /// When the last of them heard of it.
+    /// When the last of them received the assignment.
     at: u64,
 }
 
-/// What is known of one group.
+/// The partition ownership in one group.
 #[derive(Clone, Debug, Default)]
 pub struct Holdings {
-    /// How long a silent member stays in, in ns.
+    /// The session timeout, in ns.
     session: u64,
     holders: SortedMap<u64, Holder>,
-    /// By partition, and by the epoch in which it was given.
+    /// By partition and by the epoch of the assignment.
     given: SortedMap<Part, SortedMap<i32, Gift>>,
     ids: SortedMap<String, Uuid>,
 }
 
 impl Holdings {
-    /// Nothing is known yet of a group whose silent members stay for so long, in ns, by the fastest
-    /// clock that a node may have.
+    /// `session` is the session timeout in ns, as measured by the fastest clock that a node may
+    /// have.
     #[must_use]
     pub fn of(session: u64) -> Self {
         Self { session, ..Self::default() }
     }
 
-    /// A topic has this id.
+    /// Records the id of a topic.
     pub fn learn(&mut self, topic: &str, id: Uuid) {
         if !self.ids.contains_key(topic) {
             self.ids.insert(topic.to_owned(), id);
         }
     }
 
-    /// An operator asks that an instance is taken out.
+    /// Records that an operator asked to remove an instance.
     pub(crate) fn let_out(&mut self, now: u64, instance: &str) {
         for holder in self.holders.values_mut().filter(|holder| holder.owner == instance) {
             (holder.rival, holder.lives.1) = (Some(now), 0);
         }
     }
 
-    /// A node says that it is not the coordinator. Should it become that again, another one may
-    /// have taken out meanwhile whom it had answered.
+    /// Records that `node` is not the coordinator. If it becomes the coordinator again, another one
+    /// may have removed its members in the meantime.
     pub fn resigned(&mut self, node: &str) {
         self.holders
             .values_mut()
@@ -126,7 +125,7 @@ impl Holdings {
             .for_each(|holder| holder.lives.1 = 0);
     }
 
-    /// A member says what it has. What it does not name it has given up.
+    /// Records a heartbeat. Partitions that its list of owned partitions omits are revoked.
     pub fn sent(&mut self, beat: &Beat) {
         let is_replaced = |process: u64, holder: &Holder| {
             beat.is_classic && process != beat.process && holder.owner == beat.owner
@@ -153,10 +152,10 @@ impl Holdings {
         holder.unanswered.get_or_insert(beat.sent);
     }
 
-    /// It was let in, or goes on, with `epoch`, and is to read `assigned` if that is news.
+    /// Records a successful response with member epoch `epoch` and an optional new assignment.
     ///
     /// # Errors
-    /// Somebody else has a part of that.
+    /// The epoch decreased, or another member owns one of the partitions.
     pub fn heard(
         &mut self,
         now: u64,
@@ -177,9 +176,8 @@ impl Holdings {
         if beat.sent <= holder.left {
             return Ok(());
         }
-        // A classic member goes by other time-outs. And whoever joined anew may have been taken for
-        // one that does not give up what it had, while the answer waited until it was safe (seed
-        // 676 of three nodes).
+        // A classic member has other timeouts. A member that rejoined may have exceeded the
+        // rebalance timeout while the response waited to be committed (seed 676 on three nodes).
         let may_be_out = beat.is_classic
             || (beat.epoch == 0 && now.saturating_sub(beat.sent) >= holder.rebalance);
         let may_be_out = may_be_out || holder.rival.is_some_and(|sent| beat.sent < sent + ARRIVES);
@@ -200,9 +198,9 @@ impl Holdings {
     fn give(&mut self, now: u64, beat: &Beat, epoch: i32, part: Part) -> Result<(), String> {
         let Beat { process, owner, node, .. } = beat;
         for (other, holder) in self.holders.iter().filter(|(other, _)| *other != process) {
-            // Who was given it later knows better than an answer that was long on its way.
+            // An assignment in a later epoch takes precedence over a delayed response.
             let before = holder.holds.get(&part).filter(|before| **before <= epoch);
-            // Where one of them is classic, a static member's successor takes its place at once
+            // With a classic member involved, a static member's successor replaces it immediately
             // (KIP-345).
             let before = before.filter(|_| !beat.is_classic || holder.owner != *owner);
             if let Some(before) = before.filter(|_| holder.must_be_in(node, now)) {
@@ -227,8 +225,8 @@ impl Holdings {
                 part.0, part.1, of_epoch.owner
             ));
         }
-        // A static member's successor has what it had. Of two whose questions were open at the same
-        // time, either may be the successor.
+        // A static member's successor inherits its partitions. If two processes had concurrent
+        // requests, either may be the successor.
         if beat.sent >= of_epoch.at {
             of_epoch.holders.clear();
         }
@@ -238,7 +236,7 @@ impl Holdings {
         Ok(())
     }
 
-    /// Partitions whose topics are known by their names.
+    /// Converts topic names to ids, and omits unknown topics.
     pub fn known<'a>(
         &self,
         named: impl IntoIterator<Item = (&'a str, PartitionIndex)>,
@@ -249,20 +247,21 @@ impl Holdings {
             .collect()
     }
 
-    /// A join of that process is sent for a second time. The answer, which reaches nobody, may
-    /// begin the time in which it must give something up.
+    /// Records that a join of `process` is duplicated. The response is ignored, but may start the
+    /// rebalance timeout.
     pub(crate) fn sent_again(&mut self, now: u64, process: u64) {
         let holder = self.holders.entry(process).or_default();
         holder.again = Some(now);
         holder.unanswered.get_or_insert(now);
     }
 
-    /// It was fenced, or is no more: it reads nothing.
+    /// Records that a process was fenced or has crashed, and so owns nothing.
     pub fn gone(&mut self, process: u64) {
         self.holders.remove(&process);
     }
 
-    /// Why a process may not commit this partition, if it is known: another one was given it since.
+    /// Why a commit of this partition by `process` must be rejected, if the partition is known to
+    /// have been reassigned.
     #[must_use]
     pub(crate) fn why_fenced(
         &self,
@@ -289,7 +288,7 @@ impl Holdings {
         self.holders.values_mut().for_each(|holder| holder.holds.clear());
     }
 
-    /// The group was forgotten, and begins anew.
+    /// Resets the state after the group was deleted.
     pub fn begin_anew(&mut self) {
         self.given.clear();
         self.holders.clear();
@@ -321,7 +320,7 @@ mod tests {
         }
     }
 
-    /// Member 1 has two partitions since the first second.
+    /// Member 1 is assigned two partitions at second 1.
     fn one_has_both() -> Holdings {
         let mut holdings = Holdings::of(10 * SECOND);
         let join = beat(1, 0, &[], 1);
@@ -343,7 +342,7 @@ mod tests {
         second_joins(&mut one_has_both(), 12, &[1]).unwrap();
     }
 
-    /// Seed 111275 of five nodes.
+    /// Seed 111275 on five nodes.
     #[test]
     fn a_coordinator_that_was_none_in_between_may_have_lost_its_members() {
         for (node, is_free) in [("n", true), ("another", false)] {
@@ -357,7 +356,7 @@ mod tests {
         }
     }
 
-    /// Seed 200001 of five nodes.
+    /// Seed 200001 on five nodes.
     #[test]
     fn the_time_to_give_up_may_begin_with_a_join_that_comes_twice() {
         let mut holdings = one_has_both();
@@ -381,7 +380,7 @@ mod tests {
         }
     }
 
-    /// Seed 77 of three nodes.
+    /// Seed 77 on three nodes.
     #[test]
     fn who_has_left_has_nothing_though_it_hears_of_more() {
         let mut holdings = one_has_both();
@@ -414,7 +413,7 @@ mod tests {
         assert_eq!(holdings.why_fenced(2, "t", PartitionIndex(1)), None);
     }
 
-    /// Seeds 5677 of three nodes, and 2159.
+    /// Seed 5677 on three nodes, and seed 2159.
     #[test]
     fn whose_join_comes_twice_may_have_its_place_back() {
         let mut holdings = one_has_both();

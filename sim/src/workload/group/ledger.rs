@@ -1,9 +1,9 @@
-//! What clients saw of one group, and what none of them may see: two owners of a partition in one
-//! generation, a commit that was taken from a member or generation that had been fenced, and a
-//! committed offset that no commit explains.
+//! Records what clients observed of one group, and detects two owners of a partition in one
+//! generation, an accepted commit from a fenced member or generation, and a committed offset that
+//! matches no commit.
 //!
-//! Only what a coordinator says after it made it durable counts as known: an assignment, not a
-//! join.
+//! Only responses that the coordinator sends after a durable write count as known: an assignment
+//! does, a join does not.
 
 use super::holdings::Holdings;
 use super::spans::Spans;
@@ -13,19 +13,20 @@ use klamm_protocol::topic::TopicPartition;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-/// Not ended yet, or of unknown outcome: it may take effect at any time.
+/// The end time of a commit that is in flight or has an unknown outcome. It may take effect at any
+/// time.
 const OPEN: u64 = u64::MAX;
 
-/// Who speaks for itself in the group.
+/// The identity of a group member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Who {
-    /// Its member id.
+    /// The member id.
     pub member: String,
     /// `group.instance.id`, of a static member.
     pub instance: Option<String>,
-    /// Its generation.
+    /// The generation or member epoch.
     pub generation: i32,
-    /// The process behind it, which the coordinator cannot see.
+    /// The client process, which the coordinator cannot see.
     pub process: u64,
 }
 
@@ -40,90 +41,89 @@ impl fmt::Display for Who {
     }
 }
 
-/// What became of a part of a commit.
+/// The outcome of a commit for one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// It was taken.
+    /// It was accepted.
     Taken,
     /// It had no effect.
     Refused,
-    /// Nobody knows.
+    /// It may or may not have taken effect.
     Unknown,
 }
 
-/// Names a commit in its ledger.
+/// Identifies a commit in its ledger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CommitNo(usize);
 
 #[derive(Clone, Debug)]
 struct Commit {
     who: Who,
-    /// Why it must be refused, if it must: known before it was sent.
+    /// Why it must be rejected, if that was known before it was sent.
     fenced: Option<String>,
-    /// The same, of some of its partitions.
+    /// The same for individual partitions.
     fenced_of: SortedMap<TopicPartition, String>,
     sent: u64,
 }
 
-/// What a commit says of one partition.
+/// A commit's offset for one partition.
 #[derive(Clone, Copy, Debug)]
 struct Written {
     commit: CommitNo,
     offset: i64,
     sent: u64,
-    /// When it had certainly taken effect.
+    /// The time by which it had certainly taken effect.
     end: u64,
     taken: bool,
 }
 
-/// Who holds an instance.
+/// The current owner of an instance id.
 #[derive(Clone, Debug)]
 struct Holder {
     generation: i32,
     /// The member and the process.
     who: (String, u64),
-    /// When it heard that.
+    /// When it received its assignment.
     heard: u64,
 }
 
-/// What a member has, by its own word, and since which generation.
+/// The partitions that a member reports as owned.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Claim {
-    /// Since then.
+    /// The generation in which they were assigned.
     pub generation: i32,
-    /// What it has.
+    /// The owned partitions.
     pub parts: BTreeSet<TopicPartition>,
 }
 
-/// What is known of one group.
+/// The observed history of one group.
 #[derive(Clone, Debug, Default)]
 pub struct Ledger {
-    /// Instances that once subscribed to something else than others of their group.
+    /// Instances whose subscription has at some time differed from the rest of the group.
     pub changed: BTreeSet<String>,
     owners: SortedMap<(i32, TopicPartition), String>,
-    /// What members said to have when they joined a generation of the cooperative protocol, by that
-    /// generation and member; as often as there was one of that number: who coordinates it may be
-    /// deposed before it is written down.
+    /// The partitions that members owned when they joined a cooperative rebalance, by generation
+    /// and member. A generation number can recur, because the coordinator may be deposed before it
+    /// has stored the generation.
     claims: SortedMap<i32, Vec<BTreeMap<String, Claim>>>,
     newest: i32,
     holders: SortedMap<String, Holder>,
-    /// Those whose instance another process has taken over.
+    /// Members whose instance id another process has taken over.
     replaced: SortedMap<(String, u64), String>,
     commits: Vec<Commit>,
     written: SortedMap<TopicPartition, Vec<Written>>,
     processed: SortedMap<TopicPartition, Spans>,
-    /// A coordinator that was deposed and has not heard of it may still answer: what it shows was
-    /// true once.
+    /// Whether a deposed coordinator may still respond, with stale offsets.
     pub may_be_behind: bool,
-    /// The node that took the newest commit of those that were taken, when that was sent, and when
-    /// it was known.
+    /// The node that accepted the newest accepted commit, when that commit was sent, and when its
+    /// response arrived.
     coordinator: Option<(String, u64, u64)>,
     /// How many tombstones of the group are committed.
     pub(super) deletions: u64,
     /// The group may also be deleted unnoticed while it has no offsets. An unexpected generation 1
     /// is then taken for a new group.
     pub may_begin_anew: bool,
-    /// Who holds what, where the group speaks the consumer protocol.
+    /// The partition ownership, if the group uses the consumer protocol.
     pub holdings: Option<Holdings>,
 }
 
@@ -143,14 +143,14 @@ impl Ledger {
         self.holdings.iter_mut().for_each(Holdings::forget_assignments);
     }
 
-    /// Who leads a generation of the cooperative protocol was told what its members have. Their
-    /// names are their instances, or their member ids.
+    /// Records the members' owned partitions that the leader of a cooperative generation received,
+    /// by instance id or member id.
     pub fn led(&mut self, generation: i32, claims: BTreeMap<String, Claim>) {
         self.claims.entry(generation).or_default().push(claims);
     }
 
-    /// Who still has a partition that `owner` is given in that generation: whoever claims it by a
-    /// newer one has yet to give it up (KIP-429).
+    /// The member that has yet to revoke a partition that is assigned to `owner` in `generation`:
+    /// one whose claim is at least as recent as the owner's (KIP-429).
     fn still_has(&self, generation: i32, owner: &str, part: &TopicPartition) -> Option<&str> {
         let mut holders =
             self.claims.get(&generation)?.iter().map(|claims| Self::holder(claims, owner, part));
@@ -171,10 +171,10 @@ impl Ledger {
         holders.next().map(|(other, _)| &**other)
     }
 
-    /// A member was given its assignment, for which it asked at `sent`.
+    /// Records the assignment that a member received for a request sent at `sent`.
     ///
     /// # Errors
-    /// Another one owns a part of it in the same generation.
+    /// Another member owns one of the partitions in the same generation.
     pub fn assigned(
         &mut self,
         now: u64,
@@ -214,8 +214,8 @@ impl Ledger {
         Ok(())
     }
 
-    /// Whether a group of which no commit was ever taken is another one than before: its first
-    /// generation is older than the last one, or has another owner.
+    /// Whether a group without accepted commits was deleted and recreated: generation 1 follows a
+    /// later generation, or has a different owner.
     fn has_begun_anew(&self, generation: i32, owner: &str, parts: &[TopicPartition]) -> bool {
         let is_owned = |part: &TopicPartition| {
             self.owners.get(&(generation, part.clone())).is_some_and(|other| other != owner)
@@ -226,8 +226,9 @@ impl Ledger {
             && (self.newest > 1 || parts.iter().any(is_owned))
     }
 
-    /// A static member has its instance, unless what it was told may be older than what its
-    /// successor was told: of an older generation, or asked for before the successor knew.
+    /// Records a static member as the owner of its instance id, unless its response may be older
+    /// than its successor's: it has an older generation, or was requested before the successor's
+    /// arrived.
     fn hold(&mut self, now: u64, sent: u64, instance: &str, who: &Who) {
         let anew = Holder {
             generation: who.generation,
@@ -246,7 +247,7 @@ impl Ledger {
         }
     }
 
-    /// A commit is sent.
+    /// Records a commit request.
     pub fn commit(
         &mut self,
         now: u64,
@@ -279,10 +280,10 @@ impl Ledger {
             .map(|by| format!("{by} had already taken over its group.instance.id"))
     }
 
-    /// What became of it, on one partition.
+    /// Records the outcome of a commit for one partition.
     ///
     /// # Errors
-    /// It was taken, and had to be refused.
+    /// It was accepted but had to be rejected.
     pub fn answered(
         &mut self,
         now: u64,
@@ -308,7 +309,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// That node has taken a commit, and so was the group's coordinator by then.
+    /// Records that `node` accepted a commit, and so was the group's coordinator at that time.
     pub fn coordinated(&mut self, now: u64, no: CommitNo, node: &str) {
         let sent = self.commits[no.0].sent;
         if self.coordinator.as_ref().is_none_or(|(_, newest, _)| *newest < sent) {
@@ -316,8 +317,8 @@ impl Ledger {
         }
     }
 
-    /// Whether a node that is asked at `sent` knows of every commit that was taken by then: it took
-    /// the newest one itself.
+    /// Whether `node` must know all commits that were accepted by `sent`, because it accepted the
+    /// newest one itself.
     #[must_use]
     pub(crate) fn knows_all(&self, node: &str, sent: u64) -> bool {
         let is_coordinator =
@@ -325,11 +326,11 @@ impl Ledger {
         !self.may_be_behind || self.coordinator.as_ref().is_some_and(is_coordinator)
     }
 
-    /// A fetch of committed offsets, sent at `sent`, was answered with this one; −1: nothing is
-    /// committed. Who does not know all may have been deposed.
+    /// Checks the offset that an OffsetFetch sent at `sent` returned, which is −1 if nothing is
+    /// committed. Unless `knows_all` is set, the coordinator may have been deposed.
     ///
     /// # Errors
-    /// No commit explains it: those of that offset had been overwritten before the fetch was sent.
+    /// The offset was never committed, or was overwritten before the request was sent.
     pub fn fetched(
         &mut self,
         now: u64,
@@ -350,8 +351,8 @@ impl Ledger {
                 ))
             };
         }
-        // The newest to begin of those that had certainly ended before: what ended before it began
-        // is gone.
+        // The latest start of any commit that had certainly ended before the fetch. Commits that
+        // ended before that start are overwritten.
         let floor =
             all.iter().filter(|written| written.end < sent).map(|written| written.sent).max();
         let gone = |written: &Written| floor.is_some_and(|floor| written.end < floor);
@@ -380,7 +381,7 @@ impl Ledger {
                     show::or_none(newest)
                 ))
             }
-            // What was seen has taken effect.
+            // A commit that was observed has taken effect.
             [one] => {
                 all[*one].end = all[*one].end.min(now);
                 Ok(())
@@ -389,13 +390,13 @@ impl Ledger {
         }
     }
 
-    /// A member has worked on these records.
+    /// Records that a member has processed these records.
     pub fn process(&mut self, part: &TopicPartition, offsets: impl IntoIterator<Item = i64>) {
         let spans = self.processed.entry(part.clone()).or_default();
         offsets.into_iter().for_each(|offset| spans.add(offset));
     }
 
-    /// The first of `wanted` that no member has worked on.
+    /// The first offset in `wanted` that no member has processed.
     pub(crate) fn unprocessed(
         &self,
         part: &TopicPartition,
@@ -405,7 +406,7 @@ impl Ledger {
         wanted.into_iter().find(|offset| spans.is_none_or(|spans| !spans.holds(*offset)))
     }
 
-    /// How many commits were taken.
+    /// The number of accepted commits.
     #[must_use]
     pub fn taken(&self) -> usize {
         self.written.values().flatten().filter(|written| written.taken).count()
@@ -557,7 +558,7 @@ mod tests {
         let mut ledger = Ledger::default();
         ledger.fetched(1, 0, true, &part(), -1).unwrap();
         let first = ledger.commit(2, who("a", 1), [(part(), 5)]);
-        // Under way: either may be seen.
+        // While the commit is in flight, either offset may be returned.
         ledger.fetched(4, 3, true, &part(), -1).unwrap();
         ledger.fetched(6, 5, true, &part(), 5).unwrap();
         ledger.fetched(8, 7, true, &part(), -1).unwrap_err();
@@ -566,8 +567,7 @@ mod tests {
         ledger.answered(11, second, &part(), Fate::Taken).unwrap();
         ledger.fetched(13, 12, true, &part(), 3).unwrap();
         ledger.fetched(13, 12, true, &part(), 5).unwrap_err();
-        // Of unknown outcome: it may take effect at any time, until something begins after it was
-        // seen.
+        // A commit with an unknown outcome may take effect at any time, until it is observed.
         ledger.commit(14, who("a", 1), [(part(), 9)]);
         ledger.fetched(16, 15, true, &part(), 3).unwrap();
         ledger.fetched(18, 17, true, &part(), 9).unwrap();

@@ -1,5 +1,5 @@
-//! A member of a group: the core's consumer machine, and on top of it an application that works,
-//! commits, dawdles, hangs, crashes, leaves and comes back.
+//! A group member: the consumer state machine, driven by an application that processes records,
+//! commits, polls late, hangs, crashes, leaves and rejoins.
 
 use super::ledger::Ledger;
 use super::quirks::{LateJoin, OldClaims, is_twin};
@@ -23,54 +23,54 @@ use klamm_protocol::wire::record::Record;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-/// While it winds up, an application commits so often what it has worked on.
+/// The commit interval while the run drains.
 const LAST_COMMITS: Duration = Duration::from_millis(500);
-/// And takes so many records at once.
+/// `max.poll.records` while the run drains.
 const LAST_RECORDS: usize = 500;
-/// A member that was turned away comes back after this.
+/// The base delay before a rejected member restarts.
 const TURNED_AWAY: Duration = Duration::from_secs(1);
 
 /// How a member behaves.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// What its machine has in common with others.
+    /// The common client configuration.
     pub common: Common,
-    /// Its `client.rack`, or nothing.
+    /// `client.rack`, or empty.
     pub rack: String,
-    /// How it takes part.
+    /// The group configuration.
     pub group: GroupConfig,
     /// The topics it reads.
     pub topics: BTreeSet<Topic>,
     /// `max.poll.records`
     pub max_records: usize,
-    /// It works on what it was given up to so long.
+    /// The longest time that it takes to process the records of one poll.
     pub think: Duration,
-    /// It does something odd about so often.
+    /// The approximate interval between disruptions.
     pub mood: Duration,
-    /// Each of its lives speaks one of the two protocols, by chance.
+    /// Whether each incarnation picks one of the two protocols at random.
     pub is_mixed: bool,
-    /// It claims what it had before it was thrown out.
+    /// Whether it claims its previous partitions after it was evicted.
     pub claims_old: bool,
-    /// It begins then.
+    /// When it first starts.
     pub begins: Instant,
 }
 
 /// A running process.
 struct Here {
     machine: Consumer,
-    /// It works on records, or just dawdles, until then.
+    /// It does not poll before this time.
     busy: Option<Instant>,
     mood: Instant,
     commits: Instant,
-    /// Nothing of it runs until then; what comes meanwhile waits.
+    /// The process is suspended until this time, and its inputs are queued.
     hangs: Option<Instant>,
     waiting: VecDeque<ToClient>,
-    /// Its connections, each with the node that it leads to.
+    /// The node that each connection leads to.
     conns: SortedMap<ConnId, String>,
     closing: bool,
-    /// It left a topic out when it last subscribed.
+    /// Whether its last subscription omitted a topic.
     is_partial: bool,
-    /// The protocol of this life.
+    /// The protocol of this incarnation.
     is_classic: bool,
     old_claims: OldClaims,
     twin: Option<LateJoin>,
@@ -81,7 +81,7 @@ enum Life {
     Away {
         until: Instant,
     },
-    /// Another one has its place.
+    /// Permanently fenced by another member with the same instance id.
     Gone,
 }
 
@@ -98,14 +98,14 @@ pub struct MemberActor {
     is_polling: bool,
     /// Changes of its assignment since its last poll ended.
     changes: Vec<Vec<Key>>,
-    /// What each of its partitions must go on with.
+    /// The next expected offset of each partition.
     next: SortedMap<TopicPartition, i64>,
-    /// Of which it was told where its group is.
+    /// The partitions whose committed offsets it has fetched.
     told: BTreeSet<TopicPartition>,
     out: VecDeque<FromClient>,
 }
 
-/// Something odd that an application does.
+/// A disruptive action of the application.
 #[derive(Clone, Copy, Debug)]
 enum Mood {
     Crash,
@@ -117,7 +117,7 @@ enum Mood {
 }
 
 impl MemberActor {
-    /// A member that has not begun.
+    /// Creates a member that has not started yet.
     #[must_use]
     pub fn new(options: Options, book: Book, seed: u64) -> Self {
         let process = book.borrow_mut().process();
@@ -148,8 +148,7 @@ impl MemberActor {
         most.mul_f64(self.rng.random_range(0.0..1.0))
     }
 
-    // --- lives
-    // ----------------------------------------------------------------------------------------------------------------------------
+    // Lifecycle.
 
     fn begin(&mut self, now: Now) {
         self.lives += 1;
@@ -205,7 +204,7 @@ impl MemberActor {
         self.command(now, Command::Subscribe { topics });
     }
 
-    /// The process ends, without a word to anyone.
+    /// Ends the process without leaving the group.
     fn crash(&mut self, now: Now, away: Duration) {
         let Life::Here(here) =
             std::mem::replace(&mut self.life, Life::Away { until: now.at.after(away) })
@@ -242,8 +241,7 @@ impl MemberActor {
         self.command(now, Command::Close);
     }
 
-    // --- the machine
-    // ----------------------------------------------------------------------------------------------------------------------
+    // The consumer state machine.
 
     fn command(&mut self, now: Now, command: Command) {
         self.input(now, Input::App(command));
@@ -262,7 +260,7 @@ impl MemberActor {
             match effect {
                 Effect::Connect { conn, to } => {
                     let conn = outer(self.lives, conn);
-                    // By whichever of its addresses.
+                    // Identify the node regardless of which address it has.
                     here.conns.insert(
                         conn,
                         to.host.chars().take_while(|letter| *letter != '.').collect(),
@@ -315,7 +313,7 @@ impl MemberActor {
         }
     }
 
-    /// Fenced by a successor under the same instance, or turned away for now.
+    /// Handles being fenced by a successor with the same instance id, or temporarily rejected.
     fn refused(&mut self, now: Now, error: ErrorCode) {
         let is_last = self.is_draining() && error == ErrorCode::FENCED_INSTANCE_ID;
         let away = TURNED_AWAY + self.pause(5 * TURNED_AWAY);
@@ -325,8 +323,7 @@ impl MemberActor {
         }
     }
 
-    // --- the application
-    // ------------------------------------------------------------------------------------------------------------------
+    // The application.
 
     fn ask(&mut self, now: Now) {
         let Life::Here(here) = &mut self.life else { return };
@@ -369,7 +366,7 @@ impl MemberActor {
         }
     }
 
-    /// Records go on where those before ended, and hold what somebody wrote.
+    /// Checks that the records are contiguous and were produced by a client.
     fn check(&mut self, part: &TopicPartition, records: &[Record]) {
         if !self.next.contains_key(part) && !self.told.contains(part) {
             self.violation(format!(
@@ -382,7 +379,7 @@ impl MemberActor {
                 match key_of(part)
                     .filter(|key| next < at && self.book.borrow().may_be_gone(*key, at - 1))
                 {
-                    // It lost its place there, as by a rebalance.
+                    // The position was reset, which the history treats like a rebalance.
                     Some(key) => self.changes.push(vec![key]),
                     None => self.violation(format!(
                         "a member's position in {part} was {next}, but it received offset {at}"
@@ -413,8 +410,7 @@ impl MemberActor {
         self.book.borrow_mut().violations.push(format!("group {group}: {what}"));
     }
 
-    // --- moods
-    // ----------------------------------------------------------------------------------------------------------------------------
+    // Disruptions.
 
     fn mood(&mut self, now: Now) {
         let mood = [
@@ -436,7 +432,7 @@ impl MemberActor {
                     here.hangs = Some(now.at.after(long));
                 }
             }
-            // Only who has records keeps them too long.
+            // Only a member that is processing records can delay its next poll.
             Mood::Dawdle => {
                 if let Life::Here(here) = &mut self.life
                     && here.busy.is_some()
@@ -449,7 +445,7 @@ impl MemberActor {
         }
     }
 
-    /// Some way back, as an application does that wants to read again.
+    /// Commits lower offsets, like an application that wants to reread records.
     fn commit_lower(&mut self, now: Now) {
         let back = self.rng.random_range(0..8);
         let offsets: BTreeMap<TopicPartition, Offset> = self
@@ -462,7 +458,7 @@ impl MemberActor {
         }
     }
 
-    /// All its topics, or all but one.
+    /// Subscribes to all its topics, or to all but one.
     fn subscribe_anew(&mut self, now: Now) {
         let mut topics = self.options.topics.clone();
         if topics.len() > 1 && self.rng.random_bool(0.5) && !self.is_draining() {
@@ -475,7 +471,7 @@ impl MemberActor {
         if let Life::Here(here) = &mut self.life {
             here.is_partial = is_partial;
         }
-        // In the consumer protocol a static member's subscription counts at once.
+        // In the consumer protocol, a static member's subscription takes effect immediately.
         let is_classic = matches!(&self.life, Life::Here(here) if here.is_classic);
         if let Some(instance) =
             self.options.group.instance.clone().filter(|_| is_partial && is_classic)
@@ -495,7 +491,7 @@ impl MemberActor {
         }
     }
 
-    /// What is due by now.
+    /// Handles expired timers.
     fn tick(&mut self, now: Now) {
         match &mut self.life {
             Life::Gone => {}
@@ -551,13 +547,13 @@ impl MemberActor {
         }
     }
 
-    /// No topic stays left out when the others wind up too.
+    /// Restores the full subscription and commits, while the run drains.
     fn wind_up(&mut self, now: Now) {
         if matches!(&self.life, Life::Here(here) if here.is_partial) {
             self.subscribe_anew(now);
         }
-        // Who has committed everything commits no more: so its offsets grow old, which must not
-        // matter while it lives.
+        // Commits stop once the groups have settled. The offsets then age, but must not expire
+        // while the group has members.
         if !self.book.borrow().groups_settled {
             self.command(now, Command::Commit { token: Token(2), offsets: None });
         }
@@ -606,12 +602,12 @@ impl MemberActor {
     }
 }
 
-/// A connection's name outside: no life uses that of another.
+/// The external id of a connection, which is unique across incarnations.
 fn outer(life: u64, conn: ConnId) -> ConnId {
     ConnId(life << 32 | conn.0)
 }
 
-/// A connection's name as the machine of this life knows it.
+/// The id of a connection in this incarnation's state machine, if it belongs to that.
 fn inner(life: u64, conn: ConnId) -> Option<ConnId> {
     (conn.0 >> 32 == life).then_some(ConnId(conn.0 & 0xffff_ffff))
 }

@@ -1,5 +1,5 @@
-//! Consumer groups under test: their members, what is known of each group, and who waits for them
-//! at the end.
+//! The consumer group workload: members, the observed history of each group, and the final check
+//! that groups settle.
 
 pub mod holdings;
 pub mod ledger;

@@ -1,5 +1,5 @@
-//! Asks all the time what groups have committed, as a monitor of lag does: also while a coordinator
-//! takes over, and has not read all of it.
+//! Continuously fetches the groups' committed offsets, like a lag monitor. This includes times when
+//! a new coordinator is still loading them.
 
 use super::ledger::Ledger;
 use super::tap::Tap;
@@ -15,7 +15,7 @@ use klamm_protocol::wire::api::offset_fetch::{OffsetFetchRequest, OffsetFetchReq
 use klamm_protocol::{Request, Response};
 use std::time::Duration;
 
-/// What a group has committed of these keys, as version 7 asks for it.
+/// An OffsetFetch v7 request for a group's offsets of these keys.
 pub(super) fn committed(group: &str, keys: &[Key]) -> OffsetFetchRequest {
     let mut topics: Vec<OffsetFetchRequestTopic> = Vec::new();
     for key in keys {
@@ -28,7 +28,7 @@ pub(super) fn committed(group: &str, keys: &[Key]) -> OffsetFetchRequest {
     OffsetFetchRequest { group_id: group.to_owned(), topics: Some(topics), ..Default::default() }
 }
 
-/// Asks for the offsets of one group after the other.
+/// Fetches the offsets of one group at a time.
 pub struct Onlooker {
     groups: Vec<String>,
     keys: Vec<Key>,
@@ -36,13 +36,13 @@ pub struct Onlooker {
     book: Book,
     rng: Rng,
     next: Instant,
-    /// The group that was asked about, and what it hears.
+    /// The group of the request in flight, and the tap that checks the response.
     asked: Option<(usize, Tap)>,
     calls: u64,
 }
 
 impl Onlooker {
-    /// Asks about these keys of these groups, and pauses up to `think` between.
+    /// Fetches these groups' offsets of these keys, with pauses of up to `think`.
     #[must_use]
     pub fn new(
         groups: Vec<String>,

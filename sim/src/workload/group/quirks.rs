@@ -1,5 +1,5 @@
-//! What a group's coordinator and members must bear of clients and networks, and what our own
-//! client would not show them.
+//! Behavior of other clients and of networks that coordinators and members must tolerate, and that
+//! klamm's own client does not produce.
 
 use crate::random::Random as _;
 use klamm_protocol::assign::Assignor;
@@ -10,24 +10,24 @@ use klamm_protocol::wire::records::consumer::ConsumerProtocolSubscription;
 use klamm_protocol::{Request, Response};
 use std::time::Duration;
 
-/// The version of a subscription that names its generation, and the rack.
+/// The subscription version that includes the generation and the rack.
 const NEWEST: i16 = 3;
-/// A join comes so late at most, where it comes twice.
+/// The maximum delay of a duplicate join.
 const LATE: Duration = Duration::from_secs(8);
-/// Marks the number of a call whose answer nobody waits for, on the wire too, where 31 bits of it
-/// are left.
+/// Marks the id of a call whose response is ignored. The bit is within the 31 bits that are sent as
+/// the correlation id.
 const TWIN: u64 = 1 << 30;
 
-/// Claims what it had before it was thrown out of its group, as Java clients before 3.0 do
-/// (KAFKA-12983, KAFKA-13419): others have it by then.
+/// Makes an evicted member claim its previous partitions, which others own by then. Java clients
+/// before 3.0 do this (KAFKA-12983, KAFKA-13419).
 #[derive(Clone, Debug, Default)]
 pub struct OldClaims {
-    /// What its member said last while it was in the group.
+    /// The member's last subscription while it was in the group.
     last: Option<ConsumerProtocolSubscription>,
 }
 
 impl OldClaims {
-    /// Changes what a member is about to say, if it joins anew.
+    /// Rewrites the request if the member is rejoining without a generation.
     pub(crate) fn rewrite(&mut self, request: &mut Request) {
         let Request::JoinGroup(join) = request else { return };
         let Some(protocol) = join
@@ -51,23 +51,20 @@ impl OldClaims {
     }
 }
 
-/// A join that was on its way for long, and whose sender has joined by another meanwhile (KIP-848).
+/// A delayed duplicate of a join, which arrives after its sender has already joined (KIP-848).
 #[derive(Clone, Debug)]
 pub(crate) struct LateJoin {
     /// When it arrives.
     pub(crate) at: Instant,
-    /// On which connection.
     pub(crate) conn: ConnId,
-    /// Its call, see [`is_twin`].
+    /// The call id. See [`is_twin`].
     pub(crate) call: CallId,
-    /// Its version.
     pub(crate) version: i16,
-    /// What it says.
     pub(crate) request: Request,
 }
 
 impl LateJoin {
-    /// One in three joins has one.
+    /// Duplicates one in three joins.
     pub(crate) fn of(
         now: Instant,
         conn: ConnId,
@@ -84,8 +81,8 @@ impl LateJoin {
         Some(Self { at, conn, call: CallId(call.0 | TWIN), version, request: request.clone() })
     }
 
-    /// Its member, which reads something, hears this. Where that may be to give something up, it
-    /// arrives now in half of the cases: at the worst moment.
+    /// Observes a response to the member, which is consuming. If it may request a revocation, the
+    /// duplicate arrives immediately in half of the cases, which is the worst time.
     pub(crate) fn overhear(&mut self, now: Instant, response: &Response, rng: &mut Rng) {
         if matches!(response, Response::ConsumerGroupHeartbeat(answer) if answer.assignment.is_some())
             && rng.random_bool(0.5)
@@ -95,7 +92,7 @@ impl LateJoin {
     }
 }
 
-/// Whether a call is that of a join that arrives twice.
+/// Whether a call is a duplicate join.
 #[must_use]
 pub(crate) fn is_twin(call: CallId) -> bool {
     call.0 & TWIN != 0

@@ -1,13 +1,13 @@
-//! A set of offsets that are mostly runs.
+//! A set of offsets that are mostly contiguous.
 
 use std::collections::BTreeMap;
 
-/// Runs of offsets, by their first one; each maps to the offset behind its last.
+/// Maps the first offset of each range to its exclusive end.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Spans(BTreeMap<i64, i64>);
 
 impl Spans {
-    /// Takes one offset in.
+    /// Inserts an offset.
     pub fn add(&mut self, offset: i64) {
         if self.holds(offset) {
             return;
@@ -19,7 +19,7 @@ impl Spans {
         }
     }
 
-    /// Whether it was taken in.
+    /// Whether the set contains `offset`.
     #[must_use]
     pub fn holds(&self, offset: i64) -> bool {
         self.0.range(..=offset).next_back().is_some_and(|(_, end)| offset < *end)

@@ -1,5 +1,5 @@
-//! Listens in on what a member says to its coordinator and hears from it, and writes it into the
-//! group's ledger: the verdict does not depend on what the member's machine makes of it.
+//! Records a member's requests to its coordinator and their responses in the group's ledger, so
+//! that the checks do not depend on the consumer state machine.
 
 use super::holdings::{Beat, Part};
 use super::ledger::{Claim, CommitNo, Fate, Ledger, Who};
@@ -22,7 +22,7 @@ use klamm_protocol::wire::records::consumer::{
 use klamm_protocol::{Request, Response};
 use std::collections::BTreeSet;
 
-/// A question whose answer is of interest.
+/// A request whose response is checked.
 #[derive(Clone, Debug)]
 enum Asked {
     Join,
@@ -32,11 +32,11 @@ enum Asked {
     Beat(Beat),
 }
 
-/// One member's line to the coordinator.
+/// Observes one member's traffic with the coordinator.
 #[derive(Clone, Debug, Default)]
 pub struct Tap {
     process: u64,
-    /// Each with the number of deletions of the group before it.
+    /// The requests in flight, each with the number of times that the group had been deleted.
     asked: SortedMap<CallId, (Asked, u64)>,
 }
 
@@ -45,19 +45,19 @@ fn part(topic: &str, partition: PartitionIndex) -> TopicPartition {
 }
 
 impl Tap {
-    /// The line of the process of that number.
+    /// Creates the tap for `process`.
     #[must_use]
     pub fn of(process: u64) -> Self {
         Self { process, asked: SortedMap::new() }
     }
 
-    /// The number of the process.
+    /// The id of the process.
     #[must_use]
     pub fn process(&self) -> u64 {
         self.process
     }
 
-    /// The member sends `request` to `node`.
+    /// Records a request to `node`.
     pub(crate) fn on_request(
         &mut self,
         now: u64,
@@ -119,10 +119,10 @@ impl Tap {
         }
     }
 
-    /// The member hears an answer.
+    /// Records a response.
     ///
     /// # Errors
-    /// What no member may hear.
+    /// The response violates an invariant of the group.
     pub(crate) fn on_response(
         &mut self,
         now: u64,
@@ -148,7 +148,7 @@ impl Tap {
             (Asked::Join, Response::JoinGroup(response)) => {
                 let is_cooperative =
                     response.protocol_name.as_deref() == Some(Assignor::CooperativeSticky.name());
-                // Who takes its own place while all is stable is told of members, and assigns
+                // A static leader that rejoins a stable group receives the members but assigns
                 // nothing (KIP-814).
                 if is_cooperative && !response.members.is_empty() && !response.skip_assignment {
                     ledger.led(
@@ -172,7 +172,7 @@ impl Tap {
     }
 }
 
-/// What a member says to have, as the leader of its generation is told.
+/// A member's owned partitions, as reported to the group leader.
 fn claim(member: &JoinGroupResponseMember) -> Option<(String, Claim)> {
     let said = ConsumerProtocolSubscription::decode(member.metadata.clone()).ok()?;
     let topics = said.owned_partitions.iter();
@@ -229,15 +229,15 @@ fn beaten(
                 response.assignment.as_ref().map(|assignment| parts(&assignment.topic_partitions));
             holdings.heard(now, beat, response.member_epoch, assigned.as_ref())
         }
-        // In words of its own it is said by one that stays in office, and wants to be told
-        // everything again.
+        // A coordinator that remains active sends this error with a custom message, to request a
+        // full heartbeat.
         error @ ErrorCode::NOT_COORDINATOR
             if response.error_message.as_deref().is_none_or(|words| words == error.message()) =>
         {
             holdings.resigned(&beat.node);
             Ok(())
         }
-        // Its coordinator may be another one by now, or come back.
+        // The coordinator may have moved, or may recover.
         error if error.is_retriable() => Ok(()),
         _ => {
             holdings.gone(beat.process);
@@ -325,8 +325,8 @@ fn committed(
     Ok(())
 }
 
-/// Errors of the coordinator's own check say that nothing was written; after all others it may have
-/// been.
+/// The coordinator's validation errors mean that nothing was written. After any other error the
+/// outcome is unknown.
 fn fate(error: ErrorCode) -> Fate {
     match error {
         ErrorCode::NONE => Fate::Taken,

@@ -1,9 +1,9 @@
-//! Waits, when all is healed, until every group is stable and has committed everything there is;
-//! and asks for what is committed meanwhile.
+//! After the cluster is healed, waits until every group is stable and has committed all records,
+//! and checks the committed offsets meanwhile.
 //!
-//! Static members that changed what they subscribe to are first let out of their group, as an
-//! operator of Kafka must: one that comes back is given what its instance had, whatever it
-//! subscribes to by then, and nothing rebalances (KIP-345, `GroupMetadataManager`).
+//! Static members that changed their subscription are first removed from the group, as a Kafka
+//! operator would have to do. A returning static member gets its instance's old assignment
+//! regardless of its subscription, and no rebalance starts (KIP-345, `GroupMetadataManager`).
 
 use super::ledger::Ledger;
 use super::onlooker::committed;
@@ -31,18 +31,18 @@ use klamm_protocol::{Request, Response};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Between two rounds.
+/// The pause between rounds.
 const PAUSE: Duration = Duration::from_millis(300);
 
-/// What it asks next, of the group at that place in its list.
+/// The next request, with the index of its group.
 #[derive(Clone, Copy, Debug)]
 enum Question {
     Ends,
-    /// To let those out that must join anew.
+    /// Removes the static members that must rejoin.
     Removal(usize),
     Committed(usize),
     State(usize),
-    /// To delete it, which its members forbid.
+    /// Tries to delete the group, which must fail because it has members.
     Deletion(usize),
 }
 
@@ -56,7 +56,7 @@ pub struct Watch {
     question: Question,
     /// Groups that are stable and have committed everything.
     settled: SortedSet<usize>,
-    /// So far in this round everything was as it must be.
+    /// Whether all responses in this round were as expected.
     good: bool,
     pause: Option<Instant>,
     taps: Vec<Tap>,
@@ -99,7 +99,7 @@ impl Watch {
                 }),
             ),
             Question::State(at) if self.is_of_consumers(at) => {
-                // It may be of either type by now.
+                // The group may have either type by now.
                 (5, Request::ListGroups(ListGroupsRequest::default()))
             }
             Question::State(at) => (
@@ -251,14 +251,14 @@ impl Watch {
             for answer in &topic.partitions {
                 let part = TopicPartition::new(topic.name.as_str(), answer.partition_index.0);
                 let end = self.ends.get(&part).copied().unwrap_or(0);
-                // Of a partition that nothing was ever read from, nothing need be committed.
+                // An empty partition needs no commit.
                 if answer.committed_offset.0.max(0) < end {
                     behind.push(format!("{part} committed {} of {end}", answer.committed_offset));
                 }
             }
         }
         self.good &= response.error_code == ErrorCode::NONE && behind.is_empty();
-        // Of a group, the others know nothing.
+        // Only the coordinator's response is worth reporting.
         if !is_elsewhere(response.error_code) {
             self.say(
                 at,
@@ -281,13 +281,13 @@ impl Watch {
         self.line.elsewhere(now);
     }
 
-    /// Goes on to the next question.
+    /// Advances to the next request.
     fn next(&mut self, now: Now) {
         if !std::mem::replace(&mut self.good, true) {
             return self.begin_anew(now);
         }
         match self.question {
-            // Each node knows the ends of what it leads.
+            // Each node returns the end offsets only of the partitions that it leads.
             Question::Ends if self.ends.len() < self.keys.len() => self.begin_anew(now),
             Question::Ends => self.ask_of_next(now),
             Question::Removal(at) => self.put(now, Question::Committed(at)),
@@ -305,7 +305,8 @@ impl Watch {
         self.ask(now);
     }
 
-    /// Each group has its coordinator; those that were found as they must be are asked no more.
+    /// Continues with the next group that has not settled. Groups may have different coordinators,
+    /// so settled ones are not checked again.
     fn ask_of_next(&mut self, now: Now) {
         match (0..self.groups.len()).find(|at| !self.settled.contains(at)) {
             Some(at) if self.changed(at).is_empty() => self.put(now, Question::Committed(at)),

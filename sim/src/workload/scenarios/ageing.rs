@@ -1,5 +1,5 @@
-//! Settings of days, at their defaults where they have one. All wall clocks move forward to just
-//! before each limit, and then to just after it.
+//! Tests settings that are measured in days, at their defaults where they have one. All wall clocks
+//! move forward to just before each limit, and then to just after it.
 
 use super::{Cluster, transaction};
 use crate::workload::script::{Outcome, Script, batch, require, require_ok};
@@ -61,7 +61,7 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
         [1, 2, 3, 7].into_iter().flat_map(|days| [days * DAY - 2 * MINUTE, days * DAY + 2 * MINUTE])
     {
         cluster.book().borrow_mut().wall_offset_ms = age;
-        // All periodic tasks run once a second, but the cleaner as the plan says.
+        // All periodic tasks run once a second, except the cleaner, whose backoff is in the plan.
         let cleaner = cluster.plan.compaction.map_or(1_000, |knobs| knobs.backoff_ms);
         cluster.sleep(Duration::from_millis(1_200 + cleaner) + cluster.bounds.request).await;
         if age == DAY + 2 * MINUTE {

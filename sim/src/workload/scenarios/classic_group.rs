@@ -39,7 +39,7 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
         leader.heartbeat(cluster, node).await?,
     )?;
 
-    // The follower goes on with its heartbeats, but does not join the leader's rebalance.
+    // The follower keeps sending heartbeats, but does not join the leader's rebalance.
     let (since, other) = (cluster.now(), cluster.fork());
     let ignores = cluster.expires("the rebalance timeout", since, timeout / 2, async || {
         Ok(follower.heartbeat(&other, node).await? == E::UNKNOWN_MEMBER_ID)

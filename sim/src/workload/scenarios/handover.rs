@@ -69,7 +69,7 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
     cluster.delete_topic(TOPIC).await
 }
 
-/// Waits until `leader` serves the partition, which has so many replicas, all in sync.
+/// Waits until `leader` serves the partition with `replicas` replicas, all in sync.
 async fn await_state(cluster: &Cluster, (leader, replicas): (u32, usize)) -> Outcome {
     let has_state = async || {
         let state = cluster
@@ -90,7 +90,8 @@ async fn await_state(cluster: &Cluster, (leader, replicas): (u32, usize)) -> Out
     cluster.eventually(has_state).await
 }
 
-/// Makes a change from that state, while two producers write until the leader has stepped down.
+/// Waits for that state, then makes a change while two producers write until the leader has stepped
+/// down.
 async fn write_during(
     cluster: &Cluster,
     (leader, replicas): (u32, usize),

@@ -1,6 +1,6 @@
-//! The limits on producer ids and groups: each is reached exactly, refuses only what is new, and
-//! has room again after a deletion. The limits on producer ids can be raised at runtime, and keep
-//! no transaction from ending.
+//! The limits on producer ids and groups: each is reached exactly, rejects only new entries, and
+//! has room again after a deletion. The limits on producer ids can be raised at runtime, and never
+//! prevent a transaction from ending.
 
 use super::{Cluster, assignment, topic, transaction};
 use crate::plan::limits::{GROUPS_PER_BROKER, PRODUCERS_PER_BROKER, PRODUCERS_PER_PARTITION};
@@ -140,8 +140,8 @@ async fn set_producer_limits(cluster: &Cluster, value: Option<&str>) -> Outcome 
         .try_for_each(|it| require_ok("IncrementalAlterConfigs", it.error_code))
 }
 
-/// Transactions end on a full broker with `total` producers. Their markers evict each other, and no
-/// producer that has written.
+/// Transactions end on a full broker with `total` producers. Their markers evict each other, but
+/// never a producer that has written.
 async fn markers(cluster: &Cluster, total: usize) -> Outcome {
     create(cluster, MARKED, MARKED_PARTITIONS).await?;
     let writers = transaction::producers(cluster, cluster.entry, FLOODED).await?.len();

@@ -1,8 +1,8 @@
-//! Scenarios: short conversations with a healthy, idle cluster, in which the protocol and the
-//! configuration determine every response and its time.
+//! Scenarios: short request sequences against a healthy, idle cluster, in which the protocol and
+//! the configuration determine every response and its timing.
 //!
-//! To add one, write `async fn run(cluster: &Cluster) ->
-//! Outcome` in a file of its own, and list it in [`AT_REST`].
+//! To add one, write `async fn run(cluster: &Cluster) -> Outcome` in a new file, and list it in
+//! [`AT_REST`].
 
 mod ageing;
 mod classic_group;
@@ -44,9 +44,9 @@ use std::ops::Deref;
 use std::pin::Pin;
 use std::time::Duration;
 
-/// No request of a scenario takes longer.
+/// The request timeout of scenarios.
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// The pause between two looks at something that is about to change.
+/// The polling interval while waiting for a change.
 const POLL: Duration = Duration::from_millis(100);
 
 type Run = for<'a> fn(&'a Cluster) -> Pin<Box<dyn Future<Output = Outcome> + 'a>>;
@@ -61,7 +61,7 @@ macro_rules! scenario {
     };
 }
 
-/// The scenarios that run side by side, each in one of so many runs.
+/// The scenarios that run concurrently. A scenario paired with `n` is in one of `n` runs.
 pub(crate) const AT_REST: [(Scenario, u32); 7] = [
     (scenario!(classic_group), 3),
     (scenario!(consumer_group), 3),
@@ -71,22 +71,22 @@ pub(crate) const AT_REST: [(Scenario, u32); 7] = [
     (scenario!(wide_topic), 12),
     (scenario!(fetch_sizes), 3),
 ];
-/// These run side by side after those of `AT_REST`, in one run of three.
+/// These run concurrently after those of `AT_REST`, in one run of three.
 pub(crate) const SINGLE_REPLICA: Scenario = scenario!(single_replica);
 pub(crate) const QUOTAS: Scenario = scenario!(quotas);
 pub(crate) const CLIENT_METRICS: Scenario = scenario!(client_metrics);
-/// These run side by side, in the runs that have a share group.
+/// These run concurrently, if the plan has a share group.
 pub(crate) const SHARE_BACKLOG: Scenario = scenario!(share_backlog);
 pub(crate) const SHARE_GROUP: Scenario = scenario!(share_group);
 /// Runs after those.
 pub(crate) const SHARE_GROWTH: Scenario = scenario!(share_growth);
-/// Runs in the runs whose nodes have no replication keys.
+/// Runs if the nodes' configuration omits the replication settings.
 pub(crate) const REPLICATION_DEFAULTS: Scenario = scenario!(replication_defaults);
 /// Runs alone, because it restarts a broker.
 pub(crate) const HANDOVER: Scenario = scenario!(handover);
-/// Runs in the runs that have a streams group.
+/// Runs if the plan has a streams group.
 pub(crate) const STREAMS_GROUP: Scenario = scenario!(streams_group);
-/// Runs in the runs that have a bucket.
+/// Runs if the plan has a bucket.
 pub(crate) const TIERED_GAP: Scenario = scenario!(tiered_gap);
 /// Runs first.
 pub(crate) const SETUP: Scenario = Scenario("setup", |cluster| Box::pin(set_up(cluster)));
@@ -101,7 +101,7 @@ pub(crate) const GENERATED: Scenario = scenario!(generated);
 /// Runs just after a broker has become unreachable for the others.
 pub(crate) const SILENT_FOLLOWER: Scenario = scenario!(silent_follower);
 
-/// What a scenario knows of its run.
+/// A scenario's view of its run.
 pub(crate) struct Cluster {
     script: Script,
     client: ClientId,
@@ -219,7 +219,7 @@ impl Cluster {
         self.eventually(serves).await
     }
 
-    /// Repeats an attempt that may fail while a change spreads.
+    /// Retries an attempt that may fail while a change propagates.
     async fn eventually<T>(&self, mut attempt: impl AsyncFnMut() -> Outcome<T>) -> Outcome<T> {
         let deadline = self.now().after(8 * self.bounds.slack);
         loop {
@@ -230,8 +230,8 @@ impl Cluster {
         }
     }
 
-    /// Requires that something which a request at `since` has scheduled happens after `timeout`,
-    /// neither early nor late.
+    /// Requires that an event scheduled by a request at `since` happens after `timeout`, neither
+    /// early nor late.
     async fn expires(
         &self,
         what: &str,
@@ -254,8 +254,8 @@ impl Cluster {
         }
     }
 
-    /// Requires that `expected` has passed since then, and not more than that with `more` and the
-    /// usual slack.
+    /// Requires that the time since `since` is at least `expected`, and exceeds it by at most
+    /// `more` plus the usual slack.
     fn took(&self, what: &str, since: Instant, expected: Duration, more: Duration) -> Outcome {
         // A node's clock may be 5% off.
         match self.now().since(since) {

@@ -1,5 +1,5 @@
-//! A topic that is created without a replication factor or configs has the replicas and the
-//! `min.insync.replicas` of the plan, also if the nodes' files name neither.
+//! A topic that is created without a replication factor or configs gets the plan's replication
+//! factor and `min.insync.replicas`, even if the nodes' configuration sets neither.
 
 use super::{Cluster, topic};
 use crate::workload::script::{Outcome, require, require_ok};

@@ -23,7 +23,7 @@ pub(super) async fn set_up(cluster: &Cluster) -> Outcome {
 
 pub(super) async fn run(cluster: &Cluster) -> Outcome {
     let large = batch(cluster.wall(), BYTES).finish(Identity::NONE);
-    // The `response-time` check sees to their timeouts.
+    // The `response-time` check verifies their timeouts.
     let waits = async || {
         cluster.fork().try_produce(cluster.entry, produce_request((TOPIC, 0), -1, &large)).await
     };

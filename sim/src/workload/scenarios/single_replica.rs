@@ -40,7 +40,7 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
                 cluster.try_produce(node, request).await?.error_code,
             )?;
         }
-        // What is acknowledged is visible to other connections too.
+        // Acknowledged records are visible to other connections too.
         let reader = if acks == 0 { &**cluster } else { &other };
         require(
             "the end offset after a write",
@@ -77,7 +77,7 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
     cluster.delete_topic(PARTITION.0).await
 }
 
-/// A broker serves the partition as soon as it names itself as the leader.
+/// A broker serves the partition as soon as its metadata lists it as the leader.
 async fn read_at_once(cluster: &Cluster, reader: &Script) -> Outcome {
     let deadline = cluster.now().after(8 * cluster.bounds.slack);
     while reader.leader(cluster.entry, PARTITION).await.is_err() && cluster.now() < deadline {

@@ -1,5 +1,5 @@
-//! Requests of nodes with outdated epochs or of another cluster. Each must be rejected, and the
-//! `causes` check sees any effect.
+//! Requests from nodes with outdated epochs or from another cluster. Each must be rejected, and the
+//! `causes` check detects any effect.
 
 use super::Cluster;
 use crate::plan::CLUSTER;

@@ -129,8 +129,8 @@ fn topology(cluster: &Cluster) -> Topology {
     Topology { epoch: 0, subtopologies }
 }
 
-/// Sends heartbeats until the four active tasks are spread evenly, with so many standby tasks, and
-/// all members are in one epoch.
+/// Sends heartbeats until the four active tasks are spread evenly, there are `standbys` standby
+/// tasks, and all members are in one epoch.
 async fn settle(
     cluster: &Cluster,
     coordinator: u32,

@@ -122,10 +122,10 @@ impl ClassicMember {
 /// A member of a consumer group (KIP-848).
 #[derive(Clone, Debug)]
 pub(crate) struct ConsumerMember {
-    /// What it joins with, and its current epoch.
+    /// The heartbeat template, with the current member epoch.
     pub(crate) request: ConsumerGroupHeartbeatRequest,
     pub(crate) assigned: Vec<(Uuid, i32)>,
-    /// It reports these as its own. They follow `assigned` unless it `is_stubborn`.
+    /// The partitions that it reports as owned. They follow `assigned` unless it `is_stubborn`.
     owned: Vec<(Uuid, i32)>,
     pub(crate) is_stubborn: bool,
 }

@@ -42,7 +42,8 @@ pub(super) struct Admin {
     rng: Rng,
     next: Instant,
     changes: u32,
-    /// A controller without an authorizer refuses the first ACL, which would make it stop.
+    /// A controller without an authorizer rejects the first ACL, because it would have to stop
+    /// after applying it.
     may_lack_authorizer: bool,
 }
 

@@ -20,8 +20,8 @@ use klamm_protocol::address::Address;
 use klamm_protocol::rng::Rng;
 use user::User;
 
-/// Stands in for the hash of a password, which would take milliseconds. Each password has a salt of
-/// its own.
+/// Stands in for the hash of a password, which would take milliseconds. Each password has its own
+/// salt.
 fn salted_password(salt: &[u8]) -> Secret {
     Secret::new(salt.repeat(32 / salt.len()))
 }

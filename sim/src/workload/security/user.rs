@@ -1,7 +1,7 @@
-//! A user who logs in, sometimes with a wrong password, and tries operations on topics.
+//! A user that logs in, sometimes with a wrong password, and tries operations on topics.
 //!
 //! It checks that a wrong password fails, that an expired session is not served, that a throttle
-//! time is enforced, and that a forwarded request is authorized as its own.
+//! time is enforced, and that a forwarded request is authorized as the original user.
 
 use super::{pick, salted_password};
 use crate::plan::security::{BATCH_BYTES, FIRST_CONTROLLER_USER, SecurityKnobs, TOPICS, user_of};
@@ -33,11 +33,11 @@ use std::time::Duration;
 
 const MECHANISM: Mechanism = Mechanism::Scram(Scram::Sha256);
 const THINK_MAX: Duration = Duration::from_millis(600);
-/// By this factor a node's clock may differ from the client's.
+/// The maximum ratio between the rates of a node's clock and the client's.
 const DRIFT: f64 = 1.1;
 
 enum Session {
-    /// A certificate names the user.
+    /// A certificate identifies the user.
     NotNeeded,
     None,
     Starting {
@@ -64,7 +64,7 @@ pub(super) struct User {
     next: Instant,
     /// When the last request was sent.
     sent: Instant,
-    /// No further response may arrive before.
+    /// No further response may arrive before this time.
     throttled_until: Instant,
 }
 
@@ -112,7 +112,7 @@ impl User {
         let must_log_in = match self.session {
             Session::NotNeeded => false,
             Session::None => true,
-            // Now and then it lets the session expire.
+            // Occasionally lets the session expire.
             Session::Started { since, lifetime } => {
                 now.at >= since.after(lifetime / 2) && self.rng.random_ratio(1, 6)
             }

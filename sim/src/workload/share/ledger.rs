@@ -17,7 +17,7 @@ struct History {
     is_processed: bool,
     /// Compaction may have removed it from an earlier leader, although the last one still has it.
     is_removable: bool,
-    /// When a broker had confirmed that, with the highest epoch that it may have led in.
+    /// When a broker confirmed that, and the highest leader epoch that it may have had.
     confirmed: Option<Moment>,
     /// The node of its latest delivery, and when that fetch was sent and answered.
     latest: Option<(u32, Instant, Instant)>,
@@ -44,8 +44,8 @@ impl Ledger {
         *self.unanswered.entry(topic).or_default() += 1;
     }
 
-    /// `sent` has the lowest epoch that the broker may have led in. A deposed leader does not know
-    /// of later acknowledgements.
+    /// `sent` has the lowest leader epoch that the broker may have had. A deposed leader does not
+    /// know of later acknowledgements.
     pub(super) fn on_fetched(
         &mut self,
         topic: &'static str,

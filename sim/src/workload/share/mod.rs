@@ -46,7 +46,7 @@ pub(crate) fn clients(plan: &Plan, book: &Book) -> Vec<(ClientId, BoxedActor)> {
 async fn run(script: Script, plan: Plan, id: u32, topic: &'static str) {
     let mut consumer = Consumer::new(script, &plan, id, topic);
     while !consumer.script.book().borrow().draining {
-        // An error is part of a fault. `Ledger` finds what must not happen.
+        // Errors are expected during faults. `Ledger` detects the violations.
         let has_failed = consumer.poll(true).await.is_err();
         let pause = consumer.rng.random_range(if has_failed { 200..600 } else { 10..400 });
         consumer.script.sleep(Duration::from_millis(pause)).await;
@@ -146,7 +146,7 @@ impl Consumer {
                 member.acknowledge(&acks, is_erratic && rng.random_ratio(1, 10)).await?,
             )?;
         }
-        // The node's epoch now is at least the one in which it took the acknowledgements.
+        // The node's current epoch is at least the one in which it accepted the acknowledgements.
         let (leader, latest) = script.leader(node, (topic, 0)).await?;
         book.borrow_mut().share.on_confirmed(topic, (script.now(), latest.max(epoch)), &done);
         if (leader, latest) == (node, epoch) {
@@ -166,7 +166,7 @@ impl Consumer {
         Ok(())
     }
 
-    /// Returns a node that leads the partition by its own account, and has the group's configs.
+    /// Returns a node that reports itself as the partition's leader and has the group's configs.
     async fn find_leader(&mut self) -> Outcome<(u32, LeaderEpoch)> {
         let (script, source) =
             (&self.script, self.brokers[self.rng.random_range(0..self.brokers.len())]);

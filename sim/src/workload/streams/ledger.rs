@@ -1,4 +1,4 @@
-//! The tasks that the members of streams groups are running, by their own account.
+//! The tasks that the members of streams groups report as running.
 
 use super::Task;
 use crate::workload::script::Outcome;

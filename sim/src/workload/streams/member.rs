@@ -70,8 +70,8 @@ impl StreamsMember {
         &self.running
     }
 
-    /// Joins or stays in the group, and returns the status codes. Only if it `revokes` does it
-    /// first stop the tasks that it has lost.
+    /// Joins or stays in the group, and returns the status codes. If `revokes` is set, it first
+    /// stops the tasks that are no longer assigned to it.
     pub(crate) async fn heartbeat(&mut self, coordinator: u32, revokes: bool) -> Outcome<Vec<i8>> {
         if revokes {
             self.running.clone_from(&self.assigned);

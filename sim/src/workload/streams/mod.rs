@@ -75,7 +75,7 @@ async fn run(script: Script, plan: Plan, id: u32, process: &'static str) {
             }
             Outcome::Ok(node)
         };
-        // An error is part of a fault. `Ledger` finds what must not happen.
+        // Errors are expected during faults. `Ledger` detects the violations.
         coordinator = step.await.ok().filter(|_| has_reset);
         script.sleep(Duration::from_millis(rng.random_range(100..600))).await;
     }

@@ -1,4 +1,4 @@
-//! Begins transactions under ids that nobody uses again, so that only their timeout can end them.
+//! Begins transactions with ids that are never used again, so that only their timeout can end them.
 
 use super::Setting;
 use crate::plan::current::Plan;

@@ -1,7 +1,7 @@
 //! A producer that aborts each transaction without waiting for its batch, by `EndTxn` or by bumping
 //! its own epoch (KIP-360).
 //!
-//! It has no rival, so little can fence it. The oracle judges its responses, and no
+//! It has no rival, so little can fence it. The oracle checks its responses, and no
 //! `read_committed` reader may see its records.
 
 use super::Setting;

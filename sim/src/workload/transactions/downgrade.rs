@@ -1,4 +1,4 @@
-//! An operator who switches transaction version 2 off, while the first producers may already use
+//! An operator that switches transaction version 2 off, while the first producers may already use
 //! it.
 
 use super::Setting;

@@ -1,8 +1,8 @@
-//! Sends copies of a client's transactional requests later, on a connection of their own, as a
-//! network does that delivers an abandoned request.
+//! Resends a client's transactional requests later on a separate connection, like a network that
+//! delivers an abandoned request.
 //!
 //! In the original protocol a late `EndTxn` or `TxnOffsetCommit` is valid in the next transaction
-//! (KAFKA-17754), so only version 2 gets copies of those.
+//! (KAFKA-17754), so those are duplicated only in version 2.
 
 use crate::random::Random as _;
 use crate::world::actor::{Actor, FromClient, ToClient};

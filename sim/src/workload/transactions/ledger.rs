@@ -73,7 +73,7 @@ pub(crate) struct Ledger {
     pub(super) is_processed: bool,
     /// How many records the last reader has read.
     pub(crate) read: usize,
-    /// What it still waits for.
+    /// What that reader is still waiting for.
     pub(crate) missing: Option<String>,
 }
 
@@ -83,7 +83,7 @@ impl Ledger {
         self.transactions.len() - 1
     }
 
-    /// A writer has learned something about its transaction.
+    /// Records a writer's new knowledge of its transaction's outcome.
     pub(super) fn set_fate(&mut self, txn: usize, fate: Fate) -> Result<(), String> {
         match (std::mem::replace(&mut self.transactions[txn].fate, fate), fate) {
             (Fate::Committed, Fate::Aborted) => Err(format!(
@@ -100,19 +100,19 @@ impl Ledger {
         self.clock
     }
 
-    /// A producer that was `started` then has become ready. Returns the current time.
+    /// Records that a producer started at `started` has become ready. Returns the current time.
     pub(super) fn on_ready(&mut self, id: &str, started: u64) -> u64 {
         let fenced_before = self.fenced_before.entry(id.to_owned()).or_default();
         *fenced_before = started.max(*fenced_before);
         self.tick()
     }
 
-    /// Whether a producer that has been `ready` since then has a successor.
+    /// Whether a producer that became ready at `ready` has a successor.
     pub(super) fn is_fenced(&self, id: &str, ready: u64) -> bool {
         self.fenced_before.get(id).is_some_and(|before| ready < *before)
     }
 
-    /// A reader has read a record.
+    /// Records and checks a record that a reader has read.
     pub(super) fn on_read(
         &mut self,
         reading: &mut Reading,

@@ -30,18 +30,18 @@ use klamm_protocol::address::Address;
 use klamm_protocol::rng::{self, Rng};
 use std::time::Duration;
 
-/// The number of the first client.
+/// The id of the first client.
 const FIRST: u32 = 640;
-/// The number of the reader that reads everything in the end.
+/// The id of the final reader.
 const LAST_READER: u32 = 480;
 
-/// What each process of the workload gets.
+/// The context of each process in the workload.
 #[derive(Clone)]
 struct Setting {
     knobs: TransactionKnobs,
     book: Book,
     seed: u64,
-    /// Tells the processes of one kind apart.
+    /// Distinguishes the processes of one kind.
     number: u32,
     rack: Option<String>,
     has_consumer_protocol: bool,
@@ -73,7 +73,7 @@ impl Setting {
         self.book.borrow().draining
     }
 
-    /// Lets `act` use the ledger. What it finds is a violation.
+    /// Applies `act` to the ledger, and records its error as a violation.
     fn check(&self, act: impl FnOnce(&mut Ledger) -> Result<(), String>) {
         let book = &mut *self.book.borrow_mut();
         book.violations
@@ -142,7 +142,7 @@ pub(crate) fn clients(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId
         .collect()
 }
 
-/// The reader that waits until everything that must be visible is.
+/// The final reader, which waits until all committed records are visible.
 pub(crate) fn last_reader(
     plan: &Plan,
     at: &[Address],

@@ -1,4 +1,4 @@
-//! The `read_committed` consumers that show every record to the ledger.
+//! The `read_committed` consumers, which pass every record to the ledger.
 
 use super::ledger::Reading;
 use super::writers::GROUP;
@@ -19,7 +19,7 @@ use std::time::Duration;
 /// A reader starts again from the beginning after at most this long, so that it also reads what
 /// recovery and compaction have left.
 const ROUND: Duration = Duration::from_secs(12);
-/// The last reader goes on for this long after it has read everything, in case there is more.
+/// The final reader continues this long after it has read everything, in case there is more.
 const LINGER: Duration = Duration::from_secs(3);
 
 struct Reader {
@@ -44,7 +44,7 @@ impl Reader {
         Self { consumer, reading: Reading::default(), is_polling: false }
     }
 
-    /// Reads until `until` of the world's time. Returns the number of records, or `None` if a batch
+    /// Reads until the simulated time `until`. Returns the number of records, or `None` if a batch
     /// is corrupt.
     async fn read(&mut self, it: &Process, setting: &Setting, until: Duration) -> Option<usize> {
         let mut count = 0;
@@ -120,8 +120,8 @@ pub(super) async fn read_all(it: Process, setting: Setting) {
     setting.book.borrow_mut().finished += 1;
 }
 
-/// Starts consumers at the processors' offsets again and again, so that some of them ask while a
-/// transaction is committing those.
+/// Repeatedly starts consumers at the processors' offsets, so that some of them fetch the offsets
+/// while a transaction is committing them.
 pub(super) async fn watch_offsets(it: Process, setting: Setting) {
     let rng = &mut setting.rng(&it, "offset watcher");
     while !setting.is_draining() {
