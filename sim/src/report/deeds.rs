@@ -1,15 +1,14 @@
-//! What clients did: each operation from its beginning to its end, in lanes, so that no two of one
-//! lane overlap.
+//! The clients' operations from invocation to completion, arranged in lanes without overlaps.
 
 use klamm_checker::history::{Action, History, Mop, Op, Process, Stage};
 use klamm_protocol::collections::{SharedSort as _, SortedMap};
 use std::collections::BTreeSet;
 
-/// What a send or a poll touched of one key.
+/// The offsets of one key that a send or a poll covered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Touched {
     pub(super) key: u32,
-    /// The first offset, −1 where it is not known.
+    /// The first offset, or −1 if unknown.
     pub(super) first: i64,
     pub(super) last: i64,
     pub(super) count: usize,
@@ -21,11 +20,11 @@ pub(super) struct Deed {
     pub(super) lane: usize,
     pub(super) process: u32,
     pub(super) from: u64,
-    /// When its end was heard of, if it was.
+    /// When it completed, if it did.
     pub(super) until: Option<u64>,
-    /// Jepsen's name.
+    /// The operation's name in Jepsen.
     pub(super) what: String,
-    /// `None` if it never ended.
+    /// `None` if it never completed.
     pub(super) stage: Option<Stage>,
     pub(super) touched: Vec<Touched>,
     pub(super) text: String,
@@ -39,8 +38,8 @@ pub(super) struct Deeds {
 }
 
 impl Deeds {
-    /// Of the history of clients, and of that of clients whose sends may be lost or doubled.
-    /// `members` read in groups.
+    /// `histories` are those of the idempotent clients and of the clients whose sends may be lost
+    /// or duplicated. `members` are the processes that consume in groups.
     pub(super) fn of(histories: &[History], members: &BTreeSet<Process>) -> Self {
         let mut deeds = Self::default();
         for (number, history) in histories.iter().enumerate() {
@@ -62,8 +61,8 @@ impl Deeds {
         deeds
     }
 
-    /// A process of which an outcome is unknown goes on as another one: whoever begins when another
-    /// one has ended takes its lane.
+    /// Assigns lanes. A process gets a new number after an unknown outcome, so a process that
+    /// starts after another has ended reuses its lane.
     fn add(&mut self, deeds: Vec<Deed>, kinds: &SortedMap<u32, &'static str>) {
         let mut spans: SortedMap<u32, (u64, u64)> = SortedMap::new();
         for deed in &deeds {
@@ -130,7 +129,7 @@ impl Deed {
         }
     }
 
-    /// Whether it is a poll that brought nothing.
+    /// Whether it is a poll that returned no records.
     pub(super) fn is_empty(&self) -> bool {
         self.what == "poll" && self.touched.is_empty() && self.stage == Some(Stage::Ok)
     }

@@ -1,18 +1,18 @@
-//! What was found first: when, of which partition and node, and what shows it.
+//! The first violation of a run: its time, partition, node and evidence.
 
 use super::recording::Recording;
 use super::sheet::Told;
 use crate::workload::partition_name;
 use klamm_checker::history::{Key, Offset, Op, Value};
 
-/// What a history shows that it may not: the smallest evidence.
+/// The minimal evidence of an anomaly in a history.
 #[derive(Clone, Debug, Default)]
 pub struct Witness {
-    /// Of which partition.
+    /// The key of the affected partition.
     pub key: Option<Key>,
-    /// The offsets concerned.
+    /// The affected offsets.
     pub offsets: Vec<Offset>,
-    /// The values concerned.
+    /// The affected values.
     pub values: Vec<Value>,
     /// The entries of the history that show it.
     pub ops: Vec<Op>,
@@ -21,18 +21,18 @@ pub struct Witness {
 /// The first violation of a run.
 #[derive(Debug)]
 pub(super) struct Finding {
-    /// When it was there to be seen.
+    /// When it became observable.
     pub(super) at: u64,
     pub(super) what: String,
-    /// The number of the partition concerned.
+    /// The index of the affected partition.
     pub(super) partition: Option<usize>,
     pub(super) node: Option<u32>,
 }
 
 impl Finding {
     pub(super) fn of(recording: &Recording, told: &Told) -> Option<Self> {
-        // What the runner or the oracle found ended the run; a client may have found something
-        // before.
+        // A violation that the runner or the oracle detects ends the run, but a client may have
+        // detected one earlier.
         if let Some((at, what)) = recording.complaint.clone() {
             return Some(Self {
                 at,
@@ -47,7 +47,7 @@ impl Finding {
         let key = told.witness.as_ref().and_then(|witness| witness.key);
         let partition =
             key.and_then(|key| track_of_key(recording, key)).or_else(|| track_in(recording, &what));
-        // A violation ends its run, but for those that only the whole history shows.
+        // A violation ends its run, unless only the complete history reveals it.
         Some(Self {
             at: shown.unwrap_or(recording.now.max(told.virtual_ns)),
             partition,
@@ -63,7 +63,7 @@ pub(super) fn track_of_key(recording: &Recording, key: Key) -> Option<usize> {
     recording.tracks.iter().rposition(|track| track.name == folder)
 }
 
-/// The first partition that a text names, in whichever way.
+/// The first partition that a text mentions, by name or by keyword.
 fn track_in(recording: &Recording, text: &str) -> Option<usize> {
     let named = |number: &usize| {
         place_of(text, recording.tracks[*number].name.split(' ').next().unwrap_or_default())
@@ -83,7 +83,7 @@ fn track_in(recording: &Recording, text: &str) -> Option<usize> {
     first.or_else(by_word)
 }
 
-/// Where a name stands in a text as a word of its own.
+/// The position of `name` in `text` as a whole word.
 fn place_of(text: &str, name: &str) -> Option<usize> {
     let is_part = |letter: char| letter.is_alphanumeric() || letter == '_' || letter == '-';
     let stands_alone = |at: &usize| {
@@ -94,7 +94,7 @@ fn place_of(text: &str, name: &str) -> Option<usize> {
     text.match_indices(name).map(|(at, _)| at).find(stands_alone)
 }
 
-/// Whether a text speaks of the partition of that name.
+/// Whether `text` mentions the partition `name`.
 pub(super) fn names(text: &str, name: &str) -> bool {
     place_of(text, name).is_some()
 }

@@ -1,5 +1,5 @@
-//! What members of groups and their coordinators say to each other, in words: each line begins with
-//! the group's name.
+//! Describes the messages between group members and coordinators. Each request's description begins
+//! with the group's name.
 
 use super::recording::Recording;
 use klamm_protocol::error::ErrorCode;
@@ -16,7 +16,7 @@ use klamm_protocol::wire::records::consumer::{
 use klamm_protocol::{Request, Response};
 
 impl Recording {
-    /// Nothing where it is not of a group.
+    /// Describes a group request. Empty for other requests.
     #[expect(clippy::wildcard_enum_match_arm, reason = "of all APIs, those of groups")]
     pub(super) fn said_to_group(&self, body: &Request) -> String {
         match body {
@@ -41,7 +41,7 @@ impl Recording {
         }
     }
 
-    /// The same, of an answer.
+    /// Describes a group response. Empty for other responses.
     #[expect(clippy::wildcard_enum_match_arm, reason = "of all APIs, those of groups")]
     pub(super) fn told_by_group(&self, body: &Response) -> String {
         match body {

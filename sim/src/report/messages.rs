@@ -1,4 +1,4 @@
-//! Messages on their way: who sent what to whom, when it came, and which partitions it speaks of.
+//! Records messages: sender, receiver, arrival time and the partitions involved.
 
 use super::recording::Recording;
 use crate::world::actor::LinkId;
@@ -12,42 +12,42 @@ use klamm_protocol::wire::api::produce::{ProduceRequest, ProduceResponse};
 use klamm_protocol::{Request, RequestHeader, Response};
 use std::collections::VecDeque;
 
-/// So many messages are kept; of more, the oldest are forgotten.
+/// The maximum number of messages. The oldest are dropped first.
 const KEPT_MAX: usize = 300_000;
-/// So many partitions of one message are named.
+/// The maximum number of partitions listed per message.
 const NAMED_MAX: usize = 6;
 
-/// An end of a connection.
+/// One end of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum End {
     Node(u32),
     Client(u32),
 }
 
-/// One request, or the answer to one.
+/// A request or a response.
 #[derive(Clone, Debug)]
 pub(super) struct Message {
     pub(super) sent: u64,
-    /// When it was taken in, if it was.
+    /// When it was received, if it was.
     pub(super) came: Option<u64>,
     pub(super) from: End,
     pub(super) to: End,
     /// Kafka's name of the API.
     pub(super) api: &'static str,
     pub(super) is_answer: bool,
-    /// Numbers of partitions, with what it says of them.
+    /// The indexes of its partitions, each with a description.
     pub(super) parts: Vec<(u16, String)>,
-    /// What else it says.
+    /// A description of the rest.
     pub(super) text: String,
 }
 
-/// All of them.
+/// The recorded messages.
 #[derive(Debug, Default)]
 pub(super) struct Messages {
     pub(super) kept: VecDeque<Message>,
-    /// How many were forgotten.
+    /// The number of dropped messages.
     pub(super) forgotten: u64,
-    /// By connection and direction, the numbers of those that are under way, in order.
+    /// The numbers of the messages in flight, in order, by connection and direction.
     under_way: SortedMap<(LinkId, bool), VecDeque<u64>>,
 }
 
@@ -70,7 +70,7 @@ impl Messages {
         }
     }
 
-    /// The connection is no more: what is under way on it is lost.
+    /// Discards the messages in flight on a closed connection.
     fn lose(&mut self, link: LinkId) {
         self.under_way.remove(&(link, true));
         self.under_way.remove(&(link, false));
@@ -78,7 +78,7 @@ impl Messages {
 }
 
 impl Recording {
-    /// A request leaves for a node.
+    /// Records that a request is sent to a node.
     pub(crate) fn asks(
         &mut self,
         at: u64,
@@ -95,7 +95,7 @@ impl Recording {
         );
     }
 
-    /// An answer leaves a node.
+    /// Records that a node sends a response.
     pub(crate) fn answers(
         &mut self,
         at: u64,
@@ -112,12 +112,12 @@ impl Recording {
         );
     }
 
-    /// The oldest message on that way is taken in.
+    /// Records the arrival of the oldest message in that direction.
     pub(crate) fn comes(&mut self, at: u64, link: LinkId, to_node: bool) {
         self.messages.come(at, (link, to_node));
     }
 
-    /// The connection is no more.
+    /// Records that a connection is closed.
     pub(crate) fn loses(&mut self, link: LinkId) {
         self.messages.lose(link);
     }

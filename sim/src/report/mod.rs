@@ -1,9 +1,7 @@
-//! The report of one run, for whoever wants to see what went wrong: one HTML file that needs
-//! nothing else, or the same as text.
+//! The report of one run, as a self-contained HTML file or as text.
 //!
-//! While a run goes, a [`Recorder`] keeps what happens; it never decides anything, and a run with
-//! it is the same as one without. What it kept becomes a [`Sheet`], thinned to what a page can
-//! hold, and that is written down.
+//! A [`Recorder`] records events during the run, without affecting it. The recording is reduced to
+//! a [`Sheet`] that is small enough for a page, which is then written to a file.
 
 mod deeds;
 mod finding;
@@ -29,25 +27,26 @@ use std::cell::RefCell;
 use std::path::Path;
 use std::rc::Rc;
 
-/// Keeps what happens in a run, or does nothing: then it costs nothing. Clones keep it together.
+/// Records the events of a run. The default one is disabled and costs nothing. Clones share the
+/// recording.
 #[derive(Clone, Debug, Default)]
 pub struct Recorder(Option<Rc<RefCell<Recording>>>);
 
 impl Recorder {
-    /// One that keeps what happens.
+    /// Creates an enabled recorder.
     #[must_use]
     pub fn on() -> Self {
         Self(Some(Rc::default()))
     }
 
-    /// Lets `keep` write something down, if anybody wants it.
+    /// Calls `keep` with the recording, if the recorder is enabled.
     pub(crate) fn keep(&self, keep: impl FnOnce(&mut Recording)) {
         if let Some(recording) = &self.0 {
             keep(&mut recording.borrow_mut());
         }
     }
 
-    /// What became of the run, in the form of a page: all there is, even if it ended in a panic.
+    /// Builds the report from everything recorded, even if the run ended in a panic.
     #[must_use]
     pub fn sheet(&self, told: Told) -> Sheet {
         let mut recording = self
@@ -60,10 +59,10 @@ impl Recorder {
     }
 }
 
-/// Writes a report: as text where the file's name ends in `.txt`, and else as a page.
+/// Writes a report: as text if the file name ends in `.txt`, otherwise as HTML.
 ///
 /// # Errors
-/// Those of the file.
+/// If the file cannot be written.
 pub fn write(sheet: &Sheet, path: &Path) -> std::io::Result<()> {
     let is_text = path.extension().is_some_and(|extension| extension == "txt");
     std::fs::write(path, if is_text { text(sheet) } else { page(sheet) })

@@ -1,4 +1,4 @@
-//! What a run came to, on either tier, and the verdict over what its clients saw.
+//! The result of a run on either tier, and the check of its clients' history.
 
 use crate::plan::SECOND;
 use crate::report::Witness;
@@ -11,73 +11,73 @@ use klamm_core::broker::io::Level;
 use klamm_protocol::collections::SortedMap;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Counts of a run, for the proof that a seed has a size.
+/// Counters that show how much a run exercised.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Core inputs, ticks not counted.
+    /// Inputs to the core, excluding ticks.
     pub inputs: u64,
-    /// Effects carried out.
+    /// Effects executed.
     pub effects: u64,
     /// Crashes that hit a running or recovering node.
     pub crashes: u64,
     /// Connections reset by the network.
     pub resets: u64,
-    /// Ambushes that found what they waited for.
+    /// Triggered crashes whose trigger occurred.
     pub ambushes: u64,
-    /// Deaths in the midst of a swap.
+    /// Crashes while a snapshot or a cleaned segment was being swapped in.
     pub swaps: u64,
-    /// Pieces of snapshots that were asked for.
+    /// Snapshot chunks requested.
     pub pieces: u64,
-    /// Answers in which a bit flipped.
+    /// Responses in which a bit flipped.
     pub garbled: u64,
 }
 
-/// What a run came to.
+/// The result of a run.
 #[derive(Debug)]
 pub struct Outcome {
     /// The seed.
     pub seed: u64,
-    /// What no run may show; empty if it is clean.
+    /// The invariant violations. Empty if the run is clean.
     pub violations: Vec<String>,
-    /// What shows the first of them, where only the whole history of the clients does.
+    /// The evidence for the first violation, if only the clients' complete history reveals it.
     pub witness: Option<Witness>,
     /// The trace's hash.
     pub trace: u64,
     /// How many events the trace holds.
     pub events: u64,
-    /// Virtual nanoseconds.
+    /// The simulated duration, in ns.
     pub virtual_ns: u64,
-    /// How long a healed cluster took to lead what a dead broker had led, in virtual nanoseconds.
-    /// `None` where nothing was to be taken over.
+    /// How long a healed cluster took to elect new leaders for a dead broker's partitions, in
+    /// simulated ns. `None` if there were none.
     pub failover_ns: Option<u64>,
-    /// How much was done.
+    /// How much the run exercised.
     pub counts: Counts,
     /// Sends acknowledged under acks=all.
     pub acknowledged: u64,
-    /// By fault: how often it was planned, and how often it bit.
+    /// By fault: how often it was planned, and how often it took effect.
     pub faults: BTreeMap<&'static str, (u64, u64)>,
-    /// By probe: how often the run passed it. Empty without the feature `sim`.
+    /// By probe: how often the run reached it. Empty without the feature `sim`.
     pub probes: BTreeMap<&'static str, u64>,
-    /// What clients did and saw.
+    /// The clients' operations and their results.
     pub history: History,
-    /// What the broker said to its operator.
+    /// The brokers' log lines.
     pub notes: Vec<(u64, u32, Level, String)>,
 }
 
-/// What is left when the curtain falls.
+/// The state at the end of a run.
 pub(crate) struct Ending {
     /// The seed.
     pub(crate) seed: u64,
-    /// What the runner found.
+    /// The violations that the runner found.
     pub(crate) violations: Vec<String>,
-    /// What the clients found, and their history.
+    /// The violations that the clients found, and their history.
     pub(crate) book: Shared,
-    /// The same of clients whose sends may be lost or doubled.
+    /// The same for clients whose sends may be lost or duplicated.
     pub(crate) side: Shared,
-    /// What was acknowledged without acks=all may be lost: with its leader where there are others,
-    /// or with a machine's power before it was synced.
+    /// Whether records acknowledged without acks=all may be lost, in a leader change or in a power
+    /// loss before they were synced.
     pub(crate) may_lose_unsynced: bool,
-    /// Nobody read everything in the end.
+    /// Whether the final read of all records was skipped.
     pub(crate) is_unread: bool,
     pub(crate) trace: Trace,
     pub(crate) virtual_ns: u64,
@@ -88,7 +88,7 @@ pub(crate) struct Ending {
 }
 
 impl Outcome {
-    /// Judges what the clients saw, unless worse was found already.
+    /// Checks the clients' history, unless a violation was already found.
     pub(crate) fn of(ending: Ending) -> Self {
         let Ending {
             seed,
@@ -111,7 +111,7 @@ impl Outcome {
         if violations.is_empty() {
             let mut allow: BTreeSet<check::Kind> =
                 is_unread.then_some(check::Kind::Unseen).into_iter().collect();
-            // Nor does anybody say then how much of a log is deleted.
+            // Without the final read, the log start offsets are unknown too.
             allow.extend((is_unread && book.gone.may_delete()).then_some(check::Kind::LostWrite));
             let judged = without_gone(&history, &book.gone);
             let mut found = judge(&judged, &book.group_processes, allow);
@@ -139,31 +139,31 @@ impl Outcome {
         }
     }
 
-    /// Whether nothing was found.
+    /// Whether no violation was found.
     #[must_use]
     pub fn is_clean(&self) -> bool {
         self.violations.is_empty()
     }
 
-    /// Faults that bit.
+    /// The number of faults that took effect.
     #[must_use]
     pub fn bites(&self) -> u64 {
         self.faults.values().map(|(_, bit)| bit).sum()
     }
 
-    /// Whether the run is of the size that a seed must have: 30 virtual seconds under load, 200
-    /// acknowledged records, two faults that bit.
+    /// Whether the run has the required size: 30 simulated seconds under load, 200 acknowledged
+    /// records and two faults that took effect.
     #[must_use]
     pub fn is_full_size(&self) -> bool {
         self.virtual_ns >= 30 * SECOND && self.acknowledged >= 200 && self.bites() >= 2
     }
 }
 
-/// The rule that a violation names, without what differs from seed to seed: numbers, ids, and what
-/// stands in lists.
+/// The rule that a violation describes, without the parts that vary between seeds: numbers, ids and
+/// the contents of lists.
 #[must_use]
 pub fn rule_of(violation: &str) -> String {
-    /// Letters of an id in Kafka's text form.
+    /// The length of a UUID in Kafka's text form.
     const ID: usize = 22;
     let is_of_word = |c: char| c.is_ascii_alphanumeric() || "-_".contains(c);
     let (mut shown, mut depth) = (String::new(), 0_usize);
@@ -193,8 +193,8 @@ fn probes() -> BTreeMap<&'static str, u64> {
     BTreeMap::new()
 }
 
-/// A record that was deleted by right need not have been read by anyone: its send counts as if
-/// nobody knew what became of it.
+/// Changes the sends of legitimately deleted records to an unknown outcome, because those records
+/// need not have been read.
 fn without_gone(history: &History, gone: &Gone) -> History {
     let is_gone = |op: &Op| {
         let sent = |mop: &Mop| matches!(mop, Mop::Send { key, offset: Some(offset), .. } if offset.0 < gone.start(*key));
@@ -211,7 +211,7 @@ fn without_gone(history: &History, gone: &Gone) -> History {
         let process = *retired.get(&op.process).unwrap_or(&op.process);
         let stage = if is_gone(op) { Stage::Info } else { op.stage };
         if is_gone(op) {
-            // A process of which an outcome is unknown goes on as another one.
+            // A process gets a new number after an unknown outcome.
             retired.insert(op.process, Process::Client(next));
             next += 1;
         }
@@ -227,11 +227,11 @@ fn number(process: Process) -> Option<u32> {
     }
 }
 
-/// What is wrong, and what shows it.
+/// A violation and its evidence.
 type Found = (String, Witness);
 
-/// The clients that belong to no group are judged by themselves: a rebalance excuses nothing of
-/// what they saw.
+/// Checks a history. Clients outside groups are also checked separately, so that no rebalance can
+/// excuse their anomalies.
 fn judge(
     history: &History,
     members: &BTreeSet<Process>,
@@ -256,9 +256,9 @@ fn judge(
     found
 }
 
-/// Of records that may be lost or doubled on their way in: once they were read, all see the same.
-/// Where they `may_be_lost` after they were acknowledged, their offsets are given anew: then only
-/// what was read counts.
+/// Checks records that may be lost or duplicated when produced: once they are read, all readers
+/// must see the same. If they `may_be_lost` after the acknowledgement, their offsets can be reused,
+/// so only the reads count.
 fn judge_reads(history: &History, may_be_lost: bool) -> Vec<Found> {
     let report = if may_be_lost {
         check::check(&without_places(history), &check::Options::default())
@@ -274,7 +274,7 @@ fn judge_reads(history: &History, may_be_lost: bool) -> Vec<Found> {
         .collect()
 }
 
-/// The same, and no send knows where its record went.
+/// The history without the offsets of sends.
 fn without_places(history: &History) -> History {
     let mut ops = history.ops().to_vec();
     for op in &mut ops {
@@ -321,9 +321,8 @@ mod tests {
 
     const KEY: Key = Key(0);
 
-    /// One sends and is acknowledged at offset 5, when an attempt before, of which it heard
-    /// nothing, has put the record at 4 already. The others read both, each by a process of its
-    /// own.
+    /// A send is acknowledged at offset 5, after an earlier attempt without a response wrote the
+    /// record at offset 4. Each reader is a separate process and reads both offsets.
     fn history(sent: Option<i64>, read: &[i64]) -> History {
         let mut recorder = Recorder::default();
         if let Some(value) = sent.map(Value) {

@@ -1,10 +1,10 @@
-//! The report as a page: one file that needs nothing from outside.
+//! The report as a self-contained HTML page.
 
 use super::sheet::Sheet;
 
 const FRAME: &str = include_str!("page/frame.html");
 const LOOKS: &str = include_str!("page/looks.css");
-/// In the order in which they need each other.
+/// The scripts, in dependency order.
 const DRAWS: [&str; 4] = [
     include_str!("page/view.js"),
     include_str!("page/chart.js"),
@@ -12,11 +12,11 @@ const DRAWS: [&str; 4] = [
     include_str!("page/main.js"),
 ];
 
-/// The whole page.
+/// Renders the page.
 #[must_use]
 pub fn page(sheet: &Sheet) -> String {
     let data = serde_json::to_string(sheet).expect("plain data has a JSON form");
-    // What is put in is put in last: no text of a run is taken for a place of the frame.
+    // The data is inserted last, so that no text of a run is mistaken for a placeholder.
     let (before, behind) =
         FRAME.split_once("/*DATA*/").expect("the frame has a place for the data");
     let title = format!("seed {}", sheet.seed);
@@ -24,7 +24,7 @@ pub fn page(sheet: &Sheet) -> String {
     format!("{before}{}{}", safe(&data), behind.replace("/*DRAWS*/", &DRAWS.concat()))
 }
 
-/// JSON that may stand in a script element: nothing in it ends the element, or begins a comment.
+/// Escapes JSON for a script element, so that it cannot end the element or begin a comment.
 fn safe(json: &str) -> String {
     json.replace('<', "\\u003c")
 }

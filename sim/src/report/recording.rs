@@ -1,4 +1,4 @@
-//! What is kept of a run while it goes: plain data, in the order in which it happened.
+//! The events recorded during a run, as plain data in chronological order.
 
 use super::messages::Messages;
 use super::thin;
@@ -16,13 +16,13 @@ use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{BrokerId, Offset, PartitionIndex, Uuid};
 use std::collections::BTreeSet;
 
-/// So many partitions are kept; topics that come and go make more of them.
+/// The maximum number of partitions. Topics that are repeatedly created and deleted can exceed it.
 const TRACKS_MAX: usize = 200;
-/// So many points of one replica are kept; when there are more, every second one goes where nothing
-/// special happened.
+/// The maximum number of points per replica. At the limit, every second point without a transition
+/// is dropped.
 const POINTS_MAX: usize = 100_000;
 
-/// What a node does.
+/// The lifecycle state of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum State {
     Down,
@@ -31,7 +31,7 @@ pub(crate) enum State {
     Closing,
 }
 
-/// A node does something else from then on.
+/// A change of a node's state.
 #[derive(Clone, Debug)]
 pub(super) struct Turn {
     pub(super) at: u64,
@@ -40,20 +40,20 @@ pub(super) struct Turn {
     pub(super) why: String,
 }
 
-/// A fault, or what it does, for a while.
+/// The time span of a fault or its effect.
 #[derive(Clone, Debug)]
 pub(super) struct Band {
     pub(super) from: u64,
-    /// The same where it is a moment.
+    /// Equal to `from` if it is instantaneous.
     pub(super) until: u64,
     pub(super) node: u32,
-    /// The other end, of what is between two.
+    /// The second node, for a fault between two.
     pub(super) other: Option<u32>,
     pub(super) name: &'static str,
     pub(super) text: String,
 }
 
-/// Something to read.
+/// A log line.
 #[derive(Clone, Debug)]
 pub(super) struct Note {
     pub(super) at: u64,
@@ -62,10 +62,10 @@ pub(super) struct Note {
     pub(super) text: String,
 }
 
-/// What a replica is.
+/// The role of a replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Part {
-    /// Its node does not run.
+    /// Its node is not running.
     #[default]
     Absent,
     /// Its log is being opened, or is offline.
@@ -74,14 +74,14 @@ pub(super) enum Part {
     Leads,
 }
 
-/// A replica, from then on.
+/// The state of a replica from time `at` on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Point {
     pub(super) at: u64,
     pub(super) part: Part,
-    /// The leader epoch, −1 where there is none.
+    /// The leader epoch, or −1.
     pub(super) epoch: i32,
-    /// Whom it follows, −1 for nobody.
+    /// The leader's id, or −1.
     pub(super) leader: i32,
     pub(super) start: i64,
     pub(super) end: i64,
@@ -89,7 +89,7 @@ pub(super) struct Point {
     pub(super) high: i64,
 }
 
-/// Who is in sync as its leader has it, from then on.
+/// The leader's view of the ISR from time `at` on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct InSync {
     pub(super) at: u64,
@@ -98,21 +98,21 @@ pub(super) struct InSync {
     pub(super) proposed: Option<BTreeSet<BrokerId>>,
 }
 
-/// A partition's past.
+/// The history of a partition.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Track {
     pub(super) name: String,
     /// By node, in order of time.
     pub(super) replicas: SortedMap<u32, Vec<Point>>,
     pub(super) in_sync: Vec<InSync>,
-    /// What the controllers decided, when any node first knew it.
+    /// The controller's updates, each with the time at which the first node applied it.
     pub(super) decided: Vec<(u64, Decided)>,
 }
 
-/// All of it.
+/// Everything recorded during a run.
 #[derive(Debug, Default)]
 pub(crate) struct Recording {
-    /// The newest that was kept is of then.
+    /// The time of the latest event.
     pub(super) now: u64,
     pub(super) turns: Vec<Turn>,
     pub(super) bands: Vec<Band>,
@@ -121,23 +121,24 @@ pub(crate) struct Recording {
     index: SortedMap<PartitionId, usize>,
     applied: Offset,
     pub(super) messages: Messages,
-    /// Of the clients, and of those whose sends may be lost or doubled.
+    /// The shared state of the idempotent clients, and of those whose sends may be lost or
+    /// duplicated.
     books: Vec<Book>,
     pub(super) histories: Vec<History>,
-    /// What a client was the first to find wrong, and when: it does not end the run.
+    /// The first violation that a client found, and its time. It does not end the run.
     pub(super) complaint: Option<(u64, String)>,
     pub(super) members: BTreeSet<Process>,
-    /// Partitions that were too many.
+    /// The topics with partitions beyond `TRACKS_MAX`.
     pub(super) tracks_left_out: SortedSet<Uuid>,
 }
 
 impl Recording {
-    /// The clients write their history into these.
+    /// Registers the state in which the clients record their history.
     pub(crate) fn open_books(&mut self, books: [&Book; 2]) {
         self.books = books.into_iter().cloned().collect();
     }
 
-    /// An event is over, and a client may have found something wrong.
+    /// Called after each event, to record when a client first reports a violation.
     pub(crate) fn hear(&mut self, at: u64) {
         if self.complaint.is_none() {
             let first =
@@ -146,14 +147,14 @@ impl Recording {
         }
     }
 
-    /// The histories are as they are now.
+    /// Copies the clients' current histories.
     pub(crate) fn keep_histories(&mut self) {
         let books = std::mem::take(&mut self.books);
         self.histories.extend(books.iter().map(|book| book.borrow().recorder.history().clone()));
         self.members.extend(books.iter().flat_map(|book| book.borrow().group_processes.clone()));
     }
 
-    /// A node does something else.
+    /// Records a change of a node's state.
     pub(crate) fn turn(&mut self, at: u64, node: u32, state: State, why: impl Into<String>) {
         self.now = self.now.max(at);
         self.turns.push(Turn { at, node, state, why: why.into() });
@@ -167,7 +168,7 @@ impl Recording {
         }
     }
 
-    /// Something strikes a node, or what is between it and another one.
+    /// Records a fault on a node, or between two nodes.
     pub(crate) fn band(
         &mut self,
         (from, until): (u64, u64),
@@ -179,13 +180,13 @@ impl Recording {
         self.bands.push(Band { from, until, node, other, name, text });
     }
 
-    /// Somebody says something of a node.
+    /// Records a log line for a node.
     pub(crate) fn note(&mut self, at: u64, node: u32, level: Level, text: &str) {
         self.now = self.now.max(at);
         self.notes.push(Note { at, node, level, text: text.to_owned() });
     }
 
-    /// An event of a node is over, and the oracle has seen it: what has changed there.
+    /// Records what an event has changed on a node, after the oracle has seen it.
     pub(crate) fn look(&mut self, at: u64, node: u32, view: View<'_>, oracle: &Oracle) {
         self.now = self.now.max(at);
         for partition in view.touched() {
@@ -242,7 +243,7 @@ impl Recording {
             return None;
         }
         let name = name();
-        // A topic that was deleted and made anew is another one.
+        // A recreated topic gets a distinct name.
         let before =
             self.tracks.iter().filter(|track| track.name.split(' ').next() == Some(&name)).count();
         let name = if before > 0 { format!("{name} (no. {})", before + 1) } else { name };
@@ -251,7 +252,7 @@ impl Recording {
         self.tracks.last_mut()
     }
 
-    /// The number of a partition that was seen.
+    /// The index of a recorded partition.
     pub(super) fn number_of(&self, topic: Uuid, name: &str, index: PartitionIndex) -> Option<u16> {
         let number = if topic == Uuid::ZERO {
             let folder = format!("{name}-{index}");

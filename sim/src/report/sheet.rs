@@ -1,5 +1,5 @@
-//! What a report holds: thinned to what a page can carry, with words for what was left out. Times
-//! are nanoseconds of the run.
+//! The data of a report, reduced to fit a page, with a list of what was omitted. Times are in ns
+//! since the start of the run.
 
 use super::deeds::{Deed, Deeds};
 use super::finding::{Finding, Witness, track_of_key};
@@ -14,65 +14,65 @@ use klamm_protocol::id::BrokerId;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// So many points of each replica of the partition concerned, and of any other one.
+/// The maximum number of points per replica, for the affected partition and for the others.
 const POINTS_MAX: (usize, usize) = (3_000, 400);
-/// So many operations of clients.
+/// The maximum number of client operations.
 const DEEDS_MAX: usize = 20_000;
-/// So many messages.
+/// The maximum number of messages.
 const MESSAGES_MAX: usize = 25_000;
-/// So many notes.
+/// The maximum number of log lines.
 const NOTES_MAX: usize = 10_000;
-/// So many violations: the first one is what it is about.
+/// The maximum number of violations. The report explains the first one.
 const VIOLATIONS_MAX: usize = 100;
-/// Around what was found everything is dense for so long before it, in ns.
+/// Full detail is kept for this many ns before the violation.
 const NEAR: u64 = 2_000_000_000;
 
-/// What is told of a run beside what was recorded.
+/// The facts about a run that are not in the recording.
 #[derive(Clone, Debug, Default)]
 pub struct Told {
     /// The seed.
     pub seed: u64,
-    /// On which tier.
+    /// The simulation tier.
     pub tier: &'static str,
-    /// How many nodes there are.
+    /// The number of nodes.
     pub nodes: u32,
-    /// The command that runs it again.
+    /// The command that replays the run.
     pub replay: String,
-    /// Of which commit.
+    /// The commit that was built.
     pub commit: String,
-    /// Everything that was decided before.
+    /// The plan, as text.
     pub plan: String,
-    /// What was found; the first is explained.
+    /// The violations. The report explains the first one.
     pub violations: Vec<String>,
-    /// What shows the first violation, where the history does.
+    /// The evidence for the first violation, if it is in the history.
     pub witness: Option<Witness>,
     /// The trace hash, and how many events it holds.
     pub trace: (u64, u64),
-    /// Virtual nanoseconds.
+    /// The simulated duration, in ns.
     pub virtual_ns: u64,
-    /// By fault: how often it was planned, and how often it bit.
+    /// By fault: how often it was planned, and how often it took effect.
     pub faults: BTreeMap<&'static str, (u64, u64)>,
-    /// What clients did, where it was not recorded.
+    /// The clients' history, used if none was recorded.
     pub history: History,
-    /// What nodes said, where it was not recorded.
+    /// The nodes' log lines, used if none were recorded.
     pub notes: Vec<(u64, u32, Level, String)>,
-    /// Messages around then are shown too.
+    /// An additional time around which messages are kept.
     pub look_at: Option<u64>,
 }
 
-/// When, which node (−1: none), of what kind, what.
+/// Time, node (−1: none), kind, text.
 type StoryLine = (u64, i64, &'static str, String);
-/// When, role, leader epoch, whom it follows, log start, log end, durable end, high watermark.
+/// Time, role, leader epoch, leader, log start, log end, durable end, high watermark.
 type PointLine = (u64, u8, i32, i32, i64, i64, i64, i64);
-/// When, leader (−1: nobody), leader epoch, ISR, ELR, replicas.
+/// Time, leader (−1: none), leader epoch, ISR, ELR, replicas.
 type DecidedLine = (u64, i32, i32, Vec<i32>, Vec<i32>, Vec<i32>);
-/// When, whose view it is, ISR, what it asks for.
+/// Time, leader, ISR, proposed ISR.
 type InSyncLine = (u64, u32, Vec<i32>, Option<Vec<i32>>);
-/// Lane, process, from, until (−1: never), what, stage, key and first and last offset and count of
-/// each partition, more words.
+/// Lane, process, start, end (−1: never), name, stage, partitions (key, first offset, last offset,
+/// count), text.
 type DeedLine = (usize, u32, u64, i64, String, &'static str, Vec<(u32, i64, i64, usize)>, String);
-/// Sent, taken in (−1: never), from and to (negative: a client), number of its API, whether it
-/// answers, partitions and what it says of them, more words.
+/// Send time, receive time (−1: never), sender and receiver (negative: a client), API index,
+/// whether it is a response, partitions with descriptions, text.
 type MessageLine = (u64, i64, i64, i64, usize, u8, Vec<(u16, String)>, String);
 
 /// A report.
@@ -91,20 +91,20 @@ pub struct Sheet {
     pub(super) found: Option<FoundSheet>,
     pub(super) story: Vec<StoryLine>,
     pub(super) nodes: Vec<u32>,
-    /// When, which node, what it does, why.
+    /// Time, node, state, reason.
     pub(super) turns: Vec<(u64, u32, &'static str, String)>,
     pub(super) bands: Vec<BandSheet>,
-    /// When, who, how bad, what.
+    /// Time, node, level, text.
     pub(super) notes: Vec<(u64, u32, &'static str, String)>,
     pub(super) partitions: Vec<PartitionSheet>,
-    /// By key of the history, the number of its partition.
+    /// The partition index of each key in the history.
     pub(super) keys: BTreeMap<u32, usize>,
     /// Names of the clients' lanes.
     pub(super) lanes: Vec<String>,
     pub(super) deeds: Vec<DeedLine>,
     pub(super) apis: Vec<&'static str>,
     pub(super) messages: Vec<MessageLine>,
-    /// What is not shown, in words.
+    /// Descriptions of what was omitted.
     pub(super) left_out: Vec<String>,
 }
 
@@ -119,7 +119,7 @@ pub(super) struct FoundSheet {
     pub(super) offsets: Vec<i64>,
 }
 
-/// A fault, or what it does.
+/// A fault or its effect.
 #[derive(Debug, Serialize)]
 pub(super) struct BandSheet {
     pub(super) from: u64,
@@ -358,8 +358,8 @@ fn deed_lines(deeds: &[Deed], focus: u64) -> (Vec<DeedLine>, usize) {
     (kept.iter().map(line).collect(), deeds.len() - kept.len())
 }
 
-/// Rare ones all over the run; of the common ones those nearest to one of the moments, and those
-/// between nodes first.
+/// Selects the messages to show. Rare ones are kept for the whole run. Common ones are kept by
+/// their distance from `moments`, preferring those between nodes.
 fn message_lines(
     messages: &VecDeque<Message>,
     moments: &[u64],

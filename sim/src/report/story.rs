@@ -1,5 +1,5 @@
-//! The shortest history that lets one understand what was found: what became of the partition
-//! concerned, who died meanwhile, and the operations that show it.
+//! A minimal history that explains a violation: the changes to the affected partition, the node
+//! failures meanwhile, and the operations that reveal it.
 
 use super::finding::{self, Finding, Witness};
 use super::messages::{End, Message};
@@ -12,26 +12,27 @@ use klamm_protocol::id::BrokerId;
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
-/// So many lines lead to what was found, beside those that show it.
+/// The maximum number of lines before the violation, excluding pinned ones.
 const BEFORE_MAX: usize = 40;
-/// So many acknowledgements are told where nothing says which of them matter.
+/// The number of acknowledgements shown if there is no witness.
 const ACKNOWLEDGED_SHOWN: usize = 4;
 
-/// So many of the last candidacies and victories in the metadata quorum are told, however long ago.
+/// The number of recent votes and leader announcements of the metadata quorum that are shown,
+/// however old.
 const ELECTIONS_SHOWN: usize = 4;
 
-/// So many lines behind an acknowledgement of what is lost.
+/// The number of lines kept after the acknowledgement of a lost record.
 const BEHIND_LOSS: usize = 8;
 
-/// One line of it.
+/// One line of the history.
 #[derive(Clone, Debug)]
 pub(super) struct Line {
     pub(super) at: u64,
     pub(super) node: Option<u32>,
-    /// Of what it speaks.
+    /// The category.
     pub(super) kind: &'static str,
     pub(super) text: String,
-    /// It stays, however many others there are.
+    /// Whether it is kept regardless of `BEFORE_MAX`.
     stays: bool,
 }
 
@@ -45,7 +46,7 @@ impl Line {
     }
 }
 
-/// All lines, in order of time.
+/// All lines, in chronological order.
 pub(super) fn story(
     recording: &Recording,
     finding: &Finding,
@@ -77,12 +78,12 @@ pub(super) fn story(
             if turn.state == State::Up { "is up" } else { &turn.why },
         )
     }));
-    // That a node is paused the fault says, too.
+    // A pause is already reported by its fault.
     let bands = recording.bands.iter().filter(|band| concerns(band.node) && band.name != "paused");
     lines
         .extend(bands.map(|band| Line::new(band.from, Some(band.node), "fault", fault_text(band))));
     lines.extend(witness.into_iter().flat_map(told_by_clients));
-    // Nothing is decided while nobody leads the controllers.
+    // No metadata changes while the quorum has no leader.
     if finding.what.starts_with("liveness") {
         lines.extend(elections(recording));
     }
@@ -105,7 +106,7 @@ pub(super) fn story(
     lines
 }
 
-/// What follows an acknowledgement of what is lost now tells how it was lost.
+/// Pins the lines after the acknowledgement of a lost record, which show how it was lost.
 fn keep_behind_loss(lines: &mut [Line]) {
     let Some(lost) = lines.iter().rposition(|line| line.kind == "loss" && line.stays) else {
         return;
@@ -126,7 +127,8 @@ fn fault_text(band: &Band) -> String {
     }
 }
 
-/// Who stood in the metadata quorum, and who won: each once, though it asks and tells all voters.
+/// The candidates and winners in the metadata quorum. Each is listed once, although it sends a
+/// request to every voter.
 fn elections(recording: &Recording) -> Vec<Line> {
     let mut told = SortedSet::new();
     let asked = recording
@@ -150,7 +152,7 @@ fn elections(recording: &Recording) -> Vec<Line> {
     lines
 }
 
-/// What the controllers decided of the partition, as changes.
+/// The controller's updates of the partition, as differences.
 fn decisions(track: &Track) -> Vec<Line> {
     let before =
         std::iter::once(None).chain(track.decided.iter().map(|(_, decided)| Some(decided)));
@@ -195,10 +197,11 @@ fn change(before: Option<&Decided>, now: &Decided) -> String {
     text.trim_end_matches([';', ':']).to_owned()
 }
 
-/// Where a replica changes its role, its node dies, or its log or its high watermark falls back.
+/// The points at which a replica changes its role, its node stops, or its log end offset or high
+/// watermark decreases.
 fn turns_of_replica(node: u32, points: &[Point]) -> Vec<Line> {
     let mut lines = Vec::new();
-    // What it was last while its log was open.
+    // The last state in which its log was open.
     let mut last: Option<Point> = None;
     for pair in points.windows(2) {
         let [before, now] = [pair[0], pair[1]];
@@ -232,8 +235,8 @@ fn does(point: &Point) -> String {
     }
 }
 
-/// One turn in words, if it says anything; `last` is what the replica was when its log was last
-/// open.
+/// Describes a transition, if it is worth showing. `last` is the last state in which the replica's
+/// log was open.
 fn turn(last: Option<&Point>, before: &Point, now: &Point) -> Option<(&'static str, String)> {
     let is_same = (before.part, before.epoch, before.leader) == (now.part, now.epoch, now.leader);
     match now.part {
@@ -256,7 +259,7 @@ fn turn(last: Option<&Point>, before: &Point, now: &Point) -> Option<(&'static s
     }
 }
 
-/// Where all replicas stand then.
+/// The state of all replicas at time `at`.
 fn stands(track: &Track, at: u64) -> Vec<Line> {
     let of = |(node, points): (&u32, &Vec<Point>)| {
         let point = points[..points.partition_point(|point| point.at <= at)].last()?;
@@ -272,7 +275,7 @@ fn stands(track: &Track, at: u64) -> Vec<Line> {
     track.replicas.iter().filter_map(of).map(Line::staying).collect()
 }
 
-/// The operations that show it.
+/// The operations that reveal the violation.
 fn told_by_clients(witness: &Witness) -> Vec<Line> {
     let lines = witness.ops.iter().map(|op| {
         let stage = match op.stage {
@@ -295,7 +298,7 @@ fn told_by_clients(witness: &Witness) -> Vec<Line> {
     lines.collect()
 }
 
-/// Of a poll only the records concerned.
+/// Describes an operation. For a poll, lists only the affected records.
 fn shown(mop: &klamm_checker::history::Mop, witness: &Witness) -> String {
     use klamm_checker::history::Mop;
     match mop {
@@ -348,7 +351,7 @@ fn record_words(record: &klamm_checker::history::Record) -> String {
     )
 }
 
-/// The last acknowledgements of the partition, and the last ones of what its leader does not hold
+/// The partition's last acknowledgements, and the last ones of records that no running replica has
 /// any more.
 fn acknowledged(recording: &Recording, number: usize, until: u64) -> Vec<Line> {
     let track = &recording.tracks[number];

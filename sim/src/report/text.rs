@@ -1,13 +1,13 @@
-//! The report as text: the same timeline, one line an event.
+//! The report as text: the same timeline, with one line per event.
 
 use super::sheet::Sheet;
 use klamm_protocol::collections::{SharedSort as _, SortedMap};
 use std::fmt::Write as _;
 
-/// So many messages of a group are shown.
+/// The maximum number of messages shown per group.
 const SAID_MAX: usize = 80;
 
-/// The whole report.
+/// Renders the report.
 #[must_use]
 pub fn text(sheet: &Sheet) -> String {
     let mut text = String::new();
@@ -33,7 +33,7 @@ pub fn text(sheet: &Sheet) -> String {
             .iter()
             .map(|(at, node, state, why)| (*at, i64::from(*node), *state, why.as_str())),
     );
-    // Of a fault there is a note; here is what only the network knows.
+    // Faults have log lines. These bands add what only the network knows.
     let between = sheet.bands.iter().filter(|band| band.other.is_some());
     all.extend(
         between.map(|band| (band.from, i64::from(band.node), band.name, band.text.as_str())),
@@ -60,7 +60,7 @@ pub fn text(sheet: &Sheet) -> String {
     text
 }
 
-/// The groups that a finding speaks of, as the plan names them: `g0`, `g1`.
+/// The groups that a violation mentions, by their names in the plan: `g0`, `g1`.
 fn groups_in(what: &str) -> Vec<&str> {
     let is_group = |word: &&str| {
         word.strip_prefix('g').is_some_and(|number| {
@@ -74,8 +74,8 @@ fn groups_in(what: &str) -> Vec<&str> {
     groups
 }
 
-/// The last messages of a group before something was found, each answer with its request's client.
-/// What somebody says again and again is told once.
+/// Writes a group's last messages before the violation, with the client of each. Repeated messages
+/// are shown once.
 fn said_in_group(sheet: &Sheet, group: &str, until: u64, text: &mut String) {
     let prefix = format!("{group}: ");
     let apis = ["JoinGroup", "SyncGroup", "LeaveGroup", "ConsumerGroupHeartbeat"];

@@ -1,15 +1,16 @@
-//! Leaves out what nobody would see: points between which a curve only goes on.
+//! Downsamples a replica's points by dropping those that only continue a curve.
 
 use super::recording::Point;
 
-/// Whether something happens at `point` that must be seen, after `last`.
+/// Whether the step from `last` to `point` must be shown: the role, epoch or leader changed, or an
+/// offset decreased.
 pub(super) fn is_turn(last: &Point, point: &Point) -> bool {
     (last.part, last.epoch, last.leader) != (point.part, point.epoch, point.leader)
         || point.end < last.end
         || point.high < last.high
 }
 
-/// Every second one of those that only go on is let go.
+/// Drops every second point that is not a transition.
 pub(super) fn halve(points: &mut Vec<Point>) {
     let mut last: Option<Point> = None;
     let mut is_second = false;
@@ -20,15 +21,15 @@ pub(super) fn halve(points: &mut Vec<Point>) {
     });
 }
 
-/// At most about `max` of them: all turns and what is before each, and of the others the last one
-/// of each of so many stretches of time; those within `near` are dense.
+/// Reduces the points to about `max`. Keeps all transitions and the points before them, the last
+/// point of each time interval, and more points within `near`.
 pub(super) fn thinned(points: &[Point], max: usize, near: (u64, u64)) -> Vec<Point> {
     if points.len() <= max {
         return points.to_vec();
     }
     let (Some(first), Some(last)) = (points.first(), points.last()) else { return Vec::new() };
     let near_count = points.iter().filter(|point| (near.0..=near.1).contains(&point.at)).count();
-    // Half of them may lie there.
+    // Up to half of the points may be within `near`.
     let step_near = near_count.div_ceil((max / 2).max(1)).max(1);
     let stretch = ((last.at - first.at) / (max as u64 / 2).max(1)).max(1);
     let mut kept = Vec::with_capacity(max);
