@@ -18,14 +18,14 @@ pub(crate) const DRIFT_MAX: i64 = 50_000;
 pub enum Fault {
     /// The node's process crashes and is restarted.
     Kill {
-        /// The number of effects that the node executes before the crash.
+        /// The number of effects or disk operations that the node executes before the crash.
         after: u64,
         /// The downtime, in ns.
         down: u64,
     },
     /// The node's machine loses power and is restarted.
     PowerLoss {
-        /// The number of effects that the node executes before the power loss.
+        /// The number of effects or disk operations that the node executes before the power loss.
         after: u64,
         /// The downtime, in ns.
         down: u64,
@@ -83,7 +83,7 @@ pub enum Fault {
     ClockJump(i64),
     /// A bit flips in a flushed batch.
     Rot {
-        /// The node. A run corrupts few enough nodes that an intact copy remains on another one.
+        /// The node. An intact copy of the batch remains on another one.
         node: u32,
         /// A random number that selects the bit.
         pick: u64,
@@ -135,7 +135,7 @@ pub enum Fault {
     Drift(i64),
     /// Several nodes crash at once.
     KillMany {
-        /// Whether all nodes crash.
+        /// Whether all nodes crash, instead of two.
         all: bool,
         /// Whether their machines lose power.
         power: bool,

@@ -42,67 +42,67 @@ pub(crate) fn first_error(version: i16, response: &Response) -> ErrorCode {
         .unwrap_or(ErrorCode::NONE)
 }
 
-/// Something that happened to a client.
+/// An input to a client.
 #[derive(Clone, Debug)]
 pub(crate) enum ToClient {
-    /// Its deadline has come, or it has just begun.
+    /// Its deadline has passed, or it has just started.
     Tick,
-    /// A connection stands.
+    /// A connection is established.
     Connected {
-        /// Which, by the client's own name.
+        /// The client's id for the connection.
         conn: ConnId,
     },
-    /// A connection is gone, or was never made.
+    /// A connection was closed or could not be established.
     Closed {
-        /// Which.
+        /// The client's id for the connection.
         conn: ConnId,
     },
-    /// An answer.
+    /// A response.
     Answer {
-        /// To which call.
+        /// The id of the request.
         call: CallId,
-        /// What it says.
+        /// The response body.
         response: Box<Response>,
     },
 }
 
-/// Something a client does.
+/// An effect of a client.
 #[derive(Clone, Debug)]
 pub(crate) enum FromClient {
-    /// Connects.
+    /// Opens a connection.
     Connect {
-        /// By this name.
+        /// The client's id for the connection.
         conn: ConnId,
-        /// To whom.
+        /// The address to connect to.
         to: Address,
     },
     /// Sends a request.
     Send {
-        /// On which connection.
+        /// The connection to send it on.
         conn: ConnId,
-        /// Comes back with the answer.
+        /// An id that is returned with the response.
         call: CallId,
-        /// In which version.
+        /// The API version.
         version: i16,
-        /// What.
+        /// The request body.
         request: Box<Request>,
-        /// Whether an answer will come.
+        /// Whether a response is expected.
         answered: bool,
     },
     /// Closes a connection.
     Close {
-        /// Which.
+        /// The client's id for the connection.
         conn: ConnId,
     },
 }
 
-/// A client machine with the application on top of it.
+/// A client state machine and the application that drives it.
 pub(crate) trait Actor {
-    /// Takes in what happened.
+    /// Handles an input.
     fn handle(&mut self, now: Now, input: ToClient);
-    /// The next thing to do.
+    /// Takes the next effect.
     fn poll(&mut self) -> Option<FromClient>;
-    /// When to tick it.
+    /// When the next tick is due.
     fn deadline(&self) -> Option<Instant>;
 }
 

@@ -15,9 +15,9 @@ use klamm_protocol::id::{Offset, PartitionIndex};
 use klamm_protocol::rng::{self, Rng};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// A client gives up after at most this.
+/// The maximum time until a request times out.
 const TIMEOUT: u64 = 2 * SECOND;
-/// A request that it has given up may still take effect this much later.
+/// A request that has timed out may still take effect this much later.
 const LATE: u64 = 10 * SECOND;
 
 /// What has happened to an object.
@@ -48,7 +48,7 @@ pub(crate) struct Objects {
     pub(crate) is_full: bool,
     /// The segments that were written to the wrong bucket.
     misplaced: SortedSet<String>,
-    /// The writes of manifests that have failed, by folder.
+    /// The number of failed manifest writes, by folder.
     refusals: SortedMap<String, u32>,
 }
 
@@ -57,7 +57,7 @@ impl Objects {
         self.by_key.get(key)
     }
 
-    /// Like `perform`, but reads what the damaged object was.
+    /// Like `perform`, but reads the original content of the damaged object.
     pub(crate) fn perform_undamaged(&mut self, op: RemoteOp) -> RemoteOutcome {
         match (&self.original, &op) {
             (Some((damaged, content)), RemoteOp::Get { key }) if damaged == key => {
@@ -139,7 +139,7 @@ impl Objects {
                 let names = self
                     .below(&dir)
                     .filter_map(|key| key[dir.len()..].split('/').find(|part| !part.is_empty()));
-                // No order is promised.
+                // Listings have no guaranteed order.
                 return Ok(RemoteReply::Names(
                     names.collect::<SortedSet<_>>().into_iter().rev().map(str::to_owned).collect(),
                 ));
@@ -182,7 +182,7 @@ impl Objects {
         self.by_key.insert(key.to_owned(), content.into());
     }
 
-    /// What another cluster leaves that has written more records, and deleted all.
+    /// Leaves the state of another cluster that has written more records and deleted them all.
     fn delete_all_records(&mut self) {
         let folders: SortedSet<_> = self.keys().filter_map(|key| Some(parse_key(key)?.0)).collect();
         for dir in folders.into_iter().map(|(topic, index)| PartitionDir::new(topic, index)) {
@@ -206,7 +206,7 @@ impl Objects {
     }
 }
 
-/// An operation whose client waits.
+/// An operation that a client is waiting for.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pending {
     number: u64,
@@ -219,7 +219,7 @@ pub(crate) struct Pending {
 enum Fault {
     /// It has no effect.
     Refused,
-    /// It takes effect before or after its client has given up.
+    /// It takes effect before or after the client's timeout.
     TimesOut,
     Slow,
     /// A read returns other bytes. The response to an exclusive write is lost, and the client's
@@ -306,8 +306,8 @@ impl State {
         self.wrong.is_some()
     }
 
-    /// `None` while a cluster could not tell it from its own: that accepts the last two generations
-    /// which it has recorded.
+    /// `None` while the cluster could not distinguish it from its own bucket, because it accepts
+    /// the last two generations that it has recorded.
     fn wrong_bucket(&self, kind: WrongBucket) -> Option<Objects> {
         let (owner, newest) = self.objects.newest_generation()?;
         let mut wrong = match kind {
@@ -355,7 +355,7 @@ impl Bucket {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The operation continues if its client dies.
+    /// Starts an operation. It continues even if its client crashes.
     pub(crate) fn start(&self, now: u64, op: RemoteOp) -> Pending {
         let state = &mut *self.state();
         let reaches_wrong = state.is_swapped(now);

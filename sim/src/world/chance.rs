@@ -1,7 +1,9 @@
-//! What chance decides in a run: each decision has a matter – whom it concerns, and in what – and
-//! is the how-manieth of that matter. Without a tape it is drawn from the seed, from a stream of
-//! that matter alone, so that what becomes of one thing does not shift the draws of another. With a
-//! tape it is as written there; what is missing there is drawn as ever, and counted.
+//! The random decisions of a run. Each is identified by its subject and its index among that
+//! subject's decisions.
+//!
+//! Without a tape, each subject has its own random stream derived from the seed, so that one
+//! subject's decisions do not shift another's. With a tape, decisions are read from it. Those that
+//! it lacks are drawn as usual, and counted.
 
 use crate::random::Random as _;
 use crate::world::actor::{self, ClientId};
@@ -13,109 +15,108 @@ use std::fmt;
 use std::hash::BuildHasherDefault;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-/// Whom a decision concerns, and in what.
+/// The subject of a decision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Matter {
-    /// How long a message takes, in ns.
+    /// The latency of a message, in ns.
     Delay {
-        /// Who sent it.
+        /// The sender.
         from: ClientId,
-        /// To whom.
+        /// The receiver.
         to: ClientId,
-        /// What it is.
+        /// The kind of message.
         what: Message,
     },
-    /// By how many ns longer it takes on a way that is slow.
+    /// The additional latency on a slow link, in ns.
     Slow {
-        /// Who sent it.
+        /// The sender.
         from: ClientId,
-        /// To whom.
+        /// The receiver.
         to: ClientId,
     },
-    /// How long an operation of a node's disk takes, in millionths of what is usual.
+    /// The duration of a disk operation, in millionths of the usual one.
     Pace {
-        /// Whose.
+        /// The node's id.
         node: u32,
-        /// What is done.
+        /// The kind of operation.
         operation: &'static str,
     },
-    /// What a loss of power leaves of what was not synced.
+    /// Which unsynced data survives a power loss.
     Loss {
-        /// Whose disk.
+        /// The node's id.
         node: u32,
-        /// Which of them.
+        /// The disk's index.
         disk: u32,
     },
-    /// How much of a write was done that failed, in millionths.
+    /// The completed part of a failed write, in millionths.
     Torn {
-        /// Whose disk.
+        /// The node's id.
         node: u32,
-        /// Which of them.
+        /// The disk's index.
         disk: u32,
     },
-    /// Which node the fault of that time strikes; and which other ones, where it takes more.
+    /// The node or nodes that a fault affects.
     Victim {
-        /// When it was planned, in ns.
+        /// The fault's planned time, in ns.
         at: u64,
     },
-    /// What else is open of the fault of that time.
+    /// The remaining parameters of a fault.
     Strike {
-        /// When it was planned, in ns.
+        /// The fault's planned time, in ns.
         at: u64,
     },
-    /// For how many ns a process that dies is still connected to.
+    /// For how many ns a crashing process still accepts connections.
     Door {
-        /// Whose.
+        /// The node's id.
         node: u32,
     },
-    /// Whether what a process had sent arrives after its death: 1 if so.
+    /// Whether messages that a process sent are delivered after its crash: 1 if so.
     LastWords {
-        /// Whose.
+        /// The node's id.
         node: u32,
     },
-    /// Who dies soon after that node came back, and when.
+    /// Which node crashes soon after a restart, and when.
     Relay {
-        /// Who came back.
+        /// The node that restarted.
         node: u32,
     },
-    /// Whether that node is told to stop as soon as it is back, and when.
+    /// Whether a node is shut down soon after its restart, and when.
     Recall {
-        /// Who came back.
+        /// The node that restarted.
         node: u32,
     },
-    /// By what the moment of a death is counted: 1 by operations of the node's disk, 0 by what its
-    /// broker does.
+    /// How the time of a crash is counted: 1 for disk operations, 0 for the broker's effects.
     Moment {
-        /// Whose.
+        /// The node's id.
         node: u32,
     },
-    /// Whether a node dies in the midst of a swap.
+    /// Whether a node crashes while a metadata snapshot is written or replaces its log.
     Swap {
-        /// Who.
+        /// The node's id.
         node: u32,
     },
-    /// Whether a node dies as it replaces segments by a cleaned one.
+    /// Whether a node crashes while it replaces segments with a cleaned one.
     Cleaning {
-        /// Who.
+        /// The node's id.
         node: u32,
     },
-    /// How a reader reads.
+    /// A reader's settings.
     Reader {
-        /// Which.
+        /// The reader's index.
         number: u32,
     },
-    /// Who dies for good when all is healed, and how.
+    /// Which node fails permanently after the cluster is healed, and how.
     FailOver,
 }
 
-/// A message, as far as its way is concerned.
+/// The kind of a message, for the purpose of its latency.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Message {
-    /// A connection is wished for, or stands.
+    /// A connection request or its acceptance.
     Connect,
-    /// A connection ends.
+    /// The closing of a connection.
     Close,
-    /// A request, or its answer.
+    /// A request or its response.
     Api(ApiKey),
 }
 
@@ -128,7 +129,7 @@ impl Message {
     }
 }
 
-/// A client, or a node in its part as one.
+/// Displays a client, or a node that acts as one.
 struct Party(ClientId);
 
 impl fmt::Display for Party {
@@ -150,7 +151,7 @@ impl fmt::Display for Message {
     }
 }
 
-/// Its name on a tape.
+/// The subject's name on a tape.
 impl fmt::Display for Matter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
@@ -183,18 +184,18 @@ pub(crate) const KINDS: [&str; 16] = [
     "fail-over",
 ];
 
-/// The first word of a matter's name.
+/// The first word of a subject's name.
 pub(crate) fn kind_of(name: &str) -> &str {
     name.split_once(' ').map_or(name, |(kind, _)| kind)
 }
 
-/// Decisions by the names of their matters, in order. `None`: to be drawn.
+/// The decisions of each subject in order, by name. `None` is drawn at random.
 pub type Decisions = BTreeMap<String, Vec<Option<u64>>>;
 
 struct Track {
     rng: Rng,
     usual: Option<u64>,
-    /// How many were decided.
+    /// The number of decisions so far.
     count: usize,
     given: Vec<Option<u64>>,
     made: Vec<Option<u64>>,
@@ -202,16 +203,17 @@ struct Track {
 
 struct State {
     seed: u64,
-    /// Looked up for each message and each operation of a disk; their order reaches nothing.
+    /// A hash map, because it is used for each message and disk operation. Its order affects
+    /// nothing.
     tracks: HashMap<Matter, Box<Track>, BuildHasherDefault<Trace>>,
     given: Option<Decisions>,
-    /// By the first word of a matter's name, what is decided where nothing is written.
+    /// The default for decisions that the tape lacks, by the first word of the subject's name.
     usual: BTreeMap<String, u64>,
     records: bool,
     missing: u64,
 }
 
-/// All that chance decides in one run; clones are the same one.
+/// The source of all random decisions in one run. Clones share the state.
 #[derive(Clone)]
 pub struct Chance(Arc<Mutex<State>>);
 
@@ -238,14 +240,14 @@ impl Chance {
         })))
     }
 
-    /// Everything is drawn from the seed.
+    /// Draws all decisions from the seed.
     #[must_use]
     pub fn of_seed(seed: u64) -> Self {
         Self::new(seed, None, BTreeMap::new(), false)
     }
 
-    /// As written; what is missing is as `usual`, by the first word of the matter's name, or drawn
-    /// from the seed. What was decided can be asked for in the end.
+    /// Replays the `given` decisions. A missing one is taken from `usual`, by the first word of the
+    /// subject's name, or drawn from the seed. Records all decisions for [`Self::decisions`].
     #[must_use]
     pub(crate) fn of_tape(seed: u64, given: Decisions, usual: BTreeMap<String, u64>) -> Self {
         Self::new(seed, Some(given), usual, true)
@@ -255,23 +257,23 @@ impl Chance {
         self.0.lock().expect("nothing panics while it decides")
     }
 
-    /// The next decision of that matter, as `draw` makes it, or as it is written.
+    /// The next decision on `matter`: from the tape, or else from `draw`.
     pub fn decide(&self, matter: Matter, draw: impl FnOnce(&mut Rng) -> u64) -> u64 {
         self.state().decide(matter, draw)
     }
 
-    /// Feeds a generator: for what takes many draws, and is decided as a whole.
+    /// A generator seeded by one decision, for choices that take many draws.
     pub fn rng(&self, matter: Matter) -> Rng {
         rng::stream(self.decide(matter, |rng| rng.random()), "of one decision")
     }
 
-    /// The decisions of one matter.
+    /// A handle to the decisions of one subject.
     #[must_use]
     pub fn about(&self, matter: Matter) -> Lot {
         Lot { chance: self.clone(), matter }
     }
 
-    /// What was decided, where it was recorded.
+    /// The decisions so far, if they were recorded.
     #[must_use]
     pub fn decisions(&self) -> Decisions {
         self.state()
@@ -304,8 +306,8 @@ impl State {
                 made: Vec::new(),
             })
         });
-        // Drawn even where it is written, so that those that are missing do not depend on what is
-        // written.
+        // Draw even if the tape has a value, so that the missing decisions do not depend on the
+        // given ones.
         let drawn = draw(&mut track.rng);
         let written = track.given.get(track.count).copied().flatten().or(track.usual);
         track.count += 1;
@@ -318,7 +320,7 @@ impl State {
     }
 }
 
-/// The decisions of one matter.
+/// The decisions of one subject.
 #[derive(Clone, Debug)]
 pub struct Lot {
     chance: Chance,
@@ -326,12 +328,12 @@ pub struct Lot {
 }
 
 impl Lot {
-    /// The next one, as a whole.
+    /// A generator seeded by the next decision.
     pub fn rng(&self) -> Rng {
         self.chance.rng(self.matter)
     }
 
-    /// How many of `all` the next one leaves: it is so many millionths of them.
+    /// A fraction of `all`, given in millionths by the next decision.
     pub(crate) fn part_of(&self, all: usize) -> usize {
         let millionths = self.chance.decide(self.matter, |rng| rng.random_range(0..=1_000_000));
         usize::try_from(all as u128 * u128::from(millionths.min(1_000_000)) / 1_000_000)

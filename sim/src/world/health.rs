@@ -1,5 +1,5 @@
-//! Which nodes are affected by faults, and when. Runners write it, and checks ask it whether a
-//! delay or a disruption has a cause.
+//! Which nodes are affected by faults, and when. Runners update it, and checks use it to decide
+//! whether a delay or a disruption has a cause.
 
 use crate::plan::current::Fault;
 use crate::world::disk::Stall;
@@ -46,12 +46,12 @@ pub(crate) enum Outage {
     Unreachable(u32),
     /// Two brokers do not reach each other.
     Cut(u32, u32),
-    /// One disk of a node is sick, and the node keeps running.
+    /// One disk of a node is faulty, and the node keeps running.
     Disk { node: u32, disk: usize, fault: DiskFault },
 }
 
 impl Outage {
-    /// The node that the cluster has to do without.
+    /// The node that is unavailable.
     pub(crate) fn victim(self) -> Option<u32> {
         match self {
             Self::Crash(node)

@@ -1,5 +1,5 @@
-//! What surrounds the nodes on both tiers: disks, the interface of clients, application processes,
-//! random decisions and the trace.
+//! The nodes' environment on both tiers: disks, the client interface, application processes, random
+//! decisions and the trace.
 
 pub(crate) mod actor;
 pub(crate) mod bucket;

@@ -17,7 +17,7 @@ impl Default for Trace {
 }
 
 impl Trace {
-    /// Takes in one event: when, to whom, what kind, and what.
+    /// Adds an event with its time, recipient, kind and content.
     pub fn note(&mut self, at: u64, who: u32, kind: &str, what: &impl Hash) {
         self.write_u64(at);
         self.write_u32(who);
@@ -32,7 +32,7 @@ impl Trace {
         self.finish()
     }
 
-    /// How many events were taken in.
+    /// The number of events added.
     #[must_use]
     pub fn events(&self) -> u64 {
         self.events

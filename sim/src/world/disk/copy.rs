@@ -1,9 +1,9 @@
-//! A snapshot of a whole disk, which an operator can put back.
+//! A snapshot of a whole disk, which an operator can restore.
 
 use super::{Disk, Ino, Inode, NameChange};
 use klamm_protocol::collections::SortedMap;
 
-/// What a disk held at one moment, including what was not synced yet.
+/// The contents of a disk at one moment, including unsynced data.
 #[derive(Clone, Debug)]
 pub(crate) struct DiskCopy {
     inodes: Vec<Inode>,
@@ -23,7 +23,7 @@ impl Disk {
         }
     }
 
-    /// No process may be using the disk.
+    /// Restores a snapshot. No process may be using the disk.
     pub(crate) fn put_back(&self, copy: DiskCopy) {
         let mut state = self.lock_state();
         (state.inodes, state.names, state.durable, state.changes) =

@@ -10,7 +10,7 @@ struct Table {
     by_inode: SortedMap<Ino, (usize, String)>,
     open: usize,
     writing: usize,
-    /// With the path that reached it.
+    /// The highest number of open files, and the path that reached it.
     peak: (usize, String),
 }
 

@@ -1,4 +1,5 @@
-//! The `Fs` over the faulty state: each operation takes its time, then happens at once.
+//! The `Fs` implementation of the faulty disk. Each operation waits for its latency, and then takes
+//! effect atomically.
 
 use super::descriptors::{Descriptor, Descriptors};
 use super::watch::Change;
@@ -14,15 +15,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
-/// What a disk without a bound says of its size.
+/// The size that a disk without a capacity limit reports.
 const UNBOUNDED_BYTES: u64 = 1 << 50;
 
-/// A disk; clones are the same one, and it survives the node that uses it.
+/// A simulated disk. Clones share the state, which outlives the node that uses it.
 #[derive(Clone)]
 pub struct Disk {
     pub(super) state: Arc<Mutex<State>>,
     pace: Arc<dyn Pace>,
-    /// The life in which this handle of the disk was taken; after a crash it is dead.
+    /// The incarnation that this handle belongs to. A crash invalidates it.
     life: u64,
     descriptors: Descriptors,
     /// The threads for `together`. `None` on one of them.
@@ -37,7 +38,7 @@ pub struct Handle {
     disk: Disk,
     ino: Ino,
     _descriptor: Arc<Descriptor>,
-    /// Dropping the last clone gives the lock back.
+    /// Dropping the last clone releases the lock.
     _lock: Option<Arc<Lock>>,
 }
 
@@ -62,7 +63,7 @@ impl std::fmt::Debug for Disk {
 }
 
 impl Disk {
-    /// The empty disk of that number of a node.
+    /// Creates the empty disk number `disk` of `node`.
     pub fn new(chance: Chance, node: u32, disk: u32, pace: Arc<dyn Pace>) -> Self {
         let (loss, torn) =
             (chance.about(Matter::Loss { node, disk }), chance.about(Matter::Torn { node, disk }));
@@ -88,8 +89,8 @@ impl Disk {
         self.unstalled(cost).await;
     }
 
-    /// The node dies; with `power` the machine loses power too, and everything unsynced is at
-    /// chance's mercy. Handles of before are dead. Returns the disk for the next life.
+    /// Crashes the node. With `power`, the machine loses power too, and any unsynced data may be
+    /// lost. Invalidates existing handles, and returns the disk for the next incarnation.
     pub fn crash(&self, power: bool) -> Self {
         let mut state = self.lock_state();
         state.crash(!power);
@@ -107,7 +108,7 @@ impl Disk {
     }
 
     /// Fails the creation of files whose names contain `pattern`, as a full disk would. The
-    /// metadata log is spared.
+    /// metadata log is exempt.
     pub(crate) fn deny_space_for(&self, pattern: Option<&'static str>) {
         self.lock_state().no_space_for = pattern;
     }
@@ -117,7 +118,7 @@ impl Disk {
         std::mem::take(&mut self.lock_state().has_denied)
     }
 
-    /// The disk is no longer full.
+    /// Ends the faults that make the disk full.
     pub(crate) fn make_room(&self) {
         self.faults(Faults::make_room);
         self.deny_space_for(None);
@@ -130,7 +131,7 @@ impl Disk {
         self.deny_space_for(None);
     }
 
-    /// How often faults bit.
+    /// How often faults took effect.
     pub fn bites(&self) -> Bites {
         self.lock_state().bites
     }
@@ -140,7 +141,7 @@ impl Disk {
         self.lock_state().used
     }
 
-    /// The former paths of the files that have no name any more, and that the process keeps open.
+    /// The former paths of the deleted files that the process keeps open.
     pub(crate) fn deleted_but_open(&self) -> Vec<String> {
         let (open, state) = (self.descriptors.files(), self.lock_state());
         let deleted = open.into_iter().filter(|(ino, _)| state.inodes[*ino].path.is_none());
@@ -169,7 +170,7 @@ impl Disk {
         self.lock_state().names.iter().any(|(path, ino)| ino.is_some() && is_wanted(path))
     }
 
-    /// Whether of the logs in that folder bytes are not durable yet.
+    /// Whether any segment in `folder` has unsynced bytes.
     #[must_use]
     pub fn has_unsynced(&self, folder: &str) -> bool {
         let state = self.lock_state();
@@ -192,7 +193,7 @@ impl Disk {
         Some(Bytes::copy_from_slice(state.inodes[ino].bytes()))
     }
 
-    /// The same, if no loss of power can take its name or any of them.
+    /// A file's bytes, if its name and all its bytes would survive a power loss.
     #[must_use]
     pub fn durable_content(&self, path: &str) -> Option<Bytes> {
         let state = self.lock_state();
@@ -227,7 +228,7 @@ impl Disk {
         below(&state.names, folder).filter_map(file).collect()
     }
 
-    /// A file's bytes as they would be without rot.
+    /// A file's bytes without the effects of bit rot.
     pub(crate) fn written_content(&self, path: &str) -> Option<Bytes> {
         let state = self.lock_state();
         Some(state.inodes[state.file(path).ok()?].written_bytes().into())
@@ -243,7 +244,7 @@ impl Disk {
             .collect()
     }
 
-    /// One bit of the file flips, durably.
+    /// Durably flips one bit of the byte at `at`.
     pub fn rot(&self, path: &str, at: u64) {
         self.rot_bit(path, at, 4);
     }
@@ -288,8 +289,8 @@ impl Disk {
         });
     }
 
-    /// Somebody changes a file while no process runs, durably. That does not count as rot, which
-    /// excuses something.
+    /// Durably changes a file while no process runs. This does not count as bit rot, for which the
+    /// checks make allowances.
     pub fn edit(&self, path: &str, change: impl FnOnce(&mut Vec<u8>)) {
         let mut state = self.lock_state();
         let ino = state.file(path).expect("a file that is there");
@@ -305,7 +306,7 @@ impl Disk {
         state.change_file(ino, |inode| inode.synced(inode.changes(), true));
     }
 
-    /// Somebody removes a file while no process runs, and syncs its folder.
+    /// Removes a file while no process runs, and syncs its folder.
     pub fn take_away(&self, path: &str) {
         let mut state = self.lock_state();
         state.notify(path, Change::Tampered);
@@ -313,7 +314,7 @@ impl Disk {
         state.sync_names(folder_of(path));
     }
 
-    /// So many reads of the file get the bytes of another sector.
+    /// Makes the next `reads` reads of the file return another sector.
     pub fn misdirect(&self, path: &str, reads: u32) {
         self.spoil(path, |inode| inode.misreads = Some(reads));
     }
@@ -325,7 +326,7 @@ impl Disk {
         state.bites.rotten += 1;
     }
 
-    /// The files whose paths begin so are as they were written; says whether any had rotted.
+    /// Undoes bit rot in the files whose paths begin with `prefix`. Returns whether there was any.
     pub fn restore(&self, prefix: &str) -> bool {
         let State { names, inodes, .. } = &mut *self.lock_state();
         let meant =
@@ -333,7 +334,7 @@ impl Disk {
         meant.filter(|ino| inodes[*ino].restore()).count() > 0
     }
 
-    /// Whether a file still holds a bit that flipped.
+    /// Whether any file still has a flipped bit or a pending misdirected read.
     #[must_use]
     pub(crate) fn is_rotten(&self) -> bool {
         let state = self.lock_state();
@@ -341,7 +342,7 @@ impl Disk {
             && state.names.values().flatten().any(|ino| state.inodes[*ino].is_rotten())
     }
 
-    /// The paths of the files that hold a bit that flipped.
+    /// The paths of the files that have a flipped bit.
     #[must_use]
     pub fn flipped(&self) -> Vec<String> {
         let state = self.lock_state();
@@ -404,7 +405,7 @@ impl State {
         Ok(())
     }
 
-    /// Counts down a fault; true when it bites.
+    /// Counts down a fault. Returns whether it takes effect.
     fn bites(&mut self, which: fn(&mut Faults) -> &mut u32) -> bool {
         let left = which(&mut self.faults);
         let hit = *left > 0;
@@ -595,7 +596,7 @@ impl File for Handle {
         };
         if growth > free {
             state.bites.full += 1;
-            // What fitted is there.
+            // The part that fits is written.
             let kept = bytes.len().saturating_sub((growth - free) as usize);
             bytes.truncate(kept - kept % unit);
             if at <= size + free {

@@ -1,5 +1,5 @@
-//! One file's bytes: what is durable, what the running process sees, and the writes between the
-//! two.
+//! One file's bytes: the durable ones, those that the running process sees, and the unsynced writes
+//! between the two.
 
 use super::sectors;
 use crate::random::Random as _;
@@ -25,7 +25,7 @@ pub(crate) struct Inode {
     pub(super) path: Option<Arc<str>>,
     durable: Vec<u8>,
     seen: Vec<u8>,
-    /// Numbered in the order in which they were made.
+    /// Numbered in order.
     unsynced: Vec<(u64, Change)>,
     changes: u64,
     /// The position and mask of each flipped bit.
@@ -33,11 +33,11 @@ pub(crate) struct Inode {
     /// The same for the bits that were flipped while no process ran. They stay listed when they are
     /// overwritten, since a node may write back what it read.
     pub(super) spoilt: Vec<(usize, u8)>,
-    /// So many more reads go astray, if any ever was to.
+    /// The remaining misdirected reads, if any were ever injected.
     pub(super) misreads: Option<u32>,
 }
 
-/// What a crash took from a file.
+/// What a file lost in a crash.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Lost {
     pub(super) writes: u64,
@@ -124,8 +124,8 @@ impl Inode {
         self.is_misdirected() || self.has_flipped() || !self.spoilt.is_empty()
     }
 
-    /// Up to `len` bytes from `at` on. One that goes astray begins a sector later; behind the
-    /// file's end lie zeros.
+    /// Reads up to `len` bytes at `at`. A misdirected read starts one sector later, and returns
+    /// zeros past the end of the file.
     pub(super) fn read(&mut self, at: u64, len: usize) -> Vec<u8> {
         let from = usize::try_from(at).unwrap_or(usize::MAX).min(self.seen.len());
         let to = from.saturating_add(len).min(self.seen.len());
@@ -156,7 +156,7 @@ impl Inode {
         self.changes += 1;
     }
 
-    /// How many changes were ever made: a sync that begins now covers all of them.
+    /// The total number of changes. A sync that begins now covers all of them.
     pub(super) fn changes(&self) -> u64 {
         self.changes
     }
@@ -170,8 +170,8 @@ impl Inode {
         self.unsynced.iter().map(size).sum()
     }
 
-    /// A sync that covered the first `count` changes has ended. Failed: they are readable, but will
-    /// never be durable.
+    /// Completes a sync that covered the first `count` changes. If it `failed`, they stay readable
+    /// but never become durable.
     pub(super) fn synced(&mut self, count: u64, failed: bool) {
         let covered = self.unsynced.partition_point(|(number, _)| *number < count);
         for (_, change) in self.unsynced.drain(..covered) {
@@ -181,7 +181,7 @@ impl Inode {
         }
     }
 
-    /// Leaves what is durable and any part of what is not, as `chance` has it.
+    /// Simulates a power loss: keeps the durable bytes and a random part of the unsynced changes.
     pub(super) fn crash(&mut self, chance: impl FnOnce() -> Rng) -> Lost {
         let changes: Vec<Change> = self.unsynced.drain(..).map(|(_, change)| change).collect();
         let mut lost = Lost::default();
@@ -249,7 +249,7 @@ impl Inode {
         lost
     }
 
-    /// Whether it still holds a bit that flipped, or a read is yet to go astray.
+    /// Whether it still has a flipped bit or a pending misdirected read.
     pub(super) fn is_rotten(&self) -> bool {
         self.misreads > Some(0) || self.has_flipped()
     }
@@ -258,14 +258,14 @@ impl Inode {
         self.rotten.iter().any(|(at, _)| *at < self.size())
     }
 
-    /// Somebody else changes it, and syncs it.
+    /// Changes and syncs the file from outside the process.
     pub(super) fn edit(&mut self, change: impl FnOnce(&mut Vec<u8>)) {
         change(&mut self.seen);
         self.durable.clone_from(&self.seen);
         self.unsynced.clear();
     }
 
-    /// One bit of the durable bytes flips.
+    /// Flips one bit of the durable bytes.
     pub(super) fn rot(&mut self, at: u64, mask: u8) {
         if !self.rotten.contains(&(at, mask)) {
             self.rotten.push((at, mask));
@@ -273,7 +273,7 @@ impl Inode {
         }
     }
 
-    /// All bits are as they were written; says whether any was not.
+    /// Undoes bit rot and misdirected reads. Returns whether there were any.
     pub(super) fn restore(&mut self) -> bool {
         let was_rotten = self.misreads.take().is_some() || self.is_rotten();
         std::mem::take(&mut self.rotten).into_iter().for_each(|(at, mask)| self.flip(at, mask));

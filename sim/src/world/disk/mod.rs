@@ -1,14 +1,16 @@
-//! The faulty disk: an `Fs` that forgets what was not synced, tears and reorders what was being
-//! written, fails, fills up and is slow.
+//! The faulty disk: an `Fs` that loses unsynced data, tears and reorders writes, fails, fills up
+//! and is slow. It is independent of the log format.
 //!
-//! A write is readable when its future ends, and durable when a sync that began later has ended. A
-//! name is durable when its folder was synced. What a crash leaves is drawn from the disk's own
-//! stream. Of each file it is any subset of the unsynced writes, in any order, the last of them
-//! torn at a sector; or any subset of their sectors. Of each folder it is any prefix of the
-//! unsynced changes of its names. After a failed sync the bytes it covered stay readable but never
-//! become durable, as in Linux: a caller that trusts a second sync loses them.
+//! A write is readable when its future completes, and durable when a sync that began later has
+//! completed. A name is durable when its folder has been synced.
 //!
-//! Never knows what a log is.
+//! What survives a power loss is drawn from the disk's own random stream:
+//! - For each file, either any subset of the unsynced writes in any order, with the last one torn
+//!   at a sector boundary, or any subset of their sectors.
+//! - For each folder, any prefix of the unsynced changes to its names.
+//!
+//! After a failed sync, the bytes that it covered stay readable but never become durable, as in
+//! Linux. A caller that trusts a second sync loses them.
 
 mod copy;
 mod descriptors;
@@ -31,51 +33,50 @@ use std::collections::BTreeSet;
 use std::future::Future;
 use std::pin::Pin;
 
-/// What an operation costs the disk.
+/// The kind and size of a disk operation, which determine its latency.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Cost {
-    /// A look at names or sizes.
+    /// An operation on names or sizes.
     Meta,
-    /// So many bytes read.
+    /// A read of this many bytes.
     Read(u64),
-    /// So many bytes written to the cache.
+    /// A write of this many bytes to the page cache.
     Write(u64),
-    /// A sync of so many bytes.
+    /// A sync of this many bytes.
     Sync(u64),
 }
 
-/// Lets virtual time pass while the disk works; one for each tier.
+/// Simulates the latency of a disk. Each tier has an implementation.
 pub trait Pace: Send + Sync + 'static {
-    /// Ends when an operation of that cost is done.
+    /// Completes when an operation of that cost is done.
     fn pass(&self, cost: Cost) -> Pin<Box<dyn Future<Output = ()> + Send>>;
 }
 
 /// Faults that are switched on. All off by default.
 #[derive(Clone, Debug, Default)]
 pub struct Faults {
-    /// So many of the next syncs fail, and lose what they covered.
+    /// This many of the next syncs fail, and lose the data that they covered.
     pub failing_syncs: u32,
-    /// So many of the next writes fail after a part of them was written.
+    /// This many of the next writes fail after a partial write.
     pub failing_writes: u32,
-    /// So many of the next reads fail.
+    /// This many of the next reads fail.
     pub failing_reads: u32,
-    /// Bytes of the whole disk; `None`: without end.
+    /// The size of the disk in bytes, if limited.
     pub capacity: Option<u64>,
-    /// There is no room for new files, whatever may be written to those that are there: the inodes
-    /// are used up.
+    /// The disk is out of inodes: no file can be created, but existing ones can be written.
     pub no_new_files: bool,
-    /// Nothing can be done with it.
+    /// All operations fail.
     pub broken: bool,
 }
 
 impl Faults {
-    /// The disk is full no more.
+    /// Ends the faults that make the disk full.
     pub fn make_room(&mut self) {
         (self.capacity, self.no_new_files) = (None, false);
     }
 }
 
-/// How often each fault bit, and what was lost.
+/// How often each fault took effect, and what was lost.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Bites {
     /// Crashes that lost at least one unsynced write.
@@ -88,12 +89,12 @@ pub struct Bites {
     pub io_errors: u64,
     /// Writes that found the disk full.
     pub full: u64,
-    /// Bytes that rotted.
+    /// Injected bit flips and misdirected reads.
     pub rotten: u64,
 }
 
 impl Bites {
-    /// Those of two disks together.
+    /// The sum of the counts of two disks.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
         Self {
@@ -106,7 +107,7 @@ impl Bites {
         }
     }
 
-    /// Whether a crash took something with it that was not synced.
+    /// Whether a crash lost anything unsynced.
     #[must_use]
     pub(crate) fn has_lost(&self) -> bool {
         self.lost_writes > 0 || self.torn_writes > 0 || self.lost_names > 0
@@ -124,20 +125,20 @@ enum NameChange {
     Rename { from: String, to: String },
 }
 
-/// Everything on the disk.
+/// The contents of the disk.
 #[derive(Debug)]
 struct State {
-    /// What a loss of power leaves.
+    /// Decides what survives a power loss.
     loss: Lot,
-    /// What a write leaves that fails.
+    /// Decides how much of a failed write takes effect.
     torn: Lot,
-    /// Grows with each crash: handles of before it are dead.
+    /// Incremented by each crash, which invalidates older handles.
     life: u64,
     /// Every file that was ever created.
     inodes: Vec<Inode>,
-    /// Path → inode; folders have none. As the running process sees it.
+    /// The inode of each path, as the running process sees it. Folders have none.
     names: SortedMap<String, Option<Ino>>,
-    /// As a crash would leave it at the least.
+    /// The same without the unsynced changes.
     durable: SortedMap<String, Option<Ino>>,
     /// Unsynced changes in order, by folder.
     changes: SortedMap<String, Vec<NameChange>>,
@@ -146,10 +147,11 @@ struct State {
     gate: stall::Gate,
     /// There is no space for new files whose names contain this, outside the metadata log's folder.
     no_space_for: Option<&'static str>,
-    /// Whether that has failed a creation since it was last asked.
+    /// Whether that has failed a creation since the last `take_denial`.
     has_denied: bool,
     bites: Bites,
-    /// Bytes of all files that have a name: asked for at every write to a disk that is filling up.
+    /// The total size of all linked files. Cached, because every write to a nearly full disk needs
+    /// it.
     used: u64,
     watcher: Option<Box<dyn watch::Watcher>>,
 }
@@ -162,7 +164,7 @@ fn is_below(path: &str, folder: &str) -> bool {
     path.strip_prefix(folder).is_some_and(|rest| rest.starts_with('/'))
 }
 
-/// Everything below `folder`; without looking at the rest, since a run may have thousands of files.
+/// The entries below `folder`. Uses a range, because a run may have thousands of files.
 fn below<'a, T>(
     names: &'a SortedMap<String, T>,
     folder: &str,
@@ -171,7 +173,7 @@ fn below<'a, T>(
     names.range([folder, "/"].concat()..[folder, "0"].concat())
 }
 
-/// `path`, if it is there, and everything below it.
+/// `path`, if it exists, and everything below it.
 fn from_path<T>(names: &SortedMap<String, T>, path: &str) -> Vec<String> {
     let itself = names.get_key_value(path);
     itself.into_iter().chain(below(names, path)).map(|(path, _)| path.clone()).collect()
@@ -211,7 +213,7 @@ impl State {
         }
     }
 
-    /// Bytes of all files that have a name, counted one by one.
+    /// Recomputes the total size of all linked files.
     fn count_used(&self) -> u64 {
         self.names.values().flatten().map(|ino| self.inodes[*ino].size()).sum()
     }
@@ -233,7 +235,7 @@ impl State {
         }
     }
 
-    /// A file loses its name; who holds it open still sees it.
+    /// Removes a file's name. Open handles can still access it.
     fn unlink(&mut self, path: &str) {
         let Some(Some(ino)) = self.names.remove(path) else { return };
         let inode = &mut self.inodes[ino];
@@ -241,7 +243,7 @@ impl State {
         self.used -= inode.size();
     }
 
-    /// Notes a change of names in the folder that holds it, and makes it for the running process.
+    /// Applies a name change for the running process, and records it as unsynced in its folder.
     fn change(&mut self, change: NameChange) {
         let folder = match &change {
             NameChange::Add { path, ino } => {
@@ -286,7 +288,7 @@ impl State {
         }
     }
 
-    /// A folder's changes so far become durable.
+    /// Makes a folder's pending changes durable.
     fn sync_names(&mut self, folder: &str) {
         for change in self.changes.remove(folder).unwrap_or_default() {
             self.settle(change);
@@ -304,16 +306,16 @@ impl State {
         }
     }
 
-    /// Power is lost: only what was durable is left, and of the rest what chance allows. With
-    /// `keep_all` only the process dies: nothing is lost.
+    /// Simulates a power loss: keeps the durable state and a random part of the rest. With
+    /// `keep_all`, only the process crashes and nothing is lost.
     fn crash(&mut self, keep_all: bool) {
         self.life += 1;
         self.locked.clear();
         if keep_all {
-            // The page cache outlives the process; nothing becomes durable by its death either.
+            // The page cache outlives the process, but the crash makes nothing durable.
             return;
         }
-        // What becomes of one file or folder does not shift what becomes of another.
+        // Each file and folder has its own stream, so that their outcomes are independent.
         let salt = self.loss.rng().random();
         let paths: SortedMap<Ino, String> = self
             .durable
@@ -335,7 +337,7 @@ impl State {
             self.bites.lost_writes += u64::from(lost.writes > 0);
             self.bites.torn_writes += lost.torn;
         }
-        // A name whose folder is gone is gone.
+        // Drop the names whose folder was lost.
         let names = std::mem::take(&mut self.durable);
         self.durable = names
             .iter()
@@ -357,7 +359,7 @@ fn has_folders(path: &str, names: &SortedMap<String, Option<Ino>>) -> bool {
     folder.is_empty() || (names.contains_key(folder) && has_folders(folder, names))
 }
 
-/// The unsynced changes of a renamed folder go with it.
+/// Moves the unsynced changes of a renamed folder to its new name.
 fn rename_in_keys(changes: &mut SortedMap<String, Vec<NameChange>>, from: &str, to: &str) {
     for folder in from_path(changes, from) {
         let list = changes.remove(&folder).expect("listed above");
@@ -407,7 +409,8 @@ mod tests {
         Disk::new(Chance::of_seed(seed), 1, 0, Arc::new(AtOnce))
     }
 
-    /// A file `a` with `synced` durable, then `unsynced` written behind.
+    /// Creates a file `a` with the durable bytes `synced`, followed by the unsynced bytes
+    /// `unsynced`.
     async fn written(disk: &Disk, fail: bool) -> Handle {
         let file = disk.open("a", Open::New).await.unwrap();
         disk.sync_dir("").await.unwrap();

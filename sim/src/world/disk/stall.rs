@@ -26,7 +26,7 @@ impl Disk {
         waiting.into_iter().for_each(Waker::wake);
     }
 
-    /// Ends when an operation of that cost is no longer held up.
+    /// Completes when an operation of that cost is no longer blocked.
     pub(super) fn unstalled(&self, cost: Cost) -> impl Future<Output = ()> {
         poll_fn(move |cx| {
             let gate = &mut self.lock_state().gate;

@@ -1,4 +1,4 @@
-//! Shows a checker what a power loss would leave of a disk, and tells it of every change that can
+//! Shows a checker what would survive a power loss, and notifies it of every change that can
 //! destroy data.
 
 use super::inode::Inode;
@@ -15,7 +15,7 @@ pub(crate) enum Change {
     Overwritten(usize),
     /// The name was removed, or renamed to another one.
     Removed,
-    /// Something was renamed to this name.
+    /// A file or folder was renamed to this name.
     Replaced,
     /// A fault or an operator has edited or removed the file.
     Tampered,
