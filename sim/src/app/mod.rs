@@ -9,7 +9,7 @@
 //! application stays correct given that guarantee.
 //!
 //! ```
-//! use crate::app::{Process, World, seeds};
+//! use klamm_sim::app::{Process, World, seeds};
 //! use std::cell::RefCell;
 //! use std::rc::Rc;
 //!

@@ -26,7 +26,11 @@ pub struct Producer {
 
 impl Producer {
     pub(super) fn new(shell: &Rc<RefCell<Shell>>, machine: producer::Producer) -> Self {
-        Self { handle: Handle::new(shell, machine), next: Cell::new(0), settled: RefCell::default() }
+        Self {
+            handle: Handle::new(shell, machine),
+            next: Cell::new(0),
+            settled: RefCell::default(),
+        }
     }
 
     /// Sends a record and returns its offset. The offset is `None` if the broker no longer

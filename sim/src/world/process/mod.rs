@@ -41,6 +41,9 @@ const CRASHES_MAX: usize = 4;
 const START_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A process's handle to the simulation: provides clocks and creates clients. Cheap to clone.
+///
+/// By default the clients do not create topics. Declare them with
+/// [`World::topic`](crate::app::World::topic).
 #[derive(Clone)]
 pub struct Process {
     shell: Rc<RefCell<Shell>>,
